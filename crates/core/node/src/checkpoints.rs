@@ -212,7 +212,7 @@ impl CheckpointScheduler {
             self.now < self.cooldown_until && self.backlog(store).factor() < COOLDOWN_MULTIPLE;
         // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
         // which records are already on disk.
-        if !due || is_cooling_down || self.in_progress || store.is_placing() {
+        if !due || is_cooling_down || self.in_progress || store.is_installing_checkpoint() {
             return false;
         }
         self.in_progress = true;
@@ -233,7 +233,7 @@ impl CheckpointScheduler {
     pub(crate) fn backlog(&self, store: &Store) -> Backlog {
         let (bytes, due_bytes) = (store.unflushed_bytes(), self.due_bytes());
         let max_bytes = due_bytes.saturating_mul(BACKLOG_MULTIPLE);
-        let is_flushing = self.in_progress || store.is_placing();
+        let is_flushing = self.in_progress || store.is_installing_checkpoint();
         Backlog { bytes, due_bytes, max_bytes, is_flushing }
     }
 }

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use quoin_bbolt::Origin;
 use quoin_raft::{Entry, EntryKind, Index, SnapshotMeta, Term};
 use quoin_store::salvage::Salvage;
-pub use quoin_store::salvage::{KeyLoss, Report, Salvaged};
+pub use quoin_store::salvage::{KeyLoss, SalvageReport, Salvaged};
 use quoin_store::{Checkpoint, CheckpointError, DbImport, ReceivedId, SnapFile, StatePoint, Store};
 use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{Repair, Replay, SalvagedLog, WalError};
@@ -138,7 +138,7 @@ impl<'a> SalvageSource<'a> {
 
     fn best(&mut self) -> Result<Salvaged, SalvageError> {
         let newest = self.checkpoints.first().cloned();
-        let loaded = newest.as_ref().map(|(_, path)| Salvage::of_checkpoint(self.fs, path));
+        let loaded = newest.as_ref().map(|(_, path)| Salvage::from_checkpoint(self.fs, path));
         if let Some(base) = self.unless_corrupt(loaded.transpose())?.flatten() {
             let point = base.store().view().state_point();
             self.check_history(Index(point.index))?;
@@ -154,18 +154,18 @@ impl<'a> SalvageSource<'a> {
         if index == 0 && !has_first_entry {
             index = self.snap_file(|_| true).map_or(0, |file| file.index);
         }
-        let head = newest.and_then(|(_, path)| Salvage::head_of(self.fs, &path));
+        let head = newest.and_then(|(_, path)| Salvage::load_header(self.fs, &path));
         let v2 = head.as_ref().map(|head| head.view().v2().to_json().into());
         let v2 = v2.or_else(|| Some(self.snap_file(|it| it.index == index && index > 0)?.v2_store));
         let mut base = self.without_checkpoint(index, head)?;
         let is_from_start = index == 0 && has_first_entry && base.store().applied().0 == 0;
         self.lacks_v2 = !is_from_start && !v2.is_some_and(|json| base.restore_v2(&json, index));
         if self.lacks_v2 {
-            base.lose(NO_V2.to_owned());
+            base.record_loss(NO_V2.to_owned());
         }
         let mut partial = self.replay(base);
         if let Some(revision) = self.unverified_until {
-            partial.doubt_until(revision, None);
+            partial.mark_uncertain_until(revision, None);
         }
         Ok(self.improve(partial, None))
     }
@@ -219,12 +219,12 @@ impl<'a> SalvageSource<'a> {
         let is_superseded = !has_head && rest_index >= index && rest_index > 0;
         if !has_no_checkpoint && !is_superseded {
             let term = self.logged_term(index).unwrap_or(rest.applied().1);
-            let base = Salvage::of_segments(self.fs, &self.dir.store(), index, term, rest);
+            let base = Salvage::from_segments(self.fs, &self.dir.store(), index, term, rest);
             if let Some(mut base) = self.unless_corrupt(base)?.flatten() {
                 match (has_head, rest_index) {
                     (true, _) => {}
-                    (false, 0) => base.lose(NO_USERS.to_owned()),
-                    (false, _) => base.lose(format!(
+                    (false, 0) => base.record_loss(NO_USERS.to_owned()),
+                    (false, _) => base.record_loss(format!(
                         "users, roles and leases are those of {DATABASE}, at entry {rest_index}"
                     )),
                 }
@@ -236,15 +236,17 @@ impl<'a> SalvageSource<'a> {
                 self.unverified_until = Some(database.revision());
                 let mut base = Salvage::new(database);
                 if !has_no_checkpoint {
-                    base.lose(format!("no checkpoint is intact; started from {DATABASE}"));
+                    base.record_loss(format!("no checkpoint is intact; started from {DATABASE}"));
                 }
                 base
             }
             None => {
                 let mut base = Salvage::new(Store::new());
                 if index > 0 {
-                    base.lose(format!("the keys of the checkpoint of entry {index} are lost"));
-                    base.lose(NO_USERS.to_owned());
+                    base.record_loss(format!(
+                        "the keys of the checkpoint of entry {index} are lost"
+                    ));
+                    base.record_loss(NO_USERS.to_owned());
                 }
                 base
             }
@@ -268,7 +270,7 @@ impl<'a> SalvageSource<'a> {
             return partial;
         }
         let older = self.checkpoints.iter().skip(1).filter_map(|(_, path)| {
-            Some((path.display().to_string(), Salvage::of_checkpoint(self.fs, path).ok()?))
+            Some((path.display().to_string(), Salvage::from_checkpoint(self.fs, path).ok()?))
         });
         let empty = self.begins_empty().then(Store::new);
         let empty = empty.map(|store| ("the first entry".to_owned(), Salvage::new(store)));
@@ -294,8 +296,8 @@ impl<'a> SalvageSource<'a> {
             result.report.notes.push(format!("replayed the log from {name}"));
             if name == DATABASE {
                 result.report.losses.extend(self.lacks_v2.then(|| NO_V2.to_owned()));
-                result.doubt_until(revision, Some(&partial));
-                result.take_v2_of(partial);
+                result.mark_uncertain_until(revision, Some(&partial));
+                result.take_v2_from(partial);
             }
             return result;
         }
@@ -366,7 +368,7 @@ impl<'a> SalvageSource<'a> {
     /// Applies the log entries after `base`, skipping corrupt ones and reporting the losses.
     fn replay(&self, mut base: Salvage) -> Salvaged {
         if self.is_log_foreign {
-            base.lose(FOREIGN_LOG.to_owned());
+            base.record_loss(FOREIGN_LOG.to_owned());
             return base.finish();
         }
         let error = match self.intact_log(base.store()) {
@@ -375,7 +377,7 @@ impl<'a> SalvageSource<'a> {
                 return base.finish();
             }
             Err(error @ WalError::SnapshotMismatch { .. }) => {
-                base.lose(format!("ignored the log: {error}"));
+                base.record_loss(format!("ignored the log: {error}"));
                 return base.finish();
             }
             Err(error) => error.to_string(),
@@ -389,7 +391,7 @@ impl<'a> SalvageSource<'a> {
         let last = base.store().applied().0;
         // Keep only the cause. The advice after it is meant for a member that cannot start.
         let cause = error.split("; ").next().unwrap_or_default();
-        base.lose(format!("writes after log entry {last} may be missing: {cause}"));
+        base.record_loss(format!("writes after log entry {last} may be missing: {cause}"));
         base.finish()
     }
 

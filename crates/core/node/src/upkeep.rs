@@ -55,7 +55,7 @@ impl Housekeeping {
         let collects = store.collect(GARBAGE_PER_SLICE);
         // Records can be evicted only once their file location is known, so scale with the backlog.
         let chunks = PLACED_PER_SLICE.saturating_mul(1 + backlog_factor);
-        let is_pending = store.place(chunks) || collects;
+        let is_pending = store.continue_install(chunks) || collects;
         // The last published view still references everything freed since. An idle store would
         // never replace that view, so request a new one.
         self.has_stale_view |= self.is_pending && !is_pending;

@@ -17,10 +17,12 @@ use crate::auth::{Access, Auth, AuthRequest, RequestUser};
 use crate::cluster::ClusterMetadata;
 use crate::kv::{KvError, PendingOp, RecordSource, WriteTxn, run_txn};
 use crate::lease::LeaseChange;
-use crate::membership::{Change, ClusterVersion, Downgrade};
-use crate::pending::{Done, Found, PendingReply};
-use crate::request::{Envelope, Request, is_known_to, may_read_values, read, read_of_cluster};
-use crate::state_hash::STATE_POINT_EVERY;
+use crate::membership::{ClusterVersion, Downgrade, MembershipChange};
+use crate::pending::{ApplyOutput, PendingReply, SimpleResult};
+use crate::request::{
+    Envelope, Request, is_supported_by, may_read_values, read, read_cluster_request,
+};
+use crate::state_hash::STATE_POINT_INTERVAL;
 use crate::store::{Applied, COLLECT_PER_ENTRY, EntryData, Fatal, Store};
 use crate::tally::RequestKind;
 use crate::view::CompactionHash;
@@ -56,7 +58,7 @@ impl Store {
         // Advance even if the request was rejected. Otherwise a restart would apply it again, to a
         // later state that might accept it.
         self.applied = (index, term);
-        if index.is_multiple_of(STATE_POINT_EVERY) {
+        if index.is_multiple_of(STATE_POINT_INTERVAL) {
             self.note_state_point();
         }
         // Collect a little on every entry, so that garbage does not accumulate on a store that is
@@ -83,10 +85,10 @@ impl Store {
         let result = match request {
             Request::ClusterVersion(_) | Request::MemberAttributes(_) | Request::Downgrade(_) => {
                 change_cluster(&mut self.cluster, index, request)?;
-                Ok(Found::Nothing)
+                Ok(ApplyOutput::Nothing)
             }
-            Request::V2(request) => Ok(Found::V2(Box::new(self.cluster.apply_v2(&request)))),
-            Request::Nothing => Ok(Found::Nothing),
+            Request::V2(request) => Ok(ApplyOutput::V2(Box::new(self.cluster.apply_v2(&request)))),
+            Request::Nothing => Ok(ApplyOutput::Nothing),
             Request::Auth(request) => self.run_auth(index, &user, request),
             // Check alarms before permissions, as etcd does. The order determines the error when
             // both checks fail.
@@ -128,7 +130,7 @@ impl Store {
         index: u64,
         entry: &Bytes,
     ) -> Result<(), Fatal> {
-        match read_of_cluster(entry) {
+        match read_cluster_request(entry) {
             Ok(Some(request)) => change_cluster(cluster, index, request),
             Ok(None) => Ok(()),
             Err(problem) => Err(problem.at(index)),
@@ -137,7 +139,7 @@ impl Store {
 
     /// Returns whether [`Self::apply_to_cluster`] would act on the entry or fail to interpret it.
     pub(crate) fn affects_cluster(entry: &Bytes) -> bool {
-        !matches!(read_of_cluster(entry), Ok(None))
+        !matches!(read_cluster_request(entry), Ok(None))
     }
 
     /// Returns whether etcd of the given version can apply the entry and remain in the cluster
@@ -145,7 +147,7 @@ impl Store {
     #[must_use]
     pub fn is_supported_by(entry: EntryData<'_>, version: ClusterVersion) -> bool {
         match entry {
-            EntryData::Normal(entry) => entry.is_empty() || is_known_to(entry, version),
+            EntryData::Normal(entry) => entry.is_empty() || is_supported_by(entry, version),
             EntryData::ConfChange(_) => true,
         }
     }
@@ -163,9 +165,8 @@ impl Store {
                 Ok(_) => true,
                 Err(_) => false,
             },
-            EntryData::ConfChange(entry) => {
-                ConfChange::decode(entry.clone()).is_ok_and(|change| Change::read(&change).is_ok())
-            }
+            EntryData::ConfChange(entry) => ConfChange::decode(entry.clone())
+                .is_ok_and(|change| MembershipChange::read(&change).is_ok()),
         }
     }
 
@@ -274,16 +275,16 @@ impl Store {
         index: u64,
         user: &RequestUser,
         request: AuthRequest,
-    ) -> Result<Found, Error> {
+    ) -> Result<ApplyOutput, Error> {
         Access::new(&self.auth, &self.leases, user).check_auth(&request)?;
         self.kv.work += self.auth.work(&request) as u64;
         let (reply, change) = Auth::run(&mut self.auth, index, request)?;
         self.auth_changes.extend(change);
-        Ok(Found::Done(self.kv.revision, Done::Auth(Box::new(reply))))
+        Ok(ApplyOutput::SimpleResult(self.kv.revision, SimpleResult::Auth(Box::new(reply))))
     }
 
     /// Executes a request. Saves the state needed for the response only if `is_wanted` is set.
-    fn run(&mut self, request: Request, needs_response: bool) -> Result<Found, KvError> {
+    fn run(&mut self, request: Request, needs_response: bool) -> Result<ApplyOutput, KvError> {
         let pending = match request {
             Request::Range(request) => {
                 let reader = self.kv.reader();
@@ -315,26 +316,29 @@ impl Store {
             request => return self.run_other(request),
         };
         if !needs_response {
-            return Ok(Found::Nothing);
+            return Ok(ApplyOutput::Nothing);
         }
         // Fast path: most responses are for plain puts and need no reference to the history.
         let is_plain_put = |it: &PendingOp| matches!(it, PendingOp::Put { previous: None, .. });
         if let PendingOp::Put { revision, previous: None } = pending {
-            return Ok(Found::Done(revision, Done::Put));
+            return Ok(ApplyOutput::SimpleResult(revision, SimpleResult::Put));
         }
         if let PendingOp::Txn { revision, succeeded, ref operations } = pending
             && operations.iter().all(is_plain_put)
         {
-            return Ok(Found::Done(revision, Done::Txn { succeeded, puts: operations.len() }));
+            return Ok(ApplyOutput::SimpleResult(
+                revision,
+                SimpleResult::Txn { succeeded, puts: operations.len() },
+            ));
         }
         // Capture the history now, because garbage collection runs right after each entry.
         let history = self.kv.history.view().clone();
         let stored = RecordSource { history, compacted: self.kv.compacted };
-        Ok(Found::Keys(Box::new((pending, stored))))
+        Ok(ApplyOutput::Keys(Box::new((pending, stored))))
     }
 
     /// Executes a compaction, lease or alarm request.
-    fn run_other(&mut self, request: Request) -> Result<Found, KvError> {
+    fn run_other(&mut self, request: Request) -> Result<ApplyOutput, KvError> {
         let done = match request {
             Request::Compaction(request) => {
                 // Keep the view from before the compaction: lagging watchers and the compaction
@@ -343,11 +347,11 @@ impl Store {
                 self.kv.compact(request.revision)?;
                 self.keep_pre_compaction_view(before.clone());
                 self.compaction = Some(CompactionHash::new(before, request.revision));
-                Done::Compaction
+                SimpleResult::Compaction
             }
             Request::LeaseGrant(request) => {
                 self.leases.grant(request.id, request.ttl)?;
-                Done::LeaseGrant { id: request.id, ttl_s: request.ttl }
+                SimpleResult::LeaseGrant { id: request.id, ttl_s: request.ttl }
             }
             Request::LeaseRevoke(request) => {
                 // Remove the lease first, so that its keys need not be detached one by one. All
@@ -356,7 +360,7 @@ impl Store {
                 let mut write = WriteTxn::begin(&mut self.kv, &mut self.leases);
                 keys.iter().for_each(|key| write.delete_key(key));
                 write.finish();
-                Done::LeaseRevoke
+                SimpleResult::LeaseRevoke
             }
             Request::LeaseCheckpoint(request) => {
                 // `checkpoint` skips leases that were revoked in the meantime, so that it cannot
@@ -364,11 +368,11 @@ impl Store {
                 for checkpoint in request.checkpoints {
                     self.leases.checkpoint(checkpoint.id, checkpoint.remaining_ttl);
                 }
-                Done::LeaseCheckpoint
+                SimpleResult::LeaseCheckpoint
             }
             Request::Alarm(request) => match self.run_alarm(request) {
                 Some(done) => done,
-                None => return Ok(Found::Nothing),
+                None => return Ok(ApplyOutput::Nothing),
             },
             Request::Range(_)
             | Request::Put(_)
@@ -379,26 +383,26 @@ impl Store {
             | Request::Downgrade(_)
             | Request::Auth(_)
             | Request::V2(_)
-            | Request::Nothing => return Ok(Found::Nothing),
+            | Request::Nothing => return Ok(ApplyOutput::Nothing),
         };
-        Ok(Found::Done(self.kv.revision, done))
+        Ok(ApplyOutput::SimpleResult(self.kv.revision, done))
     }
 
     /// Executes an alarm request. Activating always returns the alarm; deactivating returns it only
     /// if it was active. Returns `None` for an unknown action.
-    fn run_alarm(&mut self, request: AlarmRequest) -> Option<Done> {
+    fn run_alarm(&mut self, request: AlarmRequest) -> Option<SimpleResult> {
         let AlarmRequest { action, member_id, alarm: kind } = request;
         let alarm = AlarmMember { member_id, alarm: kind };
         Some(match AlarmAction::try_from(action).ok()? {
-            AlarmAction::Get => Done::Alarms { raised: Arc::clone(&self.alarms), kind },
-            AlarmAction::Activate if kind == AlarmType::None as i32 => Done::Alarm(None),
+            AlarmAction::Get => SimpleResult::Alarms { raised: Arc::clone(&self.alarms), kind },
+            AlarmAction::Activate if kind == AlarmType::None as i32 => SimpleResult::Alarm(None),
             AlarmAction::Activate => {
                 Arc::make_mut(&mut self.alarms).raise(alarm);
-                Done::Alarm(Some(alarm))
+                SimpleResult::Alarm(Some(alarm))
             }
             AlarmAction::Deactivate => {
                 let was_raised = Arc::make_mut(&mut self.alarms).clear(alarm);
-                Done::Alarm(was_raised.then_some(alarm))
+                SimpleResult::Alarm(was_raised.then_some(alarm))
             }
         })
     }
@@ -414,7 +418,7 @@ impl Store {
         let outcome = self.cluster.apply_conf_change(&change);
         let refused = outcome.map_err(|reason| Fatal::ConfChange { index, reason })?;
         let needs_response = is_awaited(change.id);
-        let output = Found::Members(Arc::clone(self.cluster.membership()));
+        let output = ApplyOutput::Members(Arc::clone(self.cluster.membership()));
         let result = refused.map(|()| PendingReply::of(output, needs_response));
         if result.is_err() {
             // As in etcd, turn a rejected change into a no-op by using node ID 0. Raft must still
@@ -437,7 +441,7 @@ fn change_cluster(
         Request::ClusterVersion(request) => {
             let version = request.ver.parse().map_err(|()| {
                 let what = format!("cluster version {:?}", request.ver);
-                Fatal::NotUnderstood { index, what }
+                Fatal::Unsupported { index, what }
             })?;
             cluster.set_version(version);
         }

@@ -16,7 +16,9 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::Request as V2Request;
 use quoin_api::raftpb::ConfChange;
 
-use crate::membership::{BadChange, Change, ClusterVersion, Downgrade, Member, Membership};
+use crate::membership::{
+    ClusterVersion, Downgrade, MalformedConfChange, Member, Membership, MembershipChange,
+};
 use crate::v2::{Refusal, V2Notice, V2Outcome, V2Store};
 
 mod paths;
@@ -140,8 +142,8 @@ impl ClusterMetadata {
     pub(crate) fn apply_conf_change(
         &mut self,
         change: &ConfChange,
-    ) -> Result<Result<(), Error>, BadChange> {
-        let read = Change::read(change)?;
+    ) -> Result<Result<(), Error>, MalformedConfChange> {
+        let read = MembershipChange::read(change)?;
         let membership = Arc::make_mut(&mut self.membership);
         if let Some((learner, evicted)) = membership.admit_deferred(&read) {
             paths::write_new_member(&mut self.v2, &learner);
@@ -153,13 +155,13 @@ impl ClusterMetadata {
             return Ok(Err(refused));
         }
         match read {
-            Change::Add { member, .. } => paths::write_new_member(&mut self.v2, &member),
-            Change::Promote { id } | Change::Update { id, .. } => {
+            MembershipChange::Add { member, .. } => paths::write_new_member(&mut self.v2, &member),
+            MembershipChange::Promote { id } | MembershipChange::Update { id, .. } => {
                 if let Some(member) = membership.member(id) {
                     paths::write_changed_member(&mut self.v2, member);
                 }
             }
-            Change::Remove { id } => paths::write_removed(&mut self.v2, id),
+            MembershipChange::Remove { id } => paths::write_removed(&mut self.v2, id),
         }
         Ok(Ok(()))
     }

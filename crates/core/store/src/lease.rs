@@ -9,7 +9,7 @@
 
 use quoin_api::error::Error;
 
-use crate::state_hash::lease_number;
+use crate::state_hash::lease_hash;
 use crate::tree::{Entry, Tree};
 
 /// Maximum TTL of a lease, in seconds.
@@ -102,13 +102,13 @@ impl Leases {
     pub(crate) fn restore(&mut self, id: i64, ttl_s: i64, remaining_ttl_s: i64) {
         let row = LeaseEntry { ttl_s, remaining_ttl_s, keys: Tree::default() };
         self.by_id.upsert(&ordered(id), |slot| *slot = row);
-        self.sum = self.sum.wrapping_add(lease_number(id));
+        self.sum = self.sum.wrapping_add(lease_hash(id));
     }
 
     /// Removes a lease and returns its attached keys in ascending order.
     pub(crate) fn revoke(&mut self, id: i64) -> Result<Vec<Vec<u8>>, Error> {
         let row = self.by_id.remove(&ordered(id)).ok_or(Error::LeaseNotFound)?;
-        self.sum = self.sum.wrapping_sub(lease_number(id));
+        self.sum = self.sum.wrapping_sub(lease_hash(id));
         // The order determines the sub revisions of the deletions, so it must be the same on all
         // members.
         Ok(row.keys.iter().map(|slot| slot.key()).collect())

@@ -72,13 +72,13 @@ pub use file_error::CheckpointError;
 pub use kv::{RangeRead, ReadBudget, SelectedRange};
 pub use lease::{Lease, LeaseChange, MAX_LEASE_TTL_S};
 pub use membership::{
-    BadChange, ClusterVersion, ConfState, DEFAULT_MAX_LEARNERS, Downgrade, Member, Membership,
-    cluster_id, member_id,
+    ClusterVersion, ConfState, DEFAULT_MAX_LEARNERS, Downgrade, MalformedConfChange, Member,
+    Membership, cluster_id, member_id,
 };
 pub use pending::{Effect, PendingReply};
 pub use revision::Revision;
-pub use state_hash::{STATE_HASH_VERSION, STATE_POINT_EVERY, StatePoint};
-pub use store::{Applied, EntryData, EntryReply, Fatal, SegmentUse, Store};
+pub use state_hash::{STATE_HASH_VERSION, STATE_POINT_INTERVAL, StatePoint};
+pub use store::{Applied, EntryData, EntryReply, Fatal, SegmentUsage, Store};
 pub use tally::{RequestKind, Tally};
 pub use v2::{
     V2Action, V2Delivery, V2Error, V2ErrorCode, V2Event, V2Listing, V2Node, V2Notice, V2Outcome,

@@ -77,7 +77,7 @@ pub struct ConfState {
 
 /// A malformed membership change. It is fatal: every member stops at that entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadChange {
+pub enum MalformedConfChange {
     /// The change's context is not valid member JSON.
     #[error("failed to decode the member in the change: {0}")]
     Context(String),
@@ -86,7 +86,7 @@ pub enum BadChange {
     Kind(i32),
     /// The change's node ID differs from the member ID in its context.
     #[error("the change is for member {change:x} but describes {described:x}")]
-    OtherMember {
+    MemberIdMismatch {
         /// The node ID of the change.
         change: u64,
         /// The member ID in the change's context.
@@ -136,7 +136,7 @@ impl Membership {
 
     /// Validates a new learner before it is proposed, using the proposer's `max_learners` limit.
     pub fn validate_learner(&self, learner: &Member, max_learners: usize) -> Result<(), Error> {
-        self.check(&Change::Add { member: learner.clone(), is_limited: false })?;
+        self.check(&MembershipChange::Add { member: learner.clone(), is_limited: false })?;
         // etcd 3.4 has no `--max-learners` and rejects every learner beyond the default limit.
         let has_setting = self.version.is_none_or(|it| (it.major, it.minor) >= (3, 5));
         let limit = if has_setting { max_learners } else { max_learners.min(DEFAULT_MAX_LEARNERS) };
@@ -144,12 +144,12 @@ impl Membership {
     }
 
     /// Applies a membership change, or returns the reason for rejecting it.
-    pub(crate) fn apply(&mut self, change: &Change) -> Result<(), Error> {
+    pub(crate) fn apply(&mut self, change: &MembershipChange) -> Result<(), Error> {
         // Repeat the proposer's check: a change committed since then may have taken the ID or a
         // URL.
         self.check(change)?;
         match change {
-            Change::Add { member, is_limited } => {
+            MembershipChange::Add { member, is_limited } => {
                 if *is_limited && self.learners() >= DEFAULT_MAX_LEARNERS {
                     self.defer(member);
                     return Err(Error::TooManyLearners);
@@ -157,18 +157,18 @@ impl Membership {
                 self.deferred.retain(|learner| learner.id != member.id);
                 self.members.insert(member.id, member.clone());
             }
-            Change::Promote { id } => {
+            MembershipChange::Promote { id } => {
                 if let Some(member) = self.members.get_mut(id) {
                     member.is_learner = false;
                 }
             }
-            Change::Remove { id } => {
+            MembershipChange::Remove { id } => {
                 self.members.remove(id);
                 // Removal is permanent. A member that rejoined with its old ID but without its log
                 // could vote twice in one term.
                 self.removed.insert(*id);
             }
-            Change::Update { id, peer_urls } => {
+            MembershipChange::Update { id, peer_urls } => {
                 if let Some(member) = self.members.get_mut(id) {
                     member.peer_urls.clone_from(peer_urls);
                 }
@@ -187,24 +187,26 @@ impl Membership {
         }
     }
 
-    fn check(&self, change: &Change) -> Result<(), Error> {
+    fn check(&self, change: &MembershipChange) -> Result<(), Error> {
         // As in etcd, check this first, so that a removed ID cannot be added again.
         if self.is_removed(change.id()) {
             return Err(Error::MemberNotFound);
         }
         let current = self.member(change.id());
         match change {
-            Change::Add { .. } if current.is_some() => Err(Error::MemberExists),
-            Change::Add { member, .. } => self.check_peer_urls(member.id, &member.peer_urls),
-            Change::Promote { .. } => match current {
+            MembershipChange::Add { .. } if current.is_some() => Err(Error::MemberExists),
+            MembershipChange::Add { member, .. } => {
+                self.check_peer_urls(member.id, &member.peer_urls)
+            }
+            MembershipChange::Promote { .. } => match current {
                 Some(member) if member.is_learner => Ok(()),
                 Some(_) => Err(Error::MemberNotLearner),
                 None => Err(Error::MemberNotFound),
             },
-            Change::Remove { .. } if current.is_none() => Err(Error::MemberNotFound),
-            Change::Remove { .. } => Ok(()),
-            Change::Update { .. } if current.is_none() => Err(Error::MemberNotFound),
-            Change::Update { id, peer_urls } => self.check_peer_urls(*id, peer_urls),
+            MembershipChange::Remove { .. } if current.is_none() => Err(Error::MemberNotFound),
+            MembershipChange::Remove { .. } => Ok(()),
+            MembershipChange::Update { .. } if current.is_none() => Err(Error::MemberNotFound),
+            MembershipChange::Update { id, peer_urls } => self.check_peer_urls(*id, peer_urls),
         }
     }
 
@@ -217,7 +219,7 @@ impl Membership {
 }
 
 /// A membership change decoded from a `ConfChange` entry.
-pub(crate) enum Change {
+pub(crate) enum MembershipChange {
     /// Adds a member. `is_limited` is true for a learner whose entry lacks the `limitChecked` mark,
     /// so that apply enforces the default limit. See [`learners`].
     Add {
@@ -236,18 +238,20 @@ pub(crate) enum Change {
     },
 }
 
-impl Change {
-    pub(crate) fn read(change: &ConfChange) -> Result<Self, BadChange> {
+impl MembershipChange {
+    pub(crate) fn read(change: &ConfChange) -> Result<Self, MalformedConfChange> {
         let id = change.node_id;
         let kind = ConfChangeType::try_from(change.r#type);
-        let kind = kind.map_err(|_| BadChange::Kind(change.r#type))?;
+        let kind = kind.map_err(|_| MalformedConfChange::Kind(change.r#type))?;
         let described = || {
             let (member, is_promote) = read_member(&change.context)?;
             match member.id == id {
                 // Raft uses the change's node ID and the store uses the member's ID, so they must
                 // match.
                 true => Ok((member, is_promote)),
-                false => Err(BadChange::OtherMember { change: id, described: member.id }),
+                false => {
+                    Err(MalformedConfChange::MemberIdMismatch { change: id, described: member.id })
+                }
             }
         };
         match kind {

@@ -20,17 +20,17 @@ use crate::v2::{Refusal, V2Outcome};
 /// The state that apply saved in order to build an entry's response later. Cloning copies only
 /// pointers. Keeps the referenced index and history alive.
 #[derive(Clone, Default)]
-pub struct PendingReply(Found);
+pub struct PendingReply(ApplyOutput);
 
 #[derive(Clone, Default)]
-pub(crate) enum Found {
+pub(crate) enum ApplyOutput {
     /// The entry has no response, or no client is waiting for it.
     #[default]
     Nothing,
     /// A KV operation whose response must still be read from the saved index and history.
     Keys(Box<(PendingOp, RecordSource)>),
     /// The revision after the request, and a result that needs no stored records.
-    Done(i64, Done),
+    SimpleResult(i64, SimpleResult),
     /// The membership after a membership change.
     Members(Arc<Membership>),
     /// The result of a v2 API request. Boxed to keep the enum small.
@@ -39,7 +39,7 @@ pub(crate) enum Found {
 
 /// The result of a request whose response needs no stored records.
 #[derive(Clone)]
-pub(crate) enum Done {
+pub(crate) enum SimpleResult {
     /// A put without a previous key-value pair to return.
     Put,
     /// A transaction that executed only plain puts, which is how Kubernetes writes.
@@ -79,19 +79,19 @@ pub struct Effect {
 
 impl PendingReply {
     /// Wraps the output of apply, or discards it if no client is waiting.
-    pub(crate) fn of(found: Found, is_awaited: bool) -> Self {
-        Self(if is_awaited { found } else { Found::Nothing })
+    pub(crate) fn of(output: ApplyOutput, is_awaited: bool) -> Self {
+        Self(if is_awaited { output } else { ApplyOutput::Nothing })
     }
 
     /// Returns a summary of the entry's effect on keys. Does not read any records.
     pub fn effect(&self) -> Effect {
         let at = |revision| Effect { revision, ..Effect::default() };
         match &self.0 {
-            Found::Done(revision, Done::Txn { succeeded, .. }) => {
+            ApplyOutput::SimpleResult(revision, SimpleResult::Txn { succeeded, .. }) => {
                 Effect { succeeded: Some(*succeeded), ..at(*revision) }
             }
-            Found::Done(revision, _) => at(*revision),
-            Found::Keys(keys) => match &keys.0 {
+            ApplyOutput::SimpleResult(revision, _) => at(*revision),
+            ApplyOutput::Keys(keys) => match &keys.0 {
                 PendingOp::Nothing => Effect::default(),
                 PendingOp::Range(range) => at(range.revision),
                 PendingOp::Put { revision, .. } => at(*revision),
@@ -103,8 +103,10 @@ impl PendingReply {
                     Effect { succeeded: Some(*succeeded), deleted, ..at(*revision) }
                 }
             },
-            Found::V2(outcome) => Effect { succeeded: Some(outcome.is_ok()), ..Effect::default() },
-            Found::Nothing | Found::Members(_) => Effect::default(),
+            ApplyOutput::V2(outcome) => {
+                Effect { succeeded: Some(outcome.is_ok()), ..Effect::default() }
+            }
+            ApplyOutput::Nothing | ApplyOutput::Members(_) => Effect::default(),
         }
     }
 
@@ -112,7 +114,7 @@ impl PendingReply {
     /// transaction that ran, in execution order. Empty if no nested transaction ran.
     pub fn nested_branches(&self) -> Vec<bool> {
         let mut branches = Vec::new();
-        if let Found::Keys(keys) = &self.0 {
+        if let ApplyOutput::Keys(keys) = &self.0 {
             collect_branches(&keys.0, &mut branches);
         }
         if branches.len() > 1 { branches } else { Vec::new() }
@@ -120,28 +122,28 @@ impl PendingReply {
 
     /// Builds the response from the state that the entry saw, regardless of later writes. An error
     /// means that stored data is unreadable or corrupt; the entry still took effect.
-    pub fn make(&self) -> Result<EntryReply, Error> {
-        let mut bound = ReadBudget::UNLIMITED;
-        self.make_within(&mut bound).map(Option::unwrap_or_default)
+    pub fn build(&self) -> Result<EntryReply, Error> {
+        let mut budget = ReadBudget::UNLIMITED;
+        self.build_within(&mut budget).map(Option::unwrap_or_default)
     }
 
     /// Builds the response, or returns `None` if that would exceed `bound`.
-    pub fn make_within(&self, bound: &mut ReadBudget) -> Result<Option<EntryReply>, Error> {
+    pub fn build_within(&self, budget: &mut ReadBudget) -> Result<Option<EntryReply>, Error> {
         let (pending, stored) = match &self.0 {
-            Found::Nothing => return Ok(Some(EntryReply::None)),
-            Found::Keys(keys) => &**keys,
-            Found::Done(revision, done) => return Ok(Some(done.reply(*revision))),
-            Found::Members(membership) => {
+            ApplyOutput::Nothing => return Ok(Some(EntryReply::None)),
+            ApplyOutput::Keys(keys) => &**keys,
+            ApplyOutput::SimpleResult(revision, done) => return Ok(Some(done.reply(*revision))),
+            ApplyOutput::Members(membership) => {
                 return Ok(Some(EntryReply::Members(membership.members().cloned().collect())));
             }
             // A successful outcome shares its event with the store. Only an error's text is built
             // here.
-            Found::V2(outcome) => {
+            ApplyOutput::V2(outcome) => {
                 let outcome = Result::clone(outcome).map_err(|refusal| refusal.to_error());
                 return Ok(Some(EntryReply::V2(outcome)));
             }
         };
-        match pending.response(stored, bound) {
+        match pending.response(stored, budget) {
             Ok(response) => Ok(Some(response.map_or(EntryReply::None, EntryReply::from))),
             Err(BudgetedReadError::OverBudget) => Ok(None),
             Err(BudgetedReadError::Failed(failure)) => Err(failure.into_error()),
@@ -152,10 +154,13 @@ impl PendingReply {
     /// lengths, and takes time proportional to the number of keys.
     pub fn bytes(&self) -> Result<usize, Error> {
         match &self.0 {
-            Found::Keys(keys) => keys.0.bytes(&keys.1).map_err(KvError::into_error),
+            ApplyOutput::Keys(keys) => keys.0.bytes(&keys.1).map_err(KvError::into_error),
             // Other responses are about as small as a request. Only KV responses can need a permit
             // from the large-response budget.
-            Found::Nothing | Found::Done(..) | Found::Members(_) | Found::V2(_) => Ok(0),
+            ApplyOutput::Nothing
+            | ApplyOutput::SimpleResult(..)
+            | ApplyOutput::Members(_)
+            | ApplyOutput::V2(_) => Ok(0),
         }
     }
 }
@@ -175,7 +180,7 @@ fn collect_branches(pending: &PendingOp, branches: &mut Vec<bool>) {
     }
 }
 
-impl Done {
+impl SimpleResult {
     fn reply(&self, revision: i64) -> EntryReply {
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
         match self {
@@ -219,11 +224,11 @@ impl From<Response> for EntryReply {
 impl fmt::Debug for PendingReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match &self.0 {
-            Found::Nothing => "Nothing",
-            Found::Keys(_) => "Keys",
-            Found::Done(..) => "Done",
-            Found::Members(_) => "Members",
-            Found::V2(_) => "V2",
+            ApplyOutput::Nothing => "Nothing",
+            ApplyOutput::Keys(_) => "Keys",
+            ApplyOutput::SimpleResult(..) => "Done",
+            ApplyOutput::Members(_) => "Members",
+            ApplyOutput::V2(_) => "V2",
         };
         f.debug_tuple("PendingReply").field(&name).finish()
     }

@@ -52,7 +52,7 @@ const SHARED_MAX: usize = BLOCK_BYTES / 8;
 /// index. A block is freed when all of its records are dropped.
 #[derive(Debug, Default)]
 pub(crate) struct RecordEncoder {
-    room: BytesMut,
+    block: BytesMut,
 }
 
 impl RecordEncoder {
@@ -81,17 +81,17 @@ impl RecordEncoder {
             write(&mut own);
             return own.freeze();
         }
-        if self.room.capacity() < length {
-            self.room = BytesMut::with_capacity(BLOCK_BYTES);
+        if self.block.capacity() < length {
+            self.block = BytesMut::with_capacity(BLOCK_BYTES);
         }
-        write(&mut self.room);
-        self.room.split().freeze()
+        write(&mut self.block);
+        self.block.split().freeze()
     }
 }
 
 /// Copies small records into one new block, so that they no longer keep their original shared
 /// blocks allocated.
-pub(crate) fn copied<'a>(
+pub(crate) fn copy_to_new_block<'a>(
     records: impl Iterator<Item = &'a Record> + Clone,
 ) -> impl Iterator<Item = Record> {
     let is_shared = |record: &Record| record.bytes.len() <= SHARED_MAX;
@@ -128,7 +128,7 @@ pub(crate) fn value_length(field_bytes: usize) -> usize {
 /// Decodes a record without copying the key or value. Returns `None` if the encoding is not
 /// canonical.
 pub(crate) fn decode(record: &Bytes) -> Option<KeyValue> {
-    let mut reader = Reader { record, at: 0 };
+    let mut reader = RecordDecoder { record, at: 0 };
     let pair = KeyValue {
         key: reader.bytes(KEY)?,
         create_revision: reader.number(CREATE)?,
@@ -144,12 +144,12 @@ pub(crate) fn decode(record: &Bytes) -> Option<KeyValue> {
 
 /// Returns the key of a record as a zero-copy slice.
 pub(crate) fn key(record: &Bytes) -> Option<Bytes> {
-    Reader { record, at: 0 }.bytes(KEY)
+    RecordDecoder { record, at: 0 }.bytes(KEY)
 }
 
 /// Returns whether `record`, which decodes to `pair`, is valid for a change at main revision
 /// `main`. A tombstone must contain only the key.
-pub(crate) fn is_of(record: &Bytes, pair: &KeyValue, main: i64, tombstone: bool) -> bool {
+pub(crate) fn is_valid_for(record: &Bytes, pair: &KeyValue, main: i64, tombstone: bool) -> bool {
     if tombstone {
         record.len() == bytes_len(pair.key.len())
     } else {
@@ -196,12 +196,12 @@ fn put_number(out: &mut BytesMut, tag: u8, number: i64) {
 }
 
 /// Decodes the fields of a record in canonical order.
-struct Reader<'a> {
+struct RecordDecoder<'a> {
     record: &'a Bytes,
     at: usize,
 }
 
-impl Reader<'_> {
+impl RecordDecoder<'_> {
     /// Reads the bytes field `tag` if it is next, or else returns empty bytes. Returns `None` if
     /// the field is malformed or not canonical.
     fn bytes(&mut self, tag: u8) -> Option<Bytes> {

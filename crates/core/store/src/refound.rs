@@ -17,7 +17,7 @@ impl Store {
     /// position becomes one entry per member, at term 1. Keys, leases, alarms and the cluster
     /// version are kept. The old members and removed IDs are dropped.
     #[must_use]
-    pub fn refound(mut self, members: Vec<Member>) -> Self {
+    pub fn into_new_cluster(mut self, members: Vec<Member>) -> Self {
         self.restart_log(members.len());
         self.cluster.restore(members);
         self
@@ -25,7 +25,7 @@ impl Store {
 
     /// Like [`Self::refound`], but also keeps the v2 keys, users and roles.
     #[must_use]
-    pub fn refound_with_v2(mut self, members: Vec<Member>) -> Self {
+    pub fn into_new_cluster_with_v2(mut self, members: Vec<Member>) -> Self {
         self.restart_log(members.len());
         self.cluster.restore_with_v2(members);
         self
@@ -43,7 +43,7 @@ impl Store {
     }
 
     /// Drops the v2 keys, users and roles.
-    pub fn forget_v2(&mut self) {
+    pub fn clear_v2(&mut self) {
         self.cluster = ClusterMetadata::from_membership(self.membership().clone());
     }
 
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn restore_keeps_keys_and_replaces_members() {
-        let store = store().refound(vec![member(1), member(2)]);
+        let store = store().into_new_cluster(vec![member(1), member(2)]);
         assert_eq!(store.applied(), (2, 1));
         assert_eq!(store.membership().members().count(), 2);
         assert_eq!((store.view().revision(), store.view().keys()), (5, 1));
@@ -110,10 +110,10 @@ mod tests {
 
     #[test]
     fn lease_checkpoints_of_the_old_log_are_dropped() {
-        for refound in [Store::refound, Store::refound_with_v2] {
+        for into_new_cluster in [Store::into_new_cluster, Store::into_new_cluster_with_v2] {
             let mut store = store();
             store.leases.restore(1, 600, -590);
-            let store = refound(store, vec![member(1)]);
+            let store = into_new_cluster(store, vec![member(1)]);
             let leases: Vec<_> = store.leases().map(|it| (it.ttl_s, it.remaining_ttl_s)).collect();
             assert_eq!(leases, [(600, 0)]);
         }
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn bumped_revision_survives_checkpoint_and_export() {
-        let mut store = store().refound(vec![member(1)]);
+        let mut store = store().into_new_cluster(vec![member(1)]);
         assert_eq!(store.skip_revisions(1000), Ok(1005));
         assert_eq!(store.skip_revisions(0), Err(Error::FutureRevision));
         assert_eq!(store.skip_revisions(i64::MAX), Err(Error::FutureRevision));

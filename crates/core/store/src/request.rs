@@ -44,9 +44,9 @@ pub(crate) enum Request {
 }
 
 /// The reason that an entry could not be decoded into a supported request.
-pub(crate) enum Problem {
+pub(crate) enum EntryDecodeError {
     Undecodable(String),
-    NotUnderstood(String),
+    Unsupported(String),
 }
 
 /// A decoded request with its ID and the user who made it.
@@ -57,38 +57,38 @@ pub(crate) struct Envelope {
 }
 
 /// Decodes a non-empty entry, trying the fast path first.
-pub(crate) fn read(entry: &Bytes) -> Result<Envelope, Problem> {
+pub(crate) fn read(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
     common::read(entry).map_or_else(|| read_any(entry), Ok)
 }
 
-fn read_any(entry: &Bytes) -> Result<Envelope, Problem> {
+fn read_any(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
     // Try `InternalRaftRequest` first, as etcd 3.5 does, so that an entry valid in both formats is
     // never treated as a v2 request.
     match InternalRaftRequest::decode(entry.clone()) {
         Ok(envelope) => read_envelope(envelope),
         Err(error) => match V2Request::decode(entry.clone()) {
             Ok(request) => read_v2(request),
-            Err(_) => Err(Problem::Undecodable(error.to_string())),
+            Err(_) => Err(EntryDecodeError::Undecodable(error.to_string())),
         },
     }
 }
 
 /// Decodes a non-empty entry if it affects the membership or the v2 store. Returns `None` for all
 /// other entries.
-pub(crate) fn read_of_cluster(entry: &Bytes) -> Result<Option<Request>, Problem> {
-    let is_of_cluster = InternalRaftRequest::decode(entry.clone()).map(|envelope| {
+pub(crate) fn read_cluster_request(entry: &Bytes) -> Result<Option<Request>, EntryDecodeError> {
+    let affects_cluster = InternalRaftRequest::decode(entry.clone()).map(|envelope| {
         envelope.v2.is_some()
             || envelope.cluster_version_set.is_some()
             || envelope.cluster_member_attr_set.is_some()
             || envelope.downgrade_info_set.is_some()
     });
     // An entry that is not an `InternalRaftRequest` must be a v2 request.
-    if is_of_cluster.unwrap_or(true) { read(entry).map(|it| Some(it.request)) } else { Ok(None) }
+    if affects_cluster.unwrap_or(true) { read(entry).map(|it| Some(it.request)) } else { Ok(None) }
 }
 
 /// Returns whether etcd of the given version can apply a non-empty entry and remain in the cluster
 /// afterward.
-pub(crate) fn is_known_to(entry: &Bytes, version: ClusterVersion) -> bool {
+pub(crate) fn is_supported_by(entry: &Bytes, version: ClusterVersion) -> bool {
     let since = |minor| version >= ClusterVersion { major: 3, minor, patch: 0 };
     if let Ok(envelope) = InternalRaftRequest::decode(entry.clone()) {
         let about_members = envelope.cluster_version_set.is_some()
@@ -114,19 +114,19 @@ pub(crate) fn is_known_to(entry: &Bytes, version: ClusterVersion) -> bool {
     }
 }
 
-impl Problem {
+impl EntryDecodeError {
     /// Converts to a `Fatal` error for the entry at `index`.
     pub(crate) fn at(self, index: u64) -> Fatal {
         match self {
             Self::Undecodable(reason) => Fatal::Undecodable { index, reason },
-            Self::NotUnderstood(what) => Fatal::NotUnderstood { index, what },
+            Self::Unsupported(what) => Fatal::Unsupported { index, what },
         }
     }
 }
 
 /// Extracts the request from an `InternalRaftRequest`. If several request fields are set, the first
 /// in etcd's dispatch order wins.
-fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, Problem> {
+fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, EntryDecodeError> {
     if let Some(request) = envelope.v2 {
         return read_v2(request);
     }
@@ -167,7 +167,7 @@ fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, Problem> {
         // Skipping an unknown request is not safe: members that support it would apply it, and this
         // member would diverge.
         let what = "the request type is newer than this release";
-        return Err(Problem::NotUnderstood(what.to_owned()));
+        return Err(EntryDecodeError::Unsupported(what.to_owned()));
     };
     Ok(Envelope { id, user, request })
 }
@@ -175,7 +175,7 @@ fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, Problem> {
 /// Decodes a v2 request, translating unconditional PUTs of the cluster version or member attributes
 /// into their v3 equivalents. As in etcd, a conditional request is always a plain v2 store
 /// operation.
-fn read_v2(request: V2Request) -> Result<Envelope, Problem> {
+fn read_v2(request: V2Request) -> Result<Envelope, EntryDecodeError> {
     let id = request.id;
     let of = |request| Envelope { id, user: RequestUser::default(), request };
     let is_condition =
@@ -184,7 +184,7 @@ fn read_v2(request: V2Request) -> Result<Envelope, Problem> {
         return Ok(of(Request::V2(request)));
     }
     let path = String::from_utf8_lossy(&request.path);
-    let refused = || Problem::NotUnderstood(format!("v2 {} {path}", request.method));
+    let refused = || EntryDecodeError::Unsupported(format!("v2 {} {path}", request.method));
     if path == CLUSTER_VERSION_PATH {
         // Fail on an invalid version: it affects how later entries are applied, so all members must
         // either agree on it or stop.

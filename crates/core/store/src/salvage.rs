@@ -26,7 +26,7 @@ use crate::view::KeptRevisions;
 mod segments;
 mod writes;
 
-use writes::Writes;
+use writes::EntryWrites;
 
 /// The TTL of a lease whose grant is lost. It gives clients time to renew or rewrite their keys.
 const UNKNOWN_LEASE_TTL_S: i64 = 3600;
@@ -35,7 +35,7 @@ const UNKNOWN_LEASE_TTL_S: i64 = 3600;
 #[derive(Debug)]
 pub struct Salvage {
     store: Store,
-    report: Report,
+    report: SalvageReport,
     /// IDs of leases that keys reference but whose grants are lost.
     unknown_leases: BTreeSet<i64>,
 }
@@ -46,12 +46,12 @@ pub struct Salvaged {
     /// The recovered store. All its records are readable as long as the source files exist.
     pub store: Store,
     /// How the recovered store may differ from the member's original state.
-    pub report: Report,
+    pub report: SalvageReport,
 }
 
 /// The findings of a recovery, for the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct SalvageReport {
     /// The keys that are known to be lost or uncertain.
     pub keys: BTreeMap<Vec<u8>, KeyLoss>,
     /// Descriptions of losses that may also affect keys that are not listed in `keys`.
@@ -71,7 +71,7 @@ pub enum KeyLoss {
     Uncertain,
 }
 
-impl Report {
+impl SalvageReport {
     /// Returns whether the recovery lost nothing and has no uncertain keys.
     #[must_use]
     pub fn is_complete(&self) -> bool {
@@ -95,7 +95,7 @@ impl Salvaged {
     /// Marks keys last modified at or before `revision` as uncertain, because they come from a file
     /// without checksums. Exempts keys that `witness`, a recovery that [agrees](Self::agrees_with)
     /// with this one, has intact at the same revision.
-    pub fn doubt_until(&mut self, revision: i64, witness: Option<&Self>) {
+    pub fn mark_uncertain_until(&mut self, revision: i64, witness: Option<&Self>) {
         for slot in self.store.kv.index.iter().live_only() {
             let (key, modified) = (slot.key(), slot.latest().modified);
             let confirms = |it: &Self| {
@@ -109,7 +109,7 @@ impl Salvaged {
     }
 
     /// Copies the v2 store from another recovery of the same member, if it has been used.
-    pub fn take_v2_of(&mut self, other: Self) {
+    pub fn take_v2_from(&mut self, other: Self) {
         if other.store.v2().is_used() {
             self.store.cluster = other.store.cluster;
             if !other.report.losses.is_empty() {
@@ -123,14 +123,14 @@ impl Salvage {
     /// Starts a recovery from an intact store.
     #[must_use]
     pub fn new(store: Store) -> Self {
-        Self { store, report: Report::default(), unknown_leases: BTreeSet::new() }
+        Self { store, report: SalvageReport::default(), unknown_leases: BTreeSet::new() }
     }
 
     /// Starts a recovery from a checkpoint whose segments may be corrupt or missing.
     ///
     /// # Errors
     /// Fails if the checkpoint's index file is unreadable or corrupt.
-    pub fn of_checkpoint(fs: &dyn FileSystem, path: &Path) -> Result<Self, CheckpointError> {
+    pub fn from_checkpoint(fs: &dyn FileSystem, path: &Path) -> Result<Self, CheckpointError> {
         checkpoint::load_unchecked(fs, path).map(|loaded| Self::new(loaded.store))
     }
 
@@ -142,7 +142,7 @@ impl Salvage {
 
     /// Records a loss. From this point the state may differ from the member's, so the outcome of
     /// every later conditional write is uncertain.
-    pub fn lose(&mut self, what: String) {
+    pub fn record_loss(&mut self, what: String) {
         self.report.losses.push(what);
     }
 
@@ -153,7 +153,9 @@ impl Salvage {
         if cluster.v2().is_used() {
             self.store.cluster = cluster;
             if index != self.store.applied.0 {
-                self.lose(format!("v2 keys are as of entry {index} and may be missing writes"));
+                self.record_loss(format!(
+                    "v2 keys are as of entry {index} and may be missing writes"
+                ));
             }
         }
         true
@@ -163,16 +165,16 @@ impl Salvage {
     /// some of them, and any keys that those mention are marked uncertain.
     pub fn skip_to<'a>(&mut self, last: u64, unverified: impl Iterator<Item = &'a Bytes>) {
         let first = self.store.applied.0 + 1;
-        self.lose(match first == last {
+        self.record_loss(match first == last {
             true => format!("log entry {first} is lost"),
             false => format!("log entries {first} to {last} are lost"),
         });
         // Later transactions compare revisions, so estimate the revision. Assume one per lost
         // entry, unless its payload shows otherwise.
         let mut revisions = last - self.store.applied.0;
-        for writes in unverified.filter_map(Writes::of) {
+        for writes in unverified.filter_map(EntryWrites::of) {
             revisions = revisions.saturating_sub(writes.keeps_revision.into());
-            self.doubt(self.keys_of(&writes));
+            self.mark_uncertain(self.keys_of(&writes));
         }
         self.store.kv.revision = self.store.kv.revision.saturating_add_unsigned(revisions);
         self.store.applied.0 = last;
@@ -181,8 +183,8 @@ impl Salvage {
     /// Applies the next log entry and tracks which keys it makes certain or uncertain.
     pub fn apply(&mut self, index: u64, term: u64, entry: EntryData<'_>) {
         let writes = match entry {
-            EntryData::Normal(data) => Writes::of(data).unwrap_or_default(),
-            EntryData::ConfChange(_) => Writes::default(),
+            EntryData::Normal(data) => EntryWrites::of(data).unwrap_or_default(),
+            EntryData::ConfChange(_) => EntryWrites::default(),
         };
         let (keys, is_exact) = (self.keys_of(&writes), self.report.losses.is_empty());
         if !is_exact {
@@ -190,16 +192,18 @@ impl Salvage {
         }
         match self.store.apply(index, term, entry) {
             Ok(_) if is_exact => {}
-            Ok(applied) if applied.result.is_err() || writes.is_conditional => self.doubt(keys),
+            Ok(applied) if applied.result.is_err() || writes.is_conditional => {
+                self.mark_uncertain(keys)
+            }
             Ok(_) => keys.iter().for_each(|key| _ = self.report.keys.remove(key)),
             Err(fatal) => {
-                self.lose(match fatal {
+                self.record_loss(match fatal {
                     Fatal::Unreadable { reason, .. } => {
                         format!("skipped log entry {index}, which needs a lost value: {reason}")
                     }
                     other => format!("skipped a log entry: {other}"),
                 });
-                self.doubt(keys);
+                self.mark_uncertain(keys);
                 self.store.applied = (index, term);
             }
         }
@@ -266,7 +270,7 @@ impl Salvage {
     }
 
     /// Returns the keys that `writes` may modify in the current state.
-    fn keys_of(&self, writes: &Writes) -> Vec<Vec<u8>> {
+    fn keys_of(&self, writes: &EntryWrites) -> Vec<Vec<u8>> {
         let reader = self.store.kv.reader();
         let deletes = writes.deletes.iter();
         let deleted = deletes.flat_map(|it| reader.keys(KeySpan::new(&it.key, &it.range_end)));
@@ -275,7 +279,7 @@ impl Salvage {
         put.chain(deleted).chain(revoked.iter().flat_map(|lease| lease.keys())).collect()
     }
 
-    fn doubt(&mut self, keys: Vec<Vec<u8>>) {
+    fn mark_uncertain(&mut self, keys: Vec<Vec<u8>>) {
         self.report.keys.extend(keys.into_iter().map(|key| (key, KeyLoss::Uncertain)));
     }
 

@@ -25,7 +25,7 @@ use crate::auth::Auth;
 use crate::membership::Membership;
 
 /// Interval, in log entries, at which the state hash is recorded for comparison.
-pub const STATE_POINT_EVERY: u64 = 64;
+pub const STATE_POINT_INTERVAL: u64 = 64;
 
 /// Odd, random-looking multipliers for `mix`.
 const FACTORS: [u64; 5] = [
@@ -66,7 +66,7 @@ impl KeySums {
 }
 
 /// The inputs to the state hash other than the keys.
-pub(crate) struct Rest<'a> {
+pub(crate) struct NonKeyState<'a> {
     pub(crate) revision: i64,
     pub(crate) leases: u64,
     pub(crate) alarms: &'a Alarms,
@@ -79,7 +79,7 @@ pub(crate) struct Rest<'a> {
 pub const STATE_HASH_VERSION: u32 = 2;
 
 /// Computes the state hash after the entry at `index`.
-pub(crate) fn point(index: u64, keys: KeySums, rest: &Rest<'_>) -> StatePoint {
+pub(crate) fn point(index: u64, keys: KeySums, rest: &NonKeyState<'_>) -> StatePoint {
     let add = |sum: u64, number: u64| sum.wrapping_add(number);
     let alarms = rest.alarms.of_kind(AlarmType::None as i32).into_iter();
     let alarms = alarms.map(|it| mix([it.member_id, it.alarm as u64, 0, 0, 0])).fold(0, add);
@@ -94,7 +94,7 @@ pub(crate) fn point(index: u64, keys: KeySums, rest: &Rest<'_>) -> StatePoint {
 }
 
 /// Returns the hash of a lease ID.
-pub(crate) fn lease_number(id: i64) -> u64 {
+pub(crate) fn lease_hash(id: i64) -> u64 {
     mix([id as u64, 0, 0, 0, 0])
 }
 

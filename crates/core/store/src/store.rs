@@ -22,8 +22,8 @@ use crate::auth::{Auth, AuthChange, AuthReply};
 use crate::cluster::{ClusterMetadata, V2Changes};
 use crate::kv::Kv;
 use crate::lease::{Lease, LeaseChange, Leases};
-use crate::membership::{BadChange, ClusterVersion, Member, Membership};
-use crate::state_hash::{self, Rest, StatePoint};
+use crate::membership::{ClusterVersion, MalformedConfChange, Member, Membership};
+use crate::state_hash::{self, NonKeyState, StatePoint};
 use crate::tally::Tally;
 use crate::v2::{V2Error, V2Outcome, V2Store};
 use crate::view::{CompactionHash, View};
@@ -63,7 +63,7 @@ pub struct Store {
 
 /// Disk usage of the segment files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SegmentUse {
+pub struct SegmentUsage {
     /// Number of segment files.
     pub files: usize,
     /// Total size of the files in bytes.
@@ -104,7 +104,7 @@ impl Applied {
 
     /// Builds the response; see [`PendingReply::make`].
     pub fn reply(&self) -> Result<EntryReply, Error> {
-        self.result.as_ref().map_err(|error| *error)?.make()
+        self.result.as_ref().map_err(|error| *error)?.build()
     }
 }
 
@@ -155,7 +155,7 @@ pub enum Fatal {
     },
     /// The request is unknown to, or unsupported by, this release.
     #[error("entry {index} contains an unsupported request: {what}")]
-    NotUnderstood {
+    Unsupported {
         /// Index of the entry.
         index: u64,
         /// A description of the request.
@@ -167,7 +167,7 @@ pub enum Fatal {
         /// Index of the entry.
         index: u64,
         /// The reason that the change is malformed.
-        reason: BadChange,
+        reason: MalformedConfChange,
     },
     /// The entry needs a stored value that is unreadable or corrupt on this member. The entry may
     /// have been partially applied.
@@ -309,7 +309,7 @@ impl Store {
     pub(crate) fn note_state_point(&mut self) {
         let (revision, leases) = (self.kv.revision, self.leases.sum());
         let (alarms, auth, membership) = (&self.alarms, &self.auth, self.cluster.membership());
-        let rest = Rest { revision, leases, alarms, auth, membership };
+        let rest = NonKeyState { revision, leases, alarms, auth, membership };
         self.state_point = Some(state_hash::point(self.applied.0, self.kv.sums, &rest));
     }
 
@@ -342,36 +342,36 @@ impl Store {
         listed.fold((0, 0), |(all, dead), listed| {
             // Dead bytes are reclaimed only when a segment is rewritten, which requires its live
             // fraction to fall below a threshold.
-            let is_spare = listed.is_mostly_dead();
-            let spare = if is_spare { listed.length - listed.live_bytes } else { 0 };
-            (all + listed.length, dead + spare)
+            let is_reclaimable = listed.is_mostly_dead();
+            let reclaimable = if is_reclaimable { listed.length - listed.live_bytes } else { 0 };
+            (all + listed.length, dead + reclaimable)
         })
     }
 
     /// Returns the disk usage of the segments that the latest checkpoint references.
-    pub fn segments(&self) -> SegmentUse {
+    pub fn segments(&self) -> SegmentUsage {
         let listed = &self.kv.history.segments().by_number;
         let (bytes, live_bytes) = listed.values().fold((0, 0), |(bytes, live), listed| {
             (bytes + listed.length, live + listed.live_bytes)
         });
-        SegmentUse { files: listed.len(), bytes, live_bytes }
+        SegmentUsage { files: listed.len(), bytes, live_bytes }
     }
 
     /// Returns the error message of a failed segment read, if any has occurred. Corrupt records are
     /// never served; other members still have intact copies.
-    pub fn damage(&self) -> Option<String> {
+    pub fn corruption(&self) -> Option<String> {
         let listed = &self.kv.history.segments().by_number;
         listed.values().find_map(|listed| listed.segment.first_error()).map(str::to_owned)
     }
 
     /// Returns whether the result of a checkpoint is still being installed.
-    pub fn is_placing(&self) -> bool {
+    pub fn is_installing_checkpoint(&self) -> bool {
         self.kv.history.is_installing()
     }
 
     /// Continues the installation started by [`Self::placed`] for up to `chunks` chunks of about
     /// 1,000 records each. Returns `true` if work remains. Has no effect on read results.
-    pub fn place(&mut self, chunks: usize) -> bool {
+    pub fn continue_install(&mut self, chunks: usize) -> bool {
         self.kv.history.install(chunks)
     }
 

@@ -21,7 +21,7 @@ use crate::lease::{Lease, Leases};
 use crate::membership::Membership;
 use crate::record;
 use crate::revision::Revision;
-use crate::state_hash::{self, KeySums, Rest, StatePoint};
+use crate::state_hash::{self, KeySums, NonKeyState, StatePoint};
 use crate::v2::V2View;
 
 mod hash;
@@ -86,7 +86,7 @@ impl View {
     pub fn state_point(&self) -> StatePoint {
         let Self { revision, alarms, auth, membership, .. } = self;
         let (revision, leases) = (*revision, self.leases.sum());
-        let rest = Rest { revision, leases, alarms, auth, membership };
+        let rest = NonKeyState { revision, leases, alarms, auth, membership };
         state_hash::point(self.applied.0, self.sums, &rest)
     }
 

@@ -230,7 +230,7 @@ impl<'a> Replay<'a> {
         let conf = self.store.view().conf();
         let written = self.store.checkpoint(conf).write(&OsFs, &dir).map_err(Error::local)?;
         self.store.install_checkpoint(written);
-        while self.store.place(1) {}
+        while self.store.continue_install(1) {}
         self.is_flushed = true;
         Ok(dir)
     }
@@ -250,7 +250,7 @@ impl<'a> Replay<'a> {
                 log::warn!("the v2 data of the backed-up server is not restored");
             }
             // A v2 store built from the replayed entries alone would be partial but look complete.
-            store.forget_v2();
+            store.clear_v2();
         }
         if !is_flushed {
             return Ok(store);

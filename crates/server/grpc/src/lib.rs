@@ -171,7 +171,7 @@ of_entry!(
 impl Services {
     /// Proposes a request and returns its response once this member has applied the entry.
     async fn propose<T: OfEntry>(&self, request: InternalRaftRequest) -> Reply<T> {
-        let reply = self.member.propose(request).await?.result?.make()?;
+        let reply = self.member.propose(request).await?.result?.build()?;
         let mut response = T::of(reply)?;
         self.member.fill(response.header());
         Ok(response)

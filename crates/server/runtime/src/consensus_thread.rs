@@ -301,7 +301,7 @@ impl ConsensusThread {
             self.parts.member.ticked();
             self.measure(now);
             self.tick_admission(now);
-            if let Some(what) = self.node.store().damage() {
+            if let Some(what) = self.node.store().corruption() {
                 self.parts.member.damage.report(what);
             }
             *next_tick += self.parts.tick;
@@ -581,7 +581,7 @@ impl Environment for ConsensusThread {
         // without it. With two voters they never can.
         let has_others = self.node.raft().conf().voters.len() > 2;
         let (fs, dir) = (self.parts.fs.as_ref(), &self.parts.data_dir);
-        match (fatal, self.node.store().damage()) {
+        match (fatal, self.node.store().corruption()) {
             (NodeFatal::Apply(_), Some(damage)) if has_others => begin_again(fs, dir, &damage),
             (NodeFatal::Apply(reason), _) => die("failed to apply an entry", &reason),
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other

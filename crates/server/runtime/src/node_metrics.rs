@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quoin_metrics::{APPLY_KINDS, Metrics};
 use quoin_node::{Backlog, TurnCounts};
-use quoin_store::{RequestKind, SegmentUse};
+use quoin_store::{RequestKind, SegmentUsage};
 
 const _: () = assert!(APPLY_KINDS == RequestKind::ALL.len());
 
@@ -43,7 +43,7 @@ pub(crate) fn record_turn(metrics: &Metrics, counts: TurnCounts, took: Duration)
 }
 
 /// Records the use of the segment files and the bytes that await a checkpoint.
-pub(crate) fn record_storage(metrics: &Metrics, segments: SegmentUse, backlog: Backlog) {
+pub(crate) fn record_storage(metrics: &Metrics, segments: SegmentUsage, backlog: Backlog) {
     let store = &metrics.store;
     store.segment_files.store(segments.files as u64, Ordering::Relaxed);
     store.segment_bytes.store(segments.bytes, Ordering::Relaxed);

@@ -14,7 +14,7 @@ pub fn data_of(entry: &Entry) -> Result<EntryData<'_>, Fatal> {
         EntryKind::ConfChange => Ok(EntryData::ConfChange(&entry.data)),
         EntryKind::ConfChangeV2 => {
             let what = "a joint configuration change, which etcd never proposes".to_owned();
-            Err(Fatal::NotUnderstood { index: entry.index.0, what })
+            Err(Fatal::Unsupported { index: entry.index.0, what })
         }
     }
 }

@@ -135,7 +135,7 @@ impl SalvageFixture {
 
     /// Runs salvage on a file system that fails every write, and round-trips the result through a
     /// database file.
-    fn salvage(&self) -> (Store, Report) {
+    fn salvage(&self) -> (Store, SalvageReport) {
         let fs = FaultFs::new(Arc::clone(&self.fs));
         let reads = [OpKind::Open, OpKind::List, OpKind::Read, OpKind::Len];
         let writes: Vec<_> = OpKind::ALL.into_iter().filter(|it| !reads.contains(it)).collect();
@@ -168,7 +168,7 @@ fn without(mut keys: Keys, names: &[&str]) -> Keys {
     keys
 }
 
-fn listed(report: &Report, loss: KeyLoss) -> Vec<&str> {
+fn listed(report: &SalvageReport, loss: KeyLoss) -> Vec<&str> {
     let keys = report.keys.iter().filter(|(_, it)| **it == loss);
     keys.map(|(key, _)| str::from_utf8(key).unwrap()).collect()
 }
@@ -177,7 +177,7 @@ fn listed(report: &Report, loss: KeyLoss) -> Vec<&str> {
 fn intact_member_keeps_its_history() {
     let member = SalvageFixture::new(false, 0);
     let (store, report) = member.salvage();
-    assert_eq!(report, Report::default());
+    assert_eq!(report, SalvageReport::default());
     assert_eq!(store.view().hash_kv(0), store_at(&member.entries, u64::MAX).view().hash_kv(0));
     assert_eq!(keys(&store)[&b"late"[..]], "swapped");
 }

@@ -102,7 +102,7 @@ impl Subject {
             self.machine.node.tick();
             let before = self.files();
             self.settle();
-            let busy = before != self.files() || self.store().is_placing();
+            let busy = before != self.files() || self.store().is_installing_checkpoint();
             quiet = if busy { 0 } else { quiet + 1 };
             if quiet > 600 {
                 return ticks + 1 - quiet;

@@ -49,7 +49,7 @@ impl KeyImporter {
         // Store hashes cover these bytes, so they are never re-encoded. etcd only writes the
         // canonical encoding, and all later reads rely on it.
         let pair = record::decode(bytes).ok_or("a record that is not canonical")?;
-        if !record::is_of(bytes, &pair, revision.main, tombstone) {
+        if !record::is_valid_for(bytes, &pair, revision.main, tombstone) {
             return Err("a record does not match its revision");
         }
         if revision <= self.last || revision.main == 0 {

@@ -208,7 +208,7 @@ fn records(
         let Some(pair) = record::decode(&bytes) else {
             return Err(content.corrupt("a record that is not canonical"));
         };
-        if !record::is_of(&bytes, &pair, revision.main, tombstone) {
+        if !record::is_valid_for(&bytes, &pair, revision.main, tombstone) {
             return Err(content.corrupt("a record that does not match its revision"));
         }
         let (created, version, lease) = (pair.create_revision, pair.version, pair.lease);

@@ -167,7 +167,7 @@ fn write(fs: &dyn FileSystem, store: &mut Store) -> Result<CheckpointId, Checkpo
     let written = checkpoint.write_paced(fs, Path::new(DIR), &OPTIONS, &mut |_| ())?;
     let id = written.id;
     store.install_checkpoint(written);
-    while store.place(1) {}
+    while store.continue_install(1) {}
     Ok(id)
 }
 

@@ -290,7 +290,7 @@ pub(crate) fn check_record(
             (bytes, fits)
         }
         SegmentFormat::Database { .. } => {
-            let fits = |pair| record::is_of(stored, &pair, revision.main, tombstone);
+            let fits = |pair| record::is_valid_for(stored, &pair, revision.main, tombstone);
             (stored.clone(), record::decode(stored).is_some_and(fits))
         }
     };

@@ -117,7 +117,7 @@ impl History {
                 });
                 // Copy the bytes, or a few live records would keep their large shared blocks
                 // allocated.
-                let slots: Slots = record::copied(records).map(OnceLock::from).collect();
+                let slots: Slots = record::copy_to_new_block(records).map(OnceLock::from).collect();
                 Chunk { first, len: slots.len(), records: Records::Unflushed(slots) }
             }
             Records::Flushed { .. } => {

@@ -3,11 +3,11 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{BadChange, Member};
+use super::{MalformedConfChange, Member};
 
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
-struct Row {
+struct MemberJsonRow {
     id: u64,
     #[serde(rename = "peerURLs")]
     peer_urls: Option<Vec<String>>,
@@ -38,10 +38,10 @@ struct Attributes {
 }
 
 /// Parses a member. Also returns whether `isPromote` is set.
-pub(crate) fn read_member(json: &[u8]) -> Result<(Member, bool), BadChange> {
-    let row: Row =
-        serde_json::from_slice(json).map_err(|error| BadChange::Context(error.to_string()))?;
-    let Row { id, peer_urls, is_learner, name, client_urls, is_promote, .. } = row;
+pub(crate) fn read_member(json: &[u8]) -> Result<(Member, bool), MalformedConfChange> {
+    let row: MemberJsonRow = serde_json::from_slice(json)
+        .map_err(|error| MalformedConfChange::Context(error.to_string()))?;
+    let MemberJsonRow { id, peer_urls, is_learner, name, client_urls, is_promote, .. } = row;
     // Go treats `null` as an empty list.
     let peer_urls = peer_urls.unwrap_or_default();
     let member = Member { id, peer_urls, is_learner, name, client_urls };
@@ -50,7 +50,7 @@ pub(crate) fn read_member(json: &[u8]) -> Result<(Member, bool), BadChange> {
 
 /// Returns true if the proposer marked a new learner as within its limit.
 pub(super) fn is_limit_checked(json: &[u8]) -> bool {
-    serde_json::from_slice::<Row>(json).is_ok_and(|row| row.limit_checked)
+    serde_json::from_slice::<MemberJsonRow>(json).is_ok_and(|row| row.limit_checked)
 }
 
 /// Encodes a member as JSON.
@@ -62,7 +62,8 @@ pub(super) fn write_member(
     let Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
     // Go writes `null` for a nil slice, as in the change that promotes a learner.
     let peer_urls = Some(peer_urls).filter(|urls| !urls.is_empty());
-    let row = Row { id, peer_urls, is_learner, name, client_urls, is_promote, limit_checked };
+    let row =
+        MemberJsonRow { id, peer_urls, is_learner, name, client_urls, is_promote, limit_checked };
     serde_json::to_string(&row).expect("a member has only strings, numbers and lists")
 }
 

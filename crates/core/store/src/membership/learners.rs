@@ -15,7 +15,7 @@
 //!
 //! Invariant: a deferred learner is not a member, and is invisible to clients and to Raft.
 
-use super::{Change, Member, Membership};
+use super::{Member, Membership, MembershipChange};
 
 /// The learner limit for unmarked entries: etcd's default, and the fixed limit of etcd 3.4.
 pub const DEFAULT_MAX_LEARNERS: usize = 1;
@@ -57,21 +57,24 @@ impl Membership {
 
     /// Admits the deferred learner that `change` promotes or removes. Returns that learner and the
     /// IDs of the members evicted because they shared a peer URL with it.
-    pub(crate) fn admit_deferred(&mut self, change: &Change) -> Option<(Member, Vec<u64>)> {
+    pub(crate) fn admit_deferred(
+        &mut self,
+        change: &MembershipChange,
+    ) -> Option<(Member, Vec<u64>)> {
         let id = match change {
-            Change::Promote { id } | Change::Remove { id } => *id,
+            MembershipChange::Promote { id } | MembershipChange::Remove { id } => *id,
             // Do not admit on an update: Raft ignores updates, so it would not add the learner.
-            Change::Update { id, peer_urls } => {
+            MembershipChange::Update { id, peer_urls } => {
                 self.deferred_mut(*id)?.peer_urls.clone_from(peer_urls);
                 return None;
             }
-            Change::Add { .. } => return None,
+            MembershipChange::Add { .. } => return None,
         };
         let position = self.deferred.iter().position(|learner| learner.id == id)?;
         let learner = self.deferred.remove(position);
         let unstarted = self.members().filter(|member| member.name.is_empty());
-        let rivals = unstarted.filter(|member| shares_url(member, &learner.peer_urls));
-        let evicted: Vec<u64> = rivals.map(|member| member.id).collect();
+        let conflicting = unstarted.filter(|member| shares_url(member, &learner.peer_urls));
+        let evicted: Vec<u64> = conflicting.map(|member| member.id).collect();
         for id in &evicted {
             self.members.remove(id);
             self.removed.insert(*id);

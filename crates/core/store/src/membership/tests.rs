@@ -2,15 +2,21 @@ use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 
-use super::{BadChange, Change, ClusterVersion, Member, Membership, cluster_id, member_id};
+use super::{
+    ClusterVersion, MalformedConfChange, Member, Membership, MembershipChange, cluster_id,
+    member_id,
+};
 
 const ADD: ConfChangeType = ConfChangeType::ConfChangeAddNode;
 const ADD_LEARNER: ConfChangeType = ConfChangeType::ConfChangeAddLearnerNode;
 const REMOVE: ConfChangeType = ConfChangeType::ConfChangeRemoveNode;
 const UPDATE: ConfChangeType = ConfChangeType::ConfChangeUpdateNode;
 
-fn apply(membership: &mut Membership, change: &ConfChange) -> Result<Result<(), Error>, BadChange> {
-    let change = Change::read(change)?;
+fn apply(
+    membership: &mut Membership,
+    change: &ConfChange,
+) -> Result<Result<(), Error>, MalformedConfChange> {
+    let change = MembershipChange::read(change)?;
     membership.admit_deferred(&change);
     Ok(membership.apply(&change))
 }
@@ -45,7 +51,7 @@ fn remove(id: u64) -> ConfChange {
 }
 
 /// Builds a membership from `changes`, asserting that each is accepted.
-fn grown(changes: &[ConfChange]) -> Membership {
+fn membership_after(changes: &[ConfChange]) -> Membership {
     let mut membership = Membership::default();
     for change in changes {
         assert_eq!(apply(&mut membership, change), Ok(Ok(())), "{change:?}");
@@ -53,7 +59,7 @@ fn grown(changes: &[ConfChange]) -> Membership {
     membership
 }
 
-fn check_refused(membership: &Membership, change: &ConfChange, expected: Error) {
+fn assert_rejected(membership: &Membership, change: &ConfChange, expected: Error) {
     let mut after = membership.clone();
     assert_eq!(apply(&mut after, change), Ok(Err(expected)));
     after.deferred.clear();
@@ -108,13 +114,13 @@ fn member_json_matches_go_encoding() {
 #[test]
 fn member_json_accepts_nulls_and_unknown_fields() {
     let json = r#"{"id":5,"peerURLs":["http://a:1"],"name":null,"clientURLs":null,"later":[1]}"#;
-    let grown = grown(&[change(ADD, 5, json.to_owned())]);
-    assert_eq!(grown.member(5), Some(&member(5, "http://a:1")));
+    let membership_after = membership_after(&[change(ADD, 5, json.to_owned())]);
+    assert_eq!(membership_after.member(5), Some(&member(5, "http://a:1")));
 }
 
 #[test]
 fn add_promote_update_and_remove_are_applied() {
-    let mut membership = grown(&[
+    let mut membership = membership_after(&[
         add(&member(1, "http://a:1")),
         add(&learner(2, "http://b:1")),
         promote(2),
@@ -133,13 +139,13 @@ fn add_promote_update_and_remove_are_applied() {
 
 #[test]
 fn invalid_changes_are_rejected() {
-    let membership = grown(&[
+    let membership = membership_after(&[
         add(&member(1, "http://a:1")),
         add(&learner(2, "http://b:1")),
         add(&member(3, "http://c:1")),
         remove(3),
     ]);
-    let refused = |change, error| check_refused(&membership, &change, error);
+    let refused = |change, error| assert_rejected(&membership, &change, error);
     refused(add(&member(1, "http://d:1")), Error::MemberExists);
     refused(add(&member(3, "http://d:1")), Error::MemberNotFound);
     refused(add(&member(4, "http://b:1")), Error::PeerUrlExists);
@@ -156,7 +162,8 @@ fn invalid_changes_are_rejected() {
 
 #[test]
 fn proposer_enforces_its_own_learner_limit() {
-    let mut membership = grown(&[add(&member(1, "http://a:1")), add(&learner(2, "http://b:1"))]);
+    let mut membership =
+        membership_after(&[add(&member(1, "http://a:1")), add(&learner(2, "http://b:1"))]);
     let new = learner(3, "http://c:1");
     assert_eq!(membership.validate_learner(&new, 1), Err(Error::TooManyLearners));
     assert_eq!(membership.validate_learner(&new, 2), Ok(()));
@@ -169,7 +176,8 @@ fn proposer_enforces_its_own_learner_limit() {
 /// An etcd member proposes a second learner. The entry does not show whether etcd accepted it.
 #[test]
 fn deferred_learner_is_admitted_by_a_later_entry() {
-    let mut deferred = grown(&[add(&member(1, "http://a:1")), add(&learner(2, "http://b:1"))]);
+    let mut deferred =
+        membership_after(&[add(&member(1, "http://a:1")), add(&learner(2, "http://b:1"))]);
     let new = learner(3, "http://c:1");
     assert_eq!(apply(&mut deferred, &add(&new)), Ok(Err(Error::TooManyLearners)));
     assert_eq!((deferred.member(3), deferred.deferred_learners()), (None, &[new.clone()][..]));
@@ -192,13 +200,13 @@ fn deferred_learner_is_admitted_by_a_later_entry() {
 
 #[test]
 fn malformed_changes_are_fatal() {
-    let mut membership = grown(&[add(&member(1, "http://a:1"))]);
+    let mut membership = membership_after(&[add(&member(1, "http://a:1"))]);
     let mut apply = |change: ConfChange| apply(&mut membership, &change).unwrap_err();
-    assert!(matches!(apply(change(ADD, 2, "{".to_owned())), BadChange::Context(_)));
-    let other = BadChange::OtherMember { change: 2, described: 5 };
+    assert!(matches!(apply(change(ADD, 2, "{".to_owned())), MalformedConfChange::Context(_)));
+    let other = MalformedConfChange::MemberIdMismatch { change: 2, described: 5 };
     assert_eq!(apply(change(ADD, 2, member(5, "http://b:1").to_json(None))), other);
     let kind = ConfChange { r#type: 9, ..remove(1) };
-    assert_eq!(apply(kind), BadChange::Kind(9));
+    assert_eq!(apply(kind), MalformedConfChange::Kind(9));
 }
 
 #[test]

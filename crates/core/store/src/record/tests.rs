@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use prost::Message;
 use quoin_api::mvccpb::KeyValue;
 
-use super::{Record, RecordEncoder, copied, decode, encode, key};
+use super::{Record, RecordEncoder, copy_to_new_block, decode, encode, key};
 
 fn pair(key: &[u8], value: &[u8], numbers: [i64; 4]) -> KeyValue {
     let [create_revision, mod_revision, version, lease] = numbers;
@@ -40,7 +40,7 @@ fn copied_records_release_their_shared_block() {
     };
     let records: Vec<Record> = lengths.into_iter().map(record).collect();
     assert!(!records[0].bytes.is_unique(), "short records share a block");
-    let copies: Vec<Record> = copied(records.iter().skip(2)).collect();
+    let copies: Vec<Record> = copy_to_new_block(records.iter().skip(2)).collect();
     assert_eq!(copies, records[2..]);
     let [short, long] = &copies[..] else { unreachable!("two records were copied") };
     assert!(short.bytes.is_unique(), "the copy is the only record in its block");

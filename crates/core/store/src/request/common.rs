@@ -39,13 +39,13 @@ pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
     let (mut request, mut header) = (None, None);
     while !fields.is_at_end() {
         let (tag, value) = (fields.number()?, fields.bytes()?);
-        let place = match tag {
+        let slot = match tag {
             PUT | TXN => &mut request,
             HEADER => &mut header,
             _ => return None,
         };
         // Fall back on a repeated message field, which prost would merge.
-        if place.replace((tag, value)).is_some() {
+        if slot.replace((tag, value)).is_some() {
             return None;
         }
     }
@@ -193,12 +193,12 @@ fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
 /// Returns whether applying the entry may read stored values. Runs for every proposal, so it only
 /// scans tags and does not allocate. Returns `true` for any entry that it cannot parse.
 pub(crate) fn may_read_values(entry: &Bytes) -> bool {
-    find_read(entry, 0..entry.len(), Part::Envelope).unwrap_or(true)
+    find_read(entry, 0..entry.len(), MessageKind::Envelope).unwrap_or(true)
 }
 
 /// The protobuf message types that [`may_read_values`] descends into.
 #[derive(Clone, Copy)]
-enum Part {
+enum MessageKind {
     Envelope,
     Txn,
     Compare,
@@ -206,24 +206,32 @@ enum Part {
     Put,
 }
 
-fn find_read(entry: &Bytes, range: Range<usize>, part: Part) -> Option<bool> {
+fn find_read(entry: &Bytes, range: Range<usize>, part: MessageKind) -> Option<bool> {
     let mut fields = Fields::of(entry, range);
     while !fields.is_at_end() {
         let tag = fields.number()?;
         let reads = match (tag & 7, part, tag >> 3) {
-            (NUMBER, Part::Compare, 2) => fields.number()? as i32 == CompareTarget::Value as i32,
-            // `ignore_value`.
-            (NUMBER, Part::Put, 5) => fields.number()? != 0,
-            (NUMBER, ..) => fields.number().map(|_| false)?,
-            (BYTES, Part::Envelope, 4) | (BYTES, Part::Operation, 2) => {
-                find_read(entry, fields.bytes()?, Part::Put)?
+            (NUMBER, MessageKind::Compare, 2) => {
+                fields.number()? as i32 == CompareTarget::Value as i32
             }
-            (BYTES, Part::Envelope, 6) => find_read(entry, fields.bytes()?, Part::Txn)?,
-            (BYTES, Part::Txn, 1) => find_read(entry, fields.bytes()?, Part::Compare)?,
-            (BYTES, Part::Txn, 2 | 3) => find_read(entry, fields.bytes()?, Part::Operation)?,
+            // `ignore_value`.
+            (NUMBER, MessageKind::Put, 5) => fields.number()? != 0,
+            (NUMBER, ..) => fields.number().map(|_| false)?,
+            (BYTES, MessageKind::Envelope, 4) | (BYTES, MessageKind::Operation, 2) => {
+                find_read(entry, fields.bytes()?, MessageKind::Put)?
+            }
+            (BYTES, MessageKind::Envelope, 6) => {
+                find_read(entry, fields.bytes()?, MessageKind::Txn)?
+            }
+            (BYTES, MessageKind::Txn, 1) => {
+                find_read(entry, fields.bytes()?, MessageKind::Compare)?
+            }
+            (BYTES, MessageKind::Txn, 2 | 3) => {
+                find_read(entry, fields.bytes()?, MessageKind::Operation)?
+            }
             // Assume that a nested transaction reads. The full decoder then handles it, with a
             // depth limit.
-            (BYTES, Part::Operation, 4) => true,
+            (BYTES, MessageKind::Operation, 4) => true,
             (BYTES, ..) => fields.bytes().map(|_| false)?,
             _ => return None,
         };

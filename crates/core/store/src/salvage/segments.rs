@@ -21,8 +21,8 @@ use crate::store::Store;
 
 /// The result of scanning all segments for intact records.
 #[derive(Default)]
-struct Records {
-    newest: BTreeMap<Vec<u8>, Newest>,
+struct ScannedRecords {
+    newest: BTreeMap<Vec<u8>, NewestRecord>,
     /// Sorted main revisions that have an intact record.
     revisions: Vec<i64>,
     /// Numbers of the segments that contain corrupt bytes.
@@ -30,7 +30,7 @@ struct Records {
 }
 
 /// The metadata and location of a key's newest intact record.
-struct Newest {
+struct NewestRecord {
     state: KeyMetadata,
     segment: Arc<Segment>,
     offset: u32,
@@ -41,7 +41,7 @@ impl Salvage {
     /// Loads the users, leases, members and revision from the header of a corrupt checkpoint,
     /// without the keys. Returns `None` if the header is unreadable too.
     #[must_use]
-    pub fn head_of(fs: &dyn FileSystem, checkpoint: &Path) -> Option<Store> {
+    pub fn load_header(fs: &dyn FileSystem, checkpoint: &Path) -> Option<Store> {
         checkpoint::load_head(fs, checkpoint).ok()
     }
 
@@ -51,7 +51,7 @@ impl Salvage {
     ///
     /// # Errors
     /// Fails if a file is unreadable for a reason other than corruption.
-    pub fn of_segments(
+    pub fn from_segments(
         fs: &dyn FileSystem,
         dir: &Path,
         index: u64,
@@ -60,7 +60,7 @@ impl Salvage {
     ) -> Result<Option<Self>, CheckpointError> {
         // An interrupted checkpoint may have left records of later entries.
         let known = (index > 0 && rest.applied.0 == index).then(|| rest.revision());
-        let mut records = Records::read(fs, dir, known.unwrap_or(i64::MAX))?;
+        let mut records = ScannedRecords::read(fs, dir, known.unwrap_or(i64::MAX))?;
         let Some(&last) = records.revisions.last() else { return Ok(None) };
         let revision = last.max(rest.revision());
         let has_record = |main: &i64| records.revisions.binary_search(main).is_ok();
@@ -70,17 +70,19 @@ impl Salvage {
             false => revision,
         };
         let mut salvage = Self::new(rest);
-        salvage.lose("no checkpoint is intact; the keys were rebuilt from the segments".to_owned());
+        salvage.record_loss(
+            "no checkpoint is intact; the keys were rebuilt from the segments".to_owned(),
+        );
         for number in records.corrupt.drain(..) {
             let path = segment::path(dir, number);
-            salvage.lose(format!("{} has corrupt records of unknown keys", path.display()));
+            salvage.record_loss(format!("{} has corrupt records of unknown keys", path.display()));
         }
         salvage.replace_keys(records, revision, certain_after);
         salvage.store.applied = (index, term);
         Ok(Some(salvage))
     }
 
-    fn replace_keys(&mut self, records: Records, revision: i64, certain_after: i64) {
+    fn replace_keys(&mut self, records: ScannedRecords, revision: i64, certain_after: i64) {
         // Keep the leases, but detach their keys.
         let leases = std::mem::take(&mut self.store.leases);
         for lease in leases.iter_from(i64::MIN) {
@@ -89,7 +91,7 @@ impl Salvage {
         let (mut index, mut locations) = (IndexBuilder::new(), ChunkSorter::default());
         // Segments from a different history could assign one revision to two keys.
         let mut taken = std::collections::BTreeSet::new();
-        for (key, Newest { state, segment, offset, length }) in records.newest {
+        for (key, NewestRecord { state, segment, offset, length }) in records.newest {
             let KeyMetadata { modified: revision, tombstone, created, version, lease } = state;
             if tombstone {
                 continue;
@@ -115,7 +117,7 @@ impl Salvage {
     }
 }
 
-impl Records {
+impl ScannedRecords {
     fn read(fs: &dyn FileSystem, dir: &Path, revision_max: i64) -> Result<Self, CheckpointError> {
         let names = fs.list(dir).map_err(|source| CheckpointError::Io { path: dir.into(), source });
         let mut records = Self::default();
@@ -133,7 +135,8 @@ impl Records {
                     let (created, version, lease) =
                         (pair.create_revision, pair.version, pair.lease);
                     let state = KeyMetadata { modified, tombstone, created, version, lease };
-                    let newest = Newest { state, segment: Arc::clone(&segment), offset, length };
+                    let newest =
+                        NewestRecord { state, segment: Arc::clone(&segment), offset, length };
                     records.newest.insert(pair.key.to_vec(), newest);
                 }
             });

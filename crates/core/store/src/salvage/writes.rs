@@ -7,7 +7,7 @@ use quoin_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutReques
 
 /// The writes of a log entry, from all branches of its transactions.
 #[derive(Default)]
-pub(super) struct Writes {
+pub(super) struct EntryWrites {
     pub(super) puts: Vec<PutRequest>,
     pub(super) deletes: Vec<DeleteRangeRequest>,
     pub(super) revoked: Option<i64>,
@@ -17,7 +17,7 @@ pub(super) struct Writes {
     pub(super) keeps_revision: bool,
 }
 
-impl Writes {
+impl EntryWrites {
     /// Extracts the writes of `entry`. Returns `None` if it does not decode as a v3 request.
     pub(super) fn of(entry: &Bytes) -> Option<Self> {
         let request = InternalRaftRequest::decode(entry.clone()).ok()?;

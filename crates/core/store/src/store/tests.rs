@@ -485,25 +485,25 @@ fn hostile_entry() -> impl Strategy<Value = Vec<u8>> {
         Just(revoke_request(3)),
         Just(alarm_request(1, 5, AlarmType::Nospace)),
     ];
-    let damage = vec((any::<prop::sample::Index>(), any::<u8>()), 0..3);
-    let damaged = (valid, damage).prop_map(|(request, damage)| {
+    let corruption = vec((any::<prop::sample::Index>(), any::<u8>()), 0..3);
+    let corrupted = (valid, corruption).prop_map(|(request, corruption)| {
         let mut entry = request.encode_to_vec();
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             let at = at.index(entry.len());
             entry[at] = byte;
         }
         entry
     });
-    prop_oneof![4 => damaged, 1 => vec(any::<u8>(), 0..60)]
+    prop_oneof![4 => corrupted, 1 => vec(any::<u8>(), 0..60)]
 }
 
 /// Formats the result of applying an entry, excluding the response.
-fn did(outcome: &Result<Applied, Fatal>) -> String {
-    let did = outcome.as_ref().map(|applied| {
+fn summary(outcome: &Result<Applied, Fatal>) -> String {
+    let summary = outcome.as_ref().map(|applied| {
         let Applied { request_id, result, conf_change, lease_change, .. } = applied;
         (request_id, result.as_ref().map(|_| ()), conf_change, lease_change)
     });
-    format!("{did:?}")
+    format!("{summary:?}")
 }
 
 proptest! {
@@ -524,7 +524,7 @@ proptest! {
             let outcome = left.apply(index, 1, data);
             // A client waits on only one of the members, which must not affect the result.
             let awaited = right.apply_for(index, 1, data, |_| true);
-            prop_assert_eq!(did(&outcome), did(&awaited));
+            prop_assert_eq!(summary(&outcome), summary(&awaited));
             if outcome.is_err() {
                 prop_assert_eq!(before, (left.applied(), left.view().hash_kv(0)));
             }

@@ -181,7 +181,11 @@ pub(super) fn restored(snapshot: &[u8], members: &[Member]) -> Result<Store, Vio
     let (disk, path) = (MemFs::new(), Path::new("snapshot.db"));
     disk.create(path).and_then(|file| file.write_at(snapshot, 0)).map_err(unexpected)?;
     let import = DbImport::read(&disk, path).map_err(unexpected)?;
-    Ok(import.into_loaded_with_v2(1).map_err(unexpected)?.store.refound_with_v2(members.to_vec()))
+    Ok(import
+        .into_loaded_with_v2(1)
+        .map_err(unexpected)?
+        .store
+        .into_new_cluster_with_v2(members.to_vec()))
 }
 
 fn apply(store: &mut Store, entry: &Entry) -> Checked {

@@ -102,7 +102,7 @@ impl LargeRead for LargeReply {
     }
 
     fn make(&self) -> Result<(EntryReply, usize), Error> {
-        let reply = self.0.make()?;
+        let reply = self.0.build()?;
         let bytes = reply_bytes(&reply);
         Ok((reply, bytes))
     }

@@ -72,7 +72,7 @@ impl CompletedWrite {
             Err(error) => return Progress::Done(write.end(services, Err(error.into()))),
         };
         let mut bound = INLINE;
-        match pending.make_within(&mut bound) {
+        match pending.build_within(&mut bound) {
             Ok(Some(reply)) => {
                 let response = response_of(reply).map(Answer::from);
                 Progress::Done(write.end(services, response))

@@ -112,7 +112,7 @@ impl Restore {
         let store = self.load(fs.as_ref())?;
         info!("read snapshot; later revisions are not restored",
             "revision" => store.revision(), "has-v2-keys" => store.view().v2().is_used());
-        let mut store = store.refound_with_v2(self.member.cluster.members.clone());
+        let mut store = store.into_new_cluster_with_v2(self.member.cluster.members.clone());
         if self.bump > 0 {
             let moved = store.skip_revisions(self.bump);
             let revision = moved.map_err(|_| {

@@ -99,7 +99,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     let token = format!("{} {point}", flags.text("initial-cluster-token"));
     let cluster = members[0].cluster(&token).map_err(Exit::failure)?;
     let has_others = cluster.members.len() > members.len();
-    let mut store = store.refound_with_v2(cluster.members);
+    let mut store = store.into_new_cluster_with_v2(cluster.members);
     if bump > 0 {
         let too_far = |_| Exit::failure(format!("cannot bump the revision by {bump}"));
         store.skip_revisions(bump).map_err(too_far)?;

@@ -16,7 +16,7 @@ use quoin_cli::output;
 use quoin_gocompat::quote;
 use quoin_node::DataDir;
 use quoin_node::export::ExportDirError;
-use quoin_node::salvage::{KeyLoss, Report, Salvaged, salvage};
+use quoin_node::salvage::{KeyLoss, SalvageReport, Salvaged, salvage};
 use quoin_store::{DbExport, Store};
 use quoin_vfs::{FileSystem, Lock};
 use quoin_wal::{Wal, WalError};
@@ -106,7 +106,7 @@ fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Option<Arc<dyn Lock>>, Export
     }
 }
 
-fn describe(report: &Report, store: &Store) -> String {
+fn describe(report: &SalvageReport, store: &Store) -> String {
     let mut lines: Vec<String> = report.notes.iter().map(|it| format!("note: {it}")).collect();
     lines.extend(report.losses.iter().map(|it| format!("loss: {it}")));
     let mut list = |wanted: KeyLoss, name: &str| {

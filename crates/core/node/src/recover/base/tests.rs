@@ -135,7 +135,7 @@ fn restore(keys: &[&str]) -> MemFs {
     for (index, key) in (1..).zip(keys) {
         store.apply(index, 1, quoin_store::EntryData::Normal(&put(key))).unwrap();
     }
-    restored::write_store(&fs, &dir(), &mut store.refound(vec![member(1)])).unwrap();
+    restored::write_store(&fs, &dir(), &mut store.into_new_cluster(vec![member(1)])).unwrap();
     restored::write_log(&shared(&fs), &dir(), &OPTIONS, METADATA, &[member(1)]).unwrap();
     fs
 }

@@ -152,7 +152,7 @@ fn outcome(victim: &Victim, fs: &MemFs, what: &str) -> Outcome {
     let store = subject.node().store();
     if led.is_err() {
         assert!(
-            store.damage().is_some(),
+            store.corruption().is_some(),
             "{what}: the member stopped without reporting corruption"
         );
         return Outcome::Rebuilt;
@@ -163,7 +163,7 @@ fn outcome(victim: &Victim, fs: &MemFs, what: &str) -> Outcome {
             Outcome::Harmless
         }
         Err(_) => {
-            assert!(store.damage().is_some(), "{what}: the corruption is not reported");
+            assert!(store.corruption().is_some(), "{what}: the corruption is not reported");
             Outcome::Rebuilt
         }
     }

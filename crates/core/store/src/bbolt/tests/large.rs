@@ -161,7 +161,7 @@ fn import_keeps_values_on_disk_until_checkpointed() {
     assert!(longest <= BUDGET, "{longest} bytes were read at once");
     fs.remove(path()).unwrap();
     loaded.store.install_checkpoint(written);
-    while loaded.store.place(1) {}
+    while loaded.store.continue_install(1) {}
     assert!(resident_bytes(&loaded.store) <= BUDGET);
     assert!(loaded.store.segments().files > 10);
     let newest = Checkpoint::load_newest(&fs, dir()).unwrap().unwrap().store;

@@ -117,7 +117,7 @@ fn chunks_compacted_during_a_write_are_cached() {
         compact_all(&mut store);
         let expected = store.view();
         store.install_checkpoint(checkpoint.write(&fs, Path::new(DIR)).unwrap());
-        while store.place(1) {}
+        while store.continue_install(1) {}
         let chunks = chunks(&store);
         assert!(chunks.len() >= 2 && chunks.iter().all(|(_, packed)| packed.is_some() == hot));
         check_same(&store.view(), &expected);

@@ -15,7 +15,7 @@ const VALUE: &[u8] = b"the value of the victim";
 fn flush(fs: &MemFs, store: &mut Store) {
     let written = store.checkpoint(conf()).write(fs, Path::new(DIR)).unwrap();
     store.install_checkpoint(written);
-    while store.place(1) {}
+    while store.continue_install(1) {}
 }
 
 /// Returns a store with 101 keys in one segment, where the value of `victim` has a flipped bit.
@@ -119,7 +119,7 @@ fn corrupt_record_stays_in_its_segment_until_compacted() {
     compact_all(&mut store);
     flush(&fs, &mut store);
     assert!(!fs.exists(&segment::path(Path::new(DIR), 0)).unwrap());
-    assert_eq!(store.damage(), None);
+    assert_eq!(store.corruption(), None);
 }
 
 #[test]

@@ -173,7 +173,7 @@ fn mostly_dead_segments_are_removed() {
         let checkpoint = store.checkpoint(conf());
         let written = checkpoint.write_paced(&fs, Path::new(DIR), &options, &mut |_| ());
         store.install_checkpoint(written.unwrap());
-        while store.place(1) {}
+        while store.continue_install(1) {}
     };
     put(&mut store, "long", b"", 0);
     let fill = |store: &mut Store, value: &[u8]| {
@@ -213,7 +213,7 @@ fn rewritten_segments_are_closed() {
     let mut store = store_with_overwritten_keys(&fs);
     let first = segments(&fs)[0];
     write_and_start_install(&fs, &mut store);
-    while store.place(1) {}
+    while store.continue_install(1) {}
     assert!(!segments(&fs).contains(&first), "the segment was rewritten");
     assert_eq!(open_segments(&store), segments(&fs), "no unlinked segment is open");
 }
@@ -225,7 +225,7 @@ fn checkpoint_can_be_taken_during_an_install() {
     let fs = new_fs();
     let mut store = store_with_overwritten_keys(&fs);
     write_and_start_install(&fs, &mut store);
-    assert!(store.place(1), "chunks are left");
+    assert!(store.continue_install(1), "chunks are left");
     write(&fs, &mut store).unwrap();
     check_same(&load_newest(&fs).unwrap().unwrap().store.view(), &store.view());
     assert_eq!(open_segments(&store), segments(&fs));
@@ -237,7 +237,7 @@ fn store_with_overwritten_keys(fs: &MemFs) -> Store {
     let mut store = Store::new();
     (0..3000).for_each(|n| put(&mut store, &format!("key{n}"), b"v", 0));
     write_and_start_install(fs, &mut store);
-    while store.place(1) {}
+    while store.continue_install(1) {}
     (0..3000).filter(|n| n % 9 < 2).for_each(|n| put(&mut store, &format!("key{n}"), b"w", 0));
     let revision = store.view().revision();
     compact(&mut store, revision);
@@ -264,7 +264,7 @@ fn short_segments_are_merged() {
         put(&mut store, &format!("key{n}"), b"v", 0);
         let written = store.checkpoint(conf()).write(&fs, Path::new(DIR)).unwrap();
         store.install_checkpoint(written);
-        while store.place(1) {}
+        while store.continue_install(1) {}
         assert!(segments(&fs).len() <= 10, "{:?}", segments(&fs));
     }
     check_same(&load_newest(&fs).unwrap().unwrap().store.view(), &store.view());
@@ -287,7 +287,7 @@ fn checkpoint_installs_after_later_writes_and_compaction() {
     let written = checkpoint.write(&fs, Path::new(DIR)).unwrap();
     let unflushed = store.unflushed_bytes();
     store.install_checkpoint(written);
-    while store.place(1) {}
+    while store.continue_install(1) {}
     assert!(store.unflushed_bytes() < unflushed);
     store.set_memory_budget(0);
     let expected = store.view();
@@ -305,7 +305,7 @@ fn checkpoint_of_a_replaced_store_is_ignored() {
     let mut other = full_store();
     let unflushed = other.unflushed_bytes();
     other.install_checkpoint(written);
-    assert!(!other.place(1));
+    assert!(!other.continue_install(1));
     assert_eq!(other.unflushed_bytes(), unflushed);
 }
 
@@ -488,7 +488,7 @@ fn adjacent_records_are_read_together() {
     let counting = FaultFs::new(Arc::new(fs));
     let written = store.checkpoint(conf()).write(&counting, Path::new(DIR)).unwrap();
     store.install_checkpoint(written);
-    while store.place(1) {}
+    while store.continue_install(1) {}
     store.set_memory_budget(0);
     let reads = |store: &Store, range: &RangeRequest| {
         counting.count_only(&[OpKind::Read]);
@@ -517,7 +517,7 @@ fn range_reads_only_the_returned_values() {
     let counting = FaultFs::new(Arc::new(new_fs()));
     let written = store.checkpoint(conf()).write(&counting, Path::new(DIR)).unwrap();
     store.install_checkpoint(written);
-    while store.place(1) {}
+    while store.continue_install(1) {}
     store.set_memory_budget(0);
     let view = store.view();
     let all = RangeRequest { limit: 1, ..everything() };
@@ -564,7 +564,7 @@ fn apply_reads_no_records_for_a_reply() {
     let counting = FaultFs::new(Arc::new(new_fs()));
     let written = store.checkpoint(conf()).write(&counting, Path::new(DIR)).unwrap();
     store.install_checkpoint(written);
-    while store.place(1) {}
+    while store.continue_install(1) {}
     store.set_memory_budget(0);
     let before = store.view().range(&everything()).unwrap();
     let operation = |request| RequestOp { request: Some(request) };
@@ -612,7 +612,7 @@ fn apply_reads_no_records_for_a_reply() {
     let bytes = pending[0].result.as_ref().unwrap().bytes().unwrap();
     assert!(bytes > 13 * 500 * 200, "all parts of a reply are counted together: {bytes}");
     let mut bound = ReadBudget { keys: 100_000, bytes: 1 << 20 };
-    let made = pending[0].result.as_ref().unwrap().make_within(&mut bound);
+    let made = pending[0].result.as_ref().unwrap().build_within(&mut bound);
     assert_eq!(made, Ok(None), "thirteen ranges of a hundred kilobytes are over a megabyte");
 }
 
@@ -662,7 +662,7 @@ fn compaction_reads_no_records() {
     let counting = FaultFs::new(Arc::new(new_fs()));
     let written = store.checkpoint(conf()).write(&counting, Path::new(DIR)).unwrap();
     store.install_checkpoint(written);
-    while store.place(1) {}
+    while store.continue_install(1) {}
     store.set_memory_budget(0);
     counting.count_only(&[OpKind::Read]);
     let (before, revision) = (store.view().size(), store.view().revision());

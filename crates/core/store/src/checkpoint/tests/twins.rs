@@ -59,11 +59,12 @@ impl DiskBackedStore {
         if let Some(written) = self.written.take() {
             self.store.install_checkpoint(written);
         }
-        self.store.place(chunks);
+        self.store.continue_install(chunks);
     }
 
     fn take(&mut self) {
-        if self.taken.is_none() && self.written.is_none() && !self.store.is_placing() {
+        if self.taken.is_none() && self.written.is_none() && !self.store.is_installing_checkpoint()
+        {
             self.taken = Some(self.store.checkpoint(conf()));
         }
     }

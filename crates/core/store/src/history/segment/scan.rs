@@ -75,7 +75,8 @@ impl Segment {
         let begin = at + RECORD_HEADER_BYTES;
         let body = bytes.slice_ref(bytes[begin..].get(..length as usize)?);
         // Decode first: that rejects almost every wrong offset and is cheaper than the checksum.
-        let pair = record::decode(&body).filter(|it| record::is_of(&body, it, main, tombstone))?;
+        let pair =
+            record::decode(&body).filter(|it| record::is_valid_for(&body, it, main, tombstone))?;
         let location = Location { segment: self, offset: at as u32, revision, tombstone, length };
         (*head == record_header(&location, &body)).then_some((location, pair))
     }

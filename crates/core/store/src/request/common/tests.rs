@@ -80,18 +80,18 @@ fn check(entry: &Bytes) -> bool {
 #[test]
 fn uncommon_entries_fall_back_to_prost() {
     let put = Some(PutRequest { key: "k".into(), ..PutRequest::default() });
-    let usual = InternalRaftRequest { put: put.clone(), ..Default::default() };
-    let usual_bytes = usual.encode_to_vec();
-    assert!(check(&Bytes::from(usual_bytes.clone())));
-    let unusual = [
-        InternalRaftRequest { id: 7, ..usual.clone() }.encode_to_vec(),
-        InternalRaftRequest { range: Some(Default::default()), ..usual }.encode_to_vec(),
+    let common = InternalRaftRequest { put: put.clone(), ..Default::default() };
+    let common_bytes = common.encode_to_vec();
+    assert!(check(&Bytes::from(common_bytes.clone())));
+    let uncommon = [
+        InternalRaftRequest { id: 7, ..common.clone() }.encode_to_vec(),
+        InternalRaftRequest { range: Some(Default::default()), ..common }.encode_to_vec(),
         // A repeated message (which prost merges), an unknown field and a truncated entry.
-        [&usual_bytes[..], &usual_bytes].concat(),
-        [&usual_bytes[..], b"\x7a\x00"].concat(),
-        usual_bytes[..usual_bytes.len() - 1].to_vec(),
+        [&common_bytes[..], &common_bytes].concat(),
+        [&common_bytes[..], b"\x7a\x00"].concat(),
+        common_bytes[..common_bytes.len() - 1].to_vec(),
     ];
-    for entry in unusual {
+    for entry in uncommon {
         assert!(read(&Bytes::from(entry.clone())).is_none(), "{entry:x?}");
     }
 }
@@ -108,10 +108,10 @@ proptest! {
     #[test]
     fn corrupted_entries_decode_like_prost_or_fall_back(
         envelope in envelope(),
-        damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        corruption in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
         let mut bytes = envelope.encode_to_vec();
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }

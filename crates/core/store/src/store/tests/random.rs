@@ -36,7 +36,7 @@ pub(super) enum Step {
     /// Writes the started checkpoint.
     Write,
     /// Installs up to this many chunks of the written checkpoint.
-    Place(usize),
+    Install(usize),
     Budget(usize),
     Reload,
     ReloadDatabase,
@@ -169,7 +169,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (1_usize..9).prop_map(Step::Collect),
         1 => Just(Step::Take),
         1 => Just(Step::Write),
-        2 => (1_usize..4).prop_map(Step::Place),
+        2 => (1_usize..4).prop_map(Step::Install),
         1 => prop_oneof![Just(0), Just(100_000)].prop_map(Step::Budget),
         1 => Just(Step::Reload),
         1 => Just(Step::ReloadDatabase),
@@ -238,23 +238,23 @@ impl Files {
     fn write(&mut self, store: &mut Store) {
         let Some(checkpoint) = self.taken.take() else { return };
         // Finish installing the previous checkpoint before writing the next.
-        self.place(store, usize::MAX);
+        self.install(store, usize::MAX);
         let options = WriteOptions { segment_bytes: 200 };
         let written = checkpoint.write_paced(&self.fs, Path::new(DIR), &options, &mut |_| ());
         self.written = Some(written.unwrap());
     }
 
-    fn place(&mut self, store: &mut Store, chunks: usize) -> bool {
+    fn install(&mut self, store: &mut Store, chunks: usize) -> bool {
         if let Some(written) = self.written.take() {
             store.install_checkpoint(written);
         }
-        store.place(chunks)
+        store.continue_install(chunks)
     }
 
     pub(super) fn reload(&mut self, store: &mut Store) {
         self.taken.get_or_insert_with(|| store.checkpoint(ConfState::default()));
         self.write(store);
-        self.place(store, usize::MAX);
+        self.install(store, usize::MAX);
         self.taken = Some(store.checkpoint(ConfState::default()));
         self.write(store);
         let newest = Checkpoint::list(&self.fs, Path::new(DIR)).unwrap();
@@ -277,7 +277,7 @@ fn check(
     let applied = store.apply_for(index + 1, 1, EntryData::Normal(&entry), |_| true).unwrap();
     match (applied.result, expected) {
         (Ok(pending), Ok(expected)) if index % 2 == 0 => files.replies.push((pending, expected)),
-        (result, expected) => assert_eq!(result.and_then(|it| it.make()), expected),
+        (result, expected) => assert_eq!(result.and_then(|it| it.build()), expected),
     }
 }
 
@@ -325,12 +325,14 @@ pub(super) fn run(store: &mut Store, model: &mut Model, files: &mut Files, step:
             store.collect(limit);
         }
         // Only one checkpoint may be in progress at a time.
-        Step::Take if files.written.is_none() && files.taken.is_none() && !store.place(0) => {
+        Step::Take
+            if files.written.is_none() && files.taken.is_none() && !store.continue_install(0) =>
+        {
             files.taken = Some(store.checkpoint(ConfState::default()));
         }
         Step::Take => {}
         Step::Write => files.write(store),
-        Step::Place(chunks) => drop(files.place(store, chunks)),
+        Step::Install(chunks) => drop(files.install(store, chunks)),
         Step::Budget(bytes) => store.set_memory_budget(bytes),
         Step::Reload => files.reload(store),
         Step::ReloadDatabase => {
@@ -362,12 +364,12 @@ fn check_bytes(view: &View, range: &RangeRequest, expected: Result<&RangeRespons
     assert_eq!(bytes_max(1 << 20).unwrap().as_ref(), Some(response));
     if encoded > 0 {
         assert_eq!(bytes_max(encoded - 1), Ok(None), "{range:?}");
-        check_chosen(view, range, response, encoded - 1);
+        check_selected(view, range, response, encoded - 1);
     }
 }
 
 /// Checks that a range whose records are copied without decoding matches the decoded response.
-fn check_chosen(view: &View, range: &RangeRequest, response: &RangeResponse, bytes: usize) {
+fn check_selected(view: &View, range: &RangeRequest, response: &RangeResponse, bytes: usize) {
     let mut bound = ReadBudget { keys: 1000, bytes };
     match view.range_or_chosen(range, &mut bound).unwrap() {
         Some(RangeRead::Selected(chosen)) => {
@@ -452,9 +454,9 @@ proptest! {
         files.reload(&mut store);
         compare(&store.view(), &model);
         for (pending, expected) in &files.replies {
-            let reply = pending.make();
+            let reply = pending.build();
             assert_eq!(reply.as_ref(), Ok(expected));
-            assert_eq!(pending.make(), reply, "building the response again gives the same result");
+            assert_eq!(pending.build(), reply, "building the response again gives the same result");
         }
         compare(&reload_database(&mut store).view(), &model);
     }

@@ -125,7 +125,7 @@ impl Member {
             let request = history.request(position);
             store.apply(position as u64 + 1, 1, EntryData::Normal(&request)).unwrap();
         }
-        let mut store = store.refound(Vec::new());
+        let mut store = store.into_new_cluster(Vec::new());
         if history.bump > 0 {
             store.skip_revisions(history.bump).unwrap();
         }
