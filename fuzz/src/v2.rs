@@ -83,8 +83,8 @@ fn watch(hub: &mut V2WatchHub, store: &V2Store, path: Bytes, number: usize) {
     let options = V2WatchOptions { path, recursive, stream, since };
     match hub.watch(options, store.index()) {
         Ok(V2Watch::Found(event)) => assert!(event.index() >= 1 && !event.refresh),
-        Ok(V2Watch::Waits(id)) if number % 7 == 6 => hub.cancel(id),
-        Ok(V2Watch::Waits(_)) => {}
+        Ok(V2Watch::Waiting(id)) if number % 7 == 6 => hub.cancel(id),
+        Ok(V2Watch::Waiting(_)) => {}
         Err(error) => assert_eq!((since, error.index), (1, store.index())),
     }
 }

@@ -19,7 +19,7 @@ use quoin_api::raftpb::ConfChange;
 use crate::membership::{
     ClusterVersion, Downgrade, MalformedConfChange, Member, Membership, MembershipChange,
 };
-use crate::v2::{Refusal, V2Notice, V2Outcome, V2Store};
+use crate::v2::{V2ApplyError, V2Notice, V2Outcome, V2Store};
 
 mod paths;
 #[cfg(test)]
@@ -87,7 +87,7 @@ impl ClusterMetadata {
     }
 
     /// Applies a v2 API client request.
-    pub(crate) fn apply_v2(&mut self, request: &V2Request) -> Result<V2Outcome, Refusal> {
+    pub(crate) fn apply_v2(&mut self, request: &V2Request) -> Result<V2Outcome, V2ApplyError> {
         // etcd 3.6 keeps no v2 index, so members imported from it may disagree on the index. Reset
         // the v2 store from the membership on the first write, which makes it identical everywhere.
         // Below 3.6 an etcd member may be maintaining the index, so keep counting.

@@ -15,7 +15,7 @@ use crate::auth::AuthReply;
 use crate::kv::{BudgetedReadError, KvError, PendingOp, ReadBudget, RecordSource};
 use crate::membership::Membership;
 use crate::store::EntryReply;
-use crate::v2::{Refusal, V2Outcome};
+use crate::v2::{V2ApplyError, V2Outcome};
 
 /// The state that apply saved in order to build an entry's response later. Cloning copies only
 /// pointers. Keeps the referenced index and history alive.
@@ -34,7 +34,7 @@ pub(crate) enum ApplyOutput {
     /// The membership after a membership change.
     Members(Arc<Membership>),
     /// The result of a v2 API request. Boxed to keep the enum small.
-    V2(Box<Result<V2Outcome, Refusal>>),
+    V2(Box<Result<V2Outcome, V2ApplyError>>),
 }
 
 /// The result of a request whose response needs no stored records.

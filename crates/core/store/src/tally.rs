@@ -83,7 +83,7 @@ pub struct Tally {
 /// Counts of rejected and successful entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct ByOutcome {
-    refused: u32,
+    rejected: u32,
     succeeded: u32,
 }
 
@@ -92,12 +92,12 @@ impl Tally {
     /// is `false`.
     pub fn applied(&self, kind: RequestKind, success: bool) -> u32 {
         let counts = self.applied[kind as usize];
-        if success { counts.succeeded } else { counts.refused }
+        if success { counts.succeeded } else { counts.rejected }
     }
 
     pub(crate) fn note_applied(&mut self, kind: RequestKind, success: bool) {
         let counts = &mut self.applied[kind as usize];
-        let count = if success { &mut counts.succeeded } else { &mut counts.refused };
+        let count = if success { &mut counts.succeeded } else { &mut counts.rejected };
         // Saturate, because a long log replay can run before the counters are taken.
         *count = count.saturating_add(1);
     }

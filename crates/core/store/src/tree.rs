@@ -73,7 +73,7 @@ impl<V: Entry> Tree<V> {
         let (result, split) = Arc::make_mut(root).edit(key, edit);
         if let Some(split) = split {
             let left = root.clone();
-            *root = Arc::new(Node::above(left, split));
+            *root = Arc::new(Node::new_root(left, split));
         }
         result
     }

@@ -29,7 +29,7 @@ mod view;
 
 pub use hub::V2WatchHub;
 pub use json::push_json_string;
-pub(crate) use refusal::Refusal;
+pub(crate) use refusal::V2ApplyError;
 pub use store::V2Store;
 pub use view::V2View;
 
@@ -227,7 +227,7 @@ pub struct V2Listing {
     pub node: V2Node,
     /// A directory's children, or all its descendants if the read is recursive. They are in path
     /// order, with parents first. Hidden nodes and their subtrees are omitted.
-    pub below: Vec<V2Node>,
+    pub descendants: Vec<V2Node>,
 }
 
 /// A v2 node in the form that checkpoints store.
@@ -268,7 +268,7 @@ pub enum V2Watch {
     /// `stream`.
     Found(Arc<V2Event>),
     /// A watcher was registered and is waiting for an event.
-    Waits(V2WatcherId),
+    Waiting(V2WatcherId),
 }
 
 /// An event addressed to one watcher. As in etcd, a streaming watcher receives the removal of its

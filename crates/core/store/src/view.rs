@@ -120,21 +120,21 @@ impl View {
     pub fn range_within(
         &self,
         request: &RangeRequest,
-        bound: &mut ReadBudget,
+        budget: &mut ReadBudget,
     ) -> Result<Option<RangeResponse>, Error> {
-        unless_over(self.reader().range_within(request, bound))
+        none_if_over_budget(self.reader().range_within(request, budget))
     }
 
     /// Executes a range request, or returns `None` if selecting its keys would exceed `bound`.
     /// Returns only the selected keys if their values exceed the byte budget, or if there are so
     /// many that the records are better sent without decoding.
-    pub fn range_or_chosen(
+    pub fn range_or_selected(
         &self,
         request: &RangeRequest,
-        bound: &mut ReadBudget,
+        budget: &mut ReadBudget,
     ) -> Result<Option<RangeRead>, Error> {
         const DECODED_MAX: usize = 64;
-        unless_over(self.reader().range_or_selected(request, DECODED_MAX, bound))
+        none_if_over_budget(self.reader().range_or_selected(request, DECODED_MAX, budget))
     }
 
     /// Returns the first page of an unsorted, unfiltered range: as many keys as fit in `bytes_max`
@@ -144,9 +144,9 @@ impl View {
         &self,
         request: &RangeRequest,
         bytes_max: usize,
-        bound: &mut ReadBudget,
+        budget: &mut ReadBudget,
     ) -> Result<Option<RangeResponse>, Error> {
-        unless_over(self.reader().page_within(request, bytes_max, bound))
+        none_if_over_budget(self.reader().page_within(request, bytes_max, budget))
     }
 
     /// Estimates the memory, in bytes, needed to build a range response. Uses the index and record
@@ -158,9 +158,9 @@ impl View {
     /// Executes a read-only transaction (see [`is_txn_readonly`](crate::is_txn_readonly)) and
     /// rejects one that writes. Only the revision is set in the response header.
     pub fn txn_readonly(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let mut bound = ReadBudget::UNLIMITED;
+        let mut budget = ReadBudget::UNLIMITED;
         // With an unlimited budget, the response is always `Some`.
-        let response = self.txn_within(request, &mut bound)?;
+        let response = self.txn_within(request, &mut budget)?;
         Ok(response.map(|(response, _)| response).unwrap_or_default())
     }
 
@@ -169,13 +169,13 @@ impl View {
     pub fn txn_within(
         &self,
         request: &TxnRequest,
-        bound: &mut ReadBudget,
+        budget: &mut ReadBudget,
     ) -> Result<Option<(TxnResponse, u64)>, Error> {
         // Comparisons and ranges share one budget. Otherwise a transaction could read twice as much
         // as a range.
-        let planned = unless_over(kv::plan_readonly(self.reader(), request, bound))?;
+        let planned = none_if_over_budget(kv::plan_readonly(self.reader(), request, budget))?;
         let Some((pending, ranges)) = planned else { return Ok(None) };
-        let response = unless_over(pending.response(&self.stored(), bound))?;
+        let response = none_if_over_budget(pending.response(&self.stored(), budget))?;
         Ok(match response {
             Some(Some(Response::ResponseTxn(response))) => Some((response, ranges)),
             Some(_) | None => None,
@@ -184,8 +184,8 @@ impl View {
 
     /// Estimates the memory, in bytes, needed to build the response to a read-only transaction.
     pub fn txn_bytes(&self, request: &TxnRequest) -> Result<usize, Error> {
-        let mut bound = ReadBudget::UNLIMITED;
-        let planned = unless_over(kv::plan_readonly(self.reader(), request, &mut bound))?;
+        let mut budget = ReadBudget::UNLIMITED;
+        let planned = none_if_over_budget(kv::plan_readonly(self.reader(), request, &mut budget))?;
         let Some((pending, _)) = planned else { return Ok(0) };
         pending.bytes(&self.stored()).map_err(KvError::into_error)
     }
@@ -280,7 +280,7 @@ impl View {
 }
 
 /// Maps an exceeded read budget to `Ok(None)`, and other failures to client errors.
-fn unless_over<T>(read: Result<T, BudgetedReadError>) -> Result<Option<T>, Error> {
+fn none_if_over_budget<T>(read: Result<T, BudgetedReadError>) -> Result<Option<T>, Error> {
     match read {
         Ok(read) => Ok(Some(read)),
         Err(BudgetedReadError::OverBudget) => Ok(None),

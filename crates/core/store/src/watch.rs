@@ -259,24 +259,24 @@ impl WatchHub {
 
     /// Returns whether the stream's queue can accept more responses. If not, the caller should stop
     /// reading that client's requests.
-    pub fn has_room(&self, id: WatchStreamId) -> bool {
-        self.room(id) > 0
+    pub fn has_capacity(&self, id: WatchStreamId) -> bool {
+        self.capacity(id) > 0
     }
 
     /// Returns the remaining capacity of the stream's queue in bytes.
-    fn room(&self, id: WatchStreamId) -> usize {
-        self.room_beside(id, self.streams[id.0].queue.bytes())
+    fn capacity(&self, id: WatchStreamId) -> usize {
+        self.capacity_given(id, self.streams[id.0].queue.bytes())
     }
 
     /// Returns whether a catch-up slice may queue more on the stream. Only copied bytes count
     /// against the stream limit: shared bytes are stored once and already bounded by the slice.
-    fn has_room_for_copies(&self, id: WatchStreamId) -> bool {
-        self.room_beside(id, self.streams[id.0].queue.own_bytes()) > 0
+    fn has_capacity_for_copies(&self, id: WatchStreamId) -> bool {
+        self.capacity_given(id, self.streams[id.0].queue.own_bytes()) > 0
     }
 
     /// Returns the remaining capacity of the stream's queue, with `counted` bytes charged against
     /// the per-stream limit.
-    fn room_beside(&self, id: WatchStreamId, counted: usize) -> usize {
+    fn capacity_given(&self, id: WatchStreamId, counted: usize) -> usize {
         let bytes = self.streams[id.0].queue.bytes();
         let limits = &self.options.limits;
         let in_hub = limits.hub_bytes.saturating_sub(self.queued());

@@ -195,7 +195,8 @@ impl V2 {
             let begin = key.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1);
             key[begin..].to_vec()
         };
-        let mut names: Vec<Vec<u8>> = listing.below.iter().map(|node| name(&node.key)).collect();
+        let mut names: Vec<Vec<u8>> =
+            listing.descendants.iter().map(|node| name(&node.key)).collect();
         names.sort();
         Ok(names)
     }

@@ -38,14 +38,15 @@ pub(super) fn event(event: &V2Event, with_nodes: bool, now_ns: i64) -> Vec<u8> {
 pub(super) fn listing(listing: &V2Listing, now_ns: i64) -> Vec<u8> {
     let mut out = Vec::with_capacity(listing_bytes(listing));
     out.extend_from_slice(b"{\"action\":\"get\",\"node\":");
-    push_node(&mut out, &listing.node, &mut listing.below.iter(), now_ns);
+    push_node(&mut out, &listing.node, &mut listing.descendants.iter(), now_ns);
     out.extend_from_slice(b"}\n");
     out
 }
 
 /// Estimates the size of a read's response body. Heavy escaping can exceed the estimate.
 pub(super) fn listing_bytes(listing: &V2Listing) -> usize {
-    ENVELOPE_BYTES + listing.below.iter().chain([&listing.node]).map(node_bytes).sum::<usize>()
+    ENVELOPE_BYTES
+        + listing.descendants.iter().chain([&listing.node]).map(node_bytes).sum::<usize>()
 }
 
 /// Estimates the rendered size of a node.
@@ -210,7 +211,7 @@ mod tests {
 
     #[track_caller]
     fn check_listing(node: V2Node, below: Vec<V2Node>, expected: &str) {
-        let json = listing(&V2Listing { node, below }, 0);
+        let json = listing(&V2Listing { node, descendants: below }, 0);
         assert_eq!(String::from_utf8_lossy(&json), format!("{expected}\n"));
     }
 

@@ -206,7 +206,7 @@ impl Watchers {
         let start_index = board.index;
         let found = board.hub.watch(options, start_index)?;
         let (events, id) = match found {
-            V2Watch::Waits(id) => (VecDeque::new(), Some(id)),
+            V2Watch::Waiting(id) => (VecDeque::new(), Some(id)),
             // As in etcd, a stream that starts at a past event gets only that event and then stays
             // open.
             V2Watch::Found(event) if stream => {

@@ -527,7 +527,7 @@ fn replay_preserves_v2_keys() {
     replay.apply(6, EntryData::Normal(&entry)).unwrap();
     let view = replay.finish().v2().view();
     let keys: Vec<Bytes> =
-        view.get(b"/1", true).unwrap().below.into_iter().map(|node| node.key).collect();
+        view.get(b"/1", true).unwrap().descendants.into_iter().map(|node| node.key).collect();
     assert_eq!(keys, ["/1/foo", "/1/old"]);
 }
 

@@ -118,7 +118,7 @@ pub(super) fn members_of(view: &V2View) -> Result<Membership, String> {
     let mut membership = Membership::default();
     // etcd 3.5 treats the v2 store as the source of truth for members and corrects its database to
     // match.
-    let nodes = view.get(b"/0", true).map(|listing| listing.below).unwrap_or_default();
+    let nodes = view.get(b"/0", true).map(|listing| listing.descendants).unwrap_or_default();
     let files = nodes.iter().filter(|node| !node.dir);
     for node in files {
         let path = String::from_utf8_lossy(&node.key);

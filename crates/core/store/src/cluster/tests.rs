@@ -32,7 +32,7 @@ fn put(cluster: &mut ClusterMetadata, path: &str) -> V2Outcome {
 
 /// Returns the files under `/0` as `path=value` strings.
 fn member_files(cluster: &ClusterMetadata) -> Vec<String> {
-    let below = cluster.v2().view().get(b"/0", true).unwrap().below;
+    let below = cluster.v2().view().get(b"/0", true).unwrap().descendants;
     let files = below.into_iter().filter(|node| !node.dir);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     files.map(|node| text(&node.key) + "=" + &text(&node.value.unwrap())).collect()

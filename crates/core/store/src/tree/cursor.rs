@@ -6,7 +6,7 @@ use super::node::{Inner, Leaf, Node, Slot};
 /// An iterator that yields a [`Slot`] for each key, in ascending order.
 pub(crate) struct Cursor<'a, V: Entry> {
     /// The stack of the current leaf's ancestors, each with the index of the next child to visit.
-    above: Vec<(&'a Inner<V>, usize)>,
+    ancestors: Vec<(&'a Inner<V>, usize)>,
     leaf: Option<&'a Leaf<V>>,
     /// The next position in the current leaf; `stop` is the exclusive end.
     next: usize,
@@ -25,7 +25,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
                 Node::Inner(inner) => {
                     let at = inner.child_for(from);
                     // Descend into child `at` now, and resume at the following child.
-                    cursor.above.push((inner, at + 1));
+                    cursor.ancestors.push((inner, at + 1));
                     Some(&inner.children[at])
                 }
                 Node::Leaf(leaf) => {
@@ -56,7 +56,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
                         skip -= inner.counts[at].live;
                         at += 1;
                     }
-                    cursor.above.push((inner, at + 1));
+                    cursor.ancestors.push((inner, at + 1));
                     Some(&inner.children[at])
                 }
                 Node::Leaf(leaf) => {
@@ -71,7 +71,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
     }
 
     fn new(end: Option<&'a [u8]>, live_only: bool) -> Self {
-        Self { above: Vec::new(), leaf: None, next: 0, stop: 0, end, live_only }
+        Self { ancestors: Vec::new(), leaf: None, next: 0, stop: 0, end, live_only }
     }
 
     /// Restricts the cursor to live keys, skipping whole subtrees that have none.
@@ -86,22 +86,22 @@ impl<'a, V: Entry> Cursor<'a, V> {
         self.stop = self.end.map_or(leaf.values.len(), |end| leaf.keys.lower_bound(end));
         // The end of the range is in this leaf, so no later leaf needs to be visited.
         if self.stop < leaf.values.len() {
-            self.above.clear();
+            self.ancestors.clear();
         }
     }
 
     /// Advances to the next leaf. Returns `false` if there is none.
     fn next_leaf(&mut self) -> bool {
         // The stack holds at most one node per level, so its size is bounded by the tree depth.
-        while let Some((inner, at)) = self.above.pop() {
+        while let Some((inner, at)) = self.ancestors.pop() {
             let mut candidates = at..inner.children.len();
             // Tombstones stay in the tree until compaction. Skip subtrees without live keys, so
             // that a large deleted range is not scanned.
             let wanted = |at: &usize| !self.live_only || inner.counts[*at].live > 0;
             let Some(child) = candidates.find(wanted) else { continue };
-            self.above.push((inner, child + 1));
+            self.ancestors.push((inner, child + 1));
             match &*inner.children[child] {
-                Node::Inner(below) => self.above.push((below, 0)),
+                Node::Inner(below) => self.ancestors.push((below, 0)),
                 Node::Leaf(leaf) => {
                     self.enter(leaf, 0);
                     return true;

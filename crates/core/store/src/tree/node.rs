@@ -113,7 +113,7 @@ impl<V: Entry> Node<V> {
     }
 
     /// Creates a new root over the two halves of a split root.
-    pub(super) fn above(left: Arc<Self>, split: Split<V>) -> Self {
+    pub(super) fn new_root(left: Arc<Self>, split: Split<V>) -> Self {
         let counts = vec![left.count(), split.right.count()];
         let separators = PackedKeys::pack(&[split.separator]);
         Self::Inner(Inner::new(separators, vec![left, split.right], counts))
@@ -265,7 +265,7 @@ impl<V: Entry> Leaf<V> {
             && (at == 0 || at == self.values.len())
             && self.keys.size_with(key) > MAX_LEAF_BYTES
         {
-            return self.split_beside(at, key, edit);
+            return self.insert_in_new_leaf(at, key, edit);
         }
         let at = match found {
             Ok(at) => at,
@@ -290,24 +290,24 @@ impl<V: Entry> Leaf<V> {
 
     /// Inserts `key`, which sorts before or after all keys of this leaf, into a new sibling leaf.
     /// Used when the key would overflow this leaf, typically by shortening the common prefix.
-    fn split_beside<R>(
+    fn insert_in_new_leaf<R>(
         &mut self,
         at: usize,
         key: &[u8],
         edit: impl FnOnce(&mut V::Column, usize) -> R,
     ) -> (R, Option<Split<V>>) {
-        let mut alone = Self::default();
-        Arc::make_mut(&mut alone.keys).insert(0, key);
-        alone.values.insert(0, V::default());
-        let result = edit(&mut alone.values, 0);
-        alone.live = usize::from(alone.values.is_live(0));
+        let mut sibling = Self::default();
+        Arc::make_mut(&mut sibling.keys).insert(0, key);
+        sibling.values.insert(0, V::default());
+        let result = edit(&mut sibling.values, 0);
+        sibling.live = usize::from(sibling.values.is_live(0));
         // A split always returns the right node, so swap if the new key belongs on the left.
         if at == 0 {
-            std::mem::swap(self, &mut alone);
+            std::mem::swap(self, &mut sibling);
         }
         let last = self.values.len() - 1;
-        let separator = separator(&self.keys.key(last), &alone.keys.key(0));
-        (result, Some(Split { separator, right: Arc::new(Node::Leaf(alone)) }))
+        let separator = separator(&self.keys.key(last), &sibling.keys.key(0));
+        (result, Some(Split { separator, right: Arc::new(Node::Leaf(sibling)) }))
     }
 
     /// Splits the leaf in the middle, or just before the last key if that key was just inserted, so

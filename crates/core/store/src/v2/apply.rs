@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quoin_api::etcdserverpb::Request;
 
-use super::node::Node;
-use super::refusal::{Cause, Comparison, Refusal};
+use super::node::V2TreeNode;
+use super::refusal::{Comparison, RejectionCause, V2ApplyError};
 use super::store::V2Store;
 use super::{V2Action, V2Error, V2ErrorCode, V2Event, V2Node, V2Outcome, V2Stats, path};
 
@@ -15,7 +15,7 @@ use super::{V2Action, V2Error, V2ErrorCode, V2Event, V2Node, V2Outcome, V2Stats,
 const MIN_EXPIRATION_NS: i64 = 946_684_800_000_000_000;
 
 /// The parameters of a request that modifies one node.
-struct Change<'a> {
+struct NodeChange<'a> {
     /// The path as sent. `path` is its normalized form, and `key` is the tree key for `path`.
     raw_path: &'a [u8],
     path: Bytes,
@@ -30,12 +30,12 @@ struct Change<'a> {
     refresh: bool,
 }
 
-type Changed = Result<Arc<V2Event>, Refusal>;
+type NodeChangeResult = Result<Arc<V2Event>, V2ApplyError>;
 
 /// Selects the success and failure counters of an operation.
-type Counts = fn(&mut V2Stats) -> (&mut u64, &mut u64);
+type CounterSelector = fn(&mut V2Stats) -> (&mut u64, &mut u64);
 
-impl<'a> Change<'a> {
+impl<'a> NodeChange<'a> {
     fn new(request: &'a Request) -> Self {
         // Copy the value, so that the stored node does not pin the whole log entry in memory.
         let value = Bytes::copy_from_slice(&request.val);
@@ -76,14 +76,18 @@ impl<'a> Change<'a> {
     }
 
     /// Evaluates `prev_value` and `prev_index` against `node`. The error holds the mismatch.
-    fn compare(&self, node: &Node) -> Result<(), Cause> {
+    fn compare(&self, node: &V2TreeNode) -> Result<(), RejectionCause> {
         let comparison = Comparison {
             wanted_value: self.prev_value.clone(),
             wanted_index: self.prev_index,
             value: node.value.clone().unwrap_or_default(),
             modified_index: node.modified_index,
         };
-        if comparison.holds() { Ok(()) } else { Err(Cause::Comparison(Box::new(comparison))) }
+        if comparison.holds() {
+            Ok(())
+        } else {
+            Err(RejectionCause::Comparison(Box::new(comparison)))
+        }
     }
 }
 
@@ -94,12 +98,12 @@ impl V2Store {
     }
 
     /// Like `apply`, but returns the error without formatting its cause.
-    pub(crate) fn run(&mut self, request: &Request) -> Result<V2Outcome, Refusal> {
+    pub(crate) fn run(&mut self, request: &Request) -> Result<V2Outcome, V2ApplyError> {
         let changed = match &request.method[..] {
-            "POST" => self.create(Change::new(request).in_order(self.state.index + 1)),
+            "POST" => self.create(NodeChange::new(request).in_order(self.state.index + 1)),
             "PUT" => self.apply_put(request),
             "DELETE" => {
-                let change = Change::new(request);
+                let change = NodeChange::new(request);
                 if change.compares() {
                     self.compare_and_delete(&change)
                 } else {
@@ -126,8 +130,8 @@ impl V2Store {
         changed.map(V2Outcome::Event)
     }
 
-    fn apply_put(&mut self, request: &Request) -> Changed {
-        let change = Change::new(request);
+    fn apply_put(&mut self, request: &Request) -> NodeChangeResult {
+        let change = NodeChange::new(request);
         match request.prev_exist {
             // As in etcd 3.4, `prevExist=false` means create and ignores any other comparison.
             Some(false) => self.create(change),
@@ -139,37 +143,37 @@ impl V2Store {
     }
 
     /// Creates a cluster metadata file and any missing parent directories.
-    pub(crate) fn create_file(&mut self, path: &str, value: &str) -> Result<(), Refusal> {
+    pub(crate) fn create_file(&mut self, path: &str, value: &str) -> Result<(), V2ApplyError> {
         self.create(cluster_file(path, value)).map(drop)
     }
 
     /// Creates or replaces a cluster metadata file.
-    pub(crate) fn set_file(&mut self, path: &str, value: &str) -> Result<(), Refusal> {
+    pub(crate) fn set_file(&mut self, path: &str, value: &str) -> Result<(), V2ApplyError> {
         self.set(cluster_file(path, value)).map(drop)
     }
 
     /// Updates the value of an existing cluster metadata file.
-    pub(crate) fn update_file(&mut self, path: &str, value: &str) -> Result<(), Refusal> {
+    pub(crate) fn update_file(&mut self, path: &str, value: &str) -> Result<(), V2ApplyError> {
         self.update(cluster_file(path, value)).map(drop)
     }
 
     /// Recursively removes a cluster metadata node.
-    pub(crate) fn remove(&mut self, path: &str) -> Result<(), Refusal> {
+    pub(crate) fn remove(&mut self, path: &str) -> Result<(), V2ApplyError> {
         self.delete(&cluster_file(path, ""), true).map(drop)
     }
 
-    fn create(&mut self, change: Change<'_>) -> Changed {
+    fn create(&mut self, change: NodeChange<'_>) -> NodeChangeResult {
         let result = self.insert(&change, V2Action::Create);
         let result = result.map(|event| self.record(event, Vec::new()));
         self.counted(result, |stats| (&mut stats.create_success, &mut stats.create_fail))
     }
 
-    fn set(&mut self, change: Change<'_>) -> Changed {
+    fn set(&mut self, change: NodeChange<'_>) -> NodeChangeResult {
         let result = self.try_set(change);
         self.counted(result, |stats| (&mut stats.set_success, &mut stats.set_fail))
     }
 
-    fn try_set(&mut self, mut change: Change<'_>) -> Changed {
+    fn try_set(&mut self, mut change: NodeChange<'_>) -> NodeChangeResult {
         let before = match self.state.lookup(&change.key) {
             Ok(node) => Some(node),
             // A refresh needs an existing node. Other sets tolerate a missing node, but not an
@@ -187,27 +191,32 @@ impl V2Store {
         let mut event = self.insert(&change, V2Action::Set)?;
         // etcd reports the previous node under the unnormalized request path.
         let raw_path = Bytes::copy_from_slice(change.raw_path);
-        event.prev_node = before.map(|node| node.shown(raw_path));
+        event.prev_node = before.map(|node| node.to_v2_node(raw_path));
         event.refresh = change.refresh;
         Ok(self.record(event, Vec::new()))
     }
 
     /// Inserts a new node. A set may also replace an existing file. Does not advance the index.
-    fn insert(&mut self, change: &Change<'_>, action: V2Action) -> Result<V2Event, Refusal> {
-        let Change { path, key, .. } = change;
+    fn insert(
+        &mut self,
+        change: &NodeChange<'_>,
+        action: V2Action,
+    ) -> Result<V2Event, V2ApplyError> {
+        let NodeChange { path, key, .. } = change;
         if path::is_read_only(path) {
             return Err(self.read_only());
         }
         // Check before creating the parent directories, which would not be rolled back.
         if !path::is_within_bounds(path) {
-            let cause = Cause::Text(Bytes::from_static(b"the path is too long or too deep"));
+            let cause =
+                RejectionCause::Text(Bytes::from_static(b"the path is too long or too deep"));
             return Err(self.state.refusal(V2ErrorCode::InvalidField, cause));
         }
         if let Err(file) = self.make_directories(key) {
             // etcd counts this as a failed set, regardless of the operation.
             let fail = &mut self.state.stats.set_fail;
             *fail = fail.wrapping_add(1);
-            let file = Cause::Node(key.slice(..file));
+            let file = RejectionCause::Node(key.slice(..file));
             return Err(self.state.refusal(V2ErrorCode::NotDir, file));
         }
         if let Some(node) = self.state.nodes.get(key) {
@@ -223,22 +232,22 @@ impl V2Store {
         let index = self.state.index + 1;
         // etcd treats a time before 2000 as no expiration, because an unset time can become such a
         // time after a JSON round trip.
-        let node = Node {
+        let node = V2TreeNode {
             expiration_ns: change.expiration_ns.filter(|time_ns| *time_ns >= MIN_EXPIRATION_NS),
             value: (!change.dir).then(|| change.value.clone()),
-            ..Node::directory(index)
+            ..V2TreeNode::directory(index)
         };
-        let shown = node.shown(path.clone());
+        let shown = node.to_v2_node(path.clone());
         self.put(key, node);
         Ok(V2Event { action, node: shown, prev_node: None, refresh: false })
     }
 
-    fn update(&mut self, change: Change<'_>) -> Changed {
+    fn update(&mut self, change: NodeChange<'_>) -> NodeChangeResult {
         let result = self.try_update(&change);
         self.counted(result, |stats| (&mut stats.update_success, &mut stats.update_fail))
     }
 
-    fn try_update(&mut self, change: &Change<'_>) -> Changed {
+    fn try_update(&mut self, change: &NodeChange<'_>) -> NodeChangeResult {
         self.check_writable(change)?;
         let node = self.state.lookup(&change.key)?;
         // An update without a value only changes the TTL, which is valid for directories too.
@@ -248,14 +257,14 @@ impl V2Store {
         Ok(self.replace(change, node, V2Action::Update))
     }
 
-    fn compare_and_swap(&mut self, change: Change<'_>) -> Changed {
+    fn compare_and_swap(&mut self, change: NodeChange<'_>) -> NodeChangeResult {
         let result = self.try_compare_and_swap(&change);
         self.counted(result, |stats| {
             (&mut stats.compare_and_swap_success, &mut stats.compare_and_swap_fail)
         })
     }
 
-    fn try_compare_and_swap(&mut self, change: &Change<'_>) -> Changed {
+    fn try_compare_and_swap(&mut self, change: &NodeChange<'_>) -> NodeChangeResult {
         self.check_writable(change)?;
         let node = self.state.lookup(&change.key)?;
         if node.is_directory() {
@@ -269,7 +278,12 @@ impl V2Store {
 
     /// Replaces the value and TTL of an existing node. For a directory, only the TTL changes, and
     /// the modified index stays the same.
-    fn replace(&mut self, change: &Change<'_>, before: Node, action: V2Action) -> Arc<V2Event> {
+    fn replace(
+        &mut self,
+        change: &NodeChange<'_>,
+        before: V2TreeNode,
+        action: V2Action,
+    ) -> Arc<V2Event> {
         let index = self.state.index + 1;
         // A request without a TTL clears the node's TTL.
         let mut node = before.clone();
@@ -282,23 +296,23 @@ impl V2Store {
         }
         // The event gets the new index even for a directory, because watchers resume from the
         // event's index.
-        let shown = V2Node { modified_index: index, ..node.shown(change.path.clone()) };
+        let shown = V2Node { modified_index: index, ..node.to_v2_node(change.path.clone()) };
         self.put(&change.key, node);
-        let prev_node = Some(before.shown(change.path.clone()));
+        let prev_node = Some(before.to_v2_node(change.path.clone()));
         let refresh = change.refresh;
         self.record(V2Event { action, node: shown, prev_node, refresh }, Vec::new())
     }
 
-    fn delete(&mut self, change: &Change<'_>, recursive: bool) -> Changed {
+    fn delete(&mut self, change: &NodeChange<'_>, recursive: bool) -> NodeChangeResult {
         let result = self.try_delete(change, recursive);
         self.counted(result, |stats| (&mut stats.delete_success, &mut stats.delete_fail))
     }
 
-    fn try_delete(&mut self, change: &Change<'_>, recursive: bool) -> Changed {
+    fn try_delete(&mut self, change: &NodeChange<'_>, recursive: bool) -> NodeChangeResult {
         self.check_writable(change)?;
         let node = self.state.lookup(&change.key)?;
         if node.is_directory() && !recursive {
-            let (from, end) = path::below(&change.key);
+            let (from, end) = path::descendant_range(&change.key);
             // etcd requires `dir=true` to delete a directory, even an empty one.
             if !change.dir {
                 return Err(self.refusal(V2ErrorCode::NotFile, change));
@@ -310,7 +324,7 @@ impl V2Store {
         Ok(self.remove_node(&change.key, &node, V2Action::Delete))
     }
 
-    fn compare_and_delete(&mut self, change: &Change<'_>) -> Changed {
+    fn compare_and_delete(&mut self, change: &NodeChange<'_>) -> NodeChangeResult {
         let result = self.try_compare_and_delete(change);
         self.counted(result, |stats| {
             (&mut stats.compare_and_delete_success, &mut stats.compare_and_delete_fail)
@@ -319,7 +333,7 @@ impl V2Store {
 
     /// Applies a compare-and-delete. It needs no read-only check, because it rejects all
     /// directories.
-    fn try_compare_and_delete(&mut self, change: &Change<'_>) -> Changed {
+    fn try_compare_and_delete(&mut self, change: &NodeChange<'_>) -> NodeChangeResult {
         let node = self.state.lookup(&change.key)?;
         if node.is_directory() {
             return Err(self.refusal(V2ErrorCode::NotFile, change).counted_as_success());
@@ -335,7 +349,7 @@ impl V2Store {
     fn expire(&mut self, time_ns: i64) {
         // Expire in a deterministic order, by time and then by key, so that all members assign the
         // same indexes. An expiring directory removes its subtree.
-        while let Some(key) = self.first_ended(time_ns) {
+        while let Some(key) = self.first_expired(time_ns) {
             let Ok(node) = self.state.lookup(&key) else { return };
             self.remove_node(&key, &node, V2Action::Expire);
             let count = &mut self.state.stats.expire_count;
@@ -344,7 +358,7 @@ impl V2Store {
     }
 
     /// Removes a node and its descendants, and records the event.
-    fn remove_node(&mut self, key: &[u8], before: &Node, action: V2Action) -> Arc<V2Event> {
+    fn remove_node(&mut self, key: &[u8], before: &V2TreeNode, action: V2Action) -> Arc<V2Event> {
         let path = path::decode(key);
         let node = V2Node {
             key: path.clone(),
@@ -354,12 +368,12 @@ impl V2Store {
             ..V2Node::default()
         };
         // Watchers of the removed descendants also receive this event, so keep their paths.
-        let removed = self.take_away(key);
-        let prev_node = Some(before.shown(path));
+        let removed = self.remove_subtree(key);
+        let prev_node = Some(before.to_v2_node(path));
         self.record(V2Event { action, node, prev_node, refresh: false }, removed)
     }
 
-    fn check_writable(&self, change: &Change<'_>) -> Result<(), Refusal> {
+    fn check_writable(&self, change: &NodeChange<'_>) -> Result<(), V2ApplyError> {
         if path::is_read_only(&change.path) {
             return Err(self.read_only().counted_as_success());
         }
@@ -367,17 +381,18 @@ impl V2Store {
     }
 
     /// Returns an error whose cause is the request's path.
-    fn refusal(&self, code: V2ErrorCode, change: &Change<'_>) -> Refusal {
-        self.state.refusal(code, Cause::Text(change.path.clone()))
+    fn refusal(&self, code: V2ErrorCode, change: &NodeChange<'_>) -> V2ApplyError {
+        self.state.refusal(code, RejectionCause::Text(change.path.clone()))
     }
 
     /// Returns the read-only error. etcd reports `/` as the cause for any of its root directories.
-    fn read_only(&self) -> Refusal {
-        self.state.refusal(V2ErrorCode::RootReadOnly, Cause::Text(Bytes::from_static(b"/")))
+    fn read_only(&self) -> V2ApplyError {
+        self.state
+            .refusal(V2ErrorCode::RootReadOnly, RejectionCause::Text(Bytes::from_static(b"/")))
     }
 
     /// Increments the success or failure counter for `changed` and passes the result through.
-    fn counted(&mut self, changed: Changed, counts: Counts) -> Changed {
+    fn counted(&mut self, changed: NodeChangeResult, counts: CounterSelector) -> NodeChangeResult {
         // The counters are replicated state and appear in snapshots, so they must match etcd's,
         // even where etcd counts a failure as a success.
         let (success, fail) = counts(&mut self.state.stats);
@@ -388,8 +403,8 @@ impl V2Store {
     }
 }
 
-fn cluster_file<'a>(path: &'a str, value: &str) -> Change<'a> {
-    Change::of_file(path.as_bytes(), Bytes::copy_from_slice(value.as_bytes()))
+fn cluster_file<'a>(path: &'a str, value: &str) -> NodeChange<'a> {
+    NodeChange::of_file(path.as_bytes(), Bytes::copy_from_slice(value.as_bytes()))
 }
 
 /// Increments one of the two counters, wrapping on overflow as in etcd.

@@ -12,7 +12,7 @@
 use std::io::Write as _;
 
 use super::history::MAX_EVENTS;
-use super::node::Node;
+use super::node::V2TreeNode;
 use super::{V2Event, V2Node, V2Stats, V2View, path, push_json_string, time};
 
 impl V2View {
@@ -62,7 +62,7 @@ impl V2View {
         // stack.
         for slot in self.nodes.iter() {
             let key = slot.key();
-            let depth = path::steps(&key).count();
+            let depth = path::prefix_lengths(&key).count();
             while open > depth {
                 out.extend_from_slice(b"}}");
                 open -= 1;
@@ -90,7 +90,7 @@ impl V2View {
 }
 
 /// Appends a node's JSON object up to and including the `Children` field name.
-fn push_node(out: &mut Vec<u8>, path: &[u8], node: &Node) {
+fn push_node(out: &mut Vec<u8>, path: &[u8], node: &V2TreeNode) {
     out.extend_from_slice(b"{\"Path\":");
     push_json_string(out, path);
     push_number(out, ",\"CreatedIndex\":", node.created_index);
@@ -164,11 +164,11 @@ fn counts(stats: &V2Stats) -> [(&'static str, u64); 15] {
 }
 
 /// An accessor for one counter of `V2Stats`.
-type Count = fn(&mut V2Stats) -> &mut u64;
+type CounterAccessor = fn(&mut V2Stats) -> &mut u64;
 
 impl V2Stats {
     /// The JSON name and accessor of each counter, in etcd's order.
-    pub(super) const COUNTS: [(&'static str, Count); 15] = [
+    pub(super) const COUNTS: [(&'static str, CounterAccessor); 15] = [
         ("getsSuccess", |stats| &mut stats.get_success),
         ("getsFail", |stats| &mut stats.get_fail),
         ("setsSuccess", |stats| &mut stats.set_success),

@@ -19,23 +19,23 @@ const CHUNK: usize = 32;
 
 /// The most recent events, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct History {
+pub(super) struct V2History {
     chunks: VecDeque<Arc<[Arc<V2Event>]>>,
     /// The newest events, which do not fill a chunk yet.
     tail: Vec<Arc<V2Event>>,
     /// Number of evicted events at the start of the first chunk.
     skipped: usize,
     /// Number of events outside `/0`, which are caused by clients.
-    of_clients: usize,
+    client_events: usize,
 }
 
-impl History {
+impl V2History {
     pub(super) fn push(&mut self, event: Arc<V2Event>) {
         // Evict first: the ring in a snapshot has exactly `MAX_EVENTS` slots.
         if self.len() == MAX_EVENTS {
             self.drop_oldest();
         }
-        self.of_clients += is_of_client(&event);
+        self.client_events += client_event_count(&event);
         self.tail.push(event);
         if self.tail.len() == CHUNK {
             self.chunks.push_back(Arc::from(std::mem::take(&mut self.tail)));
@@ -44,7 +44,7 @@ impl History {
 
     fn drop_oldest(&mut self) {
         let oldest = self.at(0).expect("the history is full");
-        self.of_clients -= is_of_client(oldest);
+        self.client_events -= client_event_count(oldest);
         // Views share the chunks, so skip the event instead of mutating the chunk, and drop the
         // chunk once all its events are skipped.
         self.skipped += 1;
@@ -59,8 +59,8 @@ impl History {
     }
 
     /// Returns whether any event in the history was caused by a client.
-    pub(super) fn has_clients(&self) -> bool {
-        self.of_clients > 0
+    pub(super) fn has_client_events(&self) -> bool {
+        self.client_events > 0
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<V2Event>> {
@@ -102,7 +102,7 @@ impl History {
         let mut position = self.position(since);
         while let Some(event) = self.at(position) {
             // Skip refreshes, as live watchers do, so that both see the same events.
-            if !event.refresh && concerns(event, path, recursive) {
+            if !event.refresh && matches_watch(event, path, recursive) {
                 return Ok(Some(Arc::clone(event)));
             }
             position += 1;
@@ -126,19 +126,19 @@ impl History {
 }
 
 /// Returns 1 if the event is outside the cluster's `/0` subtree, and 0 otherwise.
-fn is_of_client(event: &V2Event) -> usize {
-    usize::from(!path::is_of_cluster(&event.node.key))
+fn client_event_count(event: &V2Event) -> usize {
+    usize::from(!path::is_cluster_path(&event.node.key))
 }
 
-fn concerns(event: &V2Event, path: &[u8], recursive: bool) -> bool {
+fn matches_watch(event: &V2Event, path: &[u8], recursive: bool) -> bool {
     let key = &event.node.key[..];
     let is_below =
         || path == b"/" || key.strip_prefix(path).is_some_and(|rest| rest.first() == Some(&b'/'));
     let is_removal = matches!(event.action, V2Action::Delete | V2Action::Expire);
     // etcd uses a plain prefix match here, so removing directory `/1/a` also matches a watch on
     // `/1/ab`.
-    let took_away = |node: &super::V2Node| node.dir && path.starts_with(&node.key);
+    let contains_path = |node: &super::V2Node| node.dir && path.starts_with(&node.key);
     key == path
         || recursive && is_below()
-        || is_removal && event.prev_node.as_ref().is_some_and(took_away)
+        || is_removal && event.prev_node.as_ref().is_some_and(contains_path)
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::history::History;
+use super::history::V2History;
 use super::{
     V2Delivery, V2Error, V2ErrorCode, V2Event, V2Notice, V2Store, V2Watch, V2WatchOptions,
     V2WatcherId, path,
@@ -17,22 +17,22 @@ use super::{
 /// The v2 watchers of one member, and the event history for new watches. Not replicated.
 #[derive(Debug)]
 pub struct V2WatchHub {
-    history: Arc<History>,
-    watchers: BTreeMap<Place, Watcher>,
-    places: BTreeMap<V2WatcherId, Place>,
+    history: Arc<V2History>,
+    watchers: BTreeMap<WatcherKey, V2Watcher>,
+    keys_by_id: BTreeMap<V2WatcherId, WatcherKey>,
     last_id: V2WatcherId,
 }
 
 /// The sort key of a watcher. Watchers of the same path are adjacent, with the recursive ones last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct WatcherKey {
     path: Bytes,
     recursive: bool,
     id: V2WatcherId,
 }
 
 #[derive(Debug)]
-struct Watcher {
+struct V2Watcher {
     since: u64,
     stream: bool,
 }
@@ -43,7 +43,7 @@ impl V2WatchHub {
         Self {
             history: store.history(),
             watchers: BTreeMap::new(),
-            places: BTreeMap::new(),
+            keys_by_id: BTreeMap::new(),
             last_id: 0,
         }
     }
@@ -69,16 +69,16 @@ impl V2WatchHub {
         }
         self.last_id += 1;
         let id = self.last_id;
-        let place = Place { path: Bytes::from(path), recursive, id };
-        self.places.insert(id, place.clone());
-        self.watchers.insert(place, Watcher { since, stream });
-        Ok(V2Watch::Waits(id))
+        let key = WatcherKey { path: Bytes::from(path), recursive, id };
+        self.keys_by_id.insert(id, key.clone());
+        self.watchers.insert(key, V2Watcher { since, stream });
+        Ok(V2Watch::Waiting(id))
     }
 
     /// Removes a watcher. Does nothing if it is not registered.
     pub fn cancel(&mut self, watcher: V2WatcherId) {
-        if let Some(place) = self.places.remove(&watcher) {
-            self.watchers.remove(&place);
+        if let Some(key) = self.keys_by_id.remove(&watcher) {
+            self.watchers.remove(&key);
         }
     }
 
@@ -118,15 +118,15 @@ impl V2WatchHub {
         event: &Arc<V2Event>,
         deliveries: &mut Vec<V2Delivery>,
     ) {
-        let from = Place { path: path.clone(), recursive: !all, id: 0 };
-        let end = Place { path: path.clone(), recursive: true, id: V2WatcherId::MAX };
-        let concerned = self.watchers.range(from..=end);
-        let concerned = concerned.filter(|(_, watcher)| event.index() >= watcher.since);
-        let mut concerned: Vec<(V2WatcherId, bool)> =
-            concerned.map(|(place, watcher)| (place.id, watcher.stream)).collect();
+        let from = WatcherKey { path: path.clone(), recursive: !all, id: 0 };
+        let end = WatcherKey { path: path.clone(), recursive: true, id: V2WatcherId::MAX };
+        let matching = self.watchers.range(from..=end);
+        let matching = matching.filter(|(_, watcher)| event.index() >= watcher.since);
+        let mut matching: Vec<(V2WatcherId, bool)> =
+            matching.map(|(key, watcher)| (key.id, watcher.stream)).collect();
         // etcd notifies the watchers of a path in registration order.
-        concerned.sort_unstable();
-        for (watcher, stream) in concerned {
+        matching.sort_unstable();
+        for (watcher, stream) in matching {
             deliveries.push(V2Delivery { watcher, event: Arc::clone(event) });
             if !stream {
                 self.cancel(watcher);
@@ -137,12 +137,12 @@ impl V2WatchHub {
     /// Returns the number of registered watchers.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.keys_by_id.len()
     }
 
     /// Returns whether there are no registered watchers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.keys_by_id.is_empty()
     }
 }

@@ -5,19 +5,19 @@
 
 use bytes::Bytes;
 
-use super::history::{History, MAX_EVENTS};
-use super::json::Reader;
-use super::node::Node;
+use super::history::{MAX_EVENTS, V2History};
+use super::json::V2JsonReader;
+use super::node::V2TreeNode;
 use super::{V2Action, V2Event, V2Node, V2Stats, V2Store, path, restore, time};
 use crate::tree::Tree;
 
-type Read<T> = Result<T, String>;
+type ImportResult<T> = Result<T, String>;
 
 impl V2Store {
     /// Parses the JSON written by [`V2View::to_json`](super::V2View::to_json) or by etcd 3.3 to
     /// 3.6. The error describes the problem.
     pub fn from_json(json: &[u8]) -> Result<Self, String> {
-        let mut reader = Reader::new(json);
+        let mut reader = V2JsonReader::new(json);
         let (mut nodes, mut last_index) = (None, 0);
         let (mut index, mut stats, mut events) = (0, V2Stats::default(), Vec::new());
         reader.begin(b'{')?;
@@ -41,20 +41,20 @@ impl V2Store {
             return Err(format!("a node has index {last_index}, but the store's index is {index}"));
         }
         let nodes = nodes.ok_or("the Root field is missing")?;
-        let history = History::restored(events, index)?;
+        let history = V2History::restored(events, index)?;
         Ok(Self::with_nodes(nodes, index, stats, history))
     }
 }
 
 /// A node whose JSON object is still being parsed.
 #[derive(Default)]
-struct Open {
-    node: Node,
+struct OpenNode {
+    node: V2TreeNode,
     value: Vec<u8>,
     has_path: bool,
     has_children: bool,
     /// Whether the parser is inside the node's `Children` object.
-    is_inside: bool,
+    in_children: bool,
     /// Lengths of the parent's path and key, which are restored when the node is closed.
     path_length: usize,
     key_length: usize,
@@ -63,23 +63,23 @@ struct Open {
 /// Parses the node tree with an explicit stack instead of recursion.
 #[derive(Default)]
 struct TreeReader {
-    nodes: Tree<Node>,
+    nodes: Tree<V2TreeNode>,
     /// The highest created or modified index seen so far.
     last_index: u64,
-    open: Vec<Open>,
+    open: Vec<OpenNode>,
     /// Path and key of the innermost open node. Both are empty for the root.
     path: Vec<u8>,
     key: Vec<u8>,
 }
 
 impl TreeReader {
-    fn read(reader: &mut Reader<'_>) -> Read<Self> {
+    fn read(reader: &mut V2JsonReader<'_>) -> ImportResult<Self> {
         let mut tree = Self::default();
         reader.begin(b'{')?;
-        tree.open.push(Open::default());
+        tree.open.push(OpenNode::default());
         // Loop instead of recursing, because the input controls the nesting depth.
         while let Some(open) = tree.open.last() {
-            if open.is_inside {
+            if open.in_children {
                 tree.read_child(reader)?;
             } else {
                 tree.read_field(reader)?;
@@ -95,7 +95,7 @@ impl TreeReader {
     }
 
     /// Reads the next field of the innermost open node, or closes the node.
-    fn read_field(&mut self, reader: &mut Reader<'_>) -> Read<()> {
+    fn read_field(&mut self, reader: &mut V2JsonReader<'_>) -> ImportResult<()> {
         let Some(open) = self.open.last_mut() else { return Ok(()) };
         let Some(name) = reader.field()? else { return self.close(reader) };
         match &name[..] {
@@ -118,7 +118,7 @@ impl TreeReader {
             b"Children" => {
                 reader.begin(b'{')?;
                 open.has_children = true;
-                open.is_inside = true;
+                open.in_children = true;
             }
             _ => reader.skip()?,
         }
@@ -126,10 +126,10 @@ impl TreeReader {
     }
 
     /// Opens the next child of the innermost node, or finishes its `Children` object.
-    fn read_child(&mut self, reader: &mut Reader<'_>) -> Read<()> {
+    fn read_child(&mut self, reader: &mut V2JsonReader<'_>) -> ImportResult<()> {
         let Some(name) = reader.field()? else {
             if let Some(open) = self.open.last_mut() {
-                open.is_inside = false;
+                open.in_children = false;
             }
             return Ok(());
         };
@@ -143,7 +143,7 @@ impl TreeReader {
         self.key.extend(path::encode(&self.path[path_length..]));
         // This limit is looser than the one for requests, because etcd has no limit and its
         // existing data must load.
-        if !path::is_readable(&self.path) {
+        if !path::is_loadable(&self.path) {
             return Err(reader.error("a node that is too deep"));
         }
         if self.nodes.find(&self.key).is_some() {
@@ -151,12 +151,12 @@ impl TreeReader {
             self.remove();
         }
         reader.begin(b'{')?;
-        self.open.push(Open { path_length, key_length, ..Open::default() });
+        self.open.push(OpenNode { path_length, key_length, ..OpenNode::default() });
         Ok(())
     }
 
     fn remove(&mut self) {
-        let end = path::past(&self.key);
+        let end = path::subtree_end(&self.key);
         let keys: Vec<Vec<u8>> =
             self.nodes.range(&self.key, Some(&end)).map(|slot| slot.key()).collect();
         for key in keys {
@@ -165,9 +165,10 @@ impl TreeReader {
     }
 
     /// Inserts the innermost node into the tree at the end of its JSON object.
-    fn close(&mut self, reader: &Reader<'_>) -> Read<()> {
-        let Some(Open { mut node, value, has_path, has_children, path_length, key_length, .. }) =
-            self.open.pop()
+    fn close(&mut self, reader: &V2JsonReader<'_>) -> ImportResult<()> {
+        let Some(OpenNode {
+            mut node, value, has_path, has_children, path_length, key_length, ..
+        }) = self.open.pop()
         else {
             return Ok(());
         };
@@ -188,7 +189,7 @@ impl TreeReader {
     }
 }
 
-fn read_time(reader: &mut Reader<'_>) -> Read<Option<i64>> {
+fn read_time(reader: &mut V2JsonReader<'_>) -> ImportResult<Option<i64>> {
     if reader.null() {
         return Ok(None);
     }
@@ -196,7 +197,7 @@ fn read_time(reader: &mut Reader<'_>) -> Read<Option<i64>> {
     time::parse(&text).ok_or_else(|| reader.error("an invalid or out-of-range time"))
 }
 
-fn read_stats(reader: &mut Reader<'_>) -> Read<V2Stats> {
+fn read_stats(reader: &mut V2JsonReader<'_>) -> ImportResult<V2Stats> {
     let mut stats = V2Stats::default();
     if reader.null() {
         return Ok(stats);
@@ -213,7 +214,7 @@ fn read_stats(reader: &mut Reader<'_>) -> Read<V2Stats> {
 }
 
 /// Reads the event history from the `WatcherHub` object, oldest first.
-fn read_hub(reader: &mut Reader<'_>) -> Read<Vec<V2Event>> {
+fn read_hub(reader: &mut V2JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
     let mut events = Vec::new();
     if reader.null() {
         return Ok(events);
@@ -236,7 +237,7 @@ fn read_hub(reader: &mut Reader<'_>) -> Read<Vec<V2Event>> {
     Ok(events)
 }
 
-fn read_queue(reader: &mut Reader<'_>) -> Read<Vec<V2Event>> {
+fn read_queue(reader: &mut V2JsonReader<'_>) -> ImportResult<Vec<V2Event>> {
     let (mut slots, mut size, mut front) = (Vec::new(), 0, 0);
     reader.begin(b'{')?;
     while let Some(name) = reader.field()? {
@@ -258,7 +259,7 @@ fn read_queue(reader: &mut Reader<'_>) -> Read<Vec<V2Event>> {
     events.ok_or_else(|| reader.error("a history with holes"))
 }
 
-fn read_slots(reader: &mut Reader<'_>) -> Read<Vec<Option<V2Event>>> {
+fn read_slots(reader: &mut V2JsonReader<'_>) -> ImportResult<Vec<Option<V2Event>>> {
     let mut slots = Vec::new();
     if reader.null() {
         return Ok(slots);
@@ -275,7 +276,7 @@ fn read_slots(reader: &mut Reader<'_>) -> Read<Vec<Option<V2Event>>> {
     Ok(slots)
 }
 
-fn read_event(reader: &mut Reader<'_>) -> Read<V2Event> {
+fn read_event(reader: &mut V2JsonReader<'_>) -> ImportResult<V2Event> {
     let (mut action, mut node, mut prev_node, mut refresh) = (None, None, None, false);
     reader.begin(b'{')?;
     while let Some(name) = reader.field()? {
@@ -298,7 +299,7 @@ fn read_event(reader: &mut Reader<'_>) -> Read<V2Event> {
     }
 }
 
-fn read_event_node(reader: &mut Reader<'_>) -> Read<Option<V2Node>> {
+fn read_event_node(reader: &mut V2JsonReader<'_>) -> ImportResult<Option<V2Node>> {
     if reader.null() {
         return Ok(None);
     }

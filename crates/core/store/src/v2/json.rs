@@ -3,4 +3,4 @@
 mod reader;
 
 pub use quoin_gocompat::push_json_string;
-pub(super) use reader::Reader;
+pub(super) use reader::V2JsonReader;

@@ -8,7 +8,7 @@ use crate::tree::Entry;
 
 /// A stored v2 node, without its path. The default is a directory created at index 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Node {
+pub(super) struct V2TreeNode {
     pub(super) created_index: u64,
     pub(super) modified_index: u64,
     pub(super) expiration_ns: Option<i64>,
@@ -17,7 +17,7 @@ pub(super) struct Node {
 }
 
 /// The tree's "live" count and filter select the nodes that have a TTL.
-impl Entry for Node {
+impl Entry for V2TreeNode {
     type Column = Vec<Self>;
 
     fn is_live(&self) -> bool {
@@ -25,7 +25,7 @@ impl Entry for Node {
     }
 }
 
-impl Node {
+impl V2TreeNode {
     /// Returns a directory that is created at `index`, as an implicit parent of a new node.
     pub(super) fn directory(index: u64) -> Self {
         Self { created_index: index, modified_index: index, ..Self::default() }
@@ -47,7 +47,7 @@ impl Node {
     }
 
     /// Converts the node to the form used in events and listings, with `key` as its path.
-    pub(super) fn shown(&self, key: Bytes) -> V2Node {
+    pub(super) fn to_v2_node(&self, key: Bytes) -> V2Node {
         V2Node {
             key,
             value: self.value.clone(),

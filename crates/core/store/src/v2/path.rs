@@ -37,11 +37,11 @@ fn parent_length(path: &[u8]) -> usize {
 
 /// Returns whether `path` is within the length and depth limits for a new node.
 pub(super) fn is_within_bounds(path: &[u8]) -> bool {
-    path.len() <= MAX_PATH_BYTES && is_readable(path)
+    path.len() <= MAX_PATH_BYTES && is_loadable(path)
 }
 
 /// Returns whether `path` is within the looser limits for a node loaded from a file.
-pub(super) fn is_readable(path: &[u8]) -> bool {
+pub(super) fn is_loadable(path: &[u8]) -> bool {
     // Limit the depth too, because a short path can have many components.
     let depth = path.iter().filter(|byte| **byte == b'/').count();
     path.len() <= MAX_READ_PATH_BYTES && depth <= MAX_DEPTH
@@ -53,7 +53,7 @@ pub(super) fn is_read_only(path: &[u8]) -> bool {
 }
 
 /// Returns whether `path` is in the cluster metadata subtree `/0`.
-pub(super) fn is_of_cluster(path: &[u8]) -> bool {
+pub(super) fn is_cluster_path(path: &[u8]) -> bool {
     // Match `/0` and its descendants, but not `/01`.
     path.strip_prefix(b"/0").is_some_and(|rest| rest.first().is_none_or(|byte| *byte == b'/'))
 }
@@ -114,7 +114,7 @@ pub(super) fn decode(key: &[u8]) -> Bytes {
 
 /// Returns the prefix lengths of `key` for each ancestor and for the node itself, excluding the
 /// root.
-pub(super) fn steps(key: &[u8]) -> impl Iterator<Item = usize> + '_ {
+pub(super) fn prefix_lengths(key: &[u8]) -> impl Iterator<Item = usize> + '_ {
     // Skip the leading separator, which does not terminate a component.
     let separators = key.iter().enumerate().skip(1);
     let inner = separators.filter(|(_, byte)| **byte == SEPARATOR).map(|(at, _)| at);
@@ -127,11 +127,11 @@ pub(super) fn directory_length(key: &[u8]) -> usize {
 }
 
 /// Returns the half-open key range of a node's descendants.
-pub(super) fn below(key: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    ([key, &[SEPARATOR]].concat(), past(key))
+pub(super) fn descendant_range(key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    ([key, &[SEPARATOR]].concat(), subtree_end(key))
 }
 
 /// Returns the smallest key that sorts after a node and all its descendants.
-pub(super) fn past(key: &[u8]) -> Vec<u8> {
+pub(super) fn subtree_end(key: &[u8]) -> Vec<u8> {
     [key, &[SEPARATOR + 1]].concat()
 }

@@ -9,9 +9,9 @@ use super::{V2Error, V2ErrorCode, path};
 
 /// The reason why a v2 request was rejected, not yet formatted. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct V2ApplyError {
     pub(super) code: V2ErrorCode,
-    pub(super) cause: Cause,
+    pub(super) cause: RejectionCause,
     /// The v2 index at the time of the rejection.
     pub(super) index: u64,
     /// Whether etcd's statistics count this failure as a success, as they do for some errors.
@@ -20,7 +20,7 @@ pub(crate) struct Refusal {
 
 /// The unformatted `cause` of a v2 error.
 #[derive(Clone, Debug)]
-pub(super) enum Cause {
+pub(super) enum RejectionCause {
     /// A path or a constant message.
     Text(Bytes),
     /// The tree key of a node, which is reported as its path.
@@ -40,7 +40,7 @@ pub(super) struct Comparison {
     pub(super) modified_index: u64,
 }
 
-impl Refusal {
+impl V2ApplyError {
     pub(super) fn counted_as_success(self) -> Self {
         Self { counts_as_success: true, ..self }
     }
@@ -48,9 +48,9 @@ impl Refusal {
     /// Formats the error for the client.
     pub(crate) fn to_error(&self) -> V2Error {
         let cause = match &self.cause {
-            Cause::Text(text) => text.clone(),
-            Cause::Node(key) => path::decode(key),
-            Cause::Comparison(comparison) => Bytes::from(comparison.difference()),
+            RejectionCause::Text(text) => text.clone(),
+            RejectionCause::Node(key) => path::decode(key),
+            RejectionCause::Comparison(comparison) => Bytes::from(comparison.difference()),
         };
         V2Error { code: self.code, cause, index: self.index }
     }

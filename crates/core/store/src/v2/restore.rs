@@ -1,7 +1,7 @@
 //! Validates and rebuilds a v2 store from rows and events loaded from a file.
 
-use super::history::{History, MAX_EVENTS};
-use super::node::Node;
+use super::history::{MAX_EVENTS, V2History};
+use super::node::V2TreeNode;
 use super::{V2Event, V2Row, V2Stats, V2Store, path};
 use crate::tree::Builder;
 
@@ -19,13 +19,13 @@ impl V2Store {
     ) -> Result<Self, String> {
         check_index(index)?;
         let mut nodes = Builder::new();
-        let mut order = Order::default();
+        let mut order = PreorderCheck::default();
         for row in rows {
             let V2Row { path, created_index, modified_index, expiration_ns, value } = row;
             let bad = |what: &str| Err(format!("{:?} {what}", String::from_utf8_lossy(&path)));
             // A node with an unnormalized path would be unreachable, and could be duplicated under
             // the normalized path.
-            if path::clean(&path) != path || !path::is_readable(&path) {
+            if path::clean(&path) != path || !path::is_loadable(&path) {
                 return bad("is not a valid node path");
             }
             let key = path::encode(&path);
@@ -40,25 +40,25 @@ impl V2Store {
             if key.is_empty() && (value.is_some() || expiration_ns.is_some()) {
                 return bad("is not a permanent directory");
             }
-            nodes.push(key, Node { created_index, modified_index, expiration_ns, value });
+            nodes.push(key, V2TreeNode { created_index, modified_index, expiration_ns, value });
         }
         if order.last.is_none() {
             return Err("there is no root".to_owned());
         }
-        let history = History::restored(history, index)?;
+        let history = V2History::restored(history, index)?;
         Ok(Self::with_nodes(nodes.finish(), index, stats, history))
     }
 }
 
 /// Validates that keys arrive in pre-order and that each has a parent directory.
 #[derive(Default)]
-struct Order {
+struct PreorderCheck {
     last: Option<Vec<u8>>,
     /// Key lengths of the last key's ancestors, and of the key itself if it is a directory.
     directories: Vec<usize>,
 }
 
-impl Order {
+impl PreorderCheck {
     fn push(&mut self, key: &[u8], is_directory: bool) -> Result<(), &'static str> {
         if let Some(last) = &self.last {
             if key <= &last[..] {
@@ -91,7 +91,7 @@ pub(super) fn check_index(index: u64) -> Result<(), String> {
     Ok(())
 }
 
-impl History {
+impl V2History {
     /// Validates and rebuilds the event history of a store whose current index is `index`.
     pub(super) fn restored(events: Vec<V2Event>, index: u64) -> Result<Self, String> {
         if events.len() > MAX_EVENTS {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::history::History;
-use super::node::Node;
+use super::history::V2History;
+use super::node::V2TreeNode;
 use super::view::V2View;
 use super::{V2Event, V2Notice, V2Stats, path};
 use crate::tree::Tree;
@@ -20,7 +20,7 @@ use crate::tree::Tree;
 pub struct V2Store {
     pub(super) state: V2View,
     /// Expiration queue, keyed by time and node key. Views omit it because readers do not need it.
-    endings: Tree<()>,
+    expirations: Tree<()>,
     notices: Vec<V2Notice>,
 }
 
@@ -46,28 +46,28 @@ impl V2Store {
     pub fn new() -> Self {
         let mut nodes = Tree::default();
         for path in [&b"/"[..], b"/0", b"/1"] {
-            nodes.upsert(&path::encode(path), |_: &mut Node| ());
+            nodes.upsert(&path::encode(path), |_: &mut V2TreeNode| ());
         }
-        Self::with_nodes(nodes, 0, V2Stats::default(), History::default())
+        Self::with_nodes(nodes, 0, V2Stats::default(), V2History::default())
     }
 
     /// Builds a store from nodes that the caller has validated.
     pub(super) fn with_nodes(
-        nodes: Tree<Node>,
+        nodes: Tree<V2TreeNode>,
         index: u64,
         stats: V2Stats,
-        history: History,
+        history: V2History,
     ) -> Self {
-        let mut endings = Tree::default();
+        let mut expirations = Tree::default();
         // In this tree, "live" nodes are those with a TTL.
         for slot in nodes.iter().live_only() {
             if let Some(time_ns) = slot.value().expiration_ns {
-                endings.upsert(&ending(time_ns, &slot.key()), |()| ());
+                expirations.upsert(&expiration_key(time_ns, &slot.key()), |()| ());
             }
         }
         let size = nodes.iter().map(|slot| slot.value().size(&slot.key())).sum();
         let state = V2View { nodes, size, index, stats, history: Arc::new(history) };
-        Self { state, endings, notices: Vec::new() }
+        Self { state, expirations, notices: Vec::new() }
     }
 
     /// Returns the index of the last change.
@@ -100,12 +100,12 @@ impl V2Store {
         self.state.clone()
     }
 
-    pub(super) fn history(&self) -> Arc<History> {
+    pub(super) fn history(&self) -> Arc<V2History> {
         Arc::clone(&self.state.history)
     }
 
     /// Inserts or replaces the node at `key`, and updates the size and the expiration queue.
-    pub(super) fn put(&mut self, key: &[u8], node: Node) {
+    pub(super) fn put(&mut self, key: &[u8], node: V2TreeNode) {
         let new_ns = node.expiration_ns;
         self.state.size += node.size(key);
         let count = self.state.nodes.count().total;
@@ -117,9 +117,9 @@ impl V2Store {
         if old.expiration_ns == new_ns {
             return;
         }
-        self.forget_ending(key, old.expiration_ns);
+        self.remove_expiration(key, old.expiration_ns);
         if let Some(time_ns) = new_ns {
-            self.endings.upsert(&ending(time_ns, key), |()| ());
+            self.expirations.upsert(&expiration_key(time_ns, key), |()| ());
         }
     }
 
@@ -129,35 +129,35 @@ impl V2Store {
         let key = path::encode(path.as_bytes());
         if let Some(node) = self.state.nodes.get(&key).filter(|node| !node.is_directory()) {
             let value = Some(Bytes::copy_from_slice(value.as_bytes()));
-            self.put(&key, Node { value, ..node });
+            self.put(&key, V2TreeNode { value, ..node });
         }
     }
 
     /// Removes a node and its descendants. Returns their paths, children before their directory.
-    pub(super) fn take_away(&mut self, key: &[u8]) -> Vec<Bytes> {
+    pub(super) fn remove_subtree(&mut self, key: &[u8]) -> Vec<Bytes> {
         // Collect the keys first, because the tree cannot be modified during iteration.
-        let (from, end) = path::below(key);
+        let (from, end) = path::descendant_range(key);
         let mut keys = vec![key.to_vec()];
         keys.extend(self.state.nodes.range(&from, Some(&end)).map(|slot| slot.key()));
         for key in &keys {
             if let Some(node) = self.state.nodes.remove(key) {
                 self.state.size -= node.size(key);
-                self.forget_ending(key, node.expiration_ns);
+                self.remove_expiration(key, node.expiration_ns);
             }
         }
         keys.iter().rev().map(|key| path::decode(key)).collect()
     }
 
-    fn forget_ending(&mut self, key: &[u8], time_ns: Option<i64>) {
+    fn remove_expiration(&mut self, key: &[u8], time_ns: Option<i64>) {
         if let Some(time_ns) = time_ns {
-            self.endings.remove(&ending(time_ns, key));
+            self.expirations.remove(&expiration_key(time_ns, key));
         }
     }
 
     /// Returns the key of the earliest node that expires at or before `time_ns`. On a tie, a
     /// directory precedes its descendants.
-    pub(super) fn first_ended(&self, time_ns: i64) -> Option<Bytes> {
-        let first = self.endings.iter().next()?.key();
+    pub(super) fn first_expired(&self, time_ns: i64) -> Option<Bytes> {
+        let first = self.expirations.iter().next()?.key();
         let (time, key) = first.split_at(TIME_BYTES);
         (time <= &ordered(time_ns)[..]).then(|| Bytes::copy_from_slice(key))
     }
@@ -171,13 +171,13 @@ impl V2Store {
             return Ok(());
         }
         let index = self.state.index + 1;
-        for length in path::steps(above) {
+        for length in path::prefix_lengths(above) {
             let step = &above[..length];
             match self.state.nodes.get(step) {
                 Some(node) if node.is_directory() => {}
                 Some(_) => return Err(length),
                 // All deeper ancestors are missing too, so no error can follow a partial creation.
-                None => self.put(step, Node::directory(index)),
+                None => self.put(step, V2TreeNode::directory(index)),
             }
         }
         Ok(())
@@ -196,7 +196,7 @@ impl V2Store {
 }
 
 /// Returns the key in `endings` for the node `key` that expires at `time_ns`.
-fn ending(time_ns: i64, key: &[u8]) -> Vec<u8> {
+fn expiration_key(time_ns: i64, key: &[u8]) -> Vec<u8> {
     [&ordered(time_ns)[..], key].concat()
 }
 

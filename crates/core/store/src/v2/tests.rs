@@ -107,7 +107,7 @@ pub(super) fn check(script: &str) -> V2Store {
 /// Reads `path` and formats each node of the listing as a line.
 pub(super) fn list(store: &V2Store, path: &str, recursive: bool) -> Vec<String> {
     let listing = store.view().get(path.as_bytes(), recursive).unwrap();
-    std::iter::once(&listing.node).chain(&listing.below).map(node_line).collect()
+    std::iter::once(&listing.node).chain(&listing.descendants).map(node_line).collect()
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn size_tracks_client_nodes_and_survives_a_reload() {
         store.apply(&parse(line)).unwrap();
         let view = store.view();
         assert_eq!(view.size(), size, "{line}");
-        let history = super::history::History::default();
+        let history = super::history::V2History::default();
         let reloaded = V2Store::with_nodes(view.nodes, view.index, view.stats, history);
         assert_eq!(reloaded.view().size(), size, "{line}");
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::history::History;
-use super::node::Node;
-use super::refusal::{Cause, Refusal};
+use super::history::V2History;
+use super::node::V2TreeNode;
+use super::refusal::{RejectionCause, V2ApplyError};
 use super::{V2Error, V2ErrorCode, V2Event, V2Listing, V2Row, V2Stats, path};
 use crate::tree::Tree;
 
@@ -15,12 +15,12 @@ use crate::tree::Tree;
 #[derive(Clone)]
 pub struct V2View {
     /// The nodes, by encoded path. All ancestors of a node are present.
-    pub(super) nodes: Tree<Node>,
+    pub(super) nodes: Tree<V2TreeNode>,
     /// The sum of [`Node::size`] over `nodes`.
     pub(super) size: usize,
     pub(super) index: u64,
     pub(super) stats: V2Stats,
-    pub(super) history: Arc<History>,
+    pub(super) history: Arc<V2History>,
 }
 
 impl std::fmt::Debug for V2View {
@@ -57,7 +57,7 @@ impl V2View {
     #[must_use]
     pub fn has_content(&self) -> bool {
         [&b"/1"[..], b"/2/users", b"/2/roles"].into_iter().any(|directory| {
-            let (from, end) = path::below(&path::encode(directory));
+            let (from, end) = path::descendant_range(&path::encode(directory));
             self.nodes.range(&from, Some(&end)).next().is_some()
         })
     }
@@ -67,10 +67,10 @@ impl V2View {
     #[must_use]
     pub fn is_used(&self) -> bool {
         let has_nodes = |directory: &[u8]| {
-            let (from, end) = path::below(&path::encode(directory));
+            let (from, end) = path::descendant_range(&path::encode(directory));
             self.nodes.range(&from, Some(&end)).next().is_some()
         };
-        self.history.has_clients() || has_nodes(b"/1") || has_nodes(b"/2")
+        self.history.has_client_events() || has_nodes(b"/1") || has_nodes(b"/2")
     }
 
     /// Returns the counters of applied requests. They exclude local reads, which bypass the log.
@@ -91,13 +91,13 @@ impl V2View {
         let node = self.lookup(&key).map_err(|refusal| refusal.to_error())?;
         let below = if node.is_directory() { self.list(&key, recursive) } else { Vec::new() };
         // etcd returns the path as requested, without normalizing it.
-        Ok(V2Listing { node: node.shown(Bytes::copy_from_slice(path)), below })
+        Ok(V2Listing { node: node.to_v2_node(Bytes::copy_from_slice(path)), descendants: below })
     }
 
     /// Lists the children of `directory`, or all its descendants if `recursive`, omitting hidden
     /// nodes.
     fn list(&self, directory: &[u8], recursive: bool) -> Vec<super::V2Node> {
-        let (from, end) = path::below(directory);
+        let (from, end) = path::descendant_range(directory);
         let mut cursor = self.nodes.range(&from, Some(&end));
         let mut listed = Vec::new();
         while let Some(slot) = cursor.next() {
@@ -106,10 +106,10 @@ impl V2View {
             let is_hidden = path::is_hidden(&path);
             // Seek past the subtree, so that the cost does not depend on nodes that are not listed.
             if node.is_directory() && (is_hidden || !recursive) {
-                cursor = self.nodes.range(&path::past(&key), Some(&end));
+                cursor = self.nodes.range(&path::subtree_end(&key), Some(&end));
             }
             if !is_hidden {
-                listed.push(node.shown(path));
+                listed.push(node.to_v2_node(path));
             }
         }
         listed
@@ -120,30 +120,30 @@ impl V2View {
     pub fn rows(&self, from: Option<&[u8]>) -> impl Iterator<Item = V2Row> + '_ {
         let from = from.map_or_else(Vec::new, |path| path::encode(&path::clean(path)));
         self.nodes.range(&from, None).map(|slot| {
-            let Node { created_index, modified_index, expiration_ns, value } = slot.value();
+            let V2TreeNode { created_index, modified_index, expiration_ns, value } = slot.value();
             let path = path::decode(&slot.key());
             V2Row { path, created_index, modified_index, expiration_ns, value }
         })
     }
 
     /// Returns the node at `key`, or etcd's error for a missing node.
-    pub(super) fn lookup(&self, key: &Bytes) -> Result<Node, Refusal> {
+    pub(super) fn lookup(&self, key: &Bytes) -> Result<V2TreeNode, V2ApplyError> {
         if let Some(node) = self.nodes.get(key) {
             return Ok(node);
         }
         // etcd walks from the root and reports the first component that fails, not the full path.
-        for length in path::steps(key) {
+        for length in path::prefix_lengths(key) {
             let code = match self.nodes.get(&key[..length]) {
                 None => V2ErrorCode::KeyNotFound,
                 Some(node) if !node.is_directory() => V2ErrorCode::NotDir,
                 Some(_) => continue,
             };
-            return Err(self.refusal(code, Cause::Node(key.slice(..length))));
+            return Err(self.refusal(code, RejectionCause::Node(key.slice(..length))));
         }
-        Err(self.refusal(V2ErrorCode::KeyNotFound, Cause::Node(key.clone())))
+        Err(self.refusal(V2ErrorCode::KeyNotFound, RejectionCause::Node(key.clone())))
     }
 
-    pub(super) fn refusal(&self, code: V2ErrorCode, cause: Cause) -> Refusal {
-        Refusal { code, cause, index: self.index, counts_as_success: false }
+    pub(super) fn refusal(&self, code: V2ErrorCode, cause: RejectionCause) -> V2ApplyError {
+        V2ApplyError { code, cause, index: self.index, counts_as_success: false }
     }
 }

@@ -17,7 +17,7 @@ use super::View;
 use crate::record::{self, Record};
 
 /// The name of the bbolt bucket that etcd hashes.
-const TABLE: &[u8] = b"key";
+const BUCKET: &[u8] = b"key";
 
 /// A KV hash and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl CompactionHash {
         // If a compaction keeps no key, etcd's keep set is empty and etcd hashes every row that it
         // has not yet removed. A tombstone exactly at the compaction revision is kept, which makes
         // the set non-empty.
-        let keeps_nothing = view.sees_nothing(*revision) && !view.ends_with_deletion(*revision)?;
+        let keeps_nothing = view.is_empty_at(*revision) && !view.ends_with_deletion(*revision)?;
         view.hash_up_to(*revision, keeps_nothing)
     }
 }
@@ -73,13 +73,13 @@ impl View {
             return Err(Error::FutureRevision);
         }
         let at = if revision == 0 { self.revision } else { revision };
-        self.hash_up_to(at, self.sees_nothing(at))
+        self.hash_up_to(at, self.is_empty_at(at))
     }
 
     /// Hashes the changes up to main revision `at`. `empty` specifies that no key is visible at
     /// that revision.
     fn hash_up_to(&self, at: i64, empty: bool) -> Result<HashKv, Error> {
-        let mut hash = crc32c::crc32c(TABLE);
+        let mut hash = crc32c::crc32c(BUCKET);
         for record in self.records_from(crate::Revision::first_of(0)) {
             let record = record.map_err(|_| Error::Corrupt)?;
             if record.revision.main > at {
@@ -96,7 +96,7 @@ impl View {
 
     /// Returns whether no key is visible at main revision `at`, ignoring keys deleted and recreated
     /// at exactly that revision.
-    fn sees_nothing(&self, at: i64) -> bool {
+    fn is_empty_at(&self, at: i64) -> bool {
         let slots = self.index.iter();
         // The search usually stops at the first live key. At an older revision, deleted keys must
         // be checked too, since they may have been live then.

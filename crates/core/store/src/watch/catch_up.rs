@@ -17,7 +17,7 @@ impl WatchHub {
     /// Sends one slice of past events to the unsynced watchers of a stream, if its queue has
     /// capacity. Returns `true` if another call can make progress immediately.
     pub fn catch_up(&mut self, id: WatchStreamId) -> bool {
-        if !self.has_room(id) {
+        if !self.has_capacity(id) {
             return false;
         }
         if !self.streams[id.0].unsynced.slots.is_empty() {
@@ -25,7 +25,7 @@ impl WatchHub {
             // these watchers still need.
             let view = self.views.front().expect("a hub with streams has a view").clone();
             self.cancel_compacted(id, view.compact_revision());
-            if self.has_room(id) && self.streams[id.0].unsynced.cursor <= self.dispatched() {
+            if self.has_capacity(id) && self.streams[id.0].unsynced.cursor <= self.dispatched() {
                 self.catch_up_slice(id, &view);
             }
             if self.streams[id.0].unsynced.cursor > self.dispatched() {
@@ -33,7 +33,7 @@ impl WatchHub {
             }
         }
         self.send_progress(id);
-        !self.streams[id.0].unsynced.slots.is_empty() && self.has_room(id)
+        !self.streams[id.0].unsynced.slots.is_empty() && self.has_capacity(id)
     }
 
     /// Cancels the stream's watchers that need compacted events, as long as its queue has capacity
@@ -44,7 +44,7 @@ impl WatchHub {
         }
         // As in etcd, events at the compacted revision itself are still available.
         for slot in self.unsynced(id) {
-            if self.watchers[slot as usize].next < compacted && self.has_room(id) {
+            if self.watchers[slot as usize].next < compacted && self.has_capacity(id) {
                 self.cancel_watcher(slot, CancelReason::Compacted(compacted));
             }
         }
@@ -60,7 +60,7 @@ impl WatchHub {
         let from = unsynced.cursor;
         // Collect at most 3/4 of the queue's capacity, because events that do not fit are encoded
         // for nothing. The rest covers the last revision and the response headers.
-        let bytes = self.room(id) / 4 * 3;
+        let bytes = self.capacity(id) / 4 * 3;
         let wanted = Wanted { among: &unsynced.matcher, to: self.dispatched(), bytes };
         let (mut batch, covered) = self.collect(view, from, wanted);
         batch.sort();
@@ -125,7 +125,7 @@ impl WatchHub {
         // Cancel instead of leaving a silent gap. The client can resume on another member, which
         // may have an intact copy.
         for slot in self.unsynced(id) {
-            if self.watchers[slot as usize].next <= revision && self.has_room(id) {
+            if self.watchers[slot as usize].next <= revision && self.has_capacity(id) {
                 self.cancel_watcher(slot, CancelReason::Failed(error.message()));
             }
         }

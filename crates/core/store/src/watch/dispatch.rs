@@ -229,8 +229,8 @@ impl WatchHub {
             let watcher = &self.watchers[slot as usize];
             let (stream, watch_id) = (watcher.stream, watcher.id);
             let has_room = match grouping {
-                Grouping::CatchUp { .. } => self.has_room_for_copies(stream),
-                Grouping::EachRevision | Grouping::Burst => self.has_room(stream),
+                Grouping::CatchUp { .. } => self.has_capacity_for_copies(stream),
+                Grouping::EachRevision | Grouping::Burst => self.has_capacity(stream),
             };
             if !has_room {
                 return Err(batch.first_revision(*first));

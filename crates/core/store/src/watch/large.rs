@@ -193,7 +193,7 @@ impl WatchHub {
         let (mut work, own_before) = (0, self.own_queued);
         while let Some(entry) = large.pending.first_entry() {
             let slot = *entry.key();
-            if !self.has_room(self.watchers[slot as usize].stream) {
+            if !self.has_capacity(self.watchers[slot as usize].stream) {
                 return Progress::Refused(slot);
             }
             let pending = entry.remove();

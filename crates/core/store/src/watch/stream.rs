@@ -136,7 +136,7 @@ impl WatchHub {
             let (watch_id, next) = (watcher.id, watcher.next);
             let is_synced = !watcher.is_unsynced && next <= self.published.saturating_add(1);
             let has_begun = !self.streams[id.0].future.contains(&(next, watch_id));
-            if was_idle && is_synced && has_begun && self.has_room(id) {
+            if was_idle && is_synced && has_begun && self.has_capacity(id) {
                 let response = WatchResponse { watch_id, ..WatchResponse::default() };
                 self.send_control(id, self.published, response);
             }
@@ -155,7 +155,7 @@ impl WatchHub {
     /// the published revision and that revision is at least the one at request time.
     pub(super) fn send_progress(&mut self, id: WatchStreamId) {
         self.begin_future(id);
-        let (published, has_room) = (self.published, self.has_room(id));
+        let (published, has_room) = (self.published, self.has_capacity(id));
         let stream = &mut self.streams[id.0];
         let Some(since) = stream.progress_since else { return };
         let is_synced = stream.unsynced.slots.is_empty() && stream.future.is_empty();

@@ -126,7 +126,7 @@ impl Glance {
 fn check_v2(member: NodeId, view: &View, entry: usize, model: &Model) -> Checked {
     let (index, tree) = model.v2().after(entry);
     let listing = view.v2().get(b"/1", true);
-    let nodes = listing.map(|listing| listing.below).unwrap_or_default();
+    let nodes = listing.map(|listing| listing.descendants).unwrap_or_default();
     let same = view.v2().index() == index && nodes.iter().eq(tree.values());
     ensure(same, || {
         let found = view.v2().index();

@@ -212,7 +212,7 @@ impl Watches {
             return Ok(false);
         }
         let hub = self.hub(life);
-        if !hub.has_room(stream) {
+        if !hub.has_capacity(stream) {
             scene.coverage.hit(Mark::WatchBehind);
             if scene.sabotage == Some(Sabotage::SlowWatcherSkips) {
                 while hub.take(stream).is_some() {}

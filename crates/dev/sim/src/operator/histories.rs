@@ -143,7 +143,8 @@ impl History {
         }
         let rest = |view: &View| {
             let leases: Vec<_> = view.leases().map(|lease| (lease.id, lease.ttl_s)).collect();
-            let v2 = view.v2().get(b"/1", true).map(|listing| listing.below).unwrap_or_default();
+            let v2 =
+                view.v2().get(b"/1", true).map(|listing| listing.descendants).unwrap_or_default();
             (leases, v2, view.hash_kv(0).ok().filter(|_| !is_corrupt))
         };
         let (found, wanted) = (rest(view), rest(expected));

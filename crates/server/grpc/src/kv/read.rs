@@ -76,7 +76,7 @@ impl Read {
             match &self.request {
                 ReadRequest::Range(range) => {
                     let response = look(member, || {
-                        Ok(match view.range_or_chosen(range, &mut bound)? {
+                        Ok(match view.range_or_selected(range, &mut bound)? {
                             Some(RangeRead::Response(response)) => Some(response),
                             Some(RangeRead::Selected(range)) => {
                                 chosen = Some(range);

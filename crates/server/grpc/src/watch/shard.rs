@@ -250,7 +250,7 @@ impl Shard {
 
     /// Returns whether the stream's queue can hold the response to one more request.
     pub(super) fn has_room(&self, id: StreamId) -> bool {
-        self.on_stream(id, |streams, stream| streams.hub.has_room(stream)).unwrap_or(false)
+        self.on_stream(id, |streams, stream| streams.hub.has_capacity(stream)).unwrap_or(false)
     }
 
     pub(super) fn request(&self, id: StreamId, request: WatchRequest) {

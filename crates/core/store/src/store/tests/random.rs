@@ -371,7 +371,7 @@ fn check_bytes(view: &View, range: &RangeRequest, expected: Result<&RangeRespons
 /// Checks that a range whose records are copied without decoding matches the decoded response.
 fn check_selected(view: &View, range: &RangeRequest, response: &RangeResponse, bytes: usize) {
     let mut bound = ReadBudget { keys: 1000, bytes };
-    match view.range_or_chosen(range, &mut bound).unwrap() {
+    match view.range_or_selected(range, &mut bound).unwrap() {
         Some(RangeRead::Selected(chosen)) => {
             let kvs = RangeResponse { kvs: response.kvs.clone(), ..RangeResponse::default() };
             let pieces = chosen.encoded_pairs().unwrap();

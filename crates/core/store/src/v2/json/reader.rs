@@ -7,19 +7,19 @@ use quoin_gocompat::read_json_string;
 /// Maximum nesting depth of a skipped value, as in Go.
 const MAX_NESTING: usize = 10_000;
 
-type Read<T> = Result<T, String>;
+type JsonResult<T> = Result<T, String>;
 
 /// A cursor over JSON text.
-pub(in crate::v2) struct Reader<'a> {
+pub(in crate::v2) struct V2JsonReader<'a> {
     text: &'a [u8],
     at: usize,
     /// Whether the last token opened an array or object, so that no comma is expected next.
-    has_begun: bool,
+    just_opened: bool,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> V2JsonReader<'a> {
     pub(in crate::v2) fn new(text: &'a [u8]) -> Self {
-        Self { text, at: 0, has_begun: false }
+        Self { text, at: 0, just_opened: false }
     }
 
     /// Formats an error message with the current byte offset.
@@ -39,13 +39,13 @@ impl<'a> Reader<'a> {
         let found = self.peek().is_some() && self.text[self.at..].starts_with(literal);
         if found {
             self.at += literal.len();
-            self.has_begun = false;
+            self.just_opened = false;
         }
         found
     }
 
     /// Fails unless only whitespace remains.
-    pub(in crate::v2) fn end(&mut self) -> Read<()> {
+    pub(in crate::v2) fn end(&mut self) -> JsonResult<()> {
         self.peek().map_or(Ok(()), |_| Err(self.error("there is more than one value")))
     }
 
@@ -55,29 +55,29 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes `open`, which is the `[` of an array or the `{` of an object.
-    pub(in crate::v2) fn begin(&mut self, open: u8) -> Read<()> {
+    pub(in crate::v2) fn begin(&mut self, open: u8) -> JsonResult<()> {
         if !self.skip_literal(&[open]) {
             return Err(self.error(&format!("no {:?}", char::from(open))));
         }
-        self.has_begun = true;
+        self.just_opened = true;
         Ok(())
     }
 
     /// Advances to the next element of an array or object. Returns false after consuming `close`.
-    pub(in crate::v2) fn next(&mut self, close: u8) -> Read<bool> {
-        let has_begun = self.has_begun;
+    pub(in crate::v2) fn next(&mut self, close: u8) -> JsonResult<bool> {
+        let just_opened = self.just_opened;
         if self.skip_literal(&[close]) {
             return Ok(false);
         }
-        if !has_begun && !self.skip_literal(b",") {
+        if !just_opened && !self.skip_literal(b",") {
             return Err(self.error("no comma"));
         }
-        self.has_begun = false;
+        self.just_opened = false;
         Ok(true)
     }
 
     /// Reads the next field name and its colon. Returns `None` at the end of the object.
-    pub(in crate::v2) fn field(&mut self) -> Read<Option<Vec<u8>>> {
+    pub(in crate::v2) fn field(&mut self) -> JsonResult<Option<Vec<u8>>> {
         if !self.next(b'}')? {
             return Ok(None);
         }
@@ -89,7 +89,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an unsigned integer. `null` is read as 0.
-    pub(in crate::v2) fn u64(&mut self) -> Read<u64> {
+    pub(in crate::v2) fn u64(&mut self) -> JsonResult<u64> {
         if self.null() {
             return Ok(0);
         }
@@ -105,12 +105,12 @@ impl<'a> Reader<'a> {
         let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
         let length = rest.iter().take_while(is_part).count();
         self.at += length;
-        self.has_begun = false;
+        self.just_opened = false;
         &rest[..length]
     }
 
     /// Reads a boolean. `null` is read as false.
-    pub(in crate::v2) fn bool(&mut self) -> Read<bool> {
+    pub(in crate::v2) fn bool(&mut self) -> JsonResult<bool> {
         if self.skip_literal(b"true") {
             return Ok(true);
         }
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads and unescapes a string.
-    pub(in crate::v2) fn string(&mut self) -> Read<Vec<u8>> {
+    pub(in crate::v2) fn string(&mut self) -> JsonResult<Vec<u8>> {
         if !self.skip_literal(b"\"") {
             return Err(self.error("no string"));
         }
@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips the next value, including any nested values.
-    pub(in crate::v2) fn skip(&mut self) -> Read<()> {
+    pub(in crate::v2) fn skip(&mut self) -> JsonResult<()> {
         // Use an explicit, bounded stack, because deep nesting could overflow the call stack.
         let mut open = Vec::new();
         loop {
@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn skip_scalar(&mut self) -> Read<()> {
+    fn skip_scalar(&mut self) -> JsonResult<()> {
         match self.peek() {
             Some(b'"') => self.string().map(drop),
             Some(b't' | b'f') => self.bool().map(drop),

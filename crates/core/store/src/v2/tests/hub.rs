@@ -32,7 +32,7 @@ impl Hub {
 
     fn watch(&mut self, path: &str, options: &str) -> V2WatcherId {
         match self.try_watch(path, options) {
-            Ok(V2Watch::Waits(id)) => id,
+            Ok(V2Watch::Waiting(id)) => id,
             other => panic!("{path}: {other:?}"),
         }
     }
@@ -121,5 +121,5 @@ fn watch_from_a_past_index_uses_the_history() {
     assert_eq!(hub.try_watch("/1/x", "since=4").unwrap_err(), cleared);
     let store = V2Store::new();
     hub.hub.replace_history(&store);
-    assert!(matches!(hub.try_watch("/1/x", "since=4"), Ok(V2Watch::Waits(_))));
+    assert!(matches!(hub.try_watch("/1/x", "since=4"), Ok(V2Watch::Waiting(_))));
 }

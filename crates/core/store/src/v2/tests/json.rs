@@ -159,7 +159,7 @@ fn last_duplicate_name_wins() {
     ];
     let store = V2Store::from_json(with_children(&children.join(","), 0).as_bytes()).unwrap();
     let listing = store.view().get(b"/", true).unwrap();
-    let lines: Vec<String> = listing.below.iter().map(node_line).collect();
+    let lines: Vec<String> = listing.descendants.iter().map(node_line).collect();
     assert_eq!(lines, ["/\u{fffd}=2 0/0"]);
 }
 

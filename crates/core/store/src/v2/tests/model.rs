@@ -23,7 +23,7 @@ const DAY_ONE_NS: i64 = 1_700_000_000_000_000_000;
 struct ModelNode {
     created: u64,
     modified: u64,
-    ends: Option<i64>,
+    expiration_ns: Option<i64>,
     value: Vec<u8>,
     /// `None` for a file.
     children: Option<BTreeMap<String, Self>>,
@@ -67,7 +67,7 @@ impl ModelNode {
             key: Bytes::copy_from_slice(key.as_bytes()),
             value: self.children.is_none().then(|| Bytes::copy_from_slice(&self.value)),
             dir: self.children.is_some(),
-            expiration_ns: self.ends,
+            expiration_ns: self.expiration_ns,
             modified_index: self.modified,
             created_index: self.created,
         }
@@ -169,7 +169,7 @@ impl Model {
         event.map(|event| V2Outcome::Event(event.into()))
     }
 
-    fn place(
+    fn insert_node(
         &mut self,
         path: &[String],
         request: &Request,
@@ -192,11 +192,12 @@ impl Model {
                 }
             }
         }
-        let ends = (request.expiration >= 946_684_800_000_000_000).then_some(request.expiration);
+        let expiration_ns =
+            (request.expiration >= 946_684_800_000_000_000).then_some(request.expiration);
         let node = match request.dir {
-            true => ModelNode { ends, ..ModelNode::directory(index) },
+            true => ModelNode { expiration_ns, ..ModelNode::directory(index) },
             false => ModelNode {
-                ends,
+                expiration_ns,
                 value: value.to_vec(),
                 children: None,
                 ..ModelNode::directory(index)
@@ -212,7 +213,7 @@ impl Model {
             Ok(_) if self.check_not_top(&path).is_ok() => {
                 Err(self.error(V2ErrorCode::NodeExists, join(&path)))
             }
-            _ => self.place(&path, request, &request.val),
+            _ => self.insert_node(&path, request, &request.val),
         };
         self.count("create", result.is_ok());
         let node = result?;
@@ -227,8 +228,8 @@ impl Model {
             Ok(node) if node.children.is_some() && self.check_not_top(path).is_ok() => {
                 Err(self.error(V2ErrorCode::NotFile, join(path)))
             }
-            Ok(node) if refresh => self.place(path, request, &node.value),
-            _ => self.place(path, request, &request.val),
+            Ok(node) if refresh => self.insert_node(path, request, &node.value),
+            _ => self.insert_node(path, request, &request.val),
         };
         self.count("set", result.is_ok());
         let prev_node = before.ok().map(|node| node.shown(raw));
@@ -245,7 +246,7 @@ impl Model {
             node.modified = index;
             node.value = if refresh { node.value.clone() } else { request.val.to_vec() };
         }
-        node.ends = (request.expiration != 0).then_some(request.expiration);
+        node.expiration_ns = (request.expiration != 0).then_some(request.expiration);
         let mut node = node.shown(&join(path));
         node.modified_index = index;
         self.record(V2Event { action, node, prev_node, refresh })
@@ -339,13 +340,15 @@ impl Model {
 
     fn sync(&mut self, time_ns: i64) {
         loop {
-            let mut ended = Vec::new();
+            let mut expired = Vec::new();
             self.root.walk("", &mut |path, node| {
-                ended.extend(
-                    node.ends.filter(|ends| *ends <= time_ns).map(|ends| (ends, names(path))),
+                expired.extend(
+                    node.expiration_ns
+                        .filter(|expiration_ns| *expiration_ns <= time_ns)
+                        .map(|expiration_ns| (expiration_ns, names(path))),
                 );
             });
-            let Some((_, path)) = ended.into_iter().min() else { return };
+            let Some((_, path)) = expired.into_iter().min() else { return };
             self.take(&path, V2Action::Expire);
             self.count("expire", true);
         }
@@ -373,7 +376,7 @@ struct ModelWatcher {
 impl ModelWatcher {
     /// Returns how many times the watcher is notified of `event`, which removed the paths
     /// `removed`.
-    fn hears(&self, event: &V2Event, removed: &BTreeSet<Names>) -> usize {
+    fn notification_count(&self, event: &V2Event, removed: &BTreeSet<Names>) -> usize {
         let key = names(std::str::from_utf8(&event.node.key).unwrap());
         if event.refresh || event.node.modified_index < self.since {
             return 0;
@@ -477,14 +480,14 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// The real store and hub, paired with the model and its watchers.
-struct Pair {
+struct StoreAndModel {
     store: V2Store,
     hub: V2WatchHub,
     model: Model,
     watchers: Vec<ModelWatcher>,
 }
 
-impl Pair {
+impl StoreAndModel {
     fn apply(&mut self, request: &Request) {
         let mut before = self.model.paths();
         let known = self.model.events.len();
@@ -508,15 +511,16 @@ impl Pair {
             assert_eq!(notice.removed.len(), removed.len());
             let mut deliveries = Vec::new();
             self.hub.notify(&notice, &mut deliveries);
-            let mut heard: Vec<u64> = deliveries.iter().map(|delivery| delivery.watcher).collect();
-            heard.sort_unstable();
-            let times = |watcher: &ModelWatcher| watcher.hears(event, &removed);
+            let mut notified: Vec<u64> =
+                deliveries.iter().map(|delivery| delivery.watcher).collect();
+            notified.sort_unstable();
+            let times = |watcher: &ModelWatcher| watcher.notification_count(event, &removed);
             let expected: Vec<u64> = self
                 .watchers
                 .iter()
                 .flat_map(|watcher| std::iter::repeat_n(watcher.id, times(watcher)))
                 .collect();
-            assert_eq!(heard, expected, "{}", event_line(event));
+            assert_eq!(notified, expected, "{}", event_line(event));
             self.watchers.retain(|watcher| watcher.options.stream || times(watcher) == 0);
         }
         assert_eq!(self.hub.len(), self.watchers.len());
@@ -529,7 +533,7 @@ impl Pair {
         let expected = self.model.events.iter().find(|event| watcher.finds(event));
         match self.hub.watch(options.clone(), self.store.index()).unwrap() {
             V2Watch::Found(event) => assert_eq!(Some(&*event), expected),
-            V2Watch::Waits(id) => {
+            V2Watch::Waiting(id) => {
                 assert_eq!(None, expected);
                 watcher.id = id;
                 self.watchers.push(watcher);
@@ -560,7 +564,7 @@ impl Pair {
                 let found = self.model.find(&names(key)).unwrap();
                 found.list(if key == "/" { "" } else { key }, recursive, &mut listed);
                 let listing = view.get(&node.key, recursive).unwrap();
-                assert_eq!((&listing.node, listing.below), (node, listed));
+                assert_eq!((&listing.node, listing.descendants), (node, listed));
             }
         }
         let count = |what| self.model.counts.get(what).copied().unwrap_or_default();
@@ -595,7 +599,7 @@ proptest! {
     fn store_and_watchers_match_the_model(steps in vec(step(), 1..80)) {
         let store = V2Store::new();
         let hub = V2WatchHub::new(&store);
-        let mut pair = Pair { store, hub, model: Model::new(), watchers: Vec::new() };
+        let mut pair = StoreAndModel { store, hub, model: Model::new(), watchers: Vec::new() };
         for step in &steps {
             match step {
                 Step::Apply(request) => pair.apply(request),

@@ -260,10 +260,10 @@ fn path_length_and_depth_are_limited() {
         assert!(store.view().get(path.as_bytes(), true).is_err());
     }
     store.apply(&request("PUT", &deep(MAX_DEPTH))).unwrap();
-    assert_eq!(store.view().get(b"/1", true).unwrap().below.len(), MAX_DEPTH - 1);
-    assert_eq!(store.view().get(b"/1", false).unwrap().below.len(), 1);
+    assert_eq!(store.view().get(b"/1", true).unwrap().descendants.len(), MAX_DEPTH - 1);
+    assert_eq!(store.view().get(b"/1", false).unwrap().descendants.len(), 1);
     let mut delete = request("DELETE", "/1/a");
     delete.recursive = true;
     assert!(outcome(&store.apply(&delete)).starts_with("delete /1/a/"));
-    assert_eq!(store.view().get(b"/1", true).unwrap().below.len(), 0);
+    assert_eq!(store.view().get(b"/1", true).unwrap().descendants.len(), 0);
 }

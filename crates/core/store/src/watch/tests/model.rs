@@ -249,7 +249,7 @@ impl Run {
     /// Takes one chunk or runs one catch-up slice. Returns `false` if there was nothing to do.
     fn read(&mut self, stream: usize) -> bool {
         let id = self.streams[stream].0;
-        self.totals.lagging += usize::from(!self.hub.has_room(id));
+        self.totals.lagging += usize::from(!self.hub.has_capacity(id));
         let waiting = self.hub.take(id);
         let more = waiting.is_none() && self.hub.catch_up(id);
         let Some(taken) = waiting.or_else(|| self.hub.take(id)) else { return more };
