@@ -69,7 +69,7 @@ fn scripts() {
 
 /// Runs a script and returns its text with the actual output in place of the expected output.
 fn run_script(script: &str) -> String {
-    let mut runner = Runner { store: Store::new(), watching: watch::Watching::default() };
+    let mut runner = Runner { store: Store::new(), watching: watch::WatchScriptState::default() };
     let blocks: Vec<String> = script
         .trim_end()
         .split("\n\n")
@@ -86,7 +86,7 @@ fn run_script(script: &str) -> String {
 
 struct Runner {
     store: Store,
-    watching: watch::Watching,
+    watching: watch::WatchScriptState,
 }
 
 impl Runner {

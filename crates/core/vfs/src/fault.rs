@@ -86,19 +86,19 @@ impl Fault {
 #[derive(Clone, Debug)]
 pub struct FaultFs {
     inner: Arc<dyn FileSystem>,
-    plan: Arc<Mutex<Plan>>,
+    plan: Arc<Mutex<FailurePlan>>,
 }
 
 #[derive(Debug, Default)]
-struct Plan {
+struct FailurePlan {
     counted: BTreeSet<OpKind>,
     count: u64,
-    failure: Option<Failure>,
+    failure: Option<PlannedFailure>,
     failed: u64,
 }
 
 #[derive(Debug)]
-struct Failure {
+struct PlannedFailure {
     fault: Fault,
     first: u64,
     last: u64,
@@ -108,7 +108,7 @@ impl FaultFs {
     /// Wraps `inner`. Initially all operations are counted and none fails.
     #[must_use]
     pub fn new(inner: Arc<dyn FileSystem>) -> Self {
-        let plan = Plan { counted: OpKind::ALL.into(), ..Plan::default() };
+        let plan = FailurePlan { counted: OpKind::ALL.into(), ..FailurePlan::default() };
         Self { inner, plan: Arc::new(Mutex::new(plan)) }
     }
 
@@ -124,14 +124,14 @@ impl FaultFs {
         let mut plan = self.plan();
         // Count from now, so that a test's setup operations do not matter.
         let first = plan.count.saturating_add(n);
-        plan.failure = Some(Failure { fault, first, last: first });
+        plan.failure = Some(PlannedFailure { fault, first, last: first });
     }
 
     /// Fails every counted operation after the next `n`.
     pub fn fail_after(&self, n: u64, fault: Fault) {
         let mut plan = self.plan();
         let first = plan.count.saturating_add(n).saturating_add(1);
-        plan.failure = Some(Failure { fault, first, last: u64::MAX });
+        plan.failure = Some(PlannedFailure { fault, first, last: u64::MAX });
     }
 
     /// Stops injecting failures.
@@ -151,7 +151,7 @@ impl FaultFs {
         self.plan().failed
     }
 
-    fn plan(&self) -> MutexGuard<'_, Plan> {
+    fn plan(&self) -> MutexGuard<'_, FailurePlan> {
         lock_plan(&self.plan)
     }
 
@@ -164,7 +164,7 @@ impl FaultFs {
     }
 }
 
-impl Plan {
+impl FailurePlan {
     fn pass(&mut self, kind: OpKind) -> io::Result<()> {
         if !self.counted.contains(&kind) {
             return Ok(());
@@ -182,7 +182,7 @@ impl Plan {
     }
 }
 
-fn lock_plan(plan: &Mutex<Plan>) -> MutexGuard<'_, Plan> {
+fn lock_plan(plan: &Mutex<FailurePlan>) -> MutexGuard<'_, FailurePlan> {
     plan.lock().expect("the plan mutex is not poisoned")
 }
 
@@ -237,7 +237,7 @@ impl FileSystem for FaultFs {
 #[derive(Debug)]
 struct FaultFile {
     inner: Box<dyn File>,
-    plan: Arc<Mutex<Plan>>,
+    plan: Arc<Mutex<FailurePlan>>,
 }
 
 impl FaultFile {

@@ -33,7 +33,7 @@ use std::path::{Component, Path};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::{File, FileSystem, Lock, OpenMode};
-use content::Content;
+use content::FileContent;
 use directory::{Directory, Node};
 
 /// Selects which unsynced data, lengths and directory entries survive a crash.
@@ -53,12 +53,12 @@ pub enum CrashMode {
 /// An in-memory file system that can simulate crashes. Clones share the same files.
 #[derive(Clone)]
 pub struct MemFs {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MemFsState>>,
 }
 
 /// The shared state. Its lock guards traversal and modification of the tree; each file has its own
 /// lock.
-struct State {
+struct MemFsState {
     root: Arc<Mutex<Directory>>,
     /// Identities of the locked nodes. A lock keeps its node alive, so its identity cannot be
     /// reused.
@@ -81,7 +81,7 @@ impl MemFs {
     }
 
     fn with_root(root: Directory) -> Self {
-        let state = State {
+        let state = MemFsState {
             root: Arc::new(Mutex::new(root)),
             locked: BTreeSet::new(),
             changes: 0,
@@ -124,7 +124,7 @@ impl MemFs {
         self.state().failing_sync = Some(n);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, MemFsState> {
         lock(&self.state)
     }
 }
@@ -141,7 +141,7 @@ impl fmt::Debug for MemFs {
     }
 }
 
-impl State {
+impl MemFsState {
     fn check_running(&self) -> io::Result<()> {
         if self.stopped {
             return Err(io::Error::other("the simulated machine has stopped"));
@@ -174,7 +174,7 @@ impl State {
     /// Returns the file or directory at `path`.
     fn find(&self, path: &Path) -> io::Result<Node> {
         let mut node = Node::Directory(Arc::clone(&self.root));
-        for name in names_of(path)? {
+        for name in components_of(path)? {
             let child = lock(node.directory()?).get(name).cloned();
             node = child.ok_or(io::ErrorKind::NotFound)?;
         }
@@ -183,20 +183,20 @@ impl State {
 
     /// Returns the parent directory and the final component of `path`.
     fn find_parent<'a>(&self, path: &'a Path) -> io::Result<(Arc<Mutex<Directory>>, &'a str)> {
-        let names = names_of(path)?;
+        let names = components_of(path)?;
         let name = names.last().copied().ok_or(io::ErrorKind::InvalidInput)?;
         let parent = self.find(path.parent().unwrap_or(Path::new("")))?;
         Ok((Arc::clone(parent.directory()?), name))
     }
 
-    fn create_file(&mut self, path: &Path) -> io::Result<Arc<Mutex<Content>>> {
+    fn create_file(&mut self, path: &Path) -> io::Result<Arc<Mutex<FileContent>>> {
         let (parent, name) = self.find_parent(path)?;
         // Reuse an existing file, so that open handles see it truncated, as with `O_TRUNC`.
         let existing = lock(&parent).get(name).cloned();
         if let Some(node) = existing {
             return Ok(Arc::clone(node.file()?));
         }
-        let content = Arc::new(Mutex::new(Content::default()));
+        let content = Arc::new(Mutex::new(FileContent::default()));
         let change = self.next_change();
         lock(&parent).insert(change, name, Node::File(Arc::clone(&content)));
         Ok(content)
@@ -206,9 +206,9 @@ impl State {
         let (old_parent, old_name) = self.find_parent(from)?;
         let (new_parent, new_name) = self.find_parent(to)?;
         let node = lock(&old_parent).get(old_name).cloned().ok_or(io::ErrorKind::NotFound)?;
-        if names_of(to)?.starts_with(&names_of(from)?) {
+        if components_of(to)?.starts_with(&components_of(from)?) {
             // Renaming a path to itself is a no-op. Moving a directory into itself is an error.
-            return if names_of(to)?.len() == names_of(from)?.len() {
+            return if components_of(to)?.len() == components_of(from)?.len() {
                 Ok(())
             } else {
                 Err(io::ErrorKind::InvalidInput.into())
@@ -243,7 +243,7 @@ impl State {
 }
 
 /// Splits a path into components. Rejects `..`, which no caller needs and which can hide mistakes.
-fn names_of(path: &Path) -> io::Result<Vec<&str>> {
+fn components_of(path: &Path) -> io::Result<Vec<&str>> {
     let mut names = Vec::new();
     for component in path.components() {
         match component {
@@ -268,7 +268,7 @@ impl FileSystem for MemFs {
         let mut state = self.state();
         state.count_op()?;
         let mut directory = Arc::clone(&state.root);
-        for name in names_of(path)? {
+        for name in components_of(path)? {
             let child = lock(&directory).get(name).cloned();
             let child = match child {
                 Some(node) => Arc::clone(node.directory()?),
@@ -367,13 +367,13 @@ impl FileSystem for MemFs {
 #[derive(Debug)]
 struct MemFile {
     fs: MemFs,
-    content: Arc<Mutex<Content>>,
+    content: Arc<Mutex<FileContent>>,
     mode: OpenMode,
 }
 
 impl MemFile {
     /// Counts a mutating operation and locks the content for it.
-    fn change(&self) -> io::Result<MutexGuard<'_, Content>> {
+    fn change(&self) -> io::Result<MutexGuard<'_, FileContent>> {
         if self.mode == OpenMode::Read {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -383,7 +383,7 @@ impl MemFile {
         Ok(lock(&self.content))
     }
 
-    fn look(&self) -> io::Result<MutexGuard<'_, Content>> {
+    fn lock_for_read(&self) -> io::Result<MutexGuard<'_, FileContent>> {
         // Reads also fail after a halt, so that the code under test cannot continue.
         self.fs.state().check_running()?;
         Ok(lock(&self.content))
@@ -392,7 +392,7 @@ impl MemFile {
 
 impl File for MemFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        Ok(self.look()?.read(buf, offset))
+        Ok(self.lock_for_read()?.read(buf, offset))
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
@@ -423,12 +423,12 @@ impl File for MemFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.look()?.len())
+        Ok(self.lock_for_read()?.len())
     }
 }
 
 struct MemLock {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MemFsState>>,
     node: Node,
 }
 

@@ -15,9 +15,9 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 use quoin_api::error::Error;
 use quoin_api::mvccpb::KeyValue;
 
-use super::encoded::{Encoded, SharedBytes, Span};
-use super::queue::Output;
-use super::slots::Slot;
+use super::encoded::{EncodedEvents, EncodedSpan, SharedBytes};
+use super::queue::StreamOutput;
+use super::slots::WatcherSlot;
 use crate::revision::Revision;
 use crate::view::{Event, View};
 
@@ -39,10 +39,10 @@ pub(super) enum Covered {
 
 /// Encoded events and the watchers that receive them.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct EventBatch {
     events: Vec<EncodedEvent>,
-    plain: Encoded,
-    with_previous: Encoded,
+    plain: EncodedEvents,
+    with_previous: EncodedEvents,
     deliveries: Vec<Delivery>,
     /// Index in `deliveries` of the first delivery that includes the latest event and can still be
     /// extended.
@@ -63,8 +63,8 @@ struct EncodedEvent {
     revision: i64,
     /// Number of distinct revisions in the batch, up to and including this event.
     revisions: usize,
-    plain: Option<Span>,
-    with_previous: Option<Span>,
+    plain: Option<EncodedSpan>,
+    with_previous: Option<EncodedSpan>,
 }
 
 impl EncodedEvent {
@@ -85,7 +85,7 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    pub(super) fn slot(&self) -> Slot {
+    pub(super) fn slot(&self) -> WatcherSlot {
         self.to.slot
     }
 
@@ -100,7 +100,7 @@ impl Delivery {
 }
 
 /// Splits `deliveries` into single-event deliveries, preserving the event order.
-pub(super) fn singly(deliveries: &[Delivery]) -> Vec<Delivery> {
+pub(super) fn split_into_single_events(deliveries: &[Delivery]) -> Vec<Delivery> {
     let mut single = Vec::with_capacity(deliveries.iter().map(Delivery::events).sum());
     for same in deliveries.chunk_by(|left, right| left.first == right.first) {
         for event in same[0].first..=same[0].last {
@@ -111,14 +111,16 @@ pub(super) fn singly(deliveries: &[Delivery]) -> Vec<Delivery> {
 }
 
 /// Groups consecutive deliveries by watcher.
-pub(super) fn by_watcher(deliveries: &[Delivery]) -> impl Iterator<Item = (Slot, &[Delivery])> {
+pub(super) fn by_watcher(
+    deliveries: &[Delivery],
+) -> impl Iterator<Item = (WatcherSlot, &[Delivery])> {
     deliveries.chunk_by(|left, right| left.slot() == right.slot()).map(|run| (run[0].slot(), run))
 }
 
 /// A watcher that receives an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Recipient {
-    pub(super) slot: Slot,
+    pub(super) slot: WatcherSlot,
     /// Whether the watcher requested the previous value (`prev_kv`).
     pub(super) previous: bool,
 }
@@ -126,7 +128,7 @@ pub(super) struct Recipient {
 /// The encoded bytes of consecutive events, as they appear in one watcher's response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EventRun {
-    span: Span,
+    span: EncodedSpan,
     with_previous: bool,
 }
 
@@ -137,11 +139,11 @@ impl EventRun {
     }
 }
 
-impl Batch {
+impl EventBatch {
     /// Creates an empty batch. Runs of at least `shared_min_bytes` are shared between streams
     /// instead of copied.
     pub(super) fn new(shared: &SharedBytes, shared_min_bytes: usize) -> Self {
-        let encoded = || Encoded::new(shared.clone(), shared_min_bytes);
+        let encoded = || EncodedEvents::new(shared.clone(), shared_min_bytes);
         Self {
             events: Vec::new(),
             plain: encoded(),
@@ -190,7 +192,7 @@ impl Batch {
             None
         };
         for (span, watchers) in [(plain, want_plain), (with_previous, want_previous)] {
-            let bytes = span.map_or(0, Span::length).saturating_mul(watchers);
+            let bytes = span.map_or(0, EncodedSpan::length).saturating_mul(watchers);
             self.delivery_bytes = self.delivery_bytes.saturating_add(bytes);
         }
         let (revision, before) = (event.revision.main, self.events.last());
@@ -209,8 +211,8 @@ impl Batch {
         {
             last.iter_mut().for_each(|delivery| delivery.last = number);
         } else {
-            let ended = self.deliveries[self.last_deliveries..].iter();
-            let lengths = ended.map(|delivery| self.length_of(*delivery));
+            let completed = self.deliveries[self.last_deliveries..].iter();
+            let lengths = completed.map(|delivery| self.length_of(*delivery));
             let copied: usize = lengths.filter(|bytes| *bytes < self.shared_min_bytes).sum();
             self.copied_bytes += copied;
             self.last_deliveries = self.deliveries.len();
@@ -247,7 +249,7 @@ impl Batch {
 
     /// Removes and returns the deliveries of the watchers that match `is_taken`, sorted by watcher
     /// and event.
-    pub(super) fn take_sorted(&mut self, is_taken: impl Fn(Slot) -> bool) -> Vec<Delivery> {
+    pub(super) fn take_sorted(&mut self, is_taken: impl Fn(WatcherSlot) -> bool) -> Vec<Delivery> {
         let mut taken: Vec<_> = self.deliveries.extract_if(.., |it| is_taken(it.slot())).collect();
         taken.sort_unstable_by_key(Delivery::order);
         taken
@@ -256,7 +258,7 @@ impl Batch {
     /// Orders the deliveries by revision, then by watcher. Skips the sort for single-event
     /// revisions, the common case.
     pub(super) fn sort_each_revision(&mut self) {
-        self.deliveries = singly(&self.deliveries);
+        self.deliveries = split_into_single_events(&self.deliveries);
         let (mut rest, mut end) = (&mut self.deliveries[..], 0);
         for events in self.events.chunk_by(|left, right| left.revision == right.revision) {
             end += events.len();
@@ -314,7 +316,7 @@ impl Batch {
     }
 
     /// Writes one watcher's events to `out`, coalescing contiguous deliveries.
-    pub(super) fn write(&self, deliveries: &[Delivery], out: &mut Output) {
+    pub(super) fn write(&self, deliveries: &[Delivery], out: &mut StreamOutput) {
         let Some((first, others)) = deliveries.split_first() else { return };
         // A prefix watcher typically gets most of the batch's events consecutively, so they can be
         // shared or copied as one run.
@@ -330,7 +332,7 @@ impl Batch {
     }
 
     /// Writes a run of consecutive events to `out`.
-    pub(super) fn write_run(&self, run: EventRun, out: &mut Output) {
+    pub(super) fn write_run(&self, run: EventRun, out: &mut StreamOutput) {
         let encoded = if run.with_previous { &self.with_previous } else { &self.plain };
         encoded.write(run.span, out);
     }

@@ -6,10 +6,10 @@ use quoin_api::error::Error;
 
 use super::WatchHub;
 use super::batch::{Covered, by_watcher};
-use super::large::{LargeRevision, Progress};
-use super::matcher::Wanted;
+use super::large::{LargeRevision, SliceOutcome};
+use super::matcher::CollectParams;
 use super::response::Grouping;
-use super::slots::Slot;
+use super::slots::WatcherSlot;
 use super::watcher::{CancelReason, WatchStreamId};
 use crate::view::View;
 
@@ -61,7 +61,7 @@ impl WatchHub {
         // Collect at most 3/4 of the queue's capacity, because events that do not fit are encoded
         // for nothing. The rest covers the last revision and the response headers.
         let bytes = self.capacity(id) / 4 * 3;
-        let wanted = Wanted { among: &unsynced.matcher, to: self.dispatched(), bytes };
+        let wanted = CollectParams { matcher: &unsynced.matcher, to: self.dispatched(), bytes };
         let (mut batch, covered) = self.collect(view, from, wanted);
         batch.sort();
         let end = match covered {
@@ -75,7 +75,7 @@ impl WatchHub {
             }
             Err(error) => return self.cancel_unreadable(id, from, error),
         };
-        let mut refused = BTreeSet::new();
+        let mut blocked = BTreeSet::new();
         let grouping = Grouping::CatchUp { newest: view.revision() };
         // Serve the watchers that are furthest behind first. Otherwise the same watchers would
         // starve whenever the queue fills, and each slice would rescan a growing gap.
@@ -85,13 +85,13 @@ impl WatchHub {
             if let Err(revision) = self.send(slot, grouping, &batch, deliveries) {
                 let watcher = &mut self.watchers[slot as usize];
                 watcher.next = watcher.next.max(revision);
-                refused.insert(slot);
+                blocked.insert(slot);
             }
         }
         // Also advance the watchers that matched no event, or the next slice would scan the same
         // events again.
         for slot in self.unsynced(id) {
-            if !refused.contains(&slot) {
+            if !blocked.contains(&slot) {
                 let watcher = &mut self.watchers[slot as usize];
                 watcher.next = watcher.next.max(end.saturating_add(1));
             }
@@ -103,12 +103,12 @@ impl WatchHub {
     /// is full.
     fn catch_up_large(&mut self, id: WatchStreamId, mut large: Box<LargeRevision>, view: &View) {
         match self.advance_large(&mut large, view, Some(id)) {
-            Ok(Progress::More | Progress::Refused(_)) => {
+            Ok(SliceOutcome::More | SliceOutcome::StreamFull(_)) => {
                 // Drop the revision if the stream's last unsynced watcher was canceled.
                 let unsynced = &mut self.streams[id.0].unsynced;
                 unsynced.large = Some(large).filter(|_| !unsynced.slots.is_empty());
             }
-            Ok(Progress::Done) => {
+            Ok(SliceOutcome::Done) => {
                 // Also advance the watchers that matched no event of the revision.
                 for slot in self.unsynced(id) {
                     let watcher = &mut self.watchers[slot as usize];
@@ -143,7 +143,7 @@ impl WatchHub {
     }
 
     /// Marks a watcher as unsynced. `next` is the first revision that it has not processed.
-    pub(super) fn unsync(&mut self, slot: Slot, next: i64) {
+    pub(super) fn unsync(&mut self, slot: WatcherSlot, next: i64) {
         let watcher = &mut self.watchers[slot as usize];
         self.synced.remove(&watcher.keys, slot);
         // Never move backward: the watcher may start at a future revision, or already have received
@@ -168,7 +168,7 @@ impl WatchHub {
         self.published = revision;
     }
 
-    fn unsynced(&self, id: WatchStreamId) -> Vec<Slot> {
+    fn unsynced(&self, id: WatchStreamId) -> Vec<WatcherSlot> {
         self.streams[id.0].unsynced.slots.iter().copied().collect()
     }
 

@@ -3,13 +3,13 @@
 use quoin_api::error::Error;
 
 use super::WatchHub;
-use super::batch::{Batch, Covered, Delivery, by_watcher, singly};
-use super::large::{LargeRevision, Progress};
-use super::matcher::Wanted;
-use super::queue::{EventsSize, Output};
+use super::batch::{Covered, Delivery, EventBatch, by_watcher, split_into_single_events};
+use super::large::{LargeRevision, SliceOutcome};
+use super::matcher::CollectParams;
+use super::queue::{EventsSize, StreamOutput};
 use super::recipients::Recipients;
 use super::response::{Grouping, ResponseHead, TOO_LARGE};
-use super::slots::Slot;
+use super::slots::WatcherSlot;
 use super::watcher::{CancelReason, WatchStreamId};
 use crate::revision::Revision;
 use crate::view::View;
@@ -49,7 +49,7 @@ impl WatchHub {
         }
         let from = self.published + 1;
         let (mut batch, covered) =
-            self.collect(view, from, Wanted::all(&self.synced, view.revision()));
+            self.collect(view, from, CollectParams::all(&self.synced, view.revision()));
         match covered {
             Ok(Covered::UpTo(end)) => {
                 let bursts = self.take_bursts(&mut batch);
@@ -73,7 +73,7 @@ impl WatchHub {
 
     /// Removes and returns the deliveries of streams that would get more than `burst_responses`
     /// responses from this batch.
-    fn take_bursts(&mut self, batch: &mut Batch) -> Vec<Delivery> {
+    fn take_bursts(&mut self, batch: &mut EventBatch) -> Vec<Delivery> {
         let limit = self.options.limits.burst_responses;
         if batch.delivered_events() <= limit {
             return Vec::new();
@@ -88,13 +88,13 @@ impl WatchHub {
             watcher.last_due = batch.last_revision(delivery);
             self.streams[watcher.stream.0].due_responses += batch.revisions(delivery) - again;
         }
-        let stream_of = |slot: Slot| &self.streams[self.watchers[slot as usize].stream.0];
+        let stream_of = |slot: WatcherSlot| &self.streams[self.watchers[slot as usize].stream.0];
         batch.take_sorted(|slot| stream_of(slot).due_responses > limit)
     }
 
     /// Queues deliveries for synced watchers, and marks a watcher as unsynced if its stream's queue
     /// is full.
-    fn offer(&mut self, grouping: Grouping, batch: &Batch, deliveries: &[Delivery]) {
+    fn offer(&mut self, grouping: Grouping, batch: &EventBatch, deliveries: &[Delivery]) {
         for (slot, deliveries) in by_watcher(deliveries) {
             // An earlier revision of this batch may have canceled or unsynced the watcher.
             if self.watchers.get_mut(slot as usize).is_none_or(|it| it.is_unsynced) {
@@ -102,8 +102,8 @@ impl WatchHub {
             }
             // A full stream must not block the others. Its watcher catches up from the history
             // later.
-            if let Err(refused) = self.send(slot, grouping, batch, deliveries) {
-                self.unsync(slot, refused);
+            if let Err(first_unsent) = self.send(slot, grouping, batch, deliveries) {
+                self.unsync(slot, first_unsent);
             }
         }
     }
@@ -114,12 +114,12 @@ impl WatchHub {
         // the loop, because there may be very many such watchers.
         for _ in 0..self.options.limits.slice_deliveries.max(1) {
             match self.advance_large(&mut large, view, None) {
-                Ok(Progress::Refused(slot)) => {
+                Ok(SliceOutcome::StreamFull(slot)) => {
                     large.remove(slot);
                     self.unsync(slot, large.revision);
                 }
-                Ok(Progress::More) => break,
-                Ok(Progress::Done) => {
+                Ok(SliceOutcome::More) => break,
+                Ok(SliceOutcome::Done) => {
                     self.published = large.revision;
                     return;
                 }
@@ -140,9 +140,9 @@ impl WatchHub {
         &self,
         view: &View,
         from: i64,
-        wanted: Wanted<'_>,
-    ) -> (Batch, Result<Covered, Error>) {
-        let mut batch = Batch::new(&self.shared, self.options.limits.shared_min_bytes);
+        wanted: CollectParams<'_>,
+    ) -> (EventBatch, Result<Covered, Error>) {
+        let mut batch = EventBatch::new(&self.shared, self.options.limits.shared_min_bytes);
         let covered = self.collect_into(&mut batch, view, Revision::first_of(from), wanted);
         if matches!(covered, Ok(Covered::UpTo(_))) {
             batch.seal();
@@ -154,12 +154,12 @@ impl WatchHub {
     /// got.
     pub(super) fn collect_into(
         &self,
-        batch: &mut Batch,
+        batch: &mut EventBatch,
         view: &View,
         from: Revision,
-        wanted: Wanted<'_>,
+        wanted: CollectParams<'_>,
     ) -> Result<Covered, Error> {
-        let Wanted { among, to, bytes } = wanted;
+        let CollectParams { matcher: among, to, bytes } = wanted;
         // The revision of the last event added. All earlier revisions are complete.
         let mut last = from.main;
         let mut recipients = Recipients::new(among, &self.watchers);
@@ -203,7 +203,7 @@ impl WatchHub {
     }
 
     /// Returns whether the slice has reached a work limit after scanning `events` events.
-    fn is_slice_full(&self, batch: &Batch, events: usize) -> bool {
+    fn is_slice_full(&self, batch: &EventBatch, events: usize) -> bool {
         let limits = &self.options.limits;
         events >= limits.slice_events
             || batch.delivered_events() >= limits.slice_deliveries
@@ -214,25 +214,25 @@ impl WatchHub {
     /// `Err` with the first revision that was not queued.
     pub(super) fn send(
         &mut self,
-        slot: Slot,
+        slot: WatcherSlot,
         grouping: Grouping,
-        batch: &Batch,
+        batch: &EventBatch,
         deliveries: &[Delivery],
     ) -> Result<(), i64> {
         let is_grouped = grouping != Grouping::EachRevision;
         let limit = if is_grouped { self.options.limits.response_bytes } else { 0 };
         let is_one = is_grouped && batch.length(deliveries) <= limit;
         // Responses are split at revision boundaries, which may fall inside a delivery.
-        let single = (is_grouped && !is_one).then(|| singly(deliveries));
+        let single = (is_grouped && !is_one).then(|| split_into_single_events(deliveries));
         let mut rest = single.as_deref().unwrap_or(deliveries);
         while let Some(first) = rest.first() {
             let watcher = &self.watchers[slot as usize];
             let (stream, watch_id) = (watcher.stream, watcher.id);
-            let has_room = match grouping {
+            let has_capacity = match grouping {
                 Grouping::CatchUp { .. } => self.has_capacity_for_copies(stream),
                 Grouping::EachRevision | Grouping::Burst => self.has_capacity(stream),
             };
-            if !has_room {
+            if !has_capacity {
                 return Err(batch.first_revision(*first));
             }
             let count = if is_one { rest.len() } else { response_len(batch, rest, limit) };
@@ -242,7 +242,7 @@ impl WatchHub {
             let head = ResponseHead { revision, watch_id, fragment: false };
             let length = self.encoder.length(head, batch.length(response));
             if watcher.options.fragments && length >= self.options.fragment_bytes {
-                self.send_fragments(stream, head, batch, &singly(response));
+                self.send_fragments(stream, head, batch, &split_into_single_events(response));
             } else if length > self.options.limits.message_bytes {
                 // Cancel, because skipping the revision would leave a gap in the client's events.
                 self.cancel_watcher(slot, CancelReason::Failed(TOO_LARGE));
@@ -265,7 +265,7 @@ impl WatchHub {
         &mut self,
         stream: WatchStreamId,
         head: ResponseHead,
-        batch: &Batch,
+        batch: &EventBatch,
         deliveries: &[Delivery],
     ) {
         let limit = self.options.fragment_bytes;
@@ -291,7 +291,7 @@ impl WatchHub {
         &mut self,
         id: WatchStreamId,
         head: ResponseHead,
-        batch: &Batch,
+        batch: &EventBatch,
         deliveries: &[Delivery],
     ) {
         let events = deliveries.iter().map(Delivery::events).sum();
@@ -305,7 +305,7 @@ impl WatchHub {
         id: WatchStreamId,
         head: ResponseHead,
         size: EventsSize,
-        write: impl FnOnce(&mut Output),
+        write: impl FnOnce(&mut StreamOutput),
     ) {
         let queue = &mut self.streams[id.0].queue;
         self.own_queued += self.encoder.push_events(queue, head, size, write);
@@ -315,7 +315,7 @@ impl WatchHub {
 
 /// Computes the coverage of a slice that started at `from` and stopped in the middle of a revision,
 /// just before the event `next`.
-fn end_within(batch: &mut Batch, from: Revision, next: Revision) -> Covered {
+fn end_within(batch: &mut EventBatch, from: Revision, next: Revision) -> Covered {
     if next.main == from.main {
         return Covered::Within(next);
     }
@@ -326,7 +326,7 @@ fn end_within(batch: &mut Batch, from: Revision, next: Revision) -> Covered {
 
 /// Returns how many of a watcher's single-event deliveries go into its next response: as many whole
 /// revisions as fit in `limit` bytes, but at least one.
-fn response_len(batch: &Batch, deliveries: &[Delivery], limit: usize) -> usize {
+fn response_len(batch: &EventBatch, deliveries: &[Delivery], limit: usize) -> usize {
     if deliveries.len() == 1 {
         return 1;
     }

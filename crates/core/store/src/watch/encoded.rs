@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use super::queue::Output;
+use super::queue::StreamOutput;
 
 /// Size in bytes at which a chunk is finished. The last event may exceed it.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -32,7 +32,7 @@ impl SharedBytes {
 
 /// An append-only buffer of encoded events.
 #[derive(Debug)]
-pub(super) struct Encoded {
+pub(super) struct EncodedEvents {
     finished: Vec<Bytes>,
     last: Vec<u8>,
     /// Total size of all events in bytes.
@@ -43,13 +43,13 @@ pub(super) struct Encoded {
 
 /// The byte range of consecutive events within one chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct EncodedSpan {
     chunk: usize,
     start: usize,
     end: usize,
 }
 
-impl Span {
+impl EncodedSpan {
     pub(super) fn length(self) -> usize {
         self.end - self.start
     }
@@ -70,7 +70,7 @@ impl Span {
     }
 }
 
-impl Encoded {
+impl EncodedEvents {
     pub(super) fn new(shared: SharedBytes, shared_min_bytes: usize) -> Self {
         Self { finished: Vec::new(), last: Vec::new(), bytes: 0, shared, shared_min_bytes }
     }
@@ -81,7 +81,7 @@ impl Encoded {
     }
 
     /// Appends one event, encoded by `write`, and returns its span.
-    pub(super) fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Span {
+    pub(super) fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> EncodedSpan {
         if self.last.len() >= CHUNK_BYTES {
             self.finish();
         }
@@ -89,7 +89,7 @@ impl Encoded {
         let start = self.last.len();
         write(&mut self.last);
         self.bytes += self.last.len() - start;
-        Span { chunk: self.finished.len(), start, end: self.last.len() }
+        EncodedSpan { chunk: self.finished.len(), start, end: self.last.len() }
     }
 
     /// Finishes the last chunk if it is large enough to be shared.
@@ -101,7 +101,7 @@ impl Encoded {
 
     /// Appends a span to `out`: by reference if it is large enough and its chunk is finished,
     /// otherwise as a copy.
-    pub(super) fn write(&self, span: Span, out: &mut Output) {
+    pub(super) fn write(&self, span: EncodedSpan, out: &mut StreamOutput) {
         match self.finished.get(span.chunk) {
             Some(chunk) if span.length() >= self.shared_min_bytes => {
                 out.share(chunk.slice(span.start..span.end));

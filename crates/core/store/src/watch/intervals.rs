@@ -14,23 +14,23 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::slots::Slot;
+use super::slots::WatcherSlot;
 
 /// The upper bound of a key range. `Never` sorts after every bounded end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum End {
+pub(super) enum UpperBound {
     /// An exclusive upper bound.
-    Before(Bytes),
+    Excluded(Bytes),
     /// No upper bound.
-    Never,
+    Unbounded,
 }
 
-impl End {
+impl UpperBound {
     /// Returns whether `key` is below this upper bound.
     pub(super) fn is_after(&self, key: &[u8]) -> bool {
         match self {
-            Self::Before(end) => key < &end[..],
-            Self::Never => true,
+            Self::Excluded(end) => key < &end[..],
+            Self::Unbounded => true,
         }
     }
 }
@@ -47,10 +47,10 @@ pub(super) struct Intervals {
 #[derive(Debug)]
 struct Node {
     from: Bytes,
-    end: End,
-    furthest: End,
+    end: UpperBound,
+    max_end: UpperBound,
     priority: u64,
-    slots: BTreeSet<Slot>,
+    slots: BTreeSet<WatcherSlot>,
     left: Link,
     right: Link,
 }
@@ -61,7 +61,7 @@ impl Intervals {
     }
 
     /// Adds a watcher of the range `from..end`. Returns `false` if it was already present.
-    pub(super) fn insert(&mut self, from: &Bytes, end: &End, slot: Slot) -> bool {
+    pub(super) fn insert(&mut self, from: &Bytes, end: &UpperBound, slot: WatcherSlot) -> bool {
         // Watchers of the same range share a node, so a lookup visits all of them in one step.
         if let Some(node) = find(&mut self.root, from, end) {
             return node.slots.insert(slot);
@@ -69,18 +69,18 @@ impl Intervals {
         let node = Node {
             from: from.clone(),
             end: end.clone(),
-            furthest: end.clone(),
+            max_end: end.clone(),
             priority: self.random.u64(..),
             slots: BTreeSet::from([slot]),
             left: None,
             right: None,
         };
-        self.root = Some(place(self.root.take(), Box::new(node)));
+        self.root = Some(insert_node(self.root.take(), Box::new(node)));
         true
     }
 
     /// Removes a watcher of the range `from..end`. Returns `false` if it was not present.
-    pub(super) fn remove(&mut self, from: &Bytes, end: &End, slot: Slot) -> bool {
+    pub(super) fn remove(&mut self, from: &Bytes, end: &UpperBound, slot: WatcherSlot) -> bool {
         let Some(node) = find(&mut self.root, from, end) else { return false };
         let found = node.slots.remove(&slot);
         if node.slots.is_empty() {
@@ -90,34 +90,38 @@ impl Intervals {
     }
 
     /// Calls `found` with the watchers of each range that contains `key`.
-    pub(super) fn visit<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<Slot>)) {
+    pub(super) fn visit<'a>(
+        &'a self,
+        key: &[u8],
+        found: &mut impl FnMut(&'a BTreeSet<WatcherSlot>),
+    ) {
         visit(&self.root, key, found);
     }
 
     /// Calls `found` for each watcher.
-    pub(super) fn for_each(&self, found: &mut impl FnMut(Slot)) {
+    pub(super) fn for_each(&self, found: &mut impl FnMut(WatcherSlot)) {
         for_each(&self.root, found);
     }
 }
 
 impl Node {
-    fn compare(&self, from: &Bytes, end: &End) -> Ordering {
+    fn compare(&self, from: &Bytes, end: &UpperBound) -> Ordering {
         from.cmp(&self.from).then_with(|| end.cmp(&self.end))
     }
 
     /// Recomputes `furthest` after a change to the node's children.
     fn update(&mut self) {
-        let below = [&self.left, &self.right].into_iter().flatten().map(|child| &child.furthest);
-        let furthest =
+        let below = [&self.left, &self.right].into_iter().flatten().map(|child| &child.max_end);
+        let max_end =
             below.chain([&self.end]).max().expect("the iterator includes the node's own end");
         // Skip the clone if unchanged, the common case, to avoid an atomic reference count update.
-        if self.furthest != *furthest {
-            self.furthest = furthest.clone();
+        if self.max_end != *max_end {
+            self.max_end = max_end.clone();
         }
     }
 }
 
-fn find<'a>(link: &'a mut Link, from: &Bytes, end: &End) -> Option<&'a mut Node> {
+fn find<'a>(link: &'a mut Link, from: &Bytes, end: &UpperBound) -> Option<&'a mut Node> {
     let node = link.as_deref_mut()?;
     match node.compare(from, end) {
         Ordering::Less => find(&mut node.left, from, end),
@@ -126,7 +130,7 @@ fn find<'a>(link: &'a mut Link, from: &Bytes, end: &End) -> Option<&'a mut Node>
     }
 }
 
-fn place(link: Link, mut node: Box<Node>) -> Box<Node> {
+fn insert_node(link: Link, mut node: Box<Node>) -> Box<Node> {
     let Some(mut top) = link else { return node };
     // Insert the node at the depth that its priority dictates, splitting the subtree there. The
     // shape then depends only on the random priorities, so no order of client requests can
@@ -137,16 +141,16 @@ fn place(link: Link, mut node: Box<Node>) -> Box<Node> {
         return node;
     }
     if top.compare(&node.from, &node.end) == Ordering::Less {
-        top.left = Some(place(top.left.take(), node));
+        top.left = Some(insert_node(top.left.take(), node));
     } else {
-        top.right = Some(place(top.right.take(), node));
+        top.right = Some(insert_node(top.right.take(), node));
     }
     top.update();
     top
 }
 
 /// Splits a tree into the ranges that sort before `from..end` and those that sort after it.
-fn split(link: Link, from: &Bytes, end: &End) -> (Link, Link) {
+fn split(link: Link, from: &Bytes, end: &UpperBound) -> (Link, Link) {
     let Some(mut top) = link else { return (None, None) };
     if top.compare(from, end) == Ordering::Less {
         let (before, after) = split(top.left.take(), from, end);
@@ -181,7 +185,7 @@ fn join(before: Link, after: Link) -> Link {
     }
 }
 
-fn unlink(link: Link, from: &Bytes, end: &End) -> Link {
+fn unlink(link: Link, from: &Bytes, end: &UpperBound) -> Link {
     let mut top = link?;
     match top.compare(from, end) {
         Ordering::Less => top.left = unlink(top.left.take(), from, end),
@@ -192,10 +196,10 @@ fn unlink(link: Link, from: &Bytes, end: &End) -> Link {
     Some(top)
 }
 
-fn visit<'a>(link: &'a Link, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<Slot>)) {
+fn visit<'a>(link: &'a Link, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<WatcherSlot>)) {
     let Some(node) = link.as_deref() else { return };
     // Every range in this subtree lies before the key.
-    if !node.furthest.is_after(key) {
+    if !node.max_end.is_after(key) {
         return;
     }
     visit(&node.left, key, found);
@@ -209,7 +213,7 @@ fn visit<'a>(link: &'a Link, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<Slo
     }
 }
 
-fn for_each(link: &Link, found: &mut impl FnMut(Slot)) {
+fn for_each(link: &Link, found: &mut impl FnMut(WatcherSlot)) {
     let Some(node) = link.as_deref() else { return };
     for_each(&node.left, found);
     node.slots.iter().for_each(|slot| found(*slot));

@@ -21,11 +21,11 @@ use std::collections::BTreeMap;
 use quoin_api::error::Error;
 
 use super::WatchHub;
-use super::batch::{Batch, Covered, Delivery, EventRun, by_watcher, singly};
-use super::matcher::Wanted;
-use super::queue::{EventsSize, Output};
+use super::batch::{Covered, Delivery, EventBatch, EventRun, by_watcher, split_into_single_events};
+use super::matcher::CollectParams;
+use super::queue::{EventsSize, StreamOutput};
 use super::response::{ResponseHead, TOO_LARGE};
-use super::slots::Slot;
+use super::slots::WatcherSlot;
 use super::watcher::{CancelReason, WatchStreamId, Watcher};
 use crate::revision::Revision;
 use crate::view::View;
@@ -37,16 +37,16 @@ pub(super) struct LargeRevision {
     /// The main revision being delivered.
     pub(super) revision: i64,
     /// The revision to put in the response headers.
-    at: i64,
+    header_revision: i64,
     /// The next event to collect, or `None` once all are collected.
     next: Option<Revision>,
-    batch: Batch,
-    pending: BTreeMap<Slot, Pending>,
+    batch: EventBatch,
+    pending: BTreeMap<WatcherSlot, PendingEvents>,
 }
 
 /// The events collected for one watcher: a single response, or several fragments.
 #[derive(Debug, Default)]
-pub(super) struct Pending {
+pub(super) struct PendingEvents {
     fragments: Vec<Fragment>,
 }
 
@@ -67,7 +67,7 @@ impl Fragment {
         self.size.events += 1;
     }
 
-    fn write(&self, batch: &Batch, out: &mut Output) {
+    fn write(&self, batch: &EventBatch, out: &mut StreamOutput) {
         for run in &self.runs {
             batch.write_run(*run, out);
         }
@@ -77,36 +77,42 @@ impl Fragment {
 impl LargeRevision {
     /// Starts a large revision from a `batch` that holds its events before `next`. `at` is the
     /// revision for response headers.
-    pub(super) fn new(batch: Batch, next: Revision, at: i64) -> Self {
+    pub(super) fn new(batch: EventBatch, next: Revision, header_revision: i64) -> Self {
         let pending = BTreeMap::new();
-        Self { revision: next.main, at, next: Some(next), batch, pending }
+        Self { revision: next.main, header_revision, next: Some(next), batch, pending }
     }
 
     /// Discards the pending events of a watcher.
-    pub(super) fn remove(&mut self, slot: Slot) {
+    pub(super) fn remove(&mut self, slot: WatcherSlot) {
         self.pending.remove(&slot);
     }
 }
 
 /// The result of processing one slice of a large revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum SliceOutcome {
     /// More slices are needed.
     More,
     /// The revision has been queued for all of its watchers.
     Done,
     /// This watcher's stream queue is full. The watcher remains pending.
-    Refused(Slot),
+    StreamFull(WatcherSlot),
 }
 
 impl WatchHub {
     /// Moves the batch's deliveries to each watcher's pending response, and resets the batch for
     /// the next slice.
     pub(super) fn assign_events(&self, large: &mut LargeRevision) {
-        let LargeRevision { batch, pending, at, .. } = large;
+        let LargeRevision { batch, pending, header_revision, .. } = large;
         for (slot, deliveries) in by_watcher(batch.deliveries()) {
             let watcher = &self.watchers[slot as usize];
-            self.add_deliveries(watcher, *at, batch, deliveries, pending.entry(slot).or_default());
+            self.add_deliveries(
+                watcher,
+                *header_revision,
+                batch,
+                deliveries,
+                pending.entry(slot).or_default(),
+            );
         }
         batch.clear_deliveries();
     }
@@ -116,13 +122,13 @@ impl WatchHub {
     fn add_deliveries(
         &self,
         watcher: &Watcher,
-        at: i64,
-        batch: &Batch,
+        header_revision: i64,
+        batch: &EventBatch,
         deliveries: &[Delivery],
-        pending: &mut Pending,
+        pending: &mut PendingEvents,
     ) {
-        let head = ResponseHead { revision: at, watch_id: watcher.id, fragment: true };
-        for delivery in &singly(deliveries) {
+        let head = ResponseHead { revision: header_revision, watch_id: watcher.id, fragment: true };
+        for delivery in &split_into_single_events(deliveries) {
             let bytes = batch.length(std::slice::from_ref(delivery));
             // Without fragmentation, all events go into one response regardless of its size.
             let is_full = pending.fragments.last().is_none_or(|last| {
@@ -146,13 +152,13 @@ impl WatchHub {
         large: &mut LargeRevision,
         view: &View,
         unsynced: Option<WatchStreamId>,
-    ) -> Result<Progress, Error> {
+    ) -> Result<SliceOutcome, Error> {
         let Some(next) = large.next else { return Ok(self.send_large(large)) };
-        let among = match unsynced {
+        let matcher = match unsynced {
             Some(id) => &self.streams[id.0].unsynced.matcher,
             None => &self.synced,
         };
-        let wanted = Wanted::all(among, large.revision);
+        let wanted = CollectParams::all(matcher, large.revision);
         large.next = match self.collect_into(&mut large.batch, view, next, wanted)? {
             Covered::Within(next) => Some(next),
             Covered::UpTo(_) => None,
@@ -164,7 +170,7 @@ impl WatchHub {
         if large.next.is_none() {
             large.batch.seal();
         }
-        Ok(Progress::More)
+        Ok(SliceOutcome::More)
     }
 
     /// Cancels, during collection, the watchers whose response already exceeds the maximum message
@@ -175,12 +181,12 @@ impl WatchHub {
         if large.batch.encoded_bytes() <= message_bytes {
             return;
         }
-        let is_too_large = |slot: Slot, pending: &Pending| {
+        let is_too_large = |slot: WatcherSlot, pending: &PendingEvents| {
             let may_split = self.watchers[slot as usize].options.fragments;
             !may_split && pending.fragments.iter().any(|part| part.size.bytes > message_bytes)
         };
         let pending = large.pending.iter().filter(|(slot, pending)| is_too_large(**slot, pending));
-        let slots: Vec<Slot> = pending.map(|(slot, _)| *slot).collect();
+        let slots: Vec<WatcherSlot> = pending.map(|(slot, _)| *slot).collect();
         for slot in slots {
             large.remove(slot);
             self.cancel_watcher(slot, CancelReason::Failed(TOO_LARGE));
@@ -188,13 +194,13 @@ impl WatchHub {
     }
 
     /// Queues the complete revision for as many pending watchers as one slice allows.
-    fn send_large(&mut self, large: &mut LargeRevision) -> Progress {
+    fn send_large(&mut self, large: &mut LargeRevision) -> SliceOutcome {
         let limits = self.options.limits;
         let (mut work, own_before) = (0, self.own_queued);
         while let Some(entry) = large.pending.first_entry() {
             let slot = *entry.key();
             if !self.has_capacity(self.watchers[slot as usize].stream) {
-                return Progress::Refused(slot);
+                return SliceOutcome::StreamFull(slot);
             }
             let pending = entry.remove();
             // A shared run has constant cost regardless of its size. Copied runs also count against
@@ -203,19 +209,19 @@ impl WatchHub {
             self.send_pending(slot, large, pending);
             let copied = self.own_queued.saturating_sub(own_before);
             if work >= limits.slice_deliveries || copied >= limits.slice_bytes {
-                return Progress::More;
+                return SliceOutcome::More;
             }
         }
-        Progress::Done
+        SliceOutcome::Done
     }
 
-    fn send_pending(&mut self, slot: Slot, large: &LargeRevision, pending: Pending) {
+    fn send_pending(&mut self, slot: WatcherSlot, large: &LargeRevision, pending: PendingEvents) {
         let watcher = &mut self.watchers[slot as usize];
         assert!(watcher.next <= large.revision, "no event is sent twice");
         watcher.next = large.revision + 1;
         watcher.is_idle = false;
         let (id, watch_id) = (watcher.stream, watcher.id);
-        let head = ResponseHead { revision: large.at, watch_id, fragment: false };
+        let head = ResponseHead { revision: large.header_revision, watch_id, fragment: false };
         let bytes = pending.fragments.iter().map(|part| part.size.bytes).sum();
         let length = self.encoder.length(head, bytes);
         if length > self.options.limits.message_bytes && pending.fragments.len() == 1 {

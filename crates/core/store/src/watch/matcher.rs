@@ -9,25 +9,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::intervals::{End, Intervals};
-use super::slots::Slot;
+use super::intervals::{Intervals, UpperBound};
+use super::slots::WatcherSlot;
 
 /// The key or key range that a watcher watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Keys {
+pub(super) enum WatchedKeys {
     /// A single key.
     One(Bytes),
     /// A range with an inclusive start and an exclusive or unbounded end.
-    Range(Bytes, End),
+    Range(Bytes, UpperBound),
 }
 
-impl Keys {
+impl WatchedKeys {
     /// Converts to the `key` and `range_end` fields of a create request.
     pub(super) fn to_request(&self) -> (Bytes, Bytes) {
         match self {
             Self::One(key) => (key.clone(), Bytes::new()),
-            Self::Range(from, End::Before(end)) => (from.clone(), end.clone()),
-            Self::Range(from, End::Never) => (from.clone(), Bytes::from_static(b"\0")),
+            Self::Range(from, UpperBound::Excluded(end)) => (from.clone(), end.clone()),
+            Self::Range(from, UpperBound::Unbounded) => (from.clone(), Bytes::from_static(b"\0")),
         }
     }
 }
@@ -35,26 +35,26 @@ impl Keys {
 /// An index of watchers by watched key or range.
 #[derive(Debug)]
 pub(super) struct Matcher {
-    keys: BTreeMap<Bytes, BTreeSet<Slot>>,
+    keys: BTreeMap<Bytes, BTreeSet<WatcherSlot>>,
     ranges: Intervals,
     watchers: usize,
 }
 
 /// Parameters for collecting one slice of events.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted<'a> {
+pub(super) struct CollectParams<'a> {
     /// The watchers to match events against.
-    pub(super) among: &'a Matcher,
+    pub(super) matcher: &'a Matcher,
     /// The last revision to collect.
     pub(super) to: i64,
     /// Memory limit in bytes. Once the batch reaches it, no further revision is started.
     pub(super) bytes: usize,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> CollectParams<'a> {
     /// Collects up to revision `to`, with no memory limit beyond the slice limits.
-    pub(super) fn all(among: &'a Matcher, to: i64) -> Self {
-        Self { among, to, bytes: usize::MAX }
+    pub(super) fn all(matcher: &'a Matcher, to: i64) -> Self {
+        Self { matcher, to, bytes: usize::MAX }
     }
 }
 
@@ -68,18 +68,18 @@ impl Matcher {
         self.watchers == 0
     }
 
-    pub(super) fn insert(&mut self, keys: &Keys, slot: Slot) {
+    pub(super) fn insert(&mut self, keys: &WatchedKeys, slot: WatcherSlot) {
         let fresh = match keys {
-            Keys::One(key) => self.keys.entry(key.clone()).or_default().insert(slot),
-            Keys::Range(from, end) => self.ranges.insert(from, end, slot),
+            WatchedKeys::One(key) => self.keys.entry(key.clone()).or_default().insert(slot),
+            WatchedKeys::Range(from, end) => self.ranges.insert(from, end, slot),
         };
         assert!(fresh, "a watcher is inserted only once");
         self.watchers += 1;
     }
 
-    pub(super) fn remove(&mut self, keys: &Keys, slot: Slot) {
+    pub(super) fn remove(&mut self, keys: &WatchedKeys, slot: WatcherSlot) {
         let found = match keys {
-            Keys::One(key) => {
+            WatchedKeys::One(key) => {
                 let slots = self.keys.get_mut(key);
                 let (found, is_empty) =
                     slots.map_or((false, false), |slots| (slots.remove(&slot), slots.is_empty()));
@@ -89,14 +89,18 @@ impl Matcher {
                 }
                 found
             }
-            Keys::Range(from, end) => self.ranges.remove(from, end, slot),
+            WatchedKeys::Range(from, end) => self.ranges.remove(from, end, slot),
         };
         assert!(found, "the removed watcher is in the matcher");
         self.watchers -= 1;
     }
 
     /// Calls `found` with the watchers of `key`, and with those of each range that contains it.
-    pub(super) fn visit<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<Slot>)) {
+    pub(super) fn visit<'a>(
+        &'a self,
+        key: &[u8],
+        found: &mut impl FnMut(&'a BTreeSet<WatcherSlot>),
+    ) {
         if let Some(slots) = self.keys.get(key) {
             found(slots);
         }
@@ -104,9 +108,9 @@ impl Matcher {
     }
 
     /// Returns the slots of all watchers.
-    pub(super) fn slots(&self) -> Vec<Slot> {
+    pub(super) fn slots(&self) -> Vec<WatcherSlot> {
         // Return an owned list, because the caller moves watchers between matchers while iterating.
-        let mut slots: Vec<Slot> = self.keys.values().flatten().copied().collect();
+        let mut slots: Vec<WatcherSlot> = self.keys.values().flatten().copied().collect();
         self.ranges.for_each(&mut |slot| slots.push(slot));
         slots
     }

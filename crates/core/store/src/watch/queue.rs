@@ -18,8 +18,8 @@ const HEAD_BYTES: usize = 64;
 /// The queued output of a stream. Messages already include gRPC's five-byte prefix, so they need no
 /// further copy. A message spans several chunks if it includes shared bytes.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
-    output: Output,
+pub(super) struct StreamQueue {
+    output: StreamOutput,
     events: usize,
 }
 
@@ -33,8 +33,8 @@ pub(super) struct EventsSize {
 
 /// A byte queue that mixes chunks owned by this stream with chunks shared with other streams.
 #[derive(Debug, Default)]
-pub(super) struct Output {
-    chunks: VecDeque<Chunk>,
+pub(super) struct StreamOutput {
+    chunks: VecDeque<OutputChunk>,
     tail: Vec<u8>,
     /// Predicted size of the next `tail` buffer, based on the previous one.
     expected_bytes: usize,
@@ -48,7 +48,7 @@ pub(super) struct Output {
 
 /// A contiguous piece of a stream's output.
 #[derive(Debug)]
-pub(super) struct Chunk {
+pub(super) struct OutputChunk {
     pub(super) bytes: Bytes,
     /// Number of these bytes that only this stream holds.
     pub(super) own_bytes: usize,
@@ -56,7 +56,7 @@ pub(super) struct Chunk {
     pub(super) events: usize,
 }
 
-impl Queue {
+impl StreamQueue {
     /// Returns the number of queued bytes.
     pub(super) fn bytes(&self) -> usize {
         self.output.bytes
@@ -74,21 +74,25 @@ impl Queue {
 
     /// Appends a message of the given `size`, whose body `write` produces. Returns the number of
     /// unshared bytes added.
-    pub(super) fn push(&mut self, size: EventsSize, write: impl FnOnce(&mut Output)) -> usize {
-        let announced =
+    pub(super) fn push(
+        &mut self,
+        size: EventsSize,
+        write: impl FnOnce(&mut StreamOutput),
+    ) -> usize {
+        let length_prefix =
             u32::try_from(size.bytes).expect("oversized responses are rejected earlier");
         let output = &mut self.output;
         let (before, own_before) = (output.bytes, output.own_bytes);
         // Start a new chunk, because growing the buffer would copy a full chunk for one message.
         if output.tail.len() + PREFIX_BYTES + size.bytes > CHUNK_BYTES {
-            output.end_tail();
+            output.flush_tail();
             output.expected_bytes = if size.bytes < SMALL_BYTES { CHUNK_BYTES } else { 0 };
         }
         // Preallocate to avoid repeated reallocation.
         if output.tail.is_empty() {
             output.tail.reserve_exact(output.expected_bytes.max(HEAD_BYTES).next_power_of_two());
         }
-        let [a, b, c, d] = announced.to_be_bytes();
+        let [a, b, c, d] = length_prefix.to_be_bytes();
         output.copy(&[0, a, b, c, d]);
         // A message may span chunks. Count its events in the chunk where it starts.
         output.tail_events += size.events;
@@ -101,10 +105,10 @@ impl Queue {
     }
 
     /// Removes and returns the oldest chunk.
-    pub(super) fn take(&mut self) -> Option<Chunk> {
+    pub(super) fn take(&mut self) -> Option<OutputChunk> {
         // Flush the partial tail buffer only if no complete chunk is available.
         if self.output.chunks.is_empty() {
-            self.output.end_tail();
+            self.output.flush_tail();
         }
         let chunk = self.output.chunks.pop_front()?;
         self.output.bytes -= chunk.bytes.len();
@@ -114,7 +118,7 @@ impl Queue {
     }
 }
 
-impl Output {
+impl StreamOutput {
     /// Appends a copy of `bytes`.
     #[inline]
     pub(super) fn copy(&mut self, bytes: &[u8]) {
@@ -133,18 +137,18 @@ impl Output {
     /// Appends shared bytes by reference.
     pub(super) fn share(&mut self, bytes: Bytes) {
         // Flush the tail first to preserve the byte order.
-        self.end_tail();
+        self.flush_tail();
         self.bytes += bytes.len();
-        self.chunks.push_back(Chunk { bytes, own_bytes: 0, events: 0 });
+        self.chunks.push_back(OutputChunk { bytes, own_bytes: 0, events: 0 });
     }
 
-    fn end_tail(&mut self) {
+    fn flush_tail(&mut self) {
         if self.tail.is_empty() {
             return;
         }
         let bytes = Bytes::from(std::mem::take(&mut self.tail));
         let (own_bytes, events) = (bytes.len(), std::mem::take(&mut self.tail_events));
         self.expected_bytes = own_bytes.min(CHUNK_BYTES);
-        self.chunks.push_back(Chunk { bytes, own_bytes, events });
+        self.chunks.push_back(OutputChunk { bytes, own_bytes, events });
     }
 }

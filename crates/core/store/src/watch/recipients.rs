@@ -8,29 +8,29 @@ use std::ptr;
 
 use super::batch::Recipient;
 use super::matcher::Matcher;
-use super::slots::{Slot, Slots};
+use super::slots::{Slots, WatcherSlot};
 use super::watcher::{Watcher, WatcherOptions};
 use crate::view::Event;
 
 /// Finds the recipients of a sequence of events, which must be in revision order.
 #[derive(Debug)]
 pub(super) struct Recipients<'a> {
-    among: &'a Matcher,
+    matcher: &'a Matcher,
     watchers: &'a Slots<Watcher>,
     /// The watcher sets of the key and ranges that the previous event matched.
-    matched: Vec<&'a BTreeSet<Slot>>,
+    matched: Vec<&'a BTreeSet<WatcherSlot>>,
     is_delete: bool,
     /// The earliest start revision of a matched watcher that is not yet in `list`. The list must be
     /// rebuilt at this revision.
-    next_joins: i64,
+    next_start_revision: i64,
     /// The recipients of the previous event.
     list: Vec<Recipient>,
 }
 
 impl<'a> Recipients<'a> {
-    pub(super) fn new(among: &'a Matcher, watchers: &'a Slots<Watcher>) -> Self {
+    pub(super) fn new(matcher: &'a Matcher, watchers: &'a Slots<Watcher>) -> Self {
         let (matched, list) = (Vec::new(), Vec::new());
-        Self { among, watchers, matched, is_delete: false, next_joins: i64::MAX, list }
+        Self { matcher, watchers, matched, is_delete: false, next_start_revision: i64::MAX, list }
     }
 
     /// Returns the watchers whose keys and filters match `event` and that have not yet processed
@@ -38,17 +38,18 @@ impl<'a> Recipients<'a> {
     pub(super) fn of(&mut self, event: &Event) -> &[Recipient] {
         let revision = event.revision.main;
         let is_same_match = self.match_key(&event.pair.key);
-        if is_same_match && self.is_delete == event.is_delete && revision < self.next_joins {
+        if is_same_match && self.is_delete == event.is_delete && revision < self.next_start_revision
+        {
             return &self.list;
         }
-        (self.is_delete, self.next_joins) = (event.is_delete, i64::MAX);
+        (self.is_delete, self.next_start_revision) = (event.is_delete, i64::MAX);
         self.list.clear();
         for &slot in self.matched.iter().copied().flatten() {
             let watcher = &self.watchers[slot as usize];
             let WatcherOptions { puts, deletes, previous, .. } = watcher.options;
             let is_wanted = if event.is_delete { deletes } else { puts };
             if watcher.next > revision {
-                self.next_joins = self.next_joins.min(watcher.next);
+                self.next_start_revision = self.next_start_revision.min(watcher.next);
             } else if is_wanted {
                 self.list.push(Recipient { slot, previous });
             }
@@ -60,7 +61,7 @@ impl<'a> Recipients<'a> {
     /// previous key.
     fn match_key(&mut self, key: &[u8]) -> bool {
         let before = self.matched.len();
-        self.among.visit(key, &mut |slots| self.matched.push(slots));
+        self.matcher.visit(key, &mut |slots| self.matched.push(slots));
         let (old, new) = self.matched.split_at(before);
         // The matcher is immutably borrowed, so equal addresses imply equal watcher sets.
         let is_same =

@@ -9,9 +9,9 @@ use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
 use super::WatchHub;
-use super::intervals::End;
-use super::matcher::Keys;
-use super::slots::Slot;
+use super::intervals::UpperBound;
+use super::matcher::WatchedKeys;
+use super::slots::WatcherSlot;
 use super::stream::IdState;
 use super::watcher::{CancelReason, WatchStreamId, Watcher, WatcherOptions};
 
@@ -63,12 +63,12 @@ impl WatchHub {
                     self.cancel_watcher(slot, CancelReason::Compacted(compacted));
                 }
             }
-            Err(reason) => self.refuse(id, reason),
+            Err(reason) => self.reject_create(id, reason),
         }
     }
 
     /// Queues a response that rejects a create request with the given reason.
-    pub fn refuse(&mut self, id: WatchStreamId, reason: &str) {
+    pub fn reject_create(&mut self, id: WatchStreamId, reason: &str) {
         let response = WatchResponse {
             watch_id: NO_WATCHER,
             created: true,
@@ -85,7 +85,7 @@ impl WatchHub {
         &mut self,
         id: WatchStreamId,
         request: &WatchCreateRequest,
-    ) -> Result<(i64, Slot), &'static str> {
+    ) -> Result<(i64, WatcherSlot), &'static str> {
         let start = request.start_revision;
         if start < 0 {
             return Err(Error::Compacted.message());
@@ -93,9 +93,9 @@ impl WatchHub {
         let keys = keys_of(request)?;
         let (revision, dispatched) = (self.newest().revision(), self.dispatched());
         let limits = &self.options.limits;
-        let has_room = self.watchers.len() < limits.watchers;
+        let below_hub_limit = self.watchers.len() < limits.watchers;
         let stream = &mut self.streams[id.0];
-        if stream.watchers.len() >= limits.stream_watchers || !has_room {
+        if stream.watchers.len() >= limits.stream_watchers || !below_hub_limit {
             return Err(TOO_MANY);
         }
         let watch_id = if request.watch_id == ANY_ID {
@@ -125,7 +125,7 @@ impl WatchHub {
             is_idle: true,
             options: options_of(request),
         };
-        let slot = Slot::try_from(self.watchers.insert(watcher))
+        let slot = WatcherSlot::try_from(self.watchers.insert(watcher))
             .expect("the number of watchers is limited");
         stream.watchers.insert(watch_id, IdState::Active(slot));
         let watcher = &self.watchers[slot as usize];
@@ -152,18 +152,18 @@ impl WatchHub {
 
 /// Returns the key or range to watch. Copies the keys, because a slice would keep the whole request
 /// in memory.
-fn keys_of(request: &WatchCreateRequest) -> Result<Keys, &'static str> {
+fn keys_of(request: &WatchCreateRequest) -> Result<WatchedKeys, &'static str> {
     // As in etcd, an empty key means the smallest key, and a range end of one zero byte means
     // unbounded.
     let smallest: &[u8] = &[0];
     let key = if request.key.is_empty() { smallest } else { &request.key };
     let end = match &request.range_end[..] {
-        [] => return Ok(Keys::One(Bytes::copy_from_slice(key))),
-        [0] => End::Never,
-        end if key < end => End::Before(Bytes::copy_from_slice(end)),
+        [] => return Ok(WatchedKeys::One(Bytes::copy_from_slice(key))),
+        [0] => UpperBound::Unbounded,
+        end if key < end => UpperBound::Excluded(Bytes::copy_from_slice(end)),
         _ => return Err(EMPTY_RANGE),
     };
-    Ok(Keys::Range(Bytes::copy_from_slice(key), end))
+    Ok(WatchedKeys::Range(Bytes::copy_from_slice(key), end))
 }
 
 fn options_of(request: &WatchCreateRequest) -> WatcherOptions {

@@ -5,7 +5,7 @@ use prost::encoding::encoded_len_varint;
 use quoin_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use quoin_api::varint::put_varint;
 
-use super::queue::{EventsSize, Output, Queue};
+use super::queue::{EventsSize, StreamOutput, StreamQueue};
 
 const HEADER: u8 = 0x0a;
 const WATCH_ID: u8 = 0x10;
@@ -106,10 +106,10 @@ impl ResponseEncoder {
     /// added to the queue.
     pub(super) fn push_events(
         &mut self,
-        queue: &mut Queue,
+        queue: &mut StreamQueue,
         head: ResponseHead,
         size: EventsSize,
-        write: impl FnOnce(&mut Output),
+        write: impl FnOnce(&mut StreamOutput),
     ) -> usize {
         let message = EventsSize { bytes: self.length(head, size.bytes), ..size };
         // Only the head is encoded per watcher; the events are already encoded.
@@ -122,7 +122,7 @@ impl ResponseEncoder {
     /// Queues a response without events. Returns the number of bytes added to the queue.
     pub(super) fn push_control(
         &self,
-        queue: &mut Queue,
+        queue: &mut StreamQueue,
         revision: i64,
         body: WatchResponse,
     ) -> usize {

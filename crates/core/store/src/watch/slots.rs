@@ -3,7 +3,7 @@
 use std::ops::{Index, IndexMut};
 
 /// The index of a watcher in the hub's slab.
-pub(super) type Slot = u32;
+pub(super) type WatcherSlot = u32;
 
 /// A slab of values with reusable integer indexes.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use quoin_api::etcdserverpb::WatchResponse;
 use super::WatchHub;
 use super::large::LargeRevision;
 use super::matcher::Matcher;
-use super::queue::Queue;
-use super::slots::Slot;
+use super::queue::StreamQueue;
+use super::slots::WatcherSlot;
 use super::watcher::{CancelReason, WatchStreamId, Watcher};
 use crate::view::View;
 
@@ -21,7 +21,7 @@ pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, IdState>,
     /// The next watch ID to assign if the client does not choose one.
     pub(super) next_id: i64,
-    pub(super) queue: Queue,
+    pub(super) queue: StreamQueue,
     pub(super) unsynced: Unsynced,
     /// Watchers that start after the published revision, as (start revision, watch ID).
     pub(super) future: BTreeSet<(i64, i64)>,
@@ -37,7 +37,7 @@ pub(super) struct Stream {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IdState {
     /// The ID belongs to the active watcher in this slot.
-    Active(Slot),
+    Active(WatcherSlot),
     /// The server canceled the watcher. As in etcd, the ID stays in use until the client also
     /// cancels it.
     Canceled,
@@ -47,7 +47,7 @@ pub(super) enum IdState {
 #[derive(Debug)]
 pub(super) struct Unsynced {
     pub(super) matcher: Matcher,
-    pub(super) slots: BTreeSet<Slot>,
+    pub(super) slots: BTreeSet<WatcherSlot>,
     /// The lowest revision that any of these watchers still needs.
     pub(super) cursor: i64,
     /// The revision at `cursor`, while it is being delivered over several slices.
@@ -55,7 +55,7 @@ pub(super) struct Unsynced {
 }
 
 impl Unsynced {
-    pub(super) fn insert(&mut self, watcher: &Watcher, slot: Slot) {
+    pub(super) fn insert(&mut self, watcher: &Watcher, slot: WatcherSlot) {
         if self.large.as_ref().is_some_and(|large| watcher.next <= large.revision) {
             // The large revision was partly collected without the new watcher, so restart its
             // collection. No pending watcher has received any of its events.
@@ -66,7 +66,7 @@ impl Unsynced {
         self.slots.insert(slot);
     }
 
-    pub(super) fn remove(&mut self, watcher: &Watcher, slot: Slot) {
+    pub(super) fn remove(&mut self, watcher: &Watcher, slot: WatcherSlot) {
         self.matcher.remove(&watcher.keys, slot);
         self.slots.remove(&slot);
         if let Some(large) = &mut self.large {
@@ -90,7 +90,7 @@ impl WatchHub {
         let stream = Stream {
             watchers: BTreeMap::new(),
             next_id: 0,
-            queue: Queue::default(),
+            queue: StreamQueue::default(),
             unsynced,
             future: BTreeSet::new(),
             progress_since: None,
@@ -123,7 +123,7 @@ impl WatchHub {
     /// Sends a periodic progress notification to each watcher of the stream that requested them, is
     /// synced, and has received no events since the previous call.
     pub fn notify_progress(&mut self, id: WatchStreamId) {
-        self.begin_future(id);
+        self.start_future_watchers(id);
         let states: Vec<IdState> = self.streams[id.0].watchers.values().copied().collect();
         for state in states {
             let IdState::Active(slot) = state else { continue };
@@ -135,8 +135,8 @@ impl WatchHub {
             let was_idle = std::mem::replace(&mut watcher.is_idle, true);
             let (watch_id, next) = (watcher.id, watcher.next);
             let is_synced = !watcher.is_unsynced && next <= self.published.saturating_add(1);
-            let has_begun = !self.streams[id.0].future.contains(&(next, watch_id));
-            if was_idle && is_synced && has_begun && self.has_capacity(id) {
+            let has_started = !self.streams[id.0].future.contains(&(next, watch_id));
+            if was_idle && is_synced && has_started && self.has_capacity(id) {
                 let response = WatchResponse { watch_id, ..WatchResponse::default() };
                 self.send_control(id, self.published, response);
             }
@@ -154,15 +154,15 @@ impl WatchHub {
     /// Responds to the stream's outstanding progress request, once all of its watchers have reached
     /// the published revision and that revision is at least the one at request time.
     pub(super) fn send_progress(&mut self, id: WatchStreamId) {
-        self.begin_future(id);
-        let (published, has_room) = (self.published, self.has_capacity(id));
+        self.start_future_watchers(id);
+        let (published, has_capacity) = (self.published, self.has_capacity(id));
         let stream = &mut self.streams[id.0];
         let Some(since) = stream.progress_since else { return };
         let is_synced = stream.unsynced.slots.is_empty() && stream.future.is_empty();
         // While a large revision is being dispatched, some watchers may already have received it.
         // Wait until it completes, so that the reported revision does not go backward.
         let is_synced = is_synced && self.large.is_none();
-        if is_synced && since <= published && has_room {
+        if is_synced && since <= published && has_capacity {
             stream.progress_since = None;
             self.progress_waiting.remove(&id);
             let response = WatchResponse { watch_id: ALL_WATCHERS, ..WatchResponse::default() };
@@ -171,7 +171,7 @@ impl WatchHub {
     }
 
     /// Removes from the stream's `future` set the watchers whose start revision has been published.
-    fn begin_future(&mut self, id: WatchStreamId) {
+    fn start_future_watchers(&mut self, id: WatchStreamId) {
         let (published, future) = (self.published, &mut self.streams[id.0].future);
         while future.first().is_some_and(|(start, _)| *start <= published) {
             future.pop_first();
@@ -179,7 +179,7 @@ impl WatchHub {
     }
 
     /// Cancels a watcher and queues the cancel response for its client.
-    pub(super) fn cancel_watcher(&mut self, slot: Slot, reason: CancelReason) {
+    pub(super) fn cancel_watcher(&mut self, slot: WatcherSlot, reason: CancelReason) {
         let watcher = self.remove_watcher(slot);
         let stream = &mut self.streams[watcher.stream.0];
         stream.watchers.insert(watcher.id, IdState::Canceled);
@@ -199,7 +199,7 @@ impl WatchHub {
     }
 
     /// Removes a watcher from the hub, except for its entry in the stream's watch ID map.
-    pub(super) fn remove_watcher(&mut self, slot: Slot) -> Watcher {
+    pub(super) fn remove_watcher(&mut self, slot: WatcherSlot) -> Watcher {
         let watcher = self.watchers.remove(slot as usize);
         let stream = &mut self.streams[watcher.stream.0];
         stream.future.remove(&(watcher.next, watcher.id));

@@ -1,6 +1,6 @@
 //! The state of a single watcher: its keys, options and progress.
 
-use super::matcher::Keys;
+use super::matcher::WatchedKeys;
 
 /// Identifies a stream within a `WatchHub`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,7 +12,7 @@ pub(super) struct Watcher {
     pub(super) stream: WatchStreamId,
     /// The client-visible watch ID. Unique only within the stream.
     pub(super) id: i64,
-    pub(super) keys: Keys,
+    pub(super) keys: WatchedKeys,
     /// The lowest revision that may still be sent to this watcher. For a synced watcher, this can
     /// lag behind the published revision.
     pub(super) next: i64,

@@ -26,18 +26,18 @@ use quoin_store::{View, WatchHub, WatchLimits, WatchOptions, WatchStreamId};
 use super::{number, read_end, show_pair, text};
 
 /// The watch state of a script: a hub and its named streams.
-pub(super) struct Watching {
+pub(super) struct WatchScriptState {
     hub: WatchHub,
     streams: BTreeMap<String, WatchStreamId>,
 }
 
-impl Default for Watching {
+impl Default for WatchScriptState {
     fn default() -> Self {
         Self::new(&[])
     }
 }
 
-impl Watching {
+impl WatchScriptState {
     fn new(words: &[&str]) -> Self {
         let mut limits = WatchLimits::default();
         let mut fragment_bytes = 2 << 20;

@@ -15,23 +15,23 @@ const BLOCK: usize = 512;
 const MAX_LEN: u64 = 1 << 36;
 
 #[derive(Debug, Default)]
-pub(super) struct Content {
+pub(super) struct FileContent {
     synced: Vec<u8>,
     current: Vec<u8>,
     /// The versions of each block written since the last sync, oldest first.
-    versions: BTreeMap<usize, Vec<Version>>,
+    versions: BTreeMap<usize, Vec<BlockVersion>>,
     /// The lengths that the file has had since the last sync, oldest first.
     lengths: Vec<usize>,
 }
 
 #[derive(Debug)]
-struct Version {
+struct BlockVersion {
     /// Number of length changes made up to and including this write.
     lengths: usize,
     bytes: Box<[u8; BLOCK]>,
 }
 
-impl Content {
+impl FileContent {
     pub(super) fn len(&self) -> u64 {
         self.current.len() as u64
     }
@@ -61,7 +61,7 @@ impl Content {
         self.current[start..end].copy_from_slice(data);
         // A disk writes whole sectors, so record the whole block even for a partial write.
         for block in start / BLOCK..=(end - 1) / BLOCK {
-            let version = Version { lengths: self.lengths.len(), bytes: self.block(block) };
+            let version = BlockVersion { lengths: self.lengths.len(), bytes: self.block(block) };
             self.versions.entry(block).or_default().push(version);
         }
         Ok(())
@@ -118,12 +118,12 @@ impl Content {
         };
         let mut bytes = self.synced.clone();
         // Truncate before extending, so that truncated bytes come back as zeros.
-        bytes.truncate(self.least_length(0, kept_lengths));
+        bytes.truncate(self.min_length(0, kept_lengths));
         bytes.resize(len, 0);
         // Bias some crashes to lose almost all blocks, and others to lose almost none.
-        let taste = random.usize(..=3);
+        let bias = random.usize(..=3);
         for (block, versions) in &self.versions {
-            let kept = match (taste, random.usize(..=7)) {
+            let kept = match (bias, random.usize(..=7)) {
                 (0, 1..) => 0,
                 (1, 1..) => versions.len(),
                 _ => random.usize(..=versions.len()),
@@ -134,7 +134,7 @@ impl Content {
             let version = &versions[kept - 1];
             let start = block * BLOCK;
             // A later truncation also discards the bytes that this version wrote.
-            let valid = self.least_length(version.lengths, kept_lengths).saturating_sub(start);
+            let valid = self.min_length(version.lengths, kept_lengths).saturating_sub(start);
             for (at, byte) in version.bytes.iter().enumerate() {
                 if let Some(target) = bytes.get_mut(start + at) {
                     *target = if at < valid { *byte } else { 0 };
@@ -146,7 +146,7 @@ impl Content {
 
     /// Returns the smallest length in `lengths[from..kept]`. Bytes written before those changes are
     /// truncated to it.
-    fn least_length(&self, from: usize, kept: usize) -> usize {
+    fn min_length(&self, from: usize, kept: usize) -> usize {
         let range = self.lengths.get(from..kept).unwrap_or(&[]);
         range.iter().copied().min().unwrap_or(usize::MAX)
     }

@@ -7,18 +7,18 @@ use std::sync::{Arc, Mutex};
 
 use fastrand::Rng;
 
-use super::content::Content;
+use super::content::FileContent;
 use super::{CrashMode, lock};
 
 /// The file or directory that a directory entry refers to.
 #[derive(Clone)]
 pub(super) enum Node {
-    File(Arc<Mutex<Content>>),
+    File(Arc<Mutex<FileContent>>),
     Directory(Arc<Mutex<Directory>>),
 }
 
 impl Node {
-    pub(super) fn file(&self) -> io::Result<&Arc<Mutex<Content>>> {
+    pub(super) fn file(&self) -> io::Result<&Arc<Mutex<FileContent>>> {
         match self {
             Self::File(content) => Ok(content),
             Self::Directory(_) => Err(io::ErrorKind::IsADirectory.into()),

@@ -264,7 +264,7 @@ impl Shard {
     pub(super) fn refuse(&self, id: StreamId, reason: &str) {
         self.on_stream(id, |streams, stream| {
             self.bring_view(streams);
-            streams.hub.refuse(stream, reason);
+            streams.hub.reject_create(stream, reason);
         });
     }
 

@@ -223,8 +223,8 @@ fn encoding_stops_at_the_maximum_message_size() {
     watch_all(&mut hub, later, create);
     for stream in [synced, later] {
         let (responses, _) = read(&mut hub, stream);
-        let ends: Vec<bool> = responses.iter().map(|response| response.canceled).collect();
-        assert_eq!(ends, [false, true], "created, then canceled without events");
+        let canceled: Vec<bool> = responses.iter().map(|response| response.canceled).collect();
+        assert_eq!(canceled, [false, true], "created, then canceled without events");
     }
     let (responses, _) = read(&mut hub, plain);
     assert_eq!(responses[1].events.len(), 2000, "other watchers are unaffected");

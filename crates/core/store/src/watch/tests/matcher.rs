@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::super::intervals::End;
-use super::super::matcher::{Keys, Matcher};
+use super::super::intervals::UpperBound;
+use super::super::matcher::{Matcher, WatchedKeys};
 
 #[test]
 fn matcher_agrees_with_linear_search() {
@@ -18,7 +18,7 @@ fn matcher_agrees_with_linear_search() {
 fn check(seed: u64) {
     let mut random = Rng::with_seed(seed);
     let mut matcher = Matcher::new(seed);
-    let mut list: Vec<(Keys, u32)> = Vec::new();
+    let mut list: Vec<(WatchedKeys, u32)> = Vec::new();
     for step in 0..400 {
         if !list.is_empty() && random.u8(..3) == 0 {
             let (keys, slot) = list.swap_remove(random.usize(..list.len()));
@@ -46,22 +46,26 @@ fn key(random: &mut Rng) -> Bytes {
     (0..length).map(|_| random.u8(b'a'..=b'd')).collect()
 }
 
-fn keys(random: &mut Rng) -> Keys {
+fn keys(random: &mut Rng) -> WatchedKeys {
     let from = key(random);
     match random.u8(..3) {
-        0 => Keys::One(from),
-        1 => Keys::Range(from, End::Never),
+        0 => WatchedKeys::One(from),
+        1 => WatchedKeys::Range(from, UpperBound::Unbounded),
         _ => {
             let end = key(random);
-            if from < end { Keys::Range(from, End::Before(end)) } else { Keys::One(from) }
+            if from < end {
+                WatchedKeys::Range(from, UpperBound::Excluded(end))
+            } else {
+                WatchedKeys::One(from)
+            }
         }
     }
 }
 
-fn contains(keys: &Keys, key: &Bytes) -> bool {
+fn contains(keys: &WatchedKeys, key: &Bytes) -> bool {
     match keys {
-        Keys::One(one) => one == key,
-        Keys::Range(from, End::Never) => from <= key,
-        Keys::Range(from, End::Before(end)) => from <= key && key < end,
+        WatchedKeys::One(one) => one == key,
+        WatchedKeys::Range(from, UpperBound::Unbounded) => from <= key,
+        WatchedKeys::Range(from, UpperBound::Excluded(end)) => from <= key && key < end,
     }
 }

@@ -160,24 +160,24 @@ fn synced_watchers_miss_no_events_on_compaction_within_a_batch() {
 
 /// Drains a stream and returns the result of each create request: the watch ID or the cancel
 /// reason.
-fn answers(hub: &mut WatchHub, stream: WatchStreamId) -> Vec<Result<i64, String>> {
-    let mut answers = Vec::new();
+fn create_results(hub: &mut WatchHub, stream: WatchStreamId) -> Vec<Result<i64, String>> {
+    let mut create_results = Vec::new();
     while let Some(mut bytes) = hub.take(stream) {
         while bytes.has_remaining() {
             bytes.advance(1);
             let length = bytes.get_u32() as usize;
             let response = WatchResponse::decode(bytes.split_to(length)).unwrap();
             match (response.created, response.canceled) {
-                (true, false) => answers.push(Ok(response.watch_id)),
+                (true, false) => create_results.push(Ok(response.watch_id)),
                 (true, true) => {
                     assert_eq!(response.watch_id, -1);
-                    answers.push(Err(response.cancel_reason));
+                    create_results.push(Err(response.cancel_reason));
                 }
                 (false, _) => {}
             }
         }
     }
-    answers
+    create_results
 }
 
 #[test]
@@ -187,20 +187,20 @@ fn watcher_count_is_limited_per_stream_and_per_hub() {
     let (store, mut hub) = (Store::new(), hub(limits));
     let (one, other) = (hub.open(store.view()), hub.open(store.view()));
     (0..4).for_each(|_| watch(&mut hub, one, b"a"));
-    assert_eq!(answers(&mut hub, one), [Ok(0), Ok(1), Ok(2), too_many()]);
+    assert_eq!(create_results(&mut hub, one), [Ok(0), Ok(1), Ok(2), too_many()]);
     (0..3).for_each(|_| watch(&mut hub, other, b"a"));
-    assert_eq!(answers(&mut hub, other), [Ok(0), Ok(1), too_many()]);
+    assert_eq!(create_results(&mut hub, other), [Ok(0), Ok(1), too_many()]);
     // A rejected request does not count against the limit, and canceling a watcher frees its slot.
     let cancel = WatchCancelRequest { watch_id: 1 };
     let request_union = Some(RequestUnion::CancelRequest(cancel));
     hub.request(one, WatchRequest { request_union });
     watch(&mut hub, other, b"a");
-    assert_eq!(answers(&mut hub, other), [Ok(2)]);
+    assert_eq!(create_results(&mut hub, other), [Ok(2)]);
     watch(&mut hub, one, b"a");
-    assert_eq!(answers(&mut hub, one), [too_many()]);
+    assert_eq!(create_results(&mut hub, one), [too_many()]);
     // Closing a stream also frees its watchers' slots.
     hub.close(other);
     (0..2).for_each(|_| watch(&mut hub, one, b"a"));
-    assert_eq!(answers(&mut hub, one), [Ok(3), too_many()]);
+    assert_eq!(create_results(&mut hub, one), [Ok(3), too_many()]);
     assert_eq!(hub.watchers(), 3);
 }

@@ -53,13 +53,17 @@ fn watch(hub: &mut WatchHub, stream: WatchStreamId, watch_id: i64, start_revisio
 
 /// The event revisions and the cancellation that a watcher received.
 #[derive(Debug, Default)]
-struct Told {
+struct ReceivedResponses {
     revisions: Vec<i64>,
-    cancelled: Option<(i64, String)>,
+    canceled: Option<(i64, String)>,
 }
 
 /// Runs dispatch and catch-up to completion, and records the stream's responses in `told`.
-fn drain(hub: &mut WatchHub, stream: WatchStreamId, told: &mut BTreeMap<i64, Told>) {
+fn drain(
+    hub: &mut WatchHub,
+    stream: WatchStreamId,
+    received: &mut BTreeMap<i64, ReceivedResponses>,
+) {
     loop {
         while hub.dispatch() {}
         let more = hub.catch_up(stream);
@@ -70,17 +74,17 @@ fn drain(hub: &mut WatchHub, stream: WatchStreamId, told: &mut BTreeMap<i64, Tol
             bytes.advance(1);
             let length = bytes.get_u32() as usize;
             let response = WatchResponse::decode(bytes.split_to(length)).unwrap();
-            let told = told.entry(response.watch_id).or_default();
-            assert_eq!(told.cancelled, None, "no response follows a cancellation");
+            let received = received.entry(response.watch_id).or_default();
+            assert_eq!(received.canceled, None, "no response follows a cancellation");
             for event in response.events {
                 let revision = event.kv.unwrap().mod_revision;
                 if response.watch_id == OLD_WITH_PREVIOUS && revision > 2 {
                     assert_eq!(event.prev_kv.unwrap().mod_revision, revision - 1);
                 }
-                told.revisions.push(revision);
+                received.revisions.push(revision);
             }
             if response.canceled {
-                told.cancelled = Some((response.compact_revision, response.cancel_reason));
+                received.canceled = Some((response.compact_revision, response.cancel_reason));
             }
         }
         if is_done {
@@ -91,7 +95,7 @@ fn drain(hub: &mut WatchHub, stream: WatchStreamId, told: &mut BTreeMap<i64, Tol
 
 /// Watches from the first revision while `fail` injects read faults. `goes_on` specifies whether
 /// the faults are persistent.
-fn check(goes_on: bool, fail: impl FnOnce(&FaultFs)) {
+fn check(is_persistent: bool, fail: impl FnOnce(&FaultFs)) {
     let (mut store, fs) = cold_store();
     let limits =
         WatchLimits { slice_deliveries: 16, response_bytes: 4_000, ..WatchLimits::default() };
@@ -100,24 +104,24 @@ fn check(goes_on: bool, fail: impl FnOnce(&FaultFs)) {
     watch(&mut hub, stream, OLD, 2);
     watch(&mut hub, stream, OLD_WITH_PREVIOUS, 2);
     watch(&mut hub, stream, SYNCED, 0);
-    let mut told = BTreeMap::new();
+    let mut received = BTreeMap::new();
     fail(&fs);
-    drain(&mut hub, stream, &mut told);
+    drain(&mut hub, stream, &mut received);
     fs.heal();
     put(&mut store);
     hub.publish(store.view());
-    drain(&mut hub, stream, &mut told);
+    drain(&mut hub, stream, &mut received);
     for id in [OLD, OLD_WITH_PREVIOUS] {
-        let Told { revisions, cancelled } = &told[&id];
+        let ReceivedResponses { revisions, canceled } = &received[&id];
         assert!(revisions.iter().copied().eq((2..).take(revisions.len())), "{id}: {revisions:?}");
-        match cancelled {
-            Some(cancelled) => {
+        match canceled {
+            Some(canceled) => {
                 assert!(fs.failed() > 0, "{id}: canceled although no read failed");
-                assert_eq!(*cancelled, (0, Error::Corrupt.message().to_owned()), "{id}");
+                assert_eq!(*canceled, (0, Error::Corrupt.message().to_owned()), "{id}");
             }
             None => {
                 assert!(
-                    !goes_on || fs.failed() == 0,
+                    !is_persistent || fs.failed() == 0,
                     "{id}: not canceled despite persistent read failures"
                 );
                 assert_eq!(revisions.last(), Some(&(NEWEST + 1)), "{id}");
@@ -127,11 +131,18 @@ fn check(goes_on: bool, fail: impl FnOnce(&FaultFs)) {
         let next = 2 + revisions.len() as i64;
         let again = id + 10;
         watch(&mut hub, stream, again, next);
-        drain(&mut hub, stream, &mut told);
-        assert!(told[&again].revisions.iter().copied().eq(next..=NEWEST + 1), "{id} from {next}");
+        drain(&mut hub, stream, &mut received);
+        assert!(
+            received[&again].revisions.iter().copied().eq(next..=NEWEST + 1),
+            "{id} from {next}"
+        );
     }
-    assert_eq!(told[&SYNCED].revisions, [NEWEST + 1], "a synced watcher does not read from disk");
-    assert_eq!(told[&SYNCED].cancelled, None);
+    assert_eq!(
+        received[&SYNCED].revisions,
+        [NEWEST + 1],
+        "a synced watcher does not read from disk"
+    );
+    assert_eq!(received[&SYNCED].canceled, None);
 }
 
 #[test]
