@@ -7,13 +7,13 @@ use bytes::Bytes;
 use quoin_api::varint::put_varint;
 use quoin_raft::{Entry, EntryKind, HardState, NodeId, Term};
 use quoin_vfs::MemFs;
-use quoin_wal::{Options, Replay, Wal, WalError};
+use quoin_wal::{Replay, Wal, WalError, WalOptions};
 
 use crate::files::with_files;
 use crate::input::Input;
 
 const DIR: &str = "/wal";
-const OPTIONS: Options = Options { segment_bytes: 4096, fill_bytes: 1024 };
+const OPTIONS: WalOptions = WalOptions { segment_bytes: 4096, fill_bytes: 1024 };
 
 /// WAL record types. A segment starts with `CHECKSUM` and `METADATA`. `CUT` is not a real type: it
 /// makes the target start a new segment.

@@ -10,7 +10,7 @@ use quoin_api::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 use quoin_bbolt::{Layout, Row, WriteError};
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_vfs::{FileSystem, MemFs};
-use quoin_wal::{Metadata, Options, Wal};
+use quoin_wal::{Wal, WalMetadata, WalOptions};
 
 use crate::bolt::exported;
 use crate::checkpoint::content_of;
@@ -148,8 +148,8 @@ fn txn_check() -> Vec<Vec<u8>> {
 fn wal_replay() -> Vec<Vec<u8>> {
     let fs = MemFs::new();
     let (dir, handle): (_, Arc<dyn FileSystem>) = (Path::new("/wal"), Arc::new(fs.clone()));
-    let metadata = Metadata { node: NodeId(0xa), cluster: 0xc };
-    let options = Options { segment_bytes: 1 << 16, fill_bytes: 512 };
+    let metadata = WalMetadata { node: NodeId(0xa), cluster: 0xc };
+    let options = WalOptions { segment_bytes: 1 << 16, fill_bytes: 512 };
     let mut wal = Wal::create(handle, dir, &metadata, &options).expect("in-memory I/O succeeds");
     let mut payloads = Vec::new();
     for index in 1..=5 {

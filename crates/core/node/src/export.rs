@@ -20,7 +20,7 @@ use std::sync::Arc;
 use quoin_raft::{ConfState, Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, ClusterVersion, ExportError, Fatal, SnapFile, Store, View};
 use quoin_vfs::{FileSystem, Lock};
-use quoin_wal::{Metadata, Replay, Wal, WalError};
+use quoin_wal::{Replay, Wal, WalError, WalMetadata};
 use thiserror::Error;
 
 use crate::DataDir;
@@ -33,7 +33,7 @@ mod tests;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exported {
     /// The member and cluster IDs.
-    pub metadata: Metadata,
+    pub metadata: WalMetadata,
     /// Index of the last entry in the database.
     pub index: u64,
     /// Term of the last entry in the database.
@@ -218,7 +218,7 @@ fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Arc<dyn Lock>, ExportDirError
 
 /// A member's state at its last entry known to be committed, plus the rest of its log.
 struct ExportSource {
-    metadata: Metadata,
+    metadata: WalMetadata,
     checkpoint: Checkpoint,
     meta: SnapshotMeta,
     hard_state: HardState,
@@ -338,12 +338,12 @@ fn write_file<B: AsRef<[u8]>>(
 fn write_log(
     fs: &Arc<dyn FileSystem>,
     dir: &Path,
-    metadata: &Metadata,
+    metadata: &WalMetadata,
     meta: &SnapshotMeta,
     hard_state: &HardState,
     entries: &[Entry],
 ) -> Result<(), WalError> {
-    let mut wal = Wal::create(Arc::clone(fs), dir, metadata, &quoin_wal::Options::default())?;
+    let mut wal = Wal::create(Arc::clone(fs), dir, metadata, &quoin_wal::WalOptions::default())?;
     wal.append_snapshot(meta)?;
     wal.append(Some(hard_state), entries)?;
     wal.sync()

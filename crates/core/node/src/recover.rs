@@ -29,7 +29,7 @@ use quoin_raft::{
 };
 use quoin_store::{Member, Store};
 use quoin_vfs::FileSystem;
-use quoin_wal::{Metadata, Repair, Replay, Wal, WalError};
+use quoin_wal::{Repair, Replay, Wal, WalError, WalMetadata};
 
 use crate::{ClientWaiters, DataDir, Node, NodeOptions};
 
@@ -64,7 +64,7 @@ pub use received::RecoveredSnapshots;
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     /// The member and cluster IDs.
-    pub metadata: Metadata,
+    pub metadata: WalMetadata,
     /// The initial members of a new cluster. Empty when joining an existing cluster, whose leader
     /// replicates the membership.
     pub members: Vec<Member>,
@@ -78,7 +78,7 @@ pub struct Recovered<C: ClientWaiters> {
     /// The WAL, open for appending.
     pub wal: Wal,
     /// The member and cluster IDs. The IDs in an existing WAL take precedence over the flags.
-    pub metadata: Metadata,
+    pub metadata: WalMetadata,
     /// The torn WAL tail that recovery truncated, if any.
     pub repaired: Option<Repair>,
     /// The etcd database that this startup imported, if any.
@@ -100,7 +100,7 @@ pub struct Recovered<C: ClientWaiters> {
 pub fn recover<C: ClientWaiters>(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
-    wal_options: &quoin_wal::Options,
+    wal_options: &quoin_wal::WalOptions,
     options: NodeOptions,
     bootstrap: &Bootstrap,
 ) -> Result<Recovered<C>, RecoverError> {
@@ -115,7 +115,7 @@ pub fn recover<C: ClientWaiters>(
 pub fn recover_with<C: ClientWaiters>(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
-    wal_options: &quoin_wal::Options,
+    wal_options: &quoin_wal::WalOptions,
     options: NodeOptions,
     bootstrap: &Bootstrap,
     others: OtherMembers,
@@ -212,7 +212,7 @@ fn check_refilled_log(
 fn save_member_list(
     fs: &dyn FileSystem,
     dir: &DataDir,
-    metadata: Metadata,
+    metadata: WalMetadata,
     store: &Store,
     initial_members: &[Member],
 ) -> Result<(), RecoverError> {
@@ -235,8 +235,8 @@ const WAL_EVIDENCE_PREFIXES: [&str; 5] =
 fn find_or_create_log(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
-    wal_options: &quoin_wal::Options,
-    metadata: Metadata,
+    wal_options: &quoin_wal::WalOptions,
+    metadata: WalMetadata,
     is_rebuilt: bool,
 ) -> Result<bool, RecoverError> {
     // The WAL creates its own directory but not the parents. If a crash lost a parent, all synced

@@ -19,7 +19,7 @@ use crate::{
 };
 use quoin_store::{EntryData, Member, Store};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs};
-use quoin_wal::{Metadata, Wal};
+use quoin_wal::{Wal, WalMetadata};
 
 use crate::reads::PendingReads;
 use crate::recover::{Bootstrap, RecoverError, Recovered, recover};
@@ -216,9 +216,9 @@ fn contradictory_membership_is_rejected() {
 /// Starts member 1 of a two-member cluster in `dir`.
 fn start(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Recovered<()>, RecoverError> {
     let member = |id| Member { id, peer_urls: vec![format!("http://m{id}")], ..Member::default() };
-    let metadata = Metadata { node: NodeId(1), cluster: 9 };
+    let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
     let bootstrap = Bootstrap { metadata, members: vec![member(1), member(2)] };
-    recover(fs, dir, &quoin_wal::Options::default(), options(), &bootstrap)
+    recover(fs, dir, &quoin_wal::WalOptions::default(), options(), &bootstrap)
 }
 
 /// Returns a newly bootstrapped follower in a two-member cluster. Entries 1 and 2, in term 1, add
@@ -302,11 +302,12 @@ fn settle(node: &mut Node<()>, wal: &mut Wal) -> Vec<NodeEvent> {
 /// Returns the leader of a single-member cluster.
 fn leader() -> (Node<()>, Wal) {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
-    let metadata = Metadata { node: NodeId(1), cluster: 9 };
+    let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
     let member = Member { id: 1, peer_urls: vec!["http://m1".to_owned()], ..Member::default() };
     let bootstrap = Bootstrap { metadata, members: vec![member] };
     let dir = DataDir::new(Path::new("/data"));
-    let recovered = recover::<()>(&fs, &dir, &quoin_wal::Options::default(), options(), &bootstrap);
+    let recovered =
+        recover::<()>(&fs, &dir, &quoin_wal::WalOptions::default(), options(), &bootstrap);
     let Recovered { mut node, mut wal, .. } =
         recovered.expect("an empty directory can be bootstrapped");
     settle(&mut node, &mut wal);

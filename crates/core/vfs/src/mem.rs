@@ -34,7 +34,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::{File, FileSystem, Lock, OpenMode};
 use content::FileContent;
-use directory::{Directory, Node};
+use directory::{Inode, MemDirectory};
 
 /// Selects which unsynced data, lengths and directory entries survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub struct MemFs {
 /// The shared state. Its lock guards traversal and modification of the tree; each file has its own
 /// lock.
 struct MemFsState {
-    root: Arc<Mutex<Directory>>,
+    root: Arc<Mutex<MemDirectory>>,
     /// Identities of the locked nodes. A lock keeps its node alive, so its identity cannot be
     /// reused.
     locked: BTreeSet<usize>,
@@ -77,10 +77,10 @@ impl MemFs {
     /// Creates an empty file system. Relative paths are resolved from the root, `/`.
     #[must_use]
     pub fn new() -> Self {
-        Self::with_root(Directory::default())
+        Self::with_root(MemDirectory::default())
     }
 
-    fn with_root(root: Directory) -> Self {
+    fn with_root(root: MemDirectory) -> Self {
         let state = MemFsState {
             root: Arc::new(Mutex::new(root)),
             locked: BTreeSet::new(),
@@ -172,8 +172,8 @@ impl MemFsState {
     }
 
     /// Returns the file or directory at `path`.
-    fn find(&self, path: &Path) -> io::Result<Node> {
-        let mut node = Node::Directory(Arc::clone(&self.root));
+    fn find(&self, path: &Path) -> io::Result<Inode> {
+        let mut node = Inode::MemDirectory(Arc::clone(&self.root));
         for name in components_of(path)? {
             let child = lock(node.directory()?).get(name).cloned();
             node = child.ok_or(io::ErrorKind::NotFound)?;
@@ -182,7 +182,7 @@ impl MemFsState {
     }
 
     /// Returns the parent directory and the final component of `path`.
-    fn find_parent<'a>(&self, path: &'a Path) -> io::Result<(Arc<Mutex<Directory>>, &'a str)> {
+    fn find_parent<'a>(&self, path: &'a Path) -> io::Result<(Arc<Mutex<MemDirectory>>, &'a str)> {
         let names = components_of(path)?;
         let name = names.last().copied().ok_or(io::ErrorKind::InvalidInput)?;
         let parent = self.find(path.parent().unwrap_or(Path::new("")))?;
@@ -198,7 +198,7 @@ impl MemFsState {
         }
         let content = Arc::new(Mutex::new(FileContent::default()));
         let change = self.next_change();
-        lock(&parent).insert(change, name, Node::File(Arc::clone(&content)));
+        lock(&parent).insert(change, name, Inode::File(Arc::clone(&content)));
         Ok(content)
     }
 
@@ -217,12 +217,14 @@ impl MemFsState {
         let replaced = lock(&new_parent).get(new_name).cloned();
         if let Some(replaced) = replaced {
             match (&node, &replaced) {
-                (Node::File(_), Node::File(_)) => {}
-                (Node::Directory(_), Node::Directory(target)) => lock(target).check_empty()?,
-                (Node::File(_), Node::Directory(_)) => {
+                (Inode::File(_), Inode::File(_)) => {}
+                (Inode::MemDirectory(_), Inode::MemDirectory(target)) => {
+                    lock(target).check_empty()?
+                }
+                (Inode::File(_), Inode::MemDirectory(_)) => {
                     return Err(io::ErrorKind::IsADirectory.into());
                 }
-                (Node::Directory(_), Node::File(_)) => {
+                (Inode::MemDirectory(_), Inode::File(_)) => {
                     return Err(io::ErrorKind::NotADirectory.into());
                 }
             }
@@ -273,9 +275,9 @@ impl FileSystem for MemFs {
             let child = match child {
                 Some(node) => Arc::clone(node.directory()?),
                 None => {
-                    let new = Arc::new(Mutex::new(Directory::default()));
+                    let new = Arc::new(Mutex::new(MemDirectory::default()));
                     let change = state.next_change();
-                    lock(&directory).insert(change, name, Node::Directory(Arc::clone(&new)));
+                    lock(&directory).insert(change, name, Inode::MemDirectory(Arc::clone(&new)));
                     new
                 }
             };
@@ -310,7 +312,7 @@ impl FileSystem for MemFs {
         state.count_op()?;
         let (parent, name) = state.find_parent(path)?;
         let node = lock(&parent).get(name).cloned().ok_or(io::ErrorKind::NotFound)?;
-        if let Node::Directory(directory) = &node {
+        if let Inode::MemDirectory(directory) = &node {
             lock(directory).check_empty()?;
         }
         let change = state.next_change();
@@ -352,7 +354,7 @@ impl FileSystem for MemFs {
             // Locking counts as a mutating operation only if it creates the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 state.count_op()?;
-                Node::File(state.create_file(path)?)
+                Inode::File(state.create_file(path)?)
             }
             other => other?,
         };
@@ -429,7 +431,7 @@ impl File for MemFile {
 
 struct MemLock {
     state: Arc<Mutex<MemFsState>>,
-    node: Node,
+    node: Inode,
 }
 
 impl fmt::Debug for MemLock {

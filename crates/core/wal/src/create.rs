@@ -10,17 +10,17 @@ use std::sync::Arc;
 use quoin_raft::{HardState, Index, SnapshotMeta};
 use quoin_vfs::{FileSystem, Lock};
 
-use crate::error::Context as _;
+use crate::error::IoContext as _;
 use crate::mark::MarkFile;
 use crate::open::lock_dir;
 use crate::record::{self, Encoder};
 use crate::segment::{SegmentName, Tail};
 use crate::wal::SpareState;
-use crate::{Metadata, Options, Wal, WalError};
+use crate::{Wal, WalError, WalMetadata, WalOptions};
 
 const FIRST: SegmentName = SegmentName { sequence: 0, first: Index::ZERO };
 /// Temporary name of the first segment when the log is created in an existing directory.
-const DRAFT: &str = "first.tmp";
+const TEMP_SEGMENT_NAME: &str = "first.tmp";
 
 impl Wal {
     /// Returns true if `dir` exists and is empty, apart from `lost+found` and the temporary file of
@@ -29,7 +29,7 @@ impl Wal {
     /// # Errors
     /// Fails if the directory is unreadable.
     pub fn is_vacant(fs: &dyn FileSystem, dir: &Path) -> Result<bool, WalError> {
-        let is_harmless = |name: &String| name == "lost+found" || name == DRAFT;
+        let is_harmless = |name: &String| name == "lost+found" || name == TEMP_SEGMENT_NAME;
         Ok(fs.exists(dir).context("look for", dir)?
             && fs.list(dir).context("list", dir)?.iter().all(is_harmless))
     }
@@ -42,8 +42,8 @@ impl Wal {
     pub fn create(
         fs: Arc<dyn FileSystem>,
         dir: &Path,
-        metadata: &Metadata,
-        options: &Options,
+        metadata: &WalMetadata,
+        options: &WalOptions,
     ) -> Result<Self, WalError> {
         if Self::exists(&*fs, dir)? {
             return Err(WalError::Exists { dir: dir.to_owned() });
@@ -54,7 +54,7 @@ impl Wal {
             return Err(io::Error::from(io::ErrorKind::DirectoryNotEmpty))
                 .context("create a log in", dir);
         } else {
-            Self::create_beside(fs, dir, metadata, options)?
+            Self::create_via_temp_dir(fs, dir, metadata, options)?
         };
         // The parent of a single-component relative path is "", which cannot be opened.
         let parent = dir.parent().filter(|parent| *parent != Path::new(""));
@@ -65,52 +65,52 @@ impl Wal {
         Ok(wal)
     }
 
-    fn create_beside(
+    fn create_via_temp_dir(
         fs: Arc<dyn FileSystem>,
         dir: &Path,
-        metadata: &Metadata,
-        options: &Options,
+        metadata: &WalMetadata,
+        options: &WalOptions,
     ) -> Result<Self, WalError> {
         // Use the same temporary name as etcd.
-        let mut draft = dir.as_os_str().to_owned();
-        draft.push(".tmp");
-        let draft = PathBuf::from(draft);
-        fs.create_dir_all(&draft).context("create", &draft)?;
-        let lock = lock_dir(&*fs, &draft)?;
+        let mut temp_path = dir.as_os_str().to_owned();
+        temp_path.push(".tmp");
+        let temp_path = PathBuf::from(temp_path);
+        fs.create_dir_all(&temp_path).context("create", &temp_path)?;
+        let lock = lock_dir(&*fs, &temp_path)?;
         // Files from an earlier attempt were never acknowledged. Remove them only under the lock,
         // because another process may be creating its log here.
-        for name in fs.list(&draft).context("list", &draft)? {
-            let path = draft.join(name);
+        for name in fs.list(&temp_path).context("list", &temp_path)? {
+            let path = temp_path.join(name);
             fs.remove(&path).context("remove", &path)?;
         }
-        let mark = MarkFile::create(&*fs, &draft)?;
-        let mut wal = Self::begin(fs, FIRST.path(&draft), lock, metadata, options)?;
+        let mark = MarkFile::create(&*fs, &temp_path)?;
+        let mut wal = Self::begin(fs, FIRST.path(&temp_path), lock, metadata, options)?;
         wal.mark = Some(mark);
         wal.sync()?;
         // Sync before the rename, or a crash could leave a log directory without its segment.
-        wal.fs.sync_dir(&draft).context("sync", &draft)?;
-        wal.fs.rename(&draft, dir).context("rename", &draft)?;
+        wal.fs.sync_dir(&temp_path).context("sync", &temp_path)?;
+        wal.fs.rename(&temp_path, dir).context("rename", &temp_path)?;
         Ok(wal)
     }
 
     fn create_in_place(
         fs: Arc<dyn FileSystem>,
         dir: &Path,
-        metadata: &Metadata,
-        options: &Options,
+        metadata: &WalMetadata,
+        options: &WalOptions,
     ) -> Result<Self, WalError> {
         let lock = lock_dir(&*fs, dir)?;
         // Another process may have created a log and exited before this one took the lock.
         if Self::exists(&*fs, dir)? {
             return Err(WalError::Exists { dir: dir.to_owned() });
         }
-        let draft = dir.join(DRAFT);
-        if fs.exists(&draft).context("look for", &draft)? {
-            fs.remove(&draft).context("remove", &draft)?;
+        let temp_path = dir.join(TEMP_SEGMENT_NAME);
+        if fs.exists(&temp_path).context("look for", &temp_path)? {
+            fs.remove(&temp_path).context("remove", &temp_path)?;
         }
-        let mut wal = Self::begin(fs, draft.clone(), lock, metadata, options)?;
+        let mut wal = Self::begin(fs, temp_path.clone(), lock, metadata, options)?;
         wal.sync()?;
-        wal.fs.rename(&draft, &FIRST.path(dir)).context("rename", &draft)?;
+        wal.fs.rename(&temp_path, &FIRST.path(dir)).context("rename", &temp_path)?;
         wal.fs.sync_dir(dir).context("sync", dir)?;
         // Create the synced mark last, because a mark without a segment indicates a lost log.
         wal.mark = Some(MarkFile::create(&*wal.fs, dir)?);
@@ -124,8 +124,8 @@ impl Wal {
         fs: Arc<dyn FileSystem>,
         path: PathBuf,
         lock: Arc<dyn Lock>,
-        metadata: &Metadata,
-        options: &Options,
+        metadata: &WalMetadata,
+        options: &WalOptions,
     ) -> Result<Self, WalError> {
         let file = fs.create(&path).context("create", &path)?;
         let tail_lock = fs.lock(&path).context("lock", &path)?;

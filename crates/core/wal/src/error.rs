@@ -141,7 +141,7 @@ impl WalError {
     /// Returns true if the error indicates corrupt or inconsistent files, so that retrying will not
     /// help.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
             Self::MissingSegment { .. }
             | Self::NoSegment { .. }
@@ -161,11 +161,11 @@ impl WalError {
 }
 
 /// Adds the operation and the path to an I/O error.
-pub(crate) trait Context<T> {
+pub(crate) trait IoContext<T> {
     fn context(self, action: &'static str, path: &Path) -> Result<T, WalError>;
 }
 
-impl<T> Context<T> for io::Result<T> {
+impl<T> IoContext<T> for io::Result<T> {
     fn context(self, action: &'static str, path: &Path) -> Result<T, WalError> {
         self.map_err(|source| WalError::Io { action, path: path.to_owned(), source })
     }

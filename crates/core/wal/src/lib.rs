@@ -72,7 +72,7 @@ mod wire;
 
 pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
-pub use open::{read, read_data_of, snapshots};
+pub use open::{read, read_filtered, snapshots};
 pub use position::{Position, continues, synced_position};
 pub use remains::{Remains, metadata, remains};
 pub use salvage::{SalvagedLog, salvage};
@@ -84,7 +84,7 @@ pub use wire::DecodeError;
 
 /// The identity of a log's owner. Every segment repeats it, so that foreign segments are detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Metadata {
+pub struct WalMetadata {
     /// The member ID.
     pub node: NodeId,
     /// The cluster ID.
@@ -93,14 +93,14 @@ pub struct Metadata {
 
 /// Segment size and preallocation settings of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Options {
+pub struct WalOptions {
     /// The size, in bytes, at which the log rotates to a new segment.
     pub segment_bytes: u64,
     /// The step, in bytes, by which a segment is zero-filled if it was not preallocated.
     pub fill_bytes: u64,
 }
 
-impl Default for Options {
+impl Default for WalOptions {
     /// Uses etcd's segment size of 64 MB, and zero-fills 1 MiB at a time.
     fn default() -> Self {
         Self { segment_bytes: 64_000_000, fill_bytes: 1024 * 1024 }
@@ -111,7 +111,7 @@ impl Default for Options {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
     /// The member and cluster that own the log.
-    pub metadata: Metadata,
+    pub metadata: WalMetadata,
     /// The last hard state. Its commit index is at least the index of the starting snapshot.
     pub hard_state: HardState,
     /// The contiguous entries after the starting snapshot.

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 
 use quoin_vfs::{File, FileSystem, OpenMode};
 
-use crate::error::{Context, WalError};
+use crate::error::{IoContext, WalError};
 
 /// File name of the synced mark. etcd ignores the file.
 pub(crate) const FILE_NAME: &str = "synced";
@@ -37,14 +37,14 @@ const SHORT_LEN: usize = 28;
 
 /// The position up to which the log is known to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct SyncedMark {
     pub(crate) sequence: u64,
     pub(crate) offset: u64,
     /// The running checksum at `offset`, or `None` if an earlier release wrote the mark.
     pub(crate) checksum: Option<u32>,
 }
 
-impl Mark {
+impl SyncedMark {
     fn encode(self) -> [u8; LEN] {
         let mut bytes = [0; LEN];
         bytes[..8].copy_from_slice(&MAGIC);
@@ -111,7 +111,7 @@ impl MarkFile {
         }
     }
 
-    pub(crate) fn write(&self, mark: Mark) -> Result<(), WalError> {
+    pub(crate) fn write(&self, mark: SyncedMark) -> Result<(), WalError> {
         // A single write within one sector is atomic: a crash leaves the old or the new mark.
         self.file.write_at(&mark.encode(), 0).context("write", &self.path)
     }
@@ -123,22 +123,22 @@ mod tests {
 
     #[test]
     fn corrupt_mark_is_ignored() {
-        let mark = Mark { sequence: 3, offset: 0x1234_5678, checksum: Some(7) };
+        let mark = SyncedMark { sequence: 3, offset: 0x1234_5678, checksum: Some(7) };
         let bytes = mark.encode();
-        assert_eq!(Mark::decode(&bytes), Some(mark));
+        assert_eq!(SyncedMark::decode(&bytes), Some(mark));
         for bit in 0..LEN * 8 {
-            let mut damaged = bytes;
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            let short = (bit / 8 >= SHORT_LEN).then_some(Mark { checksum: None, ..mark });
-            assert_eq!(Mark::decode(&damaged), short, "bit {bit}");
+            let mut corrupt = bytes;
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            let short = (bit / 8 >= SHORT_LEN).then_some(SyncedMark { checksum: None, ..mark });
+            assert_eq!(SyncedMark::decode(&corrupt), short, "bit {bit}");
         }
     }
 
     #[test]
     fn mark_updated_by_an_older_release_has_no_checksum() {
-        let moved = Mark { sequence: 3, offset: 200, checksum: None };
-        let mut bytes = Mark { sequence: 3, offset: 100, checksum: Some(7) }.encode();
+        let moved = SyncedMark { sequence: 3, offset: 200, checksum: None };
+        let mut bytes = SyncedMark { sequence: 3, offset: 100, checksum: Some(7) }.encode();
         bytes[..SHORT_LEN].copy_from_slice(&moved.encode()[..SHORT_LEN]);
-        assert_eq!(Mark::decode(&bytes), Some(moved));
+        assert_eq!(SyncedMark::decode(&bytes), Some(moved));
     }
 }

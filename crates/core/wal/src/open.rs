@@ -7,14 +7,14 @@ use std::sync::Arc;
 use quoin_raft::{Entry, Index, SnapshotMeta};
 use quoin_vfs::{FileSystem, Lock, OpenMode};
 
-use crate::error::{Context, WalError};
-use crate::mark::{Mark, MarkFile};
+use crate::error::{IoContext, WalError};
+use crate::mark::{MarkFile, SyncedMark};
 use crate::record::{self, Encoder, Kind};
 use crate::replay::Replayer;
 use crate::scan::{End, Scan};
 use crate::segment::{self, SegmentName, Tail, write_zeros};
 use crate::wal::{SpareState, Wal};
-use crate::{Options, Repair, Replay};
+use crate::{Repair, Replay, WalOptions};
 
 impl Wal {
     /// Returns true if `dir` contains at least one segment.
@@ -54,17 +54,17 @@ impl Wal {
         fs: Arc<dyn FileSystem>,
         dir: &Path,
         from: Option<&SnapshotMeta>,
-        options: &Options,
+        options: &WalOptions,
     ) -> Result<(Self, Replay), WalError> {
-        check_there(&*fs, dir, from)?;
+        ensure_exists(&*fs, dir, from)?;
         // Lock before reading. Otherwise records that another process appends in between would be
         // erased as a torn tail.
         let lock = lock_dir(&*fs, dir)?;
         let tail_lock = lock_tail(&*fs, dir)?;
-        let opened = Opened::read(&*fs, dir, from, OpenMode::ReadWrite, &|_| true)?;
+        let opened = ValidatedLog::read(&*fs, dir, from, OpenMode::ReadWrite, &|_| true)?;
         // This is the first modification, so a rejected log is left untouched.
         opened.make_durable(&*fs, dir)?;
-        let Opened { segments, payload, end, replay, mark: _ } = opened;
+        let ValidatedLog { segments, payload, end, replay, mark: _ } = opened;
         let mark = match MarkFile::open(&*fs, dir) {
             // The mark is optional, and a full disk must not prevent startup.
             Err(WalError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => None,
@@ -107,7 +107,7 @@ pub fn read(
     dir: &Path,
     from: Option<&SnapshotMeta>,
 ) -> Result<Replay, WalError> {
-    read_data_of(fs, dir, from, &|_| true)
+    read_filtered(fs, dir, from, &|_| true)
 }
 
 /// Like [`read`], but drops the payloads of entries for which `wanted` returns false, to limit
@@ -115,14 +115,14 @@ pub fn read(
 ///
 /// # Errors
 /// Same as [`Wal::open`].
-pub fn read_data_of(
+pub fn read_filtered(
     fs: &dyn FileSystem,
     dir: &Path,
     from: Option<&SnapshotMeta>,
     wanted: &dyn Fn(&Entry) -> bool,
 ) -> Result<Replay, WalError> {
-    check_there(fs, dir, from)?;
-    Ok(Opened::read(fs, dir, from, OpenMode::Read, wanted)?.replay)
+    ensure_exists(fs, dir, from)?;
+    Ok(ValidatedLog::read(fs, dir, from, OpenMode::Read, wanted)?.replay)
 }
 
 /// Returns the committed snapshots recorded in a log, oldest first, so that the caller can choose a
@@ -131,21 +131,21 @@ pub fn read_data_of(
 /// # Errors
 /// Fails if the log is unreadable or corrupt.
 pub fn snapshots(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<SnapshotMeta>, WalError> {
-    check_there(fs, dir, None)?;
-    let mark = Mark::read(fs, dir)?;
+    ensure_exists(fs, dir, None)?;
+    let mark = SyncedMark::read(fs, dir)?;
     let segments = segment::list(fs, dir)?;
     let scan = Scan { fs, dir, segments: &segments, mark, mode: OpenMode::Read };
     let mut found = Vec::new();
     let mut commit = Index::ZERO;
-    scan.run(&mut |record, place| {
+    scan.run(&mut |record, location| {
         match record.kind {
             Kind::Snapshot => {
                 let snapshot = record::decode_snapshot(record.payload);
-                found.push(snapshot.map_err(|error| place.corrupt(error.0))?);
+                found.push(snapshot.map_err(|error| location.corrupt(error.0))?);
             }
             Kind::State => {
                 let state = record::decode_state(record.payload);
-                commit = state.map_err(|error| place.corrupt(error.0))?.commit;
+                commit = state.map_err(|error| location.corrupt(error.0))?.commit;
             }
             Kind::Metadata | Kind::Entry | Kind::Checksum => {}
         }
@@ -158,15 +158,15 @@ pub fn snapshots(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<SnapshotMeta>, W
 }
 
 /// A log that has been read and validated, but not yet repaired.
-struct Opened {
+struct ValidatedLog {
     segments: Vec<SegmentName>,
     payload: Vec<u8>,
     end: End,
-    mark: Option<Mark>,
+    mark: Option<SyncedMark>,
     replay: Replay,
 }
 
-impl Opened {
+impl ValidatedLog {
     fn read(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -175,14 +175,14 @@ impl Opened {
         wanted: &dyn Fn(&Entry) -> bool,
     ) -> Result<Self, WalError> {
         let from = from.cloned().unwrap_or_default();
-        let mark = Mark::read(fs, dir)?;
+        let mark = SyncedMark::read(fs, dir)?;
         let segments = segment::list(fs, dir)?;
         let no_segment = || WalError::NoSegment { dir: dir.to_owned(), index: from.index };
         // Skip earlier segments, so that corruption in them does not prevent startup.
         let position = segment::position_of(&segments, from.index).ok_or_else(no_segment)?;
         let scan = Scan { fs, dir, segments: &segments[position..], mark, mode };
         let mut replayer = Replayer::new(from.clone(), wanted);
-        let end = scan.run(&mut |record, place| replayer.record(record, place))?;
+        let end = scan.run(&mut |record, location| replayer.record(record, location))?;
         // Keep the raw bytes: etcd rejects a log whose segments have different metadata bytes.
         let payload = replayer.metadata.take().expect("a segment header contains metadata");
         let metadata = record::decode_metadata(&payload).map_err(|error| WalError::Corrupt {
@@ -232,7 +232,7 @@ impl Opened {
     }
 }
 
-fn check_there(
+fn ensure_exists(
     fs: &dyn FileSystem,
     dir: &Path,
     from: Option<&SnapshotMeta>,

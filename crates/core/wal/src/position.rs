@@ -11,7 +11,7 @@ use quoin_raft::{Index, SnapshotMeta};
 use quoin_vfs::{FileSystem, OpenMode};
 
 use crate::entry::decode_entry;
-use crate::mark::Mark;
+use crate::mark::SyncedMark;
 use crate::record::Kind;
 use crate::scan::Scan;
 use crate::{Wal, WalError, segment};
@@ -67,7 +67,9 @@ pub fn synced_position(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Positio
     // Retry, because a read that races with a write of the mark can be torn.
     const ATTEMPTS: usize = 3;
     for _ in 0..ATTEMPTS {
-        if let Some(Mark { sequence, offset, checksum: Some(checksum) }) = Mark::read(fs, dir)? {
+        if let Some(SyncedMark { sequence, offset, checksum: Some(checksum) }) =
+            SyncedMark::read(fs, dir)?
+        {
             return Ok(Some(Position { sequence, offset, checksum }));
         }
     }
@@ -86,7 +88,7 @@ pub fn continues(
     position: Position,
     index: Index,
 ) -> Result<bool, WalError> {
-    let mark = Mark::read(fs, dir)?;
+    let mark = SyncedMark::read(fs, dir)?;
     let segments = segment::list(fs, dir)?;
     let Position { sequence, offset, checksum } = position;
     let first = segments.iter().position(|name| name.sequence == sequence);

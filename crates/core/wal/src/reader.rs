@@ -13,7 +13,7 @@ use std::path::Path;
 
 use quoin_vfs::File;
 
-use crate::error::{Context, WalError};
+use crate::error::{IoContext, WalError};
 use crate::frame::{FrameSize, MAX_RECORD, WORD};
 use crate::record::{Kind, Record};
 use crate::segment::ZEROS;

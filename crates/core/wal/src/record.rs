@@ -3,7 +3,7 @@
 
 use quoin_raft::{ConfState, Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 
-use crate::Metadata;
+use crate::WalMetadata;
 use crate::entry;
 use crate::frame::FrameSize;
 use crate::wire::{self, DecodeError, Fields};
@@ -147,15 +147,15 @@ impl Encoder {
     }
 }
 
-pub(crate) fn encode_metadata(metadata: &Metadata) -> Vec<u8> {
+pub(crate) fn encode_metadata(metadata: &WalMetadata) -> Vec<u8> {
     let mut payload = Vec::new();
     wire::put_field(&mut payload, 1, metadata.node.0);
     wire::put_field(&mut payload, 2, metadata.cluster);
     payload
 }
 
-pub(crate) fn decode_metadata(payload: &[u8]) -> Result<Metadata, DecodeError> {
-    let mut metadata = Metadata::default();
+pub(crate) fn decode_metadata(payload: &[u8]) -> Result<WalMetadata, DecodeError> {
+    let mut metadata = WalMetadata::default();
     let mut fields = Fields::new(payload);
     while let Some((field, value)) = fields.next()? {
         match field {

@@ -13,13 +13,13 @@ use crate::entry::decode_entry;
 use crate::reader::{Reader, Step};
 use crate::record::{self, Kind, Record};
 use crate::segment::{self, SegmentName};
-use crate::{Metadata, WalError};
+use crate::{WalError, WalMetadata};
 
 /// A summary of the readable records of a corrupt log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remains {
     /// The member and cluster that own the log, if any metadata record is intact.
-    pub metadata: Option<Metadata>,
+    pub metadata: Option<WalMetadata>,
     /// Whether the segments belong to different members.
     pub is_mixed: bool,
     /// The highest term in any readable record.
@@ -46,7 +46,7 @@ pub fn remains(fs: &dyn FileSystem, dir: &Path) -> Remains {
 
 /// Returns the log's owner, from the first segment with an intact header.
 #[must_use]
-pub fn metadata(fs: &dyn FileSystem, dir: &Path) -> Option<Metadata> {
+pub fn metadata(fs: &dyn FileSystem, dir: &Path) -> Option<WalMetadata> {
     segment::list(fs, dir).ok()?.into_iter().find_map(|name| {
         let mut found = Remains::default();
         read(fs, dir, name, &mut found, |found| found.metadata.is_some()).ok();

@@ -16,7 +16,7 @@ use quoin_raft::{Entry, HardState, Index, SnapshotMeta, Term};
 use crate::entry::decode_entry;
 use crate::error::WalError;
 use crate::record::{self, Kind, Record};
-use crate::{Metadata, Replay};
+use crate::{Replay, WalMetadata};
 
 /// Accumulates the hard state, entries and snapshots while a log is scanned.
 pub(crate) struct Replayer<'a> {
@@ -150,7 +150,7 @@ impl<'a> Replayer<'a> {
     }
 
     /// Validates the accumulated state and returns it. The caller fills in `repaired`.
-    pub(crate) fn finish(mut self, metadata: Metadata) -> Result<Replay, WalError> {
+    pub(crate) fn finish(mut self, metadata: WalMetadata) -> Result<Replay, WalError> {
         self.check_start()?;
         // A commit-only update is not synced, so after a power loss the commit index can be behind
         // the snapshot.

@@ -14,7 +14,7 @@ use quoin_raft::{Entry, Index, SnapshotMeta};
 use quoin_vfs::{FileSystem, OpenMode};
 
 use crate::entry::decode_entry;
-use crate::error::{Context, WalError};
+use crate::error::{IoContext, WalError};
 use crate::frame::{FrameSize, WORD};
 use crate::record::{self, Kind, Record};
 use crate::{segment, wire};
@@ -52,7 +52,7 @@ pub fn salvage(fs: &dyn FileSystem, dir: &Path) -> Result<SalvagedLog, WalError>
     for name in segment::list(fs, dir)? {
         match read_sectors(fs, &name.path(dir)) {
             Ok(bytes) => log.scan(&bytes),
-            Err(error) if error.is_damage() => {}
+            Err(error) if error.is_corruption() => {}
             Err(error) => return Err(error),
         }
     }

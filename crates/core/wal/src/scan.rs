@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 
 use quoin_vfs::{File, FileSystem, OpenMode};
 
-use crate::error::{Context, WalError};
-use crate::mark::Mark;
+use crate::error::{IoContext, WalError};
+use crate::mark::SyncedMark;
 use crate::reader::{self, Reader, Step, Stop};
 use crate::record::{Kind, Record};
 use crate::replay::Place;
@@ -62,7 +62,7 @@ pub(crate) struct Scan<'a> {
     pub(crate) fs: &'a dyn FileSystem,
     pub(crate) dir: &'a Path,
     pub(crate) segments: &'a [SegmentName],
-    pub(crate) mark: Option<Mark>,
+    pub(crate) mark: Option<SyncedMark>,
     /// The open mode for the last segment.
     pub(crate) mode: OpenMode,
 }

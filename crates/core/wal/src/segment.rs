@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use quoin_raft::Index;
 use quoin_vfs::{File, FileSystem};
 
-use crate::error::{Context, WalError};
+use crate::error::{IoContext, WalError};
 
 /// A parsed segment file name: its sequence number and first index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

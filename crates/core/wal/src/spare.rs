@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quoin_vfs::{File, FileSystem, Lock};
 
-use crate::error::{Context, WalError};
+use crate::error::{IoContext, WalError};
 use crate::segment::write_zeros;
 
 /// File name of the preallocated segment. etcd ignores `.tmp` files.

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use quoin_raft::{Entry, EntryId, Index};
 use quoin_vfs::{FileSystem, OpenMode};
 
-use crate::Metadata;
+use crate::WalMetadata;
 use crate::entry::decode_entry;
-use crate::error::{Context, WalError};
+use crate::error::{IoContext, WalError};
 use crate::reader::{Reader, Step, Stop};
 use crate::record::{self, Kind, Record};
 use crate::segment::{self, SegmentName};
@@ -36,7 +36,7 @@ pub struct Tailer {
     next: Position,
     /// The position of the previous record, if it is in the current segment.
     previous: Option<Position>,
-    metadata: Option<Metadata>,
+    metadata: Option<WalMetadata>,
     /// The index after which the tailer started reading.
     start: Index,
     /// Index of the last entry returned.
@@ -108,7 +108,7 @@ impl Tailer {
     }
 
     /// Returns the log's owner, or `None` if the segment header is corrupt.
-    pub fn metadata(&self) -> Option<Metadata> {
+    pub fn metadata(&self) -> Option<WalMetadata> {
         self.metadata
     }
 

@@ -18,9 +18,9 @@ use bytes::Bytes;
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_vfs::{FileSystem, MemFs};
 
-use crate::{Metadata, Options, Replay, Wal, WalError};
+use crate::{Replay, Wal, WalError, WalMetadata, WalOptions};
 
-const METADATA: Metadata = Metadata { node: NodeId(0x1234_5678_9abc_def0), cluster: 77 };
+const METADATA: WalMetadata = WalMetadata { node: NodeId(0x1234_5678_9abc_def0), cluster: 77 };
 
 /// Returns the number of random cases to run: `fast`, or 50 times as many with `SLOW_TESTS=1`.
 fn cases(fast: u64) -> u64 {
@@ -32,8 +32,8 @@ fn dir() -> &'static Path {
 }
 
 /// Returns options with a segment size so small that a few entries fill it.
-fn options() -> Options {
-    Options { segment_bytes: 6_000, fill_bytes: 1_500 }
+fn options() -> WalOptions {
+    WalOptions { segment_bytes: 6_000, fill_bytes: 1_500 }
 }
 
 /// Returns an in-memory file system in which the log's parent directory is durable.

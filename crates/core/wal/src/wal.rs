@@ -7,10 +7,10 @@ use std::sync::{Arc, Weak};
 use quoin_raft::{Entry, HardState, Index, SnapshotMeta};
 use quoin_vfs::{File, FileSystem, Lock, OpenMode};
 
-use crate::Options;
-use crate::error::{Context, WalError};
+use crate::WalOptions;
+use crate::error::{IoContext, WalError};
 use crate::frame::MAX_RECORD;
-use crate::mark::{Mark, MarkFile};
+use crate::mark::{MarkFile, SyncedMark};
 use crate::record::Encoder;
 use crate::segment::{self, Growth, SegmentName, Tail};
 use crate::spare::{Spare, SpareJob, Token};
@@ -313,7 +313,11 @@ impl Wal {
         // Write the mark only after the sync. A mark ahead of the disk would make recovery mistake
         // a torn write for corruption and reject the log.
         let checksum = self.encoder.buffer.is_empty().then(|| self.encoder.checksum());
-        file.write(Mark { sequence: self.tail_name().sequence, offset: self.tail.end, checksum })
+        file.write(SyncedMark {
+            sequence: self.tail_name().sequence,
+            offset: self.tail.end,
+            checksum,
+        })
     }
 
     fn tail_name(&self) -> SegmentName {
@@ -380,8 +384,8 @@ impl fmt::Debug for Wal {
     }
 }
 
-impl From<&Options> for Growth {
-    fn from(options: &Options) -> Self {
+impl From<&WalOptions> for Growth {
+    fn from(options: &WalOptions) -> Self {
         Self { segment_bytes: options.segment_bytes.max(1), fill_bytes: options.fill_bytes.max(1) }
     }
 }

@@ -25,7 +25,7 @@ use quoin_api::etcdserverpb::{
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{Bootstrap, recover};
-use quoin_node::wal::{self, Metadata, Wal};
+use quoin_node::wal::{self, Wal, WalMetadata};
 use quoin_node::{
     ClientWaiters, Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal,
     NodeOptions, NodeStatus, Recovered, RequestIds, TurnCounts, Urgency,
@@ -71,7 +71,7 @@ fn measure(kind: Kind, count: u64, dir: &Path) {
     let fs: Arc<dyn FileSystem> = Arc::new(OsFs);
     // Use a single segment, zero-filled up front, to keep preallocation out of the measurement.
     let log_bytes = (count + BATCH) * LOG_BYTES;
-    let options = wal::Options { segment_bytes: log_bytes, fill_bytes: log_bytes };
+    let options = wal::WalOptions { segment_bytes: log_bytes, fill_bytes: log_bytes };
     let (node, wal) = start(&fs, dir, &options);
     let (to_consensus, inputs) = channel();
     let (to_log, work) = channel();
@@ -139,9 +139,9 @@ impl ClientWaiters for Ids {
 }
 
 /// Bootstraps a single-member cluster.
-fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::Options) -> (Node<Ids>, Wal) {
+fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::WalOptions) -> (Node<Ids>, Wal) {
     let member = Member { id: 1, name: "one".to_owned(), ..Member::default() };
-    let metadata = Metadata { node: NodeId(1), cluster: 9 };
+    let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
     let options = NodeOptions {
         tick_ms: 100,
         lease_checkpoint_ticks: 100,

@@ -45,7 +45,7 @@ use quoin_node::recover::Bootstrap;
 use quoin_raft::NodeId;
 use quoin_store::{cluster_id, member_id};
 use quoin_vfs::{FaultFs, MemFs, OpKind};
-use quoin_wal::Metadata;
+use quoin_wal::WalMetadata;
 
 use crate::check::agreement::Agreement;
 use crate::check::leases::Leases;
@@ -438,7 +438,7 @@ impl Simulation {
 
     fn bootstrap(&self, member: usize) -> Bootstrap {
         let ids: Vec<u64> = self.bootstrap.iter().map(|member| member.id).collect();
-        let metadata = Metadata { node: self.members[member].id, cluster: cluster_id(&ids) };
+        let metadata = WalMetadata { node: self.members[member].id, cluster: cluster_id(&ids) };
         // A joining member learns the membership from the leader.
         let is_founder = member < self.plan.members;
         let members = if is_founder { self.bootstrap.clone() } else { Vec::new() };

@@ -15,7 +15,7 @@ use quoin_node::{DataDir, Node, NodeOptions, RecoverError};
 use quoin_raft::{Index, NodeId};
 use quoin_store::Member;
 use quoin_vfs::{CrashMode, FileSystem, MemFs};
-use quoin_wal::Metadata;
+use quoin_wal::WalMetadata;
 
 /// Enough members for their bootstrap entries to span several sectors.
 const MEMBERS: u64 = 7;
@@ -27,7 +27,7 @@ fn boot(disk: &MemFs) -> Result<Node<()>, RecoverError> {
         name: format!("member-{id}"),
         ..Member::default()
     });
-    let metadata = Metadata { node: NodeId(1), cluster: 9 };
+    let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
     let bootstrap = Bootstrap { metadata, members: members.collect() };
     let options = NodeOptions {
         id: NodeId(1),
@@ -47,7 +47,7 @@ fn boot(disk: &MemFs) -> Result<Node<()>, RecoverError> {
     };
     let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
     let dir = DataDir::new(Path::new("/var/lib/member.etcd"));
-    let wal_options = quoin_wal::Options { segment_bytes: 64 * 1024, fill_bytes: 4096 };
+    let wal_options = quoin_wal::WalOptions { segment_bytes: 64 * 1024, fill_bytes: 4096 };
     Ok(recover(&fs, &dir, &wal_options, options, &bootstrap)?.node)
 }
 

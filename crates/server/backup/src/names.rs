@@ -13,7 +13,7 @@
 
 use std::fmt;
 
-use quoin_wal::Metadata;
+use quoin_wal::WalMetadata;
 
 use crate::clock::Timestamp;
 
@@ -58,7 +58,7 @@ impl TimelineId {
         (id.to_string() == name).then_some(id)
     }
 
-    pub(crate) fn is_of(self, identity: Metadata) -> bool {
+    pub(crate) fn is_of(self, identity: WalMetadata) -> bool {
         self.cluster == identity.cluster && self.member == identity.node.0
     }
 

@@ -1,7 +1,7 @@
 //! The interface that a backup needs from a server, in addition to its WAL files.
 
 use quoin_raft::EntryId;
-use quoin_wal::Metadata;
+use quoin_wal::WalMetadata;
 
 use crate::error::Error;
 use crate::scratch::Scratch;
@@ -27,7 +27,7 @@ pub trait Source: Send + Sync {
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
     /// The member ID and cluster ID.
-    pub identity: Metadata,
+    pub identity: WalMetadata,
     /// A committed index. The term is that entry's term, a later term, or 0 if unknown.
     pub committed: EntryId,
     /// A lower bound for the revision after the `committed` entry.

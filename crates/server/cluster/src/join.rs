@@ -10,7 +10,7 @@ use quoin_api::error::Error;
 use quoin_config::{Config, InitialCluster, Url, texts, version};
 use quoin_log::{self as log, record};
 use quoin_node::raft::NodeId;
-use quoin_node::wal::Metadata;
+use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
 use quoin_store::{ClusterVersion, Member};
 use serde::Deserialize;
@@ -41,7 +41,7 @@ pub async fn identify(
     config: &Config,
     dialer: &Dialer,
     resolve: impl FnMut(&Url) -> Result<String, String>,
-) -> Result<Metadata, String> {
+) -> Result<WalMetadata, String> {
     let cluster = config.check_join()?;
     let existing = existing_cluster(dialer, &contacts(config)).await;
     let existing =
@@ -56,7 +56,7 @@ pub async fn identify(
     if learners > usize::try_from(config.max_learners).unwrap_or(0) {
         return Err(Error::TooManyLearners.message().replace("etcdserver", "membership"));
     }
-    Ok(Metadata { node: NodeId(own), cluster: existing.id })
+    Ok(WalMetadata { node: NodeId(own), cluster: existing.id })
 }
 
 /// Returns the peer URLs of the other members in `--initial-cluster`, sorted in the order in which

@@ -14,7 +14,7 @@ use std::time::Duration;
 use quoin_log as log;
 use quoin_node::raft::NodeId;
 use quoin_node::recover::rebuild::clear_alarm_marker;
-use quoin_node::wal::Metadata;
+use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
 use quoin_runtime::{Input, begin_again};
 use quoin_store::Member as Described;
@@ -43,7 +43,11 @@ const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(64);
 /// # Errors
 /// Returns a message for the operator if they cannot form a majority, if the wait times out, or if
 /// this member was removed.
-pub async fn others_go_on(dialer: &Dialer, urls: &[String], own: &Metadata) -> Result<(), String> {
+pub async fn others_go_on(
+    dialer: &Dialer,
+    urls: &[String],
+    own: &WalMetadata,
+) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     let mut has_told = false;
     loop {
@@ -91,7 +95,7 @@ pub async fn others_go_on(dialer: &Dialer, urls: &[String], own: &Metadata) -> R
 /// data.
 pub async fn watch(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let Peers { member, fs, dir, .. } = &*peers;
-    let own = Metadata { node: NodeId(member.id), cluster: member.cluster_id };
+    let own = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
     let (mut has_told, mut transfers) = (false, Transfers::default());
     // Clear the alarm only once after a rebuild: any later alarm has a different cause.
     let mut may_have_alarm = true;
@@ -186,7 +190,7 @@ fn voters<'a>(
 }
 
 /// Returns the IDs of the other voters that are healthy and have a leader.
-async fn whole_others(dialer: &Dialer, voters: &[&Described], own: &Metadata) -> Vec<u64> {
+async fn whole_others(dialer: &Dialer, voters: &[&Described], own: &WalMetadata) -> Vec<u64> {
     let mut whole = Vec::new();
     for voter in voters.iter().filter(|voter| voter.id != own.node.0) {
         for url in &voter.peer_urls {
@@ -213,7 +217,7 @@ async fn is_whole(dialer: &Dialer, url: &str, cluster: u64) -> bool {
     }
 }
 
-fn check_listed(existing: &Existing, own: &Metadata) -> Result<(), String> {
+fn check_listed(existing: &Existing, own: &WalMetadata) -> Result<(), String> {
     if existing.id != own.cluster {
         return Err(format!(
             "the peers belong to cluster {:x}, not {:x}",
@@ -260,7 +264,7 @@ mod tests {
     fn rebuild_requires_membership_in_same_cluster() {
         let members = vec![Described { id: 3, ..Described::default() }];
         let existing = Existing { id: 7, members };
-        let own = |node, cluster| Metadata { node: NodeId(node), cluster };
+        let own = |node, cluster| WalMetadata { node: NodeId(node), cluster };
         assert_eq!(check_listed(&existing, &own(3, 7)), Ok(()));
         assert!(check_listed(&existing, &own(3, 8)).is_err());
         assert!(check_listed(&existing, &own(4, 7)).is_err());

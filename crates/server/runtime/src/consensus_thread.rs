@@ -19,7 +19,7 @@ use quoin_log as log;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{rebuild, write_checkpoint};
-use quoin_node::wal::{Metadata, Span, Wal};
+use quoin_node::wal::{Span, Wal, WalMetadata};
 use quoin_node::{
     Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, TurnCounts,
     etcd_db,
@@ -409,7 +409,7 @@ impl ConsensusThread {
         let (inputs, metrics) = (self.parts.inputs.clone(), Arc::clone(&self.parts.member.metrics));
         let factor = Arc::clone(&self.backlog_factor);
         let (data_dir, member) = (self.parts.data_dir.clone(), &self.parts.member);
-        let metadata = Metadata { node: NodeId(member.id), cluster: member.cluster_id };
+        let metadata = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
         let spawned = thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
             // If this thread died without reporting, no further checkpoint would start and writes
             // would stall.

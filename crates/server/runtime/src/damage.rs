@@ -164,7 +164,8 @@ fn scrub_once(fs: &dyn FileSystem, dir: &DataDir) -> Result<usize, ScrubError> {
 
 fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
     let read = || {
-        wal::snapshots(fs, &dir.wal()).map_err(|error| ScrubError::new(&error, error.is_damage()))
+        wal::snapshots(fs, &dir.wal())
+            .map_err(|error| ScrubError::new(&error, error.is_corruption()))
     };
     let Err(first) = read() else { return Ok(()) };
     // Retry: the read may have raced with an append or with the removal of a segment.

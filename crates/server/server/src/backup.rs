@@ -11,7 +11,7 @@ use quoin_backup::{
 };
 use quoin_config::Config;
 use quoin_node::raft::{EntryId, Index, NodeId, Term};
-use quoin_node::wal::Metadata;
+use quoin_node::wal::WalMetadata;
 use quoin_runtime::Member;
 
 /// How long to wait for a read index. Without a quorum, the local state is backed up anyway.
@@ -82,7 +82,7 @@ impl Source for OwnMember {
         let view = self.member.view();
         let (index, term) = view.applied();
         Ok(Observation {
-            identity: Metadata { node: NodeId(self.member.id), cluster: self.member.cluster_id },
+            identity: WalMetadata { node: NodeId(self.member.id), cluster: self.member.cluster_id },
             committed: EntryId { index: Index(index), term: Term(term) },
             revision: view.revision(),
             state_hash: Some(view.state_point().state),

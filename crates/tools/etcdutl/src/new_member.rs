@@ -25,7 +25,7 @@ use quoin_node::{DataDir, RecoverError, etcd_db};
 use quoin_raft::{NodeId, Term};
 use quoin_store::Store;
 use quoin_vfs::FileSystem;
-use quoin_wal::{Metadata, Options, Wal, WalError};
+use quoin_wal::{Wal, WalError, WalMetadata, WalOptions};
 
 use crate::cluster::Cluster;
 use crate::created::{Created, LOST_AND_FOUND};
@@ -127,8 +127,8 @@ impl NewMember {
                 "added-peer-peer-urls" => member.peer_urls.clone(),
             );
         }
-        let metadata = Metadata { node: NodeId(*local), cluster: *id };
-        restored::write_log(fs, &self.dir(), &Options::default(), metadata, members)
+        let metadata = WalMetadata { node: NodeId(*local), cluster: *id };
+        restored::write_log(fs, &self.dir(), &WalOptions::default(), metadata, members)
     }
 
     fn dir(&self) -> DataDir {

@@ -24,9 +24,11 @@ fn export_at(fs: &Arc<dyn FileSystem>, version: Option<&str>) -> Result<Exported
 /// Recovers a member from the exported directory.
 fn start(fs: &Arc<dyn FileSystem>) -> Result<Recovered<()>, RecoverError> {
     let options = crate::tests::options();
-    let (dir, wal) = (DataDir::new(target()), quoin_wal::Options::default());
-    let bootstrap =
-        crate::recover::Bootstrap { metadata: quoin_wal::Metadata::default(), members: Vec::new() };
+    let (dir, wal) = (DataDir::new(target()), quoin_wal::WalOptions::default());
+    let bootstrap = crate::recover::Bootstrap {
+        metadata: quoin_wal::WalMetadata::default(),
+        members: Vec::new(),
+    };
     recover(fs, &dir, &wal, options, &bootstrap)
 }
 

@@ -10,7 +10,7 @@ use quoin_api::membershippb::ClusterVersionSetRequest;
 use quoin_raft::NodeId;
 use quoin_store::Member;
 use quoin_vfs::{FileSystem, MemFs};
-use quoin_wal::Metadata;
+use quoin_wal::WalMetadata;
 
 use crate::recover::{Bootstrap, recover};
 use crate::{DataDir, Node, NodeOptions, Urgency};
@@ -19,12 +19,12 @@ use crate::{DataDir, Node, NodeOptions, Urgency};
 fn background_entries(lease_checkpoints: bool) -> u64 {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let member = Member { id: 1, peer_urls: vec!["http://m1".to_owned()], ..Member::default() };
-    let metadata = Metadata { node: NodeId(1), cluster: 9 };
+    let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
     let bootstrap = Bootstrap { metadata, members: vec![member] };
     let options = NodeOptions { lease_checkpoints, ..crate::tests::options() };
     let ticks = 5 * options.lease_checkpoint_ticks;
     let dir = DataDir::new(Path::new("/data"));
-    let recovered = recover(&fs, &dir, &quoin_wal::Options::default(), options, &bootstrap);
+    let recovered = recover(&fs, &dir, &quoin_wal::WalOptions::default(), options, &bootstrap);
     let mut node: Node<()> = recovered.expect("an empty directory can be bootstrapped").node;
     let settle = |node: &mut Node<()>| {
         loop {

@@ -71,7 +71,7 @@ impl ReplayBase {
                     // log.
                     Ok(true) if may_import => {
                         let read =
-                            quoin_wal::read_data_of(disk, &dir.wal(), Some(&meta), &|_| false);
+                            quoin_wal::read_filtered(disk, &dir.wal(), Some(&meta), &|_| false);
                         read.map(|_| true).map_err(RecoverError::from)
                     }
                     other => other,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use quoin_raft::{Index, RestoreError};
 use quoin_store::CheckpointError;
-use quoin_wal::{Metadata, WalError};
+use quoin_wal::{WalError, WalMetadata};
 use thiserror::Error;
 
 use super::import::TakeoverError;
@@ -84,7 +84,7 @@ impl RecoverError {
     #[must_use]
     pub fn is_corruption(&self) -> bool {
         match self {
-            Self::Wal(error) => error.is_damage(),
+            Self::Wal(error) => error.is_corruption(),
             Self::Checkpoint(error) => error.is_corruption(),
             Self::Restore(error) => !matches!(error, RestoreError::Config(_)),
             // A rebuild would run under the other member's ID.
@@ -206,11 +206,11 @@ pub enum MismatchError {
         /// The WAL directory.
         wal: PathBuf,
         /// The member that wrote the WAL.
-        of_log: Metadata,
+        of_log: WalMetadata,
         /// The checkpoint directory.
         store: PathBuf,
         /// The member that wrote the store.
-        of_store: Metadata,
+        of_store: WalMetadata,
     },
 }
 

@@ -218,7 +218,7 @@ impl Takeover<'_> {
     fn start(&self, meta: SnapshotMeta) -> Result<WalSuffix, TakeoverError> {
         let from = (meta.index > Index::ZERO).then_some(&meta);
         let wanted = |entry: &Entry| data_of(entry).is_ok_and(ClusterReplay::is_relevant);
-        let replay = quoin_wal::read_data_of(self.fs, &self.dir.wal(), from, &wanted)?;
+        let replay = quoin_wal::read_filtered(self.fs, &self.dir.wal(), from, &wanted)?;
         Ok(WalSuffix { meta, entries: replay.entries })
     }
 

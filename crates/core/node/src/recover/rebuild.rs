@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 use quoin_raft::{Index, NodeId, Term};
 use quoin_store::{Checkpoint, EntryData, Member, Store};
 use quoin_vfs::FileSystem;
-use quoin_wal::{Metadata, Wal, WalError};
+use quoin_wal::{Wal, WalError, WalMetadata};
 use thiserror::Error;
 
 use super::files::{
@@ -72,7 +72,7 @@ pub enum RebuildError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SurvivingState {
     /// The member and cluster IDs, if known.
-    pub metadata: Option<Metadata>,
+    pub metadata: Option<WalMetadata>,
     /// The latest known term.
     pub term: Term,
     /// The peer URLs of all members, by member ID. Empty if the membership is unknown.
@@ -83,7 +83,7 @@ pub struct SurvivingState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rebuild {
     /// The member and cluster IDs.
-    pub metadata: Metadata,
+    pub metadata: WalMetadata,
     /// The latest known term from before the corruption.
     pub term: Term,
     /// Peer URLs of other members.
@@ -193,7 +193,7 @@ impl Rebuild {
     }
 
     fn encode(&self) -> String {
-        let Metadata { node, cluster } = self.metadata;
+        let WalMetadata { node, cluster } = self.metadata;
         let mut text = format!("{:x} {cluster:x} {:x}\n", node.0, self.term.0);
         for line in &self.contacts {
             text.push_str(line);
@@ -209,7 +209,7 @@ impl Rebuild {
         let (node, cluster) = (NodeId(ids.next()??), ids.next()??);
         let term = Term(ids.next()??);
         let contacts = lines.map(str::to_owned).collect();
-        Some(Self { metadata: Metadata { node, cluster }, term, contacts })
+        Some(Self { metadata: WalMetadata { node, cluster }, term, contacts })
     }
 }
 
@@ -221,7 +221,7 @@ impl Rebuild {
 pub fn save_member_list<'a>(
     fs: &dyn FileSystem,
     dir: &DataDir,
-    metadata: Metadata,
+    metadata: WalMetadata,
     members: impl Iterator<Item = &'a Member>,
 ) -> io::Result<()> {
     let line = |member: &Member, url: &String| format!("{:x} {url}", member.id);
@@ -238,7 +238,7 @@ pub fn save_member_list<'a>(
 pub(super) fn read_members(
     fs: &dyn FileSystem,
     dir: &DataDir,
-) -> Option<(Metadata, BTreeMap<u64, Vec<String>>)> {
+) -> Option<(WalMetadata, BTreeMap<u64, Vec<String>>)> {
     let list = Rebuild::decode(&read_text(fs, &dir.store().join(MEMBERS)).ok()??)?;
     let mut members: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for line in &list.contacts {

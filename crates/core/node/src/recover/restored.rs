@@ -13,7 +13,7 @@ use std::sync::Arc;
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{CheckpointId, Member, Store};
 use quoin_vfs::{FileSystem, OpenMode};
-use quoin_wal::{Metadata, Options, Wal};
+use quoin_wal::{Wal, WalMetadata, WalOptions};
 
 use super::error::{RecoverError, io_error};
 use super::files::create_durably;
@@ -45,8 +45,8 @@ pub fn write_store(
 pub fn write_log(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
-    options: &Options,
-    metadata: Metadata,
+    options: &WalOptions,
+    metadata: WalMetadata,
     members: &[Member],
 ) -> Result<(), RecoverError> {
     let (store, parent) = (dir.store(), dir.wal().parent().map(Path::to_owned).unwrap_or_default());

@@ -12,15 +12,16 @@ use quoin_api::raftpb;
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, EntryData, Member, SnapFile, Store, View};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
-use quoin_wal::{Metadata, Options, Wal};
+use quoin_wal::{Wal, WalMetadata, WalOptions};
 
 use super::convert::addition;
 use super::import::import;
 use super::{Bootstrap, OtherMembers, TakeoverError, recover, recover_with};
 use crate::{DataDir, MemberChange};
 
-pub(crate) const OPTIONS: Options = Options { segment_bytes: 16 * 1024, fill_bytes: 4 * 1024 };
-pub(crate) const METADATA: Metadata = Metadata { node: NodeId(1), cluster: 7 };
+pub(crate) const OPTIONS: WalOptions =
+    WalOptions { segment_bytes: 16 * 1024, fill_bytes: 4 * 1024 };
+pub(crate) const METADATA: WalMetadata = WalMetadata { node: NodeId(1), cluster: 7 };
 pub(crate) const TERM: Term = Term(2);
 
 pub(crate) fn fs() -> Arc<dyn FileSystem> {

@@ -9,7 +9,7 @@ use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_raft::{Body, Message, Term};
 use quoin_store::Member;
 use quoin_vfs::{FileSystem, MemFs};
-use quoin_wal::{Metadata, Span, Wal};
+use quoin_wal::{Span, Wal, WalMetadata};
 
 use super::*;
 use crate::recover::{Bootstrap, recover};
@@ -39,12 +39,12 @@ impl LeaderFixture {
         let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
         let member =
             |id| Member { id, peer_urls: vec![format!("http://m{id}")], ..Member::default() };
-        let metadata = Metadata { node: NodeId(1), cluster: 9 };
+        let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
         let bootstrap = Bootstrap { metadata, members: (1..=members).map(member).collect() };
         let options =
             NodeOptions { catchup_entries: CATCHUP, memory_budget, ..crate::tests::options() };
         let dir = DataDir::new(Path::new("/data"));
-        let recovered = recover(&fs, &dir, &quoin_wal::Options::default(), options, &bootstrap);
+        let recovered = recover(&fs, &dir, &quoin_wal::WalOptions::default(), options, &bootstrap);
         let recovered = recovered.expect("an empty directory can be bootstrapped");
         let (node, wal) = (recovered.node, recovered.wal);
         let (appends, snapshots) = (Vec::new(), Vec::new());

@@ -46,7 +46,7 @@ fn memory_is_bounded_regardless_of_write_rate() {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let root = Path::new("/data");
     let settings = Settings {
-        wal: wal::Options::default(),
+        wal: wal::WalOptions::default(),
         syncs: false,
         snapshot_count: 1_000_000,
         catchup_entries: 5000,

@@ -26,7 +26,7 @@ use script::Requests;
 
 const ROOT: &str = "/data";
 const SETTINGS: Settings = Settings {
-    wal: wal::Options { segment_bytes: 32 * 1024, fill_bytes: 4096 },
+    wal: wal::WalOptions { segment_bytes: 32 * 1024, fill_bytes: 4096 },
     syncs: true,
     snapshot_count: 25,
     catchup_entries: 10,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::{Bootstrap, recover};
-use quoin_node::wal::{self, Metadata, Wal};
+use quoin_node::wal::{self, Wal, WalMetadata};
 use quoin_node::{
     Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeOptions, NodeStatus,
     RecoverError, Recovered, TurnCounts,
@@ -19,7 +19,7 @@ use quoin_vfs::FileSystem;
 
 /// The member settings that vary between tests.
 pub(crate) struct Settings {
-    pub(crate) wal: wal::Options,
+    pub(crate) wal: wal::WalOptions,
     /// Whether the WAL is synced, or only flushed.
     pub(crate) syncs: bool,
     pub(crate) snapshot_count: u64,
@@ -61,7 +61,7 @@ impl Machine {
         root: &Path,
         settings: &Settings,
     ) -> Result<Self, RecoverError> {
-        let metadata = Metadata { node: NodeId(1), cluster: 9 };
+        let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
         let peer_urls = vec!["http://one:1".to_owned()];
         let member = Member { id: 1, name: "one".to_owned(), peer_urls, ..Member::default() };
         let bootstrap = Bootstrap { metadata, members: vec![member] };

@@ -53,7 +53,7 @@ impl Observer for Disk {
 impl Subject {
     fn start(fs: Arc<dyn FileSystem>, root: &Path, budget: usize, segment_bytes: u64) -> Self {
         let settings = Settings {
-            wal: wal::Options::default(),
+            wal: wal::WalOptions::default(),
             syncs: true,
             snapshot_count: 1000,
             catchup_entries: 100,

@@ -12,23 +12,23 @@ use super::{CrashMode, lock};
 
 /// The file or directory that a directory entry refers to.
 #[derive(Clone)]
-pub(super) enum Node {
+pub(super) enum Inode {
     File(Arc<Mutex<FileContent>>),
-    Directory(Arc<Mutex<Directory>>),
+    MemDirectory(Arc<Mutex<MemDirectory>>),
 }
 
-impl Node {
+impl Inode {
     pub(super) fn file(&self) -> io::Result<&Arc<Mutex<FileContent>>> {
         match self {
             Self::File(content) => Ok(content),
-            Self::Directory(_) => Err(io::ErrorKind::IsADirectory.into()),
+            Self::MemDirectory(_) => Err(io::ErrorKind::IsADirectory.into()),
         }
     }
 
-    pub(super) fn directory(&self) -> io::Result<&Arc<Mutex<Directory>>> {
+    pub(super) fn directory(&self) -> io::Result<&Arc<Mutex<MemDirectory>>> {
         match self {
             Self::File(_) => Err(io::ErrorKind::NotADirectory.into()),
-            Self::Directory(directory) => Ok(directory),
+            Self::MemDirectory(directory) => Ok(directory),
         }
     }
 
@@ -36,29 +36,29 @@ impl Node {
     pub(super) fn identity(&self) -> usize {
         match self {
             Self::File(content) => Arc::as_ptr(content).addr(),
-            Self::Directory(directory) => Arc::as_ptr(directory).addr(),
+            Self::MemDirectory(directory) => Arc::as_ptr(directory).addr(),
         }
     }
 }
 
 #[derive(Default)]
-pub(super) struct Directory {
-    names: BTreeMap<String, Node>,
-    synced: BTreeMap<String, Node>,
+pub(super) struct MemDirectory {
+    names: BTreeMap<String, Inode>,
+    synced: BTreeMap<String, Inode>,
     /// Changes since the last sync, oldest first.
-    changes: Vec<Change>,
+    changes: Vec<DirectoryChange>,
 }
 
 /// An atomic directory change: an optional removal followed by an optional insertion.
-struct Change {
+struct DirectoryChange {
     /// Sequence number. Both halves of a move between directories have the same one.
     number: u64,
     remove: Option<String>,
-    insert: Option<(String, Node)>,
+    insert: Option<(String, Inode)>,
 }
 
-impl Directory {
-    pub(super) fn get(&self, name: &str) -> Option<&Node> {
+impl MemDirectory {
+    pub(super) fn get(&self, name: &str) -> Option<&Inode> {
         self.names.get(name)
     }
 
@@ -70,20 +70,20 @@ impl Directory {
         if self.names.is_empty() { Ok(()) } else { Err(io::ErrorKind::DirectoryNotEmpty.into()) }
     }
 
-    pub(super) fn insert(&mut self, number: u64, name: &str, node: Node) {
-        self.apply(Change { number, remove: None, insert: Some((name.to_owned(), node)) });
+    pub(super) fn insert(&mut self, number: u64, name: &str, node: Inode) {
+        self.apply(DirectoryChange { number, remove: None, insert: Some((name.to_owned(), node)) });
     }
 
     pub(super) fn remove(&mut self, number: u64, name: &str) {
-        self.apply(Change { number, remove: Some(name.to_owned()), insert: None });
+        self.apply(DirectoryChange { number, remove: Some(name.to_owned()), insert: None });
     }
 
-    pub(super) fn rename(&mut self, number: u64, from: &str, to: &str, node: Node) {
+    pub(super) fn rename(&mut self, number: u64, from: &str, to: &str, node: Inode) {
         let insert = Some((to.to_owned(), node));
-        self.apply(Change { number, remove: Some(from.to_owned()), insert });
+        self.apply(DirectoryChange { number, remove: Some(from.to_owned()), insert });
     }
 
-    fn apply(&mut self, change: Change) {
+    fn apply(&mut self, change: DirectoryChange) {
         change.apply_to(&mut self.names);
         self.changes.push(change);
     }
@@ -94,8 +94,8 @@ impl Directory {
     }
 }
 
-impl Change {
-    fn apply_to(&self, names: &mut BTreeMap<String, Node>) {
+impl DirectoryChange {
+    fn apply_to(&self, names: &mut BTreeMap<String, Inode>) {
         if let Some(name) = &self.remove {
             names.remove(name);
         }
@@ -106,7 +106,7 @@ impl Change {
 }
 
 /// Returns the tree under `root` that survives a crash.
-pub(super) fn after_crash(root: &Arc<Mutex<Directory>>, mode: CrashMode) -> Directory {
+pub(super) fn after_crash(root: &Arc<Mutex<MemDirectory>>, mode: CrashMode) -> MemDirectory {
     let seed = match mode {
         CrashMode::KeepSynced | CrashMode::KeepAll => 0,
         CrashMode::Subset { seed } => seed,
@@ -114,19 +114,19 @@ pub(super) fn after_crash(root: &Arc<Mutex<Directory>>, mode: CrashMode) -> Dire
     let mut random = Rng::with_seed(seed);
     let mut survivors = Survivors::choose(root, mode, &mut random);
     survivors.keep_moved_files();
-    let mut copy = Copy { survivors, mode, random, made: BTreeMap::new() };
+    let mut copy = CrashCopier { survivors, mode, random, copies: BTreeMap::new() };
     copy.directory(root)
 }
 
 /// The length of the prefix of changes that survives in each directory.
 struct Survivors {
     /// In traversal order, so that random choices do not depend on memory addresses.
-    directories: Vec<Arc<Mutex<Directory>>>,
+    directories: Vec<Arc<Mutex<MemDirectory>>>,
     kept: BTreeMap<usize, usize>,
 }
 
 impl Survivors {
-    fn choose(root: &Arc<Mutex<Directory>>, mode: CrashMode, random: &mut Rng) -> Self {
+    fn choose(root: &Arc<Mutex<MemDirectory>>, mode: CrashMode, random: &mut Rng) -> Self {
         let mut found = Self { directories: vec![Arc::clone(root)], kept: BTreeMap::new() };
         let mut seen = BTreeSet::from([Arc::as_ptr(root).addr()]);
         let mut next = 0;
@@ -143,7 +143,7 @@ impl Survivors {
             let inserted = inserted.map(|(_, node)| node);
             // Also visit removed directories, because the crash may undo their removal.
             for node in directory.synced.values().chain(inserted) {
-                if let Node::Directory(child) = node
+                if let Inode::MemDirectory(child) = node
                     && seen.insert(node.identity())
                 {
                     found.directories.push(Arc::clone(child));
@@ -183,21 +183,21 @@ impl Survivors {
         }
     }
 
-    fn kept_of(&self, directory: &Arc<Mutex<Directory>>) -> usize {
+    fn kept_of(&self, directory: &Arc<Mutex<MemDirectory>>) -> usize {
         self.kept.get(&Arc::as_ptr(directory).addr()).copied().unwrap_or(0)
     }
 }
 
-struct Copy {
+struct CrashCopier {
     survivors: Survivors,
     mode: CrashMode,
     random: Rng,
     /// Copies keyed by the original's identity, for nodes that have two names.
-    made: BTreeMap<usize, Node>,
+    copies: BTreeMap<usize, Inode>,
 }
 
-impl Copy {
-    fn directory(&mut self, original: &Arc<Mutex<Directory>>) -> Directory {
+impl CrashCopier {
+    fn directory(&mut self, original: &Arc<Mutex<MemDirectory>>) -> MemDirectory {
         let kept = self.survivors.kept_of(original);
         // Release the lock before copying the children, which takes other locks.
         let names = {
@@ -213,24 +213,24 @@ impl Copy {
             copied.insert(name, self.node(&node));
         }
         // Everything that survives a crash is on disk, so it counts as synced.
-        Directory { synced: copied.clone(), names: copied, changes: Vec::new() }
+        MemDirectory { synced: copied.clone(), names: copied, changes: Vec::new() }
     }
 
-    fn node(&mut self, original: &Node) -> Node {
+    fn node(&mut self, original: &Inode) -> Inode {
         // A file that the crash left in two directories is still a single file.
-        if let Some(node) = self.made.get(&original.identity()) {
+        if let Some(node) = self.copies.get(&original.identity()) {
             return node.clone();
         }
         let node = match original {
-            Node::File(content) => {
+            Inode::File(content) => {
                 let content = lock(content).after_crash(self.mode, &mut self.random);
-                Node::File(Arc::new(Mutex::new(content)))
+                Inode::File(Arc::new(Mutex::new(content)))
             }
-            Node::Directory(directory) => {
-                Node::Directory(Arc::new(Mutex::new(self.directory(directory))))
+            Inode::MemDirectory(directory) => {
+                Inode::MemDirectory(Arc::new(Mutex::new(self.directory(directory))))
             }
         };
-        self.made.insert(original.identity(), node.clone());
+        self.copies.insert(original.identity(), node.clone());
         node
     }
 }

@@ -131,9 +131,9 @@ fn file_moved_between_directories_is_never_lost() {
         fs.rename(Path::new(from.unwrap()), Path::new(path)).unwrap();
         for seed in 0..200 {
             let after = fs.crash(CrashMode::Subset { seed });
-            let places = ["/f", "/x/f", "/y/g"].map(|path| read(&after, path).is_some());
-            assert_ne!(places, [false; 3], "seed {seed}");
-            seen.insert(places);
+            let found_at = ["/f", "/x/f", "/y/g"].map(|path| read(&after, path).is_some());
+            assert_ne!(found_at, [false; 3], "seed {seed}");
+            seen.insert(found_at);
         }
     }
     assert!(seen.len() > 3, "outcomes vary by seed: {seen:?}");

@@ -29,7 +29,7 @@ impl OsLock {
                 file
             }
             // Directories cannot be opened for writing, and tools also run on read-only mounts.
-            Err(error) if is_only_readable(&error) && path.exists() => {
+            Err(error) if is_not_writable(&error) && path.exists() => {
                 let file = fs::File::open(path)?;
                 match file.try_lock() {
                     Err(fs::TryLockError::WouldBlock) => return Err(ErrorKind::WouldBlock.into()),
@@ -57,7 +57,7 @@ impl Lock for OsLock {
     }
 }
 
-fn is_only_readable(error: &io::Error) -> bool {
+fn is_not_writable(error: &io::Error) -> bool {
     use ErrorKind::{IsADirectory, PermissionDenied, ReadOnlyFilesystem};
     matches!(error.kind(), IsADirectory | PermissionDenied | ReadOnlyFilesystem)
 }
@@ -104,9 +104,9 @@ mod tests {
         let flock = |file: &fs::File| file.try_lock().map_err(io::Error::from);
         for take in [flock, lock_description] {
             let other = fs::OpenOptions::new().write(true).open(&path).unwrap();
-            let ours = OsLock::acquire(&path).unwrap();
+            let lock = OsLock::acquire(&path).unwrap();
             assert_eq!(take(&other).unwrap_err().kind(), ErrorKind::WouldBlock);
-            drop(ours);
+            drop(lock);
             take(&other).unwrap();
             assert_eq!(OsLock::acquire(&path).unwrap_err().kind(), ErrorKind::WouldBlock);
         }

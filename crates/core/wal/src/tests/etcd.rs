@@ -4,7 +4,7 @@ use quoin_raft::{EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
 
 use super::{create, dir, new_fs, open};
-use crate::Metadata;
+use crate::WalMetadata;
 use crate::record::Encoder;
 
 /// The start of the first segment of a new single-member etcd 3.7.1 cluster: checksum, metadata,
@@ -56,7 +56,7 @@ fn log_of(segment: &str) -> MemFs {
 fn etcd_segment_can_be_read_and_appended_to() {
     let fs = log_of(SEGMENT_3_7);
     let (mut wal, replay) = open(&fs, None).unwrap();
-    assert_eq!(replay.metadata, Metadata { node: NODE, cluster: 0x8679_0435_b96a_9654 });
+    assert_eq!(replay.metadata, WalMetadata { node: NODE, cluster: 0x8679_0435_b96a_9654 });
     assert_eq!(replay.hard_state, HardState { term: Term(2), vote: NODE, commit: Index(3) });
     assert_eq!(replay.snapshots, [SnapshotMeta::default()]);
     let found: Vec<_> = replay.entries.iter().map(|e| (e.kind, e.term.0, e.index.0)).collect();
@@ -91,7 +91,7 @@ fn metadata_bytes_are_preserved_in_new_segments() {
     fs.remove(&dir().join("synced")).unwrap();
 
     let (mut wal, replay) = open(&fs, None).unwrap();
-    assert_eq!(replay.metadata, Metadata { node: NodeId(8), cluster: 9 });
+    assert_eq!(replay.metadata, WalMetadata { node: NodeId(8), cluster: 9 });
     let entries: Vec<_> = (1..=8).map(|index| super::entry(index, 1, 900)).collect();
     wal.append(None, &entries).unwrap();
     wal.sync().unwrap();

@@ -98,7 +98,7 @@ fn spare_segment_is_used_and_requested_again() {
 fn records_are_written_over_synced_zeros() {
     let fs = new_fs();
     let counting = FaultFs::new(handle(&fs));
-    let options = crate::Options { segment_bytes: 50_000, fill_bytes: 20_000 };
+    let options = crate::WalOptions { segment_bytes: 50_000, fill_bytes: 20_000 };
     let mut wal = Wal::create(Arc::new(counting.clone()), dir(), &METADATA, &options).unwrap();
     counting.count_only(&[OpKind::Write, OpKind::Sync, OpKind::SetLen]);
     let mut most = 0;
@@ -362,7 +362,7 @@ fn unwanted_payloads_are_dropped() {
     wal.append(None, &entries).unwrap();
     wal.sync().unwrap();
     let wanted = |entry: &Entry| entry.index.0.is_multiple_of(5);
-    let found = crate::read_data_of(&fs, dir(), None, &wanted).unwrap().entries;
+    let found = crate::read_filtered(&fs, dir(), None, &wanted).unwrap().entries;
     let bytes: usize = found.iter().map(|entry| entry.data.len()).sum();
     assert_eq!((found.len(), bytes), (20, 4 * 900));
     for (found, entry) in found.iter().zip(entries) {

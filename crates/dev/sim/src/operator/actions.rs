@@ -10,7 +10,7 @@ use quoin_node::{MemberChange, etcd_db};
 use quoin_raft::{Index, NodeId};
 use quoin_store::{DEFAULT_MAX_LEARNERS, Member};
 use quoin_vfs::{FileSystem, MemFs};
-use quoin_wal::Metadata;
+use quoin_wal::WalMetadata;
 
 use super::files::Files;
 use super::histories::{restored, snapshot_of};
@@ -32,7 +32,7 @@ impl Run {
         self.last_id = self.plan.members as u64;
         let founders: Vec<Member> = (1..=self.last_id).map(member).collect();
         for founder in &founders {
-            let metadata = Metadata { node: NodeId(founder.id), cluster: CLUSTER };
+            let metadata = WalMetadata { node: NodeId(founder.id), cluster: CLUSTER };
             let stopped = Stopped::new(metadata, founders.clone());
             self.machines.insert(metadata.node, Machine::new(stopped));
         }
@@ -157,7 +157,7 @@ impl Run {
         self.histories.restore(snapshot.clone(), members.clone())?;
         self.machines.clear();
         for id in members.iter().map(|member| NodeId(member.id)) {
-            let mut stopped = Stopped::new(Metadata { node: id, cluster }, members.clone());
+            let mut stopped = Stopped::new(WalMetadata { node: id, cluster }, members.clone());
             stopped.files = write_restored(&snapshot, stopped.promises.metadata, &members)?;
             stopped.promises.commit = self.histories.last_index();
             self.machines.insert(id, Machine::new(stopped));
@@ -203,7 +203,7 @@ impl Run {
                 break;
             }
             self.coverage.hit(Mark::Grown);
-            let stopped = Stopped::new(Metadata { node: id, cluster }, Vec::new());
+            let stopped = Stopped::new(WalMetadata { node: id, cluster }, Vec::new());
             self.machines.insert(id, Machine::new(stopped));
             self.start(id)?;
             learners.push(id);
@@ -256,7 +256,7 @@ impl Run {
 /// Builds the data directory of a member restored from `snapshot`.
 fn write_restored(
     snapshot: &[u8],
-    metadata: Metadata,
+    metadata: WalMetadata,
     members: &[Member],
 ) -> Result<Files, Violation> {
     let disk = MemFs::new();
@@ -265,7 +265,7 @@ fn write_restored(
     let _lock = etcd_db::lock_new(&disk, &data_dir()).map_err(unexpected)?;
     write_store(&disk, &data_dir(), &mut store).map_err(unexpected)?;
     etcd_db::write_new(&disk, &data_dir(), &store.view(), 0).map_err(unexpected)?;
-    let options = quoin_wal::Options { fill_bytes: 4096, ..quoin_wal::Options::default() };
+    let options = quoin_wal::WalOptions { fill_bytes: 4096, ..quoin_wal::WalOptions::default() };
     write_log(&fs, &data_dir(), &options, metadata, members).map_err(unexpected)?;
     Ok(Files::read(&disk, DATA_ROOT))
 }

@@ -84,7 +84,7 @@ fn open_log(files: &Files, last: Index) -> Option<(MemFs, Wal)> {
     let disk = files.filter(belongs_to_etcd).mount();
     let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
     let from = quoin_wal::snapshots(&disk, &data_dir().wal()).ok()?.pop()?;
-    let options = quoin_wal::Options { segment_bytes: 1 << 20, fill_bytes: 4096 };
+    let options = quoin_wal::WalOptions { segment_bytes: 1 << 20, fill_bytes: 4096 };
     let (wal, _) = Wal::open(fs, &data_dir().wal(), Some(&from), &options).ok()?;
     (wal.last_index() == last).then_some((disk, wal))
 }

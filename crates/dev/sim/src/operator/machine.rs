@@ -7,7 +7,7 @@ use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Entry, Index, NodeId, Raft, Term};
 use quoin_store::Member;
 use quoin_vfs::MemFs;
-use quoin_wal::{Metadata, Wal};
+use quoin_wal::{Wal, WalMetadata};
 
 use super::files::Files;
 use crate::member::{Input, Requests};
@@ -40,7 +40,7 @@ pub(super) struct Stopped {
 /// The identity and Raft state that a member must preserve across restarts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Promises {
-    pub(super) metadata: Metadata,
+    pub(super) metadata: WalMetadata,
     pub(super) term: Term,
     pub(super) vote: NodeId,
     pub(super) commit: Index,
@@ -72,7 +72,7 @@ impl Machine {
 
 impl Stopped {
     /// Creates a member that has never run.
-    pub(super) fn new(metadata: Metadata, founders: Vec<Member>) -> Self {
+    pub(super) fn new(metadata: WalMetadata, founders: Vec<Member>) -> Self {
         let promises = Promises { metadata, ..Promises::default() };
         Self { files: Files::default(), promises, founders, has_force_flag: false }
     }
@@ -80,7 +80,7 @@ impl Stopped {
 
 impl Promises {
     /// Captures the state that `raft` must preserve. All of its log work must be durable.
-    pub(super) fn of(metadata: Metadata, raft: &Raft) -> Self {
+    pub(super) fn of(metadata: WalMetadata, raft: &Raft) -> Self {
         let status = raft.status();
         let tail = raft.entries_from(status.commit.next(), u64::MAX);
         Self { metadata, term: status.term, vote: status.vote, commit: status.commit, tail }
@@ -96,7 +96,7 @@ pub(super) fn draw_options(
     id: NodeId,
     now_ms: u64,
     rng: &mut Rng,
-) -> (NodeOptions, quoin_wal::Options) {
+) -> (NodeOptions, quoin_wal::WalOptions) {
     // Without pre-vote, a member with a short timeout and a short log resets the election timers of
     // the others forever, as in etcd.
     let pre_vote = rng.chance(800);
@@ -117,7 +117,7 @@ pub(super) fn draw_options(
         start_ms: now_ms,
     };
     let segment_bytes = *rng.pick(&[4 << 10, 16 << 10, 1 << 20, 1 << 20]);
-    (options, quoin_wal::Options { segment_bytes, fill_bytes: rng.between(1, 8) << 10 })
+    (options, quoin_wal::WalOptions { segment_bytes, fill_bytes: rng.between(1, 8) << 10 })
 }
 
 pub(super) fn learner(id: u64) -> Member {

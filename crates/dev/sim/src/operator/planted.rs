@@ -10,7 +10,7 @@ use quoin_node::{Completion, MemberChange, Node, NodeOptions, RecoverError};
 use quoin_raft::{Body, Config, EntryKind, Message, Raft, Restored, SnapshotMeta};
 use quoin_store::{DEFAULT_MAX_LEARNERS, Store};
 use quoin_vfs::FileSystem;
-use quoin_wal::{Metadata, Wal};
+use quoin_wal::{Wal, WalMetadata};
 
 use super::Run;
 use super::files::Files;
@@ -63,9 +63,9 @@ impl Run {
         &self,
         fs: &Arc<dyn FileSystem>,
         options: NodeOptions,
-        wal_options: &quoin_wal::Options,
+        wal_options: &quoin_wal::WalOptions,
         error: RecoverError,
-    ) -> Result<(Node<Requests>, Wal, Metadata), RecoverError> {
+    ) -> Result<(Node<Requests>, Wal, WalMetadata), RecoverError> {
         let is_missing =
             matches!(error, RecoverError::Mismatch(MismatchError::MissingCheckpoint { .. }));
         if !self.has_bug(Sabotage::MissingMeansNew) || !is_missing {

@@ -8,7 +8,7 @@ use quoin_node::{Node, RecoverError};
 use quoin_raft::{Index, NodeId};
 use quoin_store::{Checkpoint, View};
 use quoin_vfs::FileSystem;
-use quoin_wal::Metadata;
+use quoin_wal::WalMetadata;
 
 use super::Run;
 use super::files::Files;
@@ -26,7 +26,7 @@ const DISK_WORKS: &str = "the disks of operator runs do not fail";
 /// A process that has completed recovery but not yet run a turn.
 pub(super) struct Started {
     process: Process,
-    metadata: Metadata,
+    metadata: WalMetadata,
     /// Whether the state was imported from an etcd database.
     pub(super) is_imported: bool,
     /// The corruption that the scrub reported, if any.

@@ -166,7 +166,7 @@ impl Run {
         let disk = before.mount();
         let remains = SurvivingState::read(&disk, &data_dir());
         // The server aborts the rebuild unless its peers list the member that the files identify.
-        let is_listed = |it: &quoin_wal::Metadata| {
+        let is_listed = |it: &quoin_wal::WalMetadata| {
             it.cluster == own.cluster && self.machines.contains_key(&it.node)
         };
         let Some(metadata) = remains.metadata.filter(is_listed) else { return Ok(false) };

@@ -25,7 +25,7 @@ impl Simulation {
         &mut self,
         member: usize,
         options: NodeOptions,
-        wal_options: &quoin_wal::Options,
+        wal_options: &quoin_wal::WalOptions,
     ) -> Checked {
         let mut rng = Rng::new(self.seed ^ self.now);
         if !rng.chance(self.plan.faults.damaged_disk) || self.plan.only_consequences {

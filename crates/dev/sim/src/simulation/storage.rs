@@ -492,7 +492,7 @@ impl Simulation {
         self.plan.settings[member % self.plan.members]
     }
 
-    fn options(&mut self, member: usize) -> (NodeOptions, quoin_wal::Options) {
+    fn options(&mut self, member: usize) -> (NodeOptions, quoin_wal::WalOptions) {
         let Limits {
             election_ticks,
             request_timeout_ticks,
@@ -525,6 +525,6 @@ impl Simulation {
             seed: self.rng.seed(),
             start_ms: self.clock_ms(member),
         };
-        (options, quoin_wal::Options { segment_bytes, fill_bytes })
+        (options, quoin_wal::WalOptions { segment_bytes, fill_bytes })
     }
 }

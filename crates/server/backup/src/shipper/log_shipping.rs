@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use quoin_log as log;
 use quoin_raft::{EntryId, Index, Term};
-use quoin_wal::{Metadata, Tailer};
+use quoin_wal::{Tailer, WalMetadata};
 
 use super::shared::{CLOCK_SKEW_MAX, IDLE_INTERVALS, Progress, Shared};
 use crate::batch::{Anchor, Batch};
@@ -89,7 +89,7 @@ struct Writer {
 
 impl Writer {
     /// Resumes the member's newest timeline. Returns `None` if there is none to resume.
-    fn resume(shared: &Arc<Shared>, identity: Metadata) -> Result<Option<Self>, Error> {
+    fn resume(shared: &Arc<Shared>, identity: WalMetadata) -> Result<Option<Self>, Error> {
         let repository = &shared.repository;
         let mut ids = repository.timelines()?;
         ids.retain(|id| id.is_of(identity));

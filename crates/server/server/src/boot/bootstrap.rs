@@ -9,7 +9,7 @@ use quoin_config::{ClusterState, Config, InitialCluster, Url, texts};
 use quoin_log as log;
 use quoin_node::raft::NodeId;
 use quoin_node::recover::Bootstrap;
-use quoin_node::wal::Metadata;
+use quoin_node::wal::WalMetadata;
 use quoin_peer::{self as peer, Dialer};
 use quoin_store::{Member, cluster_id, member_id};
 use tokio::runtime::Runtime;
@@ -51,7 +51,7 @@ pub(super) fn bootstrap(
     runtime: &Runtime,
 ) -> Result<Bootstrap, BootError> {
     if initialized {
-        let metadata = Metadata { node: NodeId::NONE, cluster: 0 };
+        let metadata = WalMetadata { node: NodeId::NONE, cluster: 0 };
         let mut founds = config.initial_cluster_state == ClusterState::New;
         if config.asks_discovery() {
             log::warn!("discovery token is ignored since cluster already initialized; valid logs \
@@ -95,7 +95,7 @@ pub(super) fn bootstrap(
         members = discovered(config, id, &found.map_err(BootError::Discovery)?)?;
     }
     let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
-    let metadata = Metadata { node: NodeId(id), cluster: cluster_id(&ids) };
+    let metadata = WalMetadata { node: NodeId(id), cluster: cluster_id(&ids) };
     Ok(Bootstrap { metadata, members })
 }
 

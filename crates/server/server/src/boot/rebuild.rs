@@ -123,14 +123,14 @@ fn is_another_member(remains: &SurvivingState, advertised: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use quoin_node::raft::NodeId;
-    use quoin_node::wal::Metadata;
+    use quoin_node::wal::WalMetadata;
 
     use super::{SurvivingState, is_another_member};
 
     #[test]
     fn wal_copied_from_another_member_is_not_rebuilt() {
         let urls = |id: u64| vec![format!("http://h{id}:1")];
-        let metadata = Some(Metadata { node: NodeId(1), cluster: 7 });
+        let metadata = Some(WalMetadata { node: NodeId(1), cluster: 7 });
         let members = [1, 2].map(|id| (id, urls(id))).into();
         let remains = SurvivingState { metadata, members, ..SurvivingState::default() };
         assert_eq!(

@@ -68,7 +68,7 @@ pub(super) fn recover_member(
         start_ms: now_ms(),
     };
     let others = if config.force_new_cluster { OtherMembers::Removed } else { OtherMembers::Kept };
-    let wal_options = wal::Options::default();
+    let wal_options = wal::WalOptions::default();
     let mut db = EtcdDb::lock(fs, dir)?;
     let recover = || recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
     let is_forced = rebuild::is_forced(config, fs.as_ref(), dir);

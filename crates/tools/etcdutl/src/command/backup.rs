@@ -37,7 +37,7 @@ use quoin_log::old_line;
 use quoin_node::DataDir;
 use quoin_store::SnapFile;
 use quoin_vfs::FileSystem;
-use quoin_wal::{Options, Wal, WalError};
+use quoin_wal::{Wal, WalError, WalOptions};
 
 use super::backup_from;
 use crate::action::{Action, Command, Invocation};
@@ -182,7 +182,7 @@ impl Backup {
         draft.push(".unfinished");
         let draft = PathBuf::from(draft);
         let write = || -> Result<(), WalError> {
-            let (metadata, options) = (self.cluster.metadata(), Options::default());
+            let (metadata, options) = (self.cluster.metadata(), WalOptions::default());
             let mut wal = Wal::create(Arc::clone(fs), &draft, &metadata, &options)?;
             if let Some(snap) = &contents.snap {
                 wal.append_snapshot(&snap::meta(snap))?;

@@ -18,7 +18,7 @@ use quoin_client::{Client, Credentials, Options, Tls};
 use quoin_log::warn;
 use quoin_node::DataDir;
 use quoin_raft::{EntryId, Index, NodeId, Term};
-use quoin_wal::Metadata;
+use quoin_wal::WalMetadata;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -178,7 +178,7 @@ impl Source for Server {
         let index = Index(self.status()?.raft_index);
         let ResponseHeader { cluster_id, member_id, raft_term, .. } = self.linearize()?;
         Ok(Observation {
-            identity: Metadata { node: NodeId(member_id), cluster: cluster_id },
+            identity: WalMetadata { node: NodeId(member_id), cluster: cluster_id },
             committed: EntryId { index, term: Term(raft_term) },
             revision,
             state_hash: None,

@@ -90,7 +90,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
 pub(super) fn with_remedy(error: &ExportDirError) -> String {
     let text = error.to_string();
     let is_corruption = matches!(error, ExportDirError::Source(source) if source.is_corruption())
-        || matches!(error, ExportDirError::Wal(source) if source.is_damage());
+        || matches!(error, ExportDirError::Wal(source) if source.is_corruption());
     match is_corruption && !text.contains("etcdutl salvage") {
         true => format!("{text}; `etcdutl salvage` recovers the intact keys"),
         false => text,

@@ -342,7 +342,7 @@ fn log_of_another_member_is_rejected_without_rebuild() {
     let (fs, other) = (MemFs::new(), MemFs::new());
     serve(&fs, "own", 1);
     other.create_dir_all(&dir().store()).unwrap();
-    let metadata = quoin_wal::Metadata { node: NodeId(2), ..METADATA };
+    let metadata = quoin_wal::WalMetadata { node: NodeId(2), ..METADATA };
     drop(Wal::create(shared(&other), &dir().wal(), &metadata, &OPTIONS).unwrap());
     unpack(&other, &fs, &dir().wal());
     let error = mismatch(&fs);

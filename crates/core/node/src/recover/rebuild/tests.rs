@@ -31,7 +31,7 @@ fn start(fs: &MemFs) -> Result<Recovered<()>, RecoverError> {
 
 fn start_with(fs: &MemFs, others: OtherMembers) -> Result<Recovered<()>, RecoverError> {
     // The server passes empty IDs for a member that has run before.
-    let metadata = Metadata { node: NodeId::NONE, cluster: 0 };
+    let metadata = WalMetadata { node: NodeId::NONE, cluster: 0 };
     let bootstrap = Bootstrap { metadata, members: Vec::new() };
     let fs: Arc<dyn FileSystem> = Arc::new(fs.clone());
     recover_with(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap, others)

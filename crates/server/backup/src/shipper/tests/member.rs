@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_raft::{Entry, EntryId, HardState, Index, NodeId, Term};
 use quoin_store::{EntryData, Store, View};
 use quoin_vfs::{FileSystem, MemFs};
-use quoin_wal::{Metadata, Options, Wal};
+use quoin_wal::{Wal, WalMetadata, WalOptions};
 
 use super::super::log_shipping::LogShipping;
 use super::super::shared::{Settings, Shared};
@@ -49,7 +49,7 @@ pub(super) struct Clocks {
 }
 
 pub(super) struct Member {
-    pub(super) identity: Metadata,
+    pub(super) identity: WalMetadata,
     pub(super) clocks: Clocks,
     fs: MemFs,
     wal: Wal,
@@ -69,7 +69,7 @@ pub(super) struct Process {
 }
 
 struct Observed {
-    identity: Metadata,
+    identity: WalMetadata,
     clocks: Clocks,
     view: Arc<Mutex<View>>,
 }
@@ -130,9 +130,9 @@ impl Member {
             store.skip_revisions(history.bump).unwrap();
         }
         let (fs, identity) =
-            (MemFs::new(), Metadata { node: NodeId(id), cluster: history.cluster });
+            (MemFs::new(), WalMetadata { node: NodeId(id), cluster: history.cluster });
         fs.create_dir_all(Path::new(WAL_DIR).parent().unwrap()).unwrap();
-        let options = Options { segment_bytes: 2_000, fill_bytes: 500 };
+        let options = WalOptions { segment_bytes: 2_000, fill_bytes: 500 };
         let wal = Wal::create(Arc::new(fs.clone()), Path::new(WAL_DIR), &identity, &options);
         let view = Arc::new(Mutex::new(store.view()));
         Self { identity, clocks, fs, wal: wal.unwrap(), vote, store, view, process: None }

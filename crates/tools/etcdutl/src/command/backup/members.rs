@@ -10,7 +10,7 @@ use prost::Message as _;
 use quoin_api::raftpb;
 use quoin_raft::NodeId;
 use quoin_store::{ConfState, Member};
-use quoin_wal::Metadata;
+use quoin_wal::WalMetadata;
 
 /// The peer URL that etcd assigns to such a member until the operator updates it.
 const PEER_URL: &str = "http://localhost:2380";
@@ -30,8 +30,8 @@ impl NewCluster {
         Self { node: number(), cluster: number() }
     }
 
-    pub(super) fn metadata(&self) -> Metadata {
-        Metadata { node: NodeId(self.node), cluster: self.cluster }
+    pub(super) fn metadata(&self) -> WalMetadata {
+        WalMetadata { node: NodeId(self.node), cluster: self.cluster }
     }
 
     pub(super) fn member(&self) -> Member {

@@ -10,7 +10,7 @@ use quoin_cli::flags;
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{DbImport, EntryData, Member, Store};
 use quoin_vfs::{CrashMode, MemFs};
-use quoin_wal::{Metadata, Replay};
+use quoin_wal::{Replay, WalMetadata};
 
 use super::*;
 use crate::command::backup::snap;
@@ -142,9 +142,9 @@ fn etcd(has_snapshot: bool) -> MemFs {
     fs.create_dir_all(Path::new("d/member/snap")).unwrap();
     write(&fs, "d/member/snap/db", &database());
     let shared: Arc<dyn FileSystem> = Arc::new(fs.clone());
-    let metadata = Metadata { node: NodeId(1), cluster: 7 };
+    let metadata = WalMetadata { node: NodeId(1), cluster: 7 };
     let wal = Path::new("d/member/wal");
-    let mut wal = Wal::create(shared, wal, &metadata, &Options::default()).unwrap();
+    let mut wal = Wal::create(shared, wal, &metadata, &WalOptions::default()).unwrap();
     let state = HardState { term: TERM, vote: NodeId(2), commit: Index(8) };
     wal.append(None, &entries()).unwrap();
     if has_snapshot {
@@ -266,9 +266,9 @@ fn ours() -> MemFs {
     store.apply(2, TERM.0, EntryData::Normal(&entries[1].data)).unwrap();
     let conf = store.view().conf();
     store.checkpoint(conf).write(&fs, Path::new("d/member/store")).unwrap();
-    let metadata = Metadata { node: NodeId(1), cluster: 7 };
+    let metadata = WalMetadata { node: NodeId(1), cluster: 7 };
     let wal = Path::new("d/member/wal");
-    let mut wal = Wal::create(shared, wal, &metadata, &Options::default()).unwrap();
+    let mut wal = Wal::create(shared, wal, &metadata, &WalOptions::default()).unwrap();
     let state = HardState { term: TERM, vote: NodeId(1), commit: Index(2) };
     wal.append(Some(&state), &entries).unwrap();
     wal.sync().unwrap();

@@ -9,7 +9,7 @@ use quoin_raft::{ConfState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, DbExport, EntryData, LoadedStore, Member};
 use quoin_vfs::{Fault, FaultFs, MemFs, OpenMode};
 use quoin_wal::Replay;
-use quoin_wal::{Options, Wal};
+use quoin_wal::{Wal, WalOptions};
 use sha2::{Digest, Sha256};
 
 use super::*;
@@ -67,7 +67,7 @@ fn read_back(fs: &MemFs, data_dir: &str, wal_dir: &str) -> (LoadedStore, Replay)
         term: Term(loaded.term),
         conf: ConfState { voters, learners: Vec::new() },
     };
-    let opened = Wal::open(fs, Path::new(wal_dir), Some(&meta), &Options::default());
+    let opened = Wal::open(fs, Path::new(wal_dir), Some(&meta), &WalOptions::default());
     let (_, replay) = opened.unwrap();
     (loaded, replay)
 }
