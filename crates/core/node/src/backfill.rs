@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use quoin_raft::{Entry, Index, NodeId};
-use quoin_wal::Span;
+use quoin_wal::EntrySpan;
 
 use crate::node::Node;
 use crate::{ClientWaiters, NodeEvent, Turn};
@@ -61,14 +61,14 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Returns the span from the follower's last entry to the start of the in-memory log, or `None`
     /// if a snapshot is required or cheaper.
-    fn missing_span(&self, follower: NodeId) -> Option<Span> {
+    fn missing_span(&self, follower: NodeId) -> Option<EntrySpan> {
         // A follower with an empty log always needs a snapshot, because the state of a restored
         // cluster cannot be derived from its entries.
         let first = self.raft.stalled_at(follower).filter(|index| *index > Index::ZERO)?;
         // Sending a store that fits in the memory budget is faster than scanning a WAL segment.
         let state_bytes = self.store.view().size();
         let max_bytes = state_bytes.min(self.retention.backfill_bytes());
-        let span = Span { first, last: self.raft.last_compacted(), max_bytes };
+        let span = EntrySpan { first, last: self.raft.last_compacted(), max_bytes };
         (state_bytes > self.options.memory_budget).then_some(span)
     }
 }

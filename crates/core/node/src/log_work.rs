@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use quoin_raft::{Entry, HardState, Index, Message, SnapshotMeta};
 use quoin_store::{CheckpointError, ReceivedId};
 use quoin_vfs::FileSystem;
-use quoin_wal::{Position, Wal, WalError};
+use quoin_wal::{Wal, WalError, WalPosition};
 
 use crate::recover::lineage;
 
@@ -32,7 +32,7 @@ pub struct LogWork {
     /// the sync.
     pub adopt: Option<ReceivedId>,
     /// The WAL position after this batch. Set by [`LogWork::append_to`].
-    pub position: OnceLock<Position>,
+    pub position: OnceLock<WalPosition>,
     /// Received snapshots that Raft rejected, whose files must be deleted.
     pub discard: Vec<ReceivedId>,
     /// Entries up to this index are no longer needed, so WAL segments wholly before it can be

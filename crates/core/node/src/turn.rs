@@ -10,7 +10,7 @@ use quoin_raft::{Index, Message, NodeId, Notice, SnapshotMeta, StepError, Term};
 use quoin_store::{
     Applied, AuthChange, Checkpoint, CompactionHash, StatePoint, Tally, V2Changes, View,
 };
-use quoin_wal::Span;
+use quoin_wal::EntrySpan;
 
 use crate::LogWork;
 use crate::lessor::LeaseTime;
@@ -32,7 +32,7 @@ pub enum NodeEvent {
     SendSnapshot(Message, Checkpoint),
     /// A follower needs entries that are no longer in memory. Read them from the WAL and call
     /// [`Node::backfilled`](crate::Node::backfilled), even if the read fails.
-    Backfill(Span),
+    Backfill(EntrySpan),
     /// A compaction was applied. Compute its hash, which members compare to detect corruption.
     Compacted(CompactionHash),
     /// The state hash at a log index where members compare their states.

@@ -13,7 +13,7 @@ use quoin_vfs::{FileSystem, Lock};
 use crate::error::IoContext as _;
 use crate::mark::MarkFile;
 use crate::open::lock_dir;
-use crate::record::{self, Encoder};
+use crate::record::{self, WalRecordEncoder};
 use crate::segment::{SegmentName, Tail};
 use crate::wal::SpareState;
 use crate::{Wal, WalError, WalMetadata, WalOptions};
@@ -139,7 +139,7 @@ impl Wal {
             metadata: record::encode_metadata(metadata),
             segments: vec![FIRST],
             tail: Tail { path, file, end: 0, zeroed: 0 },
-            encoder: Encoder::new(0),
+            encoder: WalRecordEncoder::new(0),
             mark: None,
             hard_state: HardState::default(),
             last: Index::ZERO,

@@ -73,13 +73,13 @@ mod wire;
 pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
 pub use open::{read, read_filtered, snapshots};
-pub use position::{Position, continues, synced_position};
-pub use remains::{Remains, metadata, remains};
+pub use position::{WalPosition, continues, synced_position};
+pub use remains::{CorruptLogSummary, metadata, remains};
 pub use salvage::{SalvagedLog, salvage};
-pub use span::Span;
+pub use span::EntrySpan;
 pub use spare::{Spare, SpareJob};
 pub use tailer::{TailError, TailedEntry, Tailer};
-pub use wal::{Released, Wal};
+pub use wal::{ReleasedSegments, Wal};
 pub use wire::DecodeError;
 
 /// The identity of a log's owner. Every segment repeats it, so that foreign segments are detected.

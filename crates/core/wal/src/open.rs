@@ -9,9 +9,9 @@ use quoin_vfs::{FileSystem, Lock, OpenMode};
 
 use crate::error::{IoContext, WalError};
 use crate::mark::{MarkFile, SyncedMark};
-use crate::record::{self, Encoder, Kind};
+use crate::record::{self, WalRecordEncoder, WalRecordKind};
 use crate::replay::Replayer;
-use crate::scan::{End, Scan};
+use crate::scan::{LogEnd, LogScan};
 use crate::segment::{self, SegmentName, Tail, write_zeros};
 use crate::wal::{SpareState, Wal};
 use crate::{Repair, Replay, WalOptions};
@@ -81,7 +81,7 @@ impl Wal {
             metadata: payload,
             segments,
             tail: Tail { path: end.path, file: end.file, end: end.offset, zeroed: end.len },
-            encoder: Encoder::new(end.checksum),
+            encoder: WalRecordEncoder::new(end.checksum),
             mark,
             hard_state: replay.hard_state,
             last: start + replay.entries.len() as u64,
@@ -134,20 +134,20 @@ pub fn snapshots(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<SnapshotMeta>, W
     ensure_exists(fs, dir, None)?;
     let mark = SyncedMark::read(fs, dir)?;
     let segments = segment::list(fs, dir)?;
-    let scan = Scan { fs, dir, segments: &segments, mark, mode: OpenMode::Read };
+    let scan = LogScan { fs, dir, segments: &segments, mark, mode: OpenMode::Read };
     let mut found = Vec::new();
     let mut commit = Index::ZERO;
     scan.run(&mut |record, location| {
         match record.kind {
-            Kind::Snapshot => {
+            WalRecordKind::Snapshot => {
                 let snapshot = record::decode_snapshot(record.payload);
                 found.push(snapshot.map_err(|error| location.corrupt(error.0))?);
             }
-            Kind::State => {
+            WalRecordKind::State => {
                 let state = record::decode_state(record.payload);
                 commit = state.map_err(|error| location.corrupt(error.0))?.commit;
             }
-            Kind::Metadata | Kind::Entry | Kind::Checksum => {}
+            WalRecordKind::Metadata | WalRecordKind::Entry | WalRecordKind::Checksum => {}
         }
         Ok(())
     })?;
@@ -161,7 +161,7 @@ pub fn snapshots(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<SnapshotMeta>, W
 struct ValidatedLog {
     segments: Vec<SegmentName>,
     payload: Vec<u8>,
-    end: End,
+    end: LogEnd,
     mark: Option<SyncedMark>,
     replay: Replay,
 }
@@ -180,7 +180,7 @@ impl ValidatedLog {
         let no_segment = || WalError::NoSegment { dir: dir.to_owned(), index: from.index };
         // Skip earlier segments, so that corruption in them does not prevent startup.
         let position = segment::position_of(&segments, from.index).ok_or_else(no_segment)?;
-        let scan = Scan { fs, dir, segments: &segments[position..], mark, mode };
+        let scan = LogScan { fs, dir, segments: &segments[position..], mark, mode };
         let mut replayer = Replayer::new(from.clone(), wanted);
         let end = scan.run(&mut |record, location| replayer.record(record, location))?;
         // Keep the raw bytes: etcd rejects a log whose segments have different metadata bytes.
@@ -206,7 +206,7 @@ impl ValidatedLog {
     /// kernel may even consider those pages clean. Everything after the synced mark is therefore
     /// rewritten.
     fn make_durable(&self, fs: &dyn FileSystem, dir: &Path) -> Result<(), WalError> {
-        let End { file, path, offset, leftover, .. } = &self.end;
+        let LogEnd { file, path, offset, leftover, .. } = &self.end;
         if let Some(leftover) = leftover {
             write_zeros(&**file, *offset, *leftover).context("clear the end of", path)?;
         }

@@ -12,13 +12,13 @@ use quoin_vfs::{FileSystem, OpenMode};
 
 use crate::entry::decode_entry;
 use crate::mark::SyncedMark;
-use crate::record::Kind;
-use crate::scan::Scan;
+use crate::record::WalRecordKind;
+use crate::scan::LogScan;
 use crate::{Wal, WalError, segment};
 
 /// A record boundary in the log, with the running checksum at that point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position {
+pub struct WalPosition {
     /// The sequence number of the segment.
     pub sequence: u64,
     /// The byte offset in the segment.
@@ -30,8 +30,8 @@ pub struct Position {
 impl Wal {
     /// Returns the position after the last appended record. It becomes durable with the next sync.
     #[must_use]
-    pub fn position(&self) -> Position {
-        Position {
+    pub fn position(&self) -> WalPosition {
+        WalPosition {
             sequence: self.segments.last().expect("a log has a tail").sequence,
             offset: self.tail.end + self.encoder.buffer.len() as u64,
             checksum: self.encoder.checksum(),
@@ -63,14 +63,14 @@ impl Wal {
 ///
 /// # Errors
 /// Fails if the mark file is unreadable.
-pub fn synced_position(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Position>, WalError> {
+pub fn synced_position(fs: &dyn FileSystem, dir: &Path) -> Result<Option<WalPosition>, WalError> {
     // Retry, because a read that races with a write of the mark can be torn.
     const ATTEMPTS: usize = 3;
     for _ in 0..ATTEMPTS {
         if let Some(SyncedMark { sequence, offset, checksum: Some(checksum) }) =
             SyncedMark::read(fs, dir)?
         {
-            return Ok(Some(Position { sequence, offset, checksum }));
+            return Ok(Some(WalPosition { sequence, offset, checksum }));
         }
     }
     Ok(None)
@@ -85,24 +85,24 @@ pub fn synced_position(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Positio
 pub fn continues(
     fs: &dyn FileSystem,
     dir: &Path,
-    position: Position,
+    position: WalPosition,
     index: Index,
 ) -> Result<bool, WalError> {
     let mark = SyncedMark::read(fs, dir)?;
     let segments = segment::list(fs, dir)?;
-    let Position { sequence, offset, checksum } = position;
+    let WalPosition { sequence, offset, checksum } = position;
     let first = segments.iter().position(|name| name.sequence == sequence);
     let first = first.ok_or_else(|| WalError::MissingSegment { dir: dir.to_owned(), sequence })?;
     let path = segments[first].path(dir);
-    let scan = Scan { fs, dir, segments: &segments[first..], mark, mode: OpenMode::Read };
+    let scan = LogScan { fs, dir, segments: &segments[first..], mark, mode: OpenMode::Read };
     let (mut found, mut is_replaced) = (None, false);
-    scan.run(&mut |record, place| {
-        if place.offset < offset && place.path.as_os_str() == path.as_os_str() {
+    scan.run(&mut |record, location| {
+        if location.offset < offset && location.path.as_os_str() == path.as_os_str() {
             found = Some(record.checksum);
-        } else if record.kind == Kind::Entry {
+        } else if record.kind == WalRecordKind::Entry {
             // etcd's `--force-new-cluster` overwrites entries without a new term.
             let entry = decode_entry(&Bytes::copy_from_slice(record.payload));
-            is_replaced |= entry.map_err(|error| place.corrupt(error.0))?.index <= index;
+            is_replaced |= entry.map_err(|error| location.corrupt(error.0))?.index <= index;
         }
         Ok(())
     })?;

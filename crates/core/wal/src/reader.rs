@@ -15,7 +15,7 @@ use quoin_vfs::File;
 
 use crate::error::{IoContext, WalError};
 use crate::frame::{FrameSize, MAX_RECORD, WORD};
-use crate::record::{Kind, Record};
+use crate::record::{WalRecord, WalRecordKind};
 use crate::segment::ZEROS;
 
 const SECTOR: u64 = 512;
@@ -25,9 +25,9 @@ const WINDOW: usize = ZEROS.len();
 
 /// The result of reading the next frame of a segment.
 #[derive(Debug)]
-pub(crate) enum Step<'a> {
+pub(crate) enum ReadStep<'a> {
     /// An intact record.
-    Record(Record<'a>),
+    Record(WalRecord<'a>),
     /// No further record can be read.
     Stop(Stop),
 }
@@ -40,11 +40,11 @@ pub(crate) enum Stop {
     /// An invalid record that could be a torn write.
     Torn,
     /// An invalid record that cannot be a torn write, with the reason.
-    Damaged(&'static str),
+    Corrupt(&'static str),
 }
 
 #[derive(Debug)]
-pub(crate) struct Reader<'a> {
+pub(crate) struct WalSegmentReader<'a> {
     file: &'a dyn File,
     path: &'a Path,
     len: u64,
@@ -56,7 +56,7 @@ pub(crate) struct Reader<'a> {
     window_start: u64,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> WalSegmentReader<'a> {
     pub(crate) fn new(
         file: &'a dyn File,
         path: &'a Path,
@@ -85,47 +85,48 @@ impl<'a> Reader<'a> {
         self.len
     }
 
-    pub(crate) fn next(&mut self) -> Result<Step<'_>, WalError> {
+    pub(crate) fn next(&mut self) -> Result<ReadStep<'_>, WalError> {
         let rest = self.len.saturating_sub(self.offset);
         // etcd truncates a full segment after its last record, so there may be no zero word.
         if rest < WORD as u64 {
-            return Ok(Step::Stop(Stop::End));
+            return Ok(ReadStep::Stop(Stop::End));
         }
         let mut word = [0; WORD];
         word.copy_from_slice(self.bytes(self.offset, WORD)?);
         let word = u64::from_le_bytes(word);
         if word == 0 {
-            return Ok(Step::Stop(Stop::End));
+            return Ok(ReadStep::Stop(Stop::End));
         }
         let Some(size) = FrameSize::from_word(word) else {
-            return Ok(Step::Stop(Stop::Damaged("a record has an invalid length word")));
+            return Ok(ReadStep::Stop(Stop::Corrupt("a record has an invalid length word")));
         };
         // File size and file contents become durable independently, so a crash can leave a record
         // that extends past the end of the file. etcd also treats this as a torn write.
         if size.body() > rest - WORD as u64 {
-            return Ok(Step::Stop(Stop::Torn));
+            return Ok(ReadStep::Stop(Stop::Torn));
         }
         if size.record > MAX_RECORD {
-            return Ok(Step::Stop(Stop::Damaged("a record is longer than 512 MiB")));
+            return Ok(ReadStep::Stop(Stop::Corrupt("a record is longer than 512 MiB")));
         }
         self.next_body(size)
     }
 
-    fn next_body(&mut self, size: FrameSize) -> Result<Step<'_>, WalError> {
+    fn next_body(&mut self, size: FrameSize) -> Result<ReadStep<'_>, WalError> {
         let checksum = self.checksum;
         let start = self.offset + WORD as u64;
         let body = self.bytes(start, size.body() as usize)?;
         if let Err(reason) = check(body, size, checksum) {
             let torn = has_empty_sector(body, start);
-            return Ok(Step::Stop(if torn { Stop::Torn } else { Stop::Damaged(reason) }));
+            return Ok(ReadStep::Stop(if torn { Stop::Torn } else { Stop::Corrupt(reason) }));
         }
         // Advance only after all checks pass: the writer resumes at the offset where reading stops.
         self.offset = start + size.body();
         let range = self.range(start, size.record as usize);
         // Parse again, because the first result borrowed the reader, which had to be mutated.
-        let record = Record::parse(&self.window[range]).expect("the record was checked just now");
+        let record =
+            WalRecord::parse(&self.window[range]).expect("the record was checked just now");
         self.checksum = Some(record.checksum);
-        Ok(Step::Record(record))
+        Ok(ReadStep::Record(record))
     }
 
     /// Returns `len` bytes at offset `start`. The caller must ensure that they are within the file.
@@ -156,13 +157,13 @@ fn check(body: &[u8], size: FrameSize, checksum: Option<u32>) -> Result<(), &'st
     if padding.iter().any(|byte| *byte != 0) {
         return Err("a record has nonzero padding");
     }
-    let record = Record::parse(record).map_err(|error| error.0)?;
+    let record = WalRecord::parse(record).map_err(|error| error.0)?;
     let expected = match (record.kind, checksum) {
         // When reading starts in the middle of the log, the segment's first record seeds the
         // running checksum.
-        (Kind::Checksum, None) => return Ok(()),
+        (WalRecordKind::Checksum, None) => return Ok(()),
         (_, None) => return Err("the segment does not begin with a checksum"),
-        (Kind::Checksum, Some(running)) => running,
+        (WalRecordKind::Checksum, Some(running)) => running,
         (_, Some(running)) => crc32c::crc32c_append(running, record.payload),
     };
     if record.checksum == expected { Ok(()) } else { Err("a checksum does not match") }
@@ -185,7 +186,7 @@ fn has_empty_sector(mut body: &[u8], start: u64) -> bool {
 }
 
 /// Returns the offset just past the last nonzero byte in `from..len`, or `None` if all are zero.
-pub(crate) fn end_of_bytes(
+pub(crate) fn end_of_nonzero_bytes(
     file: &dyn File,
     path: &Path,
     from: u64,

@@ -13,7 +13,7 @@ const DIGEST_FIELD: u8 = 15;
 
 /// The type of a WAL record. The discriminants are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum WalRecordKind {
     Metadata = 1,
     Entry = 2,
     State = 3,
@@ -23,13 +23,13 @@ pub(crate) enum Kind {
 
 /// A parsed WAL record that borrows its payload.
 #[derive(Debug)]
-pub(crate) struct Record<'a> {
-    pub(crate) kind: Kind,
+pub(crate) struct WalRecord<'a> {
+    pub(crate) kind: WalRecordKind,
     pub(crate) checksum: u32,
     pub(crate) payload: &'a [u8],
 }
 
-impl<'a> Record<'a> {
+impl<'a> WalRecord<'a> {
     /// Parses a record. The checksum covers only the payload, so the other fields are validated
     /// strictly.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
@@ -44,14 +44,14 @@ impl<'a> Record<'a> {
             }
         }
         let kind = match kind {
-            1 => Kind::Metadata,
-            2 => Kind::Entry,
-            3 => Kind::State,
-            4 => Kind::Checksum,
-            5 => Kind::Snapshot,
+            1 => WalRecordKind::Metadata,
+            2 => WalRecordKind::Entry,
+            3 => WalRecordKind::State,
+            4 => WalRecordKind::Checksum,
+            5 => WalRecordKind::Snapshot,
             _ => return Err(DecodeError("a record has an unknown kind")),
         };
-        if kind == Kind::Checksum && payload.is_some() {
+        if kind == WalRecordKind::Checksum && payload.is_some() {
             return Err(DecodeError("a checksum record has a payload"));
         }
         // etcd always writes the checksum, even if it is 0, so a record without one is corrupt.
@@ -63,13 +63,13 @@ impl<'a> Record<'a> {
 
 /// Encodes framed records into a buffer and maintains the running checksum.
 #[derive(Debug)]
-pub(crate) struct Encoder {
+pub(crate) struct WalRecordEncoder {
     pub(crate) buffer: Vec<u8>,
     checksum: u32,
     scratch: Vec<u8>,
 }
 
-impl Encoder {
+impl WalRecordEncoder {
     /// Creates an encoder that continues from the running checksum `checksum`.
     pub(crate) fn new(checksum: u32) -> Self {
         Self { buffer: Vec::new(), checksum, scratch: Vec::new() }
@@ -81,18 +81,18 @@ impl Encoder {
     }
 
     pub(crate) fn put_checksum(&mut self) {
-        self.put_record(Kind::Checksum, None);
+        self.put_record(WalRecordKind::Checksum, None);
     }
 
     pub(crate) fn put_metadata(&mut self, payload: &[u8]) {
         self.scratch.clear();
-        self.put_record(Kind::Metadata, Some(payload));
+        self.put_record(WalRecordKind::Metadata, Some(payload));
     }
 
     pub(crate) fn put_entry(&mut self, entry: &Entry) {
         self.scratch.clear();
         entry::put_head(&mut self.scratch, entry);
-        self.put_record(Kind::Entry, Some(&entry.data));
+        self.put_record(WalRecordKind::Entry, Some(&entry.data));
     }
 
     pub(crate) fn put_state(&mut self, state: &HardState) {
@@ -100,25 +100,25 @@ impl Encoder {
         wire::put_field(&mut self.scratch, 1, state.term.0);
         wire::put_field(&mut self.scratch, 2, state.vote.0);
         wire::put_field(&mut self.scratch, 3, state.commit.0);
-        self.put_record(Kind::State, Some(&[]));
+        self.put_record(WalRecordKind::State, Some(&[]));
     }
 
     pub(crate) fn put_snapshot(&mut self, snapshot: &SnapshotMeta) {
         self.scratch.clear();
         put_snapshot_payload(&mut self.scratch, snapshot);
-        self.put_record(Kind::Snapshot, Some(&[]));
+        self.put_record(WalRecordKind::Snapshot, Some(&[]));
     }
 
     pub(crate) fn put_restored(&mut self, snapshot: &SnapshotMeta, digest: u32) {
         self.scratch.clear();
         put_snapshot_payload(&mut self.scratch, snapshot);
         wire::put_field(&mut self.scratch, DIGEST_FIELD, digest.into());
-        self.put_record(Kind::Snapshot, Some(&[]));
+        self.put_record(WalRecordKind::Snapshot, Some(&[]));
     }
 
     /// Appends a record whose payload is `scratch` followed by `payload`. `None` means no payload
     /// at all.
-    fn put_record(&mut self, kind: Kind, payload: Option<&[u8]>) {
+    fn put_record(&mut self, kind: WalRecordKind, payload: Option<&[u8]>) {
         // The two-part payload avoids copying entry data twice. A checksum record has no payload
         // and repeats the running checksum, which chains consecutive segments.
         if let Some(payload) = payload {
@@ -126,9 +126,9 @@ impl Encoder {
             self.checksum = crc32c::crc32c_append(self.checksum, payload);
         }
         let payload_len = payload.map(|payload| self.scratch.len() + payload.len());
-        let mut len = 2 + 1 + wire::number_len(self.checksum.into());
+        let mut len = 2 + 1 + wire::varint_len(self.checksum.into());
         if let Some(payload_len) = payload_len {
-            len += 1 + wire::number_len(payload_len as u64) + payload_len;
+            len += 1 + wire::varint_len(payload_len as u64) + payload_len;
         }
         let size = FrameSize::of_record(len as u64);
         let buffer = &mut self.buffer;
@@ -196,7 +196,7 @@ fn put_snapshot_payload(buffer: &mut Vec<u8>, snapshot: &SnapshotMeta) {
         let voters = snapshot.conf.voters.iter().map(|node| (1, node.0));
         voters.chain(snapshot.conf.learners.iter().map(|node| (2, node.0)))
     };
-    wire::put_bytes_head(buffer, 3, nodes().map(|(_, node)| 1 + wire::number_len(node)).sum());
+    wire::put_bytes_head(buffer, 3, nodes().map(|(_, node)| 1 + wire::varint_len(node)).sum());
     for (field, node) in nodes() {
         wire::put_field(buffer, field, node);
     }
@@ -231,12 +231,14 @@ fn decode_conf(message: &[u8]) -> Result<ConfState, DecodeError> {
         match value {
             // etcd writes repeated fields unpacked, but protobuf decoders must also accept packed
             // ones.
-            wire::Value::Bytes(mut packed) => {
+            wire::WalFieldValue::Bytes(mut packed) => {
                 while !packed.is_empty() {
-                    nodes.push(NodeId(wire::take_number(&mut packed)?));
+                    nodes.push(NodeId(wire::take_varint(&mut packed)?));
                 }
             }
-            wire::Value::Number(_) | wire::Value::Fixed => nodes.push(NodeId(value.number()?)),
+            wire::WalFieldValue::Number(_) | wire::WalFieldValue::Fixed => {
+                nodes.push(NodeId(value.number()?))
+            }
         }
     }
     conf.voters.sort_unstable();

@@ -10,14 +10,14 @@ use quoin_raft::{Entry, EntryKind, Index, Term};
 use quoin_vfs::{FileSystem, OpenMode};
 
 use crate::entry::decode_entry;
-use crate::reader::{Reader, Step};
-use crate::record::{self, Kind, Record};
+use crate::reader::{ReadStep, WalSegmentReader};
+use crate::record::{self, WalRecord, WalRecordKind};
 use crate::segment::{self, SegmentName};
 use crate::{WalError, WalMetadata};
 
 /// A summary of the readable records of a corrupt log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Remains {
+pub struct CorruptLogSummary {
     /// The member and cluster that own the log, if any metadata record is intact.
     pub metadata: Option<WalMetadata>,
     /// Whether the segments belong to different members.
@@ -35,8 +35,8 @@ pub struct Remains {
 /// Summarizes a corrupt log by reading each segment up to its first invalid record. Ignores I/O
 /// errors.
 #[must_use]
-pub fn remains(fs: &dyn FileSystem, dir: &Path) -> Remains {
-    let mut found = Remains::default();
+pub fn remains(fs: &dyn FileSystem, dir: &Path) -> CorruptLogSummary {
+    let mut found = CorruptLogSummary::default();
     for name in segment::list(fs, dir).unwrap_or_default() {
         // Ignore errors: the records read before them are already in `found`.
         read(fs, dir, name, &mut found, |_| false).ok();
@@ -48,7 +48,7 @@ pub fn remains(fs: &dyn FileSystem, dir: &Path) -> Remains {
 #[must_use]
 pub fn metadata(fs: &dyn FileSystem, dir: &Path) -> Option<WalMetadata> {
     segment::list(fs, dir).ok()?.into_iter().find_map(|name| {
-        let mut found = Remains::default();
+        let mut found = CorruptLogSummary::default();
         read(fs, dir, name, &mut found, |found| found.metadata.is_some()).ok();
         found.metadata
     })
@@ -58,36 +58,36 @@ fn read(
     fs: &dyn FileSystem,
     dir: &Path,
     name: SegmentName,
-    found: &mut Remains,
-    is_enough: fn(&Remains) -> bool,
+    found: &mut CorruptLogSummary,
+    is_enough: fn(&CorruptLogSummary) -> bool,
 ) -> Result<(), WalError> {
     let path = name.path(dir);
     let io = |source| WalError::Io { action: "open", path: path.clone(), source };
     let file = fs.open(&path, OpenMode::Read).map_err(io)?;
     // Do not chain the checksum from earlier segments, which may be corrupt.
-    let mut reader = Reader::new(&*file, &path, None)?;
+    let mut reader = WalSegmentReader::new(&*file, &path, None)?;
     while !is_enough(found)
-        && let Step::Record(record) = reader.next()?
+        && let ReadStep::Record(record) = reader.next()?
     {
         found.add(&record);
     }
     Ok(())
 }
 
-impl Remains {
-    fn add(&mut self, record: &Record<'_>) {
+impl CorruptLogSummary {
+    fn add(&mut self, record: &WalRecord<'_>) {
         match record.kind {
-            Kind::Metadata => {
+            WalRecordKind::Metadata => {
                 let metadata = record::decode_metadata(record.payload).ok();
                 self.metadata = self.metadata.or(metadata);
                 self.is_mixed |= metadata.is_some() && metadata != self.metadata;
             }
-            Kind::State => {
+            WalRecordKind::State => {
                 let state = record::decode_state(record.payload).unwrap_or_default();
                 self.term = self.term.max(state.term);
                 self.commit = self.commit.max(state.commit);
             }
-            Kind::Entry => {
+            WalRecordKind::Entry => {
                 let Ok(entry) = decode_entry(&Bytes::copy_from_slice(record.payload)) else {
                     return;
                 };
@@ -97,11 +97,11 @@ impl Remains {
                     self.conf_changes.push(entry);
                 }
             }
-            Kind::Snapshot => {
+            WalRecordKind::Snapshot => {
                 let snapshot = record::decode_snapshot(record.payload).unwrap_or_default();
                 self.last = self.last.max(snapshot.index);
             }
-            Kind::Checksum => {}
+            WalRecordKind::Checksum => {}
         }
     }
 }

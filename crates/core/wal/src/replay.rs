@@ -15,7 +15,7 @@ use quoin_raft::{Entry, HardState, Index, SnapshotMeta, Term};
 
 use crate::entry::decode_entry;
 use crate::error::WalError;
-use crate::record::{self, Kind, Record};
+use crate::record::{self, WalRecord, WalRecordKind};
 use crate::{Replay, WalMetadata};
 
 /// Accumulates the hard state, entries and snapshots while a log is scanned.
@@ -36,12 +36,12 @@ pub(crate) struct Replayer<'a> {
 
 /// The file and offset of a record, for error messages.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place<'a> {
+pub(crate) struct RecordLocation<'a> {
     pub(crate) path: &'a Path,
     pub(crate) offset: u64,
 }
 
-impl Place<'_> {
+impl RecordLocation<'_> {
     pub(crate) fn corrupt(self, reason: &'static str) -> WalError {
         WalError::Corrupt { path: self.path.to_owned(), offset: self.offset, reason }
     }
@@ -63,35 +63,39 @@ impl<'a> Replayer<'a> {
         }
     }
 
-    pub(crate) fn record(&mut self, record: &Record<'_>, place: Place<'_>) -> Result<(), WalError> {
+    pub(crate) fn record(
+        &mut self,
+        record: &WalRecord<'_>,
+        location: RecordLocation<'_>,
+    ) -> Result<(), WalError> {
         match record.kind {
-            Kind::Checksum => {}
-            Kind::Metadata => {
+            WalRecordKind::Checksum => {}
+            WalRecordKind::Metadata => {
                 // A segment copied from another member would pass every other check.
                 let metadata = self.metadata.get_or_insert_with(|| record.payload.to_owned());
                 if metadata != record.payload {
-                    return Err(place.corrupt("the segments belong to different members"));
+                    return Err(location.corrupt("the segments belong to different members"));
                 }
             }
-            Kind::State => {
+            WalRecordKind::State => {
                 let state = record::decode_state(record.payload);
-                self.hard_state = state.map_err(|error| place.corrupt(error.0))?;
+                self.hard_state = state.map_err(|error| location.corrupt(error.0))?;
             }
-            Kind::Snapshot => {
+            WalRecordKind::Snapshot => {
                 let snapshot = record::decode_snapshot(record.payload);
-                self.snapshot(snapshot.map_err(|error| place.corrupt(error.0))?)?;
+                self.snapshot(snapshot.map_err(|error| location.corrupt(error.0))?)?;
             }
-            Kind::Entry => {
+            WalRecordKind::Entry => {
                 let entry = decode_entry(&Bytes::copy_from_slice(record.payload));
-                self.entry(entry.map_err(|error| place.corrupt(error.0))?, place)?;
+                self.entry(entry.map_err(|error| location.corrupt(error.0))?, location)?;
             }
         }
         Ok(())
     }
 
-    fn entry(&mut self, mut entry: Entry, place: Place<'_>) -> Result<(), WalError> {
+    fn entry(&mut self, mut entry: Entry, location: RecordLocation<'_>) -> Result<(), WalError> {
         if entry.index == Index::ZERO || entry.term == Term::ZERO {
-            return Err(place.corrupt("an entry has no index or no term"));
+            return Err(location.corrupt("an entry has no index or no term"));
         }
         // This entry overwrites the log at or before the start, so discard all collected entries.
         if entry.index <= self.from.index {
@@ -108,8 +112,8 @@ impl<'a> Replayer<'a> {
                 return Ok(());
             }
             return Err(WalError::EntryGap {
-                path: place.path.to_owned(),
-                offset: place.offset,
+                path: location.path.to_owned(),
+                offset: location.offset,
                 expected: last.next(),
                 found: entry.index,
             });

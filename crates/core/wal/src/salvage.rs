@@ -16,7 +16,7 @@ use quoin_vfs::{FileSystem, OpenMode};
 use crate::entry::decode_entry;
 use crate::error::{IoContext, WalError};
 use crate::frame::{FrameSize, WORD};
-use crate::record::{self, Kind, Record};
+use crate::record::{self, WalRecord, WalRecordKind};
 use crate::{segment, wire};
 
 /// The granularity of disk read errors.
@@ -99,9 +99,9 @@ impl SalvagedLog {
         }
     }
 
-    fn add(&mut self, record: &Record<'_>) {
+    fn add(&mut self, record: &WalRecord<'_>) {
         match record.kind {
-            Kind::Entry => {
+            WalRecordKind::Entry => {
                 // The kind is not checksummed, so this could be a hard state with a corrupt kind.
                 // That would decode as an empty entry at or below the commit index, and must not
                 // overwrite a real entry.
@@ -111,11 +111,11 @@ impl SalvagedLog {
                     self.entries.insert(entry.index, entry);
                 }
             }
-            Kind::State => {
+            WalRecordKind::State => {
                 let state = record::decode_state(record.payload).unwrap_or_default();
                 self.commit = self.commit.max(state.commit);
             }
-            Kind::Snapshot => {
+            WalRecordKind::Snapshot => {
                 let Ok(snapshot) = record::decode_snapshot(record.payload) else { return };
                 // A leader's snapshot replaces a log that has a conflicting entry at its index.
                 if self.entries.get(&snapshot.index).is_some_and(|it| it.term != snapshot.term) {
@@ -123,22 +123,23 @@ impl SalvagedLog {
                 }
                 self.snapshots.push(snapshot);
             }
-            Kind::Metadata | Kind::Checksum => {}
+            WalRecordKind::Metadata | WalRecordKind::Checksum => {}
         }
     }
 }
 
-fn entry_of(record: &Record<'_>) -> Option<Entry> {
-    let payload = (record.kind == Kind::Entry).then(|| Bytes::copy_from_slice(record.payload))?;
+fn entry_of(record: &WalRecord<'_>) -> Option<Entry> {
+    let payload =
+        (record.kind == WalRecordKind::Entry).then(|| Bytes::copy_from_slice(record.payload))?;
     decode_entry(&payload).ok()
 }
 
 /// Parses the frame at the start of `bytes`, without verifying its checksum. Returns the record and
 /// the frame length.
-fn frame(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
+fn frame(bytes: &[u8]) -> Option<(WalRecord<'_>, usize)> {
     let (word, body) = bytes.split_first_chunk()?;
     let size = FrameSize::from_word(u64::from_le_bytes(*word))?;
-    let record = Record::parse(body.get(..usize::try_from(size.record).ok()?)?).ok()?;
+    let record = WalRecord::parse(body.get(..usize::try_from(size.record).ok()?)?).ok()?;
     Some((record, WORD + size.body() as usize))
 }
 
@@ -156,5 +157,5 @@ fn checksums_after(frame: &[u8], before: Option<u32>) -> Vec<u32> {
 
 /// Reads the checksum field of a malformed frame from its fixed offset.
 fn stored_checksum(frame: &[u8]) -> Option<u32> {
-    wire::take_number(&mut frame.get(CHECKSUM_AT..)?).ok()?.try_into().ok()
+    wire::take_varint(&mut frame.get(CHECKSUM_AT..)?).ok()?.try_into().ok()
 }

@@ -20,9 +20,9 @@ use quoin_vfs::{File, FileSystem, OpenMode};
 
 use crate::error::{IoContext, WalError};
 use crate::mark::SyncedMark;
-use crate::reader::{self, Reader, Step, Stop};
-use crate::record::{Kind, Record};
-use crate::replay::Place;
+use crate::reader::{self, ReadStep, Stop, WalSegmentReader};
+use crate::record::{WalRecord, WalRecordKind};
+use crate::replay::RecordLocation;
 use crate::segment::SegmentName;
 
 const SHORTER_THAN_MARK: &str = "a synced record is missing";
@@ -38,7 +38,7 @@ impl WalError {
 
 /// The last segment of a scanned log, and the position at which appending resumes.
 #[derive(Debug)]
-pub(crate) struct End {
+pub(crate) struct LogEnd {
     /// Name of the last segment.
     pub(crate) name: SegmentName,
     pub(crate) path: PathBuf,
@@ -58,7 +58,7 @@ pub(crate) struct End {
 /// Read the mark before the segments, so that it cannot be ahead of them if another process is
 /// writing the log.
 #[derive(Debug)]
-pub(crate) struct Scan<'a> {
+pub(crate) struct LogScan<'a> {
     pub(crate) fs: &'a dyn FileSystem,
     pub(crate) dir: &'a Path,
     pub(crate) segments: &'a [SegmentName],
@@ -67,11 +67,11 @@ pub(crate) struct Scan<'a> {
     pub(crate) mode: OpenMode,
 }
 
-type Visit<'a> = dyn FnMut(&Record<'_>, Place<'_>) -> Result<(), WalError> + 'a;
+type Visit<'a> = dyn FnMut(&WalRecord<'_>, RecordLocation<'_>) -> Result<(), WalError> + 'a;
 
-impl Scan<'_> {
+impl LogScan<'_> {
     /// Passes every intact record to `visit`, and returns the end of the log.
-    pub(crate) fn run(&self, visit: &mut Visit<'_>) -> Result<End, WalError> {
+    pub(crate) fn run(&self, visit: &mut Visit<'_>) -> Result<LogEnd, WalError> {
         self.check_sequence()?;
         let (last, earlier) = self.segments.split_last().expect("there is a segment to read");
         // The running checksum is 0 at the start of segment 0, and unknown for later segments.
@@ -80,21 +80,21 @@ impl Scan<'_> {
             let path = name.path(self.dir);
             let file = self.fs.open(&path, OpenMode::Read).context("open", &path)?;
             let read = read_segment(&*file, &path, checksum, visit)?;
-            if let Some(reason) = read.damage_before_end()? {
-                return Err(read.place().corrupt(reason));
+            if let Some(reason) = read.corruption_in_sealed_segment()? {
+                return Err(read.location().corrupt(reason));
             }
             checksum = read.reader.checksum();
         }
         let path = last.path(self.dir);
         let file = self.fs.open(&path, self.mode).context("open", &path)?;
         let read = read_segment(&*file, &path, checksum, visit)?;
-        if let Some(reason) = self.damage_at_end(&read) {
-            return Err(read.place().corrupt(reason));
+        if let Some(reason) = self.corruption_in_last_segment(&read) {
+            return Err(read.location().corrupt(reason));
         }
         let (offset, len) = (read.reader.offset(), read.reader.len());
-        let leftover = reader::end_of_bytes(&*file, &path, offset, len)?;
+        let leftover = reader::end_of_nonzero_bytes(&*file, &path, offset, len)?;
         let checksum = read.reader.checksum().expect("a segment header contains a checksum");
-        Ok(End { name: *last, len, offset, leftover, checksum, path, file })
+        Ok(LogEnd { name: *last, len, offset, leftover, checksum, path, file })
     }
 
     fn check_sequence(&self) -> Result<(), WalError> {
@@ -114,11 +114,11 @@ impl Scan<'_> {
         }
     }
 
-    fn damage_at_end(&self, read: &SegmentRead<'_>) -> Option<&'static str> {
-        if !read.has_head {
+    fn corruption_in_last_segment(&self, read: &SegmentRead<'_>) -> Option<&'static str> {
+        if !read.has_header {
             return Some("the segment header is incomplete");
         }
-        if let Stop::Damaged(reason) = read.stop {
+        if let Stop::Corrupt(reason) = read.stop {
             return Some(reason);
         }
         let last = self.segments.last()?;
@@ -131,12 +131,12 @@ impl Scan<'_> {
 
 /// The state after reading a segment up to its last intact record.
 struct SegmentRead<'a> {
-    reader: Reader<'a>,
+    reader: WalSegmentReader<'a>,
     file: &'a dyn File,
     path: &'a Path,
     stop: Stop,
     /// Whether the segment had its header: the checksum and metadata records.
-    has_head: bool,
+    has_header: bool,
 }
 
 fn read_segment<'a>(
@@ -145,39 +145,41 @@ fn read_segment<'a>(
     checksum: Option<u32>,
     visit: &mut Visit<'_>,
 ) -> Result<SegmentRead<'a>, WalError> {
-    let mut reader = Reader::new(file, path, checksum)?;
-    let mut has_head = false;
+    let mut reader = WalSegmentReader::new(file, path, checksum)?;
+    let mut has_header = false;
     loop {
-        let place = Place { path, offset: reader.offset() };
+        let location = RecordLocation { path, offset: reader.offset() };
         match reader.next()? {
-            Step::Record(record) => {
+            ReadStep::Record(record) => {
                 // The scan could continue from the previous segment's checksum, but this segment
                 // would become unreadable once the earlier ones are released.
-                if place.offset == 0 && record.kind != Kind::Checksum {
-                    return Err(place.corrupt("the segment does not begin with a checksum"));
+                if location.offset == 0 && record.kind != WalRecordKind::Checksum {
+                    return Err(location.corrupt("the segment does not begin with a checksum"));
                 }
-                has_head |= record.kind == Kind::Metadata;
-                visit(&record, place)?;
+                has_header |= record.kind == WalRecordKind::Metadata;
+                visit(&record, location)?;
             }
-            Step::Stop(stop) => return Ok(SegmentRead { reader, file, path, stop, has_head }),
+            ReadStep::Stop(stop) => {
+                return Ok(SegmentRead { reader, file, path, stop, has_header });
+            }
         }
     }
 }
 
 impl SegmentRead<'_> {
-    fn place(&self) -> Place<'_> {
-        Place { path: self.path, offset: self.reader.offset() }
+    fn location(&self) -> RecordLocation<'_> {
+        RecordLocation { path: self.path, offset: self.reader.offset() }
     }
 
     /// Checks a segment that is not the last, and so must be complete. Returns the reason if it is
     /// corrupt.
-    fn damage_before_end(&self) -> Result<Option<&'static str>, WalError> {
+    fn corruption_in_sealed_segment(&self) -> Result<Option<&'static str>, WalError> {
         let (offset, len) = (self.reader.offset(), self.reader.len());
         Ok(match self.stop {
-            Stop::Damaged(reason) => Some(reason),
+            Stop::Corrupt(reason) => Some(reason),
             Stop::Torn => Some("a record is incomplete, and another segment follows"),
-            Stop::End if !self.has_head => Some("the segment header is incomplete"),
-            Stop::End => reader::end_of_bytes(self.file, self.path, offset, len)?
+            Stop::End if !self.has_header => Some("the segment header is incomplete"),
+            Stop::End => reader::end_of_nonzero_bytes(self.file, self.path, offset, len)?
                 .map(|_| "a record is missing, and others follow"),
         })
     }

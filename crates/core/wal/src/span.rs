@@ -9,7 +9,7 @@ use crate::tailer::Tailer;
 
 /// A request for a contiguous range of committed entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct EntrySpan {
     /// Index of the first entry. Must not be 0.
     pub first: Index,
     /// Index and term of the last entry.
@@ -18,17 +18,17 @@ pub struct Span {
     pub max_bytes: usize,
 }
 
-impl Span {
+impl EntrySpan {
     /// Reads the entries from the log in `dir`. Returns `None` if they exceed `max_bytes` or any of
     /// them is unavailable, since a checkpoint may release a segment at any time.
     pub fn read(self, fs: &dyn FileSystem, dir: &Path) -> Option<Vec<Entry>> {
         let mut tailer = Tailer::open(fs, dir, self.first.prev()).ok()?;
-        let (mut entries, mut room) = (Vec::new(), self.max_bytes);
+        let (mut entries, mut budget) = (Vec::new(), self.max_bytes);
         for _ in self.first.0..=self.last.index.0 {
             // Trust only the log's own commit index: `--force-new-cluster` writes different entries
             // with the same indexes and terms as those that it drops.
             let tailed = tailer.next(fs, EntryId::default()).ok()??;
-            room = room.checked_sub(tailed.bytes())?;
+            budget = budget.checked_sub(tailed.bytes())?;
             entries.push(tailed.entry);
         }
         (entries.last()?.id() == self.last).then_some(entries)

@@ -21,7 +21,7 @@ const SYNC_BYTES: u64 = 1024 * 1024;
 /// Ties a preallocation job and its result to their log. It holds the directory lock, so that the
 /// log cannot be reopened while the job may still write there.
 #[derive(Debug)]
-pub(crate) struct Token {
+pub(crate) struct SpareToken {
     pub(crate) _lock: Arc<dyn Lock>,
 }
 
@@ -31,7 +31,7 @@ pub struct SpareJob {
     pub(crate) fs: Arc<dyn FileSystem>,
     pub(crate) dir: PathBuf,
     pub(crate) bytes: u64,
-    pub(crate) token: Arc<Token>,
+    pub(crate) token: Arc<SpareToken>,
 }
 
 /// A preallocated segment, to be passed to [`Wal::install_spare`](crate::Wal::install_spare).
@@ -40,7 +40,7 @@ pub struct Spare {
     pub(crate) path: PathBuf,
     pub(crate) file: Box<dyn File>,
     pub(crate) len: u64,
-    pub(crate) token: Arc<Token>,
+    pub(crate) token: Arc<SpareToken>,
 }
 
 impl SpareJob {

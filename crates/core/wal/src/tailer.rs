@@ -17,8 +17,8 @@ use quoin_vfs::{FileSystem, OpenMode};
 use crate::WalMetadata;
 use crate::entry::decode_entry;
 use crate::error::{IoContext, WalError};
-use crate::reader::{Reader, Step, Stop};
-use crate::record::{self, Kind, Record};
+use crate::reader::{ReadStep, Stop, WalSegmentReader};
+use crate::record::{self, WalRecord, WalRecordKind};
 use crate::segment::{self, SegmentName};
 use crate::wire::DecodeError;
 
@@ -33,9 +33,9 @@ pub struct Tailer {
     dir: PathBuf,
     segment: SegmentName,
     /// The position of the next record.
-    next: Position,
+    next: TailerPosition,
     /// The position of the previous record, if it is in the current segment.
-    previous: Option<Position>,
+    previous: Option<TailerPosition>,
     metadata: Option<WalMetadata>,
     /// The index after which the tailer started reading.
     start: Index,
@@ -74,7 +74,7 @@ pub enum TailError {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Position {
+struct TailerPosition {
     offset: u64,
     /// The running checksum of all records before `offset`.
     checksum: Option<u32>,
@@ -94,7 +94,7 @@ impl Tailer {
         let mut tailer = Self {
             dir: dir.to_owned(),
             segment: segments[position],
-            next: Position::default(),
+            next: TailerPosition::default(),
             previous: None,
             metadata: None,
             start: after,
@@ -153,10 +153,12 @@ impl Tailer {
         let Some(previous) = self.previous else { return Ok(()) };
         let path = self.segment.path(&self.dir);
         let file = fs.open(&path, OpenMode::Read).context("open", &path)?;
-        let reader = Reader::new(&*file, &path, previous.checksum)?;
+        let reader = WalSegmentReader::new(&*file, &path, previous.checksum)?;
         match reader.starting_at(previous.offset).next()? {
-            Step::Record(record) if Some(record.checksum) == self.next.checksum => Ok(()),
-            Step::Record(_) | Step::Stop(_) => Err(self.lost("it was replaced by another log")),
+            ReadStep::Record(record) if Some(record.checksum) == self.next.checksum => Ok(()),
+            ReadStep::Record(_) | ReadStep::Stop(_) => {
+                Err(self.lost("it was replaced by another log"))
+            }
         }
     }
 
@@ -167,38 +169,41 @@ impl Tailer {
         let successor = segment::list(fs, &self.dir)?.into_iter().find(|it| *it > self.segment);
         let path = self.segment.path(&self.dir);
         let file = fs.open(&path, OpenMode::Read).context("open", &path)?;
-        let began = self.next.offset;
-        let mut reader = Reader::new(&*file, &path, self.next.checksum)?.starting_at(began);
-        while self.next.offset - began < READ_AHEAD_BYTES {
+        let start_offset = self.next.offset;
+        let mut reader =
+            WalSegmentReader::new(&*file, &path, self.next.checksum)?.starting_at(start_offset);
+        while self.next.offset - start_offset < READ_AHEAD_BYTES {
             let taken = match (reader.next()?, successor) {
-                (Step::Record(record), _) => self.take(&record),
+                (ReadStep::Record(record), _) => self.process_record(&record),
                 // In the last segment, a record that is being written can look torn or corrupt.
-                (Step::Stop(_), None) => break,
-                (Step::Stop(Stop::End), Some(successor)) => {
+                (ReadStep::Stop(_), None) => break,
+                (ReadStep::Stop(Stop::End), Some(successor)) => {
                     // Keep the running checksum, so that a missing segment is detected.
                     (self.segment, self.previous, self.next.offset) = (successor, None, 0);
                     return Ok(true);
                 }
-                (Step::Stop(_), Some(_)) => Err(DecodeError("a record is corrupt")),
+                (ReadStep::Stop(_), Some(_)) => Err(DecodeError("a record is corrupt")),
             };
             match taken {
                 Ok(()) => {}
                 // Return the preceding entries first. The next call reports this error.
-                Err(_) if self.next.offset > began => break,
+                Err(_) if self.next.offset > start_offset => break,
                 Err(DecodeError(reason)) => return Err(self.lost(reason)),
             }
             self.previous = Some(self.next);
-            self.next = Position { offset: reader.offset(), checksum: reader.checksum() };
+            self.next = TailerPosition { offset: reader.offset(), checksum: reader.checksum() };
         }
-        Ok(self.next.offset > began)
+        Ok(self.next.offset > start_offset)
     }
 
     /// Processes one record. Leaves the state unchanged on error.
-    fn take(&mut self, record: &Record<'_>) -> Result<(), DecodeError> {
+    fn process_record(&mut self, record: &WalRecord<'_>) -> Result<(), DecodeError> {
         match record.kind {
-            Kind::Checksum => {}
-            Kind::Metadata => self.metadata = Some(record::decode_metadata(record.payload)?),
-            Kind::State => {
+            WalRecordKind::Checksum => {}
+            WalRecordKind::Metadata => {
+                self.metadata = Some(record::decode_metadata(record.payload)?)
+            }
+            WalRecordKind::State => {
                 // A commit index beyond the last entry belongs to a snapshot that replaces the
                 // entries.
                 let commit = record::decode_state(record.payload)?.commit;
@@ -206,13 +211,13 @@ impl Tailer {
                     self.commit = self.commit.max(commit);
                 }
             }
-            Kind::Snapshot => {
+            WalRecordKind::Snapshot => {
                 let snapshot = record::decode_snapshot(record.payload)?;
                 if snapshot.index > self.returned && !self.is_pending(snapshot.id()) {
                     return Err(DecodeError("a snapshot from the leader replaced the entries"));
                 }
             }
-            Kind::Entry => {
+            WalRecordKind::Entry => {
                 let entry = decode_entry(&Bytes::copy_from_slice(record.payload))?;
                 self.append(TailedEntry { entry, checksum: record.checksum })?;
             }

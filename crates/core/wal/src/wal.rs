@@ -11,9 +11,9 @@ use crate::WalOptions;
 use crate::error::{IoContext, WalError};
 use crate::frame::MAX_RECORD;
 use crate::mark::{MarkFile, SyncedMark};
-use crate::record::Encoder;
+use crate::record::WalRecordEncoder;
 use crate::segment::{self, Growth, SegmentName, Tail};
-use crate::spare::{Spare, SpareJob, Token};
+use crate::spare::{Spare, SpareJob, SpareToken};
 
 /// A member's write-ahead log, open for appending.
 ///
@@ -37,7 +37,7 @@ pub struct Wal {
     /// Minimum number of segments to retain, even if recovery does not need them.
     pub(crate) segments_min: usize,
     pub(crate) tail: Tail,
-    pub(crate) encoder: Encoder,
+    pub(crate) encoder: WalRecordEncoder,
     pub(crate) mark: Option<MarkFile>,
     pub(crate) hard_state: HardState,
     /// Index of the last entry, or of the snapshot that the log continues from.
@@ -55,9 +55,9 @@ pub struct Wal {
 pub(crate) struct SpareState {
     ready: Option<Spare>,
     /// Has a strong reference while a job or its result exists.
-    job: Weak<Token>,
+    job: Weak<SpareToken>,
     /// The tail offset at which the last job for the next segment was issued.
-    asked_at: Option<u64>,
+    requested_at: Option<u64>,
 }
 
 /// Handles of segments that are unlinked but still open.
@@ -65,9 +65,9 @@ pub(crate) struct SpareState {
 /// Closing one frees its blocks and cached pages, which takes about 40 ms. Latency-sensitive
 /// callers should drop this value on another thread.
 #[derive(Debug, Default)]
-pub struct Released(Vec<Box<dyn File>>);
+pub struct ReleasedSegments(Vec<Box<dyn File>>);
 
-impl Released {
+impl ReleasedSegments {
     /// Returns true if there is nothing to free.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -157,7 +157,7 @@ impl Wal {
     /// Fails if this or an earlier write fails.
     pub fn flush(&mut self) -> Result<(), WalError> {
         self.check_usable()?;
-        self.attempt(Self::write_buffer)
+        self.poison_on_error(Self::write_buffer)
     }
 
     /// Makes all appended records durable, then rotates to a new segment if the current one is
@@ -168,7 +168,7 @@ impl Wal {
     /// durable in that case.
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.check_usable()?;
-        self.attempt(|wal| {
+        self.poison_on_error(|wal| {
             wal.write_buffer()?;
             // Skip redundant syncs: they flush the disk cache even if the file is clean.
             if wal.unsynced {
@@ -191,9 +191,9 @@ impl Wal {
     ///
     /// # Errors
     /// Fails if a file cannot be removed, or if an earlier write or sync failed.
-    pub fn release_to(&mut self, index: Index) -> Result<Released, WalError> {
+    pub fn release_to(&mut self, index: Index) -> Result<ReleasedSegments, WalError> {
         self.check_usable()?;
-        let mut released = Released::default();
+        let mut released = ReleasedSegments::default();
         let needed = segment::position_of(&self.segments, index).unwrap_or(0);
         let needed = needed.min(self.segments.len().saturating_sub(self.segments_min));
         if needed == 0 {
@@ -215,7 +215,7 @@ impl Wal {
             self.previous_lock = None;
         }
         // A failed directory sync leaves the on-disk entries unknown, so it fails the log.
-        self.attempt(|wal| wal.fs.sync_dir(&wal.dir).context("sync", &wal.dir))?;
+        self.poison_on_error(|wal| wal.fs.sync_dir(&wal.dir).context("sync", &wal.dir))?;
         Ok(released)
     }
 
@@ -226,13 +226,13 @@ impl Wal {
         let pause = self.growth.segment_bytes / SPARE_RETRIES;
         // Back off after a failed job. On a full disk it would otherwise restart on every turn and
         // fill the disk each time.
-        let too_soon = self.spare.asked_at.is_some_and(|at| end < at.saturating_add(pause));
+        let too_soon = self.spare.requested_at.is_some_and(|at| end < at.saturating_add(pause));
         if self.failed || self.spare.job.strong_count() > 0 || too_soon {
             return None;
         }
-        let token = Arc::new(Token { _lock: Arc::clone(&self.lock) });
+        let token = Arc::new(SpareToken { _lock: Arc::clone(&self.lock) });
         self.spare.job = Arc::downgrade(&token);
-        self.spare.asked_at = Some(end);
+        self.spare.requested_at = Some(end);
         let (fs, dir) = (Arc::clone(&self.fs), self.dir.clone());
         Some(SpareJob { fs, dir, bytes: self.growth.segment_bytes, token })
     }
@@ -242,8 +242,8 @@ impl Wal {
     /// # Panics
     /// Panics if `spare` came from another log's job.
     pub fn install_spare(&mut self, spare: Spare) {
-        let ours = self.spare.job.ptr_eq(&Arc::downgrade(&spare.token));
-        assert!(ours, "the spare segment belongs to another log");
+        let is_own_job = self.spare.job.ptr_eq(&Arc::downgrade(&spare.token));
+        assert!(is_own_job, "the spare segment belongs to another log");
         self.spare.ready = Some(spare);
     }
 
@@ -271,7 +271,7 @@ impl Wal {
 
     /// Runs an I/O operation and permanently fails the log if it fails. The on-disk state is then
     /// unknown, and a retry could report success without writing the lost bytes.
-    fn attempt(
+    fn poison_on_error(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), WalError>,
     ) -> Result<(), WalError> {
@@ -285,7 +285,7 @@ impl Wal {
         if self.encoder.buffer.len() < BUFFER_BYTES {
             return Ok(());
         }
-        self.attempt(Self::write_buffer)
+        self.poison_on_error(Self::write_buffer)
     }
 
     fn write_buffer(&mut self) -> Result<(), WalError> {
@@ -360,7 +360,7 @@ impl Wal {
     /// Returns the preallocated segment, or else a new empty file that grows on demand.
     fn next_tail(&mut self) -> Result<Tail, WalError> {
         // Reset the backoff for the following segment's job.
-        self.spare.asked_at = None;
+        self.spare.requested_at = None;
         if let Some(Spare { path, file, len, token: _ }) = self.spare.ready.take() {
             return Ok(Tail { path, file, end: 0, zeroed: len });
         }

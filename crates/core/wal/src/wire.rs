@@ -10,14 +10,14 @@ pub struct DecodeError(pub(crate) &'static str);
 
 /// A decoded protobuf field value.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Value<'a> {
+pub(crate) enum WalFieldValue<'a> {
     Number(u64),
     /// A 32-bit or 64-bit fixed-width value. No known message has one, but newer versions may.
     Fixed,
     Bytes(&'a [u8]),
 }
 
-impl<'a> Value<'a> {
+impl<'a> WalFieldValue<'a> {
     pub(crate) fn number(self) -> Result<u64, DecodeError> {
         match self {
             Self::Number(number) => Ok(number),
@@ -44,19 +44,19 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns the next field's number and value.
-    pub(crate) fn next(&mut self) -> Result<Option<(u64, Value<'a>)>, DecodeError> {
+    pub(crate) fn next(&mut self) -> Result<Option<(u64, WalFieldValue<'a>)>, DecodeError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let tag = take_number(&mut self.rest)?;
+        let tag = take_varint(&mut self.rest)?;
         let value = match tag & 7 {
-            0 => Value::Number(take_number(&mut self.rest)?),
-            1 => self.take(8).map(|_| Value::Fixed)?,
+            0 => WalFieldValue::Number(take_varint(&mut self.rest)?),
+            1 => self.take(8).map(|_| WalFieldValue::Fixed)?,
             2 => {
-                let len = take_number(&mut self.rest)?;
-                Value::Bytes(self.take(len)?)
+                let len = take_varint(&mut self.rest)?;
+                WalFieldValue::Bytes(self.take(len)?)
             }
-            5 => self.take(4).map(|_| Value::Fixed)?,
+            5 => self.take(4).map(|_| WalFieldValue::Fixed)?,
             // Wire types 3 and 4 are groups, which etcd does not use.
             _ => return Err(DecodeError("a field has an unknown type")),
         };
@@ -68,26 +68,26 @@ impl<'a> Fields<'a> {
 
     fn take(&mut self, len: u64) -> Result<&'a [u8], DecodeError> {
         let len = usize::try_from(len).ok().filter(|len| *len <= self.rest.len());
-        let (taken, rest) = self.rest.split_at(len.ok_or(CUT)?);
+        let (taken, rest) = self.rest.split_at(len.ok_or(TRUNCATED)?);
         self.rest = rest;
         Ok(taken)
     }
 }
 
-const CUT: DecodeError = DecodeError("the message ends within a field");
+const TRUNCATED: DecodeError = DecodeError("the message ends within a field");
 
 /// Decodes a varint from the front of `bytes` and advances the slice.
-pub(crate) fn take_number(bytes: &mut &[u8]) -> Result<u64, DecodeError> {
-    let number = varint::read(|| bytes.split_off_first().copied().ok_or(CUT))?;
+pub(crate) fn take_varint(bytes: &mut &[u8]) -> Result<u64, DecodeError> {
+    let number = varint::read(|| bytes.split_off_first().copied().ok_or(TRUNCATED))?;
     number.ok_or(DecodeError("a number has more than 64 bits"))
 }
 
-pub(crate) fn put_number(buffer: &mut Vec<u8>, number: u64) {
+pub(crate) fn put_varint(buffer: &mut Vec<u8>, number: u64) {
     varint::write(number, |byte| buffer.push(byte));
 }
 
 /// Returns how many bytes [`put_number`] writes.
-pub(crate) fn number_len(number: u64) -> usize {
+pub(crate) fn varint_len(number: u64) -> usize {
     // `| 1` makes zero take one byte.
     let bits = 64 - (number | 1).leading_zeros() as usize;
     bits.div_ceil(7)
@@ -96,13 +96,13 @@ pub(crate) fn number_len(number: u64) -> usize {
 /// Writes a varint field with its tag.
 pub(crate) fn put_field(buffer: &mut Vec<u8>, field: u8, number: u64) {
     buffer.push(field << 3);
-    put_number(buffer, number);
+    put_varint(buffer, number);
 }
 
 /// Writes the tag and length of a bytes field. The caller must append the `len` bytes.
 pub(crate) fn put_bytes_head(buffer: &mut Vec<u8>, field: u8, len: usize) {
     buffer.push(field << 3 | 2);
-    put_number(buffer, len as u64);
+    put_varint(buffer, len as u64);
 }
 
 #[cfg(test)]
@@ -114,12 +114,12 @@ mod tests {
         let edges = (0..64).flat_map(|bit| [(1 << bit) - 1, 1 << bit]).chain([u64::MAX]);
         for number in edges {
             let mut bytes = Vec::new();
-            put_number(&mut bytes, number);
-            assert_eq!(bytes.len(), number_len(number), "{number}");
+            put_varint(&mut bytes, number);
+            assert_eq!(bytes.len(), varint_len(number), "{number}");
             let mut rest = bytes.as_slice();
-            assert_eq!(take_number(&mut rest), Ok(number));
+            assert_eq!(take_varint(&mut rest), Ok(number));
             assert!(rest.is_empty());
-            take_number(&mut &bytes[..bytes.len() - 1]).unwrap_err();
+            take_varint(&mut &bytes[..bytes.len() - 1]).unwrap_err();
         }
     }
 

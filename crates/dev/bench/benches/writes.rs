@@ -53,7 +53,7 @@ fn main() {
     // Cargo passes `--bench` under `cargo bench` but not under `cargo test`.
     let default = if arguments.iter().any(|it| it == "--bench") { COUNT } else { TEST_COUNT };
     let count = arguments.iter().find_map(|it| it.parse().ok()).unwrap_or(default);
-    let kind = if arguments.iter().any(|it| it == "txn") { Kind::Txn } else { Kind::Put };
+    let kind = if arguments.iter().any(|it| it == "txn") { WriteKind::Txn } else { WriteKind::Put };
     let dir = std::env::temp_dir().join(format!("quoin-writes-{}", std::process::id()));
     measure(kind, count, &dir);
     std::fs::remove_dir_all(&dir).expect("the directory can be removed");
@@ -61,13 +61,13 @@ fn main() {
 
 /// The type of write to measure.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum WriteKind {
     Put,
     /// A transaction that compares the key's version and then puts it.
     Txn,
 }
 
-fn measure(kind: Kind, count: u64, dir: &Path) {
+fn measure(kind: WriteKind, count: u64, dir: &Path) {
     let fs: Arc<dyn FileSystem> = Arc::new(OsFs);
     // Use a single segment, zero-filled up front, to keep preallocation out of the measurement.
     let log_bytes = (count + BATCH) * LOG_BYTES;
@@ -75,32 +75,32 @@ fn measure(kind: Kind, count: u64, dir: &Path) {
     let (node, wal) = start(&fs, dir, &options);
     let (to_consensus, inputs) = channel();
     let (to_log, work) = channel();
-    let (to_clients, answers) = channel();
+    let (to_clients, completions) = channel();
     let log = {
         let to_consensus = to_consensus.clone();
         spawn("log", move || write_log(wal, &work, &to_consensus))
     };
-    let clients = spawn("clients", move || propose(kind, count, &to_consensus, &answers));
+    let clients = spawn("clients", move || propose(kind, count, &to_consensus, &completions));
     let dir = DataDir::new(dir).store();
     let mut consensus = Consensus { node, durable: 0, view: None, to_log, to_clients, fs, dir };
     // A member cannot campaign until it has applied the entries that add it to the cluster.
     consensus.turns();
     consensus.node.campaign();
     consensus.turns();
-    let began = cpu_ns();
+    let start_ns = cpu_ns();
     let mut applied = 0;
     while applied < count {
         match inputs.recv().expect("the other threads are running") {
-            Input::Proposals(proposals) => {
+            ConsensusInput::Proposals(proposals) => {
                 proposals
                     .into_iter()
                     .for_each(|(id, data)| consensus.node.propose(id, data, Urgency::Normal, id));
             }
-            Input::Durable(number) => consensus.durable = number,
+            ConsensusInput::Durable(number) => consensus.durable = number,
         }
         applied += consensus.turns();
     }
-    let consensus_ns = cpu_ns() - began;
+    let consensus_ns = cpu_ns() - start_ns;
     drop(consensus);
     clients.join().expect("the client thread does not panic");
     let log_ns = log.join().expect("the log thread does not panic");
@@ -122,16 +122,16 @@ fn spawn<T: Send + 'static>(
 }
 
 /// A message to the consensus thread.
-enum Input {
+enum ConsensusInput {
     Proposals(Vec<(u64, Bytes)>),
     Durable(u64),
 }
 
 /// Identifies waiting clients by request ID.
 #[derive(Debug)]
-struct Ids;
+struct ClientIds;
 
-impl ClientWaiters for Ids {
+impl ClientWaiters for ClientIds {
     type Write = u64;
     type Read = ();
     type Lease = ();
@@ -139,7 +139,7 @@ impl ClientWaiters for Ids {
 }
 
 /// Bootstraps a single-member cluster.
-fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::WalOptions) -> (Node<Ids>, Wal) {
+fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::WalOptions) -> (Node<ClientIds>, Wal) {
     let member = Member { id: 1, name: "one".to_owned(), ..Member::default() };
     let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
     let options = NodeOptions {
@@ -166,10 +166,10 @@ fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::WalOptions) -> (Node<I
 
 /// Runs the client thread, which sends one batch at a time and waits for all of its replies.
 fn propose(
-    kind: Kind,
+    kind: WriteKind,
     count: u64,
-    inputs: &Sender<Input>,
-    answers: &Receiver<Vec<Completion<Ids>>>,
+    inputs: &Sender<ConsensusInput>,
+    completions: &Receiver<Vec<Completion<ClientIds>>>,
 ) {
     let ids = RequestIds::new(NodeId(1), 1);
     let mut sent = 0;
@@ -180,12 +180,12 @@ fn propose(
             (id, request(kind, id, number))
         });
         inputs
-            .send(Input::Proposals(proposals.collect()))
+            .send(ConsensusInput::Proposals(proposals.collect()))
             .expect("the consensus thread is running");
         sent += batch;
         let mut waiting = batch;
         while waiting > 0 {
-            for answer in answers.recv().expect("the consensus thread responds") {
+            for answer in completions.recv().expect("the consensus thread responds") {
                 let Completion::Write(_, applied) = answer else {
                     unreachable!("only writes are proposed")
                 };
@@ -197,15 +197,15 @@ fn propose(
     }
 }
 
-fn request(kind: Kind, id: u64, number: u64) -> Bytes {
+fn request(kind: WriteKind, id: u64, number: u64) -> Bytes {
     // Use a large stride so that consecutive writes do not hit adjacent keys in the tree.
     let key = Bytes::from(format!("bench/{:011}", number * 7919 % KEYS));
     let value = vec![b'v'; VALUE_BYTES].into();
     let put = PutRequest { key: key.clone(), value, ..Default::default() };
     let header = Some(RequestHeader { id, ..Default::default() });
     let request = match kind {
-        Kind::Put => InternalRaftRequest { header, put: Some(put), ..Default::default() },
-        Kind::Txn => {
+        WriteKind::Put => InternalRaftRequest { header, put: Some(put), ..Default::default() },
+        WriteKind::Txn => {
             let holds = Compare {
                 result: CompareResult::Greater.into(),
                 target: CompareTarget::Version.into(),
@@ -223,29 +223,29 @@ fn request(kind: Kind, id: u64, number: u64) -> Bytes {
 
 /// Runs the log thread. Returns its CPU time, excluding the first batch, which zero-fills the
 /// segment.
-fn write_log(mut wal: Wal, work: &Receiver<LogWork>, inputs: &Sender<Input>) -> u64 {
-    let mut began = None;
+fn write_log(mut wal: Wal, work: &Receiver<LogWork>, inputs: &Sender<ConsensusInput>) -> u64 {
+    let mut start_ns = None;
     while let Ok(work) = work.recv() {
         work.append_to(&mut wal).expect("the log can be written");
         wal.flush().expect("the log can be written");
         if let Some(number) = work.ready {
             // The consensus thread may exit before the last commit index is reported as durable.
-            inputs.send(Input::Durable(number)).ok();
+            inputs.send(ConsensusInput::Durable(number)).ok();
         }
         drop(work);
-        began.get_or_insert_with(cpu_ns);
+        start_ns.get_or_insert_with(cpu_ns);
     }
-    cpu_ns() - began.unwrap_or_default()
+    cpu_ns() - start_ns.unwrap_or_default()
 }
 
 /// The state of the consensus thread.
 struct Consensus {
-    node: Node<Ids>,
+    node: Node<ClientIds>,
     durable: u64,
     /// The most recently published view.
     view: Option<View>,
     to_log: Sender<LogWork>,
-    to_clients: Sender<Vec<Completion<Ids>>>,
+    to_clients: Sender<Vec<Completion<ClientIds>>>,
     fs: Arc<dyn FileSystem>,
     dir: PathBuf,
 }
@@ -260,10 +260,10 @@ impl Consensus {
 }
 
 impl Environment for Consensus {
-    type Clients = Ids;
+    type Clients = ClientIds;
     type StopReason = Infallible;
 
-    fn node(&mut self) -> &mut Node<Ids> {
+    fn node(&mut self) -> &mut Node<ClientIds> {
         &mut self.node
     }
 
@@ -312,9 +312,9 @@ impl Environment for Consensus {
         Ok(())
     }
 
-    fn complete(&mut self, answers: Vec<Completion<Ids>>) -> Result<(), Infallible> {
-        if !answers.is_empty() {
-            self.to_clients.send(answers).expect("the client thread is running");
+    fn complete(&mut self, completions: Vec<Completion<ClientIds>>) -> Result<(), Infallible> {
+        if !completions.is_empty() {
+            self.to_clients.send(completions).expect("the client thread is running");
         }
         Ok(())
     }

@@ -16,30 +16,30 @@ use crate::Error;
 use crate::call::call_with;
 
 /// Timeout for `Authenticate`, which is slow because the server hashes the password.
-const LOGIN_LIMIT: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The TLS configuration and auth token that connections use.
 #[derive(Clone, Debug, Default)]
-pub struct Access {
+pub struct ClientSecurity {
     tls: Option<Arc<ClientConfig>>,
     /// The auth token sent with every request, or empty for none.
     pub(crate) token: String,
 }
 
-impl Access {
+impl ClientSecurity {
     /// Enables TLS, trusting the certificates in the PEM file `trusted`.
     pub fn with_tls(mut self, trusted: &Path) -> Result<Self, Error> {
         let file = trusted.display().to_string();
-        let broken = |error: String| Error::Usage(format!("{file}: {error}"));
+        let invalid = |error: String| Error::Usage(format!("{file}: {error}"));
         let mut roots = RootCertStore::empty();
         let certificates = CertificateDer::pem_file_iter(trusted);
-        for certificate in certificates.map_err(|error| broken(error.to_string()))? {
-            let certificate = certificate.map_err(|error| broken(error.to_string()))?;
-            roots.add(certificate).map_err(|error| broken(error.to_string()))?;
+        for certificate in certificates.map_err(|error| invalid(error.to_string()))? {
+            let certificate = certificate.map_err(|error| invalid(error.to_string()))?;
+            roots.add(certificate).map_err(|error| invalid(error.to_string()))?;
         }
         let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
         let builder = builder.with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| broken(error.to_string()))?;
+        let builder = builder.map_err(|error| invalid(error.to_string()))?;
         let mut config = builder.with_root_certificates(roots).with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
         self.tls = Some(Arc::new(config));
@@ -52,7 +52,7 @@ impl Access {
         let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
         let path = "/etcdserverpb.Auth/Authenticate";
         let response: AuthenticateResponse =
-            call_with(&self, endpoint, path, &request, LOGIN_LIMIT)?;
+            call_with(&self, endpoint, path, &request, LOGIN_TIMEOUT)?;
         self.token = response.token;
         Ok(self)
     }
@@ -98,7 +98,7 @@ impl<S: Read + Write> Socket<S> {
     }
 
     /// Returns whether a short read means that the socket is drained, which TLS does not guarantee.
-    pub(crate) fn reads_all(&self) -> bool {
+    pub(crate) fn short_read_means_drained(&self) -> bool {
         matches!(self, Self::Plain(_))
     }
 }

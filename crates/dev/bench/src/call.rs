@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use prost::Message;
 
 use crate::Error;
-use crate::access::Access;
+use crate::access::ClientSecurity;
 use crate::http2::connection::{Answer, Connection, MESSAGE_PREFIX, Outcome};
 
 /// Calls the gRPC method at `path` and returns its response, or fails after `timeout`.
@@ -17,12 +17,12 @@ pub fn call<R: Message + Default>(
     request: &impl Message,
     timeout: Duration,
 ) -> Result<R, Error> {
-    call_with(&Access::default(), endpoint, path, request, timeout)
+    call_with(&ClientSecurity::default(), endpoint, path, request, timeout)
 }
 
 /// Like `call`, but with TLS and credentials from `access`.
 pub(crate) fn call_with<R: Message + Default>(
-    access: &Access,
+    access: &ClientSecurity,
     endpoint: SocketAddr,
     path: &str,
     request: &impl Message,
@@ -38,7 +38,7 @@ pub(crate) fn call_with<R: Message + Default>(
 }
 
 fn exchange(
-    access: &Access,
+    access: &ClientSecurity,
     endpoint: SocketAddr,
     path: &str,
     request: &impl Message,

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 
-use crate::access::Access;
+use crate::access::ClientSecurity;
 use crate::call::call;
 use crate::load::{self, Extent};
 use crate::report::Report;
@@ -168,7 +168,7 @@ fn sample(
         value_size: options.value_size,
         seed: options.seed,
         server_pids: cluster.pids(),
-        access: Access::default(),
+        access: ClientSecurity::default(),
     };
     let Some(watchers) = &options.watchers else { return Ok((load::run(&load)?, None)) };
     let outcome = watch::run(watchers, &load)?;
@@ -197,7 +197,7 @@ fn grant(options: &Options, endpoints: &[SocketAddr]) -> Result<(), Error> {
         value_size: 0,
         seed: options.seed,
         server_pids: Vec::new(),
-        access: Access::default(),
+        access: ClientSecurity::default(),
     })?;
     if report.succeeded() == options.key_space {
         return Ok(());
@@ -222,7 +222,7 @@ fn write_all(
         value_size: options.value_size,
         seed: options.seed,
         server_pids: Vec::new(),
-        access: Access::default(),
+        access: ClientSecurity::default(),
     })?;
     if report.succeeded() == options.key_space {
         return Ok(());

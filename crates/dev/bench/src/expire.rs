@@ -12,7 +12,7 @@ use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 use serde_json::{Value, json};
 
 use crate::Error;
-use crate::access::Access;
+use crate::access::ClientSecurity;
 use crate::call::call;
 use crate::compare::{Cluster, Load};
 use crate::load::{self, Extent};
@@ -141,7 +141,7 @@ fn load(
         value_size: options.value_size,
         seed: 1,
         server_pids: Vec::new(),
-        access: Access::default(),
+        access: ClientSecurity::default(),
     })
 }
 

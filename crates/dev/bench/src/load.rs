@@ -13,7 +13,7 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
 use crate::Error;
-use crate::access::{Access, Socket};
+use crate::access::{ClientSecurity, Socket};
 use crate::connection::Connection;
 use crate::http2::connection::{Answer, Outcome};
 use crate::process::{self, MachineTime};
@@ -60,7 +60,7 @@ pub struct Options {
     /// Server processes whose CPU time is reported.
     pub server_pids: Vec<u32>,
     /// TLS and authentication settings.
-    pub access: Access,
+    pub access: ClientSecurity,
 }
 
 /// Resolves `host:port`, with an optional `http://` or `https://` scheme, to a socket address.
@@ -266,7 +266,7 @@ impl Driver {
     fn read(&mut self, index: usize, until_closed: bool) {
         loop {
             let client = &mut self.clients[index];
-            let client_reads_all = client.socket.reads_all();
+            let client_reads_all = client.socket.short_read_means_drained();
             match client.socket.read(&mut self.buffer) {
                 Ok(0) => return self.lose(index, "closed by the server".to_owned()),
                 Ok(count) => {
@@ -365,7 +365,7 @@ pub(crate) fn open(
     poll: &Poll,
     token: Token,
     endpoint: SocketAddr,
-    access: &Access,
+    access: &ClientSecurity,
 ) -> io::Result<Socket<TcpStream>> {
     let socket = std::net::TcpStream::connect_timeout(&endpoint, CONNECT_LIMIT)?;
     socket.set_nodelay(true)?;
@@ -406,7 +406,7 @@ mod tests {
             value_size: 8,
             seed: 1,
             server_pids: Vec::new(),
-            access: Access::default(),
+            access: ClientSecurity::default(),
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::builder::RangedU64ValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use quoin_bench::Error;
-use quoin_bench::access::Access;
+use quoin_bench::access::ClientSecurity;
 use quoin_bench::compare::{self, Load};
 use quoin_bench::expire;
 use quoin_bench::load::{self, Extent};
@@ -326,7 +326,7 @@ fn load_options(name: &str, arguments: &ArgMatches) -> Result<load::Options, Err
     let endpoints = arguments.get_many::<String>("endpoints").expect("has a default");
     let endpoints: Result<Vec<_>, Error> = endpoints.map(|text| load::resolve(text)).collect();
     let endpoints = endpoints?;
-    let mut access = Access::default();
+    let mut access = ClientSecurity::default();
     if let Some(trusted) = arguments.get_one::<PathBuf>("cacert") {
         access = access.with_tls(trusted)?;
     }

@@ -16,7 +16,7 @@ use mio::{Events, Poll, Token};
 use serde_json::{Value, json};
 
 use crate::Error;
-use crate::access::{Access, Socket};
+use crate::access::{ClientSecurity, Socket};
 use crate::compare::{Cluster, ENABLE_V2, median};
 use crate::http1::Connection;
 use crate::http2::connection::{Answer, Outcome};
@@ -153,7 +153,7 @@ fn set(endpoint: SocketAddr, keys: u64) -> Result<(), Error> {
         value_size: 256,
         seed: 1,
         server_pids: Vec::new(),
-        access: Access::default(),
+        access: ClientSecurity::default(),
     })?;
     if report.succeeded() == keys {
         return Ok(());
@@ -179,7 +179,7 @@ impl Watchers {
         let poll = Poll::new().map_err(|cause| Error::io("epoll", cause))?;
         let mut watchers = Vec::with_capacity(count);
         for index in 0..count {
-            let socket = open(&poll, Token(index), endpoint, &Access::default())
+            let socket = open(&poll, Token(index), endpoint, &ClientSecurity::default())
                 .map_err(|cause| Error::io(format!("{endpoint}, connection {index}"), cause))?;
             watchers.push(Watcher { socket, connection: Connection::default() });
         }

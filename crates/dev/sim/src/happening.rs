@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quoin_raft::{Message, NodeId, SnapshotMeta};
 use quoin_store::{Checkpoint, Store, WrittenCheckpoint};
-use quoin_wal::{Span, SpareJob};
+use quoin_wal::{EntrySpan, SpareJob};
 
 use crate::network::Cut;
 
@@ -52,7 +52,7 @@ pub(crate) enum Inside {
     CheckpointWritten(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
     Spare(SpareJob),
     /// Entries are read from the WAL for a lagging follower.
-    Backfill(Span),
+    Backfill(EntrySpan),
     /// A peer confirms that this unknown sender is a member.
     SenderConfirmed(NodeId),
     /// The transport found a peer unreachable.

@@ -19,7 +19,7 @@ use quoin_log as log;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{rebuild, write_checkpoint};
-use quoin_node::wal::{Span, Wal, WalMetadata};
+use quoin_node::wal::{EntrySpan, Wal, WalMetadata};
 use quoin_node::{
     Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, TurnCounts,
     etcd_db,
@@ -385,7 +385,7 @@ impl ConsensusThread {
 
     /// Reads WAL entries for a lagging follower on a separate thread. If that fails, the follower
     /// gets a snapshot instead.
-    fn backfill(&mut self, span: Span) {
+    fn backfill(&mut self, span: EntrySpan) {
         let (fs, dir) = (Arc::clone(&self.parts.fs), self.parts.data_dir.wal());
         let inputs = self.parts.inputs.clone();
         let spawned = spawn("backfill", move || {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quoin_log as log;
 use quoin_metrics::Metrics;
 use quoin_node::LogWork;
-use quoin_node::wal::{Released, Spare, Wal};
+use quoin_node::wal::{ReleasedSegments, Spare, Wal};
 use quoin_vfs::FileSystem;
 
 use crate::background::yield_to_requests;
@@ -129,7 +129,7 @@ impl LogThread {
 }
 
 /// Frees released segments on a separate thread, so that WAL writes do not wait for it.
-fn free_aside(released: Released) {
+fn free_aside(released: ReleasedSegments) {
     if released.is_empty() {
         return;
     }

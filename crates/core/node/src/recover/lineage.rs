@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use quoin_raft::Index;
 use quoin_store::{Checkpoint, CheckpointError, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::FileSystem;
-use quoin_wal::Position;
+use quoin_wal::WalPosition;
 
 use super::files::{checked, read_text, with_checksum, write_text};
 use crate::DataDir;
@@ -30,7 +30,7 @@ const VERSION: u64 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lineage {
     /// The checkpoint's WAL passes through this position.
-    Known(Position),
+    Known(WalPosition),
     Missing,
     Corrupt,
 }
@@ -73,7 +73,7 @@ pub(crate) fn write(
     fs: &dyn FileSystem,
     store: &Path,
     index: Index,
-    position: Position,
+    position: WalPosition,
 ) -> io::Result<()> {
     write_text(fs, &path(store, index), &encode(position))
 }
@@ -94,14 +94,14 @@ pub(crate) fn remove(
     Ok(())
 }
 
-fn encode(Position { sequence, offset, checksum }: Position) -> String {
+fn encode(WalPosition { sequence, offset, checksum }: WalPosition) -> String {
     with_checksum(&format!("{VERSION:x} {sequence:x} {offset:x} {checksum:x}\n"))
 }
 
-fn decode(bytes: &[u8]) -> Option<Position> {
+fn decode(bytes: &[u8]) -> Option<WalPosition> {
     let numbers = checked(bytes)?.split_whitespace().map(|n| u64::from_str_radix(n, 16).ok());
     let [VERSION, sequence, offset, checksum] = numbers.collect::<Option<Vec<u64>>>()?[..] else {
         return None;
     };
-    Some(Position { sequence, offset, checksum: u32::try_from(checksum).ok()? })
+    Some(WalPosition { sequence, offset, checksum: u32::try_from(checksum).ok()? })
 }

@@ -9,7 +9,7 @@ use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_raft::{Body, Message, Term};
 use quoin_store::Member;
 use quoin_vfs::{FileSystem, MemFs};
-use quoin_wal::{Span, Wal, WalMetadata};
+use quoin_wal::{EntrySpan, Wal, WalMetadata};
 
 use super::*;
 use crate::recover::{Bootstrap, recover};
@@ -25,7 +25,7 @@ struct LeaderFixture {
     appends: Vec<(NodeId, Index, usize)>,
     /// The recipient and index of each snapshot sent.
     snapshots: Vec<(NodeId, Index)>,
-    spans: Vec<Span>,
+    spans: Vec<EntrySpan>,
     fs: Arc<dyn FileSystem>,
     puts: u64,
 }
@@ -241,7 +241,7 @@ fn backfilled_entries_are_sent_then_discarded() {
     world.heartbeat_from_third();
     let [span] = world.spans[..] else { panic!("{:?}", world.spans) };
     world.wal.flush().expect("in-memory writes succeed");
-    let span = Span { max_bytes: usize::MAX, ..span };
+    let span = EntrySpan { max_bytes: usize::MAX, ..span };
     world.node.backfilled(span.read(world.fs.as_ref(), world.wal.dir()));
     world.write(1);
     world.appends.clear();

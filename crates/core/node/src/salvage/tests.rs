@@ -353,7 +353,7 @@ fn log_of_another_history_is_not_applied() {
     let member = SalvageFixture::new(true, 0);
     let (wal, _) = Wal::open(Arc::clone(&member.fs), &dir().wal(), None, &OPTIONS).unwrap();
     let own = wal.position();
-    let foreign = quoin_wal::Position { checksum: !own.checksum, ..own };
+    let foreign = quoin_wal::WalPosition { checksum: !own.checksum, ..own };
     let (fs, index) = (member.fs.as_ref(), Index(member.index as u64));
     for (position, last) in [(own, u64::MAX), (foreign, index.0)] {
         lineage::write(fs, &dir().store(), index, position).unwrap();

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use fastrand::Rng;
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs};
 
-use super::model::Member;
+use super::model::ModelMember;
 use super::{METADATA, cases, dir, handle, new_fs, open, options};
 use crate::{Wal, WalError};
 
 /// Reopens the log after a crash from the member's latest snapshot, and checks it against the
 /// model.
-fn reopen(member: &mut Member, fs: &MemFs, what: &str) -> Option<Wal> {
+fn reopen(member: &mut ModelMember, fs: &MemFs, what: &str) -> Option<Wal> {
     if !Wal::exists(&*handle(fs), dir()).unwrap() {
         assert_eq!(member.synced, 0, "{what}: the log is gone");
         return None;
@@ -26,7 +26,7 @@ fn reopen(member: &mut Member, fs: &MemFs, what: &str) -> Option<Wal> {
 /// Runs `steps` random operations and a final sync, creating the log if needed. Stops at the first
 /// error.
 fn run(
-    member: &mut Member,
+    member: &mut ModelMember,
     fs: Arc<dyn FileSystem>,
     wal: Option<Wal>,
     steps: u64,
@@ -44,7 +44,7 @@ fn run(
 #[test]
 fn log_survives_a_crash_at_every_operation() {
     let script = |fs: &MemFs| {
-        let mut member = Member::new(4);
+        let mut member = ModelMember::new(4);
         let result = run(&mut member, handle(fs), None, 320);
         (member, result)
     };
@@ -79,7 +79,7 @@ fn log_survives_a_crash_at_every_operation() {
 fn log_survives_repeated_crashes() {
     for seed in 0..cases(120) {
         let mut fs = new_fs();
-        let mut member = Member::new(seed);
+        let mut member = ModelMember::new(seed);
         let mut random = Rng::with_seed(!seed);
         let mut wal = None;
         for crash in 0..5 {
@@ -109,7 +109,7 @@ fn open_makes_unsynced_records_durable() {
     for seed in 0..cases(120) {
         let what = format!("seed {seed}");
         let fs = new_fs();
-        let mut member = Member::new(seed);
+        let mut member = ModelMember::new(seed);
         let faulty = FaultFs::new(handle(&fs));
         faulty.fail_after(100 + seed % 200, Fault::Device);
         run(&mut member, Arc::new(faulty), None, 500).expect_err("the injected fault occurs");
@@ -128,7 +128,7 @@ fn open_makes_unsynced_records_durable() {
 fn open_rewrites_records_after_a_failed_sync() {
     for seed in 0..cases(100) {
         let fs = new_fs();
-        let mut member = Member::new(seed);
+        let mut member = ModelMember::new(seed);
         fs.fail_sync(10 + seed % 30);
         run(&mut member, handle(&fs), None, 1_000).expect_err("a sync has failed");
         let wal = reopen(&mut member, &fs, &format!("seed {seed}"));
@@ -144,7 +144,7 @@ fn recovery_survives_a_crash_at_every_operation() {
     for seed in 0..100 {
         let fs = new_fs();
         fs.stop_after(40 + seed);
-        let mut member = Member::new(seed);
+        let mut member = ModelMember::new(seed);
         run(&mut member, handle(&fs), None, 400).expect_err("the injected crash occurs");
         let crashed = fs.crash(CrashMode::Subset { seed });
         for stop in 0.. {

@@ -58,7 +58,7 @@ fn bit_flip_in_a_synced_record_is_always_reported() {
     for name in segments(&fs) {
         let path = name.path(dir());
         let file = fs.open(&path, OpenMode::Read).unwrap();
-        let end = reader::end_of_bytes(&*file, &path, 0, file.len().unwrap()).unwrap();
+        let end = reader::end_of_nonzero_bytes(&*file, &path, 0, file.len().unwrap()).unwrap();
         // Round up to include trailing zeros and padding, which are verified too.
         let end = end.unwrap().next_multiple_of(8);
         for _ in 0..cases(300) {

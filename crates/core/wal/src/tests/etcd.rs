@@ -5,7 +5,7 @@ use quoin_vfs::{FileSystem, MemFs, OpenMode};
 
 use super::{create, dir, new_fs, open};
 use crate::WalMetadata;
-use crate::record::Encoder;
+use crate::record::WalRecordEncoder;
 
 /// The start of the first segment of a new single-member etcd 3.7.1 cluster: checksum, metadata,
 /// empty snapshot, the member's own add entry, the first election, and the two requests that
@@ -82,7 +82,7 @@ fn metadata_bytes_are_preserved_in_new_segments() {
     drop(create(&fs));
     // Encode the fields in reverse order, which no current version does.
     let payload = [0x10, 9, 0x08, 8];
-    let mut encoder = Encoder::new(0);
+    let mut encoder = WalRecordEncoder::new(0);
     encoder.put_checksum();
     encoder.put_metadata(&payload);
     encoder.put_snapshot(&SnapshotMeta::default());
@@ -104,7 +104,7 @@ fn metadata_bytes_are_preserved_in_new_segments() {
 #[test]
 fn encoding_matches_etcd_3_4_byte_for_byte() {
     let replay = crate::read(&log_of(SEGMENT_3_4), dir(), None).unwrap();
-    let mut encoder = Encoder::new(0);
+    let mut encoder = WalRecordEncoder::new(0);
     encoder.put_checksum();
     encoder.put_metadata(&crate::record::encode_metadata(&replay.metadata));
     encoder.put_snapshot(&SnapshotMeta::default());

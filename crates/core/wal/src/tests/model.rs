@@ -19,21 +19,21 @@ pub(super) enum Appended {
 
 /// The expected log state after a prefix of the history.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Log {
+pub(super) struct ModelLog {
     entries: BTreeMap<Index, Entry>,
     pub(super) last: Index,
     pub(super) state: HardState,
-    has: Vec<SnapshotMeta>,
+    snapshot_records: Vec<SnapshotMeta>,
 }
 
 /// The hard state and entries from which a node restarts.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct View {
+pub(super) struct RecoveredState {
     state: HardState,
     entries: Vec<Entry>,
 }
 
-impl Log {
+impl ModelLog {
     pub(super) fn apply(&mut self, appended: &Appended) {
         match appended {
             Appended::Entry(entry) => {
@@ -47,7 +47,7 @@ impl Log {
                     self.entries.clear();
                     self.last = snapshot.index;
                 }
-                self.has.push(snapshot.clone());
+                self.snapshot_records.push(snapshot.clone());
             }
         }
     }
@@ -58,17 +58,17 @@ impl Log {
 
     /// Returns the expected result of replaying from snapshot `from`, or `None` if the log does not
     /// contain that snapshot.
-    pub(super) fn view(&self, from: &SnapshotMeta) -> Option<View> {
+    pub(super) fn view(&self, from: &SnapshotMeta) -> Option<RecoveredState> {
         let mut state = self.state;
-        let known = self.has.contains(from) || from.index == Index(0);
+        let known = self.snapshot_records.contains(from) || from.index == Index(0);
         let known = known || self.term(from.index) == from.term.0;
         state.commit = state.commit.max(from.index);
         let entries = self.entries.range(from.index.next()..).map(|(_, e)| e.clone());
-        known.then(|| View { state, entries: entries.collect() })
+        known.then(|| RecoveredState { state, entries: entries.collect() })
     }
 }
 
-impl From<&Replay> for View {
+impl From<&Replay> for RecoveredState {
     fn from(replay: &Replay) -> Self {
         Self { state: replay.hard_state, entries: replay.entries.clone() }
     }
@@ -76,10 +76,10 @@ impl From<&Replay> for View {
 
 /// A simulated member that performs random, Raft-conforming operations on a log.
 #[derive(Clone)]
-pub(super) struct Member {
+pub(super) struct ModelMember {
     pub(super) random: Rng,
     pub(super) history: Vec<Appended>,
-    pub(super) log: Log,
+    pub(super) log: ModelLog,
     /// Length of the synced prefix of `history`.
     pub(super) synced: usize,
     /// The durable snapshots outside the log, oldest first. Replay may start from any of them.
@@ -89,12 +89,12 @@ pub(super) struct Member {
     term: u64,
 }
 
-impl Member {
+impl ModelMember {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             random: Rng::with_seed(seed),
             history: Vec::new(),
-            log: Log::default(),
+            log: ModelLog::default(),
             synced: 0,
             snapshots: vec![SnapshotMeta::default()],
             received: None,
@@ -230,8 +230,8 @@ impl Member {
     /// Rewinds the model to the prefix of the history that matches the recovered log `found`.
     /// Returns false if no prefix that includes all synced records matches.
     pub(super) fn restart(&mut self, from: &SnapshotMeta, found: &Replay) -> bool {
-        let found_view = Some(View::from(found));
-        let mut log = Log::default();
+        let found_view = Some(RecoveredState::from(found));
+        let mut log = ModelLog::default();
         for (position, appended) in self.history.iter().enumerate() {
             if position >= self.synced && log.view(from) == found_view {
                 self.history.truncate(position);

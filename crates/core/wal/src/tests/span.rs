@@ -1,7 +1,7 @@
 //! Tests reading entries back from an open log.
 
 use super::*;
-use crate::Span;
+use crate::EntrySpan;
 
 fn entries(indexes: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Entry> {
     indexes.map(|index| entry(index, term, 1000)).collect()
@@ -16,8 +16,8 @@ fn write(wal: &mut Wal, entries: &[Entry], commit: u64) {
     }
 }
 
-fn span(first: u64, last: u64, term: u64) -> Span {
-    Span { first: Index(first), last: entry(last, term, 0).id(), max_bytes: usize::MAX }
+fn span(first: u64, last: u64, term: u64) -> EntrySpan {
+    EntrySpan { first: Index(first), last: entry(last, term, 0).id(), max_bytes: usize::MAX }
 }
 
 #[test]
@@ -44,7 +44,9 @@ fn released_uncommitted_or_oversized_spans_return_none() {
     write(&mut wal, &entries(1..=30, 1), 25);
     wal.release_to(Index(15)).unwrap();
     assert!(span(15, 25, 1).read(&fs, dir()).is_some());
-    for span in [span(2, 25, 1), span(15, 26, 1), Span { max_bytes: 10_000, ..span(15, 25, 1) }] {
+    for span in
+        [span(2, 25, 1), span(15, 26, 1), EntrySpan { max_bytes: 10_000, ..span(15, 25, 1) }]
+    {
         assert_eq!(span.read(&fs, dir()), None, "{span:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! Runs random histories without crashes, and checks that replay returns what was appended.
 
-use super::model::{Member, View};
+use super::model::{ModelMember, RecoveredState};
 use super::{METADATA, cases, create, handle, new_fs, open};
 
 /// A replay that differs from the node's in-memory state loses votes and committed entries. etcd
@@ -19,7 +19,7 @@ fn replay_returns_what_was_appended() {
 fn check(seed: u64, steps: u64) {
     let fs = new_fs();
     let mut wal = create(&fs);
-    let mut member = Member::new(seed);
+    let mut member = ModelMember::new(seed);
     for step in 0..steps {
         member.step(&mut wal).unwrap_or_else(|error| panic!("seed {seed} step {step}: {error}"));
         if member.random.u64(..15) != 0 {
@@ -29,11 +29,15 @@ fn check(seed: u64, steps: u64) {
         member.sync(&mut wal).unwrap();
         drop(wal);
         let from = member.any_snapshot();
-        let looked = crate::read(&*handle(&fs), super::dir(), Some(&from)).unwrap();
+        let read_only = crate::read(&*handle(&fs), super::dir(), Some(&from)).unwrap();
         let (opened, replay) = open(&fs, Some(&from))
             .unwrap_or_else(|error| panic!("seed {seed} step {step} from {from:?}: {error}"));
-        assert_eq!(looked, replay, "seed {seed} step {step}");
-        assert_eq!(Some(View::from(&replay)), member.log.view(&from), "seed {seed} step {step}");
+        assert_eq!(read_only, replay, "seed {seed} step {step}");
+        assert_eq!(
+            Some(RecoveredState::from(&replay)),
+            member.log.view(&from),
+            "seed {seed} step {step}"
+        );
         assert_eq!((replay.metadata, &replay.repaired), (METADATA, &None), "seed {seed}");
         assert!(member.restart(&from, &replay), "seed {seed} step {step}");
         wal = opened;

@@ -10,7 +10,7 @@ use quoin_node::{LogWork, NodeOptions, RecoverError, RequestIds};
 use quoin_raft::{Index, NodeId, SnapshotMeta};
 use quoin_store::{Checkpoint, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem};
-use quoin_wal::{Span, SpareJob};
+use quoin_wal::{EntrySpan, SpareJob};
 
 use super::{Happening, Inside, Note, Simulation, TICK, counting_reads, data_dir};
 use crate::check::shadow::Shadow;
@@ -185,7 +185,7 @@ impl Simulation {
 
     /// Reads entries from a member's WAL for a lagging follower, and checks them against the
     /// committed log.
-    pub(super) fn backfill(&mut self, member: usize, span: Span) -> Checked {
+    pub(super) fn backfill(&mut self, member: usize, span: EntrySpan) -> Checked {
         let entries = span.read(&self.failing_disk(member), &data_dir().wal());
         self.coverage.hit(if entries.is_some() { Mark::Backfilled } else { Mark::BackfillFailed });
         let (id, term) = (self.members[member].id, self.process(member).node.status().term);
