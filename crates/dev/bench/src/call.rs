@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::Error;
 use crate::access::ClientSecurity;
-use crate::http2::connection::{Answer, Connection, MESSAGE_PREFIX, Outcome};
+use crate::http2::connection::{CallStatus, CompletedCall, Connection, MESSAGE_PREFIX};
 
 /// Calls the gRPC method at `path` and returns its response, or fails after `timeout`.
 pub fn call<R: Message + Default>(
@@ -28,12 +28,12 @@ pub(crate) fn call_with<R: Message + Default>(
     request: &impl Message,
     timeout: Duration,
 ) -> Result<R, Error> {
-    let answer = exchange(access, endpoint, path, request, Instant::now() + timeout)
+    let completion = exchange(access, endpoint, path, request, Instant::now() + timeout)
         .map_err(|cause| Error::io(format!("{endpoint}{path}"), cause))?;
-    if answer.outcome != Outcome::Ok {
-        return Err(Error::Server(format!("{endpoint}{path}: {:?}", answer.outcome)));
+    if completion.outcome != CallStatus::Ok {
+        return Err(Error::Server(format!("{endpoint}{path}: {:?}", completion.outcome)));
     }
-    let message = answer.body.get(MESSAGE_PREFIX..).unwrap_or_default();
+    let message = completion.body.get(MESSAGE_PREFIX..).unwrap_or_default();
     R::decode(message).map_err(|error| Error::Server(format!("{endpoint}{path}: {error}")))
 }
 
@@ -43,7 +43,7 @@ fn exchange(
     path: &str,
     request: &impl Message,
     deadline: Instant,
-) -> std::io::Result<Answer> {
+) -> std::io::Result<CompletedCall> {
     let left = || {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() { Err(std::io::ErrorKind::TimedOut) } else { Ok(left) }
@@ -58,7 +58,7 @@ fn exchange(
     let length = u32::try_from(message.len() - MESSAGE_PREFIX).map_err(std::io::Error::other)?;
     message[1..MESSAGE_PREFIX].copy_from_slice(&length.to_be_bytes());
     let mut buffer = vec![0; 1 << 16];
-    let mut answers = Vec::new();
+    let mut completions = Vec::new();
     let mut is_started = false;
     loop {
         socket.get_mut().set_write_timeout(Some(left()?))?;
@@ -69,10 +69,10 @@ fn exchange(
         if count == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
-        let received = connection.receive(&buffer[..count], 0, &mut answers);
+        let received = connection.receive(&buffer[..count], 0, &mut completions);
         received.map_err(std::io::Error::other)?;
-        if let Some(answer) = answers.pop() {
-            return Ok(answer);
+        if let Some(completion) = completions.pop() {
+            return Ok(completion);
         }
         if !is_started && connection.can_start() {
             connection.start(&message, 0);

@@ -22,28 +22,28 @@ use crate::report::Report;
 use crate::workload::{KEY_PREFIX, Keys, Mode};
 use crate::{Error, process, watch};
 
-pub(crate) use cluster::Cluster;
+pub(crate) use cluster::BenchCluster;
 pub(crate) use table::median;
-pub use table::{Cell, Sample, Table};
+pub use table::{ComparisonTable, Sample, WorkloadCase};
 
 /// Concurrency used to preload keys.
-const FILL: Load = Load { connections: 20, streams: 50 };
+const FILL: Concurrency = Concurrency { connections: 20, streams: 50 };
 /// Concurrency used to preload v2 keys.
-const FILL_V2: Load = Load { connections: 200, streams: 1 };
+const FILL_V2: Concurrency = Concurrency { connections: 200, streams: 1 };
 /// The v2 API is off by default in etcd 3.4 and 3.5.
 pub(crate) const ENABLE_V2: [&str; 1] = ["--enable-v2"];
 /// Timeout for counting the preloaded keys.
-const COUNT_LIMIT: Duration = Duration::from_secs(30);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Idle time before memory is measured, so that the server can finish background work.
-const MEMORY_REST: Duration = Duration::from_secs(5);
+const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// TTL of the leases granted for a comparison.
 const LEASE_TTL_S: u32 = 24 * 3600;
 
 /// The concurrency of a load run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Load {
+pub struct Concurrency {
     /// Number of connections.
     pub connections: usize,
     /// Requests in flight per connection.
@@ -52,11 +52,11 @@ pub struct Load {
 
 /// Options for a comparison.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct CompareOptions {
     /// Path of the reference server binary.
     pub reference: PathBuf,
     /// Path of the server binary under test.
-    pub ours: PathBuf,
+    pub candidate: PathBuf,
     /// Number of members per cluster.
     pub members: usize,
     /// Whether requests go only to the leader rather than to all members.
@@ -68,7 +68,7 @@ pub struct Options {
     /// The workloads to run.
     pub modes: Vec<Mode>,
     /// The concurrency levels at which each workload runs.
-    pub loads: Vec<Load>,
+    pub loads: Vec<Concurrency>,
     /// Watchers of all keys to run alongside each workload.
     pub watchers: Option<watch::Options>,
     /// Whether to measure memory use after preloading the keys.
@@ -84,37 +84,42 @@ pub struct Options {
 }
 
 /// Runs a comparison, reporting each sample to `progress`.
-pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Table, Error> {
-    let mut table = Table::default();
+pub fn run(
+    options: &CompareOptions,
+    progress: &mut dyn FnMut(&str),
+) -> Result<ComparisonTable, Error> {
+    let mut table = ComparisonTable::default();
     for round in 0..options.rounds {
         let reference = samples(options, &options.reference, round, progress)?;
-        let ours = samples(options, &options.ours, round, progress)?;
-        if let Some((reference, ours)) = reference.memory_bytes.zip(ours.memory_bytes) {
-            table.add_memory(reference, ours);
+        let candidate = samples(options, &options.candidate, round, progress)?;
+        if let Some((reference, candidate)) = reference.memory_bytes.zip(candidate.memory_bytes) {
+            table.add_memory(reference, candidate);
         }
-        for ((cell, reference), (_, ours)) in reference.samples.into_iter().zip(ours.samples) {
-            table.add(cell, reference, ours);
+        for ((cell, reference), (_, candidate)) in
+            reference.samples.into_iter().zip(candidate.samples)
+        {
+            table.add(cell, reference, candidate);
         }
     }
     Ok(table)
 }
 
 /// One server's results in one round.
-struct Measured {
+struct RoundResults {
     memory_bytes: Option<u64>,
-    samples: Vec<(Cell, Sample)>,
+    samples: Vec<(WorkloadCase, Sample)>,
 }
 
 /// Starts a cluster of `program`, takes all samples of one round, and stops the cluster.
 fn samples(
-    options: &Options,
+    options: &CompareOptions,
     program: &Path,
     round: usize,
     progress: &mut dyn FnMut(&str),
-) -> Result<Measured, Error> {
+) -> Result<RoundResults, Error> {
     let has_v2 = options.modes.iter().any(|mode| mode.is_v2());
     let flags: &[&str] = if has_v2 { &ENABLE_V2 } else { &[] };
-    let mut cluster = Cluster::start(program, options.members, &options.directory, flags)?;
+    let mut cluster = BenchCluster::start(program, options.members, &options.directory, flags)?;
     let endpoints =
         if options.target_leader { vec![cluster.leader()?] } else { cluster.endpoints().to_vec() };
     if !options.modes.iter().all(|mode| mode.is_v2()) {
@@ -138,25 +143,27 @@ fn samples(
             if !report.is_complete {
                 return Err(Error::Server(format!("{}: {report}", program.display())));
             }
-            samples.push((Cell { name: mode.name(), load: *load }, Sample::from(&report)));
-            samples.extend(events.map(|events| (Cell { name: "events", load: *load }, events)));
+            samples.push((WorkloadCase { name: mode.name(), load: *load }, Sample::from(&report)));
+            samples.extend(
+                events.map(|events| (WorkloadCase { name: "events", load: *load }, events)),
+            );
         }
     }
-    Ok(Measured { memory_bytes, samples })
+    Ok(RoundResults { memory_bytes, samples })
 }
 
-fn memory_at_rest(cluster: &Cluster) -> Result<u64, Error> {
-    std::thread::sleep(MEMORY_REST);
+fn memory_at_rest(cluster: &BenchCluster) -> Result<u64, Error> {
+    std::thread::sleep(MEMORY_SETTLE_TIME);
     cluster.pids().into_iter().map(process::anonymous_bytes).sum()
 }
 
 /// Runs one workload. Returns its report and, if there are watchers, a sample of event delivery.
 fn sample(
-    options: &Options,
-    cluster: &Cluster,
+    options: &CompareOptions,
+    cluster: &BenchCluster,
     endpoints: &[SocketAddr],
     mode: Mode,
-    load: Load,
+    load: Concurrency,
 ) -> Result<(Report, Option<Sample>), Error> {
     let load = load::Options {
         endpoints: endpoints.to_vec(),
@@ -186,7 +193,7 @@ fn sample(
 }
 
 /// Grants one lease per key, with a TTL far longer than the comparison.
-fn grant(options: &Options, endpoints: &[SocketAddr]) -> Result<(), Error> {
+fn grant(options: &CompareOptions, endpoints: &[SocketAddr]) -> Result<(), Error> {
     let report = load::run(&load::Options {
         endpoints: endpoints.to_vec(),
         connections: FILL.connections,
@@ -207,10 +214,10 @@ fn grant(options: &Options, endpoints: &[SocketAddr]) -> Result<(), Error> {
 
 /// Writes every key once.
 fn write_all(
-    options: &Options,
+    options: &CompareOptions,
     endpoints: &[SocketAddr],
     mode: Mode,
-    load: Load,
+    load: Concurrency,
 ) -> Result<(), Error> {
     let report = load::run(&load::Options {
         endpoints: endpoints.to_vec(),
@@ -231,7 +238,7 @@ fn write_all(
 }
 
 /// Preloads every key and verifies the key count.
-fn fill(options: &Options, endpoints: &[SocketAddr]) -> Result<(), Error> {
+fn fill(options: &CompareOptions, endpoints: &[SocketAddr]) -> Result<(), Error> {
     write_all(options, endpoints, Mode::Put, FILL)?;
     let (start, mut end) = (KEY_PREFIX.as_bytes().to_vec(), KEY_PREFIX.as_bytes().to_vec());
     if let Some(last) = end.last_mut() {
@@ -244,7 +251,7 @@ fn fill(options: &Options, endpoints: &[SocketAddr]) -> Result<(), Error> {
         ..Default::default()
     };
     let path = Mode::RangeLinearizable.path();
-    let found: RangeResponse = call(endpoints[0], path, &all, COUNT_LIMIT)?;
+    let found: RangeResponse = call(endpoints[0], path, &all, COUNT_TIMEOUT)?;
     if u64::try_from(found.count) != Ok(options.key_space) {
         let reason = format!("found {} keys after writing {}", found.count, options.key_space);
         return Err(Error::Server(reason));

@@ -1,20 +1,20 @@
 //! A benchmark connection that uses HTTP/1.1 or HTTP/2, depending on the workload.
 
 use crate::http1;
-use crate::http2::connection::{self as http2, Answer};
+use crate::http2::connection::{self as http2, CompletedCall};
 use crate::workload::Mode;
 use quoin_http_codec::ProtocolError;
 
 /// The I/O-free state of a client connection.
 #[derive(Debug)]
-pub(crate) enum Connection {
+pub(crate) enum LoadConnection {
     /// For the v2 API.
     Http1(http1::Connection),
     /// For gRPC.
     Http2(Box<http2::Connection>),
 }
 
-impl Connection {
+impl LoadConnection {
     /// Creates a connection for `mode`. gRPC requests carry `token` unless it is empty.
     pub(crate) fn new(mode: Mode, authority: &str, token: &str) -> Self {
         if mode.is_v2() {
@@ -85,19 +85,19 @@ impl Connection {
         &mut self,
         bytes: &[u8],
         now_ns: u64,
-        answers: &mut Vec<Answer>,
+        completions: &mut Vec<CompletedCall>,
     ) -> Result<(), ProtocolError> {
         match self {
-            Self::Http1(connection) => connection.receive(bytes, now_ns, answers),
-            Self::Http2(connection) => connection.receive(bytes, now_ns, answers),
+            Self::Http1(connection) => connection.receive(bytes, now_ns, completions),
+            Self::Http2(connection) => connection.receive(bytes, now_ns, completions),
         }
     }
 
     /// Fails all in-flight calls after the connection is lost.
-    pub(crate) fn abandon(&mut self, now_ns: u64, answers: &mut Vec<Answer>) {
+    pub(crate) fn abandon(&mut self, now_ns: u64, completions: &mut Vec<CompletedCall>) {
         match self {
-            Self::Http1(connection) => connection.abandon(now_ns, answers),
-            Self::Http2(connection) => connection.abandon(now_ns, answers),
+            Self::Http1(connection) => connection.abandon(now_ns, completions),
+            Self::Http2(connection) => connection.abandon(now_ns, completions),
         }
     }
 }

@@ -14,21 +14,21 @@ use serde_json::{Value, json};
 use crate::Error;
 use crate::access::ClientSecurity;
 use crate::call::call;
-use crate::compare::{Cluster, Load};
+use crate::compare::{BenchCluster, Concurrency};
 use crate::load::{self, Extent};
 use crate::report::Report;
 use crate::workload::{Keys, LEASED_PREFIX, Mode};
 
 /// Concurrency used to grant leases and attach keys.
-const FILL: Load = Load { connections: 20, streams: 50 };
+const FILL: Concurrency = Concurrency { connections: 20, streams: 50 };
 /// Timeout for counting the leased keys on a busy server.
-const COUNT_LIMIT: Duration = Duration::from_secs(30);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The benchmark fails if leases remain this long after their deadline.
-const LATEST: Duration = Duration::from_secs(1800);
+const MAX_LATENESS: Duration = Duration::from_secs(1800);
 
 /// Options for the lease expiry benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ExpiryOptions {
     /// The server binaries, measured one after another.
     pub programs: Vec<PathBuf>,
     /// Number of members per cluster.
@@ -49,7 +49,7 @@ pub struct Options {
 
 /// The result of the lease expiry benchmark for one server.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct ExpiryReport {
     /// The server binary.
     pub program: PathBuf,
     /// Time taken to grant all leases and attach their keys.
@@ -60,11 +60,14 @@ pub struct Outcome {
     /// before the first lease expired.
     pub before: (f64, f64),
     /// Like `before`, but for the intervals during which leases expired.
-    pub meanwhile: (f64, f64),
+    pub during: (f64, f64),
 }
 
 /// Runs the benchmark against each server binary.
-pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Vec<Outcome>, Error> {
+pub fn run(
+    options: &ExpiryOptions,
+    progress: &mut dyn FnMut(&str),
+) -> Result<Vec<ExpiryReport>, Error> {
     let mut outcomes = Vec::new();
     for program in &options.programs {
         let outcome = measure(options, program, progress)?;
@@ -75,67 +78,67 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Vec<Outc
 }
 
 fn measure(
-    options: &Options,
+    options: &ExpiryOptions,
     program: &Path,
     progress: &mut dyn FnMut(&str),
-) -> Result<Outcome, Error> {
-    let mut cluster = Cluster::start(program, options.members, &options.directory, &[])?;
+) -> Result<ExpiryReport, Error> {
+    let mut cluster = BenchCluster::start(program, options.members, &options.directory, &[])?;
     let endpoint = cluster.leader()?;
     let started = Instant::now();
     fill(options, endpoint, Mode::LeaseGrant { ttl_s: options.ttl_s })?;
-    let over = Instant::now() + Duration::from_secs(options.ttl_s.into());
+    let last_deadline = Instant::now() + Duration::from_secs(options.ttl_s.into());
     fill(options, endpoint, Mode::LeasedPut)?;
     let granting = started.elapsed();
     let total = count(endpoint)?;
     let mut before: (f64, f64) = (0.0, f64::INFINITY);
-    let mut meanwhile = before;
+    let mut during = before;
     loop {
         let report = puts(options, endpoint)?;
         cluster.check_running()?;
         let left = count(endpoint)?;
         progress(&format!("{}: {left} leases left, {report}", program.display()));
         let slice = (report.quantile_ms(990), report.throughput());
-        let worst = if left == total { &mut before } else { &mut meanwhile };
+        let worst = if left == total { &mut before } else { &mut during };
         *worst = (worst.0.max(slice.0), worst.1.min(slice.1));
-        let lateness = Instant::now().saturating_duration_since(over);
+        let lateness = Instant::now().saturating_duration_since(last_deadline);
         if left == 0 {
             let program = program.to_owned();
-            return Ok(Outcome { program, granting, lateness, before, meanwhile });
+            return Ok(ExpiryReport { program, granting, lateness, before, during });
         }
-        if lateness > LATEST {
+        if lateness > MAX_LATENESS {
             return Err(Error::Server(format!("{left} leases did not expire")));
         }
     }
 }
 
-fn fill(options: &Options, endpoint: SocketAddr, mode: Mode) -> Result<(), Error> {
-    let extent = Extent::Requests(options.leases);
-    let report = load(options, endpoint, mode, extent, FILL, Keys::sequential())?;
+fn fill(options: &ExpiryOptions, endpoint: SocketAddr, mode: Mode) -> Result<(), Error> {
+    let stop_after = Extent::Requests(options.leases);
+    let report = load(options, endpoint, mode, stop_after, FILL, Keys::sequential())?;
     if report.succeeded() == options.leases {
         return Ok(());
     }
     Err(Error::Server(format!("some setup requests failed: {report}")))
 }
 
-fn puts(options: &Options, endpoint: SocketAddr) -> Result<Report, Error> {
-    let in_flight = Load { connections: options.connections, streams: 1 };
+fn puts(options: &ExpiryOptions, endpoint: SocketAddr) -> Result<Report, Error> {
+    let in_flight = Concurrency { connections: options.connections, streams: 1 };
     let keys = Keys::random(1, 10_000);
     load(options, endpoint, Mode::Put, Extent::Time(options.slice), in_flight, keys)
 }
 
 fn load(
-    options: &Options,
+    options: &ExpiryOptions,
     endpoint: SocketAddr,
     mode: Mode,
-    extent: Extent,
-    in_flight: Load,
+    stop_after: Extent,
+    in_flight: Concurrency,
     keys: Keys,
 ) -> Result<Report, Error> {
     load::run(&load::Options {
         endpoints: vec![endpoint],
         connections: in_flight.connections,
         streams: in_flight.streams,
-        extent,
+        extent: stop_after,
         mode,
         keys,
         value_size: options.value_size,
@@ -159,11 +162,11 @@ fn count(endpoint: SocketAddr) -> Result<i64, Error> {
         ..Default::default()
     };
     let path = Mode::RangeSerializable.path();
-    let found: RangeResponse = call(endpoint, path, &all, COUNT_LIMIT)?;
+    let found: RangeResponse = call(endpoint, path, &all, COUNT_TIMEOUT)?;
     Ok(found.count)
 }
 
-impl Outcome {
+impl ExpiryReport {
     /// Returns the result as JSON.
     pub fn to_json(&self) -> Value {
         json!({
@@ -172,15 +175,15 @@ impl Outcome {
             "lateness_s": self.lateness.as_secs_f64(),
             "before_p99_ms": self.before.0,
             "before_puts_per_s": self.before.1,
-            "meanwhile_p99_ms": self.meanwhile.0,
-            "meanwhile_puts_per_s": self.meanwhile.1,
+            "meanwhile_p99_ms": self.during.0,
+            "meanwhile_puts_per_s": self.during.1,
         })
     }
 }
 
-impl fmt::Display for Outcome {
+impl fmt::Display for ExpiryReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { program, granting, lateness, before, meanwhile } = self;
+        let Self { program, granting, lateness, before, during } = self;
         write!(
             f,
             "{}: granted in {:.1} s, the last lease expired {:.1} s late; puts before: \
@@ -190,8 +193,8 @@ impl fmt::Display for Outcome {
             lateness.as_secs_f64(),
             before.0,
             before.1,
-            meanwhile.0,
-            meanwhile.1
+            during.0,
+            during.1
         )
     }
 }

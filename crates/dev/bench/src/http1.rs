@@ -8,7 +8,7 @@
 //!
 //! Bodies delimited by connection close are unsupported, since keep-alive servers never send them.
 
-use crate::http2::connection::{Answer, Outcome};
+use crate::http2::connection::{CallStatus, CompletedCall};
 use quoin_http_codec::ProtocolError;
 
 /// Maximum length of a response head or a chunk size line.
@@ -18,7 +18,7 @@ const LINE_END: &[u8] = b"\r\n";
 
 /// The part of the response that the parser expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Expected {
+enum ResponseParseState {
     Head,
     /// This many remaining body bytes.
     Body(u64),
@@ -42,7 +42,7 @@ struct Call {
 #[derive(Debug)]
 pub struct Connection {
     call: Option<Call>,
-    expected: Expected,
+    expected: ResponseParseState,
     /// Whether the server closes the connection after this response.
     closes: bool,
     /// Buffered bytes of an incomplete head or line.
@@ -55,7 +55,7 @@ impl Default for Connection {
     fn default() -> Self {
         Self {
             call: None,
-            expected: Expected::Head,
+            expected: ResponseParseState::Head,
             closes: false,
             partial: Vec::new(),
             output: Vec::new(),
@@ -77,7 +77,7 @@ impl Connection {
 
     /// Returns whether the current response's head has arrived but its body is incomplete.
     pub fn has_head(&self) -> bool {
-        self.call.is_some() && self.expected != Expected::Head
+        self.call.is_some() && self.expected != ResponseParseState::Head
     }
 
     /// Returns whether the connection has permanently stopped accepting calls.
@@ -110,15 +110,15 @@ impl Connection {
         &mut self,
         bytes: &[u8],
         now_ns: u64,
-        answers: &mut Vec<Answer>,
+        completions: &mut Vec<CompletedCall>,
     ) -> Result<(), ProtocolError> {
         if self.partial.is_empty() {
-            let used = self.parse(bytes, now_ns, answers)?;
+            let used = self.parse(bytes, now_ns, completions)?;
             self.partial.extend_from_slice(&bytes[used..]);
         } else {
             let mut input = std::mem::take(&mut self.partial);
             input.extend_from_slice(bytes);
-            let used = self.parse(&input, now_ns, answers)?;
+            let used = self.parse(&input, now_ns, completions)?;
             input.drain(..used);
             self.partial = input;
         }
@@ -129,10 +129,10 @@ impl Connection {
     }
 
     /// Fails the in-flight call after the connection is lost.
-    pub fn abandon(&mut self, now_ns: u64, answers: &mut Vec<Answer>) {
+    pub fn abandon(&mut self, now_ns: u64, completions: &mut Vec<CompletedCall>) {
         self.closes = true;
         if let Some(call) = self.call.take() {
-            answers.push(answer(call, Outcome::Lost, now_ns));
+            completions.push(completion(call, CallStatus::Lost, now_ns));
         }
     }
 
@@ -141,7 +141,7 @@ impl Connection {
         &mut self,
         input: &[u8],
         now_ns: u64,
-        answers: &mut Vec<Answer>,
+        completions: &mut Vec<CompletedCall>,
     ) -> Result<usize, ProtocolError> {
         let mut used = 0;
         while used < input.len() {
@@ -152,28 +152,28 @@ impl Connection {
             // `length` is the number of bytes consumed. `next` is `None` once the response is
             // complete.
             let (length, next) = match self.expected {
-                Expected::Head => {
+                ResponseParseState::Head => {
                     let Some(end) = find(rest, HEAD_END) else { return Ok(used) };
                     let head = Head::parse(&rest[..end])?;
                     self.closes |= head.closes;
                     call.status = head.status;
                     (end + HEAD_END.len(), head.body)
                 }
-                Expected::Body(left) => skip(rest, left, |left| match left {
+                ResponseParseState::Body(left) => skip(rest, left, |left| match left {
                     0 => None,
-                    left => Some(Expected::Body(left)),
+                    left => Some(ResponseParseState::Body(left)),
                 }),
-                Expected::ChunkBytes(left) => skip(rest, left, |left| match left {
-                    0 => Some(Expected::Chunk),
-                    left => Some(Expected::ChunkBytes(left)),
+                ResponseParseState::ChunkBytes(left) => skip(rest, left, |left| match left {
+                    0 => Some(ResponseParseState::Chunk),
+                    left => Some(ResponseParseState::ChunkBytes(left)),
                 }),
-                Expected::Chunk => {
+                ResponseParseState::Chunk => {
                     let Some(end) = find(rest, LINE_END) else { return Ok(used) };
                     (end + LINE_END.len(), Some(chunk(&rest[..end])?))
                 }
-                Expected::Trailer => {
+                ResponseParseState::Trailer => {
                     let Some(end) = find(rest, LINE_END) else { return Ok(used) };
-                    (end + LINE_END.len(), (end > 0).then_some(Expected::Trailer))
+                    (end + LINE_END.len(), (end > 0).then_some(ResponseParseState::Trailer))
                 }
             };
             used += length;
@@ -182,11 +182,11 @@ impl Connection {
                 Some(next) => self.expected = next,
                 None => {
                     let outcome = match call.status {
-                        200..=299 => Outcome::Ok,
-                        status => Outcome::Http(status),
+                        200..=299 => CallStatus::Ok,
+                        status => CallStatus::Http(status),
                     };
-                    answers.push(answer(*call, outcome, now_ns));
-                    (self.call, self.expected) = (None, Expected::Head);
+                    completions.push(completion(*call, outcome, now_ns));
+                    (self.call, self.expected) = (None, ResponseParseState::Head);
                 }
             }
         }
@@ -194,32 +194,32 @@ impl Connection {
     }
 }
 
-fn answer(call: Call, outcome: Outcome, now_ns: u64) -> Answer {
+fn completion(call: Call, outcome: CallStatus, now_ns: u64) -> CompletedCall {
     let latency_ns = now_ns.saturating_sub(call.started_ns);
-    Answer { outcome, latency_ns, bytes: call.bytes, body: Vec::new() }
+    CompletedCall { outcome, latency_ns, bytes: call.bytes, body: Vec::new() }
 }
 
 /// Skips up to `left` bytes. Returns the number skipped and the next parser state.
 fn skip(
     rest: &[u8],
     left: u64,
-    then: impl FnOnce(u64) -> Option<Expected>,
-) -> (usize, Option<Expected>) {
+    then: impl FnOnce(u64) -> Option<ResponseParseState>,
+) -> (usize, Option<ResponseParseState>) {
     let length = usize::try_from(left).unwrap_or(usize::MAX).min(rest.len());
     (length, then(left - length as u64))
 }
 
 /// Parses a chunk size line: a hexadecimal length and optional extensions.
-fn chunk(line: &[u8]) -> Result<Expected, ProtocolError> {
+fn chunk(line: &[u8]) -> Result<ResponseParseState, ProtocolError> {
     let text = std::str::from_utf8(line).unwrap_or_default();
     let digits = text.split(';').next().unwrap_or_default().trim();
     let length =
         u64::from_str_radix(digits, 16).map_err(|_| ProtocolError("invalid chunk size"))?;
     match length {
-        0 => Ok(Expected::Trailer),
+        0 => Ok(ResponseParseState::Trailer),
         length => length
             .checked_add(LINE_END.len() as u64)
-            .map(Expected::ChunkBytes)
+            .map(ResponseParseState::ChunkBytes)
             .ok_or(ProtocolError("chunk size overflows")),
     }
 }
@@ -228,7 +228,7 @@ fn chunk(line: &[u8]) -> Result<Expected, ProtocolError> {
 struct Head {
     status: u16,
     /// The parser state for the body, or `None` if there is no body.
-    body: Option<Expected>,
+    body: Option<ResponseParseState>,
     closes: bool,
 }
 
@@ -241,23 +241,23 @@ impl Head {
         let status = status.and_then(|line| line.get(..3)?.parse().ok());
         let status = status.ok_or(ProtocolError("invalid HTTP/1.1 status line"))?;
         let mut body = None;
-        let mut is_known = status == 204 || status == 304;
+        let mut has_framing = status == 204 || status == 304;
         let mut closes = false;
         for (name, value) in lines.filter_map(|line| line.split_once(':')) {
             let value = value.trim();
             if name.eq_ignore_ascii_case("content-length") {
                 let length: u64 =
                     value.parse().map_err(|_| ProtocolError("invalid Content-Length"))?;
-                body = (length > 0).then_some(Expected::Body(length));
-                is_known = true;
+                body = (length > 0).then_some(ResponseParseState::Body(length));
+                has_framing = true;
             } else if name.eq_ignore_ascii_case("transfer-encoding") {
-                body = value.eq_ignore_ascii_case("chunked").then_some(Expected::Chunk);
-                is_known = body.is_some();
+                body = value.eq_ignore_ascii_case("chunked").then_some(ResponseParseState::Chunk);
+                has_framing = body.is_some();
             } else if name.eq_ignore_ascii_case("connection") {
                 closes = value.eq_ignore_ascii_case("close");
             }
         }
-        if !is_known {
+        if !has_framing {
             return Err(ProtocolError("response body has no length"));
         }
         Ok(Self { status, body, closes })
@@ -281,18 +281,18 @@ mod tests {
     const LAST: &[u8] = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
     /// Starts a call and delivers `response` in fragments of `piece` bytes.
-    fn exchange(connection: &mut Connection, response: &[u8], piece: usize) -> Vec<Answer> {
+    fn exchange(connection: &mut Connection, response: &[u8], piece: usize) -> Vec<CompletedCall> {
         assert!(connection.can_start());
         connection.start(b"GET / HTTP/1.1\r\n\r\n", 10);
         assert!(!connection.can_start() && connection.open_calls() == 1);
         let length = connection.output().len();
         connection.advance_output(length);
-        let mut answers = Vec::new();
+        let mut completions = Vec::new();
         for bytes in response.chunks(piece) {
-            assert!(answers.is_empty(), "the call completed early");
-            connection.receive(bytes, 40, &mut answers).unwrap();
+            assert!(completions.is_empty(), "the call completed early");
+            connection.receive(bytes, 40, &mut completions).unwrap();
         }
-        answers
+        completions
     }
 
     #[test]
@@ -300,16 +300,18 @@ mod tests {
         for piece in 1..CHUNKED.len() {
             let mut connection = Connection::default();
             for (response, outcome) in [
-                (PLAIN, Outcome::Ok),
-                (CHUNKED, Outcome::Ok),
-                (MISSING, Outcome::Http(404)),
-                (EMPTY, Outcome::Ok),
-                (LAST, Outcome::Ok),
+                (PLAIN, CallStatus::Ok),
+                (CHUNKED, CallStatus::Ok),
+                (MISSING, CallStatus::Http(404)),
+                (EMPTY, CallStatus::Ok),
+                (LAST, CallStatus::Ok),
             ] {
-                let answers = exchange(&mut connection, response, piece);
-                let [answer] = answers.as_slice() else { panic!("{piece}: {answers:?}") };
-                assert_eq!((answer.outcome, answer.latency_ns), (outcome, 30));
-                assert_eq!(answer.bytes, response.len() as u64);
+                let completions = exchange(&mut connection, response, piece);
+                let [completion] = completions.as_slice() else {
+                    panic!("{piece}: {completions:?}")
+                };
+                assert_eq!((completion.outcome, completion.latency_ns), (outcome, 30));
+                assert_eq!(completion.bytes, response.len() as u64);
             }
             assert!(connection.is_finished() && !connection.can_start());
         }
@@ -320,17 +322,17 @@ mod tests {
         let mut connection = Connection::default();
         connection.start(b"GET / HTTP/1.1\r\n\r\n", 0);
         let (head, rest) = CHUNKED.split_at(47);
-        let mut answers = Vec::new();
+        let mut completions = Vec::new();
         assert!(!connection.has_head());
-        connection.receive(head, 1, &mut answers).unwrap();
-        assert!(connection.has_head() && answers.is_empty());
-        connection.receive(rest, 2, &mut answers).unwrap();
-        assert!(!connection.has_head() && answers.len() == 1);
+        connection.receive(head, 1, &mut completions).unwrap();
+        assert!(connection.has_head() && completions.is_empty());
+        connection.receive(rest, 2, &mut completions).unwrap();
+        assert!(!connection.has_head() && completions.len() == 1);
     }
 
     #[test]
     fn malformed_responses_are_rejected() {
-        for broken in [
+        for malformed in [
             &b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n"[..],
             b"HTTP/1.1 abc\r\nContent-Length: 0\r\n\r\n",
             b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",
@@ -342,8 +344,8 @@ mod tests {
         ] {
             let mut connection = Connection::default();
             connection.start(b"GET / HTTP/1.1\r\n\r\n", 0);
-            let text = String::from_utf8_lossy(broken);
-            assert!(connection.receive(broken, 1, &mut Vec::new()).is_err(), "{text}");
+            let text = String::from_utf8_lossy(malformed);
+            assert!(connection.receive(malformed, 1, &mut Vec::new()).is_err(), "{text}");
         }
     }
 
@@ -351,11 +353,12 @@ mod tests {
     fn interrupted_call_is_reported_lost_once() {
         let mut connection = Connection::default();
         connection.start(b"GET / HTTP/1.1\r\n\r\n", 5);
-        let mut answers = Vec::new();
-        connection.receive(&PLAIN[..20], 6, &mut answers).unwrap();
-        connection.abandon(9, &mut answers);
-        connection.abandon(9, &mut answers);
-        let outcomes: Vec<Outcome> = answers.iter().map(|answer| answer.outcome).collect();
-        assert_eq!(outcomes, [Outcome::Lost]);
+        let mut completions = Vec::new();
+        connection.receive(&PLAIN[..20], 6, &mut completions).unwrap();
+        connection.abandon(9, &mut completions);
+        connection.abandon(9, &mut completions);
+        let outcomes: Vec<CallStatus> =
+            completions.iter().map(|completion| completion.outcome).collect();
+        assert_eq!(outcomes, [CallStatus::Lost]);
     }
 }

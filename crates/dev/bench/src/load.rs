@@ -14,8 +14,8 @@ use mio::{Events, Interest, Poll, Token};
 
 use crate::Error;
 use crate::access::{ClientSecurity, Socket};
-use crate::connection::Connection;
-use crate::http2::connection::{Answer, Outcome};
+use crate::connection::LoadConnection;
+use crate::http2::connection::{CallStatus, CompletedCall};
 use crate::process::{self, MachineTime};
 use crate::report::Report;
 use crate::workload::{Keys, Mode, Template};
@@ -121,7 +121,7 @@ impl CpuTimes {
 
 struct Client {
     socket: Socket<TcpStream>,
-    connection: Connection,
+    connection: LoadConnection,
     is_lost: bool,
 }
 
@@ -140,7 +140,7 @@ struct Driver {
     last_answer_ns: u64,
     report: Report,
     /// Scratch buffer, reused to avoid allocation.
-    answers: Vec<Answer>,
+    answers: Vec<CompletedCall>,
     buffer: Vec<u8>,
 }
 
@@ -154,7 +154,7 @@ impl Driver {
             let socket = open(&poll, Token(index), endpoint, &options.access)
                 .map_err(|cause| Error::io(endpoint.to_string(), cause))?;
             let connection =
-                Connection::new(options.mode, &endpoint.to_string(), &options.access.token);
+                LoadConnection::new(options.mode, &endpoint.to_string(), &options.access.token);
             clients.push(Client { socket, connection, is_lost: false });
         }
         let report = Report {
@@ -296,7 +296,7 @@ impl Driver {
             self.report.record(&answer);
             self.in_flight -= 1;
             // A lost call does not count as progress.
-            if answer.outcome != Outcome::Lost {
+            if answer.outcome != CallStatus::Lost {
                 self.last_answer_ns = now_ns;
             }
         }

@@ -8,7 +8,7 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use quoin_bench::Error;
 use quoin_bench::access::ClientSecurity;
-use quoin_bench::compare::{self, Load};
+use quoin_bench::compare::{self, Concurrency};
 use quoin_bench::expire;
 use quoin_bench::load::{self, Extent};
 use quoin_bench::v2_wait;
@@ -245,13 +245,13 @@ fn flag(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
-fn parse_load(text: &str) -> Result<Load, String> {
+fn parse_load(text: &str) -> Result<Concurrency, String> {
     let bounded = |text: &str, most| text.parse().ok().filter(|count| (1..=most).contains(count));
     let (connections, streams) = text.split_once('x').ok_or("expected a value such as 100x10")?;
     let connections: Option<u64> = bounded(connections, MAX_CONNECTIONS);
     match (connections, bounded(streams, MAX_STREAMS)) {
         (Some(connections), Some(streams)) => {
-            Ok(Load { connections: connections as usize, streams: streams as usize })
+            Ok(Concurrency { connections: connections as usize, streams: streams as usize })
         }
         _ => Err("expected a value such as 100x10".to_owned()),
     }
@@ -360,15 +360,15 @@ fn page_limit(arguments: &ArgMatches) -> u32 {
 fn run_comparison(arguments: &ArgMatches) -> Result<ExitCode, Error> {
     let path = |name| arguments.get_one::<PathBuf>(name).cloned();
     let modes = arguments.get_many::<String>("workloads").expect("has a default");
-    let options = compare::Options {
+    let options = compare::CompareOptions {
         reference: path("reference").expect("has a default"),
-        ours: path("ours").expect("has a default"),
+        candidate: path("ours").expect("has a default"),
         members: count(arguments, "members"),
         target_leader: arguments.get_flag("target-leader"),
         rounds: count(arguments, "rounds"),
         sample_time: Duration::from_secs(value(arguments, "seconds")),
         modes: modes.map(|name| mode_of(name, page_limit(arguments))).collect(),
-        watchers: arguments.get_one::<Load>("watchers").map(|load| watch::Options {
+        watchers: arguments.get_one::<Concurrency>("watchers").map(|load| watch::Options {
             streams: load.connections,
             watchers: load.streams,
             from_revision: 0,
@@ -411,7 +411,7 @@ fn run_v2_watchers(arguments: &ArgMatches) -> Result<ExitCode, Error> {
 fn run_expiry(arguments: &ArgMatches) -> Result<ExitCode, Error> {
     let programs = arguments.get_many::<PathBuf>("programs").expect("has a default");
     let directory = arguments.get_one::<PathBuf>("dir").cloned();
-    let options = expire::Options {
+    let options = expire::ExpiryOptions {
         programs: programs.cloned().collect(),
         members: count(arguments, "members"),
         leases: value(arguments, "leases"),
@@ -492,7 +492,7 @@ mod tests {
         ] {
             assert!(parse(line).is_err(), "{line}");
         }
-        assert_eq!(parse_load("100x10"), Ok(Load { connections: 100, streams: 10 }));
+        assert_eq!(parse_load("100x10"), Ok(Concurrency { connections: 100, streams: 10 }));
         for text in ["", "100", "0x1", "1x0", "axb", "1x99999"] {
             assert!(parse_load(text).is_err(), "{text}");
         }

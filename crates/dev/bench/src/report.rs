@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use quoin_api::error::STATUS_NAMES;
 use serde_json::{Value, json};
 
-use crate::http2::connection::{Answer, Outcome};
+use crate::http2::connection::{CallStatus, CompletedCall};
 
 /// Upper bound of the latency histogram, longer than any run.
 const MAX_LATENCY_NS: u64 = 3600 * 1_000_000_000;
@@ -39,7 +39,7 @@ pub struct Report {
     /// Latencies of successful calls.
     pub latencies_ns: Latencies,
     /// Number of failed calls, by status.
-    pub errors: BTreeMap<Outcome, u64>,
+    pub errors: BTreeMap<CallStatus, u64>,
     /// Total response bytes of successful calls.
     pub response_bytes: u64,
     /// CPU time of the servers, if their PIDs were given.
@@ -57,8 +57,8 @@ pub struct Report {
 
 impl Report {
     /// Records one completed call.
-    pub fn record(&mut self, answer: &Answer) {
-        if answer.outcome == Outcome::Ok {
+    pub fn record(&mut self, answer: &CompletedCall) {
+        if answer.outcome == CallStatus::Ok {
             self.latencies_ns.0.saturating_record(answer.latency_ns);
             self.response_bytes += answer.bytes;
         } else {
@@ -158,17 +158,17 @@ fn per(amount: u64, count: u64) -> f64 {
     if count == 0 { 0.0 } else { amount as f64 / count as f64 }
 }
 
-fn describe(outcome: Outcome) -> String {
+fn describe(outcome: CallStatus) -> String {
     match outcome {
-        Outcome::Ok => "OK".to_owned(),
-        Outcome::Status(code) => match STATUS_NAMES.get(code as usize) {
+        CallStatus::Ok => "OK".to_owned(),
+        CallStatus::Status(code) => match STATUS_NAMES.get(code as usize) {
             Some(name) => (*name).to_owned(),
             None => format!("status {code}"),
         },
-        Outcome::Http(status) => format!("HTTP {status}"),
-        Outcome::Reset(code) => format!("stream reset {code}"),
-        Outcome::Incomplete => "incomplete response".to_owned(),
-        Outcome::Lost => "connection lost".to_owned(),
+        CallStatus::Http(status) => format!("HTTP {status}"),
+        CallStatus::Reset(code) => format!("stream reset {code}"),
+        CallStatus::Incomplete => "incomplete response".to_owned(),
+        CallStatus::Lost => "connection lost".to_owned(),
     }
 }
 
@@ -189,10 +189,10 @@ mod tests {
             ..Report::default()
         };
         let answer =
-            |outcome| Answer { outcome, latency_ns: 1_000_000, bytes: 40, body: Vec::new() };
-        (0..10).for_each(|_| report.record(&answer(Outcome::Ok)));
-        (0..2).for_each(|_| report.record(&answer(Outcome::Status(14))));
-        report.record(&answer(Outcome::Lost));
+            |outcome| CompletedCall { outcome, latency_ns: 1_000_000, bytes: 40, body: Vec::new() };
+        (0..10).for_each(|_| report.record(&answer(CallStatus::Ok)));
+        (0..2).for_each(|_| report.record(&answer(CallStatus::Status(14))));
+        report.record(&answer(CallStatus::Lost));
         report
     }
 

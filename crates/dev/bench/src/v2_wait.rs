@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 
 use crate::Error;
 use crate::access::{ClientSecurity, Socket};
-use crate::compare::{Cluster, ENABLE_V2, median};
+use crate::compare::{BenchCluster, ENABLE_V2, median};
 use crate::http1::Connection;
-use crate::http2::connection::{Answer, Outcome};
+use crate::http2::connection::{CallStatus, CompletedCall};
 use crate::load::{self, Extent, open};
 use crate::process;
 use crate::workload::{Keys, Mode, Template};
@@ -118,7 +118,7 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Table, E
 }
 
 fn measure(options: &Options, program: &Path, spread: Spread) -> Result<Cost, Error> {
-    let mut cluster = Cluster::start(program, 1, &options.directory, &ENABLE_V2)?;
+    let mut cluster = BenchCluster::start(program, 1, &options.directory, &ENABLE_V2)?;
     let (endpoint, pids) = (cluster.endpoints()[0], cluster.pids());
     // Warm up, so that memory allocated by the first request is not attributed to watchers.
     set(endpoint, 1)?;
@@ -170,7 +170,7 @@ struct Watcher {
 struct Watchers {
     poll: Poll,
     watchers: Vec<Watcher>,
-    answers: Vec<Answer>,
+    answers: Vec<CompletedCall>,
     buffer: Vec<u8>,
 }
 
@@ -208,14 +208,14 @@ impl Watchers {
     /// Waits until all watchers have received a successful response.
     fn finish(&mut self) -> Result<(), Error> {
         self.turn_until("answered", |_, answers| answers.len())?;
-        let failed = self.answers.iter().find(|answer| answer.outcome != Outcome::Ok);
+        let failed = self.answers.iter().find(|answer| answer.outcome != CallStatus::Ok);
         failed.map_or(Ok(()), |answer| Err(Error::Server(format!("a watcher failed: {answer:?}"))))
     }
 
     fn turn_until(
         &mut self,
         what: &str,
-        count: impl Fn(&[Watcher], &[Answer]) -> usize,
+        count: impl Fn(&[Watcher], &[CompletedCall]) -> usize,
     ) -> Result<(), Error> {
         let deadline = Instant::now() + LIMIT;
         let mut events = Events::with_capacity(1024);

@@ -138,8 +138,7 @@ impl Watching {
         };
         let mut answers = Vec::new();
         let mut show = |piece: &[u8]| self.counter.pass(piece);
-        let received =
-            self.connection.receive_showing(&buffer[..count], 0, &mut answers, &mut show);
+        let received = self.connection.receive_with(&buffer[..count], 0, &mut answers, &mut show);
         received.map_err(|error| failed(std::io::Error::other(error)))?;
         match answers.pop() {
             Some(answer) => Err(Error::Server(format!("{METHOD}: {:?}", answer.outcome))),

@@ -14,11 +14,11 @@ use crate::call::call;
 use crate::workload::Mode;
 
 /// Timeout for a new cluster to serve its first linearizable read.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a single status or readiness request.
-const CALL_LIMIT: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between readiness probes.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Backend quota for all servers, large enough never to be reached.
 const QUOTA: &str = "8589934592";
 /// Number of log lines shown when a server exits unexpectedly.
@@ -26,14 +26,14 @@ const LOG_LINES: usize = 5;
 
 /// Running member processes and their data directory.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    members: Vec<Member>,
+pub(crate) struct BenchCluster {
+    members: Vec<ServerProcess>,
     endpoints: Vec<SocketAddr>,
     /// Declared after `members` so that the processes are killed before the directory is removed.
-    directory: Directory,
+    directory: BenchDir,
 }
 
-impl Cluster {
+impl BenchCluster {
     /// Starts `count` members with the extra `flags` and waits until each serves requests.
     pub(crate) fn start(
         program: &Path,
@@ -41,7 +41,7 @@ impl Cluster {
         parent: &Path,
         flags: &[&str],
     ) -> Result<Self, Error> {
-        let directory = Directory::create(parent)?;
+        let directory = BenchDir::create(parent)?;
         let ports = free_ports(count * 2)?;
         let (client_ports, peer_ports) = ports.split_at(count);
         let peers: Vec<String> = peer_ports.iter().map(|port| url(*port)).collect();
@@ -64,7 +64,7 @@ impl Cluster {
                 .args(flags)
                 .arg("--data-dir")
                 .arg(path.join(format!("m{index}")));
-            cluster.members.push(Member::start(command, log)?);
+            cluster.members.push(ServerProcess::start(command, log)?);
         }
         cluster.wait_until_ready()?;
         Ok(cluster)
@@ -84,7 +84,7 @@ impl Cluster {
     pub(crate) fn leader(&self) -> Result<SocketAddr, Error> {
         for endpoint in &self.endpoints {
             let path = "/etcdserverpb.Maintenance/Status";
-            let status: StatusResponse = call(*endpoint, path, &StatusRequest {}, CALL_LIMIT)?;
+            let status: StatusResponse = call(*endpoint, path, &StatusRequest {}, CALL_TIMEOUT)?;
             if status.header.is_some_and(|header| header.member_id == status.leader) {
                 return Ok(*endpoint);
             }
@@ -94,20 +94,20 @@ impl Cluster {
 
     /// Returns an error if any member process has exited.
     pub(crate) fn check_running(&mut self) -> Result<(), Error> {
-        self.members.iter_mut().try_for_each(Member::check_running)
+        self.members.iter_mut().try_for_each(ServerProcess::check_running)
     }
 
     fn wait_until_ready(&mut self) -> Result<(), Error> {
-        let deadline = Instant::now() + START_LIMIT;
-        let question = RangeRequest { key: b"ready".to_vec().into(), ..Default::default() };
+        let deadline = Instant::now() + START_TIMEOUT;
+        let probe = RangeRequest { key: b"ready".to_vec().into(), ..Default::default() };
         for endpoint in self.endpoints.clone() {
             let path = Mode::RangeLinearizable.path();
-            while let Err(error) = call::<RangeResponse>(endpoint, path, &question, CALL_LIMIT) {
+            while let Err(error) = call::<RangeResponse>(endpoint, path, &probe, CALL_TIMEOUT) {
                 self.check_running()?;
                 if Instant::now() > deadline {
                     return Err(error);
                 }
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -115,12 +115,12 @@ impl Cluster {
 }
 
 #[derive(Debug)]
-struct Member {
+struct ServerProcess {
     child: Child,
     log: PathBuf,
 }
 
-impl Member {
+impl ServerProcess {
     fn start(mut command: Command, log: PathBuf) -> Result<Self, Error> {
         let mut spawn = || {
             let output = File::create(&log)?;
@@ -134,8 +134,8 @@ impl Member {
 
     fn check_running(&mut self) -> Result<(), Error> {
         let path = self.log.display().to_string();
-        let ended = self.child.try_wait().map_err(|cause| Error::io(path, cause))?;
-        let Some(status) = ended else { return Ok(()) };
+        let exit_status = self.child.try_wait().map_err(|cause| Error::io(path, cause))?;
+        let Some(status) = exit_status else { return Ok(()) };
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().rev().take(LOG_LINES).collect();
         let lines: Vec<&str> = lines.into_iter().rev().collect();
@@ -143,7 +143,7 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         // `kill` fails only if the process has already exited.
         drop(self.child.kill());
@@ -153,11 +153,11 @@ impl Drop for Member {
 
 /// A temporary directory that is removed on drop.
 #[derive(Debug)]
-struct Directory {
+struct BenchDir {
     path: PathBuf,
 }
 
-impl Directory {
+impl BenchDir {
     fn create(parent: &Path) -> Result<Self, Error> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -167,7 +167,7 @@ impl Directory {
     }
 }
 
-impl Drop for Directory {
+impl Drop for BenchDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
             eprintln!("{}: {error}", self.path.display());
@@ -203,11 +203,11 @@ mod tests {
 
     #[test]
     fn server_exit_is_reported_and_cleaned_up() {
-        let parent = Directory::create(&std::env::temp_dir()).unwrap();
-        let error = Cluster::start(Path::new("false"), 1, &parent.path, &[]).unwrap_err();
+        let parent = BenchDir::create(&std::env::temp_dir()).unwrap();
+        let error = BenchCluster::start(Path::new("false"), 1, &parent.path, &[]).unwrap_err();
         assert!(error.to_string().starts_with("a server exited with exit status: 1"), "{error}");
         assert_eq!(std::fs::read_dir(&parent.path).unwrap().count(), 0);
-        assert!(Cluster::start(Path::new("/no/such/program"), 1, &parent.path, &[]).is_err());
+        assert!(BenchCluster::start(Path::new("/no/such/program"), 1, &parent.path, &[]).is_err());
         assert_eq!(std::fs::read_dir(&parent.path).unwrap().count(), 0);
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::Load;
+use super::Concurrency;
 use crate::report::Report;
 
 /// Maximum fraction of the machine's CPU that other processes may use during a sample. Background
@@ -14,11 +14,11 @@ const OTHER_LOAD_MAX: f64 = 0.1;
 
 /// The workload and concurrency that identify a table row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cell {
+pub struct WorkloadCase {
     /// The workload's name, or `events` for watch events.
     pub name: &'static str,
     /// The concurrency level.
-    pub load: Load,
+    pub load: Concurrency,
 }
 
 /// The measurements that the table keeps from one load run.
@@ -50,7 +50,7 @@ impl From<&Report> for Sample {
 
 #[derive(Clone, Debug)]
 struct Row {
-    cell: Cell,
+    cell: WorkloadCase,
     rounds: Vec<Round>,
 }
 
@@ -58,7 +58,7 @@ struct Row {
 #[derive(Clone, Copy, Debug)]
 struct Round {
     reference: Sample,
-    ours: Sample,
+    candidate: Sample,
 }
 
 impl Row {
@@ -78,35 +78,35 @@ impl Row {
 
     /// Returns the highest background load of any sample in the row.
     fn other_load(&self) -> f64 {
-        let shares = self.rounds.iter().flat_map(|round| [round.reference, round.ours]);
+        let shares = self.rounds.iter().flat_map(|round| [round.reference, round.candidate]);
         shares.map(|sample| sample.other_load).fold(0.0, f64::max)
     }
 
     fn failed(&self) -> (u64, u64) {
         let reference = self.rounds.iter().map(|round| round.reference.failed).sum();
-        (reference, self.rounds.iter().map(|round| round.ours.failed).sum())
+        (reference, self.rounds.iter().map(|round| round.candidate.failed).sum())
     }
 }
 
 /// The minimum, median and maximum of a ratio across rounds.
 #[derive(Clone, Copy, Debug)]
 struct Spread {
-    least: f64,
+    min: f64,
     median: f64,
-    most: f64,
+    max: f64,
 }
 
 impl Spread {
     fn of(ratios: Vec<f64>) -> Self {
         let least = ratios.iter().copied().fold(f64::INFINITY, f64::min);
         let most = ratios.iter().copied().fold(0.0, f64::max);
-        Self { least, median: median(ratios), most }
+        Self { min: least, median: median(ratios), max: most }
     }
 }
 
 impl fmt::Display for Spread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.2}x ({:.2}-{:.2})", self.median, self.least, self.most)
+        write!(f, "{:.2}x ({:.2}-{:.2})", self.median, self.min, self.max)
     }
 }
 
@@ -114,21 +114,21 @@ impl fmt::Display for Spread {
 #[derive(Clone, Debug, Default)]
 struct Memory {
     reference: Vec<f64>,
-    ours: Vec<f64>,
+    candidate: Vec<f64>,
 }
 
 /// All samples of a comparison. Displays as a Markdown table of medians. Background load is shown
 /// as the maximum instead, because one disturbed sample invalidates its row.
 #[derive(Clone, Debug, Default)]
-pub struct Table {
+pub struct ComparisonTable {
     rows: Vec<Row>,
     memory: Option<Memory>,
 }
 
-impl Table {
+impl ComparisonTable {
     /// Adds the samples of one round.
-    pub fn add(&mut self, cell: Cell, reference: Sample, ours: Sample) {
-        let round = Round { reference, ours };
+    pub fn add(&mut self, cell: WorkloadCase, reference: Sample, candidate: Sample) {
+        let round = Round { reference, candidate };
         match self.rows.iter_mut().find(|row| row.cell == cell) {
             Some(row) => row.rounds.push(round),
             None => self.rows.push(Row { cell, rounds: vec![round] }),
@@ -136,11 +136,11 @@ impl Table {
     }
 
     /// Adds the anonymous memory of one round.
-    pub fn add_memory(&mut self, reference_bytes: u64, ours_bytes: u64) {
+    pub fn add_memory(&mut self, reference_bytes: u64, candidate_bytes: u64) {
         let mib = |bytes| bytes as f64 / f64::from(1 << 20);
         let memory = self.memory.get_or_insert_default();
         memory.reference.push(mib(reference_bytes));
-        memory.ours.push(mib(ours_bytes));
+        memory.candidate.push(mib(candidate_bytes));
     }
 
     /// Returns the medians as JSON.
@@ -154,28 +154,28 @@ impl Table {
                     "failed": failed,
                 })
             };
-            let (reference_failed, ours_failed) = row.failed();
+            let (reference_failed, candidate_failed) = row.failed();
             json!({
                 "workload": row.cell.name,
                 "connections": row.cell.load.connections,
                 "streams": row.cell.load.streams,
                 "rounds": row.rounds.len(),
                 "reference": side(|round| &round.reference, reference_failed),
-                "ours": side(|round| &round.ours, ours_failed),
+                "ours": side(|round| &round.candidate, candidate_failed),
                 "throughput_ratio": row.ratio(throughput_ratio).map(|it| it.median),
-                "throughput_spread": row.ratio(throughput_ratio).map(|it| [it.least, it.most]),
+                "throughput_spread": row.ratio(throughput_ratio).map(|it| [it.min, it.max]),
                 "cpu_ratio": row.ratio(cpu_ratio).map(|it| it.median),
                 "other_load": row.other_load(),
             })
         };
-        let memory = self.memory.iter().map(|Memory { reference, ours }| {
-            json!({ "workload": "memory", "reference_mib": reference, "ours_mib": ours })
+        let memory = self.memory.iter().map(|Memory { reference, candidate }| {
+            json!({ "workload": "memory", "reference_mib": reference, "ours_mib": candidate })
         });
         self.rows.iter().map(row).chain(memory).collect()
     }
 }
 
-impl fmt::Display for Table {
+impl fmt::Display for ComparisonTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("| workload | in flight | reference/s | ours/s | ratio ")?;
         f.write_str("| p99 ms, reference | p99 ms, ours ")?;
@@ -185,27 +185,27 @@ impl fmt::Display for Table {
             |ratio: Option<Spread>| ratio.map_or("too busy".to_owned(), |it| it.to_string());
         let time = |ms: Option<f64>| ms.map(|ms| format!("{ms:.2}")).unwrap_or_default();
         for row in &self.rows {
-            let Load { connections, streams } = row.cell.load;
+            let Concurrency { connections, streams } = row.cell.load;
             let name = row.cell.name;
             write!(f, "| {name} | {connections}x{streams} ")?;
             write!(f, "| {:.0} ", row.median(|round| round.reference.throughput))?;
-            write!(f, "| {:.0} ", row.median(|round| round.ours.throughput))?;
+            write!(f, "| {:.0} ", row.median(|round| round.candidate.throughput))?;
             write!(f, "| {} ", spread(row.ratio(throughput_ratio)))?;
             write!(f, "| {} ", time(row.p99_ms(|round| &round.reference)))?;
-            write!(f, "| {} ", time(row.p99_ms(|round| &round.ours)))?;
+            write!(f, "| {} ", time(row.p99_ms(|round| &round.candidate)))?;
             write!(f, "| {:.2} ", row.median(|round| round.reference.server_us))?;
-            write!(f, "| {:.2} ", row.median(|round| round.ours.server_us))?;
-            let (reference, ours) = row.failed();
-            write!(f, "| {} | {reference} / {ours} ", spread(row.ratio(cpu_ratio)))?;
+            write!(f, "| {:.2} ", row.median(|round| round.candidate.server_us))?;
+            let (reference, candidate) = row.failed();
+            write!(f, "| {} | {reference} / {candidate} ", spread(row.ratio(cpu_ratio)))?;
             writeln!(f, "| {:.0} % |", row.other_load() * 100.0)?;
         }
-        if let Some(Memory { reference, ours }) = self.memory.clone() {
-            let less =
-                Spread::of(reference.iter().zip(&ours).map(|(a, b)| ratio(*a, *b)).collect());
-            let (reference, ours) = (median(reference), median(ours));
+        if let Some(Memory { reference, candidate }) = self.memory.clone() {
+            let memory_ratio =
+                Spread::of(reference.iter().zip(&candidate).map(|(a, b)| ratio(*a, *b)).collect());
+            let (reference, candidate) = (median(reference), median(candidate));
             writeln!(
                 f,
-                "\nanonymous memory: reference {reference:.0} MiB, ours {ours:.0}, {less}"
+                "\nanonymous memory: reference {reference:.0} MiB, ours {candidate:.0}, {memory_ratio}"
             )?;
         }
         Ok(())
@@ -214,16 +214,16 @@ impl fmt::Display for Table {
 
 /// Returns the tested server's throughput relative to the reference. Higher is better.
 fn throughput_ratio(round: &Round) -> f64 {
-    ratio(round.ours.throughput, round.reference.throughput)
+    ratio(round.candidate.throughput, round.reference.throughput)
 }
 
 /// Returns the reference's CPU time per call relative to the tested server. Higher is better.
 fn cpu_ratio(round: &Round) -> f64 {
-    ratio(round.reference.server_us, round.ours.server_us)
+    ratio(round.reference.server_us, round.candidate.server_us)
 }
 
-fn ratio(above: f64, below: f64) -> f64 {
-    if below > 0.0 { above / below } else { 0.0 }
+fn ratio(numerator: f64, denominator: f64) -> f64 {
+    if denominator > 0.0 { numerator / denominator } else { 0.0 }
 }
 
 /// Returns the median of `values`, or zero if there are none.
@@ -255,11 +255,11 @@ mod tests {
     #[test]
     fn ratios_are_computed_per_round() {
         // The machine was slow in round two. A ratio of medians would give 200 / 30.
-        let load = Load { connections: 100, streams: 10 };
-        let mut table = Table::default();
-        for (reference, ours) in [(100.0, 200.0), (10.0, 20.0), (30.0, 210.0)] {
-            let cell = Cell { name: "put", load };
-            table.add(cell, sample(reference, 50.0, 0), sample(ours, 10.0, 1));
+        let load = Concurrency { connections: 100, streams: 10 };
+        let mut table = ComparisonTable::default();
+        for (reference, candidate) in [(100.0, 200.0), (10.0, 20.0), (30.0, 210.0)] {
+            let cell = WorkloadCase { name: "put", load };
+            table.add(cell, sample(reference, 50.0, 0), sample(candidate, 10.0, 1));
         }
         let json = table.to_json();
         assert_eq!(json[0]["throughput_ratio"], json!(2.0));
@@ -272,8 +272,8 @@ mod tests {
 
     #[test]
     fn one_busy_sample_suppresses_the_ratio() {
-        let cell = Cell { name: "put", load: Load { connections: 1, streams: 1 } };
-        let (mut table, quiet) = (Table::default(), sample(1.0, 1.0, 0));
+        let cell = WorkloadCase { name: "put", load: Concurrency { connections: 1, streams: 1 } };
+        let (mut table, quiet) = (ComparisonTable::default(), sample(1.0, 1.0, 0));
         table.add(cell, quiet, quiet);
         table.add(cell, Sample { other_load: 0.3, ..quiet }, quiet);
         assert_eq!(table.to_json()[0]["throughput_ratio"], Value::Null);
@@ -282,8 +282,8 @@ mod tests {
 
     #[test]
     fn zero_throughput_does_not_divide_by_zero() {
-        let cell = Cell { name: "txn", load: Load { connections: 1, streams: 1 } };
-        let mut table = Table::default();
+        let cell = WorkloadCase { name: "txn", load: Concurrency { connections: 1, streams: 1 } };
+        let mut table = ComparisonTable::default();
         table.add(cell, sample(0.0, 0.0, 9), sample(0.0, 0.0, 9));
         assert_eq!(table.to_json()[0]["throughput_ratio"], json!(0.0));
     }

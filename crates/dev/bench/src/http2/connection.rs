@@ -41,7 +41,7 @@ const CANCEL: u32 = 8;
 
 /// The final status of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outcome {
+pub enum CallStatus {
     /// The call returned a message and status OK.
     Ok,
     /// The call failed with this gRPC status code.
@@ -58,9 +58,9 @@ pub enum Outcome {
 
 /// A completed call.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct CompletedCall {
     /// The call's final status.
-    pub outcome: Outcome,
+    pub outcome: CallStatus,
     /// Time from the start of the call to its completion.
     pub latency_ns: u64,
     /// Size of the response message, including its prefix.
@@ -80,7 +80,7 @@ struct PeerSettings {
 
 /// A request whose remaining bytes are blocked by flow control.
 #[derive(Debug)]
-struct Blocked {
+struct BlockedRequest {
     stream: u32,
     message: Vec<u8>,
     sent: usize,
@@ -108,12 +108,12 @@ pub struct Connection {
     response: ResponseHeaders,
     peer: PeerSettings,
     streams: Streams,
-    blocked: VecDeque<Blocked>,
+    blocked: VecDeque<BlockedRequest>,
     open_block: Option<OpenBlock>,
     /// Remaining connection-level send window, in bytes.
     send_window: i64,
     /// Received bytes not yet credited to the server with a WINDOW_UPDATE.
-    unreturned: u32,
+    uncredited_bytes: u32,
     going_away: bool,
     /// Buffered bytes of an incomplete frame.
     partial: Vec<u8>,
@@ -148,7 +148,7 @@ impl Connection {
             blocked: VecDeque::new(),
             open_block: None,
             send_window: i64::from(DEFAULT_WINDOW),
-            unreturned: 0,
+            uncredited_bytes: 0,
             going_away: false,
             partial: Vec::new(),
             output,
@@ -218,7 +218,12 @@ impl Connection {
             frame::write_frame(&mut self.output, Kind::Data, END_STREAM, stream, message);
         } else {
             let window = i64::from(self.peer.initial_window);
-            self.blocked.push_back(Blocked { stream, message: message.to_vec(), sent: 0, window });
+            self.blocked.push_back(BlockedRequest {
+                stream,
+                message: message.to_vec(),
+                sent: 0,
+                window,
+            });
             self.pump();
         }
     }
@@ -228,18 +233,18 @@ impl Connection {
         &mut self,
         bytes: &[u8],
         now_ns: u64,
-        answers: &mut Vec<Answer>,
+        completions: &mut Vec<CompletedCall>,
     ) -> Result<(), ProtocolError> {
-        self.receive_showing(bytes, now_ns, answers, &mut |_| {})
+        self.receive_with(bytes, now_ns, completions, &mut |_| {})
     }
 
     /// Like `receive`, but also passes the payload of each DATA frame to `show`.
-    pub fn receive_showing(
+    pub fn receive_with(
         &mut self,
         bytes: &[u8],
         now_ns: u64,
-        answers: &mut Vec<Answer>,
-        show: &mut impl FnMut(&[u8]),
+        completions: &mut Vec<CompletedCall>,
+        on_payload: &mut impl FnMut(&[u8]),
     ) -> Result<(), ProtocolError> {
         // Copy only a frame that spans reads. All other frames are parsed in place.
         let mut bytes = bytes;
@@ -249,20 +254,20 @@ impl Connection {
             let (missing, rest) =
                 bytes.split_at(bytes.len().min(HEADER_LEN + payload - frame.len()));
             frame.extend_from_slice(missing);
-            let used = self.parse(&frame, now_ns, answers, show)?;
+            let used = self.parse(&frame, now_ns, completions, on_payload)?;
             frame.drain(..used);
             (self.partial, bytes) = (frame, rest);
         }
-        let used = self.parse(bytes, now_ns, answers, show)?;
+        let used = self.parse(bytes, now_ns, completions, on_payload)?;
         self.partial.extend_from_slice(&bytes[used..]);
         Ok(())
     }
 
     /// Fails all in-flight calls after the connection is lost.
-    pub fn abandon(&mut self, now_ns: u64, answers: &mut Vec<Answer>) {
+    pub fn abandon(&mut self, now_ns: u64, completions: &mut Vec<CompletedCall>) {
         self.going_away = true;
         for stream in self.streams.open_above(0) {
-            self.finish(stream, Some(Outcome::Lost), now_ns, answers);
+            self.finish(stream, Some(CallStatus::Lost), now_ns, completions);
         }
     }
 
@@ -272,8 +277,8 @@ impl Connection {
         &mut self,
         input: &[u8],
         now_ns: u64,
-        answers: &mut Vec<Answer>,
-        show: &mut impl FnMut(&[u8]),
+        completions: &mut Vec<CompletedCall>,
+        on_payload: &mut impl FnMut(&[u8]),
     ) -> Result<usize, ProtocolError> {
         let mut rest = input;
         while let Some(header) = FrameHeader::parse(rest) {
@@ -283,9 +288,9 @@ impl Connection {
             let end = HEADER_LEN + header.length as usize;
             let Some((bytes, after)) = rest.split_at_checked(end) else { break };
             let payload = &bytes[HEADER_LEN..];
-            self.handle(header, payload, now_ns, answers)?;
+            self.handle(header, payload, now_ns, completions)?;
             if header.kind == Kind::Data {
-                show(frame::content(&header, payload)?);
+                on_payload(frame::content(&header, payload)?);
             }
             rest = after;
         }
@@ -297,18 +302,18 @@ impl Connection {
         header: FrameHeader,
         payload: &[u8],
         now_ns: u64,
-        answers: &mut Vec<Answer>,
+        completions: &mut Vec<CompletedCall>,
     ) -> Result<(), ProtocolError> {
         if self.open_block.is_some() && header.kind != Kind::Continuation {
             return Err(ProtocolError("header block interrupted by another frame"));
         }
         match header.kind {
-            Kind::Data => self.on_data(header, payload, now_ns, answers)?,
+            Kind::Data => self.on_data(header, payload, now_ns, completions)?,
             Kind::Headers => {
                 let (stream, ends_stream) = (header.stream, header.has(END_STREAM));
                 let block = frame::content(&header, payload)?;
                 if header.has(END_HEADERS) {
-                    self.on_block(stream, ends_stream, block, now_ns, answers)?;
+                    self.on_block(stream, ends_stream, block, now_ns, completions)?;
                 } else {
                     let block = block.to_vec();
                     self.open_block = Some(OpenBlock { stream, ends_stream, block });
@@ -323,14 +328,14 @@ impl Connection {
                     return Err(ProtocolError("header block is too long"));
                 }
                 if header.has(END_HEADERS) {
-                    self.on_block(open.stream, open.ends_stream, &open.block, now_ns, answers)?;
+                    self.on_block(open.stream, open.ends_stream, &open.block, now_ns, completions)?;
                 } else {
                     self.open_block = Some(open);
                 }
             }
             Kind::ResetStream => {
                 let code = frame::number(payload)?;
-                self.finish(header.stream, Some(Outcome::Reset(code)), now_ns, answers);
+                self.finish(header.stream, Some(CallStatus::Reset(code)), now_ns, completions);
             }
             Kind::Settings => self.on_settings(header, payload)?,
             Kind::PushPromise => return Err(ProtocolError("PUSH_PROMISE while push is disabled")),
@@ -340,7 +345,7 @@ impl Connection {
                 let last = payload.first_chunk().ok_or(ProtocolError("GOAWAY too short"))?;
                 self.going_away = true;
                 for stream in self.streams.open_above(u32::from_be_bytes(*last) & MAX_31_BIT) {
-                    self.finish(stream, Some(Outcome::Lost), now_ns, answers);
+                    self.finish(stream, Some(CallStatus::Lost), now_ns, completions);
                 }
             }
             Kind::WindowUpdate => self.on_window_update(header.stream, frame::number(payload)?)?,
@@ -354,13 +359,13 @@ impl Connection {
         header: FrameHeader,
         payload: &[u8],
         now_ns: u64,
-        answers: &mut Vec<Answer>,
+        completions: &mut Vec<CompletedCall>,
     ) -> Result<(), ProtocolError> {
         let content = frame::content(&header, payload)?;
         // Padding also counts against the flow control windows.
-        self.unreturned += header.length;
-        if self.unreturned >= CONNECTION_WINDOW / 2 {
-            let increment = mem::take(&mut self.unreturned);
+        self.uncredited_bytes += header.length;
+        if self.uncredited_bytes >= CONNECTION_WINDOW / 2 {
+            let increment = mem::take(&mut self.uncredited_bytes);
             frame::write_window_update(&mut self.output, 0, increment);
         }
         let Some(stream) = self.streams.find(header.stream) else { return Ok(()) };
@@ -369,7 +374,7 @@ impl Connection {
             stream.body.extend_from_slice(content);
         }
         if header.has(END_STREAM) {
-            self.finish(header.stream, None, now_ns, answers);
+            self.finish(header.stream, None, now_ns, completions);
             return Ok(());
         }
         stream.unreturned += header.length;
@@ -386,14 +391,14 @@ impl Connection {
         ends_stream: bool,
         block: &[u8],
         now_ns: u64,
-        answers: &mut Vec<Answer>,
+        completions: &mut Vec<CompletedCall>,
     ) -> Result<(), ProtocolError> {
-        let meaning = self.response.read(block)?;
+        let headers = self.response.read(block)?;
         if let Some(stream) = self.streams.find(stream) {
-            stream.status = meaning.grpc_status.or(stream.status);
+            stream.status = headers.grpc_status.or(stream.status);
         }
         if ends_stream {
-            self.finish(stream, None, now_ns, answers);
+            self.finish(stream, None, now_ns, completions);
         }
         Ok(())
     }
@@ -473,9 +478,9 @@ impl Connection {
     fn finish(
         &mut self,
         id: u32,
-        outcome: Option<Outcome>,
+        outcome: Option<CallStatus>,
         now_ns: u64,
-        answers: &mut Vec<Answer>,
+        completions: &mut Vec<CompletedCall>,
     ) {
         let Some(stream) = self.streams.close(id) else { return };
         let unsent = self.blocked.len();
@@ -485,11 +490,11 @@ impl Connection {
             frame::write_frame(&mut self.output, Kind::ResetStream, 0, id, &code);
         }
         let outcome = outcome.unwrap_or(match stream.status {
-            Some(0) if stream.received >= MESSAGE_PREFIX as u64 => Outcome::Ok,
-            Some(0) | None => Outcome::Incomplete,
-            Some(status) => Outcome::Status(status),
+            Some(0) if stream.received >= MESSAGE_PREFIX as u64 => CallStatus::Ok,
+            Some(0) | None => CallStatus::Incomplete,
+            Some(status) => CallStatus::Status(status),
         });
-        answers.push(Answer {
+        completions.push(CompletedCall {
             outcome,
             latency_ns: now_ns.saturating_sub(stream.started_ns),
             bytes: stream.received,

@@ -36,13 +36,13 @@ async fn echo(mut request: Request<RecvStream>, mut respond: SendResponse<Bytes>
 }
 
 /// Sends all messages, reads `piece` bytes at a time, and returns the completed calls.
-async fn exchange(server: Builder, messages: &[Vec<u8>], piece: usize) -> Vec<Answer> {
+async fn exchange(server: Builder, messages: &[Vec<u8>], piece: usize) -> Vec<CompletedCall> {
     // The buffer holds all messages, so neither side blocks on a write.
-    let (mut socket, theirs) = tokio::io::duplex(16 << 20);
-    tokio::spawn(serve(server, theirs));
+    let (mut socket, server_socket) = tokio::io::duplex(16 << 20);
+    tokio::spawn(serve(server, server_socket));
     let mut connection = Connection::new("localhost:2379", PATH, true).with_token("secret");
-    let (mut unsent, mut answers, mut buffer) = (messages.iter(), Vec::new(), vec![0; piece]);
-    while answers.len() < messages.len() {
+    let (mut unsent, mut completions, mut buffer) = (messages.iter(), Vec::new(), vec![0; piece]);
+    while completions.len() < messages.len() {
         while connection.can_start()
             && let Some(message) = unsent.next()
         {
@@ -53,9 +53,9 @@ async fn exchange(server: Builder, messages: &[Vec<u8>], piece: usize) -> Vec<An
         let read = tokio::time::timeout(Duration::from_secs(60), socket.read(&mut buffer));
         let count = read.await.expect("client and server do not deadlock").unwrap();
         assert!(count > 0, "the server closed the connection");
-        connection.receive(&buffer[..count], 0, &mut answers).unwrap();
+        connection.receive(&buffer[..count], 0, &mut completions).unwrap();
     }
-    answers
+    completions
 }
 
 proptest! {
@@ -77,9 +77,9 @@ proptest! {
         };
         let mut messages: Vec<Vec<u8>> = lengths.into_iter().map(message).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let answers = runtime.block_on(exchange(server, &messages, piece));
-        prop_assert!(answers.iter().all(|answer| answer.outcome == Outcome::Ok));
-        let mut bodies: Vec<Vec<u8>> = answers.into_iter().map(|answer| answer.body).collect();
+        let completions = runtime.block_on(exchange(server, &messages, piece));
+        prop_assert!(completions.iter().all(|completion| completion.outcome == CallStatus::Ok));
+        let mut bodies: Vec<Vec<u8>> = completions.into_iter().map(|completion| completion.body).collect();
         bodies.sort();
         messages.sort();
         prop_assert!(bodies == messages);

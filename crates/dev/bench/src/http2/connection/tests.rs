@@ -30,13 +30,13 @@ fn response(stream: u32, status: &str) -> Vec<u8> {
     [head, server(Kind::Data, 0, stream, REPLY), trailers(stream, status)].concat()
 }
 
-fn receive(connection: &mut Connection, bytes: &[u8]) -> Vec<Answer> {
+fn receive(connection: &mut Connection, bytes: &[u8]) -> Vec<CompletedCall> {
     let mut answers = Vec::new();
     connection.receive(bytes, 100, &mut answers).unwrap();
     answers
 }
 
-fn outcomes(connection: &mut Connection, bytes: &[u8]) -> Vec<Outcome> {
+fn outcomes(connection: &mut Connection, bytes: &[u8]) -> Vec<CallStatus> {
     receive(connection, bytes).into_iter().map(|answer| answer.outcome).collect()
 }
 
@@ -80,7 +80,7 @@ fn unary_call_succeeds() {
     assert_eq!(frames[1], (Kind::Data, END_STREAM, 1, MESSAGE.to_vec()));
     let answers = receive(&mut connection, &response(1, "0"));
     assert_eq!(answers.len(), 1);
-    assert_eq!(answers[0].outcome, Outcome::Ok);
+    assert_eq!(answers[0].outcome, CallStatus::Ok);
     assert_eq!((answers[0].latency_ns, answers[0].bytes), (60, REPLY.len() as u64));
     assert!(answers[0].body.is_empty());
     assert_eq!(connection.open_streams(), 0);
@@ -93,10 +93,10 @@ fn input_parses_at_any_fragment_size() {
         let mut connection = ready(&[]);
         (0..3).for_each(|_| connection.start(MESSAGE, 0));
         let pieces = bytes.chunks(size).flat_map(|piece| outcomes(&mut connection, piece));
-        let all: Vec<Outcome> = pieces.collect();
+        let all: Vec<CallStatus> = pieces.collect();
         assert_eq!(
             all,
-            [Outcome::Ok, Outcome::Status(14), Outcome::Ok],
+            [CallStatus::Ok, CallStatus::Status(14), CallStatus::Ok],
             "fragments of {size} bytes"
         );
         assert!(connection.partial.is_empty());
@@ -110,16 +110,16 @@ fn each_failure_maps_to_its_status() {
     let check = |connection: &mut Connection, bytes: &[u8], expected| {
         assert_eq!(outcomes(connection, bytes), [expected]);
     };
-    check(&mut connection, &trailers(1, "8"), Outcome::Status(8));
-    check(&mut connection, &trailers(3, "0"), Outcome::Incomplete);
-    check(&mut connection, &trailers(5, "what"), Outcome::Incomplete);
+    check(&mut connection, &trailers(1, "8"), CallStatus::Status(8));
+    check(&mut connection, &trailers(3, "0"), CallStatus::Incomplete);
+    check(&mut connection, &trailers(5, "what"), CallStatus::Incomplete);
     let reset = server(Kind::ResetStream, 0, 7, &[0, 0, 0, 11]);
-    check(&mut connection, &reset, Outcome::Reset(11));
+    check(&mut connection, &reset, CallStatus::Reset(11));
     let no_trailers = server(Kind::Data, END_STREAM, 9, REPLY);
-    check(&mut connection, &no_trailers, Outcome::Incomplete);
+    check(&mut connection, &no_trailers, CallStatus::Incomplete);
     let mut answers = Vec::new();
     connection.abandon(0, &mut answers);
-    assert_eq!((answers.len(), answers[0].outcome), (1, Outcome::Lost));
+    assert_eq!((answers.len(), answers[0].outcome), (1, CallStatus::Lost));
     assert_eq!(connection.open_streams(), 0);
 }
 
@@ -128,10 +128,10 @@ fn goaway_fails_only_later_streams() {
     let mut connection = ready(&[]);
     (0..3).for_each(|_| connection.start(MESSAGE, 0));
     let go_away = server(Kind::GoAway, 0, 0, &[0, 0, 0, 3, 0, 0, 0, 0]);
-    assert_eq!(outcomes(&mut connection, &go_away), [Outcome::Lost]);
+    assert_eq!(outcomes(&mut connection, &go_away), [CallStatus::Lost]);
     assert!(!connection.can_start() && connection.is_finished());
     let rest = [response(3, "0"), response(1, "0"), response(5, "0")].concat();
-    assert_eq!(outcomes(&mut connection, &rest), [Outcome::Ok, Outcome::Ok]);
+    assert_eq!(outcomes(&mut connection, &rest), [CallStatus::Ok, CallStatus::Ok]);
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn early_response_cancels_the_unsent_request() {
     let mut connection = ready(&[(INITIAL_WINDOW_SIZE, 10)]);
     connection.start(&[7; 100], 0);
     sent(&mut connection);
-    assert_eq!(outcomes(&mut connection, &trailers(1, "8")), [Outcome::Status(8)]);
+    assert_eq!(outcomes(&mut connection, &trailers(1, "8")), [CallStatus::Status(8)]);
     let frames = sent(&mut connection);
     assert_eq!(frames, [(Kind::ResetStream, 0, 1, CANCEL.to_be_bytes().to_vec())]);
     assert!(connection.blocked.is_empty());
@@ -217,7 +217,7 @@ fn header_block_spans_continuation_frames() {
     let (one, two) = block.split_at(4);
     assert_eq!(outcomes(&mut connection, &server(Kind::Headers, END_STREAM, 1, one)), []);
     let rest = server(Kind::Continuation, END_HEADERS, 1, two);
-    assert_eq!(outcomes(&mut connection, &rest), [Outcome::Ok]);
+    assert_eq!(outcomes(&mut connection, &rest), [CallStatus::Ok]);
 }
 
 #[test]
