@@ -17,9 +17,9 @@ use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::access::ClientSecurity;
 use crate::call::call;
-use crate::load::{self, Extent};
-use crate::report::Report;
-use crate::workload::{KEY_PREFIX, Keys, Mode};
+use crate::load::{self, StopAfter};
+use crate::report::LoadReport;
+use crate::workload::{KEY_PREFIX, KeySequence, RequestMode};
 use crate::{Error, process, watch};
 
 pub(crate) use cluster::BenchCluster;
@@ -66,11 +66,11 @@ pub struct CompareOptions {
     /// Duration of each sample.
     pub sample_time: Duration,
     /// The workloads to run.
-    pub modes: Vec<Mode>,
+    pub modes: Vec<RequestMode>,
     /// The concurrency levels at which each workload runs.
     pub loads: Vec<Concurrency>,
     /// Watchers of all keys to run alongside each workload.
-    pub watchers: Option<watch::Options>,
+    pub watchers: Option<watch::WatchLoadOptions>,
     /// Whether to measure memory use after preloading the keys.
     pub memory: bool,
     /// Number of keys to preload and then access.
@@ -126,9 +126,9 @@ fn samples(
         fill(options, &endpoints)?;
     }
     if has_v2 {
-        write_all(options, &endpoints, Mode::V2Set, FILL_V2)?;
+        write_all(options, &endpoints, RequestMode::V2Set, FILL_V2)?;
     }
-    if options.modes.contains(&Mode::KeepAlive) {
+    if options.modes.contains(&RequestMode::KeepAlive) {
         grant(options, &endpoints)?;
     }
     let memory_bytes = options.memory.then(|| memory_at_rest(&cluster)).transpose()?;
@@ -162,16 +162,16 @@ fn sample(
     options: &CompareOptions,
     cluster: &BenchCluster,
     endpoints: &[SocketAddr],
-    mode: Mode,
+    mode: RequestMode,
     load: Concurrency,
-) -> Result<(Report, Option<Sample>), Error> {
-    let load = load::Options {
+) -> Result<(LoadReport, Option<Sample>), Error> {
+    let load = load::LoadOptions {
         endpoints: endpoints.to_vec(),
         connections: load.connections,
         streams: load.streams,
-        extent: Extent::Time(options.sample_time),
+        stop_after: StopAfter::Time(options.sample_time),
         mode,
-        keys: Keys::random(options.seed, options.key_space),
+        keys: KeySequence::random(options.seed, options.key_space),
         value_size: options.value_size,
         seed: options.seed,
         server_pids: cluster.pids(),
@@ -179,7 +179,7 @@ fn sample(
     };
     let Some(watchers) = &options.watchers else { return Ok((load::run(&load)?, None)) };
     let outcome = watch::run(watchers, &load)?;
-    let is_write = matches!(mode, Mode::Put | Mode::Txn);
+    let is_write = matches!(mode, RequestMode::Put | RequestMode::Txn);
     let each = if is_write { outcome.writes.succeeded() } else { 0 };
     let events = Sample {
         // Measure up to the last event, so that a server gains nothing by letting watchers lag.
@@ -194,13 +194,13 @@ fn sample(
 
 /// Grants one lease per key, with a TTL far longer than the comparison.
 fn grant(options: &CompareOptions, endpoints: &[SocketAddr]) -> Result<(), Error> {
-    let report = load::run(&load::Options {
+    let report = load::run(&load::LoadOptions {
         endpoints: endpoints.to_vec(),
         connections: FILL.connections,
         streams: FILL.streams,
-        extent: Extent::Requests(options.key_space),
-        mode: Mode::LeaseGrant { ttl_s: LEASE_TTL_S },
-        keys: Keys::sequential(),
+        stop_after: StopAfter::Requests(options.key_space),
+        mode: RequestMode::LeaseGrant { ttl_s: LEASE_TTL_S },
+        keys: KeySequence::sequential(),
         value_size: 0,
         seed: options.seed,
         server_pids: Vec::new(),
@@ -216,16 +216,16 @@ fn grant(options: &CompareOptions, endpoints: &[SocketAddr]) -> Result<(), Error
 fn write_all(
     options: &CompareOptions,
     endpoints: &[SocketAddr],
-    mode: Mode,
+    mode: RequestMode,
     load: Concurrency,
 ) -> Result<(), Error> {
-    let report = load::run(&load::Options {
+    let report = load::run(&load::LoadOptions {
         endpoints: endpoints.to_vec(),
         connections: load.connections,
         streams: load.streams,
-        extent: Extent::Requests(options.key_space),
+        stop_after: StopAfter::Requests(options.key_space),
         mode,
-        keys: Keys::sequential(),
+        keys: KeySequence::sequential(),
         value_size: options.value_size,
         seed: options.seed,
         server_pids: Vec::new(),
@@ -239,7 +239,7 @@ fn write_all(
 
 /// Preloads every key and verifies the key count.
 fn fill(options: &CompareOptions, endpoints: &[SocketAddr]) -> Result<(), Error> {
-    write_all(options, endpoints, Mode::Put, FILL)?;
+    write_all(options, endpoints, RequestMode::Put, FILL)?;
     let (start, mut end) = (KEY_PREFIX.as_bytes().to_vec(), KEY_PREFIX.as_bytes().to_vec());
     if let Some(last) = end.last_mut() {
         *last += 1;
@@ -250,7 +250,7 @@ fn fill(options: &CompareOptions, endpoints: &[SocketAddr]) -> Result<(), Error>
         count_only: true,
         ..Default::default()
     };
-    let path = Mode::RangeLinearizable.path();
+    let path = RequestMode::RangeLinearizable.path();
     let found: RangeResponse = call(endpoints[0], path, &all, COUNT_TIMEOUT)?;
     if u64::try_from(found.count) != Ok(options.key_space) {
         let reason = format!("found {} keys after writing {}", found.count, options.key_space);

@@ -2,7 +2,7 @@
 
 use crate::http1;
 use crate::http2::connection::{self as http2, CompletedCall};
-use crate::workload::Mode;
+use crate::workload::RequestMode;
 use quoin_http_codec::ProtocolError;
 
 /// The I/O-free state of a client connection.
@@ -16,7 +16,7 @@ pub(crate) enum LoadConnection {
 
 impl LoadConnection {
     /// Creates a connection for `mode`. gRPC requests carry `token` unless it is empty.
-    pub(crate) fn new(mode: Mode, authority: &str, token: &str) -> Self {
+    pub(crate) fn new(mode: RequestMode, authority: &str, token: &str) -> Self {
         if mode.is_v2() {
             return Self::Http1(http1::Connection::default());
         }

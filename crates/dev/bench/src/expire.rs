@@ -15,9 +15,9 @@ use crate::Error;
 use crate::access::ClientSecurity;
 use crate::call::call;
 use crate::compare::{BenchCluster, Concurrency};
-use crate::load::{self, Extent};
-use crate::report::Report;
-use crate::workload::{Keys, LEASED_PREFIX, Mode};
+use crate::load::{self, StopAfter};
+use crate::report::LoadReport;
+use crate::workload::{KeySequence, LEASED_PREFIX, RequestMode};
 
 /// Concurrency used to grant leases and attach keys.
 const FILL: Concurrency = Concurrency { connections: 20, streams: 50 };
@@ -85,9 +85,9 @@ fn measure(
     let mut cluster = BenchCluster::start(program, options.members, &options.directory, &[])?;
     let endpoint = cluster.leader()?;
     let started = Instant::now();
-    fill(options, endpoint, Mode::LeaseGrant { ttl_s: options.ttl_s })?;
+    fill(options, endpoint, RequestMode::LeaseGrant { ttl_s: options.ttl_s })?;
     let last_deadline = Instant::now() + Duration::from_secs(options.ttl_s.into());
-    fill(options, endpoint, Mode::LeasedPut)?;
+    fill(options, endpoint, RequestMode::LeasedPut)?;
     let granting = started.elapsed();
     let total = count(endpoint)?;
     let mut before: (f64, f64) = (0.0, f64::INFINITY);
@@ -111,34 +111,34 @@ fn measure(
     }
 }
 
-fn fill(options: &ExpiryOptions, endpoint: SocketAddr, mode: Mode) -> Result<(), Error> {
-    let stop_after = Extent::Requests(options.leases);
-    let report = load(options, endpoint, mode, stop_after, FILL, Keys::sequential())?;
+fn fill(options: &ExpiryOptions, endpoint: SocketAddr, mode: RequestMode) -> Result<(), Error> {
+    let stop_after = StopAfter::Requests(options.leases);
+    let report = load(options, endpoint, mode, stop_after, FILL, KeySequence::sequential())?;
     if report.succeeded() == options.leases {
         return Ok(());
     }
     Err(Error::Server(format!("some setup requests failed: {report}")))
 }
 
-fn puts(options: &ExpiryOptions, endpoint: SocketAddr) -> Result<Report, Error> {
+fn puts(options: &ExpiryOptions, endpoint: SocketAddr) -> Result<LoadReport, Error> {
     let in_flight = Concurrency { connections: options.connections, streams: 1 };
-    let keys = Keys::random(1, 10_000);
-    load(options, endpoint, Mode::Put, Extent::Time(options.slice), in_flight, keys)
+    let keys = KeySequence::random(1, 10_000);
+    load(options, endpoint, RequestMode::Put, StopAfter::Time(options.slice), in_flight, keys)
 }
 
 fn load(
     options: &ExpiryOptions,
     endpoint: SocketAddr,
-    mode: Mode,
-    stop_after: Extent,
+    mode: RequestMode,
+    stop_after: StopAfter,
     in_flight: Concurrency,
-    keys: Keys,
-) -> Result<Report, Error> {
-    load::run(&load::Options {
+    keys: KeySequence,
+) -> Result<LoadReport, Error> {
+    load::run(&load::LoadOptions {
         endpoints: vec![endpoint],
         connections: in_flight.connections,
         streams: in_flight.streams,
-        extent: stop_after,
+        stop_after,
         mode,
         keys,
         value_size: options.value_size,
@@ -161,7 +161,7 @@ fn count(endpoint: SocketAddr) -> Result<i64, Error> {
         serializable: true,
         ..Default::default()
     };
-    let path = Mode::RangeSerializable.path();
+    let path = RequestMode::RangeSerializable.path();
     let found: RangeResponse = call(endpoint, path, &all, COUNT_TIMEOUT)?;
     Ok(found.count)
 }

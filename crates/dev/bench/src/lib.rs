@@ -40,7 +40,7 @@ pub enum Error {
     /// An I/O operation failed.
     Io {
         /// The operation, path or address that failed.
-        doing: String,
+        context: String,
         /// The underlying error.
         cause: io::Error,
     },
@@ -51,15 +51,15 @@ pub enum Error {
 }
 
 impl Error {
-    fn io(doing: impl Into<String>, cause: io::Error) -> Self {
-        Self::Io { doing: doing.into(), cause }
+    fn io(context: impl Into<String>, cause: io::Error) -> Self {
+        Self::Io { context: context.into(), cause }
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Io { doing, cause } => write!(f, "{doing}: {cause}"),
+            Self::Io { context, cause } => write!(f, "{context}: {cause}"),
             Self::Server(reason) | Self::Usage(reason) => f.write_str(reason),
         }
     }

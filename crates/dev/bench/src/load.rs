@@ -17,21 +17,21 @@ use crate::access::{ClientSecurity, Socket};
 use crate::connection::LoadConnection;
 use crate::http2::connection::{CallStatus, CompletedCall};
 use crate::process::{self, MachineTime};
-use crate::report::Report;
-use crate::workload::{Keys, Mode, Template};
+use crate::report::LoadReport;
+use crate::workload::{KeySequence, RequestMode, Template};
 
 /// Timeout for connecting, including the HTTP/2 SETTINGS exchange.
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A run is aborted after this long without any response.
-pub const STALL_LIMIT: Duration = Duration::from_secs(30);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Poll timeout, which bounds how long deadlines go unchecked.
-const IDLE: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 18;
 
 /// The stop condition of a load run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub enum StopAfter {
     /// Stop after this many requests.
     Requests(u64),
     /// Stop sending after this duration, then wait for in-flight requests.
@@ -40,7 +40,7 @@ pub enum Extent {
 
 /// Options for a load run.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct LoadOptions {
     /// Server addresses. Connections are assigned to them round-robin.
     pub endpoints: Vec<SocketAddr>,
     /// Number of connections.
@@ -48,11 +48,11 @@ pub struct Options {
     /// Requests in flight per connection.
     pub streams: usize,
     /// When to stop.
-    pub extent: Extent,
+    pub stop_after: StopAfter,
     /// The type of request to send.
-    pub mode: Mode,
+    pub mode: RequestMode,
     /// The sequence of keys to access.
-    pub keys: Keys,
+    pub keys: KeySequence,
     /// Size of each written value, in bytes.
     pub value_size: usize,
     /// Seed for generating the value.
@@ -73,7 +73,7 @@ pub fn resolve(endpoint: &str) -> Result<SocketAddr, Error> {
 }
 
 /// Runs a load to completion and returns its report.
-pub fn run(options: &Options) -> Result<Report, Error> {
+pub fn run(options: &LoadOptions) -> Result<LoadReport, Error> {
     if options.endpoints.is_empty() || options.connections == 0 || options.streams == 0 {
         return Err(Error::Usage("a load needs an endpoint, a connection and a stream".into()));
     }
@@ -82,7 +82,7 @@ pub fn run(options: &Options) -> Result<Report, Error> {
             "a v2 API connection has one request in flight: use --streams 1".into(),
         ));
     }
-    let mut driver = Driver::connect(options)?;
+    let mut driver = LoadDriver::connect(options)?;
     let before = CpuTimes::now(&options.server_pids)?;
     driver.run()?;
     let after = CpuTimes::now(&options.server_pids)?;
@@ -112,41 +112,41 @@ impl CpuTimes {
     /// Returns the fraction of the machine's CPU time that unrelated processes used since `before`.
     fn other_share_since(&self, before: &Self) -> f64 {
         let used = |times: &Self| times.servers_us + times.client_us;
-        let ours = used(self).saturating_sub(used(before));
+        let benchmark_us = used(self).saturating_sub(used(before));
         let busy = self.machine.busy_us.saturating_sub(before.machine.busy_us);
         let total = self.machine.total_us.saturating_sub(before.machine.total_us);
-        busy.saturating_sub(ours) as f64 / total.max(1) as f64
+        busy.saturating_sub(benchmark_us) as f64 / total.max(1) as f64
     }
 }
 
-struct Client {
+struct LoadClient {
     socket: Socket<TcpStream>,
     connection: LoadConnection,
     is_lost: bool,
 }
 
-struct Driver {
-    clients: Vec<Client>,
+struct LoadDriver {
+    clients: Vec<LoadClient>,
     poll: Poll,
     clock: Instant,
     streams: usize,
-    extent: Extent,
+    stop_after: StopAfter,
     template: Template,
-    keys: Keys,
+    keys: KeySequence,
     /// When the first request was sent, or `None` while connecting.
     started_ns: Option<u64>,
     issued: u64,
     in_flight: usize,
-    last_answer_ns: u64,
-    report: Report,
+    last_response_ns: u64,
+    report: LoadReport,
     /// Scratch buffer, reused to avoid allocation.
-    answers: Vec<CompletedCall>,
+    completions: Vec<CompletedCall>,
     buffer: Vec<u8>,
 }
 
-impl Driver {
+impl LoadDriver {
     /// Opens all connections and waits for their handshakes.
-    fn connect(options: &Options) -> Result<Self, Error> {
+    fn connect(options: &LoadOptions) -> Result<Self, Error> {
         let poll = Poll::new().map_err(|cause| Error::io("epoll", cause))?;
         let mut clients = Vec::with_capacity(options.connections);
         for index in 0..options.connections {
@@ -155,28 +155,28 @@ impl Driver {
                 .map_err(|cause| Error::io(endpoint.to_string(), cause))?;
             let connection =
                 LoadConnection::new(options.mode, &endpoint.to_string(), &options.access.token);
-            clients.push(Client { socket, connection, is_lost: false });
+            clients.push(LoadClient { socket, connection, is_lost: false });
         }
-        let report = Report {
+        let report = LoadReport {
             name: options.mode.name().to_owned(),
             connections: options.connections,
             streams: options.streams,
-            ..Report::default()
+            ..LoadReport::default()
         };
         let mut driver = Self {
             clients,
             poll,
             clock: Instant::now(),
             streams: options.streams,
-            extent: options.extent,
+            stop_after: options.stop_after,
             template: Template::new(options.mode, options.value_size, options.seed),
             keys: options.keys.clone(),
             started_ns: None,
             issued: 0,
             in_flight: 0,
-            last_answer_ns: 0,
+            last_response_ns: 0,
             report,
-            answers: Vec::new(),
+            completions: Vec::new(),
             buffer: vec![0; READ_BYTES],
         };
         driver.wait_until_ready()?;
@@ -186,14 +186,14 @@ impl Driver {
     fn wait_until_ready(&mut self) -> Result<(), Error> {
         (0..self.clients.len()).for_each(|index| self.flush(index));
         let mut events = Events::with_capacity(1024);
-        let limit = nanoseconds(CONNECT_LIMIT);
+        let limit = nanoseconds(CONNECT_TIMEOUT);
         while !self.clients.iter().all(|client| client.connection.is_ready()) {
             if self.now_ns() > limit || self.clients.iter().any(|client| client.is_lost) {
                 let reason =
                     self.report.notes.first().map_or("timed out waiting for SETTINGS", |note| note);
                 return Err(Error::Server(format!("failed to open a connection: {reason}")));
             }
-            self.turn(&mut events)?;
+            self.poll_once(&mut events)?;
         }
         Ok(())
     }
@@ -201,7 +201,7 @@ impl Driver {
     fn run(&mut self) -> Result<(), Error> {
         let started_ns = self.now_ns();
         self.started_ns = Some(started_ns);
-        self.last_answer_ns = started_ns;
+        self.last_response_ns = started_ns;
         for index in 0..self.clients.len() {
             self.top_up(index, started_ns);
             if self.clients[index].connection.open_streams() < self.streams
@@ -213,37 +213,37 @@ impl Driver {
         }
         let mut events = Events::with_capacity(1024);
         while self.is_running() {
-            self.turn(&mut events)?;
-            let silence_ns = self.now_ns().saturating_sub(self.last_answer_ns);
-            if self.in_flight > 0 && silence_ns > nanoseconds(STALL_LIMIT) {
+            self.poll_once(&mut events)?;
+            let silence_ns = self.now_ns().saturating_sub(self.last_response_ns);
+            if self.in_flight > 0 && silence_ns > nanoseconds(STALL_TIMEOUT) {
                 let clients = 0..self.clients.len();
                 clients.for_each(|index| {
-                    self.lose(index, "timed out waiting for a response".to_owned())
+                    self.fail_connection(index, "timed out waiting for a response".to_owned())
                 });
             }
         }
-        self.report.elapsed_ns = self.last_answer_ns.saturating_sub(started_ns);
+        self.report.elapsed_ns = self.last_response_ns.saturating_sub(started_ns);
         self.report.is_complete = !self.wants_more(self.now_ns());
         Ok(())
     }
 
     fn is_running(&self) -> bool {
-        let usable = |client: &Client| !client.is_lost && !client.connection.is_finished();
+        let usable = |client: &LoadClient| !client.is_lost && !client.connection.is_finished();
         let more = self.wants_more(self.now_ns()) && self.clients.iter().any(usable);
         self.in_flight > 0 || more
     }
 
     fn wants_more(&self, now_ns: u64) -> bool {
         let Some(started_ns) = self.started_ns else { return false };
-        match self.extent {
-            Extent::Requests(total) => self.issued < total,
-            Extent::Time(time) => now_ns.saturating_sub(started_ns) < nanoseconds(time),
+        match self.stop_after {
+            StopAfter::Requests(total) => self.issued < total,
+            StopAfter::Time(time) => now_ns.saturating_sub(started_ns) < nanoseconds(time),
         }
     }
 
     /// Polls once and handles the sockets that are ready.
-    fn turn(&mut self, events: &mut Events) -> Result<(), Error> {
-        match self.poll.poll(events, Some(IDLE)) {
+    fn poll_once(&mut self, events: &mut Events) -> Result<(), Error> {
+        match self.poll.poll(events, Some(POLL_TIMEOUT)) {
             Err(cause) if cause.kind() != io::ErrorKind::Interrupted => {
                 return Err(Error::io("epoll", cause));
             }
@@ -266,38 +266,38 @@ impl Driver {
     fn read(&mut self, index: usize, until_closed: bool) {
         loop {
             let client = &mut self.clients[index];
-            let client_reads_all = client.socket.short_read_means_drained();
+            let short_read_drains = client.socket.short_read_means_drained();
             match client.socket.read(&mut self.buffer) {
-                Ok(0) => return self.lose(index, "closed by the server".to_owned()),
+                Ok(0) => return self.fail_connection(index, "closed by the server".to_owned()),
                 Ok(count) => {
                     let now_ns = nanoseconds(self.clock.elapsed());
                     let bytes = &self.buffer[..count];
-                    let received = client.connection.receive(bytes, now_ns, &mut self.answers);
-                    self.settle(now_ns);
+                    let received = client.connection.receive(bytes, now_ns, &mut self.completions);
+                    self.record_completions(now_ns);
                     if let Err(error) = received {
-                        return self.lose(index, error.to_string());
+                        return self.fail_connection(index, error.to_string());
                     }
                     self.top_up(index, now_ns);
                     // A short read has drained the socket. More data, or an EOF that has not been
                     // signaled yet, triggers a new event.
-                    if count < READ_BYTES && !until_closed && client_reads_all {
+                    if count < READ_BYTES && !until_closed && short_read_drains {
                         return;
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return self.lose(index, error.to_string()),
+                Err(error) => return self.fail_connection(index, error.to_string()),
             }
         }
     }
 
-    fn settle(&mut self, now_ns: u64) {
-        for answer in self.answers.drain(..) {
-            self.report.record(&answer);
+    fn record_completions(&mut self, now_ns: u64) {
+        for completion in self.completions.drain(..) {
+            self.report.record(&completion);
             self.in_flight -= 1;
             // A lost call does not count as progress.
-            if answer.outcome != CallStatus::Lost {
-                self.last_answer_ns = now_ns;
+            if completion.outcome != CallStatus::Lost {
+                self.last_response_ns = now_ns;
             }
         }
     }
@@ -320,31 +320,33 @@ impl Driver {
         let client = &mut self.clients[index];
         match client.socket.flush() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-            Err(error) => return self.lose(index, error.to_string()),
+            Err(error) => return self.fail_connection(index, error.to_string()),
             Ok(()) => {}
         }
         while !client.is_lost && !client.connection.output().is_empty() {
             match client.socket.write(client.connection.output()) {
-                Ok(0) => return self.lose(index, "the socket accepted zero bytes".to_owned()),
+                Ok(0) => {
+                    return self.fail_connection(index, "the socket accepted zero bytes".to_owned());
+                }
                 Ok(count) => client.connection.advance_output(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return self.lose(index, error.to_string()),
+                Err(error) => return self.fail_connection(index, error.to_string()),
             }
         }
     }
 
-    fn lose(&mut self, index: usize, reason: String) {
+    fn fail_connection(&mut self, index: usize, reason: String) {
         let now_ns = self.now_ns();
         let client = &mut self.clients[index];
         if client.is_lost {
             return;
         }
         client.is_lost = true;
-        client.connection.abandon(now_ns, &mut self.answers);
+        client.connection.abandon(now_ns, &mut self.completions);
         // Ignore errors: closing the socket also deregisters it.
         drop(self.poll.registry().deregister(client.socket.get_mut()));
-        self.settle(now_ns);
+        self.record_completions(now_ns);
         self.note(&reason);
     }
 
@@ -367,7 +369,7 @@ pub(crate) fn open(
     endpoint: SocketAddr,
     access: &ClientSecurity,
 ) -> io::Result<Socket<TcpStream>> {
-    let socket = std::net::TcpStream::connect_timeout(&endpoint, CONNECT_LIMIT)?;
+    let socket = std::net::TcpStream::connect_timeout(&endpoint, CONNECT_TIMEOUT)?;
     socket.set_nodelay(true)?;
     let mut socket = access.open(socket)?;
     socket.get_mut().set_nonblocking(true)?;
@@ -395,14 +397,14 @@ mod tests {
         assert!(resolve("127.0.0.1").is_err());
     }
 
-    fn options(endpoint: SocketAddr) -> Options {
-        Options {
+    fn options(endpoint: SocketAddr) -> LoadOptions {
+        LoadOptions {
             endpoints: vec![endpoint],
             connections: 1,
             streams: 1,
-            extent: Extent::Requests(1),
-            mode: Mode::Put,
-            keys: Keys::sequential(),
+            stop_after: StopAfter::Requests(1),
+            mode: RequestMode::Put,
+            keys: KeySequence::sequential(),
             value_size: 8,
             seed: 1,
             server_pids: Vec::new(),
@@ -423,13 +425,13 @@ mod tests {
     #[test]
     fn invalid_options_are_rejected() {
         let endpoint = "127.0.0.1:1".parse().unwrap();
-        for broken in [
-            Options { endpoints: Vec::new(), ..options(endpoint) },
-            Options { connections: 0, ..options(endpoint) },
-            Options { streams: 0, ..options(endpoint) },
-            Options { streams: 2, mode: Mode::V2Set, ..options(endpoint) },
+        for invalid in [
+            LoadOptions { endpoints: Vec::new(), ..options(endpoint) },
+            LoadOptions { connections: 0, ..options(endpoint) },
+            LoadOptions { streams: 0, ..options(endpoint) },
+            LoadOptions { streams: 2, mode: RequestMode::V2Set, ..options(endpoint) },
         ] {
-            assert!(matches!(run(&broken), Err(Error::Usage(_))));
+            assert!(matches!(run(&invalid), Err(Error::Usage(_))));
         }
     }
 }

@@ -10,10 +10,10 @@ use quoin_bench::Error;
 use quoin_bench::access::ClientSecurity;
 use quoin_bench::compare::{self, Concurrency};
 use quoin_bench::expire;
-use quoin_bench::load::{self, Extent};
+use quoin_bench::load::{self, StopAfter};
 use quoin_bench::v2_wait;
 use quoin_bench::watch;
-use quoin_bench::workload::{Keys, MAX_KEYS, Mode};
+use quoin_bench::workload::{KeySequence, MAX_KEYS, RequestMode};
 
 /// Argument limits, so that a typo cannot overload the target.
 const MAX_CONNECTIONS: u64 = 20_000;
@@ -233,11 +233,11 @@ fn data_arguments() -> [Arg; 3] {
 fn number(
     name: &'static str,
     default: &'static str,
-    least: u64,
-    most: u64,
+    min: u64,
+    max: u64,
     help: &'static str,
 ) -> Arg {
-    let parser = RangedU64ValueParser::<u64>::new().range(least..=most);
+    let parser = RangedU64ValueParser::<u64>::new().range(min..=max);
     Arg::new(name).long(name).value_parser(parser).default_value(default).help(help)
 }
 
@@ -246,7 +246,7 @@ fn flag(name: &'static str, help: &'static str) -> Arg {
 }
 
 fn parse_load(text: &str) -> Result<Concurrency, String> {
-    let bounded = |text: &str, most| text.parse().ok().filter(|count| (1..=most).contains(count));
+    let bounded = |text: &str, max| text.parse().ok().filter(|count| (1..=max).contains(count));
     let (connections, streams) = text.split_once('x').ok_or("expected a value such as 100x10")?;
     let connections: Option<u64> = bounded(connections, MAX_CONNECTIONS);
     match (connections, bounded(streams, MAX_STREAMS)) {
@@ -269,10 +269,10 @@ fn count(arguments: &ArgMatches, name: &str) -> usize {
 fn run_load(name: &str, arguments: &ArgMatches) -> Result<ExitCode, Error> {
     let options = load_options(name, arguments)?;
     if arguments.get_flag("fill") {
-        let fill = load::Options {
-            mode: if options.mode.is_v2() { Mode::V2Set } else { Mode::Put },
-            extent: Extent::Requests(value(arguments, "key-space")),
-            keys: Keys::sequential(),
+        let fill = load::LoadOptions {
+            mode: if options.mode.is_v2() { RequestMode::V2Set } else { RequestMode::Put },
+            stop_after: StopAfter::Requests(value(arguments, "key-space")),
+            keys: KeySequence::sequential(),
             ..options.clone()
         };
         let report = load::run(&fill)?;
@@ -286,13 +286,13 @@ fn run_load(name: &str, arguments: &ArgMatches) -> Result<ExitCode, Error> {
     } else {
         println!("{report}");
     }
-    let is_good = report.is_complete && report.failed() == 0;
-    Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let succeeded = report.is_complete && report.failed() == 0;
+    Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn run_watch(arguments: &ArgMatches) -> Result<ExitCode, Error> {
     let load = load_options("put", arguments)?;
-    let options = watch::Options {
+    let options = watch::WatchLoadOptions {
         streams: count(arguments, "watch-streams"),
         watchers: count(arguments, "watchers"),
         from_revision: i64::try_from(value::<u64>(arguments, "from-revision"))
@@ -308,20 +308,20 @@ fn run_watch(arguments: &ArgMatches) -> Result<ExitCode, Error> {
         outcome.events as f64 / seconds,
         outcome.during,
     );
-    let is_good = writes.is_complete && writes.failed() == 0;
-    Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let succeeded = writes.is_complete && writes.failed() == 0;
+    Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn load_options(name: &str, arguments: &ArgMatches) -> Result<load::Options, Error> {
+fn load_options(name: &str, arguments: &ArgMatches) -> Result<load::LoadOptions, Error> {
     let serializable = matches!(name, "range" | "page") && arguments.get_flag("serializable");
     let mode = match name {
-        "put" => Mode::Put,
-        "txn" => Mode::Txn,
-        "v2-set" => Mode::V2Set,
-        "v2-get" => Mode::V2Get { quorum: arguments.get_flag("quorum") },
-        "page" => Mode::Page { limit: page_limit(arguments), serializable },
-        _ if serializable => Mode::RangeSerializable,
-        _ => Mode::RangeLinearizable,
+        "put" => RequestMode::Put,
+        "txn" => RequestMode::Txn,
+        "v2-set" => RequestMode::V2Set,
+        "v2-get" => RequestMode::V2Get { quorum: arguments.get_flag("quorum") },
+        "page" => RequestMode::Page { limit: page_limit(arguments), serializable },
+        _ if serializable => RequestMode::RangeSerializable,
+        _ => RequestMode::RangeLinearizable,
     };
     let endpoints = arguments.get_many::<String>("endpoints").expect("has a default");
     let endpoints: Result<Vec<_>, Error> = endpoints.map(|text| load::resolve(text)).collect();
@@ -333,19 +333,19 @@ fn load_options(name: &str, arguments: &ArgMatches) -> Result<load::Options, Err
     if let Some(user) = arguments.get_one::<String>("user") {
         access = access.with_user(endpoints[0], user)?;
     }
-    let extent = match value(arguments, "total") {
-        0 => Extent::Time(Duration::from_secs(value(arguments, "seconds"))),
-        total => Extent::Requests(total),
+    let stop_after = match value(arguments, "total") {
+        0 => StopAfter::Time(Duration::from_secs(value(arguments, "seconds"))),
+        total => StopAfter::Requests(total),
     };
     let seed = value(arguments, "seed");
     let pids = arguments.get_many("server-pid").map(|pids| pids.copied().collect());
-    Ok(load::Options {
+    Ok(load::LoadOptions {
         endpoints,
         connections: count(arguments, "connections"),
         streams: count(arguments, "streams"),
-        extent,
+        stop_after,
         mode,
-        keys: Keys::random(seed, value(arguments, "key-space")),
+        keys: KeySequence::random(seed, value(arguments, "key-space")),
         value_size: count(arguments, "value-size"),
         seed,
         server_pids: pids.unwrap_or_default(),
@@ -368,11 +368,13 @@ fn run_comparison(arguments: &ArgMatches) -> Result<ExitCode, Error> {
         rounds: count(arguments, "rounds"),
         sample_time: Duration::from_secs(value(arguments, "seconds")),
         modes: modes.map(|name| mode_of(name, page_limit(arguments))).collect(),
-        watchers: arguments.get_one::<Concurrency>("watchers").map(|load| watch::Options {
-            streams: load.connections,
-            watchers: load.streams,
-            from_revision: 0,
-            drain: DRAIN,
+        watchers: arguments.get_one::<Concurrency>("watchers").map(|load| {
+            watch::WatchLoadOptions {
+                streams: load.connections,
+                watchers: load.streams,
+                from_revision: 0,
+                drain: DRAIN,
+            }
         }),
         memory: arguments.get_flag("memory"),
         loads: arguments.get_many("loads").expect("has a default").copied().collect(),
@@ -392,9 +394,9 @@ fn run_comparison(arguments: &ArgMatches) -> Result<ExitCode, Error> {
 
 fn run_v2_watchers(arguments: &ArgMatches) -> Result<ExitCode, Error> {
     let path = |name| arguments.get_one::<PathBuf>(name).cloned();
-    let options = v2_wait::Options {
+    let options = v2_wait::V2WatcherOptions {
         reference: path("reference").expect("has a default"),
-        ours: path("ours").expect("has a default"),
+        candidate: path("ours").expect("has a default"),
         watchers: count(arguments, "watchers"),
         rounds: count(arguments, "rounds"),
         directory: path("dir").unwrap_or_else(std::env::temp_dir),
@@ -433,17 +435,17 @@ fn run_expiry(arguments: &ArgMatches) -> Result<ExitCode, Error> {
 }
 
 /// Converts a workload name, already validated by the parser, to its mode.
-fn mode_of(name: &str, limit: u32) -> Mode {
+fn mode_of(name: &str, limit: u32) -> RequestMode {
     match name {
-        "put" => Mode::Put,
-        "range-lin" => Mode::RangeLinearizable,
-        "range-ser" => Mode::RangeSerializable,
-        "page" => Mode::Page { limit, serializable: false },
-        "keep-alive" => Mode::KeepAlive,
-        "v2-set" => Mode::V2Set,
-        "v2-get" => Mode::V2Get { quorum: false },
-        "v2-get-quorum" => Mode::V2Get { quorum: true },
-        _ => Mode::Txn,
+        "put" => RequestMode::Put,
+        "range-lin" => RequestMode::RangeLinearizable,
+        "range-ser" => RequestMode::RangeSerializable,
+        "page" => RequestMode::Page { limit, serializable: false },
+        "keep-alive" => RequestMode::KeepAlive,
+        "v2-set" => RequestMode::V2Set,
+        "v2-get" => RequestMode::V2Get { quorum: false },
+        "v2-get-quorum" => RequestMode::V2Get { quorum: true },
+        _ => RequestMode::Txn,
     }
 }
 
@@ -456,7 +458,7 @@ mod tests {
         command().debug_assert();
     }
 
-    fn parse(line: &str) -> Result<load::Options, String> {
+    fn parse(line: &str) -> Result<load::LoadOptions, String> {
         let words = line.split_whitespace();
         let matches = command().try_get_matches_from(words).map_err(|error| error.to_string())?;
         let (name, arguments) = matches.subcommand().ok_or("no command")?;
@@ -468,16 +470,16 @@ mod tests {
         let line = "quoin-bench range --serializable --endpoints 127.0.0.1:1,http://127.0.0.1:2 \
             --connections 7 --streams 3 --total 99 --server-pid 5,6";
         let options = parse(line).unwrap();
-        assert_eq!(options.mode, Mode::RangeSerializable);
+        assert_eq!(options.mode, RequestMode::RangeSerializable);
         assert_eq!(options.endpoints.len(), 2);
         assert_eq!((options.connections, options.streams), (7, 3));
-        assert_eq!(options.extent, Extent::Requests(99));
+        assert_eq!(options.stop_after, StopAfter::Requests(99));
         assert_eq!(options.server_pids, [5, 6]);
         let page = parse("quoin-bench page --limit 20 --seconds 2").unwrap();
-        assert_eq!(page.mode, Mode::Page { limit: 20, serializable: false });
+        assert_eq!(page.mode, RequestMode::Page { limit: 20, serializable: false });
         let get = parse("quoin-bench v2-get --quorum --connections 9").unwrap();
-        assert_eq!((get.mode, get.streams), (Mode::V2Get { quorum: true }, 1));
-        assert_eq!(page.extent, Extent::Time(Duration::from_secs(2)));
+        assert_eq!((get.mode, get.streams), (RequestMode::V2Get { quorum: true }, 1));
+        assert_eq!(page.stop_after, StopAfter::Time(Duration::from_secs(2)));
     }
 
     #[test]

@@ -13,8 +13,8 @@ pub fn cpu_us(pids: &[u32]) -> Result<u64, Error> {
     for pid in pids {
         let path = format!("/proc/{pid}/stat");
         let stat = std::fs::read_to_string(&path).map_err(|cause| Error::io(&path, cause))?;
-        let broken = || Error::io(&path, io::ErrorKind::InvalidData.into());
-        total += ticks(&stat).ok_or_else(broken)? * TICK_US;
+        let malformed = || Error::io(&path, io::ErrorKind::InvalidData.into());
+        total += ticks(&stat).ok_or_else(malformed)? * TICK_US;
     }
     Ok(total)
 }
@@ -23,8 +23,8 @@ pub fn cpu_us(pids: &[u32]) -> Result<u64, Error> {
 pub fn anonymous_bytes(pid: u32) -> Result<u64, Error> {
     let path = format!("/proc/{pid}/statm");
     let statm = std::fs::read_to_string(&path).map_err(|cause| Error::io(&path, cause))?;
-    let broken = || Error::io(&path, io::ErrorKind::InvalidData.into());
-    let pages = anonymous_pages(&statm).ok_or_else(broken)?;
+    let malformed = || Error::io(&path, io::ErrorKind::InvalidData.into());
+    let pages = anonymous_pages(&statm).ok_or_else(malformed)?;
     Ok(pages * rustix::param::page_size() as u64)
 }
 
@@ -48,8 +48,8 @@ pub struct MachineTime {
 pub fn machine_time() -> Result<MachineTime, Error> {
     let path = "/proc/stat";
     let stat = std::fs::read_to_string(path).map_err(|cause| Error::io(path, cause))?;
-    let broken = || Error::io(path, io::ErrorKind::InvalidData.into());
-    parse_machine(&stat).ok_or_else(broken)
+    let malformed = || Error::io(path, io::ErrorKind::InvalidData.into());
+    parse_machine(&stat).ok_or_else(malformed)
 }
 
 /// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and steal.

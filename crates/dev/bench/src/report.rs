@@ -27,7 +27,7 @@ impl Default for Latencies {
 
 /// The result of one load run.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct LoadReport {
     /// The name of the workload.
     pub name: String,
     /// Number of connections opened.
@@ -55,14 +55,14 @@ pub struct Report {
     pub notes: Vec<String>,
 }
 
-impl Report {
+impl LoadReport {
     /// Records one completed call.
-    pub fn record(&mut self, answer: &CompletedCall) {
-        if answer.outcome == CallStatus::Ok {
-            self.latencies_ns.0.saturating_record(answer.latency_ns);
-            self.response_bytes += answer.bytes;
+    pub fn record(&mut self, completion: &CompletedCall) {
+        if completion.outcome == CallStatus::Ok {
+            self.latencies_ns.0.saturating_record(completion.latency_ns);
+            self.response_bytes += completion.bytes;
         } else {
-            *self.errors.entry(answer.outcome).or_default() += 1;
+            *self.errors.entry(completion.outcome).or_default() += 1;
         }
     }
 
@@ -121,7 +121,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for LoadReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -176,8 +176,8 @@ fn describe(outcome: CallStatus) -> String {
 mod tests {
     use super::*;
 
-    fn report() -> Report {
-        let mut report = Report {
+    fn report() -> LoadReport {
+        let mut report = LoadReport {
             name: "put".to_owned(),
             connections: 2,
             streams: 3,
@@ -186,13 +186,13 @@ mod tests {
             client_cpu_us: 20,
             other_load: Some(0.125),
             is_complete: true,
-            ..Report::default()
+            ..LoadReport::default()
         };
-        let answer =
+        let completion =
             |outcome| CompletedCall { outcome, latency_ns: 1_000_000, bytes: 40, body: Vec::new() };
-        (0..10).for_each(|_| report.record(&answer(CallStatus::Ok)));
-        (0..2).for_each(|_| report.record(&answer(CallStatus::Status(14))));
-        report.record(&answer(CallStatus::Lost));
+        (0..10).for_each(|_| report.record(&completion(CallStatus::Ok)));
+        (0..2).for_each(|_| report.record(&completion(CallStatus::Status(14))));
+        report.record(&completion(CallStatus::Lost));
         report
     }
 
@@ -216,14 +216,14 @@ mod tests {
     #[test]
     fn early_stop_is_reported() {
         let notes = vec!["closed by the server".to_owned()];
-        let report = Report { is_complete: false, notes, ..report() };
+        let report = LoadReport { is_complete: false, notes, ..report() };
         let end = "1 x connection lost; stopped early; closed by the server";
         assert!(report.to_string().ends_with(end), "{report}");
     }
 
     #[test]
     fn empty_report_does_not_divide_by_zero() {
-        let json = Report { server_cpu_us: Some(5), ..Report::default() }.to_json();
+        let json = LoadReport { server_cpu_us: Some(5), ..LoadReport::default() }.to_json();
         assert_eq!((&json["throughput"], &json["server_us_per_call"]), (&json!(0.0), &json!(0.0)));
     }
 }

@@ -20,27 +20,27 @@ use crate::access::{ClientSecurity, Socket};
 use crate::compare::{BenchCluster, ENABLE_V2, median};
 use crate::http1::Connection;
 use crate::http2::connection::{CallStatus, CompletedCall};
-use crate::load::{self, Extent, open};
+use crate::load::{self, StopAfter, open};
 use crate::process;
-use crate::workload::{Keys, Mode, Template};
+use crate::workload::{KeySequence, RequestMode, Template};
 
 /// Timeout for all watchers to be accepted, and again for all to receive their events.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Idle time before the server's memory is sampled.
 const SETTLE: Duration = Duration::from_secs(2);
 /// Poll timeout, which bounds how long deadlines go unchecked.
-const IDLE: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of connections used to set the keys.
 const SETTERS: usize = 100;
 const READ_BYTES: usize = 1 << 16;
 
 /// Options for the v2 watcher benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct V2WatcherOptions {
     /// Path of the reference server binary.
     pub reference: PathBuf,
     /// Path of the server binary under test.
-    pub ours: PathBuf,
+    pub candidate: PathBuf,
     /// Number of watchers.
     pub watchers: usize,
     /// Number of times each server is run.
@@ -51,14 +51,14 @@ pub struct Options {
 
 /// How watchers are distributed over keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spread {
+pub enum KeyDistribution {
     /// Each watcher watches its own key.
     Distinct,
     /// All watchers watch the same key.
     Equal,
 }
 
-impl Spread {
+impl KeyDistribution {
     fn name(self) -> &'static str {
         match self {
             Self::Distinct => "distinct",
@@ -84,25 +84,28 @@ impl Spread {
 
 /// The measured cost of the watchers in one run.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Cost {
+pub struct V2WatcherCost {
     /// Server memory per idle connection, before any request.
     pub connection_bytes: f64,
     /// Server memory per waiting watcher, including its connection.
     pub watcher_bytes: f64,
     /// Time from the first key change until the last watcher's response.
-    pub answered_ms: f64,
+    pub notify_ms: f64,
 }
 
 /// The results of all runs. Displays as a Markdown table of medians.
 #[derive(Clone, Debug, Default)]
-pub struct Table {
-    rows: Vec<(Spread, Vec<(Cost, Cost)>)>,
+pub struct V2WatcherTable {
+    rows: Vec<(KeyDistribution, Vec<(V2WatcherCost, V2WatcherCost)>)>,
 }
 
 /// Runs all rounds, reporting each run to `progress`.
-pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Table, Error> {
-    let spreads = [Spread::Distinct, Spread::Equal];
-    let mut table = Table { rows: spreads.map(|spread| (spread, Vec::new())).into() };
+pub fn run(
+    options: &V2WatcherOptions,
+    progress: &mut dyn FnMut(&str),
+) -> Result<V2WatcherTable, Error> {
+    let spreads = [KeyDistribution::Distinct, KeyDistribution::Equal];
+    let mut table = V2WatcherTable { rows: spreads.map(|spread| (spread, Vec::new())).into() };
     for round in 0..options.rounds {
         for (spread, pairs) in &mut table.rows {
             let mut one = |program: &Path| {
@@ -111,13 +114,17 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Table, E
                 progress(&format!("round {}, {program}, {name} keys: {cost}", round + 1));
                 Ok(cost)
             };
-            pairs.push((one(&options.reference)?, one(&options.ours)?));
+            pairs.push((one(&options.reference)?, one(&options.candidate)?));
         }
     }
     Ok(table)
 }
 
-fn measure(options: &Options, program: &Path, spread: Spread) -> Result<Cost, Error> {
+fn measure(
+    options: &V2WatcherOptions,
+    program: &Path,
+    spread: KeyDistribution,
+) -> Result<V2WatcherCost, Error> {
     let mut cluster = BenchCluster::start(program, 1, &options.directory, &ENABLE_V2)?;
     let (endpoint, pids) = (cluster.endpoints()[0], cluster.pids());
     // Warm up, so that memory allocated by the first request is not attributed to watchers.
@@ -127,7 +134,7 @@ fn measure(options: &Options, program: &Path, spread: Spread) -> Result<Cost, Er
         process::anonymous_bytes(pids[0])
     };
     let before = memory()?;
-    let mut watchers = Watchers::connect(endpoint, options.watchers)?;
+    let mut watchers = LongPolls::connect(endpoint, options.watchers)?;
     let connected = memory()?;
     let outcome = watchers.wait(spread);
     cluster.check_running()?;
@@ -136,20 +143,20 @@ fn measure(options: &Options, program: &Path, spread: Spread) -> Result<Cost, Er
     let begin = Instant::now();
     set(endpoint, spread.keys(options.watchers))?;
     watchers.finish()?;
-    let answered_ms = begin.elapsed().as_secs_f64() * 1e3;
+    let notify_ms = begin.elapsed().as_secs_f64() * 1e3;
     let each = |after: u64| (after as f64 - before as f64) / options.watchers as f64;
-    Ok(Cost { connection_bytes: each(connected), watcher_bytes: each(waiting), answered_ms })
+    Ok(V2WatcherCost { connection_bytes: each(connected), watcher_bytes: each(waiting), notify_ms })
 }
 
 /// Sets the first `keys` keys once each.
 fn set(endpoint: SocketAddr, keys: u64) -> Result<(), Error> {
-    let report = load::run(&load::Options {
+    let report = load::run(&load::LoadOptions {
         endpoints: vec![endpoint],
         connections: usize::try_from(keys).unwrap_or(SETTERS).min(SETTERS),
         streams: 1,
-        extent: Extent::Requests(keys),
-        mode: Mode::V2Set,
-        keys: Keys::sequential(),
+        stop_after: StopAfter::Requests(keys),
+        mode: RequestMode::V2Set,
+        keys: KeySequence::sequential(),
         value_size: 256,
         seed: 1,
         server_pids: Vec::new(),
@@ -161,73 +168,76 @@ fn set(endpoint: SocketAddr, keys: u64) -> Result<(), Error> {
     Err(Error::Server(format!("not all keys were set: {report}")))
 }
 
-struct Watcher {
+struct LongPoll {
     socket: Socket<TcpStream>,
     connection: Connection,
 }
 
 /// A set of long polls, each on its own connection.
-struct Watchers {
+struct LongPolls {
     poll: Poll,
-    watchers: Vec<Watcher>,
-    answers: Vec<CompletedCall>,
+    watchers: Vec<LongPoll>,
+    completions: Vec<CompletedCall>,
     buffer: Vec<u8>,
 }
 
-impl Watchers {
+impl LongPolls {
     fn connect(endpoint: SocketAddr, count: usize) -> Result<Self, Error> {
         let poll = Poll::new().map_err(|cause| Error::io("epoll", cause))?;
         let mut watchers = Vec::with_capacity(count);
         for index in 0..count {
             let socket = open(&poll, Token(index), endpoint, &ClientSecurity::default())
                 .map_err(|cause| Error::io(format!("{endpoint}, connection {index}"), cause))?;
-            watchers.push(Watcher { socket, connection: Connection::default() });
+            watchers.push(LongPoll { socket, connection: Connection::default() });
         }
-        Ok(Self { poll, watchers, answers: Vec::new(), buffer: vec![0; READ_BYTES] })
+        Ok(Self { poll, watchers, completions: Vec::new(), buffer: vec![0; READ_BYTES] })
     }
 
     /// Sends all long polls and waits until each has received its response head.
-    fn wait(&mut self, spread: Spread) -> Result<(), Error> {
-        let mut template = Template::new(Mode::V2Wait, 0, 1);
+    fn wait(&mut self, spread: KeyDistribution) -> Result<(), Error> {
+        let mut template = Template::new(RequestMode::V2Wait, 0, 1);
         for index in 0..self.watchers.len() {
             let watcher = &mut self.watchers[index];
             watcher.connection.start(template.render(spread.key(index)), 0);
             self.flush(index)?;
         }
-        self.turn_until("accepted", |watchers, _| {
+        self.poll_until("accepted", |watchers, _| {
             watchers.iter().filter(|watcher| watcher.connection.has_head()).count()
         })?;
-        match self.answers.first() {
-            Some(answer) => {
-                Err(Error::Server(format!("a watcher returned before its key changed: {answer:?}")))
-            }
+        match self.completions.first() {
+            Some(completion) => Err(Error::Server(format!(
+                "a watcher returned before its key changed: {completion:?}"
+            ))),
             None => Ok(()),
         }
     }
 
     /// Waits until all watchers have received a successful response.
     fn finish(&mut self) -> Result<(), Error> {
-        self.turn_until("answered", |_, answers| answers.len())?;
-        let failed = self.answers.iter().find(|answer| answer.outcome != CallStatus::Ok);
-        failed.map_or(Ok(()), |answer| Err(Error::Server(format!("a watcher failed: {answer:?}"))))
+        self.poll_until("answered", |_, completions| completions.len())?;
+        let failed =
+            self.completions.iter().find(|completion| completion.outcome != CallStatus::Ok);
+        failed.map_or(Ok(()), |completion| {
+            Err(Error::Server(format!("a watcher failed: {completion:?}")))
+        })
     }
 
-    fn turn_until(
+    fn poll_until(
         &mut self,
         what: &str,
-        count: impl Fn(&[Watcher], &[CompletedCall]) -> usize,
+        count: impl Fn(&[LongPoll], &[CompletedCall]) -> usize,
     ) -> Result<(), Error> {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + TIMEOUT;
         let mut events = Events::with_capacity(1024);
         loop {
-            let (found, total) = (count(&self.watchers, &self.answers), self.watchers.len());
+            let (found, total) = (count(&self.watchers, &self.completions), self.watchers.len());
             if found == total {
                 return Ok(());
             }
             if Instant::now() > deadline {
                 return Err(Error::Server(format!("{found} of {total} watchers were {what}")));
             }
-            match self.poll.poll(&mut events, Some(IDLE)) {
+            match self.poll.poll(&mut events, Some(POLL_TIMEOUT)) {
                 Err(cause) if cause.kind() != io::ErrorKind::Interrupted => {
                     return Err(Error::io("epoll", cause));
                 }
@@ -242,7 +252,7 @@ impl Watchers {
     }
 
     fn flush(&mut self, index: usize) -> Result<(), Error> {
-        let Watcher { socket, connection } = &mut self.watchers[index];
+        let LongPoll { socket, connection } = &mut self.watchers[index];
         while !connection.output().is_empty() {
             match socket.write(connection.output()) {
                 Ok(count) => connection.advance_output(count),
@@ -255,12 +265,12 @@ impl Watchers {
     }
 
     fn read(&mut self, index: usize) -> Result<(), Error> {
-        let Watcher { socket, connection } = &mut self.watchers[index];
+        let LongPoll { socket, connection } = &mut self.watchers[index];
         loop {
             match socket.read(&mut self.buffer) {
                 Ok(0) => return Err(Error::Server(format!("watcher {index} was closed"))),
                 Ok(count) => connection
-                    .receive(&self.buffer[..count], 0, &mut self.answers)
+                    .receive(&self.buffer[..count], 0, &mut self.completions)
                     .map_err(|error| Error::Server(format!("watcher {index}: {error}")))?,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -270,45 +280,53 @@ impl Watchers {
     }
 }
 
-impl Table {
+impl V2WatcherTable {
     /// Returns the medians as JSON.
     pub fn to_json(&self) -> Value {
-        let row = |(spread, pairs): &(Spread, Vec<(Cost, Cost)>)| {
-            let side = |of: fn(&(Cost, Cost)) -> &Cost| {
-                let of = |part: fn(&Cost) -> f64| middle(pairs, of, part);
+        let row = |(spread, pairs): &(KeyDistribution, Vec<(V2WatcherCost, V2WatcherCost)>)| {
+            let side = |of: fn(&(V2WatcherCost, V2WatcherCost)) -> &V2WatcherCost| {
+                let of = |part: fn(&V2WatcherCost) -> f64| median_of(pairs, of, part);
                 json!({
                     "connection_bytes": of(|cost| cost.connection_bytes),
                     "watcher_bytes": of(|cost| cost.watcher_bytes),
-                    "answered_ms": of(|cost| cost.answered_ms),
+                    "answered_ms": of(|cost| cost.notify_ms),
                 })
             };
             json!({
                 "keys": spread.name(),
                 "rounds": pairs.len(),
                 "reference": side(|(reference, _)| reference),
-                "ours": side(|(_, ours)| ours),
+                "ours": side(|(_, candidate)| candidate),
             })
         };
         self.rows.iter().map(row).collect()
     }
 }
 
-fn middle(pairs: &[(Cost, Cost)], of: fn(&(Cost, Cost)) -> &Cost, part: fn(&Cost) -> f64) -> f64 {
+fn median_of(
+    pairs: &[(V2WatcherCost, V2WatcherCost)],
+    of: fn(&(V2WatcherCost, V2WatcherCost)) -> &V2WatcherCost,
+    part: fn(&V2WatcherCost) -> f64,
+) -> f64 {
     median(pairs.iter().map(|pair| part(of(pair))).collect())
 }
 
-impl fmt::Display for Table {
+impl fmt::Display for V2WatcherTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("| keys | B/watcher, reference | ours | of these the connection, reference ")?;
         f.write_str("| ours | all answered ms, reference | ours |\n")?;
         f.write_str("|---|--:|--:|--:|--:|--:|--:|\n")?;
         for (spread, pairs) in &self.rows {
             write!(f, "| {} ", spread.name())?;
-            let parts: [fn(&Cost) -> f64; 3] =
-                [|cost| cost.watcher_bytes, |cost| cost.connection_bytes, |cost| cost.answered_ms];
+            let parts: [fn(&V2WatcherCost) -> f64; 3] =
+                [|cost| cost.watcher_bytes, |cost| cost.connection_bytes, |cost| cost.notify_ms];
             for part in parts {
-                let reference = middle(pairs, |(reference, _)| reference, part);
-                write!(f, "| {reference:.0} | {:.0} ", middle(pairs, |(_, ours)| ours, part))?;
+                let reference = median_of(pairs, |(reference, _)| reference, part);
+                write!(
+                    f,
+                    "| {reference:.0} | {:.0} ",
+                    median_of(pairs, |(_, candidate)| candidate, part)
+                )?;
             }
             f.write_str("|\n")?;
         }
@@ -316,13 +334,13 @@ impl fmt::Display for Table {
     }
 }
 
-impl fmt::Display for Cost {
+impl fmt::Display for V2WatcherCost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { connection_bytes, watcher_bytes, answered_ms } = self;
+        let Self { connection_bytes, watcher_bytes, notify_ms } = self;
         write!(
             f,
             "{watcher_bytes:.0} B per watcher, including {connection_bytes:.0} B for the \
-             idle connection; all notified in {answered_ms:.0} ms"
+             idle connection; all notified in {notify_ms:.0} ms"
         )
     }
 }
@@ -333,9 +351,10 @@ mod tests {
 
     #[test]
     fn rows_are_medians() {
-        let cost = |watcher_bytes| Cost { connection_bytes: 7.0, watcher_bytes, answered_ms: 2.0 };
+        let cost =
+            |watcher_bytes| V2WatcherCost { connection_bytes: 7.0, watcher_bytes, notify_ms: 2.0 };
         let pairs = [1.0, 3.0, 2.0].map(|part| (cost(part * 100.0), cost(part))).into();
-        let table = Table { rows: vec![(Spread::Equal, pairs)] };
+        let table = V2WatcherTable { rows: vec![(KeyDistribution::Equal, pairs)] };
         let row = table.to_string().lines().nth(2).map(str::to_owned);
         assert_eq!(row.as_deref(), Some("| equal | 200 | 2 | 7 | 7 | 2 | 2 |"));
         assert_eq!(table.to_json()[0]["reference"]["watcher_bytes"], json!(200.0));
@@ -343,7 +362,7 @@ mod tests {
 
     #[test]
     fn watchers_of_one_key_need_one_change() {
-        assert_eq!((Spread::Equal.key(9), Spread::Equal.keys(10)), (0, 1));
-        assert_eq!((Spread::Distinct.key(9), Spread::Distinct.keys(10)), (9, 10));
+        assert_eq!((KeyDistribution::Equal.key(9), KeyDistribution::Equal.keys(10)), (0, 1));
+        assert_eq!((KeyDistribution::Distinct.key(9), KeyDistribution::Distinct.keys(10)), (9, 10));
     }
 }

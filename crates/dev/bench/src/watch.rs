@@ -15,19 +15,19 @@ use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
 use crate::http2::connection::{Connection, MESSAGE_PREFIX};
-use crate::report::Report;
+use crate::report::LoadReport;
 use crate::{Error, load};
 
 const METHOD: &str = "/etcdserverpb.Watch/Watch";
 /// Read timeout, which bounds how long a reader thread takes to notice the stop flag.
-const PAUSE: Duration = Duration::from_millis(50);
+const READ_TIMEOUT: Duration = Duration::from_millis(50);
 /// Protobuf tag (field number and wire type) of `WatchResponse.events`.
 const EVENTS: u8 = 11 << 3 | 2;
 const READ_BYTES: usize = 1 << 18;
 
 /// Options for the watchers.
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
+pub struct WatchLoadOptions {
     /// Number of watch streams, each on its own connection.
     pub streams: usize,
     /// Watchers per stream.
@@ -40,9 +40,9 @@ pub struct Options {
 
 /// The result of a watch benchmark.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct WatchLoadReport {
     /// The report of the write load.
-    pub writes: Report,
+    pub writes: LoadReport,
     /// Events received before the last write completed.
     pub during: u64,
     /// Total events received.
@@ -53,11 +53,11 @@ pub struct Outcome {
 
 /// Counts watch events while `load` runs. If the watchers start at a past revision, the historical
 /// events are counted too.
-pub fn run(options: &Options, load: &load::Options) -> Result<Outcome, Error> {
+pub fn run(options: &WatchLoadOptions, load: &load::LoadOptions) -> Result<WatchLoadReport, Error> {
     let endpoint = *load.endpoints.first().ok_or(Error::Usage("no endpoint".into()))?;
     let (events, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-    let opened = (0..options.streams).map(|_| Watching::open(endpoint, options));
-    let opened: Result<Vec<Watching>, Error> = opened.collect();
+    let opened = (0..options.streams).map(|_| WatchConnection::open(endpoint, options));
+    let opened: Result<Vec<WatchConnection>, Error> = opened.collect();
     let opened = opened?;
     thread::scope(|scope| {
         let start = Instant::now();
@@ -68,41 +68,41 @@ pub fn run(options: &Options, load: &load::Options) -> Result<Outcome, Error> {
             .collect();
         let writes = load::run(load);
         let during = events.load(Ordering::Relaxed);
-        let (mut seen, mut last, mut ended) = (during, start.elapsed(), Instant::now());
-        while writes.is_ok() && ended.elapsed() < options.drain {
-            thread::sleep(PAUSE / 10);
+        let (mut seen, mut last, mut last_event_at) = (during, start.elapsed(), Instant::now());
+        while writes.is_ok() && last_event_at.elapsed() < options.drain {
+            thread::sleep(READ_TIMEOUT / 10);
             let now = events.load(Ordering::Relaxed);
             if now > seen {
-                (seen, last, ended) = (now, start.elapsed(), Instant::now());
+                (seen, last, last_event_at) = (now, start.elapsed(), Instant::now());
             }
         }
         stop.store(true, Ordering::Relaxed);
         for thread in threads {
             thread.join().map_err(|_| Error::Server("a reader panicked".to_owned()))??;
         }
-        Ok(Outcome { writes: writes?, during, events: seen, elapsed: last })
+        Ok(WatchLoadReport { writes: writes?, during, events: seen, elapsed: last })
     })
 }
 
 /// One watch stream and its connection.
-struct Watching {
+struct WatchConnection {
     endpoint: SocketAddr,
     socket: TcpStream,
     connection: Connection,
-    counter: Counter,
+    counter: EventCounter,
 }
 
-impl Watching {
-    fn open(endpoint: SocketAddr, options: &Options) -> Result<Self, Error> {
+impl WatchConnection {
+    fn open(endpoint: SocketAddr, options: &WatchLoadOptions) -> Result<Self, Error> {
         let connect = || {
             let socket = TcpStream::connect(endpoint)?;
             socket.set_nodelay(true)?;
-            socket.set_read_timeout(Some(PAUSE))?;
+            socket.set_read_timeout(Some(READ_TIMEOUT))?;
             Ok(socket)
         };
         let socket = connect().map_err(|cause| Error::io(format!("{endpoint}"), cause))?;
         let connection = Connection::new(&endpoint.to_string(), METHOD, false);
-        let mut watching = Self { endpoint, socket, connection, counter: Counter::default() };
+        let mut watching = Self { endpoint, socket, connection, counter: EventCounter::default() };
         let mut buffer = vec![0; READ_BYTES];
         while !watching.connection.can_start() {
             watching.exchange(&mut buffer)?;
@@ -136,19 +136,20 @@ impl Watching {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => 0,
             Err(error) => return Err(failed(error)),
         };
-        let mut answers = Vec::new();
-        let mut show = |piece: &[u8]| self.counter.pass(piece);
-        let received = self.connection.receive_with(&buffer[..count], 0, &mut answers, &mut show);
+        let mut completions = Vec::new();
+        let mut on_payload = |piece: &[u8]| self.counter.feed(piece);
+        let received =
+            self.connection.receive_with(&buffer[..count], 0, &mut completions, &mut on_payload);
         received.map_err(|error| failed(std::io::Error::other(error)))?;
-        match answers.pop() {
-            Some(answer) => Err(Error::Server(format!("{METHOD}: {:?}", answer.outcome))),
+        match completions.pop() {
+            Some(completion) => Err(Error::Server(format!("{METHOD}: {:?}", completion.outcome))),
             None => Ok(()),
         }
     }
 }
 
 /// Returns the concatenated create requests for one stream's watchers.
-fn requests(options: &Options) -> Vec<u8> {
+fn requests(options: &WatchLoadOptions) -> Vec<u8> {
     let all = Bytes::from_static(b"\0");
     let create = WatchCreateRequest {
         key: all.clone(),
@@ -171,12 +172,12 @@ fn requests(options: &Options) -> Vec<u8> {
 /// Counts watch responses and events in an arbitrarily fragmented byte stream. Copies nothing and
 /// skips event contents, to leave the CPU to the server.
 #[derive(Debug, Default)]
-struct Counter {
+struct EventCounter {
     /// Number of responses whose gRPC prefix has been read.
     responses: usize,
     /// Number of events whose tag has been read.
     events: u64,
-    next: Expected,
+    next: EventParseState,
     /// Unread bytes of the current message, excluding `skip`.
     left: u64,
     /// Bytes to skip before parsing `next`.
@@ -187,7 +188,7 @@ struct Counter {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Expected {
+enum EventParseState {
     #[default]
     Prefix,
     Tag,
@@ -195,11 +196,11 @@ enum Expected {
     Length,
 }
 
-impl Counter {
-    fn pass(&mut self, mut piece: &[u8]) {
+impl EventCounter {
+    fn feed(&mut self, mut piece: &[u8]) {
         loop {
-            if self.next == Expected::Tag && self.skip == 0 && self.number_bytes == 0 {
-                piece = self.pass_whole_events(piece);
+            if self.next == EventParseState::Tag && self.skip == 0 && self.number_bytes == 0 {
+                piece = self.skip_complete_events(piece);
             }
             let skipped = self.skip.min(piece.len() as u64);
             self.skip -= skipped;
@@ -213,7 +214,7 @@ impl Counter {
 
     /// Fast path that skips leading complete events whose length takes one or two bytes. Returns
     /// the remaining input.
-    fn pass_whole_events<'a>(&mut self, piece: &'a [u8]) -> &'a [u8] {
+    fn skip_complete_events<'a>(&mut self, piece: &'a [u8]) -> &'a [u8] {
         let in_message = self.left.min(piece.len() as u64) as usize;
         let (mut rest, mut events) = (&piece[..in_message], 0);
         while let [EVENTS, low, high, ..] = *rest {
@@ -234,7 +235,7 @@ impl Counter {
 
     /// Adds a byte to the integer being read, and returns the integer once it is complete.
     fn read(&mut self, byte: u8) -> Option<u64> {
-        let is_whole = if self.next == Expected::Prefix {
+        let is_complete = if self.next == EventParseState::Prefix {
             self.number = self.number << 8 | u64::from(byte);
             self.number_bytes as usize + 1 == MESSAGE_PREFIX
         } else {
@@ -242,31 +243,31 @@ impl Counter {
             self.left -= 1;
             byte < 0x80 || self.left == 0
         };
-        self.number_bytes = if is_whole { 0 } else { (self.number_bytes + 1).min(10) };
-        is_whole.then(|| std::mem::take(&mut self.number))
+        self.number_bytes = if is_complete { 0 } else { (self.number_bytes + 1).min(10) };
+        is_complete.then(|| std::mem::take(&mut self.number))
     }
 
     fn take(&mut self, number: u64) {
         self.next = match self.next {
-            Expected::Prefix => {
+            EventParseState::Prefix => {
                 self.responses += 1;
                 self.left = number & u64::from(u32::MAX);
-                Expected::Tag
+                EventParseState::Tag
             }
-            Expected::Tag => {
+            EventParseState::Tag => {
                 self.events += u64::from(number == u64::from(EVENTS));
                 // A watch response has only length-delimited and varint fields.
-                if number & 7 == 2 { Expected::Length } else { Expected::Varint }
+                if number & 7 == 2 { EventParseState::Length } else { EventParseState::Varint }
             }
-            Expected::Varint => Expected::Tag,
-            Expected::Length => {
+            EventParseState::Varint => EventParseState::Tag,
+            EventParseState::Length => {
                 self.skip = number.min(self.left);
                 self.left -= self.skip;
-                Expected::Tag
+                EventParseState::Tag
             }
         };
         if self.left == 0 {
-            self.next = Expected::Prefix;
+            self.next = EventParseState::Prefix;
         }
     }
 }
@@ -296,8 +297,8 @@ mod tests {
             whole.extend_from_slice(&message);
         }
         for length in [1, 7, 100, 1000, whole.len()] {
-            let mut counter = Counter::default();
-            whole.chunks(length).for_each(|piece| counter.pass(piece));
+            let mut counter = EventCounter::default();
+            whole.chunks(length).for_each(|piece| counter.feed(piece));
             assert_eq!((counter.responses, counter.events), (4, 20), "fragments of {length} bytes");
         }
     }

@@ -25,7 +25,7 @@ pub const MAX_KEYS: u64 = 100_000_000_000;
 
 /// The type of request that a workload sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum RequestMode {
     /// Writes one key.
     Put,
     /// Reads one key with a linearizable read.
@@ -62,7 +62,7 @@ pub enum Mode {
     V2Wait,
 }
 
-impl Mode {
+impl RequestMode {
     /// Returns the name used in tables and reports.
     pub fn name(self) -> &'static str {
         match self {
@@ -114,7 +114,7 @@ impl Mode {
             Self::RangeLinearizable => range(false).encode_to_vec(),
             Self::RangeSerializable => range(true).encode_to_vec(),
             Self::Txn => {
-                let holds = Compare {
+                let always_true = Compare {
                     result: compare::CompareResult::Greater.into(),
                     target: compare::CompareTarget::Version.into(),
                     key: key(),
@@ -123,7 +123,8 @@ impl Mode {
                 };
                 let put = request_op::Request::RequestPut(put(value));
                 let success = vec![RequestOp { request: Some(put) }];
-                TxnRequest { compare: vec![holds], success, ..Default::default() }.encode_to_vec()
+                TxnRequest { compare: vec![always_true], success, ..Default::default() }
+                    .encode_to_vec()
             }
             Self::Page { limit, serializable } => {
                 let range_end = KEY_END.to_owned().into();
@@ -174,7 +175,7 @@ pub struct Template {
 
 impl Template {
     /// Encodes a request for `mode`. `value_size` is ignored if the request has no value.
-    pub fn new(mode: Mode, value_size: usize, seed: u64) -> Self {
+    pub fn new(mode: RequestMode, value_size: usize, seed: u64) -> Self {
         let mut value = vec![0; value_size];
         Rng::with_seed(seed).fill(&mut value);
         // Keep digits out of the value, so that the search below matches only the key.
@@ -229,7 +230,7 @@ fn lease_bytes(number: u64) -> [u8; LEASE_BYTES] {
 
 /// The order in which a workload accesses keys.
 #[derive(Clone, Debug)]
-pub enum Keys {
+pub enum KeySequence {
     /// Each key once, in ascending order.
     Sequential {
         /// The number of the next key.
@@ -244,7 +245,7 @@ pub enum Keys {
     },
 }
 
-impl Keys {
+impl KeySequence {
     /// Creates a sequence that yields each key once, in ascending order.
     pub fn sequential() -> Self {
         Self::Sequential { next: 0 }
@@ -272,7 +273,7 @@ mod tests {
     use super::*;
     use crate::http2::connection::MESSAGE_PREFIX;
 
-    fn render(mode: Mode, number: u64) -> Vec<u8> {
+    fn render(mode: RequestMode, number: u64) -> Vec<u8> {
         let mut template = Template::new(mode, 32, 1);
         template.render(12_345_678_901);
         let message = template.render(number);
@@ -283,7 +284,7 @@ mod tests {
 
     #[test]
     fn put_template_patches_the_key() {
-        let put = PutRequest::decode(render(Mode::Put, 42).as_slice()).unwrap();
+        let put = PutRequest::decode(render(RequestMode::Put, 42).as_slice()).unwrap();
         assert_eq!(put.key, "bench/00000000042");
         assert_eq!(put.value.len(), 32);
     }
@@ -291,7 +292,7 @@ mod tests {
     #[test]
     fn range_template_patches_the_key() {
         for (mode, serializable) in
-            [(Mode::RangeLinearizable, false), (Mode::RangeSerializable, true)]
+            [(RequestMode::RangeLinearizable, false), (RequestMode::RangeSerializable, true)]
         {
             let range = RangeRequest::decode(render(mode, 7).as_slice()).unwrap();
             assert_eq!((range.key.as_ref(), range.limit), (&b"bench/00000000007"[..], 0));
@@ -302,7 +303,7 @@ mod tests {
     #[test]
     fn page_range_covers_the_last_key() {
         let page = RangeRequest::decode(
-            render(Mode::Page { limit: 500, serializable: true }, 7).as_slice(),
+            render(RequestMode::Page { limit: 500, serializable: true }, 7).as_slice(),
         )
         .unwrap();
         assert_eq!((page.key.as_ref(), page.limit), (&b"bench/00000000007"[..], 500));
@@ -312,7 +313,7 @@ mod tests {
 
     #[test]
     fn txn_template_patches_both_keys() {
-        let txn = TxnRequest::decode(render(Mode::Txn, 99_999_999_999).as_slice()).unwrap();
+        let txn = TxnRequest::decode(render(RequestMode::Txn, 99_999_999_999).as_slice()).unwrap();
         assert_eq!(txn.compare[0].key, "bench/99999999999");
         let Some(request_op::Request::RequestPut(put)) = &txn.success[0].request else {
             panic!("{txn:?} must contain a put")
@@ -324,12 +325,12 @@ mod tests {
     fn lease_templates_patch_the_lease_id() {
         let number = MAX_KEYS - 1;
         let id = FIRST_LEASE + i64::try_from(number).unwrap();
-        let grant = render(Mode::LeaseGrant { ttl_s: 300 }, number);
+        let grant = render(RequestMode::LeaseGrant { ttl_s: 300 }, number);
         let grant = LeaseGrantRequest::decode(grant.as_slice()).unwrap();
         assert_eq!((grant.id, grant.ttl), (id, 300));
-        let renewal = render(Mode::KeepAlive, number);
+        let renewal = render(RequestMode::KeepAlive, number);
         assert_eq!(LeaseKeepAliveRequest::decode(renewal.as_slice()).unwrap().id, id);
-        let put = PutRequest::decode(render(Mode::LeasedPut, number).as_slice()).unwrap();
+        let put = PutRequest::decode(render(RequestMode::LeasedPut, number).as_slice()).unwrap();
         assert_eq!((put.key.as_ref(), put.lease), (&b"lease/99999999999"[..], id));
     }
 
@@ -340,29 +341,29 @@ mod tests {
             template.render(99_999_999_999);
             String::from_utf8(template.render(number).to_vec()).unwrap()
         };
-        let set = text(Mode::V2Set, 256, 42);
+        let set = text(RequestMode::V2Set, 256, 42);
         let (head, body) = set.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("PUT /v2/keys/bench/00000000042 HTTP/1.1\r\n"), "{head}");
         assert!(head.ends_with(&format!("\r\nContent-Length: {}", body.len())), "{head}");
         let value = body.strip_prefix("value=").unwrap();
         assert!(value.len() == 256 && value.bytes().all(|byte| byte.is_ascii_lowercase()));
-        let get = text(Mode::V2Get { quorum: true }, 256, 7);
+        let get = text(RequestMode::V2Get { quorum: true }, 256, 7);
         let expected =
             "GET /v2/keys/bench/00000000007?quorum=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
         assert_eq!(get, expected);
-        assert!(text(Mode::V2Wait, 0, 7).contains("00000000007?wait=true HTTP"));
+        assert!(text(RequestMode::V2Wait, 0, 7).contains("00000000007?wait=true HTTP"));
     }
 
     #[test]
     fn same_seed_yields_same_keys() {
         let draw = |seed| {
-            let mut keys = Keys::random(seed, 1000);
+            let mut keys = KeySequence::random(seed, 1000);
             (0..100).map(|_| keys.next_key()).collect::<Vec<u64>>()
         };
         assert_eq!(draw(5), draw(5));
         assert_ne!(draw(5), draw(6));
         assert!(draw(5).iter().all(|key| *key < 1000));
-        let mut sequential = Keys::sequential();
+        let mut sequential = KeySequence::sequential();
         assert_eq!([sequential.next_key(), sequential.next_key()], [0, 1]);
     }
 }

@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, Status
 
 use crate::Error;
 use crate::call::call;
-use crate::workload::Mode;
+use crate::workload::RequestMode;
 
 /// Timeout for a new cluster to serve its first linearizable read.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -101,7 +101,7 @@ impl BenchCluster {
         let deadline = Instant::now() + START_TIMEOUT;
         let probe = RangeRequest { key: b"ready".to_vec().into(), ..Default::default() };
         for endpoint in self.endpoints.clone() {
-            let path = Mode::RangeLinearizable.path();
+            let path = RequestMode::RangeLinearizable.path();
             while let Err(error) = call::<RangeResponse>(endpoint, path, &probe, CALL_TIMEOUT) {
                 self.check_running()?;
                 if Instant::now() > deadline {

@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use super::Concurrency;
-use crate::report::Report;
+use crate::report::LoadReport;
 
 /// Maximum fraction of the machine's CPU that other processes may use during a sample. Background
 /// load slows etcd more than quoin, which would inflate the ratio. Kernel threads that do the
@@ -36,8 +36,8 @@ pub struct Sample {
     pub failed: u64,
 }
 
-impl From<&Report> for Sample {
-    fn from(report: &Report) -> Self {
+impl From<&LoadReport> for Sample {
+    fn from(report: &LoadReport) -> Self {
         Self {
             throughput: report.throughput(),
             p99_ms: Some(report.quantile_ms(990)),

@@ -377,9 +377,9 @@ impl Connection {
             self.finish(header.stream, None, now_ns, completions);
             return Ok(());
         }
-        stream.unreturned += header.length;
-        if stream.unreturned >= STREAM_WINDOW / 2 {
-            let increment = mem::take(&mut stream.unreturned);
+        stream.uncredited_bytes += header.length;
+        if stream.uncredited_bytes >= STREAM_WINDOW / 2 {
+            let increment = mem::take(&mut stream.uncredited_bytes);
             frame::write_window_update(&mut self.output, header.stream, increment);
         }
         Ok(())

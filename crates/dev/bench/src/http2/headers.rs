@@ -70,7 +70,7 @@ impl RequestHeaders {
 
 /// The response header fields that the load generator needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Meaning {
+pub(super) struct ParsedHeaders {
     /// The `grpc-status` field, if present and numeric.
     pub(super) grpc_status: Option<u32>,
 }
@@ -80,15 +80,15 @@ pub(super) struct Meaning {
 pub(super) struct ResponseHeaders {
     decoder: Decoder,
     /// Cached blocks that did not modify the dynamic table. Cleared whenever the table changes.
-    memo: Vec<(Vec<u8>, Meaning)>,
+    memo: Vec<(Vec<u8>, ParsedHeaders)>,
 }
 
 impl ResponseHeaders {
     /// Decodes the connection's next header block. HPACK is stateful, so the caller must pass every
     /// block, including those of closed streams.
-    pub(super) fn read(&mut self, block: &[u8]) -> Result<Meaning, ProtocolError> {
-        if let Some((_, meaning)) = self.memo.iter().find(|(known, _)| known == block) {
-            return Ok(*meaning);
+    pub(super) fn read(&mut self, block: &[u8]) -> Result<ParsedHeaders, ProtocolError> {
+        if let Some((_, parsed)) = self.memo.iter().find(|(known, _)| known == block) {
+            return Ok(*parsed);
         }
         let before = self.decoder.generation();
         let fields = self.decoder.decode(block, MAX_HEADER_LIST)?;
@@ -96,13 +96,13 @@ impl ResponseHeaders {
         let status = fields.iter().find(|(name, _)| name == "grpc-status");
         let grpc_status =
             status.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse().ok());
-        let meaning = Meaning { grpc_status };
+        let parsed = ParsedHeaders { grpc_status };
         if self.decoder.generation() != before {
             self.memo.clear();
         } else if self.memo.len() < MEMO_BLOCKS {
-            self.memo.push((block.to_vec(), meaning));
+            self.memo.push((block.to_vec(), parsed));
         }
-        Ok(meaning)
+        Ok(parsed)
     }
 }
 
@@ -165,8 +165,8 @@ mod tests {
         let mut headers = ResponseHeaders::default();
         for (status, expected) in [("0", Some(0)), ("14", Some(14)), ("x", None), ("", None)] {
             for indexed in [false, true, false] {
-                let meaning = headers.read(&block(indexed, status)).unwrap();
-                assert_eq!(meaning.grpc_status, expected, "{status:?}");
+                let parsed = headers.read(&block(indexed, status)).unwrap();
+                assert_eq!(parsed.grpc_status, expected, "{status:?}");
             }
         }
         assert_eq!(headers.read(&[0x88]).unwrap().grpc_status, None);
@@ -192,8 +192,8 @@ mod tests {
     fn cache_is_bounded() {
         let mut headers = ResponseHeaders::default();
         for status in 0..100 {
-            let meaning = headers.read(&block(false, &status.to_string())).unwrap();
-            assert_eq!(meaning.grpc_status, Some(status));
+            let parsed = headers.read(&block(false, &status.to_string())).unwrap();
+            assert_eq!(parsed.grpc_status, Some(status));
         }
         assert_eq!(headers.memo.len(), MEMO_BLOCKS);
     }

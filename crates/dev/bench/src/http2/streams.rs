@@ -15,7 +15,7 @@ pub(super) struct Stream {
     /// Response bytes received, including the 5-byte gRPC prefix.
     pub(super) received: u64,
     /// Received bytes not yet credited to the server with a WINDOW_UPDATE.
-    pub(super) unreturned: u32,
+    pub(super) uncredited_bytes: u32,
     /// The `grpc-status`, once received.
     pub(super) status: Option<u32>,
     /// The response body, if the connection keeps bodies.

@@ -31,13 +31,13 @@ fn response(stream: u32, status: &str) -> Vec<u8> {
 }
 
 fn receive(connection: &mut Connection, bytes: &[u8]) -> Vec<CompletedCall> {
-    let mut answers = Vec::new();
-    connection.receive(bytes, 100, &mut answers).unwrap();
-    answers
+    let mut completions = Vec::new();
+    connection.receive(bytes, 100, &mut completions).unwrap();
+    completions
 }
 
 fn outcomes(connection: &mut Connection, bytes: &[u8]) -> Vec<CallStatus> {
-    receive(connection, bytes).into_iter().map(|answer| answer.outcome).collect()
+    receive(connection, bytes).into_iter().map(|completion| completion.outcome).collect()
 }
 
 fn ready(pairs: &[(u16, u32)]) -> Connection {
@@ -78,11 +78,11 @@ fn unary_call_succeeds() {
     let kinds: Vec<Kind> = frames.iter().map(|(kind, ..)| *kind).collect();
     assert_eq!(kinds, [Kind::Headers, Kind::Data]);
     assert_eq!(frames[1], (Kind::Data, END_STREAM, 1, MESSAGE.to_vec()));
-    let answers = receive(&mut connection, &response(1, "0"));
-    assert_eq!(answers.len(), 1);
-    assert_eq!(answers[0].outcome, CallStatus::Ok);
-    assert_eq!((answers[0].latency_ns, answers[0].bytes), (60, REPLY.len() as u64));
-    assert!(answers[0].body.is_empty());
+    let completions = receive(&mut connection, &response(1, "0"));
+    assert_eq!(completions.len(), 1);
+    assert_eq!(completions[0].outcome, CallStatus::Ok);
+    assert_eq!((completions[0].latency_ns, completions[0].bytes), (60, REPLY.len() as u64));
+    assert!(completions[0].body.is_empty());
     assert_eq!(connection.open_streams(), 0);
 }
 
@@ -117,9 +117,9 @@ fn each_failure_maps_to_its_status() {
     check(&mut connection, &reset, CallStatus::Reset(11));
     let no_trailers = server(Kind::Data, END_STREAM, 9, REPLY);
     check(&mut connection, &no_trailers, CallStatus::Incomplete);
-    let mut answers = Vec::new();
-    connection.abandon(0, &mut answers);
-    assert_eq!((answers.len(), answers[0].outcome), (1, CallStatus::Lost));
+    let mut completions = Vec::new();
+    connection.abandon(0, &mut completions);
+    assert_eq!((completions.len(), completions[0].outcome), (1, CallStatus::Lost));
     assert_eq!(connection.open_streams(), 0);
 }
 
@@ -225,8 +225,8 @@ fn body_is_kept_when_enabled() {
     let mut connection = Connection::new("a", "/b", true);
     receive(&mut connection, &settings(&[]));
     connection.start(MESSAGE, 0);
-    let answers = receive(&mut connection, &response(1, "0"));
-    assert_eq!(answers[0].body, REPLY);
+    let completions = receive(&mut connection, &response(1, "0"));
+    assert_eq!(completions[0].body, REPLY);
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn protocol_violations_are_errors() {
     for bytes in cases {
         let mut connection = ready(&[]);
         connection.start(MESSAGE, 0);
-        let mut answers = Vec::new();
-        assert!(connection.receive(&bytes, 0, &mut answers).is_err(), "{bytes:?}");
+        let mut completions = Vec::new();
+        assert!(connection.receive(&bytes, 0, &mut completions).is_err(), "{bytes:?}");
     }
 }
