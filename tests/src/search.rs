@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quoin_linearizability::{self as linearizability, Content};
+use quoin_linearizability::{self as linearizability, RegisterState};
 
 use crate::history::{Call, Operation, Outcome, Seen};
 
@@ -13,28 +13,30 @@ pub fn violations(operations: &[Operation]) -> Vec<String> {
     let mut numbers: BTreeMap<&str, u64> = BTreeMap::new();
     let mut number = |value| {
         let next = numbers.len() as u64;
-        Content::Value(*numbers.entry(value).or_insert(next))
+        RegisterState::Value(*numbers.entry(value).or_insert(next))
     };
-    let mut keys: BTreeMap<&str, Vec<linearizability::Operation>> = BTreeMap::new();
+    let mut keys: BTreeMap<&str, Vec<linearizability::KeyOperation>> = BTreeMap::new();
     for Operation { call, called_at, outcome, .. } in operations {
         let (returned_at, found) = match outcome {
             Outcome::Unknown => (None, None),
             Outcome::Done { returned_at, seen: Seen::Changed, .. } => (Some(*returned_at), None),
             Outcome::Done { returned_at, seen: Seen::Found(entry), .. } => {
-                let content = entry.as_ref().map_or(Content::Absent, |it| number(&it.value[..]));
+                let content =
+                    entry.as_ref().map_or(RegisterState::Absent, |it| number(&it.value[..]));
                 (Some(*returned_at), Some(content))
             }
         };
         let mut push = |key, sees, writes| {
             let called_at = *called_at;
-            let operation = linearizability::Operation { called_at, returned_at, sees, writes };
+            let operation =
+                linearizability::KeyOperation { called_at, returned_at, observed: sees, writes };
             keys.entry(key).or_default().push(operation);
         };
         match (call, found) {
             (Call::Put { key, value }, _) => push(key, None, Some(number(value))),
-            (Call::Delete { key }, None) => push(key, None, Some(Content::Absent)),
+            (Call::Delete { key }, None) => push(key, None, Some(RegisterState::Absent)),
             (Call::Swap { key, twin, modified, value }, None) => {
-                push(key, (*modified == 0).then_some(Content::Absent), Some(number(value)));
+                push(key, (*modified == 0).then_some(RegisterState::Absent), Some(number(value)));
                 if twin != key {
                     push(twin, None, Some(number(value)));
                 }

@@ -22,25 +22,25 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// A description of the violation.
-    pub what: String,
+    pub message: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)
+        f.write_str(&self.message)
     }
 }
 
 impl From<String> for Violation {
-    fn from(what: String) -> Self {
-        Self { what }
+    fn from(message: String) -> Self {
+        Self { message }
     }
 }
 
 /// The result of a step that checks invariants.
-pub(crate) type Checked = Result<(), Violation>;
+pub(crate) type CheckResult = Result<(), Violation>;
 
 /// Returns a violation with the message from `what` unless `holds` is true.
-pub(crate) fn ensure(holds: bool, what: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err(what().into()) }
+pub(crate) fn ensure(condition: bool, message: impl FnOnce() -> String) -> CheckResult {
+    if condition { Ok(()) } else { Err(message().into()) }
 }

@@ -203,7 +203,7 @@ fn planted(seeds: u64, only: Option<Sabotage>) -> bool {
     for &sabotage in Sabotage::ALL.iter().filter(|it| only.is_none_or(|only| only == **it)) {
         match first_found(sabotage, false, 0..seeds) {
             Some(outcome) => {
-                let what = outcome.violation.map(|violation| violation.what).unwrap_or_default();
+                let what = outcome.violation.map(|violation| violation.message).unwrap_or_default();
                 let what: String = what.chars().take(100).collect();
                 println!("{sabotage:?}: seed {}: {what}", outcome.seed);
             }

@@ -40,7 +40,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use quoin_raft::NodeId;
 use quoin_store::View;
 
-use crate::check::{Checked, Violation};
+use crate::check::{CheckResult, Violation};
 use crate::coverage::Coverage;
 use crate::plan::{Load, Plan};
 use crate::queue::Time;
@@ -113,7 +113,7 @@ pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
     };
     let violation = match catch_unwind(AssertUnwindSafe(|| run.run_to_end())) {
         Ok(checked) => checked.err(),
-        Err(panic) => Some(Violation { what: format!("panic: {}", text_of(&*panic)) }),
+        Err(panic) => Some(Violation { message: format!("panic: {}", text_of(&*panic)) }),
     };
     Outcome {
         seed,
@@ -131,7 +131,7 @@ pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
 }
 
 impl Run {
-    fn run_to_end(&mut self) -> Checked {
+    fn run_to_end(&mut self) -> CheckResult {
         self.found_cluster()?;
         for number in 1..=ACTIONS {
             self.actions = number;

@@ -48,12 +48,12 @@ use quoin_vfs::{FaultFs, MemFs, OpKind};
 use quoin_wal::WalMetadata;
 
 use crate::check::agreement::Agreement;
-use crate::check::leases::Leases;
-use crate::check::orders::Orders;
+use crate::check::leases::LeaseChecker;
+use crate::check::orders::LinearizabilityChecker;
 use crate::check::shadow::Shadow;
 use crate::check::states::States;
 use crate::check::watches::Watches;
-use crate::check::{Checked, Violation};
+use crate::check::{CheckResult, Violation};
 use crate::coverage::Coverage;
 use crate::happening::{Fault, Happening, Inside};
 use crate::history::History;
@@ -207,10 +207,10 @@ pub struct Simulation {
     next_request: u64,
     agreement: Agreement,
     states: States,
-    leases: Leases,
+    leases: LeaseChecker,
     watches: Watches,
     history: History,
-    orders: Orders,
+    orders: LinearizabilityChecker,
     coverage: Coverage,
     trace: Trace<Note>,
     /// Number of faults that have come due so far.
@@ -243,14 +243,14 @@ impl Simulation {
             members,
             bootstrap,
             network,
-            orders: Orders::new(workload.keys()),
+            orders: LinearizabilityChecker::new(workload.keys()),
             workload,
             clients: vec![Client::default(); plan.load.clients],
             requests: BTreeMap::new(),
             next_request: 0,
             agreement: Agreement::default(),
             states: States::default(),
-            leases: Leases::new(plan.limits.drift),
+            leases: LeaseChecker::new(plan.limits.drift),
             watches: Watches::new(seed),
             history: History::new(),
             coverage: Coverage::default(),
@@ -272,7 +272,7 @@ impl Simulation {
         let result = catch_unwind(AssertUnwindSafe(|| self.run_to_end()));
         let violation = match result {
             Ok(checked) => checked.err(),
-            Err(panic) => Some(Violation { what: format!("panic: {}", text_of(&*panic)) }),
+            Err(panic) => Some(Violation { message: format!("panic: {}", text_of(&*panic)) }),
         };
         // Run this even after another violation, to show what the search detects on its own.
         let violation = match (violation, self.orders.check().err()) {
@@ -314,7 +314,7 @@ impl Simulation {
         self.queue.push(self.plan.duration, Happening::Heal);
     }
 
-    fn run_to_end(&mut self) -> Checked {
+    fn run_to_end(&mut self) -> CheckResult {
         let mut events = 0;
         while !self.well {
             let Some((at, happening)) = self.queue.pop() else {
@@ -330,7 +330,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn happen(&mut self, happening: Happening) -> Checked {
+    fn happen(&mut self, happening: Happening) -> CheckResult {
         if let Some(member) = addressee(&happening)
             && let Some(held) = &mut self.members[member].held
         {
@@ -380,7 +380,7 @@ impl Simulation {
         }
     }
 
-    fn happen_inside(&mut self, member: usize, what: Inside) -> Checked {
+    fn happen_inside(&mut self, member: usize, what: Inside) -> CheckResult {
         match what {
             Inside::Tick => {
                 let tick = self.members[member].tick;

@@ -48,7 +48,7 @@ fn operator_bugs_are_found_by_their_symptoms() {
             .chain(0..SEEDS)
             .map(|seed| run_sabotaged(seed, operator_members(seed), sabotage, false));
         let mut violations = runs.filter_map(|outcome| outcome.violation);
-        assert!(violations.any(|violation| violation.what.contains(symptom)), "{sabotage:?}");
+        assert!(violations.any(|violation| violation.message.contains(symptom)), "{sabotage:?}");
     }
 }
 
@@ -65,5 +65,5 @@ fn durability_bugs_are_found_without_disk_checks() {
 fn linearizability_search_finds_a_stale_read() {
     let runs = (0..SEEDS).map(|seed| run_sabotaged(seed, 3, Sabotage::UnconfirmedRead, false));
     let mut violations = runs.filter_map(|outcome| outcome.violation);
-    assert!(violations.any(|violation| violation.what.contains("Impossible")));
+    assert!(violations.any(|violation| violation.message.contains("Impossible")));
 }

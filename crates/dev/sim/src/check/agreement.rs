@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quoin_raft::{Entry, EntryId, EntryKind, Index, NodeId, Term};
 use quoin_store::{EntryData, Store};
 
-use super::{Checked, Violation, ensure};
+use super::{CheckResult, Violation, ensure};
 use crate::trace::hash_of;
 
 /// All leaders, votes and log entries observed in a run.
@@ -37,7 +37,7 @@ impl Agreement {
 
     /// Records that `member` is the leader of `term`. Returns true the first time the term's leader
     /// is seen.
-    pub(crate) fn leads(&mut self, member: NodeId, term: Term) -> Result<bool, Violation> {
+    pub(crate) fn record_leader(&mut self, member: NodeId, term: Term) -> Result<bool, Violation> {
         let known = self.leaders.insert(term, member);
         ensure(known.is_none_or(|known| known == member), || {
             format!("{known:?} and {member} are both leaders of term {term}")
@@ -54,7 +54,7 @@ impl Agreement {
 
     /// Records that `member` sent a vote for `candidate`, and checks that it votes only once per
     /// term.
-    pub(crate) fn votes(&mut self, member: NodeId, term: Term, candidate: NodeId) -> Checked {
+    pub(crate) fn votes(&mut self, member: NodeId, term: Term, candidate: NodeId) -> CheckResult {
         let known = self.votes.insert((member, term), candidate);
         ensure(known.is_none_or(|known| known == candidate), || {
             format!("{member} votes for {candidate} in term {term}, after it voted for {known:?}")
@@ -63,7 +63,7 @@ impl Agreement {
 
     /// Records that `member` wrote `entry` to its log, and checks that index and term determine the
     /// content.
-    pub(crate) fn writes(&mut self, member: NodeId, entry: &Entry) -> Checked {
+    pub(crate) fn record_write(&mut self, member: NodeId, entry: &Entry) -> CheckResult {
         let hash = hash_of(&entry.data) ^ entry.kind as u64;
         let known = self.written.insert((entry.index, entry.term), hash);
         ensure(known.is_none_or(|known| known == hash), || {
@@ -147,10 +147,10 @@ mod tests {
     #[test]
     fn term_has_at_most_one_leader() {
         let mut agreement = Agreement::default();
-        assert_eq!(agreement.leads(A, Term(1)), Ok(true));
-        assert_eq!(agreement.leads(A, Term(1)), Ok(false));
-        assert_eq!(agreement.leads(B, Term(2)), Ok(true));
-        assert!(agreement.leads(B, Term(1)).is_err());
+        assert_eq!(agreement.record_leader(A, Term(1)), Ok(true));
+        assert_eq!(agreement.record_leader(A, Term(1)), Ok(false));
+        assert_eq!(agreement.record_leader(B, Term(2)), Ok(true));
+        assert!(agreement.record_leader(B, Term(1)).is_err());
     }
 
     #[test]
@@ -175,10 +175,10 @@ mod tests {
     #[test]
     fn index_and_term_identify_an_entry() {
         let mut agreement = Agreement::default();
-        assert_eq!(agreement.writes(A, &entry(1, 1, "x")), Ok(()));
-        assert_eq!(agreement.writes(B, &entry(1, 1, "x")), Ok(()));
-        assert_eq!(agreement.writes(B, &entry(1, 2, "y")), Ok(()));
-        assert!(agreement.writes(B, &entry(1, 1, "y")).is_err());
+        assert_eq!(agreement.record_write(A, &entry(1, 1, "x")), Ok(()));
+        assert_eq!(agreement.record_write(B, &entry(1, 1, "x")), Ok(()));
+        assert_eq!(agreement.record_write(B, &entry(1, 2, "y")), Ok(()));
+        assert!(agreement.record_write(B, &entry(1, 1, "y")).is_err());
     }
 
     #[test]

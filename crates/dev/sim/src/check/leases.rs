@@ -15,7 +15,7 @@ use quoin_api::etcdserverpb::LeaseGrantRequest;
 use quoin_node::{LeaseCall, LeaseTime};
 use quoin_raft::EntryKind;
 
-use super::{Checked, ensure};
+use super::{CheckResult, ensure};
 use crate::coverage::{Coverage, Mark};
 use crate::queue::{SECOND, Time};
 use crate::workload::Call;
@@ -25,36 +25,36 @@ pub(crate) const SHORT_S: i64 = 5;
 
 /// The lifetimes of all leases in a run.
 #[derive(Debug, Default)]
-pub(crate) struct Leases {
+pub(crate) struct LeaseChecker {
     /// Maximum clock drift, in thousandths.
     drift: u64,
-    tenures: BTreeMap<i64, Tenure>,
+    lifetimes: BTreeMap<i64, LeaseLifetime>,
 }
 
 /// The lifetime of one lease.
 #[derive(Clone, Copy, Debug)]
-struct Tenure {
+struct LeaseLifetime {
     ttl_s: i64,
     granted: Time,
     /// The earliest time at which the lease may expire.
     until: Time,
-    ended: Option<End>,
+    revoked: Option<Revocation>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct End {
+struct Revocation {
     at: Time,
     /// Whether the leader expired the lease, as opposed to a client revoking it.
     expired: bool,
 }
 
-impl Leases {
+impl LeaseChecker {
     pub(crate) fn new(drift: u64) -> Self {
-        Self { drift, tenures: BTreeMap::new() }
+        Self { drift, lifetimes: BTreeMap::new() }
     }
 
     /// Returns the simulated time that passes while the fastest clock counts `seconds`.
-    fn at_least(&self, seconds: i64) -> Time {
+    fn min_elapsed(&self, seconds: i64) -> Time {
         let seconds = Time::try_from(seconds).expect("the workload grants positive TTLs");
         seconds * SECOND * (1000 - self.drift) / 1000
     }
@@ -66,18 +66,18 @@ impl Leases {
         data: &Bytes,
         now: Time,
         coverage: &mut Coverage,
-    ) -> Checked {
+    ) -> CheckResult {
         if kind != EntryKind::Normal || data.is_empty() {
             return Ok(());
         }
         let Call::V3(request) = Call::read(data)? else { return Ok(()) };
         let expired = request.header.as_ref().is_none_or(|header| header.id == 0);
         if let Some(LeaseGrantRequest { id, ttl }) = request.lease_grant {
-            let until = now + self.at_least(ttl);
-            let tenure = Tenure { ttl_s: ttl, granted: now, until, ended: None };
-            self.tenures.entry(id).or_insert(tenure);
+            let until = now + self.min_elapsed(ttl);
+            let lifetime = LeaseLifetime { ttl_s: ttl, granted: now, until, revoked: None };
+            self.lifetimes.entry(id).or_insert(lifetime);
         } else if let Some(revoke) = request.lease_revoke {
-            self.ended(revoke.id, End { at: now, expired })?;
+            self.revoked(revoke.id, Revocation { at: now, expired })?;
             coverage.hit(if expired { Mark::LeaseExpired } else { Mark::LeaseRevoked });
         } else if let Some(checkpoint) = request.lease_checkpoint {
             let cleared = checkpoint.checkpoints.iter().any(|lease| lease.remaining_ttl == 0);
@@ -86,70 +86,74 @@ impl Leases {
         Ok(())
     }
 
-    fn ended(&mut self, id: i64, end: End) -> Checked {
-        let Some(tenure) = self.tenures.get_mut(&id) else { return Ok(()) };
-        let early = end.expired && end.at < tenure.until;
-        let early = early && tenure.ended.is_none();
-        ensure(!early, || format!("lease {id} expires early, at {}: {tenure:?}", end.at))?;
-        let twice = end.expired && tenure.ended.is_some_and(|ended| ended.expired);
-        ensure(!twice, || format!("lease {id} expires twice: {tenure:?}"))?;
-        tenure.ended = tenure.ended.or(Some(end));
+    fn revoked(&mut self, id: i64, end: Revocation) -> CheckResult {
+        let Some(lifetime) = self.lifetimes.get_mut(&id) else { return Ok(()) };
+        let early = end.expired && end.at < lifetime.until;
+        let early = early && lifetime.revoked.is_none();
+        ensure(!early, || format!("lease {id} expires early, at {}: {lifetime:?}", end.at))?;
+        let twice = end.expired && lifetime.revoked.is_some_and(|revoked| revoked.expired);
+        ensure(!twice, || format!("lease {id} expires twice: {lifetime:?}"))?;
+        lifetime.revoked = lifetime.revoked.or(Some(end));
         Ok(())
     }
 
     /// Checks the response to a renewal or time-to-live request that reached its member at `asked`.
-    pub(crate) fn answered(
+    pub(crate) fn check_response(
         &mut self,
         call: LeaseCall,
-        answer: Option<LeaseTime>,
-        asked: Time,
+        response: Option<LeaseTime>,
+        requested_at: Time,
         now: Time,
-    ) -> Checked {
+    ) -> CheckResult {
         let (LeaseCall::Renew(id) | LeaseCall::Time(id)) = call;
-        let ttl_s = self.tenures.get(&id).map_or(1, |tenure| tenure.ttl_s);
-        let promised = asked + self.at_least(ttl_s);
-        let Some(tenure) = self.tenures.get_mut(&id) else {
-            return ensure(answer.is_none(), || format!("lease {id} was never granted"));
+        let ttl_s = self.lifetimes.get(&id).map_or(1, |lifetime| lifetime.ttl_s);
+        let promised = requested_at + self.min_elapsed(ttl_s);
+        let Some(lifetime) = self.lifetimes.get_mut(&id) else {
+            return ensure(response.is_none(), || format!("lease {id} was never granted"));
         };
-        let Some(time) = answer else {
-            let lives = tenure.granted < asked && tenure.ended.is_none();
-            return ensure(!lives, || {
-                format!("lease {id} is reported missing but is alive: {tenure:?}")
+        let Some(time) = response else {
+            let is_alive = lifetime.granted < requested_at && lifetime.revoked.is_none();
+            return ensure(!is_alive, || {
+                format!("lease {id} is reported missing but is alive: {lifetime:?}")
             });
         };
-        let ended = tenure.ended;
-        ensure(ended.is_none_or(|end| end.at >= asked), || {
-            format!("lease {id} is reported alive at {asked} but is gone: {tenure:?}")
+        let revoked = lifetime.revoked;
+        ensure(revoked.is_none_or(|end| end.at >= requested_at), || {
+            format!("lease {id} is reported alive at {requested_at} but is gone: {lifetime:?}")
         })?;
-        ensure(time.remaining_s <= time.granted_s.max(tenure.ttl_s), || {
+        ensure(time.remaining_s <= time.granted_s.max(lifetime.ttl_s), || {
             format!("lease {id} is reported with {time:?}, but was granted for {ttl_s} s")
         })?;
         // Allow for the reported TTL being rounded down, and for a slow clock.
-        let told = (time.remaining_s + 2).unsigned_abs() * SECOND * (1000 + self.drift) / 1000;
-        ensure(now + told >= tenure.until, || {
-            format!("lease {id} is reported with {time:?} at {now}, less than promised: {tenure:?}")
+        let reported_until =
+            (time.remaining_s + 2).unsigned_abs() * SECOND * (1000 + self.drift) / 1000;
+        ensure(now + reported_until >= lifetime.until, || {
+            format!(
+                "lease {id} is reported with {time:?} at {now}, less than promised: {lifetime:?}"
+            )
         })?;
         if matches!(call, LeaseCall::Renew(_)) {
-            ensure(ended.is_none_or(|end| !end.expired || end.at >= promised), || {
-                format!("lease {id} was renewed at {asked} but expired early: {tenure:?}")
+            ensure(revoked.is_none_or(|end| !end.expired || end.at >= promised), || {
+                format!("lease {id} was renewed at {requested_at} but expired early: {lifetime:?}")
             })?;
-            tenure.until = tenure.until.max(promised);
+            lifetime.until = lifetime.until.max(promised);
         }
         Ok(())
     }
 
     /// Returns the live leases that would have expired by `now` had they not been renewed.
-    pub(crate) fn past_first_end(&self, now: Time) -> Vec<i64> {
-        let is_past = |tenure: &Tenure| {
-            tenure.ended.is_none() && tenure.granted + self.at_least(tenure.ttl_s) < now
+    pub(crate) fn past_original_deadline(&self, now: Time) -> Vec<i64> {
+        let is_past = |lifetime: &LeaseLifetime| {
+            lifetime.revoked.is_none() && lifetime.granted + self.min_elapsed(lifetime.ttl_s) < now
         };
-        self.tenures.iter().filter(|(_, tenure)| is_past(tenure)).map(|(id, _)| *id).collect()
+        self.lifetimes.iter().filter(|(_, lifetime)| is_past(lifetime)).map(|(id, _)| *id).collect()
     }
 
     /// Returns a short-lived lease that has not expired yet, if any.
     pub(crate) fn due(&self) -> Option<i64> {
-        let short = |tenure: &Tenure| tenure.ttl_s <= SHORT_S && tenure.ended.is_none();
-        self.tenures.iter().find(|(_, tenure)| short(tenure)).map(|(id, _)| *id)
+        let short =
+            |lifetime: &LeaseLifetime| lifetime.ttl_s <= SHORT_S && lifetime.revoked.is_none();
+        self.lifetimes.iter().find(|(_, lifetime)| short(lifetime)).map(|(id, _)| *id)
     }
 }
 
@@ -164,8 +168,8 @@ mod tests {
         Bytes::from(InternalRaftRequest { header, ..request }.encode_to_vec())
     }
 
-    fn granted(ttl: i64) -> Leases {
-        let mut leases = Leases::new(0);
+    fn granted(ttl: i64) -> LeaseChecker {
+        let mut leases = LeaseChecker::new(0);
         let lease_grant = Some(LeaseGrantRequest { id: 1, ttl });
         let entry = entry(9, InternalRaftRequest { lease_grant, ..Default::default() });
         leases.committed(EntryKind::Normal, &entry, 0, &mut Coverage::default()).unwrap();
@@ -173,15 +177,20 @@ mod tests {
     }
 
     /// Commits the revocation of lease 1. A request `id` of zero means expiry by the leader.
-    fn end(leases: &mut Leases, id: u64, at: Time) -> Checked {
+    fn end(leases: &mut LeaseChecker, id: u64, at: Time) -> CheckResult {
         let lease_revoke = Some(LeaseRevokeRequest { id: 1 });
         let entry = entry(id, InternalRaftRequest { lease_revoke, ..Default::default() });
         leases.committed(EntryKind::Normal, &entry, at, &mut Coverage::default())
     }
 
-    fn renewed(leases: &mut Leases, lives: bool, asked: Time) -> Checked {
+    fn renewed(leases: &mut LeaseChecker, is_alive: bool, requested_at: Time) -> CheckResult {
         let time = LeaseTime { granted_s: 2, remaining_s: 2 };
-        leases.answered(LeaseCall::Renew(1), lives.then_some(time), asked, asked)
+        leases.check_response(
+            LeaseCall::Renew(1),
+            is_alive.then_some(time),
+            requested_at,
+            requested_at,
+        )
     }
 
     #[test]
@@ -219,8 +228,8 @@ mod tests {
     #[test]
     fn reported_ttl_must_not_be_too_short() {
         let time = Some(LeaseTime { granted_s: 60, remaining_s: 40 });
-        let told = |now| granted(60).answered(LeaseCall::Time(1), time, now, now);
-        assert!(told(SECOND).is_err());
-        assert!(told(19 * SECOND).is_ok());
+        let reported_until = |now| granted(60).check_response(LeaseCall::Time(1), time, now, now);
+        assert!(reported_until(SECOND).is_err());
+        assert!(reported_until(19 * SECOND).is_ok());
     }
 }

@@ -8,44 +8,44 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, RequestOp};
 use quoin_api::mvccpb::KeyValue;
-use quoin_linearizability::{Content, Operation, check};
+use quoin_linearizability::{KeyOperation, RegisterState, check};
 use quoin_store::EntryReply;
 
-use super::Checked;
+use super::CheckResult;
 use crate::workload::{Ask, number_of};
 
 /// The client-observed history of key-value requests in a run.
 #[derive(Debug)]
-pub(crate) struct Orders {
+pub(crate) struct LinearizabilityChecker {
     keys: Vec<Bytes>,
     /// A logical clock that orders calls and returns, since many share one simulated time.
     clock: u64,
     /// Requests without a response, keyed by request number, with their call times.
     open: BTreeMap<u64, (u64, Request)>,
-    answered: Operations,
+    completed: Operations,
 }
 
 /// The operations on each key.
-type Operations = BTreeMap<Bytes, Vec<Operation>>;
+type Operations = BTreeMap<Bytes, Vec<KeyOperation>>;
 
 /// The per-key reads and writes of one request.
 #[derive(Default)]
 struct Accesses {
-    sees: BTreeMap<Bytes, Content>,
-    writes: BTreeMap<Bytes, Content>,
+    observed: BTreeMap<Bytes, RegisterState>,
+    writes: BTreeMap<Bytes, RegisterState>,
     /// Keys that the request attached to a lease.
     leased: Vec<Bytes>,
 }
 
-impl Orders {
+impl LinearizabilityChecker {
     /// Creates a checker for a workload that uses `keys`.
     pub(crate) fn new(keys: &[Bytes]) -> Self {
-        Self { keys: keys.to_vec(), clock: 0, open: BTreeMap::new(), answered: Operations::new() }
+        Self { keys: keys.to_vec(), clock: 0, open: BTreeMap::new(), completed: Operations::new() }
     }
 
     /// Records that a request reached a member.
-    pub(crate) fn asked(&mut self, number: u64, ask: &Ask) {
-        let request = match ask {
+    pub(crate) fn record_call(&mut self, number: u64, client_request: &Ask) {
+        let request = match client_request {
             Ask::Read(range) => Some(Request::RequestRange(range.clone())),
             Ask::Write(write) => (write.put.clone().map(Request::RequestPut))
                 .or_else(|| write.delete_range.clone().map(Request::RequestDeleteRange))
@@ -61,12 +61,12 @@ impl Orders {
     }
 
     /// Records that a request was rejected and can never take effect.
-    pub(crate) fn refused(&mut self, number: u64) {
+    pub(crate) fn record_rejection(&mut self, number: u64) {
         self.open.remove(&number);
     }
 
     /// Records the response to a request.
-    pub(crate) fn answered(&mut self, number: u64, reply: EntryReply) {
+    pub(crate) fn completed(&mut self, number: u64, reply: EntryReply) {
         let Some((called_at, request)) = self.open.remove(&number) else { return };
         let response = if let EntryReply::Range(range) = reply {
             Response::ResponseRange(range)
@@ -82,12 +82,12 @@ impl Orders {
         self.clock += 1;
         let mut accesses = Accesses::default();
         accesses.add(&self.keys, &request, Some(&response));
-        accesses.record(&mut self.answered, called_at, Some(self.clock));
+        accesses.record(&mut self.completed, called_at, Some(self.clock));
     }
 
     /// Checks that the history so far is linearizable for every key.
-    pub(crate) fn check(&self) -> Checked {
-        let mut operations = self.answered.clone();
+    pub(crate) fn check(&self) -> CheckResult {
+        let mut operations = self.completed.clone();
         for (called_at, request) in self.open.values() {
             // The branch taken is unknown. Assuming that both may have run only permits more
             // orders.
@@ -114,25 +114,25 @@ impl Accesses {
     fn add(&mut self, keys: &[Bytes], request: &Request, response: Option<&Response>) {
         match (request, response) {
             (Request::RequestRange(range), Some(Response::ResponseRange(found))) => {
-                if shows_all_as_of_now(range, found) {
-                    self.see(named(keys, &range.key, &range.range_end), &found.kvs);
+                if is_complete_current_read(range, found) {
+                    self.observe(keys_in_range(keys, &range.key, &range.range_end), &found.kvs);
                 }
             }
             (Request::RequestPut(put), _) => {
                 if let (true, Some(Response::ResponsePut(done))) = (put.prev_kv, response) {
-                    self.see(named(keys, &put.key, b""), done.prev_kv.as_slice());
+                    self.observe(keys_in_range(keys, &put.key, b""), done.prev_kv.as_slice());
                 }
-                self.writes.insert(put.key.clone(), Content::Value(number_of(&put.value)));
+                self.writes.insert(put.key.clone(), RegisterState::Value(number_of(&put.value)));
                 self.leased.extend((put.lease != 0).then(|| put.key.clone()));
             }
             (Request::RequestDeleteRange(delete), _) => {
-                let named = || named(keys, &delete.key, &delete.range_end);
+                let keys_in_range = || keys_in_range(keys, &delete.key, &delete.range_end);
                 if let Some(Response::ResponseDeleteRange(done)) = response
                     && (delete.prev_kv || done.deleted == 0)
                 {
-                    self.see(named(), &done.prev_kvs);
+                    self.observe(keys_in_range(), &done.prev_kvs);
                 }
-                self.writes.extend(named().map(|key| (key.clone(), Content::Absent)));
+                self.writes.extend(keys_in_range().map(|key| (key.clone(), RegisterState::Absent)));
             }
             (Request::RequestTxn(txn), Some(Response::ResponseTxn(done))) => {
                 let branch = if done.succeeded { &txn.success } else { &txn.failure };
@@ -145,33 +145,37 @@ impl Accesses {
     }
 
     /// Records that, among `keys`, the request observed exactly `pairs`.
-    fn see<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>, pairs: &[KeyValue]) {
+    fn observe<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>, pairs: &[KeyValue]) {
         // A transaction's read of its own write reveals nothing about the earlier state.
         for key in keys.filter(|key| !self.writes.contains_key(*key)) {
             let pair = pairs.iter().find(|pair| pair.key == key);
-            let content = pair.map_or(Content::Absent, |it| Content::Value(number_of(&it.value)));
-            self.sees.insert(key.clone(), content);
+            let content =
+                pair.map_or(RegisterState::Absent, |it| RegisterState::Value(number_of(&it.value)));
+            self.observed.insert(key.clone(), content);
         }
     }
 
     fn record(mut self, operations: &mut Operations, called_at: u64, returned_at: Option<u64>) {
         let mut push = |key, operation| operations.entry(key).or_default().push(operation);
-        let none = Operation { called_at, returned_at, sees: None, writes: None };
+        let none = KeyOperation { called_at, returned_at, observed: None, writes: None };
         for (key, content) in self.writes {
-            let sees = self.sees.remove(&key);
-            push(key, Operation { sees, writes: Some(content), ..none });
+            let observed = self.observed.remove(&key);
+            push(key, KeyOperation { observed, writes: Some(content), ..none });
         }
-        for (key, content) in self.sees {
-            push(key, Operation { sees: Some(content), ..none });
+        for (key, content) in self.observed {
+            push(key, KeyOperation { observed: Some(content), ..none });
         }
         // Model lease expiry as a delete that has no response and may happen at any time.
         for key in self.leased {
-            push(key, Operation { returned_at: None, writes: Some(Content::Absent), ..none });
+            push(
+                key,
+                KeyOperation { returned_at: None, writes: Some(RegisterState::Absent), ..none },
+            );
         }
     }
 }
 
-fn shows_all_as_of_now(request: &RangeRequest, response: &RangeResponse) -> bool {
+fn is_complete_current_read(request: &RangeRequest, response: &RangeResponse) -> bool {
     request.revision == 0 && !request.count_only && !response.more
 }
 
@@ -180,7 +184,11 @@ fn requests(branch: &[RequestOp]) -> impl Iterator<Item = &Request> {
 }
 
 /// Returns the `keys` that fall within a request's key range.
-fn named<'a>(keys: &'a [Bytes], first: &'a [u8], end: &'a [u8]) -> impl Iterator<Item = &'a Bytes> {
+fn keys_in_range<'a>(
+    keys: &'a [Bytes],
+    first: &'a [u8],
+    end: &'a [u8],
+) -> impl Iterator<Item = &'a Bytes> {
     keys.iter().filter(move |key| match end {
         [] => key[..] == *first,
         [0] => key[..] >= *first,

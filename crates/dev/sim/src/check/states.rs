@@ -6,7 +6,7 @@ use quoin_api::etcdserverpb::AlarmType;
 use quoin_raft::NodeId;
 use quoin_store::{CompactionHash, HashKv, StatePoint, View};
 
-use super::{Checked, Violation, ensure};
+use super::{CheckResult, Violation, ensure};
 use crate::model::Model;
 
 /// Members' KV hashes are compared at revisions that are multiples of this.
@@ -42,7 +42,7 @@ impl States {
         view: &View,
         before: Option<&View>,
         model: &Model,
-    ) -> Checked {
+    ) -> CheckResult {
         let (index, _) = view.applied();
         if let Some(before) = before {
             let old = (before.applied().0, before.revision());
@@ -79,7 +79,7 @@ impl States {
     }
 
     /// Checks a member's state hash against the hash first seen at the same index.
-    pub(crate) fn hashed_at(&self, member: NodeId, point: StatePoint) -> Checked {
+    pub(crate) fn hashed_at(&self, member: NodeId, point: StatePoint) -> CheckResult {
         let StatePoint { index, state } = point;
         let known = self.by_index.get(&index).map_or(state, |glance| glance.hash);
         ensure(known == state, || {
@@ -88,7 +88,7 @@ impl States {
     }
 
     /// Checks that a compaction produces the same hash on every member.
-    pub(crate) fn compacted(&mut self, member: NodeId, hash: &CompactionHash) -> Checked {
+    pub(crate) fn compacted(&mut self, member: NodeId, hash: &CompactionHash) -> CheckResult {
         let hash = hash.compute().map_err(|error| error.message().to_owned())?;
         let known = *self.compactions.entry(hash.hash_revision).or_insert(hash);
         ensure(known == hash, || {
@@ -96,7 +96,7 @@ impl States {
         })
     }
 
-    fn hashed(&mut self, member: NodeId, view: &View, revision: i64) -> Checked {
+    fn hashed(&mut self, member: NodeId, view: &View, revision: i64) -> CheckResult {
         if revision < view.compact_revision() {
             return Ok(());
         }
@@ -123,7 +123,7 @@ impl Glance {
 }
 
 /// Checks that the view's v2 tree matches the model after `entry`.
-fn check_v2(member: NodeId, view: &View, entry: usize, model: &Model) -> Checked {
+fn check_v2(member: NodeId, view: &View, entry: usize, model: &Model) -> CheckResult {
     let (index, tree) = model.v2().after(entry);
     let listing = view.v2().get(b"/1", true);
     let nodes = listing.map(|listing| listing.descendants).unwrap_or_default();
@@ -138,7 +138,7 @@ fn check_v2(member: NodeId, view: &View, entry: usize, model: &Model) -> Checked
 }
 
 /// Checks that the view yields each event after revision `after` exactly once and in order.
-fn check_events(member: NodeId, view: &View, after: i64, model: &Model) -> Checked {
+fn check_events(member: NodeId, view: &View, after: i64, model: &Model) -> CheckResult {
     // Skip compacted revisions, whose events may or may not have been removed yet.
     let after = after.max(view.compact_revision());
     let events = view.events_from(after + 1).map_err(|error| error.message().to_owned())?;

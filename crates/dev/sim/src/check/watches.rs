@@ -20,7 +20,7 @@ use quoin_api::mvccpb::event::EventType;
 use quoin_api::mvccpb::{Event, KeyValue};
 use quoin_store::{View, WatchHub, WatchLimits, WatchOptions, WatchStreamId};
 
-use super::{Checked, Violation, ensure};
+use super::{CheckResult, Violation, ensure};
 use crate::coverage::{Coverage, Mark};
 use crate::model::Model;
 use crate::rng::Rng;
@@ -80,7 +80,7 @@ impl Watches {
         passed: Vec<View>,
         view: &View,
         scene: &mut Scene<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let hub = self.hub(life);
         passed.into_iter().for_each(|view| hub.publish(view));
         hub.publish(view.clone());
@@ -94,7 +94,7 @@ impl Watches {
     }
 
     /// Drains all watchers at the end of a run and checks that none has missed an event.
-    pub(crate) fn finish(&mut self, life: Life, view: &View, scene: &mut Scene<'_>) -> Checked {
+    pub(crate) fn finish(&mut self, life: Life, view: &View, scene: &mut Scene<'_>) -> CheckResult {
         // Replace the hub of an earlier incarnation, which disconnects its clients.
         self.hub(life);
         for number in 0..FOLLOWERS {
@@ -117,7 +117,13 @@ impl Watches {
         Ok(())
     }
 
-    fn follow(&mut self, number: usize, life: Life, view: &View, scene: &mut Scene<'_>) -> Checked {
+    fn follow(
+        &mut self,
+        number: usize,
+        life: Life,
+        view: &View,
+        scene: &mut Scene<'_>,
+    ) -> CheckResult {
         match self.followers[number].at {
             Some((at, stream)) if at == life => {
                 if self.rng.chance(50) {
@@ -247,7 +253,7 @@ impl Watches {
 }
 
 impl Follower {
-    fn take(&mut self, response: &WatchResponse, scene: &mut Scene<'_>) -> Checked {
+    fn take(&mut self, response: &WatchResponse, scene: &mut Scene<'_>) -> CheckResult {
         let model = scene.model;
         if response.created {
             return ensure(!response.canceled, || format!("refused: {response:?}"));

@@ -16,7 +16,7 @@ use super::files::Files;
 use super::histories::{restored, snapshot_of};
 use super::machine::{Machine, Stopped, learner, member};
 use super::{Backup, Run, unexpected};
-use crate::check::{Checked, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::Input;
 use crate::simulation::{DATA_ROOT, data_dir};
@@ -28,7 +28,7 @@ const CLUSTER: u64 = 0xc1;
 const EXPORT_ROOT: &str = "/export";
 
 impl Run {
-    pub(super) fn found_cluster(&mut self) -> Checked {
+    pub(super) fn found_cluster(&mut self) -> CheckResult {
         self.last_id = self.plan.members as u64;
         let founders: Vec<Member> = (1..=self.last_id).map(member).collect();
         for founder in &founders {
@@ -46,7 +46,7 @@ impl Run {
     }
 
     /// Performs a random operator action.
-    pub(super) fn act(&mut self) -> Checked {
+    pub(super) fn act(&mut self) -> CheckResult {
         match self.rng.between(0, 99) {
             0..42 => self.tamper(),
             42..50 => self.restart(),
@@ -61,7 +61,7 @@ impl Run {
     }
 
     /// Restarts some members, each with newly drawn options.
-    fn restart(&mut self) -> Checked {
+    fn restart(&mut self) -> CheckResult {
         self.coverage.hit(Mark::Reconfigured);
         let mut ids = self.ids();
         ids.retain(|_| self.rng.chance(700));
@@ -71,7 +71,7 @@ impl Run {
     }
 
     /// Stops the cluster, backs up all data directories and the current state, and restarts it.
-    fn back_up(&mut self) -> Checked {
+    fn back_up(&mut self) -> CheckResult {
         self.stop_all()?;
         self.keep_backup(false);
         self.start_all()
@@ -86,7 +86,7 @@ impl Run {
 
     /// Exports one member or all to etcd's format and restarts on the exported directories. If all
     /// are exported, etcd may run on them in between.
-    fn export(&mut self) -> Checked {
+    fn export(&mut self) -> CheckResult {
         self.coverage.hit(Mark::Exported);
         let ids = self.ids();
         if self.rng.chance(300) {
@@ -104,7 +104,7 @@ impl Run {
         self.start_all()
     }
 
-    fn export_member(&mut self, id: NodeId) -> Checked {
+    fn export_member(&mut self, id: NodeId) -> CheckResult {
         self.note(&format!("export {id}"));
         let stopped = &mut self.machine(id).stopped;
         let disk = stopped.files.mount();
@@ -116,7 +116,7 @@ impl Run {
     }
 
     /// Rolls all data directories back to a backup, which discards later writes.
-    pub(super) fn roll_back(&mut self) -> Checked {
+    pub(super) fn roll_back(&mut self) -> CheckResult {
         self.coverage.hit(Mark::RolledBack);
         let count = self.backups.len();
         let number = self.rng.below(count).max(self.rng.below(count));
@@ -147,7 +147,7 @@ impl Run {
     }
 
     /// Restores a new cluster from a snapshot, often with the original cluster and member IDs.
-    fn restore(&mut self) -> Checked {
+    fn restore(&mut self) -> CheckResult {
         self.coverage.hit(Mark::Restored);
         let number = self.rng.below(self.backups.len());
         self.note(&format!("restore the snapshot of backup {number}"));
@@ -168,7 +168,7 @@ impl Run {
 
     /// Restarts one member with `--force-new-cluster`, keeping its whole log, and drops the others.
     /// The flag may be left set.
-    fn force_new_cluster(&mut self) -> Checked {
+    fn force_new_cluster(&mut self) -> CheckResult {
         self.coverage.hit(Mark::Forced);
         let ids = self.ids();
         let id = *self.rng.pick(&ids);
@@ -186,7 +186,7 @@ impl Run {
     }
 
     /// Adds as many learners as the leader allows, and promotes them.
-    fn grow(&mut self) -> Checked {
+    fn grow(&mut self) -> CheckResult {
         self.settle()?;
         let Some(leader) = self.leader() else { return Ok(()) };
         let process = self.machines[&leader].process.as_ref();
@@ -217,7 +217,7 @@ impl Run {
     }
 
     /// Removes a follower.
-    fn shrink(&mut self) -> Checked {
+    fn shrink(&mut self) -> CheckResult {
         self.settle()?;
         let (ids, leader) = (self.ids(), self.leader());
         let id = *self.rng.pick(&ids);
@@ -233,7 +233,7 @@ impl Run {
         Ok(())
     }
 
-    fn change_members(&mut self, leader: NodeId, change: MemberChange) -> Checked {
+    fn change_members(&mut self, leader: NodeId, change: MemberChange) -> CheckResult {
         self.note(&format!("{change:?}"));
         let promotes = change.promotes();
         let data = self.encode(&Ask::Change(Box::new(change)));
@@ -242,13 +242,13 @@ impl Run {
     }
 
     /// Waits until all members have applied the same entry, then stops them.
-    fn stop_all(&mut self) -> Checked {
+    fn stop_all(&mut self) -> CheckResult {
         self.settle()?;
         self.ids().into_iter().for_each(|id| self.stop(id));
         Ok(())
     }
 
-    fn start_all(&mut self) -> Checked {
+    fn start_all(&mut self) -> CheckResult {
         self.ids().into_iter().try_for_each(|id| self.start(id))
     }
 }

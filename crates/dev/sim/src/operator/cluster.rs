@@ -6,7 +6,7 @@ use quoin_raft::{Body, Message, NodeId};
 use quoin_store::ReceivedDatabase;
 
 use super::{Run, unexpected};
-use crate::check::{Checked, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::member::Input;
 use crate::queue::{MS, Time};
 use crate::simulation::data_dir;
@@ -30,7 +30,7 @@ pub(super) struct Packet {
 impl Run {
     /// Sends random client writes. One member may be isolated partway through, so that the next
     /// action finds it lagging or with uncommitted entries.
-    pub(super) fn serve(&mut self) -> Checked {
+    pub(super) fn serve(&mut self) -> CheckResult {
         let ids = self.ids();
         let requests = self.rng.between(0, 40);
         let cut_at = self.rng.between(0, 100);
@@ -72,7 +72,7 @@ impl Run {
     }
 
     /// Proposes `data` on `member`. `data` must be the most recently encoded write.
-    pub(super) fn propose(&mut self, member: NodeId, data: Bytes) -> Checked {
+    pub(super) fn propose(&mut self, member: NodeId, data: Bytes) -> CheckResult {
         if data.is_empty() {
             return Ok(());
         }
@@ -81,7 +81,7 @@ impl Run {
     }
 
     /// Passes an input to a member and delivers all resulting messages.
-    pub(super) fn submit(&mut self, id: NodeId, input: Input) -> Checked {
+    pub(super) fn submit(&mut self, id: NodeId, input: Input) -> CheckResult {
         self.react(id, input)?;
         for _ in 0..MESSAGES_MAX {
             let Some(packet) = self.network.pop_front() else { return Ok(()) };
@@ -90,7 +90,7 @@ impl Run {
         Err("the members never stop exchanging messages".to_owned().into())
     }
 
-    fn deliver(&mut self, Packet { mut message, database }: Packet) -> Checked {
+    fn deliver(&mut self, Packet { mut message, database }: Packet) -> CheckResult {
         self.apply_local_limit(&mut message);
         let (from, to) = (message.from, message.to);
         let is_cut = self.isolated.is_some_and(|id| id == from || id == to);
@@ -110,13 +110,13 @@ impl Run {
         self.react(from, Input::SnapshotSent(to, true))
     }
 
-    pub(super) fn tick(&mut self) -> Checked {
+    pub(super) fn tick(&mut self) -> CheckResult {
         self.now += TICK;
         self.ids().into_iter().try_for_each(|id| self.submit(id, Input::Tick))
     }
 
     /// Ticks until there is a leader, for at most `ELECTION_TICKS`.
-    pub(super) fn await_leader(&mut self) -> Checked {
+    pub(super) fn await_leader(&mut self) -> CheckResult {
         for _ in 0..ELECTION_TICKS {
             self.tick()?;
             if self.leader().is_some() {
@@ -138,7 +138,7 @@ impl Run {
 
     /// Runs until a new write is committed and every member has applied the whole history, then
     /// checks the members' states.
-    pub(super) fn settle(&mut self) -> Checked {
+    pub(super) fn settle(&mut self) -> CheckResult {
         let before = self.histories.last_index();
         for _ in 0..SETTLE_TICKS_MAX {
             if let Some(leader) = self.leader() {
@@ -173,7 +173,7 @@ impl Run {
     }
 
     /// Checks the state of every running member, key by key.
-    pub(super) fn check_states(&self) -> Checked {
+    pub(super) fn check_states(&self) -> CheckResult {
         for (id, machine) in &self.machines {
             let Some(process) = &machine.process else { continue };
             let view = process.node.store().view();
@@ -186,7 +186,7 @@ impl Run {
         Ok(())
     }
 
-    fn check_members(&self) -> Checked {
+    fn check_members(&self) -> CheckResult {
         let members = self.histories.latest().membership().members().map(|it| NodeId(it.id));
         let members: Vec<NodeId> = members.collect();
         ensure(members == self.ids(), || {

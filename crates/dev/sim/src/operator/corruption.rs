@@ -10,7 +10,7 @@ use quoin_store::View;
 
 use super::files::Files;
 use super::{Run, unexpected};
-use crate::check::{Checked, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::simulation::{DATA_ROOT, data_dir};
 use crate::workload::Workload;
@@ -20,7 +20,7 @@ impl Run {
     ///
     /// A member may exit at a committed entry that needs a corrupt value, because it must not guess
     /// the outcome. A single-member cluster must keep such entries out of its log.
-    pub(super) fn live_with_corruption(&mut self) -> Checked {
+    pub(super) fn live_with_corruption(&mut self) -> CheckResult {
         let mut corrupt = self.ids();
         corrupt.retain(|id| self.machines[id].is_corrupt);
         if corrupt.is_empty() {
@@ -52,7 +52,7 @@ impl Run {
     }
 
     /// Proposes a value comparison on every key, which forces apply to read the value.
-    fn compare_all_values(&mut self) -> Checked {
+    fn compare_all_values(&mut self) -> CheckResult {
         let Some(leader) = self.leader() else { return Ok(()) };
         for pair in pairs(self.histories.latest())? {
             let operand = if self.rng.chance(500) { pair.value } else { pair.key.clone() };
@@ -70,7 +70,7 @@ impl Run {
     }
 
     /// Checks that salvage either recovers every key of a stopped member or reports the loss.
-    pub(super) fn check_salvage(&mut self, id: NodeId, files: &Files) -> Checked {
+    pub(super) fn check_salvage(&mut self, id: NodeId, files: &Files) -> CheckResult {
         let machine = &self.machines[&id];
         let promises = &machine.stopped.promises;
         // Salvage also applies uncommitted entries, for which no history has a state.

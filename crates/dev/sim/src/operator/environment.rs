@@ -13,7 +13,7 @@ use quoin_store::{V2Changes, WriteOptions};
 use super::cluster::{Packet, diverged};
 use super::machine::Process;
 use super::{Run, unexpected};
-use crate::check::{Checked, Violation};
+use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
 use crate::member::{Input, Requests};
 use crate::sabotage::Sabotage;
@@ -41,7 +41,7 @@ impl From<Violation> for End {
 
 impl Run {
     /// Passes an input to a member, if it is running, and runs turns until it is idle.
-    pub(super) fn react(&mut self, id: NodeId, input: Input) -> Checked {
+    pub(super) fn react(&mut self, id: NodeId, input: Input) -> CheckResult {
         let process = self.machines.get_mut(&id).and_then(|machine| machine.process.as_mut());
         let Some(process) = process else { return Ok(()) };
         process.inbox.push_back(input);

@@ -16,7 +16,7 @@ use super::files::{Files, is_wal_segment};
 use super::histories::database_of;
 use super::machine::Promises;
 use super::{Run, unexpected};
-use crate::check::{Checked, Violation};
+use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
 use crate::simulation::{DATA_ROOT, data_dir};
 
@@ -60,7 +60,7 @@ impl Run {
 
     /// Starts members on directories that hold etcd's files alongside quoin's from an earlier
     /// import. A member that refuses must start once only etcd's files remain.
-    pub(super) fn take_over_again(&mut self) -> Checked {
+    pub(super) fn take_over_again(&mut self) -> CheckResult {
         self.coverage.hit(Mark::SecondTakeover);
         for id in self.ids() {
             if let Ok(started) = self.recover(id) {

@@ -15,7 +15,7 @@ use quoin_store::{DbExport, DbImport, Member, Store, View};
 use quoin_vfs::{FileSystem, MemFs};
 
 use super::unexpected;
-use crate::check::{Checked, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::workload::Workload;
 
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl Histories {
     }
 
     /// Appends a newly committed entry to the current history, or checks an older one against it.
-    pub(super) fn commit(&mut self, entry: &Entry) -> Checked {
+    pub(super) fn commit(&mut self, entry: &Entry) -> CheckResult {
         if entry.index != self.last_index().next() {
             return self.current().check_entry(entry);
         }
@@ -80,7 +80,7 @@ impl Histories {
     }
 
     /// Starts a new current history that branches from `history` after `index`.
-    pub(super) fn fork(&mut self, history: usize, index: Index) -> Checked {
+    pub(super) fn fork(&mut self, history: usize, index: Index) -> CheckResult {
         let mut fork = self.all[history].clone();
         fork.entries.retain(|entry| entry.index <= index);
         fork.views.truncate(fork.entries.len() + 1);
@@ -94,7 +94,7 @@ impl Histories {
     }
 
     /// Starts a new current history for a cluster restored from `snapshot`.
-    pub(super) fn restore(&mut self, snapshot: Bytes, members: Vec<Member>) -> Checked {
+    pub(super) fn restore(&mut self, snapshot: Bytes, members: Vec<Member>) -> CheckResult {
         self.store = restored(&snapshot, &members)?;
         let (origin, views) = (Some((snapshot, members)), vec![self.store.view()]);
         self.all.push(History { origin, entries: Vec::new(), views });
@@ -103,7 +103,7 @@ impl Histories {
 }
 
 impl History {
-    pub(super) fn check_entry(&self, entry: &Entry) -> Checked {
+    pub(super) fn check_entry(&self, entry: &Entry) -> CheckResult {
         let known =
             self.position(entry.index.0).and_then(|it| self.entries.get(it.checked_sub(1)?));
         ensure(known == Some(entry), || {
@@ -131,7 +131,7 @@ impl History {
 
     /// Compares all keys and leases with this history. A member with corrupt files may fail to read
     /// a key, but must not return a wrong value.
-    pub(super) fn check_state(&self, view: &View, is_corrupt: bool) -> Checked {
+    pub(super) fn check_state(&self, view: &View, is_corrupt: bool) -> CheckResult {
         let expected = self.check_summary(view)?;
         for pair in expected.range(&Workload::everything()).map_err(unexpected)?.kvs {
             let request = RangeRequest { key: pair.key.clone(), ..RangeRequest::default() };
@@ -189,7 +189,7 @@ pub(super) fn restored(snapshot: &[u8], members: &[Member]) -> Result<Store, Vio
         .into_new_cluster_with_v2(members.to_vec()))
 }
 
-fn apply(store: &mut Store, entry: &Entry) -> Checked {
+fn apply(store: &mut Store, entry: &Entry) -> CheckResult {
     let data = data_of(entry).map_err(unexpected)?;
     store.apply(entry.index.0, entry.term.0, data).map(drop).map_err(unexpected)
 }

@@ -14,7 +14,7 @@ use super::Run;
 use super::files::Files;
 use super::histories::History;
 use super::machine::{Process, Promises, draw_options};
-use crate::check::{Checked, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::{Input, Requests};
 use crate::queue::MS;
@@ -63,7 +63,7 @@ impl Run {
     }
 
     /// Starts a member whose files are intact.
-    pub(super) fn start(&mut self, id: NodeId) -> Checked {
+    pub(super) fn start(&mut self, id: NodeId) -> CheckResult {
         let started = self.recover(id);
         let started = started.map_err(|error| format!("member {id} does not start: {error}"))?;
         if let Some(what) = &started.corruption {
@@ -124,7 +124,7 @@ impl Run {
 
     /// Checks that a recovered member kept its identity, vote and acknowledged entries, and starts
     /// running it.
-    pub(super) fn admit(&mut self, id: NodeId, started: Started) -> Checked {
+    pub(super) fn admit(&mut self, id: NodeId, started: Started) -> CheckResult {
         let checked = self.check_promises(id, &started);
         checked.map_err(|violation| format!("member {id} starts, but {violation}"))?;
         if let Some(what) = &started.corruption {
@@ -142,7 +142,7 @@ impl Run {
         self.submit(id, Input::Tick)
     }
 
-    pub(super) fn check_promises(&self, id: NodeId, started: &Started) -> Checked {
+    pub(super) fn check_promises(&self, id: NodeId, started: &Started) -> CheckResult {
         let machine = &self.machines[&id];
         let Promises { metadata, term, vote, commit, tail } = &machine.stopped.promises;
         ensure(started.metadata == *metadata, || format!("it is now {:?}", started.metadata))?;
@@ -174,7 +174,7 @@ impl Run {
 
     /// Checks that the state and log of a member whose WAL was replaced match one point of a single
     /// history.
-    pub(super) fn check_not_mixed(&self, id: NodeId, started: &Started) -> Checked {
+    pub(super) fn check_not_mixed(&self, id: NodeId, started: &Started) -> CheckResult {
         let commit = started.process.node.raft().commit();
         let fits = |history| started.check_history(history, commit).is_ok();
         ensure(self.histories.all().iter().any(fits), || {

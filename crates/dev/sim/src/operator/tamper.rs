@@ -11,7 +11,7 @@ use quoin_raft::NodeId;
 use super::evidence::{Change, holds_data};
 use super::files::{Edit, Files};
 use super::{Run, unexpected};
-use crate::check::{Checked, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::simulation::{DATA_ROOT, data_dir};
 
@@ -36,7 +36,7 @@ struct Refusal {
 
 impl Run {
     /// Edits the files of one member, or of several at once.
-    pub(super) fn tamper(&mut self) -> Checked {
+    pub(super) fn tamper(&mut self) -> CheckResult {
         let mut victims = self.ids();
         let first = *self.rng.pick(&victims);
         let others = *self.rng.pick(&[0, 0, 500, 1000]);
@@ -130,7 +130,7 @@ impl Run {
     }
 
     /// Restores the original files after an undetectable edit, and starts the member.
-    fn put_back(&mut self, id: NodeId, original: Files) -> Checked {
+    fn put_back(&mut self, id: NodeId, original: Files) -> CheckResult {
         self.coverage.hit(Mark::EditUndetectable);
         self.note(&format!("{id} cannot detect this, and gets its files back"));
         self.machine(id).stopped.files = original;
@@ -139,14 +139,14 @@ impl Run {
 
     /// Handles a refused start by rebuilding the member, as the server would, or by undoing the
     /// edit.
-    fn resolve(&mut self, Refusal { id, error, change }: Refusal) -> Checked {
+    fn resolve(&mut self, Refusal { id, error, change }: Refusal) -> CheckResult {
         if error.is_corruption() && self.begin_rebuild(id, change.keeps_id())? {
             return self.continue_rebuild(id);
         }
         self.undo(id, &change)
     }
 
-    fn undo(&mut self, id: NodeId, change: &Change) -> Checked {
+    fn undo(&mut self, id: NodeId, change: &Change) -> CheckResult {
         self.coverage.hit(Mark::EditUndone);
         self.note(&format!("{id}: the edit is undone"));
         let files = &mut self.machine(id).stopped.files;
@@ -190,7 +190,7 @@ impl Run {
 
     /// Starts a member that is being rebuilt, and sometimes interrupts the rebuild with another
     /// edit.
-    fn continue_rebuild(&mut self, id: NodeId) -> Checked {
+    fn continue_rebuild(&mut self, id: NodeId) -> CheckResult {
         self.start(id)?;
         if !self.machine(id).is_rebuilding || !self.rng.chance(300) {
             return Ok(());
@@ -216,7 +216,7 @@ impl Run {
 }
 
 /// Checks that a recovery error names a file or directory, or describes a problem with the log.
-fn check_message(error: &RecoverError) -> Checked {
+fn check_message(error: &RecoverError) -> CheckResult {
     let text = error.to_string();
     ensure(text.contains(DATA_ROOT) || text.contains("the log"), || {
         format!("a refusal does not name its cause: {text}")

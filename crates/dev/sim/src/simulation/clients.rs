@@ -9,7 +9,7 @@ use quoin_store::{Applied, EntryReply, V2Outcome};
 
 use super::request::{Client, Request};
 use super::{Happening, Inside, Note, Simulation};
-use crate::check::{Checked, ensure};
+use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 use crate::member::{Input, Requests};
 use crate::queue::MS;
@@ -59,7 +59,7 @@ impl Simulation {
     }
 
     /// Handles a request's arrival at its member.
-    pub(super) fn asked(&mut self, member: usize, number: u64) -> Checked {
+    pub(super) fn asked(&mut self, member: usize, number: u64) -> CheckResult {
         let Some(request) = self.requests.get_mut(&number) else { return Ok(()) };
         let Some(process) = &mut self.members[member].process else {
             let client = request.client;
@@ -72,7 +72,7 @@ impl Simulation {
         };
         request.asked_at = process.ticks;
         request.asked = self.now;
-        self.orders.asked(number, &request.ask);
+        self.orders.record_call(number, &request.ask);
         let (what, input) = match &request.ask {
             Ask::Write(write) => {
                 request.id = process.ids.next();
@@ -131,7 +131,7 @@ impl Simulation {
     }
 
     /// Checks a member's response to a request and passes it to the client.
-    pub(super) fn answered(&mut self, member: usize, answer: Completion<Requests>) -> Checked {
+    pub(super) fn answered(&mut self, member: usize, answer: Completion<Requests>) -> CheckResult {
         match answer {
             Completion::Write(number, Ok(applied)) => self.applied(member, number, &applied),
             Completion::Read(number, Ok(())) => {
@@ -151,14 +151,19 @@ impl Simulation {
         }
     }
 
-    fn lease_answered(&mut self, member: usize, number: u64, time: Option<LeaseTime>) -> Checked {
+    fn lease_answered(
+        &mut self,
+        member: usize,
+        number: u64,
+        time: Option<LeaseTime>,
+    ) -> CheckResult {
         let Some(request) = self.requests.remove(&number) else {
             return Err(format!("request {number} received a second response").into());
         };
         let Ask::Lease(call) = request.ask else {
             return Err(format!("request {number} is not a lease request").into());
         };
-        self.leases.answered(call, time, request.asked, self.now)?;
+        self.leases.check_response(call, time, request.asked, self.now)?;
         if matches!(call, LeaseCall::Renew(_)) && time.is_some() {
             self.coverage.hit(Mark::LeaseRenewed);
         }
@@ -167,7 +172,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn applied(&mut self, member: usize, number: u64, applied: &Applied) -> Checked {
+    fn applied(&mut self, member: usize, number: u64, applied: &Applied) -> CheckResult {
         let result = applied.reply();
         // The machine crashed while reading a previous value, so no response is sent.
         if result == Err(Error::Corrupt) && self.members[member].disk.stopped() {
@@ -188,8 +193,8 @@ impl Simulation {
             };
         }
         match &result {
-            Ok(reply) => self.orders.answered(number, reply.clone()),
-            Err(_) => self.orders.refused(number),
+            Ok(reply) => self.orders.completed(number, reply.clone()),
+            Err(_) => self.orders.record_rejection(number),
         }
         self.history.write_answered(request.id, &result)?;
         self.note(Note::Answered { member, request: number, what: "applied" });
@@ -234,7 +239,7 @@ impl Simulation {
     }
 
     /// Serves a linearizable read from the published view.
-    pub(super) fn serve(&mut self, member: usize, number: u64) -> Checked {
+    pub(super) fn serve(&mut self, member: usize, number: u64) -> CheckResult {
         let Some(request) = self.requests.remove(&number) else {
             return Err(format!("read {number} received a second response").into());
         };
@@ -244,7 +249,7 @@ impl Simulation {
             Ask::Read(range) => {
                 let response = view.range(range);
                 if let Ok(response) = &response {
-                    self.orders.answered(number, EntryReply::Range(response.clone()));
+                    self.orders.completed(number, EntryReply::Range(response.clone()));
                 }
                 self.history.read_answered(number, index, range, &response)?;
                 self.coverage.hit(Mark::ReadAnswered);
@@ -275,7 +280,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn serve_serializable(&mut self, member: usize, number: u64) -> Checked {
+    fn serve_serializable(&mut self, member: usize, number: u64) -> CheckResult {
         let Some(request) = self.requests.remove(&number) else { return Ok(()) };
         let Ask::SerializableRead(range) = &request.ask else { return Ok(()) };
         let view = &self.process(member).view;
@@ -290,7 +295,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn failed(&mut self, member: usize, number: u64, failure: RequestFailure) -> Checked {
+    fn failed(&mut self, member: usize, number: u64, failure: RequestFailure) -> CheckResult {
         let Some(request) = self.requests.remove(&number) else {
             return Err(format!("request {number} failed after its response").into());
         };
@@ -318,7 +323,7 @@ impl Simulation {
                 RequestFailure::NeverProposed | RequestFailure::Overloaded,
             ) => {
                 self.coverage.hit(Mark::NeverProposed);
-                self.orders.refused(number);
+                self.orders.record_rejection(number);
                 self.history.write_refused(request.id)?;
             }
             (Ask::Read(_) | Ask::Members, RequestFailure::LeaderChanged) => {

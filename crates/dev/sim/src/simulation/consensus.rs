@@ -13,7 +13,7 @@ use quoin_store::{V2Action, V2Changes, V2Notice, View};
 
 use super::{Inside, Note, Simulation, data_dir};
 use crate::check::watches::{Life, Scene};
-use crate::check::{Checked, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::{Input, Process, Requests};
 use crate::queue::MS;
@@ -51,7 +51,7 @@ impl Simulation {
         process.expect("process events are delivered only to running processes")
     }
 
-    pub(super) fn take_turns(&mut self, member: usize) -> Checked {
+    pub(super) fn take_turns(&mut self, member: usize) -> CheckResult {
         self.process(member).awake = false;
         match self.run_thread(member) {
             Ok(()) | Err(End::Crashed) => Ok(()),
@@ -82,7 +82,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn before_tick(&mut self, member: usize) -> Checked {
+    fn before_tick(&mut self, member: usize) -> CheckResult {
         self.look_for_leader(member);
         self.sync_v2(member);
         self.check_hung_leader(member)?;
@@ -114,7 +114,7 @@ impl Simulation {
     }
 
     /// Checks that v2 events have consecutive indexes, the last of which is the store's v2 index.
-    fn check_v2_events(&mut self, member: usize, changes: &V2Changes) -> Checked {
+    fn check_v2_events(&mut self, member: usize, changes: &V2Changes) -> CheckResult {
         if changes.notices.is_empty() {
             return Ok(());
         }
@@ -132,10 +132,10 @@ impl Simulation {
     }
 
     /// Queues work for the log thread.
-    fn write_log(&mut self, member: usize, work: LogWork) -> Checked {
+    fn write_log(&mut self, member: usize, work: LogWork) -> CheckResult {
         let id = self.members[member].id;
         for entry in &work.entries {
-            self.agreement.writes(id, entry)?;
+            self.agreement.record_write(id, entry)?;
         }
         if let Some(meta) = work.snapshot.as_ref().filter(|_| work.ready.is_some())
             && meta.index.0 == self.process(member).node.store().applied().0
@@ -154,7 +154,7 @@ impl Simulation {
 
     /// Publishes a view after checking that its entries are durable and that it matches the model
     /// and the other members.
-    fn publish(&mut self, member: usize, passed: Vec<View>, view: View) -> Checked {
+    fn publish(&mut self, member: usize, passed: Vec<View>, view: View) -> CheckResult {
         let (id, applied) = (self.members[member].id, view.applied().0);
         let durable = self.members[member].shadow.durable().last().index;
         let unchecked = self.plan.only_consequences;
@@ -176,7 +176,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn tell(&mut self, member: usize, event: NodeEvent) -> Checked {
+    fn tell(&mut self, member: usize, event: NodeEvent) -> CheckResult {
         match event {
             NodeEvent::Leader(_) | NodeEvent::Members => Ok(()),
             NodeEvent::Removed => {
@@ -221,7 +221,7 @@ impl Simulation {
 
     /// Checks the member's leadership and newly committed entries against the other members, and
     /// feeds new entries to the model.
-    pub(super) fn compare(&mut self, member: usize) -> Checked {
+    pub(super) fn compare(&mut self, member: usize) -> CheckResult {
         let id = self.members[member].id;
         let Some(process) = &mut self.members[member].process else { return Ok(()) };
         let status = process.node.status();
@@ -234,7 +234,7 @@ impl Simulation {
             Vec::new()
         };
         process.compared = process.compared.max(status.commit);
-        if status.is_leader && self.agreement.leads(id, status.term)? {
+        if status.is_leader && self.agreement.record_leader(id, status.term)? {
             let must_hold = self.agreement.last_before(status.term);
             let holds = must_hold.is_none_or(|must| {
                 raft.term_at(must.index)
@@ -261,7 +261,7 @@ impl Simulation {
     }
 
     /// Checks that a committed entry is durable on a majority.
-    fn check_quorum(&self, entry: EntryId) -> Checked {
+    fn check_quorum(&self, entry: EntryId) -> CheckResult {
         // Every founding member bootstraps with the entries that add the initial members.
         let is_first = entry.index <= Index(self.plan.members as u64);
         if is_first || self.plan.only_consequences {
@@ -313,7 +313,7 @@ impl<'a> World<'a> {
     }
 
     /// Returns an error if `step` found a violation or the member crashed during it.
-    fn after(&self, step: Checked) -> Result<(), End> {
+    fn after(&self, step: CheckResult) -> Result<(), End> {
         step?;
         let is_alive = self.simulation.members[self.member].process.is_some();
         if is_alive { Ok(()) } else { Err(End::Crashed) }

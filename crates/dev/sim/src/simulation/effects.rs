@@ -10,13 +10,13 @@ use quoin_api::etcdserverpb::compare::CompareTarget;
 use quoin_raft::Index;
 
 use super::Simulation;
-use crate::check::{Checked, ensure};
+use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 
 impl Simulation {
     /// Checks the number of file reads made while applying the entries after `after`. Only value
     /// comparisons may read, because they determine an entry's effect.
-    pub(super) fn check_reads(&mut self, member: usize, after: Index, reads: u64) -> Checked {
+    pub(super) fn check_reads(&mut self, member: usize, after: Index, reads: u64) -> CheckResult {
         if reads == 0 {
             return Ok(());
         }

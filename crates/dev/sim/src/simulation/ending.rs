@@ -10,7 +10,7 @@ use super::probe::{Ending, Probe};
 use super::{Happening, Note, Simulation, TICK};
 use crate::check::states::describe;
 use crate::check::watches::{Life, Scene};
-use crate::check::{Checked, ensure};
+use crate::check::{CheckResult, ensure};
 use crate::queue::{MS, Time};
 use crate::workload::v2::unix_ns;
 
@@ -25,7 +25,7 @@ const PATIENCE: Time = 30 * TICK;
 const STEPS: usize = 2;
 
 impl Simulation {
-    pub(super) fn heal(&mut self) -> Checked {
+    pub(super) fn heal(&mut self) -> CheckResult {
         self.note(Note::Healed);
         self.ending = Some(Ending { since: self.now, probes: BTreeMap::new() });
         self.network.heal();
@@ -42,7 +42,7 @@ impl Simulation {
         Ok(())
     }
 
-    pub(super) fn probe(&mut self) -> Checked {
+    pub(super) fn probe(&mut self) -> CheckResult {
         let Some(ending) = &self.ending else { return Ok(()) };
         let late = self.now - ending.since > HEALING_MAX;
         ensure(!late, || format!("the cluster does not recover: {}", self.diagnosis()))?;
@@ -129,7 +129,7 @@ impl Simulation {
     }
 
     /// Checks that every watcher has received all of its events.
-    fn finish_watches(&mut self) -> Checked {
+    fn finish_watches(&mut self) -> CheckResult {
         for (position, member) in self.members.iter().enumerate() {
             let Some(process) = &member.process else { continue };
             let view = process.node.store().view();

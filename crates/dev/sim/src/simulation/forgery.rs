@@ -15,7 +15,7 @@ use quoin_raft::{
 use quoin_store::{EntryData, Member};
 
 use super::{Happening, Note, Simulation};
-use crate::check::Checked;
+use crate::check::CheckResult;
 use crate::happening::Parcel;
 use crate::queue::MS;
 
@@ -29,7 +29,7 @@ const LEARNERS: u64 = 1 << 32;
 impl Simulation {
     /// Sends `victim` a snapshot of the committed log plus some forged entries. The message has
     /// term 1, which never has a leader.
-    pub(super) fn send_stale_state(&mut self, victim: usize) -> Checked {
+    pub(super) fn send_stale_state(&mut self, victim: usize) -> CheckResult {
         let Some(process) = &self.members[victim].process else { return Ok(()) };
         let last = self.agreement.last();
         let is_over = process.node.status().term > Term(1);

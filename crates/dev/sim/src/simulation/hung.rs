@@ -5,7 +5,7 @@
 //! stopped peers, leadership transfers may fail indefinitely.
 
 use super::Simulation;
-use crate::check::{Checked, ensure};
+use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 
 /// Election timeouts, after the first, within which a leader with a hung disk must step down.
@@ -14,7 +14,7 @@ const PATIENCE: u64 = 4;
 impl Simulation {
     /// Counts the ticks for which a leader should have stepped down, and fails if there are too
     /// many.
-    pub(super) fn check_hung_leader(&mut self, member: usize) -> Checked {
+    pub(super) fn check_hung_leader(&mut self, member: usize) -> CheckResult {
         let must = self.must_hand_over(member);
         let leads = self.process(member).node.status().is_leader;
         let machine = &mut self.members[member];

@@ -13,7 +13,7 @@ use quoin_store::member_id;
 
 use super::request::Request;
 use super::{Happening, Note, Simulation, data_dir, machine, peer_urls};
-use crate::check::{Checked, ensure};
+use crate::check::{CheckResult, ensure};
 use crate::member::{Input, Member};
 use crate::queue::{SECOND, Time};
 use crate::workload::Ask;
@@ -127,7 +127,7 @@ impl Simulation {
 
     /// Checks that the member list returned by a membership change matches a membership that has
     /// existed.
-    pub(super) fn check_members(&self, listed: &[quoin_store::Member]) -> Checked {
+    pub(super) fn check_members(&self, listed: &[quoin_store::Member]) -> CheckResult {
         let ids: Vec<u64> = listed.iter().map(|member| member.id).collect();
         ensure(self.history.model().members().were(&ids), || {
             format!("a membership change returned {ids:x?}, which was never the membership")

@@ -14,7 +14,7 @@ use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 
 use super::storage::SECTOR_BYTES;
 use super::{Simulation, data_dir};
-use crate::check::Checked;
+use crate::check::CheckResult;
 use crate::coverage::Mark;
 use crate::member::Requests;
 use crate::rng::Rng;
@@ -26,7 +26,7 @@ impl Simulation {
         member: usize,
         options: NodeOptions,
         wal_options: &quoin_wal::WalOptions,
-    ) -> Checked {
+    ) -> CheckResult {
         let mut rng = Rng::new(self.seed ^ self.now);
         if !rng.chance(self.plan.faults.damaged_disk) || self.plan.only_consequences {
             return Ok(());

@@ -3,7 +3,7 @@
 use quoin_vfs::CrashMode;
 
 use super::{Happening, Note, Simulation};
-use crate::check::Checked;
+use crate::check::CheckResult;
 use crate::coverage::Mark;
 use crate::happening::Fault;
 use crate::member::Input;
@@ -72,7 +72,7 @@ impl Simulation {
         }
     }
 
-    pub(super) fn strike(&mut self, fault: Fault) -> Checked {
+    pub(super) fn strike(&mut self, fault: Fault) -> CheckResult {
         if self.ending.is_some() {
             return Ok(());
         }

@@ -195,7 +195,7 @@ impl Simulation {
             return;
         }
         let from = self.members[member].id;
-        for id in self.leases.past_first_end(self.now) {
+        for id in self.leases.past_original_deadline(self.now) {
             let request = InternalRaftRequest {
                 header: Some(RequestHeader::default()),
                 lease_revoke: Some(LeaseRevokeRequest { id }),

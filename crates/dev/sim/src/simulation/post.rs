@@ -17,7 +17,7 @@ use quoin_vfs::FileSystem;
 
 use super::forgery::is_learner;
 use super::{Happening, Inside, Note, Simulation, data_dir};
-use crate::check::{Checked, Violation, ensure};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::happening::Parcel;
 use crate::member::Input;
@@ -28,7 +28,7 @@ use crate::trace::hash_of;
 
 impl Simulation {
     /// Sends a message after checking that the state it depends on is durable.
-    pub(super) fn send(&mut self, from: usize, message: Message) -> Checked {
+    pub(super) fn send(&mut self, from: usize, message: Message) -> CheckResult {
         self.check_promise(from, &message)?;
         let Some(to) = self.position(message.to) else {
             return ensure(is_learner(message.to), || {
@@ -55,7 +55,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn check_promise(&mut self, from: usize, message: &Message) -> Checked {
+    fn check_promise(&mut self, from: usize, message: &Message) -> CheckResult {
         let id = self.members[from].id;
         let log = self.members[from].shadow.durable();
         let (hard_state, last) = (log.hard_state(), log.last().index);
@@ -98,7 +98,7 @@ impl Simulation {
         }
     }
 
-    pub(super) fn receive(&mut self, to: usize, bytes: Bytes) -> Checked {
+    pub(super) fn receive(&mut self, to: usize, bytes: Bytes) -> CheckResult {
         if self.members[to].process.is_none() {
             return Ok(());
         }
@@ -116,7 +116,7 @@ impl Simulation {
         from: usize,
         message: Message,
         checkpoint: &Checkpoint,
-    ) -> Checked {
+    ) -> CheckResult {
         let Body::Snapshot(snapshot) = &message.body else {
             return Err("a snapshot is sent with a non-snapshot message".to_owned().into());
         };
@@ -146,7 +146,7 @@ impl Simulation {
 
     /// Receives a snapshot as the server does: writes it to a file, loads a store from it, and
     /// passes the store and message to the node.
-    pub(super) fn receive_snapshot(&mut self, to: usize, parcel: Parcel) -> Checked {
+    pub(super) fn receive_snapshot(&mut self, to: usize, parcel: Parcel) -> CheckResult {
         let Parcel { from, from_life, header, chunks, broken } = parcel;
         let cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let receives = self.members[to].process.as_ref().is_some_and(|it| !it.receiving);

@@ -14,7 +14,7 @@ use quoin_wal::{EntrySpan, SpareJob};
 
 use super::{Happening, Inside, Note, Simulation, TICK, counting_reads, data_dir};
 use crate::check::shadow::Shadow;
-use crate::check::{Checked, Violation};
+use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
 use crate::member::{Flaws, Input, Member, Process, Requests};
 use crate::plan::{DiskPlan, Limits, Settings};
@@ -40,7 +40,7 @@ enum Settled {
 
 impl Simulation {
     /// Starts writing and syncing a batch of queued log work, unless a sync is in progress.
-    pub(super) fn begin_sync(&mut self, member: usize) -> Checked {
+    pub(super) fn begin_sync(&mut self, member: usize) -> CheckResult {
         let DiskPlan { sync, written_early, .. } = self.plan.disk;
         let slow = self.now < self.members[member].slow_until;
         let process = self.process(member);
@@ -82,7 +82,7 @@ impl Simulation {
         Ok(())
     }
 
-    pub(super) fn end_sync(&mut self, member: usize) -> Checked {
+    pub(super) fn end_sync(&mut self, member: usize) -> CheckResult {
         if self.members[member].doomed && self.tears(member) {
             self.coverage.hit(Mark::CrashInWrite);
             let seed = self.misfortune.seed();
@@ -157,7 +157,7 @@ impl Simulation {
     }
 
     /// Sends the messages that were waiting for the sync, and marks the batch as durable.
-    fn announce(&mut self, member: usize, batch: &mut [LogWork]) -> Checked {
+    fn announce(&mut self, member: usize, batch: &mut [LogWork]) -> CheckResult {
         let ready = batch.iter().filter_map(|work| work.ready).max();
         for work in batch {
             for message in std::mem::take(&mut work.messages) {
@@ -172,7 +172,7 @@ impl Simulation {
         Ok(())
     }
 
-    pub(super) fn prepare_segment(&mut self, member: usize, job: SpareJob) -> Checked {
+    pub(super) fn prepare_segment(&mut self, member: usize, job: SpareJob) -> CheckResult {
         match job.run() {
             Ok(spare) => {
                 self.coverage.hit(Mark::SpareSegment);
@@ -185,7 +185,7 @@ impl Simulation {
 
     /// Reads entries from a member's WAL for a lagging follower, and checks them against the
     /// committed log.
-    pub(super) fn backfill(&mut self, member: usize, span: EntrySpan) -> Checked {
+    pub(super) fn backfill(&mut self, member: usize, span: EntrySpan) -> CheckResult {
         let entries = span.read(&self.failing_disk(member), &data_dir().wal());
         self.coverage.hit(if entries.is_some() { Mark::Backfilled } else { Mark::BackfillFailed });
         let (id, term) = (self.members[member].id, self.process(member).node.status().term);
@@ -201,7 +201,7 @@ impl Simulation {
         member: usize,
         meta: SnapshotMeta,
         checkpoint: Checkpoint,
-    ) -> Checked {
+    ) -> CheckResult {
         let disk = self.failing_disk(member);
         let after = self.rng.around(20 * MS);
         let options = WriteOptions { segment_bytes: self.settings(member).segment_bytes / 16 };
@@ -242,7 +242,7 @@ impl Simulation {
 
     /// Handles a disk error: crashes the member if the simulator stopped its disk, and otherwise
     /// reports a violation.
-    pub(super) fn disk_failed(&mut self, member: usize, error: &impl ToString) -> Checked {
+    pub(super) fn disk_failed(&mut self, member: usize, error: &impl ToString) -> CheckResult {
         if !self.members[member].disk.stopped() {
             let text = format!("member {member}: {}", error.to_string());
             return Err(Violation::from(text));
@@ -289,7 +289,7 @@ impl Simulation {
     }
 
     /// Starts a member and checks the state that it recovers.
-    pub(super) fn start(&mut self, member: usize) -> Checked {
+    pub(super) fn start(&mut self, member: usize) -> CheckResult {
         // A member removed while down does not know it, and still restarts until the healing phase.
         let id = self.members[member].id.0;
         if self.ending.is_some() && self.history.model().members().is_removed(id) {
@@ -383,7 +383,7 @@ impl Simulation {
 
     /// Sometimes attempts recovery on a copy of the disk without the WAL, as if that volume were
     /// not mounted. The member must refuse to start rather than bootstrap again.
-    fn start_without_log(&mut self, member: usize) -> Checked {
+    fn start_without_log(&mut self, member: usize) -> CheckResult {
         if !self.misfortune.chance(self.plan.faults.lost_log) {
             return Ok(());
         }
@@ -414,7 +414,7 @@ impl Simulation {
 
     /// Sometimes treats a starting member's disk as corrupt and starts a rebuild, if the cluster
     /// can spare the member.
-    fn damage_disk(&mut self, member: usize) -> Checked {
+    fn damage_disk(&mut self, member: usize) -> CheckResult {
         if !self.misfortune.chance(self.plan.faults.damaged_disk) || !self.can_be_spared(member) {
             return Ok(());
         }
@@ -454,7 +454,7 @@ impl Simulation {
         voters.iter().filter(is_whole).count() > voters.len() / 2
     }
 
-    fn started(&mut self, member: usize, process: Process) -> Checked {
+    fn started(&mut self, member: usize, process: Process) -> CheckResult {
         let (id, life) = (self.members[member].id, self.members[member].life);
         let applied = process.view.applied().0;
         if applied > 0 {
@@ -475,7 +475,7 @@ impl Simulation {
     }
 
     /// Checks every key of `view` against the model at the view's applied index.
-    pub(super) fn check_content(&self, view: &quoin_store::View) -> Checked {
+    pub(super) fn check_content(&self, view: &quoin_store::View) -> CheckResult {
         let request = Workload::everything();
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
         self.history.state_shown(index, &request, &view.range(&request))?;

@@ -4,13 +4,13 @@
 use quoin_raft::NodeId;
 
 use super::Simulation;
-use crate::check::{Checked, ensure};
+use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 
 impl Simulation {
     /// Checks that leader `from` is not sending `to` another snapshot after one that it already
     /// installed in this term.
-    pub(super) fn check_state_sent(&mut self, from: usize, to: NodeId, index: u64) -> Checked {
+    pub(super) fn check_state_sent(&mut self, from: usize, to: NodeId, index: u64) -> CheckResult {
         let process = self.process(from);
         let status = process.node.raft().status();
         let matched = status.progress.get(&to).map_or(0, |peer| peer.match_index.0);
