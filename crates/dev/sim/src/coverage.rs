@@ -25,7 +25,7 @@ marks! {
     /// A member crashed between two steps.
     Crash,
     /// All members crashed at once.
-    CrashOfAll,
+    CrashAll,
     /// A member crashed in the middle of a disk write.
     CrashInWrite,
     /// A member crashed right after storing a leader's snapshot.
@@ -49,13 +49,13 @@ marks! {
     /// Recovery removed a snapshot that the log had not recorded.
     DiscardedAtStart,
     /// A member rejected a message from a non-member.
-    StrangerRefused,
+    NonMemberRejected,
     /// A member rejected a malformed proposal.
-    BadProposalRefused,
+    BadProposalRejected,
     /// A learner was added.
     LearnerAdded,
     /// A learner was rejected because the cluster had reached its learner limit.
-    LearnerRefused,
+    LearnerRejected,
     /// A learner was promoted to voter.
     LearnerPromoted,
     /// A voter was added to the running cluster.
@@ -71,9 +71,9 @@ marks! {
     /// A misdirected write hit no data that was needed.
     MisdirectedHarmless,
     /// A member found its disk corrupt and started rebuilding from an empty one.
-    DamagedDisk,
+    CorruptDisk,
     /// A rebuilding member regained its log.
-    Refilled,
+    Rebuilt,
     /// A received snapshot was discarded because it was stale or forged.
     SnapshotStale,
     /// A member wrote a checkpoint.
@@ -87,9 +87,9 @@ marks! {
     /// The leader was isolated.
     PartitionLeader,
     /// A member was isolated for a long time.
-    Exile,
+    LongIsolation,
     /// A leader was crashed, paused or isolated soon after its election.
-    Downfall,
+    NewLeaderFault,
     /// A link flapped.
     Flapping,
     /// A message was dropped by a partition.
@@ -97,9 +97,9 @@ marks! {
     /// A message was dropped at random.
     MessageLost,
     /// A message was duplicated.
-    MessageTwice,
+    MessageDuplicated,
     /// Two messages on a link were reordered.
-    MessageOvertaken,
+    MessageReordered,
     /// A message arrived very late.
     MessageLate,
     /// A member's process was paused.
@@ -111,7 +111,7 @@ marks! {
     /// A disk hung for many election timeouts.
     HungDisk,
     /// A leader with a hung disk stepped down as required.
-    HungLeaderLeft,
+    HungLeaderSteppedDown,
     /// Several batches of log work shared a sync.
     SharedSync,
     /// A WAL segment was preallocated.
@@ -129,7 +129,7 @@ marks! {
     /// A leader sent a snapshot to a follower.
     SnapshotSent,
     /// A snapshot transfer was lost or interrupted.
-    SnapshotBroken,
+    SnapshotInterrupted,
     /// A follower caught up after receiving a snapshot.
     CaughtUp,
     /// A follower installed a leader's snapshot.
@@ -139,9 +139,9 @@ marks! {
     /// A backfill failed because the entries were missing or too many.
     BackfillFailed,
     /// A write received a response.
-    WriteAnswered,
+    WriteCompleted,
     /// A write received an error response.
-    WriteRefused,
+    WriteFailed,
     /// A write was committed although its client received no response.
     UnknownCommitted,
     /// A write received no response and was never committed.
@@ -149,17 +149,17 @@ marks! {
     /// A write failed before it was proposed.
     NeverProposed,
     /// A linearizable read received a response.
-    ReadAnswered,
+    ReadCompleted,
     /// A linearizable read completed after its first read index round was abandoned.
     ReadRetried,
     /// A linearizable read failed because the leader changed.
-    ReadRefused,
+    ReadFailed,
     /// A linearizable member list was served.
     MembersListed,
     /// Alarms were listed while one was active.
     AlarmListed,
     /// A write was rejected because of an alarm.
-    AlarmRefused,
+    AlarmRejected,
     /// Apply read a value from disk to evaluate a comparison.
     ApplyRead,
     /// A serializable read returned an older state than a linearizable one would have.
@@ -175,7 +175,7 @@ marks! {
     /// A lease was renewed.
     LeaseRenewed,
     /// A lease request reached a member that was not the leader.
-    LeaseElsewhere,
+    LeaseOnFollower,
     /// A lease's remaining TTL was checkpointed to the log.
     LeaseCheckpointed,
     /// A lease checkpoint was cleared because the lease was renewed.
@@ -183,7 +183,7 @@ marks! {
     /// A v2 request modified the store.
     V2Changed,
     /// A v2 request returned an error.
-    V2Refused,
+    V2Failed,
     /// A v2 key or directory expired.
     V2Expired,
     /// A watcher received events.
@@ -245,20 +245,20 @@ impl Default for Coverage {
 }
 
 impl Coverage {
-    pub(crate) fn hit(&mut self, mark: Mark) {
-        self.counts[mark as usize] += 1;
+    pub(crate) fn hit(&mut self, point: Mark) {
+        self.counts[point as usize] += 1;
     }
 
     /// Returns how many times `mark` was hit.
     #[must_use]
-    pub fn count(&self, mark: Mark) -> u64 {
-        self.counts[mark as usize]
+    pub fn count(&self, point: Mark) -> u64 {
+        self.counts[point as usize]
     }
 
     /// Returns the coverage points that were never hit.
     #[must_use]
     pub fn missing(&self) -> Vec<Mark> {
-        Mark::ALL.iter().copied().filter(|&mark| self.count(mark) == 0).collect()
+        Mark::ALL.iter().copied().filter(|&point| self.count(point) == 0).collect()
     }
 }
 
@@ -272,8 +272,8 @@ impl AddAssign<&Self> for Coverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for &mark in Mark::ALL {
-            writeln!(f, "{:>10} {mark:?}", self.count(mark))?;
+        for &point in Mark::ALL {
+            writeln!(f, "{:>10} {point:?}", self.count(point))?;
         }
         Ok(())
     }

@@ -9,29 +9,29 @@ use crate::network::Cut;
 
 /// A scheduled simulation event.
 #[derive(Debug)]
-pub(crate) enum Happening {
+pub(crate) enum SimEvent {
     /// An event inside a member's process. Ignored if that process has exited.
-    Inside { member: usize, life: u32, what: Inside },
+    ProcessEvent { member: usize, incarnation: u32, event: ProcessEvent },
     /// A Raft message arrives.
     Arrival { to: usize, message: Bytes },
     /// A snapshot transfer completes or fails.
-    Delivery { to: usize, parcel: Parcel },
+    SnapshotArrival { to: usize, snapshot: SnapshotInTransit },
     /// A client request reaches a member.
-    Asked { member: usize, request: u64 },
+    RequestArrival { member: usize, request: u64 },
     /// A client sends its next request.
-    Next { client: usize },
+    NextRequest { client: usize },
     /// A client's request times out.
-    GiveUp { client: usize, request: u64 },
+    ClientTimeout { client: usize, request: u64 },
     /// A fault is injected.
-    Fault(Fault),
+    FaultKind(FaultKind),
     /// A newly elected leader is crashed, paused or isolated.
-    Downfall { member: usize, life: u32 },
+    NewLeaderFault { member: usize, incarnation: u32 },
     /// Links are cut.
     Cut(Cut),
     /// Cut links are restored.
-    Mend(Cut),
+    Reconnect(Cut),
     /// A paused process resumes.
-    Resume { member: usize, life: u32 },
+    Resume { member: usize, incarnation: u32 },
     /// A machine starts.
     Start { member: usize },
     /// Fault injection stops and active faults are cleared.
@@ -42,7 +42,7 @@ pub(crate) enum Happening {
 
 /// An event inside a member's process.
 #[derive(Debug)]
-pub(crate) enum Inside {
+pub(crate) enum ProcessEvent {
     Tick,
     /// The consensus thread runs.
     Turn,
@@ -67,21 +67,21 @@ pub(crate) enum Inside {
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Fault {
+pub(crate) enum FaultKind {
     Crash,
     CrashAll,
     CrashInWrite,
     Partition,
     /// A member is isolated for so long that it needs a snapshot.
-    Exile,
+    LongIsolation,
     Flapping,
     Pause,
     SlowDisk,
     Transfer,
     /// A member receives a snapshot of a different history, from a past term.
-    StaleState,
+    StaleSnapshot,
     /// A member receives a message from a non-member.
-    Stranger,
+    NonMemberMessage,
     /// A member receives a malformed proposal.
     BadProposal,
     /// A member receives a forwarded proposal to add a learner.
@@ -95,12 +95,12 @@ pub(crate) enum Fault {
 
 /// A snapshot in transit.
 #[derive(Debug)]
-pub(crate) struct Parcel {
+pub(crate) struct SnapshotInTransit {
     pub(crate) from: usize,
-    pub(crate) from_life: u32,
+    pub(crate) from_incarnation: u32,
     /// The encoded Raft message that accompanies the snapshot.
     pub(crate) header: Bytes,
     pub(crate) chunks: Vec<Bytes>,
     /// Whether the transfer was truncated.
-    pub(crate) broken: bool,
+    pub(crate) truncated: bool,
 }

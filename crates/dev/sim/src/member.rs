@@ -9,8 +9,8 @@ use quoin_store::View;
 use quoin_vfs::{FaultFs, MemFs};
 use quoin_wal::Wal;
 
-use crate::check::shadow::Shadow;
-use crate::happening::Happening;
+use crate::check::shadow::ShadowLog;
+use crate::happening::SimEvent;
 use crate::queue::Time;
 
 /// A simulated machine that hosts one member.
@@ -21,13 +21,13 @@ pub(crate) struct Member {
     /// The process's handle to `disk`, which counts reads.
     pub(crate) files: FaultFs,
     /// The model of the log that the disk must contain.
-    pub(crate) shadow: Shadow,
+    pub(crate) shadow: ShadowLog,
     /// The number of the current process on this machine. Events for earlier processes are ignored.
     pub(crate) life: u32,
     /// The running process, or `None` while the member is down.
     pub(crate) process: Option<Box<Process>>,
     /// `Some` while the process is paused, holding the events to deliver when it resumes.
-    pub(crate) held: Option<Vec<Happening>>,
+    pub(crate) held: Option<Vec<SimEvent>>,
     /// The length of a tick on this machine's drifting clock.
     pub(crate) tick: Time,
     /// Wall clock offset in milliseconds. No safety property depends on the wall clock.

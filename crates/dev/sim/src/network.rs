@@ -59,7 +59,7 @@ impl Network {
         }
         let mut arrivals = vec![self.arrival(from, to, now, coverage)];
         if may_repeat && self.rng.chance(self.plan.twice) {
-            coverage.hit(Mark::MessageTwice);
+            coverage.hit(Mark::MessageDuplicated);
             arrivals.push(self.arrival(from, to, now, coverage));
         }
         Fate { arrivals, noticed: false }
@@ -75,7 +75,7 @@ impl Network {
         let link = self.link(from, to);
         if at < link.last_arrival {
             if overtaking {
-                coverage.hit(Mark::MessageOvertaken);
+                coverage.hit(Mark::MessageReordered);
             } else {
                 at = link.last_arrival;
             }

@@ -50,12 +50,12 @@ use quoin_wal::WalMetadata;
 use crate::check::agreement::Agreement;
 use crate::check::leases::LeaseChecker;
 use crate::check::orders::LinearizabilityChecker;
-use crate::check::shadow::Shadow;
-use crate::check::states::States;
-use crate::check::watches::Watches;
+use crate::check::shadow::ShadowLog;
+use crate::check::states::StateChecker;
+use crate::check::watches::WatchChecker;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Coverage;
-use crate::happening::{Fault, Happening, Inside};
+use crate::happening::{FaultKind, ProcessEvent, SimEvent};
 use crate::history::History;
 use crate::member::{Input, Member};
 use crate::network::Network;
@@ -79,7 +79,7 @@ const EVENTS_MAX: u64 = 5_000_000;
 /// One step of a run, as recorded in the trace.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) enum Note {
-    Strike { number: u64, fault: Fault },
+    Strike { number: u64, fault: FaultKind },
     Started { member: usize, life: u32, term: u64, commit: u64, last: u64, applied: u64 },
     FailedToStart { member: usize, life: u32 },
     DamagedDisk { member: usize },
@@ -193,7 +193,7 @@ pub struct Simulation {
     seed: u64,
     plan: Plan,
     now: Time,
-    queue: Queue<Happening>,
+    queue: Queue<SimEvent>,
     /// Random number generator for thread scheduling and disk timing.
     rng: Rng,
     /// Random number generator for fault injection.
@@ -206,9 +206,9 @@ pub struct Simulation {
     requests: BTreeMap<u64, Request>,
     next_request: u64,
     agreement: Agreement,
-    states: States,
+    states: StateChecker,
     leases: LeaseChecker,
-    watches: Watches,
+    watches: WatchChecker,
     history: History,
     orders: LinearizabilityChecker,
     coverage: Coverage,
@@ -249,9 +249,9 @@ impl Simulation {
             requests: BTreeMap::new(),
             next_request: 0,
             agreement: Agreement::default(),
-            states: States::default(),
+            states: StateChecker::default(),
             leases: LeaseChecker::new(plan.limits.drift),
-            watches: Watches::new(seed),
+            watches: WatchChecker::new(seed),
             history: History::new(),
             coverage: Coverage::default(),
             trace: Trace::new(plan.print),
@@ -304,14 +304,14 @@ impl Simulation {
     fn schedule_first(&mut self) {
         for member in 0..self.members.len() {
             let at = self.rng.between(0, 500 * MS);
-            self.queue.push(at, Happening::Start { member });
+            self.queue.push(at, SimEvent::Start { member });
         }
         for client in 0..self.clients.len() {
             let at = self.rng.between(0, 1000 * MS);
-            self.queue.push(at, Happening::Next { client });
+            self.queue.push(at, SimEvent::NextRequest { client });
         }
         self.schedule_faults();
-        self.queue.push(self.plan.duration, Happening::Heal);
+        self.queue.push(self.plan.duration, SimEvent::Heal);
     }
 
     fn run_to_end(&mut self) -> CheckResult {
@@ -330,7 +330,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn happen(&mut self, happening: Happening) -> CheckResult {
+    fn happen(&mut self, happening: SimEvent) -> CheckResult {
         if let Some(member) = addressee(&happening)
             && let Some(held) = &mut self.members[member].held
         {
@@ -338,7 +338,7 @@ impl Simulation {
             return Ok(());
         }
         match happening {
-            Happening::Inside { member, life, what } => {
+            SimEvent::ProcessEvent { member, incarnation: life, event: what } => {
                 let alive = self.members[member].process.is_some();
                 if alive && self.members[member].life == life {
                     self.happen_inside(member, what)
@@ -346,83 +346,86 @@ impl Simulation {
                     Ok(())
                 }
             }
-            Happening::Arrival { to, message } => self.receive(to, message),
-            Happening::Delivery { to, parcel } => self.receive_snapshot(to, parcel),
-            Happening::Asked { member, request } => self.asked(member, request),
-            Happening::Next { client } => {
+            SimEvent::Arrival { to, message } => self.receive(to, message),
+            SimEvent::SnapshotArrival { to, snapshot: parcel } => self.receive_snapshot(to, parcel),
+            SimEvent::RequestArrival { member, request } => self.asked(member, request),
+            SimEvent::NextRequest { client } => {
                 self.next_request(client);
                 Ok(())
             }
-            Happening::GiveUp { client, request } => {
+            SimEvent::ClientTimeout { client, request } => {
                 self.give_up(client, request);
                 Ok(())
             }
-            Happening::Fault(fault) => self.strike(fault),
-            Happening::Downfall { member, life } => {
+            SimEvent::FaultKind(fault) => self.strike(fault),
+            SimEvent::NewLeaderFault { member, incarnation: life } => {
                 self.fall(member, life);
                 Ok(())
             }
-            Happening::Cut(cut) => {
+            SimEvent::Cut(cut) => {
                 self.cut(&cut);
                 Ok(())
             }
-            Happening::Mend(cut) => {
+            SimEvent::Reconnect(cut) => {
                 self.mend(&cut);
                 Ok(())
             }
-            Happening::Resume { member, life } => {
+            SimEvent::Resume { member, incarnation: life } => {
                 self.resume(member, life);
                 Ok(())
             }
-            Happening::Start { member } => self.start(member),
-            Happening::Heal => self.heal(),
-            Happening::Probe => self.probe(),
+            SimEvent::Start { member } => self.start(member),
+            SimEvent::Heal => self.heal(),
+            SimEvent::Probe => self.probe(),
         }
     }
 
-    fn happen_inside(&mut self, member: usize, what: Inside) -> CheckResult {
+    fn happen_inside(&mut self, member: usize, what: ProcessEvent) -> CheckResult {
         match what {
-            Inside::Tick => {
+            ProcessEvent::Tick => {
                 let tick = self.members[member].tick;
-                self.inside(member, tick, Inside::Tick);
+                self.inside(member, tick, ProcessEvent::Tick);
                 self.input(member, Input::Tick);
                 Ok(())
             }
-            Inside::Turn => self.take_turns(member),
-            Inside::Sync => self.end_sync(member),
-            Inside::WriteCheckpoint(meta, checkpoint) => {
+            ProcessEvent::Turn => self.take_turns(member),
+            ProcessEvent::Sync => self.end_sync(member),
+            ProcessEvent::WriteCheckpoint(meta, checkpoint) => {
                 self.write_checkpoint(member, meta, *checkpoint)
             }
-            Inside::CheckpointWritten(written) => {
+            ProcessEvent::CheckpointWritten(written) => {
                 self.input(member, Input::Checkpointed(written));
                 Ok(())
             }
-            Inside::Spare(job) => self.prepare_segment(member, job),
-            Inside::Backfill(span) => self.backfill(member, span),
-            Inside::SenderConfirmed(sender) => {
+            ProcessEvent::Spare(job) => self.prepare_segment(member, job),
+            ProcessEvent::Backfill(span) => self.backfill(member, span),
+            ProcessEvent::SenderConfirmed(sender) => {
                 self.input(member, Input::SenderConfirmed(sender));
                 Ok(())
             }
-            Inside::Unreachable(peer) => {
+            ProcessEvent::Unreachable(peer) => {
                 self.input(member, Input::Unreachable(peer));
                 Ok(())
             }
-            Inside::SnapshotSent(peer, ok) => {
+            ProcessEvent::SnapshotSent(peer, ok) => {
                 self.input(member, Input::SnapshotSent(peer, ok));
                 Ok(())
             }
-            Inside::SnapshotStored(message, store) => {
+            ProcessEvent::SnapshotStored(message, store) => {
                 self.input(member, Input::Snapshot(message, store));
                 Ok(())
             }
-            Inside::Serve(request) => self.serve(member, request),
+            ProcessEvent::Serve(request) => self.serve(member, request),
         }
     }
 
     /// Schedules an event in the member's current process, `after` from now.
-    fn inside(&mut self, member: usize, after: Time, what: Inside) {
+    fn inside(&mut self, member: usize, after: Time, what: ProcessEvent) {
         let life = self.members[member].life;
-        self.queue.push(self.now + after, Happening::Inside { member, life, what });
+        self.queue.push(
+            self.now + after,
+            SimEvent::ProcessEvent { member, incarnation: life, event: what },
+        );
     }
 
     fn note(&mut self, note: Note) {
@@ -453,7 +456,7 @@ fn machine(id: NodeId, limits: &Limits, rng: &mut Rng) -> Member {
         id,
         files: counting_reads(&disk),
         disk,
-        shadow: Shadow::default(),
+        shadow: ShadowLog::default(),
         life: 0,
         process: None,
         held: None,
@@ -499,20 +502,22 @@ pub(crate) fn data_dir() -> DataDir {
 }
 
 /// Returns the member whose process handles the event, if any. Such events wait while it is paused.
-fn addressee(happening: &Happening) -> Option<usize> {
+fn addressee(happening: &SimEvent) -> Option<usize> {
     match happening {
-        Happening::Inside { member, .. } | Happening::Asked { member, .. } => Some(*member),
-        Happening::Arrival { to, .. } | Happening::Delivery { to, .. } => Some(*to),
-        Happening::Next { .. }
-        | Happening::GiveUp { .. }
-        | Happening::Fault(_)
-        | Happening::Downfall { .. }
-        | Happening::Cut(_)
-        | Happening::Mend(_)
-        | Happening::Resume { .. }
-        | Happening::Start { .. }
-        | Happening::Heal
-        | Happening::Probe => None,
+        SimEvent::ProcessEvent { member, .. } | SimEvent::RequestArrival { member, .. } => {
+            Some(*member)
+        }
+        SimEvent::Arrival { to, .. } | SimEvent::SnapshotArrival { to, .. } => Some(*to),
+        SimEvent::NextRequest { .. }
+        | SimEvent::ClientTimeout { .. }
+        | SimEvent::FaultKind(_)
+        | SimEvent::NewLeaderFault { .. }
+        | SimEvent::Cut(_)
+        | SimEvent::Reconnect(_)
+        | SimEvent::Resume { .. }
+        | SimEvent::Start { .. }
+        | SimEvent::Heal
+        | SimEvent::Probe => None,
     }
 }
 

@@ -10,7 +10,7 @@ use super::{Violation, ensure};
 
 /// A WAL record, which survives a crash entirely or not at all.
 #[derive(Clone, Copy, Debug)]
-enum Record {
+enum ShadowRecord {
     Snapshot(EntryId),
     Entry(EntryId),
     State(HardState),
@@ -18,7 +18,7 @@ enum Record {
 
 /// A Raft log's terms and hard state, without entry payloads.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Log {
+pub(crate) struct LogModel {
     base: EntryId,
     /// The terms of the entries after the base.
     terms: Vec<Term>,
@@ -28,7 +28,7 @@ pub(crate) struct Log {
     installing: Option<(EntryId, Vec<Term>)>,
 }
 
-impl Log {
+impl LogModel {
     /// Returns the initial log of each member of a new cluster with `members` members.
     fn first(members: usize) -> Self {
         let commit = Index(members as u64);
@@ -60,11 +60,11 @@ impl Log {
         self.terms.get(usize::try_from(offset).ok()?).copied()
     }
 
-    fn append(&mut self, record: Record) {
+    fn append(&mut self, record: ShadowRecord) {
         match record {
-            Record::Snapshot(id) if self.holds(id) => {}
-            Record::Snapshot(id) => self.installing = Some((id, Vec::new())),
-            Record::Entry(id) => {
+            ShadowRecord::Snapshot(id) if self.holds(id) => {}
+            ShadowRecord::Snapshot(id) => self.installing = Some((id, Vec::new())),
+            ShadowRecord::Entry(id) => {
                 let (base, terms) = match &mut self.installing {
                     Some((base, terms)) => (*base, terms),
                     None => (self.base, &mut self.terms),
@@ -73,7 +73,7 @@ impl Log {
                 terms.truncate(usize::try_from(offset).expect("a log fits in memory"));
                 terms.push(id.term);
             }
-            Record::State(hard_state) => {
+            ShadowRecord::State(hard_state) => {
                 self.hard_state = hard_state;
                 let installed =
                     self.installing.take_if(|(base, _)| hard_state.commit >= base.index);
@@ -85,7 +85,7 @@ impl Log {
     }
 
     /// Returns true if `raft` is in the state that recovery from this log would produce.
-    fn explains(&self, raft: &Raft) -> bool {
+    fn matches_recovered(&self, raft: &Raft) -> bool {
         let status = raft.status();
         let last = self.last();
         let HardState { term, vote, commit } = self.hard_state;
@@ -106,16 +106,16 @@ impl Log {
 
 /// A member's durable log, plus the unsynced records that may or may not survive a crash.
 #[derive(Debug, Default)]
-pub(crate) struct Shadow {
-    durable: Log,
-    unsynced: Vec<Record>,
+pub(crate) struct ShadowLog {
+    durable: LogModel,
+    unsynced: Vec<ShadowRecord>,
     /// Logs lost to disk corruption since the member was last allowed to vote.
-    lost: Vec<Log>,
+    lost: Vec<LogModel>,
 }
 
-impl Shadow {
+impl ShadowLog {
     /// Returns the log that survives any crash.
-    pub(crate) fn durable(&self) -> &Log {
+    pub(crate) fn durable(&self) -> &LogModel {
         &self.durable
     }
 
@@ -125,28 +125,28 @@ impl Shadow {
     /// A late acknowledgment of a lost entry is safe. The member does not vote until it has the
     /// entry again, so any majority that elects a leader still includes a member that has the
     /// entry.
-    pub(crate) fn vouches_for(&self, entry: EntryId) -> bool {
+    pub(crate) fn counts_toward_quorum(&self, entry: EntryId) -> bool {
         self.durable.holds(entry) || self.lost.iter().any(|log| log.holds(entry))
     }
 
     /// Records that the member discarded its corrupt files and restarts with an empty log, unable
     /// to vote.
-    pub(crate) fn emptied(&mut self) {
+    pub(crate) fn start_rebuild(&mut self) {
         self.unsynced.clear();
         self.lost.push(std::mem::take(&mut self.durable));
     }
 
     /// Records that the member has been rebuilt and may vote again.
-    pub(crate) fn refilled(&mut self) {
+    pub(crate) fn finish_rebuild(&mut self) {
         self.lost.clear();
     }
 
     /// Records appended log work. Returns true if it overwrites existing entries.
     pub(crate) fn append(&mut self, work: &LogWork) -> bool {
         let last = self.written().last();
-        let snapshot = work.snapshot.as_ref().map(|meta| Record::Snapshot(meta.id()));
-        let entries = work.entries.iter().map(|entry| Record::Entry(entry.id()));
-        let state = work.hard_state.map(Record::State);
+        let snapshot = work.snapshot.as_ref().map(|meta| ShadowRecord::Snapshot(meta.id()));
+        let entries = work.entries.iter().map(|entry| ShadowRecord::Entry(entry.id()));
+        let state = work.hard_state.map(ShadowRecord::State);
         self.unsynced.extend(snapshot.into_iter().chain(entries).chain(state));
         work.entries.first().is_some_and(|first| first.index <= last.index)
     }
@@ -166,7 +166,7 @@ impl Shadow {
     pub(crate) fn recovered(&mut self, raft: &Raft, members: usize) -> Result<(), Violation> {
         let mut candidate = self.durable.clone();
         if members > 0 && candidate.last().index == Index::ZERO {
-            candidate = Log::first(members);
+            candidate = LogModel::first(members);
         }
         let mut found = None;
         let records = self.unsynced.iter().map(Some);
@@ -174,7 +174,7 @@ impl Shadow {
             if let Some(record) = record {
                 candidate.append(*record);
             }
-            if candidate.explains(raft) {
+            if candidate.matches_recovered(raft) {
                 found = Some(candidate.clone());
             }
         }
@@ -192,12 +192,12 @@ impl Shadow {
         found.installing = None;
         (self.durable, self.unsynced) = (found, Vec::new());
         if !raft.is_refilling() {
-            self.refilled();
+            self.finish_rebuild();
         }
         Ok(())
     }
 
-    fn written(&self) -> Log {
+    fn written(&self) -> LogModel {
         let mut log = self.durable.clone();
         self.unsynced.iter().for_each(|record| log.append(*record));
         log

@@ -14,8 +14,8 @@ const HASH_EVERY: i64 = 32;
 
 /// The first observed summary or hash of each state, which later observations must match.
 #[derive(Debug, Default)]
-pub(crate) struct States {
-    by_index: BTreeMap<u64, Glance>,
+pub(crate) struct StateChecker {
+    by_index: BTreeMap<u64, ViewSummary>,
     hashes: BTreeMap<(i64, i64), u32>,
     /// Hashes computed by compactions, keyed by revision.
     compactions: BTreeMap<i64, HashKv>,
@@ -23,7 +23,7 @@ pub(crate) struct States {
 
 /// A summary of a state that is cheap to compute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Glance {
+struct ViewSummary {
     revision: i64,
     compacted: i64,
     keys: usize,
@@ -33,10 +33,10 @@ struct Glance {
     hash: u64,
 }
 
-impl States {
+impl StateChecker {
     /// Checks a member's view against the model and other members. `before` is the previous view
     /// from the same process, if any.
-    pub(crate) fn shown(
+    pub(crate) fn check_view(
         &mut self,
         member: NodeId,
         view: &View,
@@ -51,13 +51,13 @@ impl States {
                 format!("{member} regresses from (entry, revision) {old:?} to {new:?}")
             })?;
         }
-        let glance = Glance::of(view);
-        let told = before.map_or(1, View::revision);
-        check_events(member, view, told, model)?;
+        let summary = ViewSummary::of(view);
+        let observed = before.map_or(1, View::revision);
+        check_events(member, view, observed, model)?;
         let position = usize::try_from(index).expect("a log fits in memory");
         let moment = model.moment(position);
-        let members = glance.members.len();
-        let seen = (glance.revision, glance.compacted, glance.leases, glance.keys, members);
+        let members = summary.members.len();
+        let seen = (summary.revision, summary.compacted, summary.leases, summary.keys, members);
         let keys = model.live_keys(position);
         let expected = (moment.revision, moment.compacted, moment.leases, keys, moment.members);
         ensure(seen == expected, || {
@@ -67,10 +67,10 @@ impl States {
             )
         })?;
         check_v2(member, view, position, model)?;
-        let known = self.by_index.entry(index).or_insert_with(|| glance.clone());
-        ensure(*known == glance, || {
+        let known = self.by_index.entry(index).or_insert_with(|| summary.clone());
+        ensure(*known == summary, || {
             format!(
-                "{member} has {glance:?} after entry {index}, but another process had {known:?}"
+                "{member} has {summary:?} after entry {index}, but another process had {known:?}"
             )
         })?;
         let due = view.revision() / HASH_EVERY * HASH_EVERY;
@@ -81,7 +81,7 @@ impl States {
     /// Checks a member's state hash against the hash first seen at the same index.
     pub(crate) fn hashed_at(&self, member: NodeId, point: StatePoint) -> CheckResult {
         let StatePoint { index, state } = point;
-        let known = self.by_index.get(&index).map_or(state, |glance| glance.hash);
+        let known = self.by_index.get(&index).map_or(state, |summary| summary.hash);
         ensure(known == state, || {
             format!("{member} has a different state hash after entry {index}")
         })
@@ -109,7 +109,7 @@ impl States {
     }
 }
 
-impl Glance {
+impl ViewSummary {
     fn of(view: &View) -> Self {
         Self {
             revision: view.revision(),
@@ -145,9 +145,9 @@ fn check_events(member: NodeId, view: &View, after: i64, model: &Model) -> Check
     let mut expected = model.changes(after, view.revision());
     for event in events {
         let event = event.map_err(|error| error.message().to_owned())?;
-        let told = (event.pair.key.clone(), (!event.is_delete).then(|| event.pair.clone()));
+        let observed = (event.pair.key.clone(), (!event.is_delete).then(|| event.pair.clone()));
         let due = expected.next();
-        ensure(due == Some((event.revision.main, &told)), || {
+        ensure(due == Some((event.revision.main, &observed)), || {
             format!("{member} yields {event:?}, expected {due:?}")
         })?;
     }

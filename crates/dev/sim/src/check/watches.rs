@@ -26,20 +26,20 @@ use crate::model::Model;
 use crate::rng::Rng;
 use crate::sabotage::Sabotage;
 
-const FOLLOWERS: usize = 6;
+const CLIENTS: usize = 6;
 /// Sentinel next revision of a canceled watcher.
-const ENDED: i64 = i64::MIN;
+const CANCELED: i64 = i64::MIN;
 
 /// One incarnation of a member, from a start to the next crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Life {
+pub(crate) struct Incarnation {
     pub(crate) member: usize,
     pub(crate) number: u32,
 }
 
 /// The simulation state that the watch checker needs for a step.
 #[derive(Debug)]
-pub(crate) struct Scene<'a> {
+pub(crate) struct WatchCheckContext<'a> {
     pub(crate) model: &'a Model,
     pub(crate) coverage: &'a mut Coverage,
     /// The planted bug, if any, which the checks must detect.
@@ -48,111 +48,122 @@ pub(crate) struct Scene<'a> {
 
 /// The watch clients and the watch hubs of the members that serve them.
 #[derive(Debug)]
-pub(crate) struct Watches {
+pub(crate) struct WatchChecker {
     rng: Rng,
     hubs: BTreeMap<usize, (u32, WatchHub)>,
-    followers: Vec<Follower>,
+    clients: Vec<SimWatchClient>,
 }
 
 /// A watch client with two watchers: one of all keys and one of a single key.
 #[derive(Clone, Debug)]
-struct Follower {
-    at: Option<(Life, WatchStreamId)>,
+struct SimWatchClient {
+    at: Option<(Incarnation, WatchStreamId)>,
     key: Bytes,
     /// The next revision that each watcher expects.
     next: [i64; 2],
 }
 
-impl Watches {
+impl WatchChecker {
     pub(crate) fn new(seed: u64) -> Self {
-        let follower = |number: usize| {
+        let client = |number: usize| {
             let key = Bytes::from(format!("key/{}", number % 3));
-            Follower { at: None, key, next: [1, 1] }
+            SimWatchClient { at: None, key, next: [1, 1] }
         };
-        let followers = (0..FOLLOWERS).map(follower).collect();
-        Self { rng: Rng::new(seed ^ 0x77a7), hubs: BTreeMap::new(), followers }
+        let clients = (0..CLIENTS).map(client).collect();
+        Self { rng: Rng::new(seed ^ 0x77a7), hubs: BTreeMap::new(), clients }
     }
 
     /// Feeds a member's newly published views to its hub and advances the clients.
     pub(crate) fn published(
         &mut self,
-        life: Life,
+        incarnation: Incarnation,
         passed: Vec<View>,
         view: &View,
-        scene: &mut Scene<'_>,
+        context: &mut WatchCheckContext<'_>,
     ) -> CheckResult {
-        let hub = self.hub(life);
+        let hub = self.hub(incarnation);
         passed.into_iter().for_each(|view| hub.publish(view));
         hub.publish(view.clone());
         for _ in 0..self.rng.between(0, 3) {
-            self.hub(life).dispatch();
+            self.hub(incarnation).dispatch();
         }
-        for number in 0..FOLLOWERS {
-            self.follow(number, life, view, scene)?;
+        for number in 0..CLIENTS {
+            self.step_client(number, incarnation, view, context)?;
         }
         Ok(())
     }
 
     /// Drains all watchers at the end of a run and checks that none has missed an event.
-    pub(crate) fn finish(&mut self, life: Life, view: &View, scene: &mut Scene<'_>) -> CheckResult {
+    pub(crate) fn finish(
+        &mut self,
+        incarnation: Incarnation,
+        view: &View,
+        context: &mut WatchCheckContext<'_>,
+    ) -> CheckResult {
         // Replace the hub of an earlier incarnation, which disconnects its clients.
-        self.hub(life);
-        for number in 0..FOLLOWERS {
-            if self.followers[number].at.is_none_or(|(at, _)| !self.is_running(at)) {
-                self.connect(number, life, view, scene);
+        self.hub(incarnation);
+        for number in 0..CLIENTS {
+            if self.clients[number].at.is_none_or(|(at, _)| !self.is_running(at)) {
+                self.connect(number, incarnation, view, context);
             }
         }
-        self.hub(life).publish(view.clone());
-        while self.hub(life).dispatch() {}
-        for number in 0..FOLLOWERS {
-            while self.read(number, life, scene)? {}
-            let follower = &self.followers[number];
-            if follower.at.is_some_and(|(at, _)| at == life) {
+        self.hub(incarnation).publish(view.clone());
+        while self.hub(incarnation).dispatch() {}
+        for number in 0..CLIENTS {
+            while self.read(number, incarnation, context)? {}
+            let client = &self.clients[number];
+            if client.at.is_some_and(|(at, _)| at == incarnation) {
                 for watcher in 0..2 {
-                    let due = follower.due(watcher, scene.model, view.revision());
-                    ensure(due.is_none(), || format!("{follower:?} never received {due:?}"))?;
+                    let due = client.due(watcher, context.model, view.revision());
+                    ensure(due.is_none(), || format!("{client:?} never received {due:?}"))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn follow(
+    fn step_client(
         &mut self,
         number: usize,
-        life: Life,
+        incarnation: Incarnation,
         view: &View,
-        scene: &mut Scene<'_>,
+        context: &mut WatchCheckContext<'_>,
     ) -> CheckResult {
-        match self.followers[number].at {
-            Some((at, stream)) if at == life => {
+        match self.clients[number].at {
+            Some((at, stream)) if at == incarnation => {
                 if self.rng.chance(50) {
-                    self.ask(life, stream, RequestUnion::ProgressRequest(WatchProgressRequest {}));
+                    self.send_request(
+                        incarnation,
+                        stream,
+                        RequestUnion::ProgressRequest(WatchProgressRequest {}),
+                    );
                 }
                 if self.rng.chance(20) {
-                    self.hub(life).close(stream);
-                    self.followers[number].at = None;
+                    self.hub(incarnation).close(stream);
+                    self.clients[number].at = None;
                 } else if self.rng.chance(400) {
                     for _ in 0..self.rng.between(1, 6) {
-                        self.read(number, life, scene)?;
+                        self.read(number, incarnation, context)?;
                     }
                 }
             }
             Some((at, _)) if self.is_running(at) => {}
-            _ if self.rng.chance(200) => self.connect(number, life, view, scene),
+            _ if self.rng.chance(200) => self.connect(number, incarnation, view, context),
             _ => {}
         }
         Ok(())
     }
 
-    fn is_running(&self, life: Life) -> bool {
-        self.hubs.get(&life.member).is_some_and(|(present, _)| *present == life.number)
+    fn is_running(&self, incarnation: Incarnation) -> bool {
+        self.hubs
+            .get(&incarnation.member)
+            .is_some_and(|(present, _)| *present == incarnation.number)
     }
 
     /// Returns the member's hub, discarding the hub and buffered responses of an earlier
     /// incarnation.
-    fn hub(&mut self, life: Life) -> &mut WatchHub {
-        let Life { member, number } = life;
+    fn hub(&mut self, incarnation: Incarnation) -> &mut WatchHub {
+        let Incarnation { member, number } = incarnation;
         let limits = WatchLimits {
             stream_bytes: 2000,
             floor_bytes: 500,
@@ -179,29 +190,40 @@ impl Watches {
         hub
     }
 
-    fn ask(&mut self, life: Life, stream: WatchStreamId, union: RequestUnion) {
-        self.hub(life).request(stream, WatchRequest { request_union: Some(union) });
+    fn send_request(
+        &mut self,
+        incarnation: Incarnation,
+        stream: WatchStreamId,
+        union: RequestUnion,
+    ) {
+        self.hub(incarnation).request(stream, WatchRequest { request_union: Some(union) });
     }
 
-    fn connect(&mut self, number: usize, life: Life, view: &View, scene: &mut Scene<'_>) {
-        let stream = self.hub(life).open(view.clone());
-        self.followers[number].at = Some((life, stream));
-        let Follower { key, next, .. } = self.followers[number].clone();
+    fn connect(
+        &mut self,
+        number: usize,
+        incarnation: Incarnation,
+        view: &View,
+        context: &mut WatchCheckContext<'_>,
+    ) {
+        let stream = self.hub(incarnation).open(view.clone());
+        self.clients[number].at = Some((incarnation, stream));
+        let SimWatchClient { key, next, .. } = self.clients[number].clone();
         if next[0] > 1 {
-            scene.coverage.hit(Mark::WatchResumed);
+            context.coverage.hit(Mark::WatchResumed);
         }
         if next[0] > view.revision() + 1 {
-            scene.coverage.hit(Mark::WatchAhead);
+            context.coverage.hit(Mark::WatchAhead);
         }
         let all = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
         let ranges = [all, (key, Bytes::new())];
-        let is_early = scene.sabotage == Some(Sabotage::FutureWatch);
+        let is_early = context.sabotage == Some(Sabotage::FutureWatch);
         let latest = if is_early { view.revision() + 1 } else { i64::MAX };
         let next = next.map(|next| next.min(latest));
         for ((key, range_end), start_revision) in ranges.into_iter().zip(next) {
             let create =
                 WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-            self.ask(life, stream, RequestUnion::CreateRequest(create));
+            self.send_request(incarnation, stream, RequestUnion::CreateRequest(create));
         }
     }
 
@@ -210,17 +232,17 @@ impl Watches {
     fn read(
         &mut self,
         number: usize,
-        life: Life,
-        scene: &mut Scene<'_>,
+        incarnation: Incarnation,
+        context: &mut WatchCheckContext<'_>,
     ) -> Result<bool, Violation> {
-        let Some((at, stream)) = self.followers[number].at else { return Ok(false) };
-        if at != life {
+        let Some((at, stream)) = self.clients[number].at else { return Ok(false) };
+        if at != incarnation {
             return Ok(false);
         }
-        let hub = self.hub(life);
+        let hub = self.hub(incarnation);
         if !hub.has_capacity(stream) {
-            scene.coverage.hit(Mark::WatchBehind);
-            if scene.sabotage == Some(Sabotage::SlowWatcherSkips) {
+            context.coverage.hit(Mark::WatchBehind);
+            if context.sabotage == Some(Sabotage::SlowWatcherSkips) {
                 while hub.take(stream).is_some() {}
             }
         }
@@ -236,37 +258,41 @@ impl Watches {
                 response.map_err(|error| format!("malformed watch response: {error}"))?;
             responses.push(response);
         }
-        if let Some(sabotage) = scene.sabotage {
-            spoil(&mut responses, sabotage, &mut self.rng, scene.model);
+        if let Some(sabotage) = context.sabotage {
+            plant_bug(&mut responses, sabotage, &mut self.rng, context.model);
         }
-        let follower = &mut self.followers[number];
-        responses.iter().try_for_each(|response| follower.take(response, scene))?;
-        if follower.next.contains(&ENDED) {
+        let client = &mut self.clients[number];
+        responses.iter().try_for_each(|response| client.take(response, context))?;
+        if client.next.contains(&CANCELED) {
             // Like a real client, relist at the compacted revision and resume from there.
-            follower.at = None;
-            let compacted = scene.model.now().compacted;
-            follower.next.iter_mut().for_each(|next| *next = compacted.max(*next));
-            self.hub(life).close(stream);
+            client.at = None;
+            let compacted = context.model.now().compacted;
+            client.next.iter_mut().for_each(|next| *next = compacted.max(*next));
+            self.hub(incarnation).close(stream);
         }
         Ok(true)
     }
 }
 
-impl Follower {
-    fn take(&mut self, response: &WatchResponse, scene: &mut Scene<'_>) -> CheckResult {
-        let model = scene.model;
+impl SimWatchClient {
+    fn take(
+        &mut self,
+        response: &WatchResponse,
+        context: &mut WatchCheckContext<'_>,
+    ) -> CheckResult {
+        let model = context.model;
         if response.created {
             return ensure(!response.canceled, || format!("refused: {response:?}"));
         }
         if response.watch_id == -1 {
-            scene.coverage.hit(Mark::WatchProgress);
+            context.coverage.hit(Mark::WatchProgress);
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
             for watcher in 0..2 {
                 let due = self.due(watcher, model, revision);
-                ensure(due.is_none() || self.next[watcher] == ENDED, || {
+                ensure(due.is_none() || self.next[watcher] == CANCELED, || {
                     format!("{self:?} received progress {revision} before {due:?}")
                 })?;
-                if self.next[watcher] != ENDED {
+                if self.next[watcher] != CANCELED {
                     self.next[watcher] = self.next[watcher].max(revision + 1);
                 }
             }
@@ -275,32 +301,32 @@ impl Follower {
         let watcher = usize::try_from(response.watch_id).map_err(|error| error.to_string())?;
         if response.canceled {
             let (compacted, next) = (response.compact_revision, self.next[watcher]);
-            scene.coverage.hit(Mark::WatchCompacted);
-            self.next[watcher] = ENDED;
+            context.coverage.hit(Mark::WatchCompacted);
+            self.next[watcher] = CANCELED;
             return ensure(next < compacted && compacted <= model.now().compacted, || {
                 format!("a watcher at {next} was canceled: {response:?}")
             });
         }
-        scene.coverage.hit(Mark::WatchEvent);
-        let told: Vec<Told> = response.events.iter().map(told).collect();
-        let Some(last) = told.last().map(|(revision, ..)| *revision) else {
+        context.coverage.hit(Mark::WatchEvent);
+        let observed: Vec<ObservedEvent> = response.events.iter().map(observed).collect();
+        let Some(last) = observed.last().map(|(revision, ..)| *revision) else {
             return Err(format!("a response without events: {response:?}").into());
         };
-        let due: Vec<Told> = self.wanted(watcher, model, last).collect();
-        ensure(told == due, || format!("{self:?} received {told:?}, expected {due:?}"))?;
+        let due: Vec<ObservedEvent> = self.expected_events(watcher, model, last).collect();
+        ensure(observed == due, || format!("{self:?} received {observed:?}, expected {due:?}"))?;
         self.next[watcher] = last + 1;
         Ok(())
     }
 
     /// Returns the events up to revision `upto` that a watcher has yet to receive.
-    fn wanted<'a>(
+    fn expected_events<'a>(
         &'a self,
         watcher: usize,
         model: &'a Model,
         upto: i64,
-    ) -> impl Iterator<Item = Told> + 'a {
+    ) -> impl Iterator<Item = ObservedEvent> + 'a {
         let next = self.next[watcher];
-        let upto = if next == ENDED { ENDED } else { upto };
+        let upto = if next == CANCELED { CANCELED } else { upto };
         let changes = model.changes(next.saturating_sub(1), upto);
         let wants = move |key: &Bytes| watcher == 0 || *key == self.key;
         changes
@@ -308,13 +334,13 @@ impl Follower {
             .map(|(revision, (key, pair))| (revision, key.clone(), pair.clone()))
     }
 
-    fn due(&self, watcher: usize, model: &Model, upto: i64) -> Option<Told> {
-        self.wanted(watcher, model, upto).next()
+    fn due(&self, watcher: usize, model: &Model, upto: i64) -> Option<ObservedEvent> {
+        self.expected_events(watcher, model, upto).next()
     }
 }
 
 /// Rewrites `responses` into what a member with the planted bug would send.
-fn spoil(responses: &mut Vec<WatchResponse>, sabotage: Sabotage, rng: &mut Rng, model: &Model) {
+fn plant_bug(responses: &mut Vec<WatchResponse>, sabotage: Sabotage, rng: &mut Rng, model: &Model) {
     if sabotage == Sabotage::LostEvents && rng.chance(100) {
         responses.clear();
     }
@@ -325,7 +351,7 @@ fn spoil(responses: &mut Vec<WatchResponse>, sabotage: Sabotage, rng: &mut Rng, 
         let compacted = model.now().compacted;
         for response in responses.iter_mut().filter(|response| !response.events.is_empty()) {
             response.events.retain(|event| {
-                let (revision, _, pair) = told(event);
+                let (revision, _, pair) = observed(event);
                 revision != compacted || pair.is_some()
             });
             // Mark an emptied response as `created`, so that the checker ignores it.
@@ -349,9 +375,9 @@ fn spoil(responses: &mut Vec<WatchResponse>, sabotage: Sabotage, rng: &mut Rng, 
 }
 
 /// An event: revision, key, and the new key-value pair (`None` for a delete).
-type Told = (i64, Bytes, Option<KeyValue>);
+type ObservedEvent = (i64, Bytes, Option<KeyValue>);
 
-fn told(event: &Event) -> Told {
+fn observed(event: &Event) -> ObservedEvent {
     let pair = event.kv.clone().unwrap_or_default();
     let is_delete = event.r#type() == EventType::Delete;
     (pair.mod_revision, pair.key.clone(), (!is_delete).then_some(pair))

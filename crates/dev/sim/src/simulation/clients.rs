@@ -8,7 +8,7 @@ use quoin_node::{Completion, LeaseCall, LeaseTime, RequestFailure, Urgency};
 use quoin_store::{Applied, EntryReply, V2Outcome};
 
 use super::request::{Client, Request};
-use super::{Happening, Inside, Note, Simulation};
+use super::{Note, ProcessEvent, SimEvent, Simulation};
 use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 use crate::member::{Input, Requests};
@@ -37,7 +37,7 @@ impl Simulation {
         let request = self.ask(member, ask, Some(client));
         self.clients[client].waits_for = Some(request);
         let patience = self.plan.load.patience;
-        self.queue.push(self.now + patience, Happening::GiveUp { client, request });
+        self.queue.push(self.now + patience, SimEvent::ClientTimeout { client, request });
     }
 
     /// Sends a request to a member and returns the request number.
@@ -46,7 +46,7 @@ impl Simulation {
         let number = self.next_request;
         self.requests.insert(number, Request { client, member, ask, id: 0, asked_at: 0, asked: 0 });
         let after = self.rng.between(MS / 10, 3 * MS);
-        self.queue.push(self.now + after, Happening::Asked { member, request: number });
+        self.queue.push(self.now + after, SimEvent::RequestArrival { member, request: number });
         number
     }
 
@@ -138,7 +138,7 @@ impl Simulation {
                 if self.rng.chance(200) {
                     // A different thread serves the read, and it may be delayed.
                     let after = self.rng.between(0, 20 * MS);
-                    self.inside(member, after, Inside::Serve(number));
+                    self.inside(member, after, ProcessEvent::Serve(number));
                     return Ok(());
                 }
                 self.serve(member, number)
@@ -198,7 +198,7 @@ impl Simulation {
         }
         self.history.write_answered(request.id, &result)?;
         self.note(Note::Answered { member, request: number, what: "applied" });
-        self.coverage.hit(Mark::WriteAnswered);
+        self.coverage.hit(Mark::WriteCompleted);
         match &result {
             Ok(reply) => {
                 self.count_reply(reply);
@@ -206,8 +206,8 @@ impl Simulation {
                     learn_from_reply(&mut self.clients[client].knowledge, reply);
                 }
             }
-            Err(Error::NoSpace) => self.coverage.hit(Mark::AlarmRefused),
-            Err(_) => self.coverage.hit(Mark::WriteRefused),
+            Err(Error::NoSpace) => self.coverage.hit(Mark::AlarmRejected),
+            Err(_) => self.coverage.hit(Mark::WriteFailed),
         }
         self.probed(request.member, number);
         self.go_on(request.client, number);
@@ -219,7 +219,7 @@ impl Simulation {
             EntryReply::Compaction(_) => self.coverage.hit(Mark::Compacted),
             EntryReply::Txn(txn) if !txn.succeeded => self.coverage.hit(Mark::TxnFailed),
             EntryReply::V2(Ok(V2Outcome::Event(_))) => self.coverage.hit(Mark::V2Changed),
-            EntryReply::V2(Err(_)) => self.coverage.hit(Mark::V2Refused),
+            EntryReply::V2(Err(_)) => self.coverage.hit(Mark::V2Failed),
             EntryReply::Alarm(list) if !list.alarms.is_empty() => {
                 self.coverage.hit(Mark::AlarmListed)
             }
@@ -252,7 +252,7 @@ impl Simulation {
                     self.orders.completed(number, EntryReply::Range(response.clone()));
                 }
                 self.history.read_answered(number, index, range, &response)?;
-                self.coverage.hit(Mark::ReadAnswered);
+                self.coverage.hit(Mark::ReadCompleted);
                 response.ok()
             }
             Ask::Members => {
@@ -327,9 +327,9 @@ impl Simulation {
                 self.history.write_refused(request.id)?;
             }
             (Ask::Read(_) | Ask::Members, RequestFailure::LeaderChanged) => {
-                self.coverage.hit(Mark::ReadRefused)
+                self.coverage.hit(Mark::ReadFailed)
             }
-            (Ask::Lease(_), RequestFailure::NotLeader) => self.coverage.hit(Mark::LeaseElsewhere),
+            (Ask::Lease(_), RequestFailure::NotLeader) => self.coverage.hit(Mark::LeaseOnFollower),
             (
                 Ask::Write(_)
                 | Ask::V2(_)
@@ -362,7 +362,7 @@ impl Simulation {
         if self.clients[client].waits_for == Some(request) {
             self.clients[client].waits_for = None;
             let pause = self.rng.around(self.plan.load.think);
-            self.queue.push(self.now + pause, Happening::Next { client });
+            self.queue.push(self.now + pause, SimEvent::NextRequest { client });
         }
     }
 
@@ -374,7 +374,7 @@ impl Simulation {
         let members = self.history.model().members().counts();
         for (count, mark) in [
             (members.learners_added, Mark::LearnerAdded),
-            (members.learners_refused, Mark::LearnerRefused),
+            (members.learners_refused, Mark::LearnerRejected),
             (members.voters_added, Mark::VoterAdded),
             (members.promoted, Mark::LearnerPromoted),
             (members.removed, Mark::MemberRemoved),

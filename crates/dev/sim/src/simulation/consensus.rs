@@ -11,8 +11,8 @@ use quoin_node::{
 use quoin_raft::{EntryId, Index, Message, NodeId, Notice, StepError};
 use quoin_store::{V2Action, V2Changes, V2Notice, View};
 
-use super::{Inside, Note, Simulation, data_dir};
-use crate::check::watches::{Life, Scene};
+use super::{Note, ProcessEvent, Simulation, data_dir};
+use crate::check::watches::{Incarnation, WatchCheckContext};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::{Input, Process, Requests};
@@ -43,7 +43,7 @@ impl Simulation {
         process.awake = true;
         // Sometimes delay the thread, so that inputs accumulate into a batch.
         let after = if self.rng.chance(100) { self.rng.between(0, 50 * MS) } else { MS / 10 };
-        self.inside(member, after, Inside::Turn);
+        self.inside(member, after, ProcessEvent::Turn);
     }
 
     pub(super) fn process(&mut self, member: usize) -> &mut Process {
@@ -164,10 +164,10 @@ impl Simulation {
             format!("{id} applied entry {applied}, but only {safe} is durable there")
         })?;
         let before = process.view.clone();
-        self.states.shown(id, &view, Some(&before), self.history.model())?;
-        let life = Life { member, number: self.members[member].life };
+        self.states.check_view(id, &view, Some(&before), self.history.model())?;
+        let life = Incarnation { member, number: self.members[member].life };
         let (model, coverage) = (self.history.model(), &mut self.coverage);
-        let mut scene = Scene { model, coverage, sabotage: self.plan.sabotage };
+        let mut scene = WatchCheckContext { model, coverage, sabotage: self.plan.sabotage };
         self.watches.published(life, passed, &view, &mut scene)?;
         let stale = self.plan.sabotage == Some(Sabotage::StaleView) && self.rng.chance(300);
         if !stale {
@@ -184,8 +184,8 @@ impl Simulation {
                 Ok(())
             }
             NodeEvent::Refilled => {
-                self.coverage.hit(Mark::Refilled);
-                self.members[member].shadow.refilled();
+                self.coverage.hit(Mark::Rebuilt);
+                self.members[member].shadow.finish_rebuild();
                 // On failure, the next start retries.
                 rebuild::finish(&self.members[member].files, &data_dir()).ok();
                 Ok(())
@@ -196,7 +196,11 @@ impl Simulation {
                     None => (meta, checkpoint),
                 };
                 let after = self.rng.around(self.plan.disk.checkpoint);
-                self.inside(member, after, Inside::WriteCheckpoint(meta, Box::new(checkpoint)));
+                self.inside(
+                    member,
+                    after,
+                    ProcessEvent::WriteCheckpoint(meta, Box::new(checkpoint)),
+                );
                 Ok(())
             }
             NodeEvent::SendSnapshot(message, checkpoint) => {
@@ -205,7 +209,7 @@ impl Simulation {
             }
             NodeEvent::Backfill(span) => {
                 let after = self.rng.between(0, 300 * MS);
-                self.inside(member, after, Inside::Backfill(span));
+                self.inside(member, after, ProcessEvent::Backfill(span));
                 Ok(())
             }
             NodeEvent::Auth(_) => {
@@ -269,7 +273,7 @@ impl Simulation {
         }
         let holds = |id| {
             let position = self.position(NodeId(id));
-            position.is_some_and(|member| self.members[member].shadow.vouches_for(entry))
+            position.is_some_and(|member| self.members[member].shadow.counts_toward_quorum(entry))
         };
         let index = usize::try_from(entry.index.0).expect("a log fits in memory");
         ensure(self.history.model().members().may_commit(index, holds), || {
@@ -388,15 +392,15 @@ impl Environment for World<'_> {
         if self.simulation.history.model().members().is_member(sender.0) {
             self.simulation.coverage.hit(Mark::SenderConfirmed);
             let after = self.simulation.rng.between(0, 100 * MS);
-            self.simulation.inside(self.member, after, Inside::SenderConfirmed(sender));
+            self.simulation.inside(self.member, after, ProcessEvent::SenderConfirmed(sender));
         } else {
-            self.simulation.coverage.hit(Mark::StrangerRefused);
+            self.simulation.coverage.hit(Mark::NonMemberRejected);
         }
     }
 
     fn message_rejected(&mut self, error: StepError) {
         if matches!(error, StepError::Malformed(what) if what.starts_with("a proposal")) {
-            self.simulation.coverage.hit(Mark::BadProposalRefused);
+            self.simulation.coverage.hit(Mark::BadProposalRejected);
         }
     }
 

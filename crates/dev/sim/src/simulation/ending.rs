@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use super::clients::read_everything;
 use super::probe::{Ending, Probe};
-use super::{Happening, Note, Simulation, TICK};
+use super::{Note, SimEvent, Simulation, TICK};
 use crate::check::states::describe;
-use crate::check::watches::{Life, Scene};
+use crate::check::watches::{Incarnation, WatchCheckContext};
 use crate::check::{CheckResult, ensure};
 use crate::queue::{MS, Time};
 use crate::workload::v2::unix_ns;
@@ -38,7 +38,7 @@ impl Simulation {
             let life = self.members[member].life;
             self.resume(member, life);
         }
-        self.queue.push(self.now + PROBE_EVERY, Happening::Probe);
+        self.queue.push(self.now + PROBE_EVERY, SimEvent::Probe);
         Ok(())
     }
 
@@ -59,7 +59,7 @@ impl Simulation {
             self.note(Note::Well);
             return Ok(());
         }
-        self.queue.push(self.now + PROBE_EVERY, Happening::Probe);
+        self.queue.push(self.now + PROBE_EVERY, SimEvent::Probe);
         Ok(())
     }
 
@@ -133,9 +133,9 @@ impl Simulation {
         for (position, member) in self.members.iter().enumerate() {
             let Some(process) = &member.process else { continue };
             let view = process.node.store().view();
-            let life = Life { member: position, number: member.life };
+            let life = Incarnation { member: position, number: member.life };
             let (model, coverage) = (self.history.model(), &mut self.coverage);
-            let mut scene = Scene { model, coverage, sabotage: None };
+            let mut scene = WatchCheckContext { model, coverage, sabotage: None };
             self.watches.finish(life, &view, &mut scene)?;
         }
         Ok(())

@@ -14,9 +14,9 @@ use quoin_raft::{
 };
 use quoin_store::{EntryData, Member};
 
-use super::{Happening, Note, Simulation};
+use super::{Note, SimEvent, Simulation};
 use crate::check::CheckResult;
-use crate::happening::Parcel;
+use crate::happening::SnapshotInTransit;
 use crate::queue::MS;
 
 /// Maximum number of entries by which a forged snapshot is ahead of the committed log.
@@ -62,9 +62,15 @@ impl Simulation {
         let message = Message { to, from: sender, term: Term(1), body };
         let header = Bytes::from(wire::encode(message).encode_to_vec());
         // `u32::MAX` matches no process, so the impersonated sender is never notified.
-        let parcel = Parcel { from, from_life: u32::MAX, header, chunks, broken: false };
+        let parcel = SnapshotInTransit {
+            from,
+            from_incarnation: u32::MAX,
+            header,
+            chunks,
+            truncated: false,
+        };
         self.note(Note::StaleState { member: victim, index });
-        self.queue.push(self.now + MS, Happening::Delivery { to: victim, parcel });
+        self.queue.push(self.now + MS, SimEvent::SnapshotArrival { to: victim, snapshot: parcel });
         Ok(())
     }
 }
@@ -151,7 +157,7 @@ impl Simulation {
 
     fn arrive(&mut self, to: usize, message: Message) {
         let message = Bytes::from(wire::encode(message).encode_to_vec());
-        self.queue.push(self.now + MS, Happening::Arrival { to, message });
+        self.queue.push(self.now + MS, SimEvent::Arrival { to, message });
     }
 }
 

@@ -21,7 +21,7 @@ impl Simulation {
         let before = machine.hung_ticks;
         machine.hung_ticks = if must && leads { before + 1 } else { 0 };
         if before > 0 && must && !leads {
-            self.coverage.hit(Mark::HungLeaderLeft);
+            self.coverage.hit(Mark::HungLeaderSteppedDown);
         }
         let ticks = self.members[member].hung_ticks;
         let most = PATIENCE * u64::from(self.plan.limits.election_ticks);

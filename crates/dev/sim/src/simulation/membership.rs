@@ -12,7 +12,7 @@ use quoin_raft::{EntryKind, NodeId};
 use quoin_store::member_id;
 
 use super::request::Request;
-use super::{Happening, Note, Simulation, data_dir, machine, peer_urls};
+use super::{Note, SimEvent, Simulation, data_dir, machine, peer_urls};
 use crate::check::{CheckResult, ensure};
 use crate::member::{Input, Member};
 use crate::queue::{SECOND, Time};
@@ -120,7 +120,7 @@ impl Simulation {
             if self.members[member].life == 0 && self.is_member(member) {
                 self.members[member].life = 1;
                 let after = self.misfortune.around(SECOND);
-                self.queue.push(self.now + after, Happening::Start { member });
+                self.queue.push(self.now + after, SimEvent::Start { member });
             }
         }
     }

@@ -2,10 +2,10 @@
 
 use quoin_vfs::CrashMode;
 
-use super::{Happening, Note, Simulation};
+use super::{Note, SimEvent, Simulation};
 use crate::check::CheckResult;
 use crate::coverage::Mark;
-use crate::happening::Fault;
+use crate::happening::FaultKind;
 use crate::member::Input;
 use crate::network::Cut;
 use crate::queue::{MS, SECOND, Time};
@@ -13,23 +13,23 @@ use crate::rng::Rng;
 use crate::trace::hash_of;
 
 /// All fault kinds, in scheduling order.
-const KINDS: [Fault; 16] = [
-    Fault::Crash,
-    Fault::CrashAll,
-    Fault::CrashInWrite,
-    Fault::Partition,
-    Fault::Exile,
-    Fault::Flapping,
-    Fault::Pause,
-    Fault::SlowDisk,
-    Fault::Transfer,
-    Fault::StaleState,
-    Fault::Stranger,
-    Fault::BadProposal,
-    Fault::HungDisk,
-    Fault::Learner,
-    Fault::ChangeMembers,
-    Fault::ClockJump,
+const KINDS: [FaultKind; 16] = [
+    FaultKind::Crash,
+    FaultKind::CrashAll,
+    FaultKind::CrashInWrite,
+    FaultKind::Partition,
+    FaultKind::LongIsolation,
+    FaultKind::Flapping,
+    FaultKind::Pause,
+    FaultKind::SlowDisk,
+    FaultKind::Transfer,
+    FaultKind::StaleSnapshot,
+    FaultKind::NonMemberMessage,
+    FaultKind::BadProposal,
+    FaultKind::HungDisk,
+    FaultKind::Learner,
+    FaultKind::ChangeMembers,
+    FaultKind::ClockJump,
 ];
 
 /// Multiplier that turns a fault's sequence number into a seed.
@@ -43,36 +43,36 @@ impl Simulation {
         KINDS.into_iter().for_each(|fault| self.schedule(fault));
     }
 
-    fn schedule(&mut self, fault: Fault) {
+    fn schedule(&mut self, fault: FaultKind) {
         if let Some(mean) = self.interval(fault) {
             let after = self.misfortune.around(mean);
-            self.queue.push(self.now + after, Happening::Fault(fault));
+            self.queue.push(self.now + after, SimEvent::FaultKind(fault));
         }
     }
 
-    fn interval(&self, fault: Fault) -> Option<Time> {
+    fn interval(&self, fault: FaultKind) -> Option<Time> {
         let faults = &self.plan.faults;
         match fault {
-            Fault::Crash => faults.crash,
-            Fault::CrashAll => faults.crash_all,
-            Fault::CrashInWrite => faults.crash_in_write,
-            Fault::Partition => faults.partition,
-            Fault::Exile => faults.exile,
-            Fault::Flapping => faults.flapping,
-            Fault::Pause => faults.pause,
-            Fault::SlowDisk => faults.slow_disk,
-            Fault::Transfer => faults.transfer,
-            Fault::StaleState => faults.stale_state,
-            Fault::Stranger => faults.unknown_sender,
-            Fault::BadProposal => faults.bad_proposal,
-            Fault::Learner => faults.learner,
-            Fault::HungDisk => faults.hung_disk,
-            Fault::ChangeMembers => faults.change_members,
-            Fault::ClockJump => faults.clock_jump,
+            FaultKind::Crash => faults.crash,
+            FaultKind::CrashAll => faults.crash_all,
+            FaultKind::CrashInWrite => faults.crash_in_write,
+            FaultKind::Partition => faults.partition,
+            FaultKind::LongIsolation => faults.exile,
+            FaultKind::Flapping => faults.flapping,
+            FaultKind::Pause => faults.pause,
+            FaultKind::SlowDisk => faults.slow_disk,
+            FaultKind::Transfer => faults.transfer,
+            FaultKind::StaleSnapshot => faults.stale_state,
+            FaultKind::NonMemberMessage => faults.unknown_sender,
+            FaultKind::BadProposal => faults.bad_proposal,
+            FaultKind::Learner => faults.learner,
+            FaultKind::HungDisk => faults.hung_disk,
+            FaultKind::ChangeMembers => faults.change_members,
+            FaultKind::ClockJump => faults.clock_jump,
         }
     }
 
-    pub(super) fn strike(&mut self, fault: Fault) -> CheckResult {
+    pub(super) fn strike(&mut self, fault: FaultKind) -> CheckResult {
         if self.ending.is_some() {
             return Ok(());
         }
@@ -86,33 +86,33 @@ impl Simulation {
         self.note(Note::Strike { number: self.strikes, fault });
         let victim = self.victim();
         match fault {
-            Fault::Crash => {
+            FaultKind::Crash => {
                 if self.members[victim].process.is_some() {
                     self.coverage.hit(Mark::Crash);
                     let mode = self.crash_mode();
                     self.crash(victim, mode);
                 }
             }
-            Fault::CrashAll => self.crash_all(),
-            Fault::CrashInWrite => self.stop_disk(victim),
-            Fault::Partition => self.partition(victim),
-            Fault::Exile => self.exile(victim),
-            Fault::Flapping => self.flap(victim),
-            Fault::Pause => self.pause(victim),
-            Fault::SlowDisk => {
+            FaultKind::CrashAll => self.crash_all(),
+            FaultKind::CrashInWrite => self.stop_disk(victim),
+            FaultKind::Partition => self.partition(victim),
+            FaultKind::LongIsolation => self.exile(victim),
+            FaultKind::Flapping => self.flap(victim),
+            FaultKind::Pause => self.pause(victim),
+            FaultKind::SlowDisk => {
                 self.coverage.hit(Mark::SlowDisk);
                 self.note(Note::SlowDisk { member: victim });
                 let until = self.now + self.misfortune.around(3 * SECOND);
                 self.members[victim].slow_until = until;
             }
-            Fault::Transfer => self.disturb(victim),
-            Fault::StaleState => self.send_stale_state(victim)?,
-            Fault::Stranger => self.send_as_stranger(victim),
-            Fault::BadProposal => self.send_bad_proposal(victim),
-            Fault::Learner => self.add_learner(victim),
-            Fault::HungDisk => self.hang_disk(),
-            Fault::ChangeMembers => self.change_members(),
-            Fault::ClockJump => self.set_clock(victim),
+            FaultKind::Transfer => self.disturb(victim),
+            FaultKind::StaleSnapshot => self.send_stale_state(victim)?,
+            FaultKind::NonMemberMessage => self.send_as_stranger(victim),
+            FaultKind::BadProposal => self.send_bad_proposal(victim),
+            FaultKind::Learner => self.add_learner(victim),
+            FaultKind::HungDisk => self.hang_disk(),
+            FaultKind::ChangeMembers => self.change_members(),
+            FaultKind::ClockJump => self.set_clock(victim),
         }
         Ok(())
     }
@@ -138,7 +138,7 @@ impl Simulation {
     }
 
     fn crash_all(&mut self) {
-        self.coverage.hit(Mark::CrashOfAll);
+        self.coverage.hit(Mark::CrashAll);
         let same = self.misfortune.chance(500);
         for member in 0..self.members.len() {
             let mode = if same { CrashMode::KeepSynced } else { self.crash_mode() };
@@ -216,11 +216,11 @@ impl Simulation {
         };
         let length = self.misfortune.around(2 * SECOND);
         self.cut(&cut);
-        self.queue.push(self.now + length, Happening::Mend(cut));
+        self.queue.push(self.now + length, SimEvent::Reconnect(cut));
     }
 
     fn exile(&mut self, victim: usize) {
-        self.coverage.hit(Mark::Exile);
+        self.coverage.hit(Mark::LongIsolation);
         let length = self.misfortune.around(6 * SECOND);
         self.cut_off(victim, length);
     }
@@ -230,7 +230,8 @@ impl Simulation {
         if self.ending.is_none() && self.misfortune.chance(self.plan.faults.downfall) {
             let life = self.members[member].life;
             let after = self.misfortune.between(0, 300 * MS);
-            self.queue.push(self.now + after, Happening::Downfall { member, life });
+            self.queue
+                .push(self.now + after, SimEvent::NewLeaderFault { member, incarnation: life });
         }
     }
 
@@ -240,7 +241,7 @@ impl Simulation {
         if self.ending.is_some() || machine.life != life || machine.process.is_none() {
             return;
         }
-        self.coverage.hit(Mark::Downfall);
+        self.coverage.hit(Mark::NewLeaderFault);
         match self.misfortune.between(0, 3) {
             0 | 1 => {
                 let mode = self.crash_mode();
@@ -258,7 +259,7 @@ impl Simulation {
         let ways = pairs(self.members.len());
         let cut: Cut = ways.filter(|&(from, to)| from == member || to == member).collect();
         self.cut(&cut);
-        self.queue.push(self.now + length, Happening::Mend(cut));
+        self.queue.push(self.now + length, SimEvent::Reconnect(cut));
     }
 
     /// Repeatedly cuts and restores one link.
@@ -274,9 +275,9 @@ impl Simulation {
         let mut at = self.now;
         for _ in 0..self.misfortune.between(5, 20) {
             at += self.misfortune.around(100 * MS);
-            self.queue.push(at, Happening::Cut(cut.clone()));
+            self.queue.push(at, SimEvent::Cut(cut.clone()));
             at += self.misfortune.around(150 * MS);
-            self.queue.push(at, Happening::Mend(cut.clone()));
+            self.queue.push(at, SimEvent::Reconnect(cut.clone()));
         }
     }
 
@@ -301,7 +302,7 @@ impl Simulation {
         self.members[member].held = Some(Vec::new());
         let life = self.members[member].life;
         let length = self.misfortune.around(2 * SECOND);
-        self.queue.push(self.now + length, Happening::Resume { member, life });
+        self.queue.push(self.now + length, SimEvent::Resume { member, incarnation: life });
     }
 
     pub(super) fn resume(&mut self, member: usize, life: u32) {

@@ -18,9 +18,9 @@ use quoin_store::{Checkpoint, ConfState};
 use quoin_vfs::MemFs;
 
 use super::forgery::STRANGER;
-use super::{Happening, Simulation, counting_reads, data_dir};
+use super::{SimEvent, Simulation, counting_reads, data_dir};
 use crate::check::Violation;
-use crate::check::shadow::Shadow;
+use crate::check::shadow::ShadowLog;
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
 
@@ -159,7 +159,7 @@ impl Simulation {
             let machine = &mut self.members[member];
             machine.disk = MemFs::new();
             machine.files = counting_reads(&machine.disk);
-            machine.shadow = Shadow::default();
+            machine.shadow = ShadowLog::default();
         }
     }
 
@@ -206,7 +206,7 @@ impl Simulation {
             let Some(to) = self.leader().filter(|leader| *leader != member) else { return };
             let message = Message { to: self.members[to].id, from, term: Term::ZERO, body };
             let message = Bytes::from(wire::encode(message).encode_to_vec());
-            self.queue.push(self.now + MS, Happening::Arrival { to, message });
+            self.queue.push(self.now + MS, SimEvent::Arrival { to, message });
         }
     }
 

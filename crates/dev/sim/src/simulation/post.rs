@@ -16,10 +16,10 @@ use quoin_store::{
 use quoin_vfs::FileSystem;
 
 use super::forgery::is_learner;
-use super::{Happening, Inside, Note, Simulation, data_dir};
+use super::{Note, ProcessEvent, SimEvent, Simulation, data_dir};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
-use crate::happening::Parcel;
+use crate::happening::SnapshotInTransit;
 use crate::member::Input;
 use crate::network::Fate;
 use crate::queue::{MS, SECOND};
@@ -47,10 +47,10 @@ impl Simulation {
         let (hash, copies) = (hash_of(&bytes), arrivals.len());
         self.note(Note::Sent { from, to, kind, hash, copies });
         for at in arrivals {
-            self.queue.push(at, Happening::Arrival { to, message: bytes.clone() });
+            self.queue.push(at, SimEvent::Arrival { to, message: bytes.clone() });
         }
         if noticed {
-            self.inside(from, MS, Inside::Unreachable(peer));
+            self.inside(from, MS, ProcessEvent::Unreachable(peer));
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Simulation {
         };
         let (peer, index) = (message.to, snapshot.meta.index.0);
         let Some(to) = self.position(peer) else {
-            self.inside(from, SECOND, Inside::SnapshotSent(peer, false));
+            self.inside(from, SECOND, ProcessEvent::SnapshotSent(peer, false));
             return ensure(is_learner(peer), || {
                 format!("a snapshot for {peer}, which is not a member")
             });
@@ -139,19 +139,31 @@ impl Simulation {
         }
         let header = Bytes::from(wire::encode(message).encode_to_vec());
         let from_life = self.members[from].life;
-        let parcel = Parcel { from, from_life, header, chunks, broken };
-        self.queue.push(at, Happening::Delivery { to, parcel });
+        let parcel = SnapshotInTransit {
+            from,
+            from_incarnation: from_life,
+            header,
+            chunks,
+            truncated: broken,
+        };
+        self.queue.push(at, SimEvent::SnapshotArrival { to, snapshot: parcel });
         Ok(())
     }
 
     /// Receives a snapshot as the server does: writes it to a file, loads a store from it, and
     /// passes the store and message to the node.
-    pub(super) fn receive_snapshot(&mut self, to: usize, parcel: Parcel) -> CheckResult {
-        let Parcel { from, from_life, header, chunks, broken } = parcel;
+    pub(super) fn receive_snapshot(&mut self, to: usize, parcel: SnapshotInTransit) -> CheckResult {
+        let SnapshotInTransit {
+            from,
+            from_incarnation: from_life,
+            header,
+            chunks,
+            truncated: broken,
+        } = parcel;
         let cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let receives = self.members[to].process.as_ref().is_some_and(|it| !it.receiving);
         if cut || !receives {
-            self.coverage.hit(Mark::SnapshotBroken);
+            self.coverage.hit(Mark::SnapshotInterrupted);
             self.report_snapshot(to, from, from_life, false);
             return Ok(());
         }
@@ -176,12 +188,16 @@ impl Simulation {
                 self.process(to).receiving = true;
                 let message = self.mistaken_state(to, from_life == u32::MAX, message);
                 let after = self.rng.between(0, 50 * MS);
-                self.inside(to, after, Inside::SnapshotStored(message, Box::new(store)));
+                self.inside(to, after, ProcessEvent::SnapshotStored(message, Box::new(store)));
                 Ok(())
             }
             Err(_) if (broken || disk.failed() > 0) && !self.members[to].disk.stopped() => {
                 let failed = disk.failed() > 0;
-                self.coverage.hit(if failed { Mark::FileFailed } else { Mark::SnapshotBroken });
+                self.coverage.hit(if failed {
+                    Mark::FileFailed
+                } else {
+                    Mark::SnapshotInterrupted
+                });
                 self.note(Note::SnapshotRefused { member: to });
                 self.report_snapshot(to, from, from_life, false);
                 Ok(())
@@ -197,8 +213,9 @@ impl Simulation {
     fn report_snapshot(&mut self, peer: usize, from: usize, life: u32, ok: bool) {
         let peer = self.members[peer].id;
         let at = self.now + self.rng.between(0, SECOND / 10);
-        let what = Inside::SnapshotSent(peer, ok);
-        self.queue.push(at, Happening::Inside { member: from, life, what });
+        let what = ProcessEvent::SnapshotSent(peer, ok);
+        self.queue
+            .push(at, SimEvent::ProcessEvent { member: from, incarnation: life, event: what });
     }
 
     /// Returns the received store or, with the `SkipEntry` bug, a store that lacks one entry.

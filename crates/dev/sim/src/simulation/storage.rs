@@ -12,8 +12,8 @@ use quoin_store::{Checkpoint, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem};
 use quoin_wal::{EntrySpan, SpareJob};
 
-use super::{Happening, Inside, Note, Simulation, TICK, counting_reads, data_dir};
-use crate::check::shadow::Shadow;
+use super::{Note, ProcessEvent, SimEvent, Simulation, TICK, counting_reads, data_dir};
+use crate::check::shadow::ShadowLog;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
 use crate::member::{Flaws, Input, Member, Process, Requests};
@@ -78,7 +78,7 @@ impl Simulation {
         let since = self.now;
         self.process(member).syncing = Some(batch);
         self.process(member).syncing_since = since;
-        self.inside(member, sync, Inside::Sync);
+        self.inside(member, sync, ProcessEvent::Sync);
         Ok(())
     }
 
@@ -120,7 +120,7 @@ impl Simulation {
             && self.rng.chance(self.plan.disk.spare)
         {
             let after = self.rng.between(0, 100 * MS);
-            self.inside(member, after, Inside::Spare(job));
+            self.inside(member, after, ProcessEvent::Spare(job));
         }
         self.begin_sync(member)
     }
@@ -217,12 +217,12 @@ impl Simulation {
                 self.coverage.hit(Mark::CheckpointWritten);
                 self.note(Note::CheckpointWritten { member, index: written.id.index });
                 let written = Some(Box::new((meta, written)));
-                self.inside(member, after, Inside::CheckpointWritten(written));
+                self.inside(member, after, ProcessEvent::CheckpointWritten(written));
                 Ok(())
             }
             Err(_) if failed => {
                 self.coverage.hit(Mark::FileFailed);
-                self.inside(member, after, Inside::CheckpointWritten(None));
+                self.inside(member, after, ProcessEvent::CheckpointWritten(None));
                 Ok(())
             }
             Err(error) => self.disk_failed(member, &error),
@@ -276,7 +276,7 @@ impl Simulation {
         // Redeliver snapshots that were waiting on the paused process, so that their senders see
         // them fail.
         for happening in machine.held.take().into_iter().flatten() {
-            if matches!(happening, Happening::Delivery { .. }) {
+            if matches!(happening, SimEvent::SnapshotArrival { .. }) {
                 self.queue.push(self.now, happening);
             }
         }
@@ -285,7 +285,7 @@ impl Simulation {
         machine.files = counting_reads(&machine.disk);
         machine.life += 1;
         let down = self.misfortune.around(SECOND);
-        self.queue.push(self.now + down, Happening::Start { member });
+        self.queue.push(self.now + down, SimEvent::Start { member });
     }
 
     /// Starts a member and checks the state that it recovers.
@@ -373,10 +373,10 @@ impl Simulation {
 
     /// Returns the shadow log to check recovery against. After a crash while files were being moved
     /// aside, the member either starts a rebuild or still has all its files.
-    fn shadow_at_start(&mut self, member: usize, begins_again: bool) -> &mut Shadow {
+    fn shadow_at_start(&mut self, member: usize, begins_again: bool) -> &mut ShadowLog {
         let Member { was_emptied, shadow, .. } = &mut self.members[member];
         if std::mem::take(was_emptied) && begins_again {
-            shadow.emptied();
+            shadow.start_rebuild();
         }
         shadow
     }
@@ -421,11 +421,11 @@ impl Simulation {
         let disk = self.members[member].disk.clone();
         let remains = SurvivingState::read(&disk, &data_dir());
         let Some(metadata) = remains.metadata else { return Ok(()) };
-        self.coverage.hit(Mark::DamagedDisk);
+        self.coverage.hit(Mark::CorruptDisk);
         self.note(Note::DamagedDisk { member });
         let rebuild = Rebuild { metadata, term: remains.term, contacts: Vec::new() };
         match rebuild.begin(&disk, &data_dir()) {
-            Ok(()) => self.members[member].shadow.emptied(),
+            Ok(()) => self.members[member].shadow.start_rebuild(),
             // The machine crashed partway. The next start finds either all the old files or only
             // the rebuild marker.
             Err(_) if disk.stopped() => self.members[member].was_emptied = true,
@@ -464,12 +464,12 @@ impl Simulation {
         let (term, commit) = (status.term.0, status.commit.0);
         let last = process.node.raft().last_entry().index.0;
         self.note(Note::Started { member, life, term, commit, last, applied });
-        self.states.shown(id, &process.view, None, self.history.model())?;
+        self.states.check_view(id, &process.view, None, self.history.model())?;
         self.check_content(&process.view)?;
         self.members[member].process = Some(Box::new(process));
         self.compare(member)?;
         let first = self.rng.between(0, self.members[member].tick);
-        self.inside(member, first, Inside::Tick);
+        self.inside(member, first, ProcessEvent::Tick);
         self.wake(member);
         Ok(())
     }

@@ -52,8 +52,8 @@ fn recovered(first: EntryId, terms: &[u64], hard_state: HardState) -> Raft {
 }
 
 /// Builds a shadow with three synced entries in term 1, three in term 2, and the `unsynced` work.
-fn shadow(unsynced: &[LogWork]) -> Shadow {
-    let mut shadow = Shadow::default();
+fn shadow(unsynced: &[LogWork]) -> ShadowLog {
+    let mut shadow = ShadowLog::default();
     let fresh = recovered(id(0, 0), &[1, 1, 1], HardState { vote: NodeId::NONE, ..state(1, 3) });
     shadow.recovered(&fresh, MEMBERS).expect("this is the initial log of a new member");
     shadow.append(&work(4..=6, 2, 4));
