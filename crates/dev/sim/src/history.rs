@@ -24,69 +24,70 @@ use quoin_api::raftpb::ConfChange;
 use quoin_raft::EntryKind;
 use quoin_store::EntryReply;
 
-use crate::model::Model;
+use crate::model::KvModel;
 use crate::workload::Call;
 
 /// A description of a linearizability violation.
-pub(crate) type Impossible = String;
+pub(crate) type HistoryViolation = String;
 
 /// The client requests of a run, and the model that their responses are checked against.
 #[derive(Debug)]
-pub(crate) struct History {
-    model: Model,
-    writes: BTreeMap<u64, Write>,
-    reads: BTreeMap<u64, Floor>,
+pub(crate) struct HistoryChecker {
+    model: KvModel,
+    writes: BTreeMap<u64, TrackedWrite>,
+    reads: BTreeMap<u64, ObservedPoint>,
     /// The most recent state that any client has observed.
-    known: Floor,
+    known: ObservedPoint,
 }
 
 /// The highest log index and revision that any client has observed. A lower bound for later
 /// requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Floor {
+struct ObservedPoint {
     index: usize,
     revision: i64,
 }
 
 #[derive(Debug)]
-struct Write {
-    floor: Floor,
-    refused: bool,
-    answered: bool,
-    committed: Option<Committed>,
+struct TrackedWrite {
+    floor: ObservedPoint,
+    rejected: bool,
+    completed: bool,
+    committed: Option<CommittedWrite>,
 }
 
 #[derive(Debug)]
-struct Committed {
+struct CommittedWrite {
     index: usize,
     reply: Result<EntryReply, Error>,
 }
 
 /// The outcomes of writes that received no response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Unknown {
+pub(crate) struct IndeterminateWrites {
     pub(crate) committed: usize,
     pub(crate) lost: usize,
 }
 
-impl History {
+impl HistoryChecker {
     pub(crate) fn new() -> Self {
         Self {
-            model: Model::new(),
+            model: KvModel::new(),
             writes: BTreeMap::new(),
             reads: BTreeMap::new(),
-            known: Floor::default(),
+            known: ObservedPoint::default(),
         }
     }
 
     /// Returns the model, which has executed the whole committed log.
-    pub(crate) fn model(&self) -> &Model {
+    pub(crate) fn model(&self) -> &KvModel {
         &self.model
     }
 
     /// Records that a write reached a member, which proposes it with request ID `id`.
-    pub(crate) fn write_asked(&mut self, id: u64) -> Result<(), Impossible> {
-        let write = Write { floor: self.known, refused: false, answered: false, committed: None };
+    pub(crate) fn write_started(&mut self, id: u64) -> Result<(), HistoryViolation> {
+        let write =
+            TrackedWrite { floor: self.known, rejected: false, completed: false, committed: None };
         match self.writes.insert(id, write) {
             None => Ok(()),
             Some(_) => Err(format!("request ID {id:x} was issued twice")),
@@ -95,7 +96,11 @@ impl History {
 
     /// Executes the next committed entry on the model. Returns false if it is a client request that
     /// fails when applied.
-    pub(crate) fn committed(&mut self, kind: EntryKind, data: &Bytes) -> Result<bool, Impossible> {
+    pub(crate) fn committed(
+        &mut self,
+        kind: EntryKind,
+        data: &Bytes,
+    ) -> Result<bool, HistoryViolation> {
         if kind != EntryKind::Normal {
             let change = ConfChange::decode(data.clone()).map_err(|error| error.to_string())?;
             self.model.change_members(&change);
@@ -118,7 +123,7 @@ impl History {
         let Some(write) = self.writes.get_mut(&id) else {
             return Err(format!("no client sent the committed request {id:x}: {call:?}"));
         };
-        if write.refused {
+        if write.rejected {
             return Err(format!("request {id:x} was rejected and then committed"));
         }
         if let Some(first) = &write.committed {
@@ -138,65 +143,69 @@ impl History {
             ));
         }
         let took_effect = reply.is_ok();
-        write.committed = Some(Committed { index, reply });
+        write.committed = Some(CommittedWrite { index, reply });
         Ok(took_effect)
     }
 
     /// Checks a write's response against the committed log.
-    pub(crate) fn write_answered(
+    pub(crate) fn write_completed(
         &mut self,
         id: u64,
         reply: &Result<EntryReply, Error>,
-    ) -> Result<(), Impossible> {
+    ) -> Result<(), HistoryViolation> {
         let write = self.writes.get_mut(&id).ok_or("a response without a request")?;
         let Some(committed) = &write.committed else {
             return Err(format!("request {id:x} received a response but is not committed"));
         };
-        if write.answered {
+        if write.completed {
             return Err(format!("request {id:x} received two responses"));
         }
         if *reply != committed.reply {
             let expected = &committed.reply;
             return Err(format!("request {id:x} returned {reply:?}, expected {expected:?}"));
         }
-        write.answered = true;
+        write.completed = true;
         let index = committed.index;
         self.learn(index);
         Ok(())
     }
 
     /// Records that a member rejected a write without proposing it, so it must never be committed.
-    pub(crate) fn write_refused(&mut self, id: u64) -> Result<(), Impossible> {
+    pub(crate) fn write_rejected(&mut self, id: u64) -> Result<(), HistoryViolation> {
         let write = self.writes.get_mut(&id).ok_or("a rejection without a request")?;
         if write.committed.is_some() {
             return Err(format!("request {id:x} is committed but was rejected"));
         }
-        write.refused = true;
+        write.rejected = true;
         Ok(())
     }
 
     /// Records that a linearizable read reached a member.
-    pub(crate) fn read_asked(&mut self, read: u64) {
+    pub(crate) fn read_started(&mut self, read: u64) {
         self.reads.insert(read, self.known);
     }
 
     /// Checks a linearizable read that was served from the state after entry `index`.
-    pub(crate) fn read_answered(
+    pub(crate) fn read_completed(
         &mut self,
         read: u64,
         index: usize,
         request: &RangeRequest,
         response: &Result<RangeResponse, Error>,
-    ) -> Result<(), Impossible> {
+    ) -> Result<(), HistoryViolation> {
         let floor = self.reads.remove(&read).ok_or("a response without a read")?;
-        self.state_shown(index, request, response)?;
-        self.read_shown(index, floor)
+        self.check_range(index, request, response)?;
+        self.check_freshness(index, floor)
     }
 
     /// Checks that the state after entry `index` is not older than `floor`, and records it as
     /// observed.
-    fn read_shown(&mut self, index: usize, floor: Floor) -> Result<(), Impossible> {
-        let shown = self.model.moment(index).revision;
+    fn check_freshness(
+        &mut self,
+        index: usize,
+        floor: ObservedPoint,
+    ) -> Result<(), HistoryViolation> {
+        let shown = self.model.summary_at(index).revision;
         if shown < floor.revision {
             return Err(format!(
                 "a read returns revision {shown} at entry {index}, but revision {} at \
@@ -210,18 +219,18 @@ impl History {
 
     /// Checks a linearizable member list of length `members`, served from the state after entry
     /// `index`.
-    pub(crate) fn members_answered(
+    pub(crate) fn member_list_completed(
         &mut self,
         read: u64,
         index: usize,
         members: usize,
-    ) -> Result<(), Impossible> {
+    ) -> Result<(), HistoryViolation> {
         let floor = self.reads.remove(&read).ok_or("a response without a read")?;
         if index > self.model.applied() {
             return Err(format!("entry {index} was read before it was committed"));
         }
-        let expected = self.model.moment(index).members;
-        let known = self.model.moment(floor.index).members;
+        let expected = self.model.summary_at(index).members;
+        let known = self.model.summary_at(floor.index).members;
         let is_stale = index < floor.index && members != known;
         if members != expected || is_stale {
             return Err(format!(
@@ -229,17 +238,17 @@ impl History {
                  {known} were observed before the request was sent"
             ));
         }
-        self.read_shown(index, floor)
+        self.check_freshness(index, floor)
     }
 
     /// Checks a range response against the model's state after entry `index`. Returns true if the
     /// response is stale, which only a serializable read may be.
-    pub(crate) fn state_shown(
+    pub(crate) fn check_range(
         &self,
         index: usize,
         request: &RangeRequest,
         response: &Result<RangeResponse, Error>,
-    ) -> Result<bool, Impossible> {
+    ) -> Result<bool, HistoryViolation> {
         if index > self.model.applied() {
             return Err(format!("entry {index} was read before it was committed"));
         }
@@ -249,13 +258,13 @@ impl History {
                 "{request:?} after entry {index} returned {response:?}, expected {expected:?}"
             ));
         }
-        Ok(self.model.moment(index).revision < self.known.revision)
+        Ok(self.model.summary_at(index).revision < self.known.revision)
     }
 
     /// Counts the outcomes of writes that were neither acknowledged nor rejected.
-    pub(crate) fn unknown(&self) -> Unknown {
-        let mut unknown = Unknown::default();
-        for write in self.writes.values().filter(|write| !write.answered && !write.refused) {
+    pub(crate) fn unknown(&self) -> IndeterminateWrites {
+        let mut unknown = IndeterminateWrites::default();
+        for write in self.writes.values().filter(|write| !write.completed && !write.rejected) {
             match write.committed {
                 Some(_) => unknown.committed += 1,
                 None => unknown.lost += 1,
@@ -265,7 +274,7 @@ impl History {
     }
 
     fn learn(&mut self, index: usize) {
-        let revision = self.model.moment(index).revision;
+        let revision = self.model.summary_at(index).revision;
         self.known.index = self.known.index.max(index);
         self.known.revision = self.known.revision.max(revision);
     }

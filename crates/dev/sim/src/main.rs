@@ -11,7 +11,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quoin_sim::minimise::{minimise, script};
+use quoin_sim::minimise::{minimize, script};
 use quoin_sim::suite::{Report, first_found, operator_members, run_plan};
 use quoin_sim::{Plan, Sabotage};
 
@@ -26,7 +26,7 @@ const USAGE: &str = "usage: quoin-sim --seed N [--operator] [--members M] [--tra
        quoin-sim --planted SEEDS [--sabotage NAME]";
 
 /// Maximum number of failures to minimize. Minimizing a bug that many seeds hit would take hours.
-const MINIMISED_MAX: usize = 3;
+const MINIMIZED_MAX: usize = 3;
 /// Number of runs between progress lines.
 const PROGRESS_RUNS: u64 = 1000;
 
@@ -42,7 +42,7 @@ struct Arguments {
     variant: u64,
     simpler: Vec<String>,
     strikes: Option<Vec<u64>>,
-    minimise: bool,
+    minimize: bool,
     trace: bool,
     twice: bool,
     operator: bool,
@@ -59,8 +59,8 @@ fn main() -> ExitCode {
     // Silence the panic hook: a member's panic is reported as a violation of its run.
     std::panic::set_hook(Box::new(|_| ()));
     let ok = match (arguments.seed, arguments.seeds, arguments.planted) {
-        (Some(seed), None, None) => one(seed, &arguments),
-        (None, Some((first, end)), None) => many(first..end, &arguments),
+        (Some(seed), None, None) => run_one(seed, &arguments),
+        (None, Some((first, end)), None) => run_many(first..end, &arguments),
         (None, None, Some(seeds)) => planted(seeds, arguments.sabotage),
         _ => {
             eprintln!("{USAGE}");
@@ -102,7 +102,7 @@ impl Arguments {
                     let numbers = value.split(',').filter(|number| !number.is_empty());
                     arguments.strikes = Some(numbers.map(number).collect::<Result<_, _>>()?);
                 }
-                "--minimise" => arguments.minimise = true,
+                "--minimise" => arguments.minimize = true,
                 "--trace" => arguments.trace = true,
                 "--operator" => arguments.operator = true,
                 "--twice" => arguments.twice = true,
@@ -113,8 +113,8 @@ impl Arguments {
     }
 
     fn plan(&self, seed: u64) -> Result<Plan, String> {
-        let usual = if self.operator { operator_members(seed) } else { 3 };
-        let mut plan = Plan::draw(seed, self.members.unwrap_or(usual));
+        let default_members = if self.operator { operator_members(seed) } else { 3 };
+        let mut plan = Plan::draw(seed, self.members.unwrap_or(default_members));
         plan.operator = self.operator;
         plan.print = self.trace;
         plan.variant = self.variant;
@@ -143,7 +143,7 @@ fn sabotage(name: &str) -> Result<Sabotage, String> {
         .ok_or_else(|| format!("unknown sabotage {name}, expected one of {:?}", Sabotage::ALL))
 }
 
-fn one(seed: u64, arguments: &Arguments) -> bool {
+fn run_one(seed: u64, arguments: &Arguments) -> bool {
     let plan = match arguments.plan(seed) {
         Ok(plan) => plan,
         Err(reason) => {
@@ -161,14 +161,14 @@ fn one(seed: u64, arguments: &Arguments) -> bool {
     if !arguments.trace {
         outcome.tail.iter().for_each(|line| println!("{line}"));
     }
-    let outcome = if arguments.minimise { minimise(outcome) } else { outcome };
+    let outcome = if arguments.minimize { minimize(outcome) } else { outcome };
     println!("{}", script(&outcome));
     false
 }
 
-fn many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
+fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
     let mut report = Report::default();
-    let began = now();
+    let started = now();
     for seed in seeds {
         let before = report.runs;
         if arguments.operator {
@@ -177,11 +177,11 @@ fn many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
             report.run_sizes(seed, arguments.members, arguments.twice);
         }
         if before / PROGRESS_RUNS < report.runs / PROGRESS_RUNS {
-            println!("up to seed {seed}: {}", pace(&report, began));
+            println!("up to seed {seed}: {}", progress_line(&report, started));
         }
     }
     println!("{}", report.coverage);
-    println!("{}", pace(&report, began));
+    println!("{}", progress_line(&report, started));
     let (failed, differing) = (&report.failed, &report.differing);
     for outcome in failed {
         let violation = outcome.violation.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -191,8 +191,8 @@ fn many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
         println!("seed {seed} with {members} members: two runs differ");
     }
     let is_clean = failed.is_empty() && differing.is_empty();
-    for outcome in report.failed.into_iter().take(MINIMISED_MAX) {
-        println!("\n{}", script(&minimise(outcome)));
+    for outcome in report.failed.into_iter().take(MINIMIZED_MAX) {
+        println!("\n{}", script(&minimize(outcome)));
     }
     is_clean
 }
@@ -216,9 +216,9 @@ fn planted(seeds: u64, only: Option<Sabotage>) -> bool {
     is_complete
 }
 
-fn pace(report: &Report, began: Duration) -> String {
+fn progress_line(report: &Report, started: Duration) -> String {
     let Report { runs, steps, entries, failed, simulated_us, .. } = report;
-    let took = (now() - began).as_secs_f64().max(0.001);
+    let took = (now() - started).as_secs_f64().max(0.001);
     let simulated_s = simulated_us / 1_000_000;
     format!(
         "{runs} runs, {} failed, {steps} steps, {entries} entries, {simulated_s} s \
@@ -234,6 +234,6 @@ fn pace(report: &Report, began: Duration) -> String {
 fn now() -> Duration {
     use std::sync::LazyLock;
     use std::time::Instant;
-    static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    BEGAN.elapsed()
+    static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+    STARTED.elapsed()
 }

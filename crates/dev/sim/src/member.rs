@@ -15,7 +15,7 @@ use crate::queue::Time;
 
 /// A simulated machine that hosts one member.
 #[derive(Debug)]
-pub(crate) struct Member {
+pub(crate) struct SimMachine {
     pub(crate) id: NodeId,
     pub(crate) disk: MemFs,
     /// The process's handle to `disk`, which counts reads.
@@ -23,11 +23,11 @@ pub(crate) struct Member {
     /// The model of the log that the disk must contain.
     pub(crate) shadow: ShadowLog,
     /// The number of the current process on this machine. Events for earlier processes are ignored.
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
     /// The running process, or `None` while the member is down.
-    pub(crate) process: Option<Box<Process>>,
+    pub(crate) process: Option<Box<SimProcess>>,
     /// `Some` while the process is paused, holding the events to deliver when it resumes.
-    pub(crate) held: Option<Vec<SimEvent>>,
+    pub(crate) paused_events: Option<Vec<SimEvent>>,
     /// The length of a tick on this machine's drifting clock.
     pub(crate) tick: Time,
     /// Wall clock offset in milliseconds. No safety property depends on the wall clock.
@@ -38,14 +38,14 @@ pub(crate) struct Member {
     /// Consecutive ticks for which this member stayed leader although its disk was hung.
     pub(crate) hung_ticks: u64,
     /// Whether the machine crashes during its next sync of more than one sector, tearing the write.
-    pub(crate) doomed: bool,
+    pub(crate) crash_on_next_write: bool,
     /// Whether the machine crashed while its corrupt files were being moved aside for a rebuild.
-    pub(crate) was_emptied: bool,
+    pub(crate) crashed_starting_rebuild: bool,
 }
 
 /// A running member: the state that the server's threads would own.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(crate) struct SimProcess {
     pub(crate) node: Node<Requests>,
     pub(crate) wal: Wal,
     pub(crate) ids: RequestIds,
@@ -54,7 +54,7 @@ pub(crate) struct Process {
     /// Inputs queued for the consensus thread.
     pub(crate) inbox: VecDeque<Input>,
     /// Whether a run of the consensus thread is already scheduled.
-    pub(crate) awake: bool,
+    pub(crate) is_scheduled: bool,
     pub(crate) ticks: u64,
     /// Work queued for the log thread.
     pub(crate) work: VecDeque<LogWork>,
@@ -71,15 +71,15 @@ pub(crate) struct Process {
     /// Index of the last snapshot installed from a leader.
     pub(crate) installed: Index,
     /// The term and index of the snapshot last sent to each follower that has not caught up yet.
-    pub(crate) states_sent: BTreeMap<NodeId, (Term, u64)>,
+    pub(crate) snapshots_sent: BTreeMap<NodeId, (Term, u64)>,
     /// Whether a received snapshot is waiting to be adopted or discarded.
     pub(crate) receiving: bool,
-    pub(crate) flaws: Flaws,
+    pub(crate) bug_state: PlantedBugState,
 }
 
 /// Per-process state needed to simulate planted bugs.
 #[derive(Debug, Default)]
-pub(crate) struct Flaws {
+pub(crate) struct PlantedBugState {
     /// The entries written to the log.
     pub(crate) written: BTreeMap<Index, Entry>,
     /// Entries to append to the log at the next crash.
@@ -101,15 +101,15 @@ impl ClientWaiters for Requests {
 /// An input to a simulated node.
 pub(crate) type Input = quoin_node::NodeInput<Requests>;
 
-impl Process {
+impl SimProcess {
     pub(crate) fn id(&self) -> NodeId {
         self.node.options().id
     }
 }
 
-impl Member {
+impl SimMachine {
     /// Returns true if the process is running and not paused.
-    pub(crate) fn is_working(&self) -> bool {
-        self.process.is_some() && self.held.is_none()
+    pub(crate) fn is_active(&self) -> bool {
+        self.process.is_some() && self.paused_events.is_none()
     }
 }

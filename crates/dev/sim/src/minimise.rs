@@ -20,25 +20,25 @@ const RUNS_MAX: usize = 600;
 const VARIANTS: u64 = 4;
 
 /// The state of the search for the simplest failing run.
-struct Search {
+struct Minimizer {
     best: Outcome,
     runs: usize,
 }
 
 /// Returns the simplest failing run that can be derived from `failed`.
 #[must_use]
-pub fn minimise(failed: Outcome) -> Outcome {
-    let mut search = Search { best: failed, runs: 0 };
+pub fn minimize(failed: Outcome) -> Outcome {
+    let mut search = Minimizer { best: failed, runs: 0 };
     loop {
         let runs = search.runs;
-        let is_simpler = search.leave_out_faults() | search.simplify();
+        let is_simpler = search.remove_faults() | search.simplify();
         if !is_simpler || search.runs >= RUNS_MAX || search.runs == runs {
             return search.best;
         }
     }
 }
 
-impl Search {
+impl Minimizer {
     /// Runs several variants of `plan`. Keeps the first that fails and returns whether any did.
     fn attempt(&mut self, plan: &Plan) -> bool {
         for variant in (0..VARIANTS).map(|more| self.best.plan.variant + more) {
@@ -58,11 +58,11 @@ impl Search {
 
     /// Removes as many faults as possible, in chunks of halving size. Returns whether any was
     /// removed.
-    fn leave_out_faults(&mut self) -> bool {
+    fn remove_faults(&mut self) -> bool {
         let all = || (1..=self.best.strikes).collect::<BTreeSet<u64>>();
         let mut kept = self.best.plan.strikes.clone().unwrap_or_else(all);
         // Faults scheduled after the failure were never injected.
-        kept.retain(|strike| *strike <= self.best.strikes);
+        kept.retain(|fault_number| *fault_number <= self.best.strikes);
         let before = kept.len();
         let mut part = before;
         while part > 0 {
@@ -70,7 +70,7 @@ impl Search {
             while start < kept.len() {
                 let left_out: Vec<u64> = kept.iter().copied().skip(start).take(part).collect();
                 let mut fewer = kept.clone();
-                fewer.retain(|strike| !left_out.contains(strike));
+                fewer.retain(|fault_number| !left_out.contains(fault_number));
                 let plan = Plan { strikes: Some(fewer.clone()), ..self.best.plan.clone() };
                 if self.attempt(&plan) {
                     kept = fewer;

@@ -25,7 +25,7 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_api::raftpb::ConfChange;
 use quoin_store::{DEFAULT_MAX_LEARNERS, EntryReply, V2Error, V2Outcome};
 
-use members::{Members, Outcome};
+use members::{MembershipModel, MembershipOutcome};
 use v2::V2Model;
 
 pub(crate) mod members;
@@ -36,7 +36,7 @@ pub(crate) const LEARNERS_MAX: usize = DEFAULT_MAX_LEARNERS;
 
 /// A summary of the externally visible state after an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct ModelSummary {
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
     pub(crate) leases: usize,
@@ -44,50 +44,50 @@ pub(crate) struct Moment {
 }
 
 /// A key and its new key-value pair, or `None` if the key was deleted.
-pub(crate) type Change = (Bytes, Option<KeyValue>);
+pub(crate) type ModelChange = (Bytes, Option<KeyValue>);
 
 /// The reference key space, with its full history.
 #[derive(Debug)]
-pub(crate) struct Model {
+pub(crate) struct KvModel {
     /// The versions of each key by main revision. `None` is a tombstone.
     keys: BTreeMap<Bytes, BTreeMap<i64, Option<KeyValue>>>,
     /// The changes made by each main revision, in execution order.
-    changes: BTreeMap<i64, Vec<Change>>,
+    changes: BTreeMap<i64, Vec<ModelChange>>,
     leases: BTreeMap<i64, BTreeSet<Bytes>>,
     /// The summary after each entry, indexed by log index. Element 0 is the initial state.
-    moments: Vec<Moment>,
+    summaries: Vec<ModelSummary>,
     /// IDs of the members with an active `NOSPACE` alarm.
     alarms: BTreeSet<u64>,
-    members: Members,
+    members: MembershipModel,
     v2: V2Model,
 }
 
-impl Model {
+impl KvModel {
     pub(crate) fn new() -> Self {
-        let start = Moment { revision: 1, compacted: -1, leases: 0, members: 0 };
+        let start = ModelSummary { revision: 1, compacted: -1, leases: 0, members: 0 };
         Self {
             keys: BTreeMap::new(),
             changes: BTreeMap::new(),
             leases: BTreeMap::new(),
-            moments: vec![start],
+            summaries: vec![start],
             alarms: BTreeSet::new(),
-            members: Members::default(),
+            members: MembershipModel::default(),
             v2: V2Model::default(),
         }
     }
 
     /// Returns the index of the last entry that was executed.
     pub(crate) fn applied(&self) -> usize {
-        self.moments.len() - 1
+        self.summaries.len() - 1
     }
 
     /// Returns the state summary after entry `index`, which must have been executed.
-    pub(crate) fn moment(&self, index: usize) -> Moment {
-        self.moments[index]
+    pub(crate) fn summary_at(&self, index: usize) -> ModelSummary {
+        self.summaries[index]
     }
 
-    pub(crate) fn now(&self) -> Moment {
-        self.moments[self.applied()]
+    pub(crate) fn now(&self) -> ModelSummary {
+        self.summaries[self.applied()]
     }
 
     /// Returns the model of the v2 store.
@@ -97,11 +97,11 @@ impl Model {
 
     /// Executes a no-op entry, such as a new leader's empty entry.
     pub(crate) fn skip(&mut self) {
-        self.moments.push(self.now());
+        self.summaries.push(self.now());
     }
 
     /// Returns the membership model.
-    pub(crate) fn members(&self) -> &Members {
+    pub(crate) fn members(&self) -> &MembershipModel {
         &self.members
     }
 
@@ -110,16 +110,16 @@ impl Model {
         self.skip();
         let last = self.applied();
         match self.members.change(change, last) {
-            Outcome::Added(seat) => {
-                self.moments[last].members += 1;
+            MembershipOutcome::Added(seat) => {
+                self.summaries[last].members += 1;
                 self.v2.member_added(seat.files, last);
             }
-            Outcome::Promoted => self.v2.member_promoted(last),
-            Outcome::Removed(seat) => {
-                self.moments[last].members -= 1;
+            MembershipOutcome::Promoted => self.v2.member_promoted(last),
+            MembershipOutcome::Removed(seat) => {
+                self.summaries[last].members -= 1;
                 self.v2.member_removed(seat.files, last);
             }
-            Outcome::Refused => {}
+            MembershipOutcome::Rejected => {}
         }
     }
 
@@ -173,7 +173,7 @@ impl Model {
             unreachable!("the workload makes no such request: {request:?}")
         };
         next.leases = self.leases.len();
-        self.moments.push(next);
+        self.summaries.push(next);
         reply
     }
 
@@ -183,7 +183,7 @@ impl Model {
         request: &RangeRequest,
         index: usize,
     ) -> Result<RangeResponse, Error> {
-        let Moment { revision, compacted, .. } = self.moment(index);
+        let ModelSummary { revision, compacted, .. } = self.summary_at(index);
         self.range_at(request, revision, compacted)
     }
 
@@ -215,7 +215,7 @@ impl Model {
 
     /// Returns the number of live keys after entry `index`.
     pub(crate) fn live_keys(&self, index: usize) -> usize {
-        self.live(b"\0", b"\0", self.moment(index).revision).len()
+        self.live(b"\0", b"\0", self.summary_at(index).revision).len()
     }
 
     /// Returns the changes with revisions greater than `after` and at most `last`.
@@ -223,7 +223,7 @@ impl Model {
         &self,
         after: i64,
         last: i64,
-    ) -> impl Iterator<Item = (i64, &Change)> + '_ {
+    ) -> impl Iterator<Item = (i64, &ModelChange)> + '_ {
         let later = self.changes.range(after + 1..);
         let revisions = later.take_while(move |(revision, _)| **revision <= last);
         revisions.flat_map(|(revision, changes)| changes.iter().map(|change| (*revision, change)))
@@ -284,18 +284,18 @@ impl Model {
 
     /// Deletes a range at `revision`. The caller fills in the response header.
     fn delete_range(&mut self, delete: &DeleteRangeRequest, revision: i64) -> DeleteRangeResponse {
-        let doomed = self.live(&delete.key, &delete.range_end, i64::MAX);
-        for pair in &doomed {
+        let victims = self.live(&delete.key, &delete.range_end, i64::MAX);
+        for pair in &victims {
             self.detach(pair);
             self.change(revision, pair.key.clone(), None);
         }
-        let deleted = number(doomed.len());
-        let prev_kvs = if delete.prev_kv { doomed } else { Vec::new() };
+        let deleted = number(victims.len());
+        let prev_kvs = if delete.prev_kv { victims } else { Vec::new() };
         DeleteRangeResponse { header: None, deleted, prev_kvs }
     }
 
     fn txn(&mut self, txn: &TxnRequest, revision: &mut i64) -> Result<TxnResponse, Error> {
-        let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
+        let succeeded = txn.compare.iter().all(|compare| self.compare_succeeds(compare));
         let operations = if succeeded { &txn.success } else { &txn.failure };
         for operation in operations {
             if let Some(Operation::RequestPut(put)) = &operation.request {
@@ -330,7 +330,7 @@ impl Model {
         Ok(TxnResponse { header: header(*revision), succeeded, responses })
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
+    fn compare_succeeds(&self, compare: &Compare) -> bool {
         let current = self.current(&compare.key);
         let ordering = match &compare.target_union {
             Some(TargetUnion::Version(version)) => {
@@ -360,7 +360,7 @@ impl Model {
     }
 
     fn check_compaction(&self, revision: i64) -> Result<(), Error> {
-        let Moment { revision: newest, compacted, .. } = self.now();
+        let ModelSummary { revision: newest, compacted, .. } = self.now();
         match revision {
             _ if revision <= compacted => Err(Error::Compacted),
             _ if revision > newest => Err(Error::FutureRevision),

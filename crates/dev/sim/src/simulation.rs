@@ -56,8 +56,8 @@ use crate::check::watches::WatchChecker;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Coverage;
 use crate::happening::{FaultKind, ProcessEvent, SimEvent};
-use crate::history::History;
-use crate::member::{Input, Member};
+use crate::history::HistoryChecker;
+use crate::member::{Input, SimMachine};
 use crate::network::Network;
 use crate::plan::{Limits, Plan};
 use crate::queue::{MS, Queue, Time};
@@ -198,7 +198,7 @@ pub struct Simulation {
     rng: Rng,
     /// Random number generator for fault injection.
     misfortune: Rng,
-    members: Vec<Member>,
+    members: Vec<SimMachine>,
     bootstrap: Vec<quoin_store::Member>,
     network: Network,
     workload: Workload,
@@ -209,7 +209,7 @@ pub struct Simulation {
     states: StateChecker,
     leases: LeaseChecker,
     watches: WatchChecker,
-    history: History,
+    history: HistoryChecker,
     orders: LinearizabilityChecker,
     coverage: Coverage,
     trace: Trace<Note>,
@@ -252,7 +252,7 @@ impl Simulation {
             states: StateChecker::default(),
             leases: LeaseChecker::new(plan.limits.drift),
             watches: WatchChecker::new(seed),
-            history: History::new(),
+            history: HistoryChecker::new(),
             coverage: Coverage::default(),
             trace: Trace::new(plan.print),
             strikes: 0,
@@ -332,7 +332,7 @@ impl Simulation {
 
     fn happen(&mut self, happening: SimEvent) -> CheckResult {
         if let Some(member) = addressee(&happening)
-            && let Some(held) = &mut self.members[member].held
+            && let Some(held) = &mut self.members[member].paused_events
         {
             held.push(happening);
             return Ok(());
@@ -340,7 +340,7 @@ impl Simulation {
         match happening {
             SimEvent::ProcessEvent { member, incarnation: life, event: what } => {
                 let alive = self.members[member].process.is_some();
-                if alive && self.members[member].life == life {
+                if alive && self.members[member].incarnation == life {
                     self.happen_inside(member, what)
                 } else {
                     Ok(())
@@ -421,7 +421,7 @@ impl Simulation {
 
     /// Schedules an event in the member's current process, `after` from now.
     fn inside(&mut self, member: usize, after: Time, what: ProcessEvent) {
-        let life = self.members[member].life;
+        let life = self.members[member].incarnation;
         self.queue.push(
             self.now + after,
             SimEvent::ProcessEvent { member, incarnation: life, event: what },
@@ -450,23 +450,23 @@ impl Simulation {
 }
 
 /// Creates a machine with an empty disk and no running process.
-fn machine(id: NodeId, limits: &Limits, rng: &mut Rng) -> Member {
+fn machine(id: NodeId, limits: &Limits, rng: &mut Rng) -> SimMachine {
     let disk = MemFs::new();
-    Member {
+    SimMachine {
         id,
         files: counting_reads(&disk),
         disk,
         shadow: ShadowLog::default(),
-        life: 0,
+        incarnation: 0,
         process: None,
-        held: None,
+        paused_events: None,
         tick: drifting(TICK, limits.drift, rng),
         clock_ahead_ms: 0,
         slow_until: 0,
         hung_until: 0,
         hung_ticks: 0,
-        doomed: false,
-        was_emptied: false,
+        crash_on_next_write: false,
+        crashed_starting_rebuild: false,
     }
 }
 

@@ -1,7 +1,7 @@
 //! The main simulator suite. Every run must satisfy all invariants and be deterministic, and the
 //! runs together must hit every coverage point.
 
-use quoin_sim::minimise::{minimise, script};
+use quoin_sim::minimise::{minimize, script};
 use quoin_sim::suite::Report;
 
 /// Number of seeds run with network and disk faults, across all cluster sizes.
@@ -32,7 +32,7 @@ fn no_fault_violates_an_invariant() {
     coverage += &odd.coverage;
     let failed = even.failed.into_iter().chain(odd.failed);
     // Minimizing is slow, so report only the first failure.
-    let scripts: Vec<String> = failed.take(1).map(|outcome| script(&minimise(outcome))).collect();
+    let scripts: Vec<String> = failed.take(1).map(|outcome| script(&minimize(outcome))).collect();
     assert!(scripts.is_empty(), "{}", scripts.concat());
     let differing = [even.differing, odd.differing].concat();
     assert!(differing.is_empty(), "two runs of a seed differ: {differing:?}");

@@ -7,7 +7,7 @@ use quoin_raft::NodeId;
 use quoin_store::{CompactionHash, HashKv, StatePoint, View};
 
 use super::{CheckResult, Violation, ensure};
-use crate::model::Model;
+use crate::model::KvModel;
 
 /// Members' KV hashes are compared at revisions that are multiples of this.
 const HASH_EVERY: i64 = 32;
@@ -41,7 +41,7 @@ impl StateChecker {
         member: NodeId,
         view: &View,
         before: Option<&View>,
-        model: &Model,
+        model: &KvModel,
     ) -> CheckResult {
         let (index, _) = view.applied();
         if let Some(before) = before {
@@ -55,7 +55,7 @@ impl StateChecker {
         let observed = before.map_or(1, View::revision);
         check_events(member, view, observed, model)?;
         let position = usize::try_from(index).expect("a log fits in memory");
-        let moment = model.moment(position);
+        let moment = model.summary_at(position);
         let members = summary.members.len();
         let seen = (summary.revision, summary.compacted, summary.leases, summary.keys, members);
         let keys = model.live_keys(position);
@@ -123,7 +123,7 @@ impl ViewSummary {
 }
 
 /// Checks that the view's v2 tree matches the model after `entry`.
-fn check_v2(member: NodeId, view: &View, entry: usize, model: &Model) -> CheckResult {
+fn check_v2(member: NodeId, view: &View, entry: usize, model: &KvModel) -> CheckResult {
     let (index, tree) = model.v2().after(entry);
     let listing = view.v2().get(b"/1", true);
     let nodes = listing.map(|listing| listing.descendants).unwrap_or_default();
@@ -138,7 +138,7 @@ fn check_v2(member: NodeId, view: &View, entry: usize, model: &Model) -> CheckRe
 }
 
 /// Checks that the view yields each event after revision `after` exactly once and in order.
-fn check_events(member: NodeId, view: &View, after: i64, model: &Model) -> CheckResult {
+fn check_events(member: NodeId, view: &View, after: i64, model: &KvModel) -> CheckResult {
     // Skip compacted revisions, whose events may or may not have been removed yet.
     let after = after.max(view.compact_revision());
     let events = view.events_from(after + 1).map_err(|error| error.message().to_owned())?;

@@ -22,7 +22,7 @@ use quoin_store::{View, WatchHub, WatchLimits, WatchOptions, WatchStreamId};
 
 use super::{CheckResult, Violation, ensure};
 use crate::coverage::{Coverage, Mark};
-use crate::model::Model;
+use crate::model::KvModel;
 use crate::rng::Rng;
 use crate::sabotage::Sabotage;
 
@@ -40,7 +40,7 @@ pub(crate) struct Incarnation {
 /// The simulation state that the watch checker needs for a step.
 #[derive(Debug)]
 pub(crate) struct WatchCheckContext<'a> {
-    pub(crate) model: &'a Model,
+    pub(crate) model: &'a KvModel,
     pub(crate) coverage: &'a mut Coverage,
     /// The planted bug, if any, which the checks must detect.
     pub(crate) sabotage: Option<Sabotage>,
@@ -322,7 +322,7 @@ impl SimWatchClient {
     fn expected_events<'a>(
         &'a self,
         watcher: usize,
-        model: &'a Model,
+        model: &'a KvModel,
         upto: i64,
     ) -> impl Iterator<Item = ObservedEvent> + 'a {
         let next = self.next[watcher];
@@ -334,13 +334,18 @@ impl SimWatchClient {
             .map(|(revision, (key, pair))| (revision, key.clone(), pair.clone()))
     }
 
-    fn due(&self, watcher: usize, model: &Model, upto: i64) -> Option<ObservedEvent> {
+    fn due(&self, watcher: usize, model: &KvModel, upto: i64) -> Option<ObservedEvent> {
         self.expected_events(watcher, model, upto).next()
     }
 }
 
 /// Rewrites `responses` into what a member with the planted bug would send.
-fn plant_bug(responses: &mut Vec<WatchResponse>, sabotage: Sabotage, rng: &mut Rng, model: &Model) {
+fn plant_bug(
+    responses: &mut Vec<WatchResponse>,
+    sabotage: Sabotage,
+    rng: &mut Rng,
+    model: &KvModel,
+) {
     if sabotage == Sabotage::LostEvents && rng.chance(100) {
         responses.clear();
     }

@@ -8,16 +8,16 @@ use super::LEARNERS_MAX;
 
 /// The cluster membership, with its full history.
 #[derive(Debug, Default)]
-pub(crate) struct Members {
+pub(crate) struct MembershipModel {
     /// The membership after each entry that changed it, keyed by log index.
-    past: BTreeMap<usize, BTreeMap<u64, Seat>>,
+    history: BTreeMap<usize, BTreeMap<u64, MemberSlot>>,
     removed: BTreeSet<u64>,
-    counts: Counts,
+    counts: MembershipCounts,
 }
 
 /// The modeled attributes of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Seat {
+pub(crate) struct MemberSlot {
     pub(crate) is_learner: bool,
     /// Number of v2 store keys for this member: one for its peer URLs, plus one if it has a name.
     pub(super) files: u64,
@@ -25,9 +25,9 @@ pub(crate) struct Seat {
 
 /// Counts of membership changes by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub(crate) struct MembershipCounts {
     pub(crate) learners_added: usize,
-    pub(crate) learners_refused: usize,
+    pub(crate) learners_rejected: usize,
     pub(crate) voters_added: usize,
     pub(crate) promoted: usize,
     pub(crate) removed: usize,
@@ -35,21 +35,21 @@ pub(crate) struct Counts {
 
 /// The effect of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    Added(Seat),
+pub(super) enum MembershipOutcome {
+    Added(MemberSlot),
     Promoted,
-    Removed(Seat),
-    Refused,
+    Removed(MemberSlot),
+    Rejected,
 }
 
-impl Members {
+impl MembershipModel {
     /// Returns the current members.
-    pub(crate) fn current(&self) -> BTreeMap<u64, Seat> {
-        self.past.last_key_value().map(|(_, seats)| seats.clone()).unwrap_or_default()
+    pub(crate) fn current(&self) -> BTreeMap<u64, MemberSlot> {
+        self.history.last_key_value().map(|(_, members)| members.clone()).unwrap_or_default()
     }
 
     pub(crate) fn is_member(&self, id: u64) -> bool {
-        self.past.last_key_value().is_some_and(|(_, seats)| seats.contains_key(&id))
+        self.history.last_key_value().is_some_and(|(_, members)| members.contains_key(&id))
     }
 
     pub(crate) fn is_removed(&self, id: u64) -> bool {
@@ -57,11 +57,11 @@ impl Members {
     }
 
     /// Returns whether the membership was ever exactly `ids`, which must be sorted.
-    pub(crate) fn were(&self, ids: &[u64]) -> bool {
-        self.past.values().any(|seats| seats.keys().eq(ids))
+    pub(crate) fn was_membership(&self, ids: &[u64]) -> bool {
+        self.history.values().any(|members| members.keys().eq(ids))
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> MembershipCounts {
         self.counts
     }
 
@@ -71,63 +71,68 @@ impl Members {
     /// applied the latest change, but it has applied the previous one, or it would not have
     /// proposed another.
     pub(crate) fn may_commit(&self, entry: usize, holds: impl Fn(u64) -> bool) -> bool {
-        let is_majority = |seats: &BTreeMap<u64, Seat>| {
-            let voters = seats.iter().filter(|(_, seat)| !seat.is_learner);
+        let is_majority = |members: &BTreeMap<u64, MemberSlot>| {
+            let voters = members.iter().filter(|(_, member)| !member.is_learner);
             let holders = voters.clone().filter(|(id, _)| holds(**id)).count();
             holders > voters.count() / 2
         };
-        self.past.range(..entry).rev().take(2).any(|(_, seats)| is_majority(seats))
+        self.history.range(..entry).rev().take(2).any(|(_, members)| is_majority(members))
     }
 
     /// Applies the membership change at index `entry`, if it is valid.
-    pub(super) fn change(&mut self, change: &ConfChange, entry: usize) -> Outcome {
-        let mut seats = self.current();
-        let outcome = self.outcome(change, &mut seats);
-        if outcome == Outcome::Refused {
+    pub(super) fn change(&mut self, change: &ConfChange, entry: usize) -> MembershipOutcome {
+        let mut members = self.current();
+        let outcome = self.outcome(change, &mut members);
+        if outcome == MembershipOutcome::Rejected {
             return outcome;
         }
         // Only founding members have names. They start together, so drop the partial
         // configurations.
-        if matches!(outcome, Outcome::Added(Seat { files: 2, .. })) {
-            self.past.clear();
+        if matches!(outcome, MembershipOutcome::Added(MemberSlot { files: 2, .. })) {
+            self.history.clear();
         }
-        self.past.insert(entry, seats);
+        self.history.insert(entry, members);
         outcome
     }
 
-    fn outcome(&mut self, change: &ConfChange, seats: &mut BTreeMap<u64, Seat>) -> Outcome {
+    fn outcome(
+        &mut self,
+        change: &ConfChange,
+        members: &mut BTreeMap<u64, MemberSlot>,
+    ) -> MembershipOutcome {
         let id = change.node_id;
         let context = String::from_utf8_lossy(&change.context);
         let is_promotion = context.contains("\"isPromote\":true");
         let is_learner = change.r#type() == ConfChangeType::ConfChangeAddLearnerNode;
         if self.removed.contains(&id) {
-            return Outcome::Refused;
+            return MembershipOutcome::Rejected;
         }
         if change.r#type() == ConfChangeType::ConfChangeRemoveNode {
-            let Some(seat) = seats.remove(&id) else { return Outcome::Refused };
+            let Some(member) = members.remove(&id) else { return MembershipOutcome::Rejected };
             self.removed.insert(id);
             self.counts.removed += 1;
-            return Outcome::Removed(seat);
+            return MembershipOutcome::Removed(member);
         }
         if is_promotion {
-            let learner = seats.get_mut(&id).filter(|seat| seat.is_learner);
-            let Some(seat) = learner else { return Outcome::Refused };
-            seat.is_learner = false;
+            let learner = members.get_mut(&id).filter(|member| member.is_learner);
+            let Some(member) = learner else { return MembershipOutcome::Rejected };
+            member.is_learner = false;
             self.counts.promoted += 1;
-            return Outcome::Promoted;
+            return MembershipOutcome::Promoted;
         }
-        if seats.contains_key(&id) {
-            return Outcome::Refused;
+        if members.contains_key(&id) {
+            return MembershipOutcome::Rejected;
         }
-        if is_learner && seats.values().filter(|seat| seat.is_learner).count() >= LEARNERS_MAX {
-            self.counts.learners_refused += 1;
-            return Outcome::Refused;
+        if is_learner && members.values().filter(|member| member.is_learner).count() >= LEARNERS_MAX
+        {
+            self.counts.learners_rejected += 1;
+            return MembershipOutcome::Rejected;
         }
         let files = if context.contains("\"name\"") { 2 } else { 1 };
-        let seat = Seat { is_learner, files };
-        seats.insert(id, seat);
+        let member = MemberSlot { is_learner, files };
+        members.insert(id, member);
         self.counts.learners_added += usize::from(is_learner);
         self.counts.voters_added += usize::from(!is_learner && files == 1);
-        Outcome::Added(seat)
+        MembershipOutcome::Added(member)
     }
 }

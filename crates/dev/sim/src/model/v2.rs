@@ -23,7 +23,7 @@ pub(crate) struct V2Model {
     index: u64,
     tree: Tree,
     /// The v2 index and tree after each entry that changed them, keyed by log index.
-    past: BTreeMap<usize, (u64, Arc<Tree>)>,
+    history: BTreeMap<usize, (u64, Arc<Tree>)>,
     /// Number of membership keys: one per member for peer URLs, one per named member for
     /// attributes, and one per removed member.
     member_files: u64,
@@ -39,13 +39,13 @@ impl V2Model {
     pub(crate) fn member_added(&mut self, files: u64, entry: usize) {
         self.member_files += files;
         self.index += 1;
-        self.remember(entry);
+        self.record_state(entry);
     }
 
     /// Records the promotion of a learner, which rewrites its membership key.
     pub(crate) fn member_promoted(&mut self, entry: usize) {
         self.index += 1;
-        self.remember(entry);
+        self.record_state(entry);
     }
 
     /// Records the removal of a member, which replaces its `files` keys with one removal marker.
@@ -53,14 +53,14 @@ impl V2Model {
         self.member_files += 1;
         self.member_files -= files;
         self.index += 2;
-        self.remember(entry);
+        self.record_state(entry);
     }
 
     /// Records that the cluster version was set to one that implies an all-quoin cluster.
     pub(crate) fn version_set(&mut self, entry: usize) {
         self.has_version = true;
         self.index += 1;
-        self.remember(entry);
+        self.record_state(entry);
     }
 
     /// Executes the v2 request at index `entry` and returns the expected response.
@@ -74,7 +74,7 @@ impl V2Model {
         }
         if request.method == "SYNC" {
             while self.expire_one(request.time) {}
-            self.remember(entry);
+            self.record_state(entry);
             return Ok(V2Outcome::None);
         }
         // Until the first client write, members derive the v2 index from the replicated membership.
@@ -92,13 +92,13 @@ impl V2Model {
             method => unreachable!("the workload makes no {method}"),
         };
         self.is_used |= changed.is_ok();
-        self.remember(entry);
+        self.record_state(entry);
         changed.map(|event| V2Outcome::Event(Arc::new(event)))
     }
 
     /// Returns the v2 index and tree after `entry`.
     pub(crate) fn after(&self, entry: usize) -> (u64, Arc<Tree>) {
-        let last = self.past.range(..=entry).next_back();
+        let last = self.history.range(..=entry).next_back();
         last.map(|(_, state)| state.clone()).unwrap_or_default()
     }
 
@@ -107,8 +107,8 @@ impl V2Model {
         self.tree.values().find(|node| node.expiration_ns.is_some_and(|end| end < before_ns))
     }
 
-    fn remember(&mut self, entry: usize) {
-        self.past.insert(entry, (self.index, Arc::new(self.tree.clone())));
+    fn record_state(&mut self, entry: usize) {
+        self.history.insert(entry, (self.index, Arc::new(self.tree.clone())));
     }
 
     fn put(&mut self, request: &Request) -> Changed {
@@ -236,8 +236,8 @@ impl V2Model {
     }
 
     fn expire_one(&mut self, time_ns: i64) -> bool {
-        let ends = |node: &&V2Node| node.expiration_ns.is_some_and(|end| end <= time_ns);
-        let due = self.tree.values().filter(ends);
+        let is_expired = |node: &&V2Node| node.expiration_ns.is_some_and(|end| end <= time_ns);
+        let due = self.tree.values().filter(is_expired);
         let first = due.min_by_key(|node| (node.expiration_ns, node.key.clone())).cloned();
         first.map(|node| self.remove(node, V2Action::Expire)).is_some()
     }

@@ -76,7 +76,7 @@ impl Simulation {
         let (what, input) = match &request.ask {
             Ask::Write(write) => {
                 request.id = process.ids.next();
-                self.history.write_asked(request.id)?;
+                self.history.write_started(request.id)?;
                 let data = entry(write, request.id);
                 (
                     "write",
@@ -90,7 +90,7 @@ impl Simulation {
             }
             Ask::V2(write) => {
                 request.id = process.ids.next();
-                self.history.write_asked(request.id)?;
+                self.history.write_started(request.id)?;
                 let data = v2::entry(write, request.id);
                 (
                     "v2 request",
@@ -103,7 +103,7 @@ impl Simulation {
                 )
             }
             Ask::Read(_) | Ask::Members => {
-                self.history.read_asked(number);
+                self.history.read_started(number);
                 let is_early =
                     self.has_bug(Sabotage::ReadBeforeFirstCommit) && self.is_new_leader(member);
                 if self.has_bug(Sabotage::UnconfirmedRead) || is_early {
@@ -196,7 +196,7 @@ impl Simulation {
             Ok(reply) => self.orders.completed(number, reply.clone()),
             Err(_) => self.orders.record_rejection(number),
         }
-        self.history.write_answered(request.id, &result)?;
+        self.history.write_completed(request.id, &result)?;
         self.note(Note::Answered { member, request: number, what: "applied" });
         self.coverage.hit(Mark::WriteCompleted);
         match &result {
@@ -251,13 +251,13 @@ impl Simulation {
                 if let Ok(response) = &response {
                     self.orders.completed(number, EntryReply::Range(response.clone()));
                 }
-                self.history.read_answered(number, index, range, &response)?;
+                self.history.read_completed(number, index, range, &response)?;
                 self.coverage.hit(Mark::ReadCompleted);
                 response.ok()
             }
             Ask::Members => {
                 let members = view.membership().members().count();
-                self.history.members_answered(number, index, members)?;
+                self.history.member_list_completed(number, index, members)?;
                 self.coverage.hit(Mark::MembersListed);
                 None
             }
@@ -286,7 +286,7 @@ impl Simulation {
         let view = &self.process(member).view;
         let response = view.range(range);
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
-        if self.history.state_shown(index, range, &response)? {
+        if self.history.check_range(index, range, &response)? {
             self.coverage.hit(Mark::StaleRead);
         }
         self.note(Note::Answered { member, request: number, what: "serializable read" });
@@ -316,7 +316,7 @@ impl Simulation {
                 Ask::Write(_) | Ask::V2(_),
                 RequestFailure::Timeout | RequestFailure::LeaderFailed,
             ) if self.has_bug(Sabotage::TimeoutMeansRefused) => {
-                self.history.write_refused(request.id)?;
+                self.history.write_rejected(request.id)?;
             }
             (
                 Ask::Write(_) | Ask::V2(_),
@@ -324,7 +324,7 @@ impl Simulation {
             ) => {
                 self.coverage.hit(Mark::NeverProposed);
                 self.orders.record_rejection(number);
-                self.history.write_refused(request.id)?;
+                self.history.write_rejected(request.id)?;
             }
             (Ask::Read(_) | Ask::Members, RequestFailure::LeaderChanged) => {
                 self.coverage.hit(Mark::ReadFailed)
@@ -374,7 +374,7 @@ impl Simulation {
         let members = self.history.model().members().counts();
         for (count, mark) in [
             (members.learners_added, Mark::LearnerAdded),
-            (members.learners_refused, Mark::LearnerRejected),
+            (members.learners_rejected, Mark::LearnerRejected),
             (members.voters_added, Mark::VoterAdded),
             (members.promoted, Mark::LearnerPromoted),
             (members.removed, Mark::MemberRemoved),

@@ -15,7 +15,7 @@ use super::{Note, ProcessEvent, Simulation, data_dir};
 use crate::check::watches::{Incarnation, WatchCheckContext};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
-use crate::member::{Input, Process, Requests};
+use crate::member::{Input, Requests, SimProcess};
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::workload::{Ask, v2};
@@ -37,22 +37,22 @@ impl Simulation {
 
     pub(super) fn wake(&mut self, member: usize) {
         let Some(process) = &mut self.members[member].process else { return };
-        if process.awake {
+        if process.is_scheduled {
             return;
         }
-        process.awake = true;
+        process.is_scheduled = true;
         // Sometimes delay the thread, so that inputs accumulate into a batch.
         let after = if self.rng.chance(100) { self.rng.between(0, 50 * MS) } else { MS / 10 };
         self.inside(member, after, ProcessEvent::Turn);
     }
 
-    pub(super) fn process(&mut self, member: usize) -> &mut Process {
+    pub(super) fn process(&mut self, member: usize) -> &mut SimProcess {
         let process = self.members[member].process.as_mut();
         process.expect("process events are delivered only to running processes")
     }
 
     pub(super) fn take_turns(&mut self, member: usize) -> CheckResult {
-        self.process(member).awake = false;
+        self.process(member).is_scheduled = false;
         match self.run_thread(member) {
             Ok(()) | Err(End::Crashed) => Ok(()),
             Err(End::Broken(violation)) => Err(violation),
@@ -165,7 +165,7 @@ impl Simulation {
         })?;
         let before = process.view.clone();
         self.states.check_view(id, &view, Some(&before), self.history.model())?;
-        let life = Incarnation { member, number: self.members[member].life };
+        let life = Incarnation { member, number: self.members[member].incarnation };
         let (model, coverage) = (self.history.model(), &mut self.coverage);
         let mut scene = WatchCheckContext { model, coverage, sabotage: self.plan.sabotage };
         self.watches.published(life, passed, &view, &mut scene)?;

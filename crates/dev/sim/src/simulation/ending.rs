@@ -33,9 +33,9 @@ impl Simulation {
             self.members[member].disk.stop_after(u64::MAX);
             self.members[member].slow_until = 0;
             self.members[member].hung_until = 0;
-            self.members[member].doomed = false;
+            self.members[member].crash_on_next_write = false;
             self.members[member].clock_ahead_ms = 0;
-            let life = self.members[member].life;
+            let life = self.members[member].incarnation;
             self.resume(member, life);
         }
         self.queue.push(self.now + PROBE_EVERY, SimEvent::Probe);
@@ -133,7 +133,7 @@ impl Simulation {
         for (position, member) in self.members.iter().enumerate() {
             let Some(process) = &member.process else { continue };
             let view = process.node.store().view();
-            let life = Incarnation { member: position, number: member.life };
+            let life = Incarnation { member: position, number: member.incarnation };
             let (model, coverage) = (self.history.model(), &mut self.coverage);
             let mut scene = WatchCheckContext { model, coverage, sabotage: None };
             self.watches.finish(life, &view, &mut scene)?;

@@ -49,7 +49,7 @@ impl Simulation {
             let machine = &self.members[other];
             let is_fast = self.now >= machine.slow_until && self.now >= machine.hung_until;
             let is_ahead = machine.shadow.durable().last().index > last;
-            if !machine.is_working() || !is_fast || machine.doomed {
+            if !machine.is_active() || !is_fast || machine.crash_on_next_write {
                 return false;
             }
             well += usize::from(is_ahead);

@@ -14,7 +14,7 @@ use quoin_store::member_id;
 use super::request::Request;
 use super::{Note, SimEvent, Simulation, data_dir, machine, peer_urls};
 use crate::check::{CheckResult, ensure};
-use crate::member::{Input, Member};
+use crate::member::{Input, SimMachine};
 use crate::queue::{SECOND, Time};
 use crate::workload::Ask;
 
@@ -83,7 +83,7 @@ impl Simulation {
         let asked = |request: &Request| {
             matches!(request.ask, Ask::Change(_)) && request.asked + CHANGE_MAX > self.now
         };
-        let pending = |machine: &Member| {
+        let pending = |machine: &SimMachine| {
             let Some(process) = &machine.process else { return false };
             let applied = process.node.status().applied;
             let entries = process.node.raft().entries_from(applied.next(), u64::MAX);
@@ -117,8 +117,8 @@ impl Simulation {
     /// Starts the machines whose addition is committed.
     pub(super) fn start_new_machines(&mut self) {
         for member in self.plan.members..self.members.len() {
-            if self.members[member].life == 0 && self.is_member(member) {
-                self.members[member].life = 1;
+            if self.members[member].incarnation == 0 && self.is_member(member) {
+                self.members[member].incarnation = 1;
                 let after = self.misfortune.around(SECOND);
                 self.queue.push(self.now + after, SimEvent::Start { member });
             }
@@ -129,7 +129,7 @@ impl Simulation {
     /// existed.
     pub(super) fn check_members(&self, listed: &[quoin_store::Member]) -> CheckResult {
         let ids: Vec<u64> = listed.iter().map(|member| member.id).collect();
-        ensure(self.history.model().members().were(&ids), || {
+        ensure(self.history.model().members().was_membership(&ids), || {
             format!("a membership change returned {ids:x?}, which was never the membership")
         })
     }
@@ -143,8 +143,8 @@ impl Simulation {
     pub(super) fn retire(&mut self, member: usize) {
         let machine = &mut self.members[member];
         if machine.process.take().is_some() {
-            machine.held = None;
-            machine.life += 1;
+            machine.paused_events = None;
+            machine.incarnation += 1;
             self.note(Note::Retired { member });
         }
     }

@@ -127,7 +127,7 @@ impl Simulation {
     }
 
     pub(super) fn leader(&self) -> Option<usize> {
-        let status = |member: &crate::member::Member| {
+        let status = |member: &crate::member::SimMachine| {
             member.process.as_ref().map(|process| process.node.status())
         };
         let leaders = self.members.iter().enumerate().filter_map(|(position, member)| {
@@ -154,7 +154,7 @@ impl Simulation {
             return;
         }
         if self.misfortune.chance(600) {
-            self.members[member].doomed = true;
+            self.members[member].crash_on_next_write = true;
             self.note(Note::Doomed { member });
             return;
         }
@@ -228,7 +228,7 @@ impl Simulation {
     /// Sometimes schedules a fault for a newly elected leader, to interrupt its first replication.
     pub(super) fn doom_leader(&mut self, member: usize) {
         if self.ending.is_none() && self.misfortune.chance(self.plan.faults.downfall) {
-            let life = self.members[member].life;
+            let life = self.members[member].incarnation;
             let after = self.misfortune.between(0, 300 * MS);
             self.queue
                 .push(self.now + after, SimEvent::NewLeaderFault { member, incarnation: life });
@@ -238,7 +238,7 @@ impl Simulation {
     /// Crashes, pauses or isolates a newly elected leader.
     pub(super) fn fall(&mut self, member: usize, life: u32) {
         let machine = &self.members[member];
-        if self.ending.is_some() || machine.life != life || machine.process.is_none() {
+        if self.ending.is_some() || machine.incarnation != life || machine.process.is_none() {
             return;
         }
         self.coverage.hit(Mark::NewLeaderFault);
@@ -294,22 +294,22 @@ impl Simulation {
     }
 
     fn pause(&mut self, member: usize) {
-        if !self.members[member].is_working() {
+        if !self.members[member].is_active() {
             return;
         }
         self.coverage.hit(Mark::Pause);
         self.note(Note::Paused { member });
-        self.members[member].held = Some(Vec::new());
-        let life = self.members[member].life;
+        self.members[member].paused_events = Some(Vec::new());
+        let life = self.members[member].incarnation;
         let length = self.misfortune.around(2 * SECOND);
         self.queue.push(self.now + length, SimEvent::Resume { member, incarnation: life });
     }
 
     pub(super) fn resume(&mut self, member: usize, life: u32) {
-        if self.members[member].life != life {
+        if self.members[member].incarnation != life {
             return;
         }
-        let Some(held) = self.members[member].held.take() else { return };
+        let Some(held) = self.members[member].paused_events.take() else { return };
         self.note(Note::Resumed { member, held: held.len() });
         self.end_leases_late(member);
         for happening in held {

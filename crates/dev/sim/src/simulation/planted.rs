@@ -64,7 +64,7 @@ impl Simulation {
                     entry.index < last.index && raft.term_at(entry.index) == Some(entry.term)
                 };
                 let kept = entries.last().filter(is_old).cloned();
-                process.flaws.false_tail.extend(kept);
+                process.bug_state.false_tail.extend(kept);
             }
             (Sabotage::ZombieHeard, _) if *from == STRANGER => {
                 let voters = raft.conf().voters.iter().copied();
@@ -82,7 +82,7 @@ impl Simulation {
     /// the bug sends before the sync.
     pub(super) fn spoil_work(&mut self, member: usize, work: &mut LogWork) -> Vec<Message> {
         let Some(sabotage) = self.plan.sabotage else { return Vec::new() };
-        let flaws = &mut self.process(member).flaws;
+        let flaws = &mut self.process(member).bug_state;
         if sabotage == Sabotage::ForgetVote
             && let Some(state) = &mut work.hard_state
         {
@@ -111,7 +111,7 @@ impl Simulation {
     /// Writes the log tail that the planted bug would have left, just before the member crashes.
     pub(super) fn spoil_log(&mut self, member: usize) {
         let Some(process) = &mut self.members[member].process else { return };
-        let tail = std::mem::take(&mut process.flaws.false_tail);
+        let tail = std::mem::take(&mut process.bug_state.false_tail);
         if let Some(last) = tail.last().cloned() {
             let tail =
                 if self.plan.sabotage == Some(Sabotage::GhostTail) { tail } else { vec![last] };

@@ -138,7 +138,7 @@ impl Simulation {
             break_off(&mut chunks, self.rng.between(0, 999));
         }
         let header = Bytes::from(wire::encode(message).encode_to_vec());
-        let from_life = self.members[from].life;
+        let from_life = self.members[from].incarnation;
         let parcel = SnapshotInTransit {
             from,
             from_incarnation: from_life,

@@ -16,7 +16,7 @@ use super::{Note, ProcessEvent, SimEvent, Simulation, TICK, counting_reads, data
 use crate::check::shadow::ShadowLog;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
-use crate::member::{Flaws, Input, Member, Process, Requests};
+use crate::member::{Input, PlantedBugState, Requests, SimMachine, SimProcess};
 use crate::plan::{DiskPlan, Limits, Settings};
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
@@ -63,7 +63,7 @@ impl Simulation {
                 self.coverage.hit(Mark::EntriesReplaced);
             }
         }
-        let early = self.rng.chance(written_early) || self.members[member].doomed;
+        let early = self.rng.chance(written_early) || self.members[member].crash_on_next_write;
         let wal = &mut self.process(member).wal;
         let appended = batch.iter().try_for_each(|work| work.append_to(wal));
         let written = appended.and_then(|()| if early { wal.flush() } else { Ok(()) });
@@ -83,7 +83,7 @@ impl Simulation {
     }
 
     pub(super) fn end_sync(&mut self, member: usize) -> CheckResult {
-        if self.members[member].doomed && self.tears(member) {
+        if self.members[member].crash_on_next_write && self.tears(member) {
             self.coverage.hit(Mark::CrashInWrite);
             let seed = self.misfortune.seed();
             self.crash(member, CrashMode::Subset { seed });
@@ -275,15 +275,15 @@ impl Simulation {
         machine.process = None;
         // Redeliver snapshots that were waiting on the paused process, so that their senders see
         // them fail.
-        for happening in machine.held.take().into_iter().flatten() {
+        for happening in machine.paused_events.take().into_iter().flatten() {
             if matches!(happening, SimEvent::SnapshotArrival { .. }) {
                 self.queue.push(self.now, happening);
             }
         }
-        machine.doomed = false;
+        machine.crash_on_next_write = false;
         machine.disk = machine.disk.crash(mode);
         machine.files = counting_reads(&machine.disk);
-        machine.life += 1;
+        machine.incarnation += 1;
         let down = self.misfortune.around(SECOND);
         self.queue.push(self.now + down, SimEvent::Start { member });
     }
@@ -315,7 +315,7 @@ impl Simulation {
         let recovered = match recovered {
             Ok(recovered) => recovered,
             Err(error) => {
-                let life = self.members[member].life;
+                let life = self.members[member].incarnation;
                 self.note(Note::FailedToStart { member, life });
                 if self.members[member].disk.stopped() {
                     self.coverage.hit(Mark::CrashInRecovery);
@@ -337,14 +337,14 @@ impl Simulation {
         }
         self.try_misdirected_write(member, options, &wal_options)?;
         let view = recovered.node.store().view();
-        let process = Process {
+        let process = SimProcess {
             compared: Index(recovered.node.store().applied().0),
             node: recovered.node,
             wal: recovered.wal,
             ids: RequestIds::new(self.members[member].id, self.clock_ms(member)),
             view,
             inbox: VecDeque::new(),
-            awake: false,
+            is_scheduled: false,
             ticks: 0,
             work: VecDeque::new(),
             syncing: None,
@@ -353,8 +353,8 @@ impl Simulation {
             leader_reachable: true,
             installed: Index::ZERO,
             receiving: false,
-            states_sent: BTreeMap::new(),
-            flaws: Flaws::default(),
+            snapshots_sent: BTreeMap::new(),
+            bug_state: PlantedBugState::default(),
         };
         self.started(member, process)
     }
@@ -374,7 +374,8 @@ impl Simulation {
     /// Returns the shadow log to check recovery against. After a crash while files were being moved
     /// aside, the member either starts a rebuild or still has all its files.
     fn shadow_at_start(&mut self, member: usize, begins_again: bool) -> &mut ShadowLog {
-        let Member { was_emptied, shadow, .. } = &mut self.members[member];
+        let SimMachine { crashed_starting_rebuild: was_emptied, shadow, .. } =
+            &mut self.members[member];
         if std::mem::take(was_emptied) && begins_again {
             shadow.start_rebuild();
         }
@@ -428,7 +429,7 @@ impl Simulation {
             Ok(()) => self.members[member].shadow.start_rebuild(),
             // The machine crashed partway. The next start finds either all the old files or only
             // the rebuild marker.
-            Err(_) if disk.stopped() => self.members[member].was_emptied = true,
+            Err(_) if disk.stopped() => self.members[member].crashed_starting_rebuild = true,
             Err(error) => return Err(error.to_string().into()),
         }
         Ok(())
@@ -439,13 +440,13 @@ impl Simulation {
         let Some(leader) = self.leader() else { return false };
         let Some(process) = &self.members[leader].process else { return false };
         // A member that is about to be removed cannot count toward the majority.
-        if self.members_are_changing() || !self.members[leader].is_working() {
+        if self.members_are_changing() || !self.members[leader].is_active() {
             return false;
         }
         let voters = &process.node.raft().conf().voters;
         let is_whole = |id: &&NodeId| {
             self.members.iter().enumerate().any(|(position, other)| {
-                let process = other.process.as_ref().filter(|_| other.held.is_none());
+                let process = other.process.as_ref().filter(|_| other.paused_events.is_none());
                 other.id == **id
                     && position != member
                     && process.is_some_and(|process| !process.node.raft().is_refilling())
@@ -454,8 +455,8 @@ impl Simulation {
         voters.iter().filter(is_whole).count() > voters.len() / 2
     }
 
-    fn started(&mut self, member: usize, process: Process) -> CheckResult {
-        let (id, life) = (self.members[member].id, self.members[member].life);
+    fn started(&mut self, member: usize, process: SimProcess) -> CheckResult {
+        let (id, life) = (self.members[member].id, self.members[member].incarnation);
         let applied = process.view.applied().0;
         if applied > 0 {
             self.coverage.hit(Mark::CheckpointRestored);
@@ -478,7 +479,7 @@ impl Simulation {
     pub(super) fn check_content(&self, view: &quoin_store::View) -> CheckResult {
         let request = Workload::everything();
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
-        self.history.state_shown(index, &request, &view.range(&request))?;
+        self.history.check_range(index, &request, &view.range(&request))?;
         Ok(())
     }
 

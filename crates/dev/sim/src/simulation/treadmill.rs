@@ -14,7 +14,7 @@ impl Simulation {
         let process = self.process(from);
         let status = process.node.raft().status();
         let matched = status.progress.get(&to).map_or(0, |peer| peer.match_index.0);
-        let before = process.states_sent.insert(to, (status.term, index));
+        let before = process.snapshots_sent.insert(to, (status.term, index));
         let before = before.filter(|(term, _)| *term == status.term);
         // The follower may acknowledge entries beyond the snapshot in the turn that requested it.
         // It then does not need the snapshot, so this is not a loop.
@@ -31,17 +31,17 @@ impl Simulation {
     pub(super) fn look_for_caught_up(&mut self, member: usize) {
         let catchup = self.plan.limits.catchup_entries;
         let process = self.process(member);
-        if process.states_sent.is_empty() {
+        if process.snapshots_sent.is_empty() {
             return;
         }
         let status = process.node.raft().status();
         let applied = process.node.status().applied.0;
-        let before = process.states_sent.len();
-        process.states_sent.retain(|node, (term, index)| {
+        let before = process.snapshots_sent.len();
+        process.snapshots_sent.retain(|node, (term, index)| {
             let matched = status.progress.get(node).map_or(0, |peer| peer.match_index.0);
             *term == status.term && (matched < *index || matched + catchup < applied)
         });
-        let caught_up = before - process.states_sent.len();
+        let caught_up = before - process.snapshots_sent.len();
         (0..caught_up).for_each(|_| self.coverage.hit(Mark::CaughtUp));
     }
 }
