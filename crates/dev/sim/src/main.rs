@@ -127,7 +127,7 @@ impl Arguments {
                 return Err(format!("unknown simplification {name}"));
             }
         }
-        plan.strikes = self.strikes.as_ref().map(|strikes| strikes.iter().copied().collect());
+        plan.kept_faults = self.strikes.as_ref().map(|strikes| strikes.iter().copied().collect());
         Ok(plan)
     }
 }

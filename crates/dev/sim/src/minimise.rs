@@ -60,7 +60,7 @@ impl Minimizer {
     /// removed.
     fn remove_faults(&mut self) -> bool {
         let all = || (1..=self.best.strikes).collect::<BTreeSet<u64>>();
-        let mut kept = self.best.plan.strikes.clone().unwrap_or_else(all);
+        let mut kept = self.best.plan.kept_faults.clone().unwrap_or_else(all);
         // Faults scheduled after the failure were never injected.
         kept.retain(|fault_number| *fault_number <= self.best.strikes);
         let before = kept.len();
@@ -71,7 +71,7 @@ impl Minimizer {
                 let left_out: Vec<u64> = kept.iter().copied().skip(start).take(part).collect();
                 let mut fewer = kept.clone();
                 fewer.retain(|fault_number| !left_out.contains(fault_number));
-                let plan = Plan { strikes: Some(fewer.clone()), ..self.best.plan.clone() };
+                let plan = Plan { kept_faults: Some(fewer.clone()), ..self.best.plan.clone() };
                 if self.attempt(&plan) {
                     kept = fewer;
                 } else {
@@ -113,7 +113,7 @@ pub fn script(outcome: &Outcome) -> String {
     if !plan.simpler.is_empty() {
         write!(text, " --simpler {}", plan.simpler.join(",")).ok();
     }
-    if let Some(strikes) = &plan.strikes {
+    if let Some(strikes) = &plan.kept_faults {
         let strikes: Vec<String> = strikes.iter().map(u64::to_string).collect();
         write!(text, " --strikes {}", strikes.join(",")).ok();
     }

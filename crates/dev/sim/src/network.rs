@@ -24,11 +24,11 @@ struct Link {
 
 /// The network's decision about one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fate {
+pub(crate) struct SendOutcome {
     /// Arrival times: none if the message is lost, two if it is duplicated.
     pub(crate) arrivals: Vec<Time>,
     /// Whether the sender is notified that the message was lost.
-    pub(crate) noticed: bool,
+    pub(crate) loss_reported: bool,
 }
 
 /// A set of directed links that are cut together, as (from, to).
@@ -46,23 +46,23 @@ impl Network {
         from: usize,
         to: usize,
         now: Time,
-        may_repeat: bool,
+        may_duplicate: bool,
         coverage: &mut Coverage,
-    ) -> Fate {
+    ) -> SendOutcome {
         if self.is_cut(from, to) {
             coverage.hit(Mark::MessageCut);
-            return Fate { arrivals: Vec::new(), noticed: self.rng.chance(500) };
+            return SendOutcome { arrivals: Vec::new(), loss_reported: self.rng.chance(500) };
         }
         if self.rng.chance(self.plan.lost) {
             coverage.hit(Mark::MessageLost);
-            return Fate { arrivals: Vec::new(), noticed: self.rng.chance(100) };
+            return SendOutcome { arrivals: Vec::new(), loss_reported: self.rng.chance(100) };
         }
         let mut arrivals = vec![self.arrival(from, to, now, coverage)];
-        if may_repeat && self.rng.chance(self.plan.twice) {
+        if may_duplicate && self.rng.chance(self.plan.duplicated) {
             coverage.hit(Mark::MessageDuplicated);
             arrivals.push(self.arrival(from, to, now, coverage));
         }
-        Fate { arrivals, noticed: false }
+        SendOutcome { arrivals, loss_reported: false }
     }
 
     fn arrival(&mut self, from: usize, to: usize, now: Time, coverage: &mut Coverage) -> Time {
@@ -71,10 +71,10 @@ impl Network {
             coverage.hit(Mark::MessageLate);
             at += self.rng.around(self.plan.lateness);
         }
-        let overtaking = self.plan.overtaking;
+        let reorders = self.plan.reorders;
         let link = self.link(from, to);
         if at < link.last_arrival {
-            if overtaking {
+            if reorders {
                 coverage.hit(Mark::MessageReordered);
             } else {
                 at = link.last_arrival;
@@ -87,7 +87,7 @@ impl Network {
     /// Returns when a snapshot transfer that starts at `now` finishes, and whether it is truncated.
     pub(crate) fn transfer(&mut self, now: Time) -> (Time, bool) {
         let at = now + MS + self.rng.around(self.plan.snapshot_delay);
-        (at, self.rng.chance(self.plan.snapshot_broken))
+        (at, self.rng.chance(self.plan.snapshot_truncated))
     }
 
     pub(crate) fn is_cut(&mut self, from: usize, to: usize) -> bool {
@@ -100,7 +100,7 @@ impl Network {
         }
     }
 
-    pub(crate) fn mend(&mut self, cut: &Cut) {
+    pub(crate) fn reconnect(&mut self, cut: &Cut) {
         for &(from, to) in cut {
             let link = self.link(from, to);
             link.cuts = link.cuts.saturating_sub(1);
@@ -110,7 +110,9 @@ impl Network {
     /// Permanently stops all network faults. Messages in flight still arrive.
     pub(crate) fn heal(&mut self) {
         self.links.iter_mut().for_each(|link| link.cuts = 0);
-        let NetworkPlan { lost, twice, late, snapshot_broken, .. } = &mut self.plan;
+        let NetworkPlan {
+            lost, duplicated: twice, late, snapshot_truncated: snapshot_broken, ..
+        } = &mut self.plan;
         (*lost, *twice, *late, *snapshot_broken) = (0, 0, 0, 0);
     }
 
@@ -127,20 +129,20 @@ mod tests {
         let mut drawn = NetworkPlan {
             delay: 5 * MS,
             lost: 0,
-            twice: 0,
+            duplicated: 0,
             late: 0,
             lateness: 0,
-            overtaking: false,
+            reorders: false,
             snapshot_delay: MS,
-            snapshot_broken: 0,
+            snapshot_truncated: 0,
         };
         plan(&mut drawn);
         Network::new(Rng::new(1), drawn, 3)
     }
 
-    fn arrivals(network: &mut Network, may_repeat: bool) -> Vec<Time> {
+    fn arrivals(network: &mut Network, may_duplicate: bool) -> Vec<Time> {
         let mut coverage = Coverage::default();
-        let send = |now| network.send(0, 1, now, may_repeat, &mut coverage).arrivals;
+        let send = |now| network.send(0, 1, now, may_duplicate, &mut coverage).arrivals;
         (0..1000).flat_map(send).collect()
     }
 
@@ -153,16 +155,16 @@ mod tests {
 
     #[test]
     fn messages_are_reordered_when_enabled() {
-        assert!(!arrivals(&mut network(|plan| plan.overtaking = true), true).is_sorted());
+        assert!(!arrivals(&mut network(|plan| plan.reorders = true), true).is_sorted());
     }
 
     #[test]
     fn loss_and_duplication_follow_the_plan() {
         let lost = arrivals(&mut network(|plan| plan.lost = 300), true).len();
         assert!((600..800).contains(&lost), "{lost}");
-        let twice = arrivals(&mut network(|plan| plan.twice = 300), true).len();
+        let twice = arrivals(&mut network(|plan| plan.duplicated = 300), true).len();
         assert!((1200..1400).contains(&twice), "{twice}");
-        assert_eq!(arrivals(&mut network(|plan| plan.twice = 300), false).len(), 1000);
+        assert_eq!(arrivals(&mut network(|plan| plan.duplicated = 300), false).len(), 1000);
     }
 
     #[test]
@@ -171,10 +173,10 @@ mod tests {
         let (one, both) = (vec![(0, 1)], vec![(0, 1), (1, 0)]);
         network.cut(&one);
         network.cut(&both);
-        network.mend(&one);
+        network.reconnect(&one);
         assert!(network.is_cut(0, 1) && network.is_cut(1, 0) && !network.is_cut(0, 2));
         assert!(arrivals(&mut network, true).is_empty());
-        network.mend(&both);
+        network.reconnect(&both);
         assert!(!network.is_cut(0, 1) && !network.is_cut(1, 0));
     }
 }

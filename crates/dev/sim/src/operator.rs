@@ -42,27 +42,27 @@ use quoin_store::View;
 
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Coverage;
-use crate::plan::{Load, Plan};
+use crate::plan::{Plan, WorkloadPlan};
 use crate::queue::Time;
 use crate::rng::Rng;
 use crate::simulation::{Outcome, text_of};
 use crate::trace::{Trace, hash_of, line};
 use crate::workload::Workload;
 use cluster::Packet;
-use histories::Histories;
-use machine::Machine;
+use histories::HistoryTree;
+use machine::OperatorMachine;
 
 /// Number of operator actions per run.
 const ACTIONS: u64 = 12;
 
 /// An operator run in progress.
 #[derive(Debug)]
-struct Run {
+struct OperatorRun {
     seed: u64,
     plan: Plan,
     rng: Rng,
     now: Time,
-    machines: BTreeMap<NodeId, Machine>,
+    machines: BTreeMap<NodeId, OperatorMachine>,
     /// The highest member ID in use so far.
     last_id: u64,
     last_request: u64,
@@ -70,8 +70,8 @@ struct Run {
     /// The member that is partitioned from all others, if any.
     isolated: Option<NodeId>,
     workload: Workload,
-    histories: Histories,
-    backups: Vec<Backup>,
+    histories: HistoryTree,
+    backups: Vec<ClusterBackup>,
     coverage: Coverage,
     trace: Trace<u64>,
     script: Vec<String>,
@@ -80,11 +80,11 @@ struct Run {
 
 /// Copies of all members' data directories, taken at the same applied index.
 #[derive(Clone, Debug)]
-struct Backup {
+struct ClusterBackup {
     history: usize,
     /// The cluster's state, used to generate a snapshot.
     view: View,
-    members: BTreeMap<NodeId, machine::Stopped>,
+    members: BTreeMap<NodeId, machine::StoppedMember>,
     /// Whether the directories are fresh exports that no member has started on yet.
     is_exported: bool,
 }
@@ -92,8 +92,8 @@ struct Backup {
 /// Runs a seed's operator actions until the first violation. A panic counts as a violation.
 pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
     let mut rng = Rng::new(seed ^ (plan.variant << 32));
-    let load = Load { alarms: false, ..plan.load.clone() };
-    let mut run = Run {
+    let load = WorkloadPlan { alarms: false, ..plan.load.clone() };
+    let mut run = OperatorRun {
         seed,
         now: 0,
         machines: BTreeMap::new(),
@@ -102,7 +102,7 @@ pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
         network: VecDeque::new(),
         isolated: None,
         workload: Workload::new(rng.fork(), &load),
-        histories: Histories::new(),
+        histories: HistoryTree::new(),
         backups: Vec::new(),
         coverage: Coverage::default(),
         trace: Trace::new(false),
@@ -130,12 +130,12 @@ pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
     }
 }
 
-impl Run {
+impl OperatorRun {
     fn run_to_end(&mut self) -> CheckResult {
-        self.found_cluster()?;
+        self.bootstrap_cluster()?;
         for number in 1..=ACTIONS {
             self.actions = number;
-            if self.plan.strikes.as_ref().is_some_and(|kept| !kept.contains(&number)) {
+            if self.plan.kept_faults.as_ref().is_some_and(|kept| !kept.contains(&number)) {
                 continue;
             }
             // Each action has its own random sequence, so that the minimizer can omit the others.
@@ -161,7 +161,7 @@ impl Run {
         self.machines.keys().copied().collect()
     }
 
-    fn machine(&mut self, id: NodeId) -> &mut Machine {
+    fn machine(&mut self, id: NodeId) -> &mut OperatorMachine {
         self.machines.get_mut(&id).expect("callers name existing machines")
     }
 }

@@ -15,18 +15,18 @@ type Simplify = fn(&mut Plan);
 /// Named plan simplifications, used to minimize a failure.
 pub const SIMPLER: &[(&str, Simplify)] = &[
     ("no-loss", |plan| plan.network.lost = 0),
-    ("no-repeats", |plan| plan.network.twice = 0),
+    ("no-repeats", |plan| plan.network.duplicated = 0),
     ("no-lateness", |plan| plan.network.late = 0),
-    ("in-order", |plan| plan.network.overtaking = false),
-    ("whole-snapshots", |plan| plan.network.snapshot_broken = 0),
+    ("in-order", |plan| plan.network.reorders = false),
+    ("whole-snapshots", |plan| plan.network.snapshot_truncated = 0),
     ("no-failed-files", |plan| plan.disk.file_fails = 0),
     ("no-spares", |plan| plan.disk.spare = 0),
     ("written-late", |plan| plan.disk.written_early = 0),
     ("no-drift", |plan| plan.limits.drift = 0),
     ("no-alarms", |plan| plan.load.alarms = false),
-    ("no-downfall", |plan| plan.faults.downfall = 0),
+    ("no-downfall", |plan| plan.faults.new_leader_fault = 0),
     ("no-lost-log", |plan| plan.faults.lost_log = 0),
-    ("no-damage", |plan| plan.faults.damaged_disk = 0),
+    ("no-damage", |plan| plan.faults.corrupt_disk = 0),
     ("no-crash-at-snapshot", |plan| plan.faults.crash_at_snapshot = 0),
     ("two-clients", |plan| plan.load.clients = 2),
     ("one-client", |plan| plan.load.clients = 1),
@@ -52,34 +52,34 @@ pub struct Plan {
     /// changing the plan.
     pub variant: u64,
     /// Sequence numbers of the faults to inject, or `None` to inject all of them.
-    pub strikes: Option<BTreeSet<u64>>,
+    pub kept_faults: Option<BTreeSet<u64>>,
     /// Length of the fault injection phase, in microseconds.
     pub(crate) duration: Time,
-    pub(crate) load: Load,
-    pub(crate) limits: Limits,
+    pub(crate) load: WorkloadPlan,
+    pub(crate) limits: SharedSettings,
     /// The local settings of each member.
-    pub(crate) settings: Vec<Settings>,
+    pub(crate) settings: Vec<LocalSettings>,
     pub(crate) network: NetworkPlan,
     pub(crate) disk: DiskPlan,
-    pub(crate) faults: Faults,
+    pub(crate) faults: FaultPlan,
 }
 
 /// Parameters of the client workload.
 #[derive(Clone, Debug)]
-pub(crate) struct Load {
+pub(crate) struct WorkloadPlan {
     pub(crate) clients: usize,
     pub(crate) keys: usize,
     /// Mean think time between a client's requests.
-    pub(crate) think: Time,
+    pub(crate) think_time: Time,
     /// The client's request timeout.
-    pub(crate) patience: Time,
+    pub(crate) request_timeout: Time,
     /// Whether clients activate and deactivate alarms.
     pub(crate) alarms: bool,
 }
 
 /// The settings shared by all members.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct SharedSettings {
     pub(crate) election_ticks: u32,
     pub(crate) request_timeout_ticks: u64,
     pub(crate) read_retry_ticks: u64,
@@ -92,7 +92,7 @@ pub(crate) struct Limits {
 
 /// The settings that may differ between members. None may affect the result of applying an entry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct LocalSettings {
     pub(crate) lease_checkpoints: bool,
     pub(crate) snapshot_count: u64,
     pub(crate) memory_budget: usize,
@@ -105,13 +105,13 @@ pub(crate) struct Settings {
 pub(crate) struct NetworkPlan {
     pub(crate) delay: Time,
     pub(crate) lost: u64,
-    pub(crate) twice: u64,
+    pub(crate) duplicated: u64,
     pub(crate) late: u64,
     pub(crate) lateness: Time,
     /// Whether messages on one link may be reordered.
-    pub(crate) overtaking: bool,
+    pub(crate) reorders: bool,
     pub(crate) snapshot_delay: Time,
-    pub(crate) snapshot_broken: u64,
+    pub(crate) snapshot_truncated: u64,
 }
 
 /// Disk behavior. Probabilities are in thousandths.
@@ -131,12 +131,12 @@ pub(crate) struct DiskPlan {
 /// Fault rates. Each optional field is the mean time between faults of that kind, or `None` if the
 /// kind is disabled.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Faults {
+pub(crate) struct FaultPlan {
     pub(crate) crash: Option<Time>,
     pub(crate) crash_all: Option<Time>,
     pub(crate) crash_in_write: Option<Time>,
     pub(crate) partition: Option<Time>,
-    pub(crate) exile: Option<Time>,
+    pub(crate) long_isolation: Option<Time>,
     pub(crate) flapping: Option<Time>,
     pub(crate) pause: Option<Time>,
     pub(crate) slow_disk: Option<Time>,
@@ -146,7 +146,7 @@ pub(crate) struct Faults {
     pub(crate) clock_jump: Option<Time>,
     pub(crate) transfer: Option<Time>,
     /// Mean time between forged snapshots of a different history, from a past term.
-    pub(crate) stale_state: Option<Time>,
+    pub(crate) stale_snapshot: Option<Time>,
     /// Mean time between messages from a non-member.
     pub(crate) unknown_sender: Option<Time>,
     /// Mean time between forwarded malformed proposals.
@@ -160,10 +160,10 @@ pub(crate) struct Faults {
     pub(crate) lost_log: u64,
     /// Probability, in thousandths, that a start finds the disk corrupt, provided the cluster can
     /// spare the member.
-    pub(crate) damaged_disk: u64,
+    pub(crate) corrupt_disk: u64,
     /// Probability, in thousandths, that a new leader is crashed, paused or isolated soon after its
     /// election.
-    pub(crate) downfall: u64,
+    pub(crate) new_leader_fault: u64,
     /// Probability, in thousandths, that a member crashes right after storing a leader's snapshot.
     pub(crate) crash_at_snapshot: u64,
 }
@@ -181,14 +181,14 @@ impl Plan {
             only_consequences: false,
             simpler: Vec::new(),
             variant: 0,
-            strikes: None,
+            kept_faults: None,
             duration: rng.between(15, 30) * SECOND,
-            load: Load::draw(&mut rng),
-            limits: Limits::draw(&mut rng),
-            settings: (0..members).map(|_| Settings::draw(&mut rng)).collect(),
+            load: WorkloadPlan::draw(&mut rng),
+            limits: SharedSettings::draw(&mut rng),
+            settings: (0..members).map(|_| LocalSettings::draw(&mut rng)).collect(),
             network: NetworkPlan::draw(&mut rng),
             disk: DiskPlan::draw(&mut rng),
-            faults: Faults::draw(&mut rng),
+            faults: FaultPlan::draw(&mut rng),
         }
     }
 
@@ -212,19 +212,19 @@ impl Plan {
     }
 }
 
-impl Load {
+impl WorkloadPlan {
     fn draw(rng: &mut Rng) -> Self {
         Self {
             clients: rng.below(5) + 2,
             keys: rng.below(5) + 2,
-            think: *rng.pick(&[5, 5, 20, 50, 100]) * MS,
-            patience: rng.between(500, 4000) * MS,
+            think_time: *rng.pick(&[5, 5, 20, 50, 100]) * MS,
+            request_timeout: rng.between(500, 4000) * MS,
             alarms: rng.chance(300),
         }
     }
 }
 
-impl Limits {
+impl SharedSettings {
     fn draw(rng: &mut Rng) -> Self {
         Self {
             election_ticks: u32::try_from(rng.between(5, 15)).expect("the value is small"),
@@ -238,7 +238,7 @@ impl Limits {
     }
 }
 
-impl Settings {
+impl LocalSettings {
     fn draw(rng: &mut Rng) -> Self {
         Self {
             lease_checkpoints: rng.chance(800),
@@ -255,12 +255,12 @@ impl NetworkPlan {
         Self {
             delay: rng.between(1, 30) * MS,
             lost: sometimes(rng, 400, 1, 150),
-            twice: sometimes(rng, 400, 1, 150),
+            duplicated: sometimes(rng, 400, 1, 150),
             late: sometimes(rng, 400, 1, 80),
             lateness: rng.between(200, 2000) * MS,
-            overtaking: rng.chance(600),
+            reorders: rng.chance(600),
             snapshot_delay: rng.between(5, 800) * MS,
-            snapshot_broken: sometimes(rng, 600, 50, 500),
+            snapshot_truncated: sometimes(rng, 600, 50, 500),
         }
     }
 }
@@ -277,11 +277,11 @@ impl DiskPlan {
     }
 }
 
-impl Faults {
+impl FaultPlan {
     fn draw(rng: &mut Rng) -> Self {
-        let downfall = sometimes(rng, 300, 200, 800);
+        let new_leader_fault = sometimes(rng, 300, 200, 800);
         let crash_at_snapshot = sometimes(rng, 500, 100, 500);
-        let damaged_disk = sometimes(rng, 500, 100, 600);
+        let corrupt_disk = sometimes(rng, 500, 100, 600);
         let mut every =
             |chance, low, high| rng.chance(chance).then(|| rng.between(low, high) * SECOND);
         Self {
@@ -289,21 +289,21 @@ impl Faults {
             crash_all: every(200, 6, 16),
             crash_in_write: every(500, 3, 12),
             partition: every(500, 3, 12),
-            exile: every(500, 4, 10),
+            long_isolation: every(500, 4, 10),
             flapping: every(250, 3, 12),
             pause: every(400, 3, 12),
             slow_disk: every(300, 3, 12),
             transfer: every(300, 1, 8),
-            stale_state: every(400, 2, 8),
+            stale_snapshot: every(400, 2, 8),
             unknown_sender: every(400, 1, 6),
             bad_proposal: every(400, 1, 6),
             learner: every(400, 2, 8),
             lost_log: 200,
-            damaged_disk,
+            corrupt_disk,
             hung_disk: every(500, 3, 12),
             change_members: every(400, 1, 6),
             clock_jump: every(400, 2, 8),
-            downfall,
+            new_leader_fault,
             crash_at_snapshot,
         }
     }

@@ -125,27 +125,27 @@ impl Sabotage {
                 network.late = network.late.max(100);
                 faults.crash = Some(SECOND);
             }
-            Self::DuplicateProposal => network.twice = network.twice.max(100),
+            Self::DuplicateProposal => network.duplicated = network.duplicated.max(100),
             Self::VoteForStaleLog | Self::UncheckedAppend | Self::UnclampedCommit => {
                 faults.partition = Some(2 * SECOND);
-                faults.downfall = 500;
+                faults.new_leader_fault = 500;
             }
             Self::StaleVoteCounted => {
                 network.late = network.late.max(100);
                 limits.pre_vote = false;
-                faults.downfall = 800;
+                faults.new_leader_fault = 800;
             }
             Self::TruncatedTail | Self::GhostTail => {
-                network.twice = network.twice.max(100);
+                network.duplicated = network.duplicated.max(100);
                 network.late = network.late.max(50);
                 faults.crash = Some(SECOND);
             }
             Self::IndexWithoutData | Self::DataWithoutIndex | Self::LogReleasedEarly => {
                 faults.crash = Some(2 * SECOND);
             }
-            Self::Amnesia => faults.damaged_disk = 500,
-            Self::StaleSnapshot => faults.stale_state = Some(2 * SECOND),
-            Self::VoterForgotten => faults.exile = Some(4 * SECOND),
+            Self::Amnesia => faults.corrupt_disk = 500,
+            Self::StaleSnapshot => faults.stale_snapshot = Some(2 * SECOND),
+            Self::VoterForgotten => faults.long_isolation = Some(4 * SECOND),
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
             Self::ExLeaderRevokes => faults.pause = Some(2 * SECOND),
             Self::LyingDisk

@@ -59,7 +59,7 @@ use crate::happening::{FaultKind, ProcessEvent, SimEvent};
 use crate::history::HistoryChecker;
 use crate::member::{Input, SimMachine};
 use crate::network::Network;
-use crate::plan::{Limits, Plan};
+use crate::plan::{Plan, SharedSettings};
 use crate::queue::{MS, Queue, Time};
 use crate::rng::Rng;
 use crate::trace::{Trace, line};
@@ -450,7 +450,7 @@ impl Simulation {
 }
 
 /// Creates a machine with an empty disk and no running process.
-fn machine(id: NodeId, limits: &Limits, rng: &mut Rng) -> SimMachine {
+fn machine(id: NodeId, limits: &SharedSettings, rng: &mut Rng) -> SimMachine {
     let disk = MemFs::new();
     SimMachine {
         id,

@@ -16,7 +16,7 @@ use quoin_node::{LeaseCall, MemberChange};
 use quoin_store::V2Node;
 
 use crate::check::leases::SHORT_S;
-use crate::plan::Load;
+use crate::plan::WorkloadPlan;
 use crate::queue::Time;
 use crate::rng::Rng;
 use v2::V2Workload;
@@ -74,7 +74,7 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    pub(crate) fn new(mut rng: Rng, load: &Load) -> Self {
+    pub(crate) fn new(mut rng: Rng, load: &WorkloadPlan) -> Self {
         let keys = (0..load.keys).map(|number| Bytes::from(format!("key/{number}"))).collect();
         Self {
             v2: V2Workload::new(rng.fork()),

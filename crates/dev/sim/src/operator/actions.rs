@@ -12,10 +12,10 @@ use quoin_store::{DEFAULT_MAX_LEARNERS, Member};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::WalMetadata;
 
-use super::files::Files;
+use super::files::DirectoryImage;
 use super::histories::{restored, snapshot_of};
-use super::machine::{Machine, Stopped, learner, member};
-use super::{Backup, Run, unexpected};
+use super::machine::{OperatorMachine, StoppedMember, learner, member};
+use super::{ClusterBackup, OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::Input;
@@ -27,14 +27,14 @@ const MEMBERS_MAX: usize = 5;
 const CLUSTER: u64 = 0xc1;
 const EXPORT_ROOT: &str = "/export";
 
-impl Run {
-    pub(super) fn found_cluster(&mut self) -> CheckResult {
+impl OperatorRun {
+    pub(super) fn bootstrap_cluster(&mut self) -> CheckResult {
         self.last_id = self.plan.members as u64;
         let founders: Vec<Member> = (1..=self.last_id).map(member).collect();
         for founder in &founders {
             let metadata = WalMetadata { node: NodeId(founder.id), cluster: CLUSTER };
-            let stopped = Stopped::new(metadata, founders.clone());
-            self.machines.insert(metadata.node, Machine::new(stopped));
+            let stopped = StoppedMember::new(metadata, founders.clone());
+            self.machines.insert(metadata.node, OperatorMachine::new(stopped));
         }
         self.start_all()?;
         // The first write sets the cluster version, as servers do before they serve clients.
@@ -81,7 +81,7 @@ impl Run {
         let (history, view) = (self.histories.current_number(), self.histories.latest().clone());
         self.note(&format!("backup {} at {}", self.backups.len(), view.applied().0));
         let members = self.machines.iter().map(|(id, it)| (*id, it.stopped.clone())).collect();
-        self.backups.push(Backup { history, view, members, is_exported });
+        self.backups.push(ClusterBackup { history, view, members, is_exported });
     }
 
     /// Exports one member or all to etcd's format and restarts on the exported directories. If all
@@ -110,7 +110,7 @@ impl Run {
         let disk = stopped.files.mount();
         let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
         export(&fs, &data_dir(), Path::new(EXPORT_ROOT), None).map_err(unexpected)?;
-        stopped.files = Files::read(&disk, EXPORT_ROOT);
+        stopped.files = DirectoryImage::read(&disk, EXPORT_ROOT);
         stopped.has_force_flag = false;
         Ok(())
     }
@@ -124,7 +124,8 @@ impl Run {
         self.note(&format!("roll back to backup {number}"));
         self.ids().into_iter().for_each(|id| self.stop(id));
         self.histories.fork(backup.history, Index(backup.view.applied().0))?;
-        let machines = backup.members.iter().map(|(id, it)| (*id, Machine::new(it.clone())));
+        let machines =
+            backup.members.iter().map(|(id, it)| (*id, OperatorMachine::new(it.clone())));
         let previous = std::mem::replace(&mut self.machines, machines.collect());
         if backup.is_exported {
             // etcd ignores quoin's files, so it runs even if the old directory was not removed
@@ -157,10 +158,11 @@ impl Run {
         self.histories.restore(snapshot.clone(), members.clone())?;
         self.machines.clear();
         for id in members.iter().map(|member| NodeId(member.id)) {
-            let mut stopped = Stopped::new(WalMetadata { node: id, cluster }, members.clone());
+            let mut stopped =
+                StoppedMember::new(WalMetadata { node: id, cluster }, members.clone());
             stopped.files = write_restored(&snapshot, stopped.promises.metadata, &members)?;
             stopped.promises.commit = self.histories.last_index();
-            self.machines.insert(id, Machine::new(stopped));
+            self.machines.insert(id, OperatorMachine::new(stopped));
         }
         self.start_all()?;
         if self.rng.chance(500) { self.back_up() } else { Ok(()) }
@@ -203,8 +205,8 @@ impl Run {
                 break;
             }
             self.coverage.hit(Mark::Grown);
-            let stopped = Stopped::new(WalMetadata { node: id, cluster }, Vec::new());
-            self.machines.insert(id, Machine::new(stopped));
+            let stopped = StoppedMember::new(WalMetadata { node: id, cluster }, Vec::new());
+            self.machines.insert(id, OperatorMachine::new(stopped));
             self.start(id)?;
             learners.push(id);
         }
@@ -258,7 +260,7 @@ fn write_restored(
     snapshot: &[u8],
     metadata: WalMetadata,
     members: &[Member],
-) -> Result<Files, Violation> {
+) -> Result<DirectoryImage, Violation> {
     let disk = MemFs::new();
     let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
     let mut store = restored(snapshot, members)?;
@@ -267,5 +269,5 @@ fn write_restored(
     etcd_db::write_new(&disk, &data_dir(), &store.view(), 0).map_err(unexpected)?;
     let options = quoin_wal::WalOptions { fill_bytes: 4096, ..quoin_wal::WalOptions::default() };
     write_log(&fs, &data_dir(), &options, metadata, members).map_err(unexpected)?;
-    Ok(Files::read(&disk, DATA_ROOT))
+    Ok(DirectoryImage::read(&disk, DATA_ROOT))
 }

@@ -5,7 +5,7 @@ use quoin_node::{Urgency, wire};
 use quoin_raft::{Body, Message, NodeId};
 use quoin_store::ReceivedDatabase;
 
-use super::{Run, unexpected};
+use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::member::Input;
 use crate::queue::{MS, Time};
@@ -27,7 +27,7 @@ pub(super) struct Packet {
     pub(super) database: Option<Bytes>,
 }
 
-impl Run {
+impl OperatorRun {
     /// Sends random client writes. One member may be isolated partway through, so that the next
     /// action finds it lagging or with uncommitted entries.
     pub(super) fn serve(&mut self) -> CheckResult {
@@ -153,7 +153,7 @@ impl Run {
             }
             self.tick()?;
         }
-        let describe = |machine: &super::Machine| match &machine.process {
+        let describe = |machine: &super::OperatorMachine| match &machine.process {
             Some(process) => format!("{:?}", process.node.status()),
             None => format!("exited: {:?}", machine.exit),
         };

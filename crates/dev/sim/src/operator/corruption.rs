@@ -8,19 +8,19 @@ use quoin_node::salvage::salvage;
 use quoin_raft::NodeId;
 use quoin_store::View;
 
-use super::files::Files;
-use super::{Run, unexpected};
+use super::files::DirectoryImage;
+use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::simulation::{DATA_ROOT, data_dir};
 use crate::workload::Workload;
 
-impl Run {
+impl OperatorRun {
     /// Sends client requests to members that have corrupt values, and then repairs the cluster.
     ///
     /// A member may exit at a committed entry that needs a corrupt value, because it must not guess
     /// the outcome. A single-member cluster must keep such entries out of its log.
-    pub(super) fn live_with_corruption(&mut self) -> CheckResult {
+    pub(super) fn run_with_corruption(&mut self) -> CheckResult {
         let mut corrupt = self.ids();
         corrupt.retain(|id| self.machines[id].is_corrupt);
         if corrupt.is_empty() {
@@ -41,7 +41,7 @@ impl Run {
             let files = self.machine(id).stopped.files.clone();
             let disk = files.mount();
             rebuild::mark_corrupt(&disk, &data_dir(), "corrupt value").map_err(unexpected)?;
-            self.machine(id).stopped.files = Files::read(&disk, DATA_ROOT);
+            self.machine(id).stopped.files = DirectoryImage::read(&disk, DATA_ROOT);
             if !self.begin_rebuild(id, true)? {
                 self.check_salvage(id, &files)?;
                 return self.roll_back();
@@ -70,7 +70,7 @@ impl Run {
     }
 
     /// Checks that salvage either recovers every key of a stopped member or reports the loss.
-    pub(super) fn check_salvage(&mut self, id: NodeId, files: &Files) -> CheckResult {
+    pub(super) fn check_salvage(&mut self, id: NodeId, files: &DirectoryImage) -> CheckResult {
         let machine = &self.machines[&id];
         let promises = &machine.stopped.promises;
         // Salvage also applies uncommitted entries, for which no history has a state.

@@ -11,8 +11,8 @@ use quoin_raft::{Message, NodeId, Notice, StepError};
 use quoin_store::{V2Changes, WriteOptions};
 
 use super::cluster::{Packet, diverged};
-use super::machine::Process;
-use super::{Run, unexpected};
+use super::machine::OperatorProcess;
+use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
 use crate::member::{Input, Requests};
@@ -22,45 +22,45 @@ use crate::simulation::data_dir;
 /// Maximum number of turns that one input may trigger.
 const TURNS_MAX: usize = 10_000;
 
-struct World<'a> {
-    run: &'a mut Run,
+struct OperatorEnvironment<'a> {
+    run: &'a mut OperatorRun,
     id: NodeId,
 }
 
-enum End {
+enum OperatorStop {
     /// The process exits with this message.
     Exit(String),
     Violated(Violation),
 }
 
-impl From<Violation> for End {
+impl From<Violation> for OperatorStop {
     fn from(violation: Violation) -> Self {
         Self::Violated(violation)
     }
 }
 
-impl Run {
+impl OperatorRun {
     /// Passes an input to a member, if it is running, and runs turns until it is idle.
     pub(super) fn react(&mut self, id: NodeId, input: Input) -> CheckResult {
         let process = self.machines.get_mut(&id).and_then(|machine| machine.process.as_mut());
         let Some(process) = process else { return Ok(()) };
         process.inbox.push_back(input);
-        match (World { run: self, id }).run_until_idle() {
+        match (OperatorEnvironment { run: self, id }).run_until_idle() {
             Ok(()) => Ok(()),
-            Err(End::Violated(violation)) => Err(violation),
-            Err(End::Exit(reason)) if self.machine(id).is_corrupt => {
+            Err(OperatorStop::Violated(violation)) => Err(violation),
+            Err(OperatorStop::Exit(reason)) if self.machine(id).is_corrupt => {
                 self.note(&format!("{id} exits: {reason}"));
                 self.stop(id);
                 self.machine(id).exit = Some(reason);
                 Ok(())
             }
-            Err(End::Exit(reason)) => Err(format!("member {id} exits: {reason}").into()),
+            Err(OperatorStop::Exit(reason)) => Err(format!("member {id} exits: {reason}").into()),
         }
     }
 }
 
-impl World<'_> {
-    fn run_until_idle(&mut self) -> Result<(), End> {
+impl OperatorEnvironment<'_> {
+    fn run_until_idle(&mut self) -> Result<(), OperatorStop> {
         for _ in 0..TURNS_MAX {
             while let Some(input) = self.process().inbox.pop_front() {
                 driver::handle_input(self, input)?;
@@ -68,22 +68,22 @@ impl World<'_> {
             let durable = self.process().durable;
             let is_idle = driver::turn(self)?;
             let process = self.process();
-            let has_news = process.durable != durable || !process.inbox.is_empty();
-            if is_idle && !has_news && !process.node.wants_turn() {
+            let has_pending_work = process.durable != durable || !process.inbox.is_empty();
+            if is_idle && !has_pending_work && !process.node.wants_turn() {
                 return self.begin_turn();
             }
         }
         Err(Violation::from(format!("member {} never becomes idle", self.id)).into())
     }
 
-    fn process(&mut self) -> &mut Process {
+    fn process(&mut self) -> &mut OperatorProcess {
         self.run.machine(self.id).process.as_mut().expect("only a running member takes turns")
     }
 }
 
-impl Environment for World<'_> {
+impl Environment for OperatorEnvironment<'_> {
     type Clients = Requests;
-    type StopReason = End;
+    type StopReason = OperatorStop;
 
     fn node(&mut self) -> &mut Node<Requests> {
         &mut self.process().node
@@ -97,8 +97,8 @@ impl Environment for World<'_> {
         true
     }
 
-    fn begin_turn(&mut self) -> Result<(), End> {
-        let Process { node, compared, .. } = self.process();
+    fn begin_turn(&mut self) -> Result<(), OperatorStop> {
+        let OperatorProcess { node, compared, .. } = self.process();
         let commit = node.raft().commit();
         if commit <= *compared {
             return Ok(());
@@ -120,14 +120,14 @@ impl Environment for World<'_> {
 
     fn log_notices(&mut self, _: &[Notice]) {}
 
-    fn send(&mut self, messages: Vec<Message>) -> Result<(), End> {
+    fn send(&mut self, messages: Vec<Message>) -> Result<(), OperatorStop> {
         let packets = messages.into_iter().map(|message| Packet { message, database: None });
         self.run.network.extend(packets);
         Ok(())
     }
 
-    fn write_log(&mut self, work: LogWork) -> Result<(), End> {
-        let Process { wal, disk, durable, .. } = self.process();
+    fn write_log(&mut self, work: LogWork) -> Result<(), OperatorStop> {
+        let OperatorProcess { wal, disk, durable, .. } = self.process();
         work.append_to(wal).and_then(|()| wal.sync()).map_err(unexpected)?;
         work.resolve_snapshots(disk, &data_dir().store()).map_err(unexpected)?;
         if let Some(index) = work.release {
@@ -137,11 +137,11 @@ impl Environment for World<'_> {
         self.send(work.messages)
     }
 
-    fn publish_v2(&mut self, _: V2Changes) -> Result<(), End> {
+    fn publish_v2(&mut self, _: V2Changes) -> Result<(), OperatorStop> {
         Ok(())
     }
 
-    fn publish(&mut self, published: PublishedView) -> Result<(), End> {
+    fn publish(&mut self, published: PublishedView) -> Result<(), OperatorStop> {
         let view = published.view;
         self.run.trace.note(self.run.now, view.state_point().state ^ self.id.0);
         // A joining member has no state until the leader sends it one.
@@ -154,7 +154,7 @@ impl Environment for World<'_> {
 
     fn publish_status(&mut self, _: NodeStatus) {}
 
-    fn handle(&mut self, event: NodeEvent) -> Result<(), End> {
+    fn handle(&mut self, event: NodeEvent) -> Result<(), OperatorStop> {
         let disk = self.process().disk.clone();
         let input = match event {
             NodeEvent::Checkpoint(meta, checkpoint) => {
@@ -190,7 +190,7 @@ impl Environment for World<'_> {
                 self.run.machine(self.id).is_rebuilding = false;
                 return Ok(rebuild::finish(&disk, &data_dir()).map_err(unexpected)?);
             }
-            NodeEvent::Removed => return Err(End::Exit("it was removed".to_owned())),
+            NodeEvent::Removed => return Err(OperatorStop::Exit("it was removed".to_owned())),
             NodeEvent::Leader(_)
             | NodeEvent::Members
             | NodeEvent::Compacted(_)
@@ -201,9 +201,9 @@ impl Environment for World<'_> {
         Ok(())
     }
 
-    fn complete(&mut self, answers: Vec<Completion<Requests>>) -> Result<(), End> {
+    fn complete(&mut self, answers: Vec<Completion<Requests>>) -> Result<(), OperatorStop> {
         if answers.iter().any(|answer| self.run.is_fatal(answer)) {
-            return Err(End::Exit("a write needs a corrupt value".to_owned()));
+            return Err(OperatorStop::Exit("a write needs a corrupt value".to_owned()));
         }
         Ok(())
     }
@@ -216,7 +216,7 @@ impl Environment for World<'_> {
 
     fn message_rejected(&mut self, _: StepError) {}
 
-    fn fail(&mut self, fatal: NodeFatal) -> End {
-        End::Exit(format!("{fatal:?}"))
+    fn fail(&mut self, fatal: NodeFatal) -> OperatorStop {
+        OperatorStop::Exit(format!("{fatal:?}"))
     }
 }

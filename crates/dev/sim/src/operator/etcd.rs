@@ -12,15 +12,15 @@ use quoin_store::{ClusterReplay, EntryData};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::Wal;
 
-use super::files::{Files, is_wal_segment};
+use super::files::{DirectoryImage, is_wal_segment};
 use super::histories::database_of;
 use super::machine::Promises;
-use super::{Run, unexpected};
+use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
 use crate::simulation::{DATA_ROOT, data_dir};
 
-impl Run {
+impl OperatorRun {
     /// Commits writes on all members in a new term. Returns false, and changes nothing, if etcd
     /// would not start on one of the directories.
     pub(super) fn serve_with_etcd(&mut self) -> Result<bool, Violation> {
@@ -50,7 +50,7 @@ impl Run {
         for (machine, (disk, mut wal)) in self.machines.values_mut().zip(logs) {
             wal.append(Some(&state), &entries).and_then(|()| wal.sync()).map_err(unexpected)?;
             let stopped = &mut machine.stopped;
-            stopped.files.unpack(Files::read(&disk, DATA_ROOT).filter(is_wal_segment));
+            stopped.files.unpack(DirectoryImage::read(&disk, DATA_ROOT).filter(is_wal_segment));
             stopped.files.write(data_dir().snap().join("db"), database.clone());
             let metadata = stopped.promises.metadata;
             stopped.promises = Promises { metadata, term, commit, ..Promises::default() };
@@ -71,7 +71,7 @@ impl Run {
             *files = files.filter(belongs_to_etcd);
             self.start(id)?;
         }
-        self.live_with_corruption()
+        self.run_with_corruption()
     }
 }
 
@@ -80,7 +80,7 @@ fn belongs_to_etcd(path: &Path) -> bool {
 }
 
 /// Opens a copy of the WAL, if it is intact and its last index is `last`.
-fn open_log(files: &Files, last: Index) -> Option<(MemFs, Wal)> {
+fn open_log(files: &DirectoryImage, last: Index) -> Option<(MemFs, Wal)> {
     let disk = files.filter(belongs_to_etcd).mount();
     let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
     let from = quoin_wal::snapshots(&disk, &data_dir().wal()).ok()?.pop()?;

@@ -16,20 +16,20 @@ use std::path::Path;
 
 use quoin_node::etcd_db::Origin;
 
-use super::files::{Files, is_wal_segment};
+use super::files::{DirectoryImage, is_wal_segment};
 use crate::simulation::data_dir;
 
 /// A data directory before and after an operator's edits.
-pub(super) struct Change {
-    pub(super) original: Files,
-    pub(super) edited: Files,
+pub(super) struct DirectoryEdit {
+    pub(super) original: DirectoryImage,
+    pub(super) edited: DirectoryImage,
     /// Whether some files were copied from a backup.
     pub(super) has_copies: bool,
     /// Data directories of other histories from which files were copied.
-    pub(super) foreign: Vec<Files>,
+    pub(super) foreign: Vec<DirectoryImage>,
 }
 
-impl Change {
+impl DirectoryEdit {
     pub(super) fn leaves_no_data(&self) -> bool {
         let has_copy = || match self.origin() {
             Some(Origin::Copy(stamp)) => stamp.index > 0,
@@ -73,10 +73,11 @@ impl Change {
             return false;
         };
         let lineage = newest.replace("checkpoint-", "lineage-");
-        let is_from = |files: &Files, path: &str| {
+        let is_from = |files: &DirectoryImage, path: &str| {
             files.content(Path::new(path)) == self.edited.content(Path::new(path))
         };
-        let lacks_lineage = |source: &Files| is_from(source, &newest) && !is_from(source, &lineage);
+        let lacks_lineage =
+            |source: &DirectoryImage| is_from(source, &newest) && !is_from(source, &lineage);
         !is_from(&self.original, &newest) && self.foreign.iter().any(lacks_lineage)
     }
 

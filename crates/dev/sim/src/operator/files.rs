@@ -16,15 +16,15 @@ const PREALLOCATED_BYTES_MAX: usize = 8 << 10;
 
 /// Every path below the data directory, with the content of a file or `None` for a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Files(BTreeMap<PathBuf, Option<Bytes>>);
+pub(super) struct DirectoryImage(BTreeMap<PathBuf, Option<Bytes>>);
 
 /// A kind of edit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Edit {
+pub(super) enum EditKind {
     /// Deletes a file or a directory.
     Delete,
     /// Deletes all files with a common name prefix, like `rm checkpoint-*`.
-    DeleteAlike,
+    DeleteByPrefix,
     Truncate,
     FlipBit,
     /// Replaces a file or directory with its counterpart from another copy.
@@ -33,7 +33,7 @@ pub(super) enum Edit {
     UnpackOver,
 }
 
-impl Files {
+impl DirectoryImage {
     /// Reads the tree below `root`, as if it were the data directory.
     pub(super) fn read(disk: &MemFs, root: &str) -> Self {
         let mut files = BTreeMap::new();
@@ -100,42 +100,44 @@ impl Files {
 
     /// Applies `edit` at a random path and returns a description of it. `other` is the source of
     /// copied files.
-    pub(super) fn edit(&mut self, edit: Edit, other: &Self, rng: &mut Rng) -> Option<String> {
+    pub(super) fn edit(&mut self, edit: EditKind, other: &Self, rng: &mut Rng) -> Option<String> {
         let paths: BTreeSet<&PathBuf> = match edit {
-            Edit::Delete => self.0.keys().collect(),
-            Edit::DeleteAlike | Edit::Truncate | Edit::FlipBit => {
+            EditKind::Delete => self.0.keys().collect(),
+            EditKind::DeleteByPrefix | EditKind::Truncate | EditKind::FlipBit => {
                 self.contents().filter(|it| !it.1.is_empty()).map(|it| it.0).collect()
             }
-            Edit::Replace => other.0.keys().collect(),
-            Edit::UnpackOver => other.0.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect(),
+            EditKind::Replace => other.0.keys().collect(),
+            EditKind::UnpackOver => {
+                other.0.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect()
+            }
         };
         let position = rng.below(paths.len().max(1));
         let path = paths.into_iter().nth(position)?.clone();
-        let mut place = path.display().to_string();
+        let mut location = path.display().to_string();
         match edit {
-            Edit::Delete => self.0.retain(|it, _| !it.starts_with(&path)),
-            Edit::DeleteAlike => {
-                place.truncate(place.rfind('-').map_or(place.len(), |dash| dash + 1));
-                self.0.retain(|it, _| !it.to_string_lossy().starts_with(&place));
+            EditKind::Delete => self.0.retain(|it, _| !it.starts_with(&path)),
+            EditKind::DeleteByPrefix => {
+                location.truncate(location.rfind('-').map_or(location.len(), |dash| dash + 1));
+                self.0.retain(|it, _| !it.to_string_lossy().starts_with(&location));
             }
-            Edit::Truncate | Edit::FlipBit => {
+            EditKind::Truncate | EditKind::FlipBit => {
                 let mut content = self.0.get(&path)?.as_ref()?.to_vec();
-                let is_emptied = edit == Edit::Truncate && rng.chance(300);
+                let is_emptied = edit == EditKind::Truncate && rng.chance(300);
                 let offset = if is_emptied { 0 } else { rng.below(used_bytes(&content).max(1)) };
-                if edit == Edit::Truncate {
+                if edit == EditKind::Truncate {
                     content.truncate(offset);
                 } else {
                     content[offset] ^= 1 << rng.below(8);
                 }
-                place += &format!(" at {offset}");
+                location += &format!(" at {offset}");
                 self.write(path, content.into());
             }
-            Edit::Replace | Edit::UnpackOver => {
-                self.0.retain(|it, _| edit == Edit::UnpackOver || !it.starts_with(&path));
+            EditKind::Replace | EditKind::UnpackOver => {
+                self.0.retain(|it, _| edit == EditKind::UnpackOver || !it.starts_with(&path));
                 self.unpack(other.filter(|it| it.starts_with(&path)));
             }
         }
-        Some(format!("{edit:?} {place}"))
+        Some(format!("{edit:?} {location}"))
     }
 }
 

@@ -19,15 +19,15 @@ use crate::check::{CheckResult, Violation, ensure};
 use crate::workload::Workload;
 
 #[derive(Debug)]
-pub(super) struct Histories {
+pub(super) struct HistoryTree {
     /// All histories. The last is the current one.
-    all: Vec<History>,
+    all: Vec<HistoryBranch>,
     /// The state at the end of the current history.
     store: Store,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct History {
+pub(super) struct HistoryBranch {
     /// The initial snapshot and members, if the history starts with a restore.
     origin: Option<(Bytes, Vec<Member>)>,
     entries: Vec<Entry>,
@@ -35,18 +35,18 @@ pub(super) struct History {
     views: Vec<View>,
 }
 
-impl Histories {
+impl HistoryTree {
     pub(super) fn new() -> Self {
         let store = Store::new();
-        let first = History { origin: None, entries: Vec::new(), views: vec![store.view()] };
+        let first = HistoryBranch { origin: None, entries: Vec::new(), views: vec![store.view()] };
         Self { all: vec![first], store }
     }
 
-    pub(super) fn all(&self) -> &[History] {
+    pub(super) fn all(&self) -> &[HistoryBranch] {
         &self.all
     }
 
-    pub(super) fn current(&self) -> &History {
+    pub(super) fn current(&self) -> &HistoryBranch {
         &self.all[self.current_number()]
     }
 
@@ -97,12 +97,12 @@ impl Histories {
     pub(super) fn restore(&mut self, snapshot: Bytes, members: Vec<Member>) -> CheckResult {
         self.store = restored(&snapshot, &members)?;
         let (origin, views) = (Some((snapshot, members)), vec![self.store.view()]);
-        self.all.push(History { origin, entries: Vec::new(), views });
+        self.all.push(HistoryBranch { origin, entries: Vec::new(), views });
         Ok(())
     }
 }
 
-impl History {
+impl HistoryBranch {
     pub(super) fn check_entry(&self, entry: &Entry) -> CheckResult {
         let known =
             self.position(entry.index.0).and_then(|it| self.entries.get(it.checked_sub(1)?));

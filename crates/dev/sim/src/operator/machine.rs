@@ -9,15 +9,15 @@ use quoin_store::Member;
 use quoin_vfs::MemFs;
 use quoin_wal::{Wal, WalMetadata};
 
-use super::files::Files;
+use super::files::DirectoryImage;
 use crate::member::{Input, Requests};
 use crate::rng::Rng;
 
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(super) struct OperatorMachine {
     /// The member as of its last stop.
-    pub(super) stopped: Stopped,
-    pub(super) process: Option<Box<Process>>,
+    pub(super) stopped: StoppedMember,
+    pub(super) process: Option<Box<OperatorProcess>>,
     /// Whether the member is being rebuilt from its peers.
     pub(super) is_rebuilding: bool,
     /// Whether the member runs on files in which the scrub finds corruption.
@@ -28,8 +28,8 @@ pub(super) struct Machine {
 
 /// The persistent state and configuration of a stopped member.
 #[derive(Clone, Debug)]
-pub(super) struct Stopped {
-    pub(super) files: Files,
+pub(super) struct StoppedMember {
+    pub(super) files: DirectoryImage,
     pub(super) promises: Promises,
     /// `--initial-cluster`, which is empty for a member that joined.
     pub(super) founders: Vec<Member>,
@@ -49,7 +49,7 @@ pub(super) struct Promises {
 }
 
 #[derive(Debug)]
-pub(super) struct Process {
+pub(super) struct OperatorProcess {
     pub(super) node: Node<Requests>,
     pub(super) wal: Wal,
     pub(super) database: EtcdDb,
@@ -64,17 +64,17 @@ pub(super) struct Process {
     pub(super) compared: Index,
 }
 
-impl Machine {
-    pub(super) fn new(stopped: Stopped) -> Self {
+impl OperatorMachine {
+    pub(super) fn new(stopped: StoppedMember) -> Self {
         Self { stopped, process: None, is_rebuilding: false, is_corrupt: false, exit: None }
     }
 }
 
-impl Stopped {
+impl StoppedMember {
     /// Creates a member that has never run.
     pub(super) fn new(metadata: WalMetadata, founders: Vec<Member>) -> Self {
         let promises = Promises { metadata, ..Promises::default() };
-        Self { files: Files::default(), promises, founders, has_force_flag: false }
+        Self { files: DirectoryImage::default(), promises, founders, has_force_flag: false }
     }
 }
 

@@ -12,14 +12,14 @@ use quoin_store::{DEFAULT_MAX_LEARNERS, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalMetadata};
 
-use super::Run;
-use super::files::Files;
+use super::OperatorRun;
+use super::files::DirectoryImage;
 use super::machine::learner;
 use crate::member::Requests;
 use crate::sabotage::Sabotage;
 use crate::simulation::data_dir;
 
-impl Run {
+impl OperatorRun {
     pub(super) fn has_bug(&self, sabotage: Sabotage) -> bool {
         self.plan.sabotage == Some(sabotage)
     }
@@ -43,7 +43,7 @@ impl Run {
 
     /// Returns the files that recovery can see. The `IndexIsIdentity` bug hides a checkpoint's
     /// lineage and the etcd database next to it.
-    pub(super) fn visible_files(&self, files: &Files) -> Files {
+    pub(super) fn visible_files(&self, files: &DirectoryImage) -> DirectoryImage {
         let starts_with = |path: &std::path::Path, prefix: &str| {
             path.parent() == Some(&data_dir().store())
                 && path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix))

@@ -10,10 +10,10 @@ use quoin_store::{Checkpoint, View};
 use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;
 
-use super::Run;
-use super::files::Files;
-use super::histories::History;
-use super::machine::{Process, Promises, draw_options};
+use super::OperatorRun;
+use super::files::DirectoryImage;
+use super::histories::HistoryBranch;
+use super::machine::{OperatorProcess, Promises, draw_options};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::{Input, Requests};
@@ -24,8 +24,8 @@ use crate::simulation::{DATA_ROOT, data_dir};
 const DISK_WORKS: &str = "the disks of operator runs do not fail";
 
 /// A process that has completed recovery but not yet run a turn.
-pub(super) struct Started {
-    process: Process,
+pub(super) struct RecoveredProcess {
+    process: OperatorProcess,
     metadata: WalMetadata,
     /// Whether the state was imported from an etcd database.
     pub(super) is_imported: bool,
@@ -33,7 +33,7 @@ pub(super) struct Started {
     corruption: Option<String>,
 }
 
-impl Run {
+impl OperatorRun {
     /// Stops a member, if it runs.
     pub(super) fn stop(&mut self, id: NodeId) {
         if let Some(process) = &self.machines[&id].process {
@@ -45,7 +45,7 @@ impl Run {
         if !machine.is_rebuilding {
             stopped.promises = Promises::of(stopped.promises.metadata, process.node.raft());
         }
-        stopped.files = Files::read(&process.disk, DATA_ROOT);
+        stopped.files = DirectoryImage::read(&process.disk, DATA_ROOT);
     }
 
     /// Randomly refreshes `member/snap/db` from `view`, as the server does periodically.
@@ -74,7 +74,7 @@ impl Run {
 
     /// Recovers a member with newly drawn options. On failure, its files keep any changes that the
     /// attempt made.
-    pub(super) fn recover(&mut self, id: NodeId) -> Result<Started, RecoverError> {
+    pub(super) fn recover(&mut self, id: NodeId) -> Result<RecoveredProcess, RecoverError> {
         let (options, wal_options) = draw_options(id, self.now / MS, &mut self.rng);
         let stopped = &self.machines[&id].stopped;
         let disk = self.visible_files(&stopped.files).mount();
@@ -97,7 +97,7 @@ impl Run {
                 self.note(&format!("{id} refuses: {error}"));
                 // With this bug the disk lacks the hidden files, so keep the original ones.
                 if !self.has_bug(Sabotage::IndexIsIdentity) {
-                    self.machine(id).stopped.files = Files::read(&disk, DATA_ROOT);
+                    self.machine(id).stopped.files = DirectoryImage::read(&disk, DATA_ROOT);
                 }
                 return Err(error);
             }
@@ -108,7 +108,7 @@ impl Run {
         let newest = Checkpoint::list(&disk, &dir.store()).ok().and_then(|it| it.last().copied());
         let scrub = |newest| Checkpoint::scrub(&disk, &dir.store(), newest, &mut |_| ()).err();
         let corruption = newest.and_then(scrub).map(|error| error.to_string());
-        let process = Process {
+        let process = OperatorProcess {
             node,
             wal,
             database,
@@ -119,12 +119,12 @@ impl Run {
             durable: 0,
             compared: applied,
         };
-        Ok(Started { process, metadata, is_imported, corruption })
+        Ok(RecoveredProcess { process, metadata, is_imported, corruption })
     }
 
     /// Checks that a recovered member kept its identity, vote and acknowledged entries, and starts
     /// running it.
-    pub(super) fn admit(&mut self, id: NodeId, started: Started) -> CheckResult {
+    pub(super) fn admit(&mut self, id: NodeId, started: RecoveredProcess) -> CheckResult {
         let checked = self.check_promises(id, &started);
         checked.map_err(|violation| format!("member {id} starts, but {violation}"))?;
         if let Some(what) = &started.corruption {
@@ -142,7 +142,7 @@ impl Run {
         self.submit(id, Input::Tick)
     }
 
-    pub(super) fn check_promises(&self, id: NodeId, started: &Started) -> CheckResult {
+    pub(super) fn check_promises(&self, id: NodeId, started: &RecoveredProcess) -> CheckResult {
         let machine = &self.machines[&id];
         let Promises { metadata, term, vote, commit, tail } = &machine.stopped.promises;
         ensure(started.metadata == *metadata, || format!("it is now {:?}", started.metadata))?;
@@ -174,7 +174,7 @@ impl Run {
 
     /// Checks that the state and log of a member whose WAL was replaced match one point of a single
     /// history.
-    pub(super) fn check_not_mixed(&self, id: NodeId, started: &Started) -> CheckResult {
+    pub(super) fn check_not_mixed(&self, id: NodeId, started: &RecoveredProcess) -> CheckResult {
         let commit = started.process.node.raft().commit();
         let fits = |history| started.check_history(history, commit).is_ok();
         ensure(self.histories.all().iter().any(fits), || {
@@ -183,10 +183,10 @@ impl Run {
     }
 }
 
-impl Started {
+impl RecoveredProcess {
     /// Returns the files as they are after recovery.
-    pub(super) fn files(&self) -> Files {
-        Files::read(&self.process.disk, DATA_ROOT)
+    pub(super) fn files(&self) -> DirectoryImage {
+        DirectoryImage::read(&self.process.disk, DATA_ROOT)
     }
 
     /// Replaces `member/snap/db` with a marker, as the server does when the copy is disabled.
@@ -195,7 +195,7 @@ impl Started {
     }
 
     /// Checks that the state, and the log up to `commit`, match `history`.
-    fn check_history(&self, history: &History, commit: Index) -> Result<(), Violation> {
+    fn check_history(&self, history: &HistoryBranch, commit: Index) -> Result<(), Violation> {
         let node: &Node<Requests> = &self.process.node;
         if node.raft().last_entry().index == Index::ZERO {
             return Ok(());

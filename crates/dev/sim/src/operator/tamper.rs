@@ -8,33 +8,33 @@ use quoin_node::recover::forced_path;
 use quoin_node::recover::rebuild::{Rebuild, SurvivingState};
 use quoin_raft::NodeId;
 
-use super::evidence::{Change, holds_data};
-use super::files::{Edit, Files};
-use super::{Run, unexpected};
+use super::evidence::{DirectoryEdit, holds_data};
+use super::files::{DirectoryImage, EditKind};
+use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::simulation::{DATA_ROOT, data_dir};
 
-const EDITS: [Edit; 9] = [
-    Edit::Delete,
-    Edit::DeleteAlike,
-    Edit::Truncate,
-    Edit::FlipBit,
-    Edit::FlipBit,
-    Edit::FlipBit,
-    Edit::Replace,
-    Edit::Replace,
-    Edit::UnpackOver,
+const EDITS: [EditKind; 9] = [
+    EditKind::Delete,
+    EditKind::DeleteByPrefix,
+    EditKind::Truncate,
+    EditKind::FlipBit,
+    EditKind::FlipBit,
+    EditKind::FlipBit,
+    EditKind::Replace,
+    EditKind::Replace,
+    EditKind::UnpackOver,
 ];
 
 /// A member that refused to start after an edit.
-struct Refusal {
+struct RefusedStart {
     id: NodeId,
     error: RecoverError,
-    change: Change,
+    change: DirectoryEdit,
 }
 
-impl Run {
+impl OperatorRun {
     /// Edits the files of one member, or of several at once.
     pub(super) fn tamper(&mut self) -> CheckResult {
         let mut victims = self.ids();
@@ -50,10 +50,10 @@ impl Run {
             self.await_leader()?;
             self.resolve(refusal)?;
         }
-        self.live_with_corruption()
+        self.run_with_corruption()
     }
 
-    fn edit_and_start(&mut self, id: NodeId) -> Result<Option<Refusal>, Violation> {
+    fn edit_and_start(&mut self, id: NodeId) -> Result<Option<RefusedStart>, Violation> {
         let original = self.machine(id).stopped.files.clone();
         let mut edited = original.clone();
         let (mut has_copies, mut foreign) = (false, Vec::new());
@@ -70,7 +70,7 @@ impl Run {
             let Some(mut text) = edited.edit(edit, &members[&source].files, &mut self.rng) else {
                 continue;
             };
-            if matches!(edit, Edit::Replace | Edit::UnpackOver) {
+            if matches!(edit, EditKind::Replace | EditKind::UnpackOver) {
                 has_copies = true;
                 if self.backups[number].history != self.histories.current_number() {
                     foreign.push(members[&source].files.clone());
@@ -79,17 +79,21 @@ impl Run {
             }
             self.note(&format!("{id}: {text}"));
         }
-        let change = Change { original, edited, has_copies, foreign };
+        let change = DirectoryEdit { original, edited, has_copies, foreign };
         if !has_copies && !change.is_log_replaced() {
             self.check_salvage(id, &change.edited)?;
         }
         self.start_edited(id, change)
     }
 
-    fn start_edited(&mut self, id: NodeId, change: Change) -> Result<Option<Refusal>, Violation> {
+    fn start_edited(
+        &mut self,
+        id: NodeId,
+        change: DirectoryEdit,
+    ) -> Result<Option<RefusedStart>, Violation> {
         let edited = &change.edited;
         if change.leaves_no_data() {
-            return self.put_back(id, change.original).map(|()| None);
+            return self.restore_original(id, change.original).map(|()| None);
         }
         let stopped = &mut self.machine(id).stopped;
         stopped.files = edited.clone();
@@ -100,17 +104,17 @@ impl Run {
             Err(error) => {
                 self.coverage.hit(Mark::EditRefused);
                 check_message(&error)?;
-                return Ok(Some(Refusal { id, error, change }));
+                return Ok(Some(RefusedStart { id, error, change }));
             }
         };
         let is_trusted_blindly = change.has_checkpoint_without_lineage()
             || (started.is_imported && change.affects_import());
         if is_trusted_blindly {
-            return self.put_back(id, change.original).map(|()| None);
+            return self.restore_original(id, change.original).map(|()| None);
         }
         if change.may_be_another_member() && self.check_promises(id, &started).is_err() {
             self.check_not_mixed(id, &started)?;
-            return self.put_back(id, change.original).map(|()| None);
+            return self.restore_original(id, change.original).map(|()| None);
         }
         if change.has_copies {
             // Recover twice: the first recovery rewrites some files, which can expose foreign ones
@@ -130,7 +134,7 @@ impl Run {
     }
 
     /// Restores the original files after an undetectable edit, and starts the member.
-    fn put_back(&mut self, id: NodeId, original: Files) -> CheckResult {
+    fn restore_original(&mut self, id: NodeId, original: DirectoryImage) -> CheckResult {
         self.coverage.hit(Mark::EditUndetectable);
         self.note(&format!("{id} cannot detect this, and gets its files back"));
         self.machine(id).stopped.files = original;
@@ -139,14 +143,14 @@ impl Run {
 
     /// Handles a refused start by rebuilding the member, as the server would, or by undoing the
     /// edit.
-    fn resolve(&mut self, Refusal { id, error, change }: Refusal) -> CheckResult {
+    fn resolve(&mut self, RefusedStart { id, error, change }: RefusedStart) -> CheckResult {
         if error.is_corruption() && self.begin_rebuild(id, change.keeps_id())? {
             return self.continue_rebuild(id);
         }
         self.undo(id, &change)
     }
 
-    fn undo(&mut self, id: NodeId, change: &Change) -> CheckResult {
+    fn undo(&mut self, id: NodeId, change: &DirectoryEdit) -> CheckResult {
         self.coverage.hit(Mark::EditUndone);
         self.note(&format!("{id}: the edit is undone"));
         let files = &mut self.machine(id).stopped.files;
@@ -177,7 +181,7 @@ impl Run {
         self.note(&format!("{id} is rebuilt"));
         let rebuild = Rebuild { metadata, term: remains.term, contacts: Vec::new() };
         rebuild.begin(&disk, &data_dir()).map_err(unexpected)?;
-        let after = Files::read(&disk, DATA_ROOT);
+        let after = DirectoryImage::read(&disk, DATA_ROOT);
         for (path, content) in before.contents().filter(|(path, _)| holds_data(path)) {
             ensure(after.contents().any(|(_, kept)| kept == content), || {
                 format!("member {id} deletes {} before it has another copy", path.display())
@@ -208,8 +212,8 @@ impl Run {
         let voters = self.histories.latest().conf().voters;
         let is_intact = |voter: &&u64| {
             let machine = &self.machines[&NodeId(**voter)];
-            let is_whole = !machine.is_rebuilding && !machine.is_corrupt;
-            **voter != id.0 && machine.process.is_some() && is_whole
+            let is_healthy = !machine.is_rebuilding && !machine.is_corrupt;
+            **voter != id.0 && machine.process.is_some() && is_healthy
         };
         self.leader().is_some() && voters.iter().filter(is_intact).count() > voters.len() / 2
     }

@@ -36,7 +36,7 @@ impl Simulation {
         }
         let request = self.ask(member, ask, Some(client));
         self.clients[client].waits_for = Some(request);
-        let patience = self.plan.load.patience;
+        let patience = self.plan.load.request_timeout;
         self.queue.push(self.now + patience, SimEvent::ClientTimeout { client, request });
     }
 
@@ -361,7 +361,7 @@ impl Simulation {
         let Some(client) = client else { return };
         if self.clients[client].waits_for == Some(request) {
             self.clients[client].waits_for = None;
-            let pause = self.rng.around(self.plan.load.think);
+            let pause = self.rng.around(self.plan.load.think_time);
             self.queue.push(self.now + pause, SimEvent::NextRequest { client });
         }
     }

@@ -28,7 +28,7 @@ impl Simulation {
         wal_options: &quoin_wal::WalOptions,
     ) -> CheckResult {
         let mut rng = Rng::new(self.seed ^ self.now);
-        if !rng.chance(self.plan.faults.damaged_disk) || self.plan.only_consequences {
+        if !rng.chance(self.plan.faults.corrupt_disk) || self.plan.only_consequences {
             return Ok(());
         }
         let copy = self.members[member].disk.crash(CrashMode::KeepAll);

@@ -57,12 +57,12 @@ impl Simulation {
             FaultKind::CrashAll => faults.crash_all,
             FaultKind::CrashInWrite => faults.crash_in_write,
             FaultKind::Partition => faults.partition,
-            FaultKind::LongIsolation => faults.exile,
+            FaultKind::LongIsolation => faults.long_isolation,
             FaultKind::Flapping => faults.flapping,
             FaultKind::Pause => faults.pause,
             FaultKind::SlowDisk => faults.slow_disk,
             FaultKind::Transfer => faults.transfer,
-            FaultKind::StaleSnapshot => faults.stale_state,
+            FaultKind::StaleSnapshot => faults.stale_snapshot,
             FaultKind::NonMemberMessage => faults.unknown_sender,
             FaultKind::BadProposal => faults.bad_proposal,
             FaultKind::Learner => faults.learner,
@@ -80,7 +80,7 @@ impl Simulation {
         self.strikes += 1;
         // Reseed for each fault, so that omitting other faults does not change this one.
         self.misfortune = Rng::new(self.seed ^ self.strikes.wrapping_mul(STRIKE_SEED));
-        if self.plan.strikes.as_ref().is_some_and(|kept| !kept.contains(&self.strikes)) {
+        if self.plan.kept_faults.as_ref().is_some_and(|kept| !kept.contains(&self.strikes)) {
             return Ok(());
         }
         self.note(Note::Strike { number: self.strikes, fault });
@@ -227,7 +227,7 @@ impl Simulation {
 
     /// Sometimes schedules a fault for a newly elected leader, to interrupt its first replication.
     pub(super) fn doom_leader(&mut self, member: usize) {
-        if self.ending.is_none() && self.misfortune.chance(self.plan.faults.downfall) {
+        if self.ending.is_none() && self.misfortune.chance(self.plan.faults.new_leader_fault) {
             let life = self.members[member].incarnation;
             let after = self.misfortune.between(0, 300 * MS);
             self.queue
@@ -290,7 +290,7 @@ impl Simulation {
 
     pub(super) fn mend(&mut self, cut: &Cut) {
         self.note(Note::Mended { links: cut.len(), hash: hash_of_cut(cut) });
-        self.network.mend(cut);
+        self.network.reconnect(cut);
     }
 
     fn pause(&mut self, member: usize) {

@@ -154,7 +154,7 @@ impl Simulation {
 
     /// Sometimes replaces a founding member's disk with an empty one, so that it forgets its vote.
     pub(super) fn forget_all(&mut self, member: usize) {
-        let chance = self.plan.faults.damaged_disk;
+        let chance = self.plan.faults.corrupt_disk;
         if member < self.plan.members && self.misfortune.chance(chance) {
             let machine = &mut self.members[member];
             machine.disk = MemFs::new();

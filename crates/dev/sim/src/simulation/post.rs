@@ -21,7 +21,7 @@ use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::happening::SnapshotInTransit;
 use crate::member::Input;
-use crate::network::Fate;
+use crate::network::SendOutcome;
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
 use crate::trace::hash_of;
@@ -43,7 +43,7 @@ impl Simulation {
             || self.plan.sabotage == Some(Sabotage::DuplicateProposal);
         let bytes = Bytes::from(wire::encode(message).encode_to_vec());
         let fate = self.network.send(from, to, self.now, may_repeat, &mut self.coverage);
-        let Fate { arrivals, noticed } = fate;
+        let SendOutcome { arrivals, loss_reported: noticed } = fate;
         let (hash, copies) = (hash_of(&bytes), arrivals.len());
         self.note(Note::Sent { from, to, kind, hash, copies });
         for at in arrivals {

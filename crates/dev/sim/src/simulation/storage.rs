@@ -17,7 +17,7 @@ use crate::check::shadow::ShadowLog;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
 use crate::member::{Input, PlantedBugState, Requests, SimMachine, SimProcess};
-use crate::plan::{DiskPlan, Limits, Settings};
+use crate::plan::{DiskPlan, LocalSettings, SharedSettings};
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
 use crate::workload::Workload;
@@ -416,7 +416,7 @@ impl Simulation {
     /// Sometimes treats a starting member's disk as corrupt and starts a rebuild, if the cluster
     /// can spare the member.
     fn damage_disk(&mut self, member: usize) -> CheckResult {
-        if !self.misfortune.chance(self.plan.faults.damaged_disk) || !self.can_be_spared(member) {
+        if !self.misfortune.chance(self.plan.faults.corrupt_disk) || !self.can_be_spared(member) {
             return Ok(());
         }
         let disk = self.members[member].disk.clone();
@@ -489,12 +489,12 @@ impl Simulation {
     }
 
     /// Returns the member's local settings. Added machines reuse those of a founding member.
-    fn settings(&self, member: usize) -> Settings {
+    fn settings(&self, member: usize) -> LocalSettings {
         self.plan.settings[member % self.plan.members]
     }
 
     fn options(&mut self, member: usize) -> (NodeOptions, quoin_wal::WalOptions) {
-        let Limits {
+        let SharedSettings {
             election_ticks,
             request_timeout_ticks,
             read_retry_ticks,
@@ -503,7 +503,7 @@ impl Simulation {
             pre_vote,
             drift: _,
         } = self.plan.limits;
-        let Settings {
+        let LocalSettings {
             lease_checkpoints,
             snapshot_count,
             memory_budget,
