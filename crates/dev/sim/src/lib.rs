@@ -56,4 +56,4 @@ pub use check::Violation;
 pub use coverage::{Coverage, Mark};
 pub use plan::Plan;
 pub use sabotage::Sabotage;
-pub use simulation::{Outcome, Simulation};
+pub use simulation::{RunOutcome, Simulation};

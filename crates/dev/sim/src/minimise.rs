@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use crate::plan::{Plan, SIMPLER};
-use crate::simulation::Outcome;
+use crate::simulation::RunOutcome;
 use crate::suite::run_plan;
 
 /// Maximum number of runs spent on one failure.
@@ -21,13 +21,13 @@ const VARIANTS: u64 = 4;
 
 /// The state of the search for the simplest failing run.
 struct Minimizer {
-    best: Outcome,
+    best: RunOutcome,
     runs: usize,
 }
 
 /// Returns the simplest failing run that can be derived from `failed`.
 #[must_use]
-pub fn minimize(failed: Outcome) -> Outcome {
+pub fn minimize(failed: RunOutcome) -> RunOutcome {
     let mut search = Minimizer { best: failed, runs: 0 };
     loop {
         let runs = search.runs;
@@ -59,10 +59,10 @@ impl Minimizer {
     /// Removes as many faults as possible, in chunks of halving size. Returns whether any was
     /// removed.
     fn remove_faults(&mut self) -> bool {
-        let all = || (1..=self.best.strikes).collect::<BTreeSet<u64>>();
+        let all = || (1..=self.best.fault_count).collect::<BTreeSet<u64>>();
         let mut kept = self.best.plan.kept_faults.clone().unwrap_or_else(all);
         // Faults scheduled after the failure were never injected.
-        kept.retain(|fault_number| *fault_number <= self.best.strikes);
+        kept.retain(|fault_number| *fault_number <= self.best.fault_count);
         let before = kept.len();
         let mut part = before;
         while part > 0 {
@@ -98,8 +98,8 @@ impl Minimizer {
 
 /// Formats a failure as the command that reproduces it, its notable events and the violation.
 #[must_use]
-pub fn script(outcome: &Outcome) -> String {
-    let Outcome { seed, plan, violation, .. } = outcome;
+pub fn script(outcome: &RunOutcome) -> String {
+    let RunOutcome { seed, plan, violation, .. } = outcome;
     let mut text = format!("quoin-sim --seed {seed} --members {}", plan.members);
     if plan.operator {
         text += " --operator";

@@ -45,7 +45,7 @@ use crate::coverage::Coverage;
 use crate::plan::{Plan, WorkloadPlan};
 use crate::queue::Time;
 use crate::rng::Rng;
-use crate::simulation::{Outcome, text_of};
+use crate::simulation::{RunOutcome, panic_message};
 use crate::trace::{Trace, hash_of, line};
 use crate::workload::Workload;
 use cluster::Packet;
@@ -90,7 +90,7 @@ struct ClusterBackup {
 }
 
 /// Runs a seed's operator actions until the first violation. A panic counts as a violation.
-pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
+pub(crate) fn run(seed: u64, plan: Plan) -> RunOutcome {
     let mut rng = Rng::new(seed ^ (plan.variant << 32));
     let load = WorkloadPlan { alarms: false, ..plan.load.clone() };
     let mut run = OperatorRun {
@@ -113,9 +113,9 @@ pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
     };
     let violation = match catch_unwind(AssertUnwindSafe(|| run.run_to_end())) {
         Ok(checked) => checked.err(),
-        Err(panic) => Some(Violation { message: format!("panic: {}", text_of(&*panic)) }),
+        Err(panic) => Some(Violation { message: format!("panic: {}", panic_message(&*panic)) }),
     };
-    Outcome {
+    RunOutcome {
         seed,
         hash: run.trace.hash(),
         steps: run.trace.notes(),
@@ -124,7 +124,7 @@ pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
         tail: Vec::new(),
         script: if violation.is_some() { run.script } else { Vec::new() },
         violation,
-        strikes: run.actions,
+        fault_count: run.actions,
         simulated_us: run.now,
         plan: run.plan,
     }

@@ -78,11 +78,11 @@ const EVENTS_MAX: u64 = 5_000_000;
 
 /// One step of a run, as recorded in the trace.
 #[derive(Clone, Copy, Debug, Hash)]
-pub(crate) enum Note {
-    Strike { number: u64, fault: FaultKind },
-    Started { member: usize, life: u32, term: u64, commit: u64, last: u64, applied: u64 },
-    FailedToStart { member: usize, life: u32 },
-    DamagedDisk { member: usize },
+pub(crate) enum TraceEvent {
+    FaultInjected { number: u64, fault: FaultKind },
+    Started { member: usize, incarnation: u32, term: u64, commit: u64, last: u64, applied: u64 },
+    FailedToStart { member: usize, incarnation: u32 },
+    CorruptDisk { member: usize },
     Crashed { member: usize, mode: &'static str },
     Paused { member: usize },
     Resumed { member: usize, held: usize },
@@ -90,41 +90,41 @@ pub(crate) enum Note {
     ClockJump { member: usize, ahead_ms: i64 },
     HungDisk { member: usize },
     DiskWillStop { member: usize },
-    Doomed { member: usize },
+    CrashOnNextWrite { member: usize },
     Cut { links: usize, hash: u64 },
-    Mended { links: usize, hash: u64 },
+    Reconnected { links: usize, hash: u64 },
     Turn { member: usize, term: u64, leader: u64, commit: u64, applied: u64 },
     Elected { member: usize, term: u64 },
     Sent { from: usize, to: usize, kind: &'static str, hash: u64, copies: usize },
     Received { to: usize, from: u64, hash: u64 },
     Synced { member: usize, batches: usize, durable: u64, last: u64 },
     CheckpointWritten { member: usize, index: u64 },
-    SnapshotSent { from: usize, to: u64, index: u64, bytes: usize, broken: bool },
+    SnapshotSent { from: usize, to: u64, index: u64, bytes: usize, truncated: bool },
     SnapshotStored { member: usize, index: u64 },
     SnapshotRefused { member: usize },
-    StaleState { member: usize, index: u64 },
-    Stranger { member: usize, kind: &'static str },
+    StaleSnapshot { member: usize, index: u64 },
+    NonMemberMessage { member: usize, kind: &'static str },
     BadProposal { member: usize },
     Learner { member: usize, id: u64 },
     SnapshotInstalled { member: usize, index: u64 },
-    Asked { member: usize, request: u64, what: &'static str },
-    Answered { member: usize, request: u64, what: &'static str },
+    Requested { member: usize, request: u64, what: &'static str },
+    Responded { member: usize, request: u64, what: &'static str },
     Transfer { member: usize, to: u64 },
     Campaign { member: usize },
     Retired { member: usize },
     Healed,
-    Well,
+    Healthy,
 }
 
-impl Note {
+impl TraceEvent {
     /// Returns whether the event belongs in a failure's script. Faults, restarts and leader changes
     /// do; routine traffic does not.
-    fn befalls(self) -> bool {
+    fn is_notable(self) -> bool {
         match self {
-            Self::Strike { .. }
+            Self::FaultInjected { .. }
             | Self::Started { .. }
             | Self::FailedToStart { .. }
-            | Self::DamagedDisk { .. }
+            | Self::CorruptDisk { .. }
             | Self::Crashed { .. }
             | Self::Paused { .. }
             | Self::Resumed { .. }
@@ -132,20 +132,20 @@ impl Note {
             | Self::ClockJump { .. }
             | Self::HungDisk { .. }
             | Self::DiskWillStop { .. }
-            | Self::Doomed { .. }
+            | Self::CrashOnNextWrite { .. }
             | Self::Cut { .. }
-            | Self::Mended { .. }
+            | Self::Reconnected { .. }
             | Self::Elected { .. }
             | Self::SnapshotInstalled { .. }
-            | Self::StaleState { .. }
-            | Self::Stranger { .. }
+            | Self::StaleSnapshot { .. }
+            | Self::NonMemberMessage { .. }
             | Self::BadProposal { .. }
             | Self::Learner { .. }
             | Self::Transfer { .. }
             | Self::Campaign { .. }
             | Self::Retired { .. }
             | Self::Healed
-            | Self::Well => true,
+            | Self::Healthy => true,
             Self::Turn { .. }
             | Self::Sent { .. }
             | Self::Received { .. }
@@ -154,15 +154,15 @@ impl Note {
             | Self::SnapshotSent { .. }
             | Self::SnapshotStored { .. }
             | Self::SnapshotRefused { .. }
-            | Self::Asked { .. }
-            | Self::Answered { .. } => false,
+            | Self::Requested { .. }
+            | Self::Responded { .. } => false,
         }
     }
 }
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct RunOutcome {
     /// The seed of the run.
     pub seed: u64,
     /// The plan of the run.
@@ -182,7 +182,7 @@ pub struct Outcome {
     /// The faults, restarts and leader changes, formatted. Empty unless there was a violation.
     pub script: Vec<String>,
     /// Number of faults that came due, including any that the plan omits.
-    pub strikes: u64,
+    pub fault_count: u64,
     /// Simulated duration in microseconds.
     pub simulated_us: u64,
 }
@@ -197,7 +197,7 @@ pub struct Simulation {
     /// Random number generator for thread scheduling and disk timing.
     rng: Rng,
     /// Random number generator for fault injection.
-    misfortune: Rng,
+    faults: Rng,
     members: Vec<SimMachine>,
     bootstrap: Vec<quoin_store::Member>,
     network: Network,
@@ -210,16 +210,16 @@ pub struct Simulation {
     leases: LeaseChecker,
     watches: WatchChecker,
     history: HistoryChecker,
-    orders: LinearizabilityChecker,
+    linearizability: LinearizabilityChecker,
     coverage: Coverage,
-    trace: Trace<Note>,
+    trace: Trace<TraceEvent>,
     /// Number of faults that have come due so far.
-    strikes: u64,
+    fault_count: u64,
     /// The notable events so far, printed after a violation.
-    script: Vec<(Time, Note)>,
+    script: Vec<(Time, TraceEvent)>,
     /// Set once fault injection has stopped.
-    ending: Option<Ending>,
-    well: bool,
+    healing: Option<Ending>,
+    is_healthy: bool,
 }
 
 impl Simulation {
@@ -227,14 +227,13 @@ impl Simulation {
     #[must_use]
     pub fn new(seed: u64, plan: Plan) -> Self {
         let mut rng = Rng::new(seed ^ (plan.variant << 32));
-        let mut misfortune = rng.fork();
+        let mut faults = rng.fork();
         let machines_max = plan.members + membership::NEW_MACHINES_MAX;
         let network = Network::new(rng.fork(), plan.network, machines_max);
         let workload = Workload::new(rng.fork(), &plan.load);
         let bootstrap = configured(plan.members);
-        let founder = |member: &quoin_store::Member| {
-            machine(NodeId(member.id), &plan.limits, &mut misfortune)
-        };
+        let founder =
+            |member: &quoin_store::Member| machine(NodeId(member.id), &plan.limits, &mut faults);
         let members = bootstrap.iter().map(founder).collect();
         Self {
             seed,
@@ -243,7 +242,7 @@ impl Simulation {
             members,
             bootstrap,
             network,
-            orders: LinearizabilityChecker::new(workload.keys()),
+            linearizability: LinearizabilityChecker::new(workload.keys()),
             workload,
             clients: vec![Client::default(); plan.load.clients],
             requests: BTreeMap::new(),
@@ -255,27 +254,27 @@ impl Simulation {
             history: HistoryChecker::new(),
             coverage: Coverage::default(),
             trace: Trace::new(plan.print),
-            strikes: 0,
+            fault_count: 0,
             script: Vec::new(),
-            ending: None,
-            well: false,
+            healing: None,
+            is_healthy: false,
             rng,
-            misfortune,
+            faults,
             plan,
         }
     }
 
     /// Runs to completion or to the first violation. A member's panic counts as a violation.
     #[must_use]
-    pub fn run(mut self) -> Outcome {
+    pub fn run(mut self) -> RunOutcome {
         self.schedule_first();
         let result = catch_unwind(AssertUnwindSafe(|| self.run_to_end()));
         let violation = match result {
             Ok(checked) => checked.err(),
-            Err(panic) => Some(Violation { message: format!("panic: {}", text_of(&*panic)) }),
+            Err(panic) => Some(Violation { message: format!("panic: {}", panic_message(&*panic)) }),
         };
         // Run this even after another violation, to show what the search detects on its own.
-        let violation = match (violation, self.orders.check().err()) {
+        let violation = match (violation, self.linearizability.check().err()) {
             (Some(first), Some(second)) => Some(format!("{first}\n{second}").into()),
             (first, second) => first.or(second),
         };
@@ -286,7 +285,7 @@ impl Simulation {
             }
             None => (Vec::new(), Vec::new()),
         };
-        Outcome {
+        RunOutcome {
             seed: self.seed,
             plan: self.plan,
             hash: self.trace.hash(),
@@ -296,7 +295,7 @@ impl Simulation {
             violation,
             tail,
             script,
-            strikes: self.strikes,
+            fault_count: self.fault_count,
             simulated_us: self.now,
         }
     }
@@ -316,12 +315,12 @@ impl Simulation {
 
     fn run_to_end(&mut self) -> CheckResult {
         let mut events = 0;
-        while !self.well {
-            let Some((at, happening)) = self.queue.pop() else {
+        while !self.is_healthy {
+            let Some((at, event)) = self.queue.pop() else {
                 return Err("the event queue is empty".to_owned().into());
             };
             self.now = at;
-            self.happen(happening)?;
+            self.handle_event(event)?;
             events += 1;
             if events > EVENTS_MAX {
                 return Err("the run does not terminate".to_owned().into());
@@ -330,36 +329,36 @@ impl Simulation {
         Ok(())
     }
 
-    fn happen(&mut self, happening: SimEvent) -> CheckResult {
-        if let Some(member) = addressee(&happening)
+    fn handle_event(&mut self, event: SimEvent) -> CheckResult {
+        if let Some(member) = target_member(&event)
             && let Some(held) = &mut self.members[member].paused_events
         {
-            held.push(happening);
+            held.push(event);
             return Ok(());
         }
-        match happening {
-            SimEvent::ProcessEvent { member, incarnation: life, event: what } => {
+        match event {
+            SimEvent::ProcessEvent { member, incarnation, event: what } => {
                 let alive = self.members[member].process.is_some();
-                if alive && self.members[member].incarnation == life {
-                    self.happen_inside(member, what)
+                if alive && self.members[member].incarnation == incarnation {
+                    self.handle_process_event(member, what)
                 } else {
                     Ok(())
                 }
             }
             SimEvent::Arrival { to, message } => self.receive(to, message),
-            SimEvent::SnapshotArrival { to, snapshot: parcel } => self.receive_snapshot(to, parcel),
-            SimEvent::RequestArrival { member, request } => self.asked(member, request),
+            SimEvent::SnapshotArrival { to, snapshot } => self.receive_snapshot(to, snapshot),
+            SimEvent::RequestArrival { member, request } => self.request_arrived(member, request),
             SimEvent::NextRequest { client } => {
                 self.next_request(client);
                 Ok(())
             }
             SimEvent::ClientTimeout { client, request } => {
-                self.give_up(client, request);
+                self.time_out(client, request);
                 Ok(())
             }
             SimEvent::FaultKind(fault) => self.strike(fault),
-            SimEvent::NewLeaderFault { member, incarnation: life } => {
-                self.fall(member, life);
+            SimEvent::NewLeaderFault { member, incarnation } => {
+                self.fall(member, incarnation);
                 Ok(())
             }
             SimEvent::Cut(cut) => {
@@ -370,8 +369,8 @@ impl Simulation {
                 self.mend(&cut);
                 Ok(())
             }
-            SimEvent::Resume { member, incarnation: life } => {
-                self.resume(member, life);
+            SimEvent::Resume { member, incarnation } => {
+                self.resume(member, incarnation);
                 Ok(())
             }
             SimEvent::Start { member } => self.start(member),
@@ -380,11 +379,11 @@ impl Simulation {
         }
     }
 
-    fn happen_inside(&mut self, member: usize, what: ProcessEvent) -> CheckResult {
+    fn handle_process_event(&mut self, member: usize, what: ProcessEvent) -> CheckResult {
         match what {
             ProcessEvent::Tick => {
                 let tick = self.members[member].tick;
-                self.inside(member, tick, ProcessEvent::Tick);
+                self.schedule_in_process(member, tick, ProcessEvent::Tick);
                 self.input(member, Input::Tick);
                 Ok(())
             }
@@ -420,16 +419,14 @@ impl Simulation {
     }
 
     /// Schedules an event in the member's current process, `after` from now.
-    fn inside(&mut self, member: usize, after: Time, what: ProcessEvent) {
-        let life = self.members[member].incarnation;
-        self.queue.push(
-            self.now + after,
-            SimEvent::ProcessEvent { member, incarnation: life, event: what },
-        );
+    fn schedule_in_process(&mut self, member: usize, after: Time, what: ProcessEvent) {
+        let incarnation = self.members[member].incarnation;
+        self.queue
+            .push(self.now + after, SimEvent::ProcessEvent { member, incarnation, event: what });
     }
 
-    fn note(&mut self, note: Note) {
-        if note.befalls() {
+    fn note(&mut self, note: TraceEvent) {
+        if note.is_notable() {
             self.script.push((self.now, note));
         }
         self.trace.note(self.now, note);
@@ -502,8 +499,8 @@ pub(crate) fn data_dir() -> DataDir {
 }
 
 /// Returns the member whose process handles the event, if any. Such events wait while it is paused.
-fn addressee(happening: &SimEvent) -> Option<usize> {
-    match happening {
+fn target_member(event: &SimEvent) -> Option<usize> {
+    match event {
         SimEvent::ProcessEvent { member, .. } | SimEvent::RequestArrival { member, .. } => {
             Some(*member)
         }
@@ -521,7 +518,7 @@ fn addressee(happening: &SimEvent) -> Option<usize> {
     }
 }
 
-pub(crate) fn text_of(panic: &(dyn std::any::Any + Send)) -> String {
+pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let literal = || panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(literal).unwrap_or_else(|| "no message".to_owned())

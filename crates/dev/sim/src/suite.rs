@@ -4,7 +4,7 @@ use crate::coverage::Coverage;
 use crate::operator;
 use crate::plan::Plan;
 use crate::sabotage::Sabotage;
-use crate::simulation::{Outcome, Simulation};
+use crate::simulation::{RunOutcome, Simulation};
 
 /// The aggregated results of many runs.
 #[derive(Clone, Debug, Default)]
@@ -20,14 +20,14 @@ pub struct Report {
     /// Combined coverage of all runs.
     pub coverage: Coverage,
     /// The runs that violated an invariant.
-    pub failed: Vec<Outcome>,
+    pub failed: Vec<RunOutcome>,
     /// The (seed, cluster size) pairs that were not deterministic across two runs.
     pub differing: Vec<(u64, usize)>,
 }
 
 /// Runs a seed with a plan.
 #[must_use]
-pub fn run_plan(seed: u64, plan: Plan) -> Outcome {
+pub fn run_plan(seed: u64, plan: Plan) -> RunOutcome {
     if plan.operator { operator::run(seed, plan) } else { Simulation::new(seed, plan).run() }
 }
 
@@ -44,7 +44,7 @@ pub fn operator_members(seed: u64) -> usize {
 
 /// Runs a seed with the plan drawn from it.
 #[must_use]
-pub fn run(seed: u64, members: usize) -> Outcome {
+pub fn run(seed: u64, members: usize) -> RunOutcome {
     Simulation::new(seed, Plan::draw(seed, members)).run()
 }
 
@@ -55,7 +55,7 @@ pub fn run_sabotaged(
     members: usize,
     sabotage: Sabotage,
     only_consequences: bool,
-) -> Outcome {
+) -> RunOutcome {
     let plan = Plan { only_consequences, ..Plan::draw(seed, members).sabotaged(sabotage) };
     run_plan(seed, plan)
 }
@@ -66,7 +66,7 @@ pub fn first_found(
     sabotage: Sabotage,
     only_consequences: bool,
     seeds: impl IntoIterator<Item = u64>,
-) -> Option<Outcome> {
+) -> Option<RunOutcome> {
     let members = |seed| match sabotage.needs_operator() {
         true => operator_members(seed),
         false if seed % 2 == 0 => 3,
@@ -116,7 +116,7 @@ impl Report {
         self.add(run(seed, members))
     }
 
-    fn add(&mut self, outcome: Outcome) -> u64 {
+    fn add(&mut self, outcome: RunOutcome) -> u64 {
         let hash = outcome.hash;
         self.runs += 1;
         self.steps += outcome.steps;

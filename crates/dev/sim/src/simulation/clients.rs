@@ -8,7 +8,7 @@ use quoin_node::{Completion, LeaseCall, LeaseTime, RequestFailure, Urgency};
 use quoin_store::{Applied, EntryReply, V2Outcome};
 
 use super::request::{Client, Request};
-use super::{Note, ProcessEvent, SimEvent, Simulation};
+use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
 use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 use crate::member::{Input, Requests};
@@ -22,7 +22,7 @@ const PHANTOM: LeaseTime = LeaseTime { granted_s: 600, remaining_s: 600 };
 impl Simulation {
     /// Sends a client's next request, unless the healing phase has started.
     pub(super) fn next_request(&mut self, client: usize) {
-        if self.ending.is_some() {
+        if self.healing.is_some() {
             return;
         }
         let Client { knowledge, member, .. } = &mut self.clients[client];
@@ -36,8 +36,8 @@ impl Simulation {
         }
         let request = self.ask(member, ask, Some(client));
         self.clients[client].waits_for = Some(request);
-        let patience = self.plan.load.request_timeout;
-        self.queue.push(self.now + patience, SimEvent::ClientTimeout { client, request });
+        let timeout = self.plan.load.request_timeout;
+        self.queue.push(self.now + timeout, SimEvent::ClientTimeout { client, request });
     }
 
     /// Sends a request to a member and returns the request number.
@@ -50,16 +50,16 @@ impl Simulation {
         number
     }
 
-    pub(super) fn give_up(&mut self, client: usize, request: u64) {
+    pub(super) fn time_out(&mut self, client: usize, request: u64) {
         if self.clients[client].waits_for == Some(request) {
             // Try a random member next.
             self.clients[client].member = self.rng.below(self.members.len());
-            self.go_on(Some(client), request);
+            self.schedule_next_request(Some(client), request);
         }
     }
 
     /// Handles a request's arrival at its member.
-    pub(super) fn asked(&mut self, member: usize, number: u64) -> CheckResult {
+    pub(super) fn request_arrived(&mut self, member: usize, number: u64) -> CheckResult {
         let Some(request) = self.requests.get_mut(&number) else { return Ok(()) };
         let Some(process) = &mut self.members[member].process else {
             let client = request.client;
@@ -67,12 +67,12 @@ impl Simulation {
             if let Some(client) = client {
                 self.clients[client].member = self.rng.below(self.members.len());
             }
-            self.go_on(client, number);
+            self.schedule_next_request(client, number);
             return Ok(());
         };
         request.asked_at = process.ticks;
         request.asked = self.now;
-        self.orders.record_call(number, &request.ask);
+        self.linearizability.record_call(number, &request.ask);
         let (what, input) = match &request.ask {
             Ask::Write(write) => {
                 request.id = process.ids.next();
@@ -121,37 +121,41 @@ impl Simulation {
             Ask::Lease(LeaseCall::Renew(_))
                 if self.plan.sabotage == Some(Sabotage::PhantomRenewal) =>
             {
-                return self.lease_answered(member, number, Some(PHANTOM));
+                return self.lease_completed(member, number, Some(PHANTOM));
             }
             Ask::Lease(call) => ("lease", Input::Lease(*call, number)),
         };
-        self.note(Note::Asked { member, request: number, what });
+        self.note(TraceEvent::Requested { member, request: number, what });
         self.input(member, input);
         Ok(())
     }
 
     /// Checks a member's response to a request and passes it to the client.
-    pub(super) fn answered(&mut self, member: usize, answer: Completion<Requests>) -> CheckResult {
-        match answer {
+    pub(super) fn handle_completion(
+        &mut self,
+        member: usize,
+        completion: Completion<Requests>,
+    ) -> CheckResult {
+        match completion {
             Completion::Write(number, Ok(applied)) => self.applied(member, number, &applied),
             Completion::Read(number, Ok(())) => {
                 if self.rng.chance(200) {
                     // A different thread serves the read, and it may be delayed.
                     let after = self.rng.between(0, 20 * MS);
-                    self.inside(member, after, ProcessEvent::Serve(number));
+                    self.schedule_in_process(member, after, ProcessEvent::Serve(number));
                     return Ok(());
                 }
                 self.serve(member, number)
             }
-            Completion::Lease(number, Ok(time)) => self.lease_answered(member, number, time),
-            Completion::LeaseList(nobody, _) => match nobody {},
+            Completion::Lease(number, Ok(time)) => self.lease_completed(member, number, time),
+            Completion::LeaseList(never, _) => match never {},
             Completion::Write(number, Err(failure))
             | Completion::Read(number, Err(failure))
             | Completion::Lease(number, Err(failure)) => self.failed(member, number, failure),
         }
     }
 
-    fn lease_answered(
+    fn lease_completed(
         &mut self,
         member: usize,
         number: u64,
@@ -167,8 +171,8 @@ impl Simulation {
         if matches!(call, LeaseCall::Renew(_)) && time.is_some() {
             self.coverage.hit(Mark::LeaseRenewed);
         }
-        self.note(Note::Answered { member, request: number, what: "lease" });
-        self.go_on(request.client, number);
+        self.note(TraceEvent::Responded { member, request: number, what: "lease" });
+        self.schedule_next_request(request.client, number);
         Ok(())
     }
 
@@ -185,7 +189,7 @@ impl Simulation {
             format!("request {:x} received the response to {:x}", request.id, applied.request_id)
         })?;
         if let Ask::Change(_) = &request.ask {
-            self.note(Note::Answered { member, request: number, what: "members changed" });
+            self.note(TraceEvent::Responded { member, request: number, what: "members changed" });
             return match &result {
                 Ok(EntryReply::Members(members)) => self.check_members(members),
                 // A concurrent membership change has invalidated this one.
@@ -193,11 +197,11 @@ impl Simulation {
             };
         }
         match &result {
-            Ok(reply) => self.orders.completed(number, reply.clone()),
-            Err(_) => self.orders.record_rejection(number),
+            Ok(reply) => self.linearizability.completed(number, reply.clone()),
+            Err(_) => self.linearizability.record_rejection(number),
         }
         self.history.write_completed(request.id, &result)?;
-        self.note(Note::Answered { member, request: number, what: "applied" });
+        self.note(TraceEvent::Responded { member, request: number, what: "applied" });
         self.coverage.hit(Mark::WriteCompleted);
         match &result {
             Ok(reply) => {
@@ -210,7 +214,7 @@ impl Simulation {
             Err(_) => self.coverage.hit(Mark::WriteFailed),
         }
         self.probed(request.member, number);
-        self.go_on(request.client, number);
+        self.schedule_next_request(request.client, number);
         Ok(())
     }
 
@@ -249,7 +253,7 @@ impl Simulation {
             Ask::Read(range) => {
                 let response = view.range(range);
                 if let Ok(response) = &response {
-                    self.orders.completed(number, EntryReply::Range(response.clone()));
+                    self.linearizability.completed(number, EntryReply::Range(response.clone()));
                 }
                 self.history.read_completed(number, index, range, &response)?;
                 self.coverage.hit(Mark::ReadCompleted);
@@ -273,10 +277,10 @@ impl Simulation {
         if waited > self.plan.limits.read_retry_ticks {
             self.coverage.hit(Mark::ReadRetried);
         }
-        self.note(Note::Answered { member, request: number, what: "read" });
+        self.note(TraceEvent::Responded { member, request: number, what: "read" });
         self.learn_range(request.client, response);
         self.probed(request.member, number);
-        self.go_on(request.client, number);
+        self.schedule_next_request(request.client, number);
         Ok(())
     }
 
@@ -289,9 +293,9 @@ impl Simulation {
         if self.history.check_range(index, range, &response)? {
             self.coverage.hit(Mark::StaleRead);
         }
-        self.note(Note::Answered { member, request: number, what: "serializable read" });
+        self.note(TraceEvent::Responded { member, request: number, what: "serializable read" });
         self.learn_range(request.client, response.ok());
-        self.go_on(request.client, number);
+        self.schedule_next_request(request.client, number);
         Ok(())
     }
 
@@ -310,7 +314,7 @@ impl Simulation {
             RequestFailure::Overloaded => "overloaded",
             RequestFailure::Stopped => "stopped",
         };
-        self.note(Note::Answered { member, request: number, what });
+        self.note(TraceEvent::Responded { member, request: number, what });
         match (&request.ask, failure) {
             (
                 Ask::Write(_) | Ask::V2(_),
@@ -323,7 +327,7 @@ impl Simulation {
                 RequestFailure::NeverProposed | RequestFailure::Overloaded,
             ) => {
                 self.coverage.hit(Mark::NeverProposed);
-                self.orders.record_rejection(number);
+                self.linearizability.record_rejection(number);
                 self.history.write_rejected(request.id)?;
             }
             (Ask::Read(_) | Ask::Members, RequestFailure::LeaderChanged) => {
@@ -345,7 +349,7 @@ impl Simulation {
             self.clients[client].member = self.rng.below(self.members.len());
         }
         self.probe_failed(request.member, number);
-        self.go_on(request.client, number);
+        self.schedule_next_request(request.client, number);
         Ok(())
     }
 
@@ -357,7 +361,7 @@ impl Simulation {
 
     /// Schedules the client's next request after its think time, if it is still waiting for
     /// `request`.
-    fn go_on(&mut self, client: Option<usize>, request: u64) {
+    fn schedule_next_request(&mut self, client: Option<usize>, request: u64) {
         let Some(client) = client else { return };
         if self.clients[client].waits_for == Some(request) {
             self.clients[client].waits_for = None;

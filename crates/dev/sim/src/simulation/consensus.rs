@@ -11,7 +11,7 @@ use quoin_node::{
 use quoin_raft::{EntryId, Index, Message, NodeId, Notice, StepError};
 use quoin_store::{V2Action, V2Changes, V2Notice, View};
 
-use super::{Note, ProcessEvent, Simulation, data_dir};
+use super::{ProcessEvent, Simulation, TraceEvent, data_dir};
 use crate::check::watches::{Incarnation, WatchCheckContext};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
@@ -43,7 +43,7 @@ impl Simulation {
         process.is_scheduled = true;
         // Sometimes delay the thread, so that inputs accumulate into a batch.
         let after = if self.rng.chance(100) { self.rng.between(0, 50 * MS) } else { MS / 10 };
-        self.inside(member, after, ProcessEvent::Turn);
+        self.schedule_in_process(member, after, ProcessEvent::Turn);
     }
 
     pub(super) fn process(&mut self, member: usize) -> &mut SimProcess {
@@ -54,24 +54,24 @@ impl Simulation {
     pub(super) fn take_turns(&mut self, member: usize) -> CheckResult {
         self.process(member).is_scheduled = false;
         match self.run_thread(member) {
-            Ok(()) | Err(End::Crashed) => Ok(()),
-            Err(End::Broken(violation)) => Err(violation),
+            Ok(()) | Err(SimStop::Crashed) => Ok(()),
+            Err(SimStop::Violated(violation)) => Err(violation),
         }
     }
 
     /// Runs the consensus thread until it is idle or preempted.
-    fn run_thread(&mut self, member: usize) -> Result<(), End> {
+    fn run_thread(&mut self, member: usize) -> Result<(), SimStop> {
         while let Some(input) = self.process(member).inbox.pop_front() {
             if matches!(input, Input::Tick) {
                 self.before_tick(member)?;
             }
-            driver::handle_input(&mut World::of(self, member), input)?;
+            driver::handle_input(&mut SimEnvironment::of(self, member), input)?;
         }
         let turns = self.rng.between(1, TURNS_AT_ONCE);
         for _ in 0..turns {
-            let mut world = World::of(self, member);
-            let idle = driver::turn(&mut world)?;
-            let World { applied, reads, .. } = world;
+            let mut environment = SimEnvironment::of(self, member);
+            let idle = driver::turn(&mut environment)?;
+            let SimEnvironment { applied, reads, .. } = environment;
             self.compare(member)?;
             self.check_reads(member, applied, reads)?;
             if idle && !self.process(member).node.wants_turn() {
@@ -83,7 +83,7 @@ impl Simulation {
     }
 
     fn before_tick(&mut self, member: usize) -> CheckResult {
-        self.look_for_leader(member);
+        self.update_leader_reachability(member);
         self.sync_v2(member);
         self.check_hung_leader(member)?;
         self.look_for_caught_up(member);
@@ -93,8 +93,8 @@ impl Simulation {
 
     /// Updates whether the member considers its leader reachable. While faults are active the
     /// update lags, as in the real transport.
-    fn look_for_leader(&mut self, member: usize) {
-        let looks = self.ending.is_some() || self.rng.chance(300);
+    fn update_leader_reachability(&mut self, member: usize) {
+        let looks = self.healing.is_some() || self.rng.chance(300);
         let leader = self.process(member).node.status().leader;
         let Some(leader) = self.position(leader).filter(|_| looks) else { return };
         let runs = self.members[leader].process.is_some();
@@ -120,9 +120,9 @@ impl Simulation {
         }
         let view = self.process(member).node.store().view();
         let indexes: Vec<u64> = changes.notices.iter().map(|notice| notice.event.index()).collect();
-        let whole = indexes.windows(2).all(|pair| pair[1] == pair[0] + 1);
+        let is_contiguous = indexes.windows(2).all(|pair| pair[1] == pair[0] + 1);
         let last = indexes.last().is_none_or(|last| *last == view.v2().index());
-        ensure(whole && last, || {
+        ensure(is_contiguous && last, || {
             format!("events {indexes:?} lead to the v2 index {}", view.v2().index())
         })?;
         let expired = |notice: &&V2Notice| notice.event.action == V2Action::Expire;
@@ -143,7 +143,7 @@ impl Simulation {
         {
             self.process(member).installed = meta.index;
             self.coverage.hit(Mark::SnapshotInstalled);
-            self.note(Note::SnapshotInstalled { member, index: meta.index.0 });
+            self.note(TraceEvent::SnapshotInstalled { member, index: meta.index.0 });
         }
         for _ in &work.discard {
             self.coverage.hit(Mark::SnapshotStale);
@@ -165,10 +165,10 @@ impl Simulation {
         })?;
         let before = process.view.clone();
         self.states.check_view(id, &view, Some(&before), self.history.model())?;
-        let life = Incarnation { member, number: self.members[member].incarnation };
+        let incarnation = Incarnation { member, number: self.members[member].incarnation };
         let (model, coverage) = (self.history.model(), &mut self.coverage);
-        let mut scene = WatchCheckContext { model, coverage, sabotage: self.plan.sabotage };
-        self.watches.published(life, passed, &view, &mut scene)?;
+        let mut context = WatchCheckContext { model, coverage, sabotage: self.plan.sabotage };
+        self.watches.published(incarnation, passed, &view, &mut context)?;
         let stale = self.plan.sabotage == Some(Sabotage::StaleView) && self.rng.chance(300);
         if !stale {
             self.process(member).view = view;
@@ -176,7 +176,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn tell(&mut self, member: usize, event: NodeEvent) -> CheckResult {
+    fn handle_node_event(&mut self, member: usize, event: NodeEvent) -> CheckResult {
         match event {
             NodeEvent::Leader(_) | NodeEvent::Members => Ok(()),
             NodeEvent::Removed => {
@@ -196,7 +196,7 @@ impl Simulation {
                     None => (meta, checkpoint),
                 };
                 let after = self.rng.around(self.plan.disk.checkpoint);
-                self.inside(
+                self.schedule_in_process(
                     member,
                     after,
                     ProcessEvent::WriteCheckpoint(meta, Box::new(checkpoint)),
@@ -209,7 +209,7 @@ impl Simulation {
             }
             NodeEvent::Backfill(span) => {
                 let after = self.rng.between(0, 300 * MS);
-                self.inside(member, after, ProcessEvent::Backfill(span));
+                self.schedule_in_process(member, after, ProcessEvent::Backfill(span));
                 Ok(())
             }
             NodeEvent::Auth(_) => {
@@ -249,7 +249,7 @@ impl Simulation {
             })?;
             self.coverage.hit(Mark::LeaderElected);
             self.doom_leader(member);
-            self.note(Note::Elected { member, term: status.term.0 });
+            self.note(TraceEvent::Elected { member, term: status.term.0 });
         }
         for entry in new {
             if self.agreement.committed(id, status.term, &entry)? {
@@ -288,7 +288,7 @@ impl Simulation {
 }
 
 /// The environment of a member's node while its consensus thread runs.
-struct World<'a> {
+struct SimEnvironment<'a> {
     simulation: &'a mut Simulation,
     member: usize,
     /// The applied index before the turn.
@@ -299,34 +299,34 @@ struct World<'a> {
 }
 
 /// The reason the consensus thread stopped in the middle of a turn.
-enum End {
+enum SimStop {
     /// The member crashed during the step.
     Crashed,
-    Broken(Violation),
+    Violated(Violation),
 }
 
-impl From<Violation> for End {
+impl From<Violation> for SimStop {
     fn from(violation: Violation) -> Self {
-        Self::Broken(violation)
+        Self::Violated(violation)
     }
 }
 
-impl<'a> World<'a> {
+impl<'a> SimEnvironment<'a> {
     fn of(simulation: &'a mut Simulation, member: usize) -> Self {
         Self { simulation, member, applied: Index::ZERO, reads: 0 }
     }
 
     /// Returns an error if `step` found a violation or the member crashed during it.
-    fn after(&self, step: CheckResult) -> Result<(), End> {
+    fn after(&self, step: CheckResult) -> Result<(), SimStop> {
         step?;
         let is_alive = self.simulation.members[self.member].process.is_some();
-        if is_alive { Ok(()) } else { Err(End::Crashed) }
+        if is_alive { Ok(()) } else { Err(SimStop::Crashed) }
     }
 }
 
-impl Environment for World<'_> {
+impl Environment for SimEnvironment<'_> {
     type Clients = Requests;
-    type StopReason = End;
+    type StopReason = SimStop;
 
     fn node(&mut self) -> &mut Node<Requests> {
         &mut self.simulation.process(self.member).node
@@ -340,7 +340,7 @@ impl Environment for World<'_> {
         self.simulation.process(self.member).leader_reachable
     }
 
-    fn begin_turn(&mut self) -> Result<(), End> {
+    fn begin_turn(&mut self) -> Result<(), SimStop> {
         self.simulation.compare(self.member)?;
         self.reads = self.simulation.members[self.member].files.count();
         self.applied = self.node().status().applied;
@@ -353,21 +353,21 @@ impl Environment for World<'_> {
 
     fn log_notices(&mut self, _: &[Notice]) {}
 
-    fn send(&mut self, messages: Vec<Message>) -> Result<(), End> {
+    fn send(&mut self, messages: Vec<Message>) -> Result<(), SimStop> {
         let mut messages = messages.into_iter();
         Ok(messages.try_for_each(|message| self.simulation.send(self.member, message))?)
     }
 
-    fn write_log(&mut self, work: LogWork) -> Result<(), End> {
+    fn write_log(&mut self, work: LogWork) -> Result<(), SimStop> {
         let written = self.simulation.write_log(self.member, work);
         self.after(written)
     }
 
-    fn publish_v2(&mut self, changes: V2Changes) -> Result<(), End> {
+    fn publish_v2(&mut self, changes: V2Changes) -> Result<(), SimStop> {
         Ok(self.simulation.check_v2_events(self.member, &changes)?)
     }
 
-    fn publish(&mut self, published: PublishedView) -> Result<(), End> {
+    fn publish(&mut self, published: PublishedView) -> Result<(), SimStop> {
         let PublishedView { pre_compaction_views: passed, view, members_changed: _ } = published;
         Ok(self.simulation.publish(self.member, passed, view)?)
     }
@@ -375,24 +375,35 @@ impl Environment for World<'_> {
     fn publish_status(&mut self, status: NodeStatus) {
         let NodeStatus { term, leader, commit, applied, .. } = status;
         let (term, leader, commit, applied) = (term.0, leader.0, commit.0, applied.0);
-        self.simulation.note(Note::Turn { member: self.member, term, leader, commit, applied });
+        self.simulation.note(TraceEvent::Turn {
+            member: self.member,
+            term,
+            leader,
+            commit,
+            applied,
+        });
     }
 
-    fn handle(&mut self, event: NodeEvent) -> Result<(), End> {
-        let told = self.simulation.tell(self.member, event);
-        self.after(told)
+    fn handle(&mut self, event: NodeEvent) -> Result<(), SimStop> {
+        let handled = self.simulation.handle_node_event(self.member, event);
+        self.after(handled)
     }
 
-    fn complete(&mut self, answers: Vec<Completion<Requests>>) -> Result<(), End> {
-        let mut answers = answers.into_iter();
-        Ok(answers.try_for_each(|answer| self.simulation.answered(self.member, answer))?)
+    fn complete(&mut self, completions: Vec<Completion<Requests>>) -> Result<(), SimStop> {
+        let mut completions = completions.into_iter();
+        Ok(completions
+            .try_for_each(|answer| self.simulation.handle_completion(self.member, answer))?)
     }
 
     fn verify_sender(&mut self, sender: NodeId) {
         if self.simulation.history.model().members().is_member(sender.0) {
             self.simulation.coverage.hit(Mark::SenderConfirmed);
             let after = self.simulation.rng.between(0, 100 * MS);
-            self.simulation.inside(self.member, after, ProcessEvent::SenderConfirmed(sender));
+            self.simulation.schedule_in_process(
+                self.member,
+                after,
+                ProcessEvent::SenderConfirmed(sender),
+            );
         } else {
             self.simulation.coverage.hit(Mark::NonMemberRejected);
         }
@@ -404,12 +415,12 @@ impl Environment for World<'_> {
         }
     }
 
-    fn fail(&mut self, fatal: NodeFatal) -> End {
+    fn fail(&mut self, fatal: NodeFatal) -> SimStop {
         let failed = match fatal {
             // The simulator may have stopped the disk on purpose.
             NodeFatal::Apply(reason) => self.simulation.disk_failed(self.member, &reason),
             NodeFatal::Log(error) => Err(error.to_string().into()),
         };
-        failed.map_or_else(End::Broken, |()| End::Crashed)
+        failed.map_or_else(SimStop::Violated, |()| SimStop::Crashed)
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::clients::read_everything;
 use super::probe::{Ending, Probe};
-use super::{Note, SimEvent, Simulation, TICK};
+use super::{SimEvent, Simulation, TICK, TraceEvent};
 use crate::check::states::describe;
 use crate::check::watches::{Incarnation, WatchCheckContext};
 use crate::check::{CheckResult, ensure};
@@ -19,15 +19,15 @@ const HEALING_MAX: Time = 300 * TICK;
 /// Interval between health checks.
 const PROBE_EVERY: Time = 100 * MS;
 /// A probe request with no response is retried after this timeout.
-const PATIENCE: Time = 30 * TICK;
+const PROBE_TIMEOUT: Time = 30 * TICK;
 
 /// Probe requests per member: one write and one read.
 const STEPS: usize = 2;
 
 impl Simulation {
     pub(super) fn heal(&mut self) -> CheckResult {
-        self.note(Note::Healed);
-        self.ending = Some(Ending { since: self.now, probes: BTreeMap::new() });
+        self.note(TraceEvent::Healed);
+        self.healing = Some(Ending { since: self.now, probes: BTreeMap::new() });
         self.network.heal();
         for member in 0..self.members.len() {
             self.members[member].disk.stop_after(u64::MAX);
@@ -35,16 +35,16 @@ impl Simulation {
             self.members[member].hung_until = 0;
             self.members[member].crash_on_next_write = false;
             self.members[member].clock_ahead_ms = 0;
-            let life = self.members[member].incarnation;
-            self.resume(member, life);
+            let incarnation = self.members[member].incarnation;
+            self.resume(member, incarnation);
         }
         self.queue.push(self.now + PROBE_EVERY, SimEvent::Probe);
         Ok(())
     }
 
     pub(super) fn probe(&mut self) -> CheckResult {
-        let Some(ending) = &self.ending else { return Ok(()) };
-        let late = self.now - ending.since > HEALING_MAX;
+        let Some(healing) = &self.healing else { return Ok(()) };
+        let late = self.now - healing.since > HEALING_MAX;
         ensure(!late, || format!("the cluster does not recover: {}", self.diagnosis()))?;
         for member in 0..self.members.len() {
             if self.is_member(member) {
@@ -53,10 +53,10 @@ impl Simulation {
                 self.retire(member);
             }
         }
-        if self.is_well()? {
+        if self.check_healthy()? {
             self.finish_watches()?;
-            self.well = true;
-            self.note(Note::Well);
+            self.is_healthy = true;
+            self.note(TraceEvent::Healthy);
             return Ok(());
         }
         self.queue.push(self.now + PROBE_EVERY, SimEvent::Probe);
@@ -66,7 +66,7 @@ impl Simulation {
     fn probe_member(&mut self, member: usize) {
         let now = self.now;
         let Some(probe) = self.probe_of(member) else { return };
-        let waits = probe.waits_for.is_some_and(|(_, since)| now - since < PATIENCE);
+        let waits = probe.waits_for.is_some_and(|(_, since)| now - since < PROBE_TIMEOUT);
         if waits || probe.succeeded == STEPS {
             return;
         }
@@ -78,7 +78,7 @@ impl Simulation {
     }
 
     fn probe_of(&mut self, member: usize) -> Option<&mut Probe> {
-        self.ending.as_mut().map(|ending| ending.probes.entry(member).or_default())
+        self.healing.as_mut().map(|healing| healing.probes.entry(member).or_default())
     }
 
     /// Advances the member's probe if `request`, which succeeded, belongs to it.
@@ -96,19 +96,23 @@ impl Simulation {
         }
     }
 
-    fn is_well(&self) -> Result<bool, crate::check::Violation> {
-        let Some(ending) = &self.ending else { return Ok(false) };
+    fn check_healthy(&self) -> Result<bool, crate::check::Violation> {
+        let Some(healing) = &self.healing else { return Ok(false) };
         let members = (0..self.members.len()).filter(|&member| self.is_member(member));
-        let mut probes = members.clone().map(|member| ending.probes.get(&member));
+        let mut probes = members.clone().map(|member| healing.probes.get(&member));
         let probed = probes.all(|probe| probe.is_some_and(|probe| probe.succeeded == STEPS));
         let last = self.agreement.last();
-        let stands = |member: usize| {
+        let is_caught_up = |member: usize| {
             self.members[member].process.as_ref().is_some_and(|process| {
                 let status = process.node.status();
                 status.applied == last && status.commit == last
             })
         };
-        if !probed || !members.clone().all(stands) || self.leases.due().is_some() || self.v2_due() {
+        if !probed
+            || !members.clone().all(is_caught_up)
+            || self.leases.due().is_some()
+            || self.v2_due()
+        {
             return Ok(false);
         }
         let mut states = Vec::new();
@@ -133,10 +137,10 @@ impl Simulation {
         for (position, member) in self.members.iter().enumerate() {
             let Some(process) = &member.process else { continue };
             let view = process.node.store().view();
-            let life = Incarnation { member: position, number: member.incarnation };
+            let incarnation = Incarnation { member: position, number: member.incarnation };
             let (model, coverage) = (self.history.model(), &mut self.coverage);
-            let mut scene = WatchCheckContext { model, coverage, sabotage: None };
-            self.watches.finish(life, &view, &mut scene)?;
+            let mut context = WatchCheckContext { model, coverage, sabotage: None };
+            self.watches.finish(incarnation, &view, &mut context)?;
         }
         Ok(())
     }
@@ -145,7 +149,7 @@ impl Simulation {
         let (last, due) = (self.agreement.last(), self.leases.due());
         let mut text = format!("committed {last}, unexpired lease: {due:?}");
         for (position, member) in self.members.iter().enumerate() {
-            let probe = self.ending.as_ref().and_then(|ending| ending.probes.get(&position));
+            let probe = self.healing.as_ref().and_then(|healing| healing.probes.get(&position));
             let status = member.process.as_ref().map(|process| process.node.raft().status());
             text += &format!("\n{position}: {probe:?} {status:?}");
         }

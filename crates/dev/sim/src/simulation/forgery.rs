@@ -14,7 +14,7 @@ use quoin_raft::{
 };
 use quoin_store::{EntryData, Member};
 
-use super::{Note, SimEvent, Simulation};
+use super::{SimEvent, Simulation, TraceEvent};
 use crate::check::CheckResult;
 use crate::happening::SnapshotInTransit;
 use crate::queue::MS;
@@ -22,24 +22,24 @@ use crate::queue::MS;
 /// Maximum number of entries by which a forged snapshot is ahead of the committed log.
 const AHEAD_MAX: u64 = 20;
 /// The ID of a sender that is not a member.
-pub(super) const STRANGER: NodeId = NodeId(0xbad);
+pub(super) const NON_MEMBER: NodeId = NodeId(0xbad);
 /// Forged learners have IDs between this value and twice this value.
 const LEARNERS: u64 = 1 << 32;
 
 impl Simulation {
     /// Sends `victim` a snapshot of the committed log plus some forged entries. The message has
     /// term 1, which never has a leader.
-    pub(super) fn send_stale_state(&mut self, victim: usize) -> CheckResult {
+    pub(super) fn send_stale_snapshot(&mut self, victim: usize) -> CheckResult {
         let Some(process) = &self.members[victim].process else { return Ok(()) };
         let last = self.agreement.last();
-        let is_over = process.node.status().term > Term(1);
-        if self.members.len() == 1 || last == Index::ZERO || !is_over {
+        let is_past_first_term = process.node.status().term > Term(1);
+        if self.members.len() == 1 || last == Index::ZERO || !is_past_first_term {
             return Ok(());
         }
         let mut store = self.agreement.replay(last.0, 0)?;
-        let index = last.0 + self.misfortune.between(1, AHEAD_MAX);
+        let index = last.0 + self.faults.between(1, AHEAD_MAX);
         for index in last.0 + 1..=index {
-            let data = unknown_sender();
+            let data = forged_entry();
             let applied = store.apply(index, 1, EntryData::Normal(&data));
             applied.map_err(|fatal| fatal.to_string())?;
         }
@@ -54,7 +54,7 @@ impl Simulation {
         let export = checkpoint.export().map_err(|error| error.to_string())?;
         let chunks =
             export.collect::<Result<Vec<Bytes>, _>>().map_err(|error| error.to_string())?;
-        let from = (victim + self.misfortune.between(1, self.members.len() as u64 - 1) as usize)
+        let from = (victim + self.faults.between(1, self.members.len() as u64 - 1) as usize)
             % self.members.len();
         let meta = SnapshotMeta { index: Index(index), term: Term(1), conf };
         let body = Body::Snapshot(Snapshot { meta, data: checkpoint.snap_file().v2_store });
@@ -62,33 +62,33 @@ impl Simulation {
         let message = Message { to, from: sender, term: Term(1), body };
         let header = Bytes::from(wire::encode(message).encode_to_vec());
         // `u32::MAX` matches no process, so the impersonated sender is never notified.
-        let parcel = SnapshotInTransit {
+        let snapshot = SnapshotInTransit {
             from,
             from_incarnation: u32::MAX,
             header,
             chunks,
             truncated: false,
         };
-        self.note(Note::StaleState { member: victim, index });
-        self.queue.push(self.now + MS, SimEvent::SnapshotArrival { to: victim, snapshot: parcel });
+        self.note(TraceEvent::StaleSnapshot { member: victim, index });
+        self.queue.push(self.now + MS, SimEvent::SnapshotArrival { to: victim, snapshot });
         Ok(())
     }
 }
 
 impl Simulation {
     /// Sends `victim` a Raft message from a non-member.
-    pub(super) fn send_as_stranger(&mut self, victim: usize) {
+    pub(super) fn send_as_non_member(&mut self, victim: usize) {
         let machine = &self.members[victim];
         let Some(process) = &machine.process else { return };
         let (raft, to) = (process.node.raft(), machine.id);
         let (last, commit) = (raft.last_entry(), raft.commit());
-        let ahead = self.misfortune.between(0, 3);
+        let ahead = self.faults.between(0, 3);
         let term = Term(raft.term().0 + ahead);
         let next = last.index.next();
-        let (kind, body) = match self.misfortune.between(0, 4) {
+        let (kind, body) = match self.faults.between(0, 4) {
             0 => {
                 // Extend the log with a forged entry and claim that it is committed.
-                let entry = Entry { term, index: next, data: unknown_sender(), ..Entry::default() };
+                let entry = Entry { term, index: next, data: forged_entry(), ..Entry::default() };
                 let (prev_index, prev_term) = (last.index, last.term);
                 let entries = vec![entry];
                 ("append", Body::Append { prev_index, prev_term, entries, commit: next })
@@ -101,8 +101,8 @@ impl Simulation {
             3 => ("timeout now", Body::TimeoutNow),
             _ => ("heartbeat", Body::Heartbeat { commit, context: Bytes::new() }),
         };
-        let message = Message { to, from: STRANGER, term, body };
-        self.note(Note::Stranger { member: victim, kind });
+        let message = Message { to, from: NON_MEMBER, term, body };
+        self.note(TraceEvent::NonMemberMessage { member: victim, kind });
         self.arrive(victim, message);
     }
 
@@ -112,19 +112,19 @@ impl Simulation {
         if members == 1 {
             return;
         }
-        let from = (victim + 1 + self.misfortune.below(members - 1)) % members;
+        let from = (victim + 1 + self.faults.below(members - 1)) % members;
         let proposal = |kind, data| Proposal { kind, data };
-        let entries = match self.misfortune.between(0, 2) {
+        let entries = match self.faults.between(0, 2) {
             0 => vec![proposal(EntryKind::Normal, Bytes::from_static(b"\xff\xff"))],
             1 => vec![
-                proposal(EntryKind::Normal, unknown_sender()),
+                proposal(EntryKind::Normal, forged_entry()),
                 proposal(EntryKind::ConfChangeV2, Bytes::new()),
             ],
             _ => vec![proposal(EntryKind::ConfChange, Bytes::from_static(b"\xff"))],
         };
         let body = Body::Propose { entries };
         let (to, from) = (self.members[victim].id, self.members[from].id);
-        self.note(Note::BadProposal { member: victim });
+        self.note(TraceEvent::BadProposal { member: victim });
         self.arrive(victim, Message { to, from, term: Term::ZERO, body });
     }
 
@@ -134,8 +134,8 @@ impl Simulation {
         if members == 1 {
             return;
         }
-        let from = (victim + 1 + self.misfortune.below(members - 1)) % members;
-        let id = LEARNERS + self.misfortune.between(1, LEARNERS - 1);
+        let from = (victim + 1 + self.faults.below(members - 1)) % members;
+        let id = LEARNERS + self.faults.between(1, LEARNERS - 1);
         let peer_urls = vec![format!("http://learner-{id}.example.com:2380")];
         let learner = Member { id, peer_urls, is_learner: true, ..Member::default() };
         let change = raftpb::ConfChange {
@@ -151,7 +151,7 @@ impl Simulation {
             }],
         };
         let (to, from) = (self.members[victim].id, self.members[from].id);
-        self.note(Note::Learner { member: victim, id });
+        self.note(TraceEvent::Learner { member: victim, id });
         self.arrive(victim, Message { to, from, term: Term::ZERO, body });
     }
 
@@ -167,7 +167,7 @@ pub(super) fn is_learner(id: NodeId) -> bool {
 }
 
 /// Returns the payload of a forged entry, which must never be committed.
-fn unknown_sender() -> Bytes {
+fn forged_entry() -> Bytes {
     let (key, value) = (Bytes::from_static(b"unknown_sender"), Bytes::from_static(b"data"));
     let put = Some(PutRequest { key, value, ..PutRequest::default() });
     Bytes::from(InternalRaftRequest { put, ..InternalRaftRequest::default() }.encode_to_vec())

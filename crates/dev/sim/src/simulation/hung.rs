@@ -9,13 +9,13 @@ use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 
 /// Election timeouts, after the first, within which a leader with a hung disk must step down.
-const PATIENCE: u64 = 4;
+const STEP_DOWN_TIMEOUTS: u64 = 4;
 
 impl Simulation {
     /// Counts the ticks for which a leader should have stepped down, and fails if there are too
     /// many.
     pub(super) fn check_hung_leader(&mut self, member: usize) -> CheckResult {
-        let must = self.must_hand_over(member);
+        let must = self.must_step_down(member);
         let leads = self.process(member).node.status().is_leader;
         let machine = &mut self.members[member];
         let before = machine.hung_ticks;
@@ -24,27 +24,27 @@ impl Simulation {
             self.coverage.hit(Mark::HungLeaderSteppedDown);
         }
         let ticks = self.members[member].hung_ticks;
-        let most = PATIENCE * u64::from(self.plan.limits.election_ticks);
-        ensure(ticks <= most, || {
+        let max_ticks = STEP_DOWN_TIMEOUTS * u64::from(self.plan.limits.election_ticks);
+        ensure(ticks <= max_ticks, || {
             format!("member {member} is still leader after {ticks} ticks with a hung disk")
         })
     }
 
     /// Returns whether the member's disk has hung for over an election timeout while a healthy
     /// majority of other members has a longer durable log.
-    fn must_hand_over(&mut self, member: usize) -> bool {
+    fn must_step_down(&mut self, member: usize) -> bool {
         let Some(process) = &self.members[member].process else { return false };
         let (members, election_ticks) = (self.members.len(), self.plan.limits.election_ticks);
         let timeout = self.members[member].tick * u64::from(election_ticks);
         let hangs = process.syncing.is_some() && self.now > process.syncing_since + timeout;
         let network = self.plan.network;
-        let is_calm =
+        let is_fault_free =
             network.lost == 0 && network.late == 0 && self.plan.faults.change_members.is_none();
-        if !hangs || !is_calm || self.ending.is_some() {
+        if !hangs || !is_fault_free || self.healing.is_some() {
             return false;
         }
         let last = self.members[member].shadow.durable().last().index;
-        let mut well = 0;
+        let mut healthy_ahead = 0;
         for other in (0..members).filter(|&other| other != member) {
             let machine = &self.members[other];
             let is_fast = self.now >= machine.slow_until && self.now >= machine.hung_until;
@@ -52,10 +52,10 @@ impl Simulation {
             if !machine.is_active() || !is_fast || machine.crash_on_next_write {
                 return false;
             }
-            well += usize::from(is_ahead);
+            healthy_ahead += usize::from(is_ahead);
         }
         let mut links = (0..members).flat_map(|from| (0..members).map(move |to| (from, to)));
-        let is_whole = !links.any(|(from, to)| from != to && self.network.is_cut(from, to));
-        is_whole && well > members / 2
+        let is_connected = !links.any(|(from, to)| from != to && self.network.is_cut(from, to));
+        is_connected && healthy_ahead > members / 2
     }
 }

@@ -12,7 +12,7 @@ use quoin_raft::{EntryKind, NodeId};
 use quoin_store::member_id;
 
 use super::request::Request;
-use super::{Note, SimEvent, Simulation, data_dir, machine, peer_urls};
+use super::{SimEvent, Simulation, TraceEvent, data_dir, machine, peer_urls};
 use crate::check::{CheckResult, ensure};
 use crate::member::{Input, SimMachine};
 use crate::queue::{SECOND, Time};
@@ -30,9 +30,9 @@ impl Simulation {
     /// Requests a random membership change.
     pub(super) fn change_members(&mut self) {
         let Some(change) = self.draw_change() else { return };
-        let mut asked = self.misfortune.below(self.members.len());
+        let mut asked = self.faults.below(self.members.len());
         // Prefer the leader, since only the leader can promote a learner.
-        if self.misfortune.chance(800) {
+        if self.faults.chance(800) {
             asked = self.leader().unwrap_or(asked);
         }
         self.ask(asked, Ask::Change(Box::new(change)), None);
@@ -48,12 +48,12 @@ impl Simulation {
         };
         let (learners, voters) = (of_kind(true), of_kind(false));
         if let Some(learner) = learners.first()
-            && self.misfortune.chance(700)
+            && self.faults.chance(700)
         {
             return Some(MemberChange::Promote(learner.0));
         }
         let is_full = self.members.len() == self.plan.members + NEW_MACHINES_MAX;
-        if is_full || self.misfortune.chance(500) {
+        if is_full || self.faults.chance(500) {
             if voters.len() <= VOTERS_MIN {
                 return None;
             }
@@ -61,11 +61,11 @@ impl Simulation {
             if self.is_rebuilding() {
                 return None;
             }
-            let removed = *self.misfortune.pick(&voters);
+            let removed = *self.faults.pick(&voters);
             self.replace_leader(removed, &voters);
             return Some(MemberChange::Remove(removed.0));
         }
-        let is_learner = self.misfortune.chance(500);
+        let is_learner = self.faults.chance(500);
         Some(MemberChange::Add(self.add_machine(is_learner)))
     }
 
@@ -100,7 +100,7 @@ impl Simulation {
             return;
         };
         let next = voters.iter().find(|voter| **voter != removed);
-        if let Some(next) = next.filter(|_| self.misfortune.chance(700)) {
+        if let Some(next) = next.filter(|_| self.faults.chance(700)) {
             self.input(leader, Input::TransferLeader(*next));
         }
     }
@@ -110,7 +110,7 @@ impl Simulation {
         let number = self.members.len() + 1;
         let peer_urls = peer_urls(number);
         let id = member_id(&peer_urls, "", i64::try_from(number).ok());
-        self.members.push(machine(NodeId(id), &self.plan.limits, &mut self.misfortune));
+        self.members.push(machine(NodeId(id), &self.plan.limits, &mut self.faults));
         quoin_store::Member { id, peer_urls, is_learner, ..quoin_store::Member::default() }
     }
 
@@ -119,7 +119,7 @@ impl Simulation {
         for member in self.plan.members..self.members.len() {
             if self.members[member].incarnation == 0 && self.is_member(member) {
                 self.members[member].incarnation = 1;
-                let after = self.misfortune.around(SECOND);
+                let after = self.faults.around(SECOND);
                 self.queue.push(self.now + after, SimEvent::Start { member });
             }
         }
@@ -145,7 +145,7 @@ impl Simulation {
         if machine.process.take().is_some() {
             machine.paused_events = None;
             machine.incarnation += 1;
-            self.note(Note::Retired { member });
+            self.note(TraceEvent::Retired { member });
         }
     }
 }

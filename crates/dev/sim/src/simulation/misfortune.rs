@@ -2,7 +2,7 @@
 
 use quoin_vfs::CrashMode;
 
-use super::{Note, SimEvent, Simulation};
+use super::{SimEvent, Simulation, TraceEvent};
 use crate::check::CheckResult;
 use crate::coverage::Mark;
 use crate::happening::FaultKind;
@@ -45,7 +45,7 @@ impl Simulation {
 
     fn schedule(&mut self, fault: FaultKind) {
         if let Some(mean) = self.interval(fault) {
-            let after = self.misfortune.around(mean);
+            let after = self.faults.around(mean);
             self.queue.push(self.now + after, SimEvent::FaultKind(fault));
         }
     }
@@ -73,17 +73,17 @@ impl Simulation {
     }
 
     pub(super) fn strike(&mut self, fault: FaultKind) -> CheckResult {
-        if self.ending.is_some() {
+        if self.healing.is_some() {
             return Ok(());
         }
         self.schedule(fault);
-        self.strikes += 1;
+        self.fault_count += 1;
         // Reseed for each fault, so that omitting other faults does not change this one.
-        self.misfortune = Rng::new(self.seed ^ self.strikes.wrapping_mul(STRIKE_SEED));
-        if self.plan.kept_faults.as_ref().is_some_and(|kept| !kept.contains(&self.strikes)) {
+        self.faults = Rng::new(self.seed ^ self.fault_count.wrapping_mul(STRIKE_SEED));
+        if self.plan.kept_faults.as_ref().is_some_and(|kept| !kept.contains(&self.fault_count)) {
             return Ok(());
         }
-        self.note(Note::Strike { number: self.strikes, fault });
+        self.note(TraceEvent::FaultInjected { number: self.fault_count, fault });
         let victim = self.victim();
         match fault {
             FaultKind::Crash => {
@@ -101,13 +101,13 @@ impl Simulation {
             FaultKind::Pause => self.pause(victim),
             FaultKind::SlowDisk => {
                 self.coverage.hit(Mark::SlowDisk);
-                self.note(Note::SlowDisk { member: victim });
-                let until = self.now + self.misfortune.around(3 * SECOND);
+                self.note(TraceEvent::SlowDisk { member: victim });
+                let until = self.now + self.faults.around(3 * SECOND);
                 self.members[victim].slow_until = until;
             }
             FaultKind::Transfer => self.disturb(victim),
-            FaultKind::StaleSnapshot => self.send_stale_state(victim)?,
-            FaultKind::NonMemberMessage => self.send_as_stranger(victim),
+            FaultKind::StaleSnapshot => self.send_stale_snapshot(victim)?,
+            FaultKind::NonMemberMessage => self.send_as_non_member(victim),
             FaultKind::BadProposal => self.send_bad_proposal(victim),
             FaultKind::Learner => self.add_learner(victim),
             FaultKind::HungDisk => self.hang_disk(),
@@ -121,8 +121,8 @@ impl Simulation {
     fn victim(&mut self) -> usize {
         let leader = self.leader();
         match leader {
-            Some(leader) if self.misfortune.chance(400) => leader,
-            Some(_) | None => self.misfortune.below(self.members.len()),
+            Some(leader) if self.faults.chance(400) => leader,
+            Some(_) | None => self.faults.below(self.members.len()),
         }
     }
 
@@ -139,7 +139,7 @@ impl Simulation {
 
     fn crash_all(&mut self) {
         self.coverage.hit(Mark::CrashAll);
-        let same = self.misfortune.chance(500);
+        let same = self.faults.chance(500);
         for member in 0..self.members.len() {
             let mode = if same { CrashMode::KeepSynced } else { self.crash_mode() };
             if self.members[member].process.is_some() {
@@ -153,50 +153,50 @@ impl Simulation {
         if self.members[member].process.is_none() {
             return;
         }
-        if self.misfortune.chance(600) {
+        if self.faults.chance(600) {
             self.members[member].crash_on_next_write = true;
-            self.note(Note::Doomed { member });
+            self.note(TraceEvent::CrashOnNextWrite { member });
             return;
         }
-        let operations = self.misfortune.between(0, 30);
+        let operations = self.faults.between(0, 30);
         let disk = &self.members[member].disk;
         disk.stop_after(disk.ops() + operations);
-        self.note(Note::DiskWillStop { member });
+        self.note(TraceEvent::DiskWillStop { member });
     }
 
     /// Hangs the disk of the leader, or of a random member if there is none, for several seconds.
     fn hang_disk(&mut self) {
-        let member = self.leader().unwrap_or_else(|| self.misfortune.below(self.members.len()));
+        let member = self.leader().unwrap_or_else(|| self.faults.below(self.members.len()));
         self.coverage.hit(Mark::HungDisk);
-        self.note(Note::HungDisk { member });
-        self.members[member].hung_until = self.now + self.misfortune.between(4, 12) * SECOND;
+        self.note(TraceEvent::HungDisk { member });
+        self.members[member].hung_until = self.now + self.faults.between(4, 12) * SECOND;
     }
 
     /// Makes a member's wall clock jump. Timeouts use ticks, so this affects only request IDs and
     /// the time at which a leader expires v2 keys.
     fn set_clock(&mut self, member: usize) {
         self.coverage.hit(Mark::ClockJump);
-        let range_ms = *self.misfortune.pick(&CLOCK_JUMPS_MS);
-        let ahead = i64::try_from(self.misfortune.between(0, 2 * range_ms)).unwrap_or(0);
+        let range_ms = *self.faults.pick(&CLOCK_JUMPS_MS);
+        let ahead = i64::try_from(self.faults.between(0, 2 * range_ms)).unwrap_or(0);
         let ahead_ms = ahead - i64::try_from(range_ms).unwrap_or(0);
         self.members[member].clock_ahead_ms = ahead_ms;
-        self.note(Note::ClockJump { member, ahead_ms });
+        self.note(TraceEvent::ClockJump { member, ahead_ms });
     }
 
     fn partition(&mut self, victim: usize) {
         let members = self.members.len();
         let others = |member: usize| (0..members).filter(move |&other| other != member);
-        let cut: Cut = match self.misfortune.between(0, 4) {
+        let cut: Cut = match self.faults.between(0, 4) {
             0 => {
                 self.coverage.hit(Mark::PartitionSplit);
-                let side: Vec<bool> = (0..members).map(|_| self.misfortune.chance(500)).collect();
+                let side: Vec<bool> = (0..members).map(|_| self.faults.chance(500)).collect();
                 pairs(members).filter(|&(from, to)| side[from] != side[to]).collect()
             }
             1 => {
                 // A bridge partition: two groups that can both still reach one member.
                 self.coverage.hit(Mark::PartitionSplit);
                 let apart = |from: usize, to: usize| from != victim && to != victim;
-                let side: Vec<bool> = (0..members).map(|_| self.misfortune.chance(500)).collect();
+                let side: Vec<bool> = (0..members).map(|_| self.faults.chance(500)).collect();
                 let halves = pairs(members).filter(|&(from, to)| side[from] != side[to]);
                 halves.filter(|&(from, to)| apart(from, to)).collect()
             }
@@ -214,22 +214,22 @@ impl Simulation {
                 others(victim).flat_map(|other| [(victim, other), (other, victim)]).collect()
             }
         };
-        let length = self.misfortune.around(2 * SECOND);
+        let length = self.faults.around(2 * SECOND);
         self.cut(&cut);
         self.queue.push(self.now + length, SimEvent::Reconnect(cut));
     }
 
     fn exile(&mut self, victim: usize) {
         self.coverage.hit(Mark::LongIsolation);
-        let length = self.misfortune.around(6 * SECOND);
+        let length = self.faults.around(6 * SECOND);
         self.cut_off(victim, length);
     }
 
     /// Sometimes schedules a fault for a newly elected leader, to interrupt its first replication.
     pub(super) fn doom_leader(&mut self, member: usize) {
-        if self.ending.is_none() && self.misfortune.chance(self.plan.faults.new_leader_fault) {
+        if self.healing.is_none() && self.faults.chance(self.plan.faults.new_leader_fault) {
             let life = self.members[member].incarnation;
-            let after = self.misfortune.between(0, 300 * MS);
+            let after = self.faults.between(0, 300 * MS);
             self.queue
                 .push(self.now + after, SimEvent::NewLeaderFault { member, incarnation: life });
         }
@@ -238,18 +238,18 @@ impl Simulation {
     /// Crashes, pauses or isolates a newly elected leader.
     pub(super) fn fall(&mut self, member: usize, life: u32) {
         let machine = &self.members[member];
-        if self.ending.is_some() || machine.incarnation != life || machine.process.is_none() {
+        if self.healing.is_some() || machine.incarnation != life || machine.process.is_none() {
             return;
         }
         self.coverage.hit(Mark::NewLeaderFault);
-        match self.misfortune.between(0, 3) {
+        match self.faults.between(0, 3) {
             0 | 1 => {
                 let mode = self.crash_mode();
                 self.crash(member, mode);
             }
             2 => self.pause(member),
             _ => {
-                let length = self.misfortune.around(2 * SECOND);
+                let length = self.faults.around(2 * SECOND);
                 self.cut_off(member, length);
             }
         }
@@ -269,27 +269,27 @@ impl Simulation {
             return;
         }
         self.coverage.hit(Mark::Flapping);
-        let other = (victim + self.misfortune.below(members - 1) + 1) % members;
-        let both = self.misfortune.chance(500);
+        let other = (victim + self.faults.below(members - 1) + 1) % members;
+        let both = self.faults.chance(500);
         let cut = if both { vec![(victim, other), (other, victim)] } else { vec![(victim, other)] };
         let mut at = self.now;
-        for _ in 0..self.misfortune.between(5, 20) {
-            at += self.misfortune.around(100 * MS);
+        for _ in 0..self.faults.between(5, 20) {
+            at += self.faults.around(100 * MS);
             self.queue.push(at, SimEvent::Cut(cut.clone()));
-            at += self.misfortune.around(150 * MS);
+            at += self.faults.around(150 * MS);
             self.queue.push(at, SimEvent::Reconnect(cut.clone()));
         }
     }
 
     pub(super) fn cut(&mut self, cut: &Cut) {
-        if self.ending.is_none() {
-            self.note(Note::Cut { links: cut.len(), hash: hash_of_cut(cut) });
+        if self.healing.is_none() {
+            self.note(TraceEvent::Cut { links: cut.len(), hash: hash_of_cut(cut) });
             self.network.cut(cut);
         }
     }
 
     pub(super) fn mend(&mut self, cut: &Cut) {
-        self.note(Note::Mended { links: cut.len(), hash: hash_of_cut(cut) });
+        self.note(TraceEvent::Reconnected { links: cut.len(), hash: hash_of_cut(cut) });
         self.network.reconnect(cut);
     }
 
@@ -298,10 +298,10 @@ impl Simulation {
             return;
         }
         self.coverage.hit(Mark::Pause);
-        self.note(Note::Paused { member });
+        self.note(TraceEvent::Paused { member });
         self.members[member].paused_events = Some(Vec::new());
         let life = self.members[member].incarnation;
-        let length = self.misfortune.around(2 * SECOND);
+        let length = self.faults.around(2 * SECOND);
         self.queue.push(self.now + length, SimEvent::Resume { member, incarnation: life });
     }
 
@@ -310,7 +310,7 @@ impl Simulation {
             return;
         }
         let Some(held) = self.members[member].paused_events.take() else { return };
-        self.note(Note::Resumed { member, held: held.len() });
+        self.note(TraceEvent::Resumed { member, held: held.len() });
         self.end_leases_late(member);
         for happening in held {
             self.queue.push(self.now, happening);
@@ -319,16 +319,16 @@ impl Simulation {
 
     /// Requests a leadership transfer, or forces `victim` to campaign.
     fn disturb(&mut self, victim: usize) {
-        if self.misfortune.chance(300) {
+        if self.faults.chance(300) {
             self.coverage.hit(Mark::Campaign);
-            self.note(Note::Campaign { member: victim });
+            self.note(TraceEvent::Campaign { member: victim });
             self.input(victim, Input::Campaign);
             return;
         }
         // A follower forwards the request to the leader.
-        let to = self.members[self.misfortune.below(self.members.len())].id;
+        let to = self.members[self.faults.below(self.members.len())].id;
         self.coverage.hit(Mark::Transfer);
-        self.note(Note::Transfer { member: victim, to: to.0 });
+        self.note(TraceEvent::Transfer { member: victim, to: to.0 });
         self.input(victim, Input::TransferLeader(to));
     }
 }

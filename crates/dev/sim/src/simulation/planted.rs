@@ -17,7 +17,7 @@ use quoin_raft::{
 use quoin_store::{Checkpoint, ConfState};
 use quoin_vfs::MemFs;
 
-use super::forgery::STRANGER;
+use super::forgery::NON_MEMBER;
 use super::{SimEvent, Simulation, counting_reads, data_dir};
 use crate::check::Violation;
 use crate::check::shadow::ShadowLog;
@@ -66,7 +66,7 @@ impl Simulation {
                 let kept = entries.last().filter(is_old).cloned();
                 process.bug_state.false_tail.extend(kept);
             }
-            (Sabotage::ZombieHeard, _) if *from == STRANGER => {
+            (Sabotage::ZombieHeard, _) if *from == NON_MEMBER => {
                 let voters = raft.conf().voters.iter().copied();
                 *from = voters.into_iter().find(|voter| *voter != process.id()).unwrap_or(*from);
             }
@@ -155,7 +155,7 @@ impl Simulation {
     /// Sometimes replaces a founding member's disk with an empty one, so that it forgets its vote.
     pub(super) fn forget_all(&mut self, member: usize) {
         let chance = self.plan.faults.corrupt_disk;
-        if member < self.plan.members && self.misfortune.chance(chance) {
+        if member < self.plan.members && self.faults.chance(chance) {
             let machine = &mut self.members[member];
             machine.disk = MemFs::new();
             machine.files = counting_reads(&machine.disk);

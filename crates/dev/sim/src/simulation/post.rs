@@ -16,7 +16,7 @@ use quoin_store::{
 use quoin_vfs::FileSystem;
 
 use super::forgery::is_learner;
-use super::{Note, ProcessEvent, SimEvent, Simulation, data_dir};
+use super::{ProcessEvent, SimEvent, Simulation, TraceEvent, data_dir};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::happening::SnapshotInTransit;
@@ -45,12 +45,12 @@ impl Simulation {
         let fate = self.network.send(from, to, self.now, may_repeat, &mut self.coverage);
         let SendOutcome { arrivals, loss_reported: noticed } = fate;
         let (hash, copies) = (hash_of(&bytes), arrivals.len());
-        self.note(Note::Sent { from, to, kind, hash, copies });
+        self.note(TraceEvent::Sent { from, to, kind, hash, copies });
         for at in arrivals {
             self.queue.push(at, SimEvent::Arrival { to, message: bytes.clone() });
         }
         if noticed {
-            self.inside(from, MS, ProcessEvent::Unreachable(peer));
+            self.schedule_in_process(from, MS, ProcessEvent::Unreachable(peer));
         }
         Ok(())
     }
@@ -104,7 +104,7 @@ impl Simulation {
         }
         let hash = hash_of(&bytes);
         let message = read(bytes)?;
-        self.note(Note::Received { to, from: message.from.0, hash });
+        self.note(TraceEvent::Received { to, from: message.from.0, hash });
         let message = self.misheard(to, message);
         self.input(to, Input::Message(message));
         Ok(())
@@ -122,7 +122,7 @@ impl Simulation {
         };
         let (peer, index) = (message.to, snapshot.meta.index.0);
         let Some(to) = self.position(peer) else {
-            self.inside(from, SECOND, ProcessEvent::SnapshotSent(peer, false));
+            self.schedule_in_process(from, SECOND, ProcessEvent::SnapshotSent(peer, false));
             return ensure(is_learner(peer), || {
                 format!("a snapshot for {peer}, which is not a member")
             });
@@ -133,7 +133,7 @@ impl Simulation {
         let (at, broken) = self.network.transfer(self.now);
         let bytes = chunks.iter().map(Bytes::len).sum();
         self.coverage.hit(Mark::SnapshotSent);
-        self.note(Note::SnapshotSent { from, to: peer.0, index, bytes, broken });
+        self.note(TraceEvent::SnapshotSent { from, to: peer.0, index, bytes, truncated: broken });
         if broken {
             break_off(&mut chunks, self.rng.between(0, 999));
         }
@@ -175,11 +175,11 @@ impl Simulation {
         match store(Arc::new(disk.clone()), &chunks, &wire::announced(snapshot)) {
             Ok(_) if broken => Err("a truncated snapshot was accepted".to_owned().into()),
             Ok(loaded) => {
-                self.note(Note::SnapshotStored { member: to, index: loaded.index });
+                self.note(TraceEvent::SnapshotStored { member: to, index: loaded.index });
                 let store = self.sabotaged(loaded.store)?;
                 self.report_snapshot(to, from, from_life, true);
-                let crashes = self.misfortune.chance(self.plan.faults.crash_at_snapshot);
-                if crashes && self.ending.is_none() {
+                let crashes = self.faults.chance(self.plan.faults.crash_at_snapshot);
+                if crashes && self.healing.is_none() {
                     self.coverage.hit(Mark::CrashAtSnapshot);
                     let mode = self.crash_mode();
                     self.crash(to, mode);
@@ -188,7 +188,11 @@ impl Simulation {
                 self.process(to).receiving = true;
                 let message = self.mistaken_state(to, from_life == u32::MAX, message);
                 let after = self.rng.between(0, 50 * MS);
-                self.inside(to, after, ProcessEvent::SnapshotStored(message, Box::new(store)));
+                self.schedule_in_process(
+                    to,
+                    after,
+                    ProcessEvent::SnapshotStored(message, Box::new(store)),
+                );
                 Ok(())
             }
             Err(_) if (broken || disk.failed() > 0) && !self.members[to].disk.stopped() => {
@@ -198,7 +202,7 @@ impl Simulation {
                 } else {
                     Mark::SnapshotInterrupted
                 });
-                self.note(Note::SnapshotRefused { member: to });
+                self.note(TraceEvent::SnapshotRefused { member: to });
                 self.report_snapshot(to, from, from_life, false);
                 Ok(())
             }

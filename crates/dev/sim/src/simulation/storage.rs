@@ -12,7 +12,7 @@ use quoin_store::{Checkpoint, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem};
 use quoin_wal::{EntrySpan, SpareJob};
 
-use super::{Note, ProcessEvent, SimEvent, Simulation, TICK, counting_reads, data_dir};
+use super::{ProcessEvent, SimEvent, Simulation, TICK, TraceEvent, counting_reads, data_dir};
 use crate::check::shadow::ShadowLog;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
@@ -78,14 +78,14 @@ impl Simulation {
         let since = self.now;
         self.process(member).syncing = Some(batch);
         self.process(member).syncing_since = since;
-        self.inside(member, sync, ProcessEvent::Sync);
+        self.schedule_in_process(member, sync, ProcessEvent::Sync);
         Ok(())
     }
 
     pub(super) fn end_sync(&mut self, member: usize) -> CheckResult {
         if self.members[member].crash_on_next_write && self.tears(member) {
             self.coverage.hit(Mark::CrashInWrite);
-            let seed = self.misfortune.seed();
+            let seed = self.faults.seed();
             self.crash(member, CrashMode::Subset { seed });
             return Ok(());
         }
@@ -115,12 +115,12 @@ impl Simulation {
         self.announce(member, &mut batch)?;
         let last = self.members[member].shadow.durable().last().index.0;
         let (batches, durable) = (batch.len(), self.process(member).durable);
-        self.note(Note::Synced { member, batches, durable, last });
+        self.note(TraceEvent::Synced { member, batches, durable, last });
         if let Some(job) = self.process(member).wal.spare_job()
             && self.rng.chance(self.plan.disk.spare)
         {
             let after = self.rng.between(0, 100 * MS);
-            self.inside(member, after, ProcessEvent::Spare(job));
+            self.schedule_in_process(member, after, ProcessEvent::Spare(job));
         }
         self.begin_sync(member)
     }
@@ -129,7 +129,7 @@ impl Simulation {
     fn settle(&mut self, member: usize, batch: &[LogWork]) -> Result<Settled, Violation> {
         let adopts = batch.iter().any(|work| work.adopt.is_some());
         let chance = self.plan.faults.crash_at_snapshot;
-        if adopts && self.ending.is_none() && self.misfortune.chance(chance) {
+        if adopts && self.healing.is_none() && self.faults.chance(chance) {
             self.coverage.hit(Mark::CrashAtAdoption);
             let mode = self.crash_mode();
             self.crash(member, mode);
@@ -215,14 +215,14 @@ impl Simulation {
             Ok(_) if self.members[member].disk.stopped() => self.disk_failed(member, &"stopped"),
             Ok(written) => {
                 self.coverage.hit(Mark::CheckpointWritten);
-                self.note(Note::CheckpointWritten { member, index: written.id.index });
+                self.note(TraceEvent::CheckpointWritten { member, index: written.id.index });
                 let written = Some(Box::new((meta, written)));
-                self.inside(member, after, ProcessEvent::CheckpointWritten(written));
+                self.schedule_in_process(member, after, ProcessEvent::CheckpointWritten(written));
                 Ok(())
             }
             Err(_) if failed => {
                 self.coverage.hit(Mark::FileFailed);
-                self.inside(member, after, ProcessEvent::CheckpointWritten(None));
+                self.schedule_in_process(member, after, ProcessEvent::CheckpointWritten(None));
                 Ok(())
             }
             Err(error) => self.disk_failed(member, &error),
@@ -232,7 +232,7 @@ impl Simulation {
     /// Returns a handle to the member's disk on which one upcoming operation may fail.
     pub(super) fn failing_disk(&mut self, member: usize) -> FaultFs {
         let disk = FaultFs::new(Arc::new(self.members[member].files.clone()));
-        let fails = self.rng.chance(self.plan.disk.file_fails) && self.ending.is_none();
+        let fails = self.rng.chance(self.plan.disk.file_fails) && self.healing.is_none();
         if fails {
             let fault = if self.rng.chance(500) { Fault::Device } else { Fault::NoSpace };
             disk.fail_nth(self.rng.between(1, 12), fault);
@@ -254,10 +254,10 @@ impl Simulation {
     }
 
     pub(super) fn crash_mode(&mut self) -> CrashMode {
-        match self.misfortune.between(0, 4) {
+        match self.faults.between(0, 4) {
             0 | 1 => CrashMode::KeepSynced,
             2 => CrashMode::KeepAll,
-            _ => CrashMode::Subset { seed: self.misfortune.seed() },
+            _ => CrashMode::Subset { seed: self.faults.seed() },
         }
     }
 
@@ -269,7 +269,7 @@ impl Simulation {
             CrashMode::Subset { .. } => (Mark::KeptSubset, "keep a subset"),
         };
         self.coverage.hit(mark);
-        self.note(Note::Crashed { member, mode: name });
+        self.note(TraceEvent::Crashed { member, mode: name });
         self.spoil_log(member);
         let machine = &mut self.members[member];
         machine.process = None;
@@ -284,7 +284,7 @@ impl Simulation {
         machine.disk = machine.disk.crash(mode);
         machine.files = counting_reads(&machine.disk);
         machine.incarnation += 1;
-        let down = self.misfortune.around(SECOND);
+        let down = self.faults.around(SECOND);
         self.queue.push(self.now + down, SimEvent::Start { member });
     }
 
@@ -292,12 +292,12 @@ impl Simulation {
     pub(super) fn start(&mut self, member: usize) -> CheckResult {
         // A member removed while down does not know it, and still restarts until the healing phase.
         let id = self.members[member].id.0;
-        if self.ending.is_some() && self.history.model().members().is_removed(id) {
+        if self.healing.is_some() && self.history.model().members().is_removed(id) {
             return Ok(());
         }
-        let crash = self.plan.faults.crash_in_write.is_some() && self.ending.is_none();
-        if crash && self.misfortune.chance(100) {
-            let operations = self.misfortune.between(0, 25);
+        let crash = self.plan.faults.crash_in_write.is_some() && self.healing.is_none();
+        if crash && self.faults.chance(100) {
+            let operations = self.faults.between(0, 25);
             self.members[member].disk.stop_after(operations);
         }
         self.start_without_log(member)?;
@@ -316,7 +316,7 @@ impl Simulation {
             Ok(recovered) => recovered,
             Err(error) => {
                 let life = self.members[member].incarnation;
-                self.note(Note::FailedToStart { member, life });
+                self.note(TraceEvent::FailedToStart { member, incarnation: life });
                 if self.members[member].disk.stopped() {
                     self.coverage.hit(Mark::CrashInRecovery);
                 }
@@ -385,7 +385,7 @@ impl Simulation {
     /// Sometimes attempts recovery on a copy of the disk without the WAL, as if that volume were
     /// not mounted. The member must refuse to start rather than bootstrap again.
     fn start_without_log(&mut self, member: usize) -> CheckResult {
-        if !self.misfortune.chance(self.plan.faults.lost_log) {
+        if !self.faults.chance(self.plan.faults.lost_log) {
             return Ok(());
         }
         let disk = self.members[member].disk.crash(CrashMode::KeepAll);
@@ -416,14 +416,14 @@ impl Simulation {
     /// Sometimes treats a starting member's disk as corrupt and starts a rebuild, if the cluster
     /// can spare the member.
     fn damage_disk(&mut self, member: usize) -> CheckResult {
-        if !self.misfortune.chance(self.plan.faults.corrupt_disk) || !self.can_be_spared(member) {
+        if !self.faults.chance(self.plan.faults.corrupt_disk) || !self.can_be_spared(member) {
             return Ok(());
         }
         let disk = self.members[member].disk.clone();
         let remains = SurvivingState::read(&disk, &data_dir());
         let Some(metadata) = remains.metadata else { return Ok(()) };
         self.coverage.hit(Mark::CorruptDisk);
-        self.note(Note::DamagedDisk { member });
+        self.note(TraceEvent::CorruptDisk { member });
         let rebuild = Rebuild { metadata, term: remains.term, contacts: Vec::new() };
         match rebuild.begin(&disk, &data_dir()) {
             Ok(()) => self.members[member].shadow.start_rebuild(),
@@ -464,13 +464,13 @@ impl Simulation {
         let status = process.node.status();
         let (term, commit) = (status.term.0, status.commit.0);
         let last = process.node.raft().last_entry().index.0;
-        self.note(Note::Started { member, life, term, commit, last, applied });
+        self.note(TraceEvent::Started { member, incarnation: life, term, commit, last, applied });
         self.states.check_view(id, &process.view, None, self.history.model())?;
         self.check_content(&process.view)?;
         self.members[member].process = Some(Box::new(process));
         self.compare(member)?;
         let first = self.rng.between(0, self.members[member].tick);
-        self.inside(member, first, ProcessEvent::Tick);
+        self.schedule_in_process(member, first, ProcessEvent::Tick);
         self.wake(member);
         Ok(())
     }
