@@ -5,11 +5,11 @@ use http::{HeaderMap, HeaderValue};
 use quoin_http_codec::frame::{
     self, END_HEADERS, END_STREAM, FrameHeader, HEADER_LEN, Kind, PREFACE,
 };
-use quoin_http_codec::{Connection, Event, KeepAliveTimes, Limits, hpack};
+use quoin_http_codec::{Connection, Event, Http2Limits, KeepAliveTimes, hpack};
 
 use crate::input::Input;
 
-const LIMITS: Limits = Limits {
+const LIMITS: Http2Limits = Http2Limits {
     streams_max: 8,
     stream_window: 1 << 16,
     connection_window: 1 << 17,
@@ -17,7 +17,7 @@ const LIMITS: Limits = Limits {
     header_list_bytes: 1 << 14,
     output_bytes: 1 << 14,
     waiting_bytes: 1 << 18,
-    rest_time_ms: 30_000,
+    partial_input_timeout_ms: 30_000,
 };
 const TIMES: KeepAliveTimes =
     KeepAliveTimes { interval_ms: Some(10_000), timeout_ms: 1_000, min_time_ms: 10 };
@@ -59,7 +59,7 @@ fn listen(bytes: &[u8], piece: usize) -> Vec<String> {
                 Ok(None) => break,
                 Err(error) => {
                     said.push(error.to_string());
-                    assert!(connection.is_over());
+                    assert!(connection.is_closed());
                     return said;
                 }
             }
@@ -111,7 +111,7 @@ fn answer(bytes: &[u8], piece: usize) {
             let length = connection.output().len();
             connection.advance_output(length);
         }
-        if connection.is_over() {
+        if connection.is_closed() {
             return;
         }
     }

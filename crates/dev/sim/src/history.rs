@@ -25,7 +25,7 @@ use quoin_raft::EntryKind;
 use quoin_store::EntryReply;
 
 use crate::model::KvModel;
-use crate::workload::Call;
+use crate::workload::LoggedRequest;
 
 /// A description of a linearizability violation.
 pub(crate) type HistoryViolation = String;
@@ -110,9 +110,9 @@ impl HistoryChecker {
             self.model.skip();
             return Ok(true);
         }
-        let call = Call::read(data)?;
+        let call = LoggedRequest::read(data)?;
         let id = call.id();
-        if let Call::V3(request) = &call
+        if let LoggedRequest::V3(request) = &call
             && id == 0
             && (request.lease_revoke.is_some() || request.lease_checkpoint.is_some())
         {
@@ -131,8 +131,8 @@ impl HistoryChecker {
         }
         let before = self.model.now().revision;
         let reply = match &call {
-            Call::V3(request) => self.model.execute(request),
-            Call::V2(request) => Ok(EntryReply::V2(self.model.execute_v2(request))),
+            LoggedRequest::V3(request) => self.model.execute(request),
+            LoggedRequest::V2(request) => Ok(EntryReply::V2(self.model.execute_v2(request))),
         };
         let index = self.model.applied();
         if index <= write.floor.index || before < write.floor.revision {

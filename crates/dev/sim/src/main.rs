@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quoin_sim::minimise::{minimize, script};
-use quoin_sim::suite::{Report, first_found, operator_members, run_plan};
+use quoin_sim::suite::{SuiteReport, first_found, operator_members, run_plan};
 use quoin_sim::{Plan, Sabotage};
 
 /// With the system allocator, a run spends a seventh of its time allocating.
@@ -167,7 +167,7 @@ fn run_one(seed: u64, arguments: &Arguments) -> bool {
 }
 
 fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
-    let mut report = Report::default();
+    let mut report = SuiteReport::default();
     let started = now();
     for seed in seeds {
         let before = report.runs;
@@ -216,8 +216,8 @@ fn planted(seeds: u64, only: Option<Sabotage>) -> bool {
     is_complete
 }
 
-fn progress_line(report: &Report, started: Duration) -> String {
-    let Report { runs, steps, entries, failed, simulated_us, .. } = report;
+fn progress_line(report: &SuiteReport, started: Duration) -> String {
+    let SuiteReport { runs, steps, entries, failed, simulated_us, .. } = report;
     let took = (now() - started).as_secs_f64().max(0.001);
     let simulated_s = simulated_us / 1_000_000;
     format!(

@@ -64,8 +64,8 @@ use crate::queue::{MS, Queue, Time};
 use crate::rng::Rng;
 use crate::trace::{Trace, line};
 use crate::workload::Workload;
-use probe::Ending;
-use request::{Client, Request};
+use probe::HealingPhase;
+use request::{PendingRequest, SimClient};
 
 /// The tick length on a clock without drift.
 const TICK: Time = 100 * MS;
@@ -202,8 +202,8 @@ pub struct Simulation {
     bootstrap: Vec<quoin_store::Member>,
     network: Network,
     workload: Workload,
-    clients: Vec<Client>,
-    requests: BTreeMap<u64, Request>,
+    clients: Vec<SimClient>,
+    requests: BTreeMap<u64, PendingRequest>,
     next_request: u64,
     agreement: Agreement,
     states: StateChecker,
@@ -218,7 +218,7 @@ pub struct Simulation {
     /// The notable events so far, printed after a violation.
     script: Vec<(Time, TraceEvent)>,
     /// Set once fault injection has stopped.
-    healing: Option<Ending>,
+    healing: Option<HealingPhase>,
     is_healthy: bool,
 }
 
@@ -244,7 +244,7 @@ impl Simulation {
             network,
             linearizability: LinearizabilityChecker::new(workload.keys()),
             workload,
-            clients: vec![Client::default(); plan.load.clients],
+            clients: vec![SimClient::default(); plan.load.clients],
             requests: BTreeMap::new(),
             next_request: 0,
             agreement: Agreement::default(),
@@ -356,9 +356,9 @@ impl Simulation {
                 self.time_out(client, request);
                 Ok(())
             }
-            SimEvent::FaultKind(fault) => self.strike(fault),
+            SimEvent::FaultKind(fault) => self.inject(fault),
             SimEvent::NewLeaderFault { member, incarnation } => {
-                self.fall(member, incarnation);
+                self.fail_new_leader(member, incarnation);
                 Ok(())
             }
             SimEvent::Cut(cut) => {
@@ -366,7 +366,7 @@ impl Simulation {
                 Ok(())
             }
             SimEvent::Reconnect(cut) => {
-                self.mend(&cut);
+                self.reconnect(&cut);
                 Ok(())
             }
             SimEvent::Resume { member, incarnation } => {

@@ -8,7 +8,7 @@ use crate::simulation::{RunOutcome, Simulation};
 
 /// The aggregated results of many runs.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct SuiteReport {
     /// Number of runs.
     pub runs: u64,
     /// Total number of steps.
@@ -79,7 +79,7 @@ pub fn first_found(
 /// Pairs of (cluster size, n): every nth seed runs at that size.
 const SIZES: &[(usize, u64)] = &[(3, 1), (5, 2), (1, 16), (2, 16), (4, 16), (6, 32), (7, 32)];
 
-impl Report {
+impl SuiteReport {
     /// Runs a seed at the given cluster size, or at every size that is scheduled for this seed.
     pub fn run_sizes(&mut self, seed: u64, members: Option<usize>, twice: bool) {
         let due = SIZES.iter().filter(|(_, every)| seed.is_multiple_of(*every));

@@ -25,7 +25,7 @@ pub(crate) mod v2;
 
 /// A client request.
 #[derive(Clone, Debug)]
-pub(crate) enum Ask {
+pub(crate) enum ClientRequest {
     /// A v3 request that goes through the Raft log. The member assigns its ID.
     Write(Box<InternalRaftRequest>),
     /// A v2 request that goes through the Raft log.
@@ -50,7 +50,7 @@ const RANGES_MAX: usize = 12;
 
 /// The state that a client has learned from its responses.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Knowledge {
+pub(crate) struct ClientKnowledge {
     pub(crate) revision: i64,
     pub(crate) pair: Option<KeyValue>,
     /// The last v2 key that the client saw.
@@ -70,7 +70,7 @@ pub(crate) struct Workload {
     /// Whether the workload activates and deactivates alarms.
     has_alarms: bool,
     /// Whether the first request, which sets the cluster version, has been generated.
-    begun: bool,
+    started: bool,
 }
 
 impl Workload {
@@ -84,20 +84,20 @@ impl Workload {
             leases: Vec::new(),
             long_leases: Vec::new(),
             has_alarms: load.alarms,
-            begun: false,
+            started: false,
         }
     }
 
     /// Returns a client's next request.
-    pub(crate) fn next(&mut self, knowledge: &Knowledge, now: Time) -> Ask {
-        if !std::mem::replace(&mut self.begun, true) {
+    pub(crate) fn next(&mut self, knowledge: &ClientKnowledge, now: Time) -> ClientRequest {
+        if !std::mem::replace(&mut self.started, true) {
             return cluster_version().into();
         }
         if self.rng.chance(200) {
-            return Ask::V2(Box::new(self.v2.next(knowledge.file.as_ref(), now)));
+            return ClientRequest::V2(Box::new(self.v2.next(knowledge.file.as_ref(), now)));
         }
         if self.rng.chance(if self.has_alarms { 120 } else { 30 }) {
-            return self.about_cluster();
+            return self.cluster_request();
         }
         match self.rng.between(0, 99) {
             0..40 => self.put().into(),
@@ -108,26 +108,26 @@ impl Workload {
             69 if self.rng.chance(700) => self.revoke().into(),
             69 => self.version(),
             70..78 => self.renew(),
-            78..93 => Ask::Read(self.range(knowledge)),
-            _ => Ask::SerializableRead(self.range(knowledge)),
+            78..93 => ClientRequest::Read(self.range(knowledge)),
+            _ => ClientRequest::SerializableRead(self.range(knowledge)),
         }
     }
 
     /// Returns a member list or an alarm request. A member that lags or has no quorum must not
     /// serve these from its local state.
-    fn about_cluster(&mut self) -> Ask {
+    fn cluster_request(&mut self) -> ClientRequest {
         let action = match self.rng.between(0, 9) {
             0 if self.has_alarms => AlarmAction::Activate,
             1..4 if self.has_alarms => AlarmAction::Deactivate,
             0..7 => return AlarmRequest::default().into(),
-            _ => return Ask::Members,
+            _ => return ClientRequest::Members,
         };
         let alarm = AlarmType::Nospace.into();
         AlarmRequest { action: action.into(), member_id: self.rng.between(1, 2), alarm }.into()
     }
 
     /// Returns a put that cannot fail.
-    pub(crate) fn plain_put(&mut self) -> Ask {
+    pub(crate) fn plain_put(&mut self) -> ClientRequest {
         let put = PutRequest { lease: 0, ..self.put() };
         put.into()
     }
@@ -181,7 +181,7 @@ impl Workload {
         DeleteRangeRequest { key, range_end, prev_kv: self.rng.chance(500) }
     }
 
-    fn range(&mut self, knowledge: &Knowledge) -> RangeRequest {
+    fn range(&mut self, knowledge: &ClientKnowledge) -> RangeRequest {
         let (key, range_end) = self.span();
         let past = knowledge.revision > 1 && self.rng.chance(150);
         let revision = if past { self.near(knowledge.revision) } else { 0 };
@@ -196,7 +196,7 @@ impl Workload {
         (revision - back).max(1)
     }
 
-    fn txn(&mut self, knowledge: &Knowledge) -> TxnRequest {
+    fn txn(&mut self, knowledge: &ClientKnowledge) -> TxnRequest {
         let key = self.key();
         let known = knowledge.pair.as_ref().filter(|_| self.rng.chance(700)).cloned();
         let compare = match known {
@@ -241,7 +241,7 @@ impl Workload {
         }
     }
 
-    fn compaction(&mut self, knowledge: &Knowledge) -> CompactionRequest {
+    fn compaction(&mut self, knowledge: &ClientKnowledge) -> CompactionRequest {
         CompactionRequest { revision: self.near(knowledge.revision), physical: false }
     }
 
@@ -257,15 +257,19 @@ impl Workload {
     }
 
     /// Returns a renewal or time-to-live request for a recent or long-lived lease.
-    fn renew(&mut self) -> Ask {
+    fn renew(&mut self) -> ClientRequest {
         let new = self.leases.len().saturating_sub(KEPT_ALIVE);
         let some = if self.rng.chance(700) { &self.leases[new..] } else { &self.long_leases[..] };
         let id = if some.is_empty() { 7 } else { *self.rng.pick(some) };
-        Ask::Lease(if self.rng.chance(700) { LeaseCall::Renew(id) } else { LeaseCall::Time(id) })
+        ClientRequest::Lease(if self.rng.chance(700) {
+            LeaseCall::Renew(id)
+        } else {
+            LeaseCall::Time(id)
+        })
     }
 
     /// Returns a request that enables or cancels a downgrade, or changes the cluster version.
-    fn version(&mut self) -> Ask {
+    fn version(&mut self) -> ClientRequest {
         let ver = OLDER.to_owned();
         match self.rng.between(0, 3) {
             0 => DowngradeInfoSetRequest { enabled: true, ver }.into(),
@@ -309,14 +313,14 @@ pub(crate) fn entry(request: &InternalRaftRequest, id: u64) -> Bytes {
 
 /// A request decoded from a log entry.
 #[derive(Clone, Debug)]
-pub(crate) enum Call {
+pub(crate) enum LoggedRequest {
     /// A v3 request from a client or from the leader.
     V3(Box<InternalRaftRequest>),
     /// A v2 request.
     V2(Box<V2Request>),
 }
 
-impl Call {
+impl LoggedRequest {
     /// Decodes an entry as members do: as a v3 request, falling back to v2.
     pub(crate) fn read(data: &Bytes) -> Result<Self, String> {
         if let Ok(request) = InternalRaftRequest::decode(data.clone()) {
@@ -338,7 +342,7 @@ impl Call {
 
 macro_rules! writes {
     ($($request:ident => $field:ident,)+) => {
-        $(impl From<$request> for Ask {
+        $(impl From<$request> for ClientRequest {
             fn from(request: $request) -> Self {
                 let empty = InternalRaftRequest::default();
                 Self::Write(Box::new(InternalRaftRequest { $field: Some(request), ..empty }))

@@ -68,9 +68,9 @@ fn check(disk: &MemFs, mode: CrashMode, when: &str) {
 
 #[test]
 fn first_boot_survives_a_crash_at_any_operation() {
-    let whole = MemFs::new();
-    boot(&whole).expect("boot succeeds without faults");
-    for operations in 0..whole.ops() {
+    let clean = MemFs::new();
+    boot(&clean).expect("boot succeeds without faults");
+    for operations in 0..clean.ops() {
         let disk = MemFs::new();
         disk.stop_after(operations);
         assert!(

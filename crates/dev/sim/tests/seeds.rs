@@ -2,7 +2,7 @@
 //! runs together must hit every coverage point.
 
 use quoin_sim::minimise::{minimize, script};
-use quoin_sim::suite::Report;
+use quoin_sim::suite::SuiteReport;
 
 /// Number of seeds run with network and disk faults, across all cluster sizes.
 const SEEDS: u64 = 500;
@@ -14,7 +14,7 @@ const TWICE: u64 = 30;
 #[test]
 fn no_fault_violates_an_invariant() {
     let half = |first: u64| {
-        let mut report = Report::default();
+        let mut report = SuiteReport::default();
         for seed in (first..SEEDS).step_by(2) {
             report.run_sizes(seed, None, seed < TWICE);
         }
@@ -44,7 +44,7 @@ fn no_fault_violates_an_invariant() {
 /// reading a previous value, or while a snapshot waits for its paused process.
 #[test]
 fn crashes_at_rare_moments_cause_no_violation() {
-    let mut report = Report::default();
+    let mut report = SuiteReport::default();
     for (seed, members) in [(3193, 3), (15663, 3), (14864, 5), (1782, 3)] {
         report.run_sizes(seed, Some(members), false);
     }

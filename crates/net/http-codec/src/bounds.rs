@@ -11,7 +11,7 @@
 
 /// Resource limits of one HTTP/2 connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct Http2Limits {
     /// Maximum number of concurrent streams.
     pub streams_max: u32,
     /// Receive window of each stream: the bytes that a client may send before the application
@@ -28,21 +28,21 @@ pub struct Limits {
     /// Maximum response bytes queued behind flow control or a full output buffer.
     pub waiting_bytes: usize,
     /// Time limit for receiving the remainder of a partial preface, frame or header block.
-    pub rest_time_ms: u64,
+    pub partial_input_timeout_ms: u64,
 }
 
 /// A token bucket.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Allowance {
-    left: u32,
+pub(crate) struct FrameBudget {
+    tokens: u32,
     capacity: u32,
     per_second: u32,
     filled_ms: u64,
 }
 
-impl Allowance {
+impl FrameBudget {
     pub(crate) const fn new(capacity: u32, per_second: u32) -> Self {
-        Self { left: capacity, capacity, per_second, filled_ms: 0 }
+        Self { tokens: capacity, capacity, per_second, filled_ms: 0 }
     }
 
     /// Takes one token. Returns false if the bucket is empty.
@@ -52,38 +52,38 @@ impl Allowance {
         // Advance the refill time only when a token is added, so that short intervals accumulate.
         if more > 0 {
             let more = u32::try_from(more).unwrap_or(u32::MAX);
-            self.left = self.left.saturating_add(more).min(self.capacity);
+            self.tokens = self.tokens.saturating_add(more).min(self.capacity);
             self.filled_ms = now_ms;
         }
-        let has_one = self.left > 0;
-        self.left = self.left.saturating_sub(1);
+        let has_one = self.tokens > 0;
+        self.tokens = self.tokens.saturating_sub(1);
         has_one
     }
 }
 
 /// The token buckets of one connection, one per kind of costly frame.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Allowances {
+pub(crate) struct FrameBudgets {
     /// Streams that the client resets before they complete (rapid reset, CVE-2023-44487).
-    pub(crate) client_resets: Allowance,
+    pub(crate) client_resets: FrameBudget,
     /// Streams that the server resets because of a client's protocol violation (CVE-2025-8671).
-    pub(crate) our_resets: Allowance,
+    pub(crate) server_resets: FrameBudget,
     /// SETTINGS frames, each of which can change every stream's window (CVE-2019-9515).
-    pub(crate) settings: Allowance,
+    pub(crate) settings: FrameBudget,
     /// No-op frames, such as empty DATA without END_STREAM (CVE-2019-9518), PRIORITY, and unknown
     /// frame types.
-    pub(crate) idle_frames: Allowance,
+    pub(crate) noop_frames: FrameBudget,
 }
 
-impl Default for Allowances {
+impl Default for FrameBudgets {
     fn default() -> Self {
         Self {
             // A legitimate client may cancel thousands of watches and RPCs at once.
-            client_resets: Allowance::new(20_000, 2_000),
-            our_resets: Allowance::new(1_000, 100),
+            client_resets: FrameBudget::new(20_000, 2_000),
+            server_resets: FrameBudget::new(1_000, 100),
             // Clients that tune their windows dynamically change them a few times.
-            settings: Allowance::new(100, 1),
-            idle_frames: Allowance::new(1_000, 100),
+            settings: FrameBudget::new(100, 1),
+            noop_frames: FrameBudget::new(1_000, 100),
         }
     }
 }
@@ -94,13 +94,13 @@ mod tests {
 
     #[test]
     fn token_bucket_refills_over_time() {
-        let mut allowance = Allowance::new(3, 2);
-        assert_eq!([0; 4].map(|now| allowance.take(now)), [true, true, true, false]);
-        assert!(!allowance.take(499));
-        assert!(allowance.take(500));
-        assert!(!allowance.take(999));
-        assert_eq!([100_000; 4].map(|now| allowance.take(now)), [true, true, true, false]);
+        let mut budget = FrameBudget::new(3, 2);
+        assert_eq!([0; 4].map(|now| budget.take(now)), [true, true, true, false]);
+        assert!(!budget.take(499));
+        assert!(budget.take(500));
+        assert!(!budget.take(999));
+        assert_eq!([100_000; 4].map(|now| budget.take(now)), [true, true, true, false]);
         // A clock that moves backward neither adds nor removes tokens.
-        assert!(!allowance.take(0));
+        assert!(!budget.take(0));
     }
 }

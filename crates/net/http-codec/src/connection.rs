@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 
-use crate::bounds::{Allowances, Limits};
+use crate::bounds::{FrameBudgets, Http2Limits};
 use crate::error::{Code, ConnectionError};
 use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, DEFAULT_WINDOW, Kind};
 use crate::head::Head;
@@ -76,7 +76,7 @@ pub enum Event<'a> {
 
 /// Progress of the HTTP/2 connection handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Opening {
+enum HandshakeState {
     /// Waiting for the client preface.
     Preface,
     /// Waiting for the client's first SETTINGS frame.
@@ -86,14 +86,14 @@ enum Opening {
 
 /// The client's SETTINGS values.
 #[derive(Clone, Copy, Debug)]
-struct Peer {
+struct ClientSettings {
     initial_window: u32,
     max_frame: u32,
 }
 
 /// A partial header block that awaits CONTINUATION frames.
 #[derive(Debug)]
-struct OpenBlock {
+struct PartialHeaderBlock {
     stream: u32,
     ends_stream: bool,
     depends_on_itself: bool,
@@ -104,7 +104,7 @@ struct OpenBlock {
 
 /// A cached encoding of a response header block.
 #[derive(Debug)]
-struct Prepared {
+struct CachedHeaderBlock {
     /// Generation of the HPACK table that the block was encoded against.
     generation: u64,
     status: Option<u16>,
@@ -115,18 +115,18 @@ struct Prepared {
 /// The server side of an HTTP/2 connection.
 #[derive(Debug)]
 pub struct Connection {
-    limits: Limits,
-    opening: Opening,
+    limits: Http2Limits,
+    handshake: HandshakeState,
     decoder: Decoder,
     /// Cache of decoded request header blocks. Holds only blocks that were decoded against the
     /// current HPACK table and did not modify it.
-    known_heads: Vec<(Vec<u8>, Arc<Head>)>,
+    head_cache: Vec<(Vec<u8>, Arc<Head>)>,
     encoder: Encoder,
-    prepared: Vec<Prepared>,
+    block_cache: Vec<CachedHeaderBlock>,
     envelope: Option<EncodedEnvelope>,
-    peer: Peer,
+    peer: ClientSettings,
     streams: Streams,
-    open_block: Option<OpenBlock>,
+    partial_block: Option<PartialHeaderBlock>,
     /// Connection-level send window.
     send_window: i64,
     /// Connection-level receive window.
@@ -134,26 +134,26 @@ pub struct Connection {
     /// Bytes that the application has consumed but that no WINDOW_UPDATE has returned yet.
     unreturned: u32,
     /// Round-robin queue of streams with data to send. May contain closed streams.
-    line: VecDeque<u32>,
+    send_queue: VecDeque<u32>,
     /// Backpressured streams whose queued data has been written. They now wait only for space in
     /// the output buffer.
     drained: VecDeque<u32>,
     output: Output,
     /// Response bytes that are queued on streams and not yet in the output buffer.
     waiting_bytes: usize,
-    allowances: Allowances,
+    budgets: FrameBudgets,
     keep_alive: KeepAlive,
     /// Time at which the current partial preface, frame or header block started to arrive.
-    unfinished_ms: Option<u64>,
+    partial_since_ms: Option<u64>,
     /// The highest stream ID that is still served. Set once graceful shutdown starts.
     last_stream: Option<u32>,
     /// Whether the connection has failed, so that no more frames are added to the output.
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl Connection {
     /// Creates a connection, with the server's SETTINGS frame already in the output buffer.
-    pub fn new(limits: Limits, times: KeepAliveTimes, now_ms: u64) -> Self {
+    pub fn new(limits: Http2Limits, times: KeepAliveTimes, now_ms: u64) -> Self {
         let mut output = Output::default();
         let header_list = u32::try_from(limits.header_list_bytes).unwrap_or(u32::MAX);
         let mut settings =
@@ -170,43 +170,43 @@ impl Connection {
         }
         Self {
             limits,
-            opening: Opening::Preface,
+            handshake: HandshakeState::Preface,
             decoder: Decoder::default(),
-            known_heads: Vec::new(),
+            head_cache: Vec::new(),
             encoder: Encoder::default(),
-            prepared: Vec::new(),
+            block_cache: Vec::new(),
             envelope: None,
-            peer: Peer { initial_window: DEFAULT_WINDOW, max_frame: DEFAULT_MAX_FRAME },
+            peer: ClientSettings { initial_window: DEFAULT_WINDOW, max_frame: DEFAULT_MAX_FRAME },
             streams: Streams::default(),
-            open_block: None,
+            partial_block: None,
             send_window: i64::from(DEFAULT_WINDOW),
             receive_window: limits.connection_window.max(DEFAULT_WINDOW),
             unreturned: 0,
-            line: VecDeque::new(),
+            send_queue: VecDeque::new(),
             drained: VecDeque::new(),
             output,
             waiting_bytes: 0,
-            allowances: Allowances::default(),
+            budgets: FrameBudgets::default(),
             keep_alive: KeepAlive::new(times, now_ms),
-            unfinished_ms: Some(now_ms),
+            partial_since_ms: Some(now_ms),
             last_stream: None,
-            is_over: false,
+            is_closed: false,
         }
     }
 
     /// Returns whether the client's preface and first SETTINGS frame have been received.
     pub fn is_open(&self) -> bool {
-        self.opening == Opening::Done
+        self.handshake == HandshakeState::Done
     }
 
     /// Returns whether the connection is finished, so the caller should flush the output and close
     /// the socket.
-    pub fn is_over(&self) -> bool {
-        self.is_over || (self.last_stream.is_some() && self.streams.count() == 0)
+    pub fn is_closed(&self) -> bool {
+        self.is_closed || (self.last_stream.is_some() && self.streams.count() == 0)
     }
 
     /// Returns whether `stream` is open and no part of its response has been sent.
-    pub fn is_awaited(&mut self, stream: u32) -> bool {
+    pub fn awaits_response(&mut self, stream: u32) -> bool {
         self.streams.get(stream).is_some_and(|stream| !stream.has_head)
     }
 
@@ -245,7 +245,7 @@ impl Connection {
     /// Starts a graceful shutdown: sends GOAWAY and accepts no new streams. Open streams are still
     /// served.
     pub fn shut_down(&mut self) {
-        if self.last_stream.is_none() && !self.is_over {
+        if self.last_stream.is_none() && !self.is_closed {
             self.last_stream = Some(self.streams.highest());
             self.write_go_away(Code::NoError, b"");
         }
@@ -253,12 +253,12 @@ impl Connection {
 
     /// Returns the latest time at which [`Self::tick`] must be called.
     pub fn deadline_ms(&self) -> Option<u64> {
-        let rest = self.rest_deadline_ms();
+        let rest = self.partial_deadline_ms();
         rest.into_iter().chain(self.keep_alive.deadline_ms()).min()
     }
 
-    fn rest_deadline_ms(&self) -> Option<u64> {
-        Some(self.unfinished_ms?.saturating_add(self.limits.rest_time_ms))
+    fn partial_deadline_ms(&self) -> Option<u64> {
+        Some(self.partial_since_ms?.saturating_add(self.limits.partial_input_timeout_ms))
     }
 
     /// Runs expired timers, which may send a keepalive PING.
@@ -267,8 +267,8 @@ impl Connection {
     /// Fails if the keepalive times out or the client stalls in the middle of a preface, frame or
     /// header block. No further frames are sent.
     pub fn tick(&mut self, now_ms: u64) -> Result<(), ConnectionError> {
-        if self.rest_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
-            self.is_over = true;
+        if self.partial_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+            self.is_closed = true;
             let reason = "timed out waiting for the rest of a preface, frame or header block";
             return Err(ConnectionError::new(Code::NoError, reason));
         }
@@ -279,7 +279,7 @@ impl Connection {
                 Ok(())
             }
             Due::GiveUp => {
-                self.is_over = true;
+                self.is_closed = true;
                 Err(ConnectionError::new(Code::NoError, "keepalive ping timed out"))
             }
         }
@@ -288,7 +288,7 @@ impl Connection {
     /// Sends GOAWAY for `error` as the final frame, and returns `error`.
     fn fail(&mut self, error: ConnectionError) -> ConnectionError {
         self.write_go_away(error.code, error.reason.as_bytes());
-        self.is_over = true;
+        self.is_closed = true;
         error
     }
 

@@ -25,7 +25,7 @@ mod output;
 mod streams;
 mod target;
 
-pub use bounds::Limits;
+pub use bounds::Http2Limits;
 pub use connection::{Connection, Envelope, Event};
 pub use error::{Code, ConnectionError};
 pub use head::Head;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::header::AGE;
 use http::{HeaderMap, HeaderValue, Request};
 use proptest::prelude::*;
-use quoin_http_codec::{Code, Connection, Event, KeepAliveTimes, Limits};
+use quoin_http_codec::{Code, Connection, Event, Http2Limits, KeepAliveTimes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 const TIMES: KeepAliveTimes =
@@ -100,7 +100,7 @@ fn plans() -> impl Strategy<Value = Plan> {
 /// Responds to each request with the body size given in its path, and with the request body's
 /// length in the `sum` header.
 async fn serve(mut wire: DuplexStream, plan: Plan) {
-    let limits = Limits {
+    let limits = Http2Limits {
         streams_max: 100,
         stream_window: plan.server_window,
         connection_window: plan.server_window.max(65_535),
@@ -108,7 +108,7 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
         header_list_bytes: 64 << 10,
         output_bytes: 32 << 10,
         waiting_bytes: 16 << 20,
-        rest_time_ms: 60_000,
+        partial_input_timeout_ms: 60_000,
     };
     let mut connection = Connection::new(limits, TIMES, 0);
     let mut sums: std::collections::BTreeMap<u32, (String, u64)> = Default::default();

@@ -18,7 +18,7 @@ use quoin_raft::EntryKind;
 use super::{CheckResult, ensure};
 use crate::coverage::{Coverage, Mark};
 use crate::queue::{SECOND, Time};
-use crate::workload::Call;
+use crate::workload::LoggedRequest;
 
 /// Leases with at most this TTL must expire before a run finishes.
 pub(crate) const SHORT_S: i64 = 5;
@@ -70,7 +70,7 @@ impl LeaseChecker {
         if kind != EntryKind::Normal || data.is_empty() {
             return Ok(());
         }
-        let Call::V3(request) = Call::read(data)? else { return Ok(()) };
+        let LoggedRequest::V3(request) = LoggedRequest::read(data)? else { return Ok(()) };
         let expired = request.header.as_ref().is_none_or(|header| header.id == 0);
         if let Some(LeaseGrantRequest { id, ttl }) = request.lease_grant {
             let until = now + self.min_elapsed(ttl);

@@ -12,7 +12,7 @@ use quoin_linearizability::{KeyOperation, RegisterState, check};
 use quoin_store::EntryReply;
 
 use super::CheckResult;
-use crate::workload::{Ask, number_of};
+use crate::workload::{ClientRequest, number_of};
 
 /// The client-observed history of key-value requests in a run.
 #[derive(Debug)]
@@ -44,17 +44,17 @@ impl LinearizabilityChecker {
     }
 
     /// Records that a request reached a member.
-    pub(crate) fn record_call(&mut self, number: u64, client_request: &Ask) {
+    pub(crate) fn record_call(&mut self, number: u64, client_request: &ClientRequest) {
         let request = match client_request {
-            Ask::Read(range) => Some(Request::RequestRange(range.clone())),
-            Ask::Write(write) => (write.put.clone().map(Request::RequestPut))
+            ClientRequest::Read(range) => Some(Request::RequestRange(range.clone())),
+            ClientRequest::Write(write) => (write.put.clone().map(Request::RequestPut))
                 .or_else(|| write.delete_range.clone().map(Request::RequestDeleteRange))
                 .or_else(|| write.txn.clone().map(Request::RequestTxn)),
-            Ask::V2(_)
-            | Ask::Members
-            | Ask::SerializableRead(_)
-            | Ask::Lease(_)
-            | Ask::Change(_) => None,
+            ClientRequest::V2(_)
+            | ClientRequest::Members
+            | ClientRequest::SerializableRead(_)
+            | ClientRequest::Lease(_)
+            | ClientRequest::Change(_) => None,
         };
         self.clock += 1;
         self.open.extend(request.map(|request| (number, (self.clock, request))));

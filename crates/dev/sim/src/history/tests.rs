@@ -1,7 +1,7 @@
 use quoin_api::etcdserverpb::{PutRequest, PutResponse, ResponseHeader};
 
 use super::*;
-use crate::workload::{Ask, Workload, entry};
+use crate::workload::{ClientRequest, Workload, entry};
 
 /// A test history that starts with two committed puts, 1 and 2, at revisions 2 and 3. The first
 /// completed before the second was sent.
@@ -41,7 +41,8 @@ impl Scenario {
 fn put(id: u64) -> Bytes {
     let key = Bytes::from_static(b"key");
     let value = Bytes::from(id.to_string());
-    let Ask::Write(request) = PutRequest { key, value, ..PutRequest::default() }.into() else {
+    let ClientRequest::Write(request) = PutRequest { key, value, ..PutRequest::default() }.into()
+    else {
         panic!("a put is a write");
     };
     entry(&request, id)

@@ -20,7 +20,7 @@ use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::Input;
 use crate::simulation::{DATA_ROOT, data_dir};
-use crate::workload::Ask;
+use crate::workload::ClientRequest;
 
 const MEMBERS_MAX: usize = 5;
 /// The initial cluster ID. A restore with the same token and members produces the same ID.
@@ -238,7 +238,7 @@ impl OperatorRun {
     fn change_members(&mut self, leader: NodeId, change: MemberChange) -> CheckResult {
         self.note(&format!("{change:?}"));
         let promotes = change.promotes();
-        let data = self.encode(&Ask::Change(Box::new(change)));
+        let data = self.encode(&ClientRequest::Change(Box::new(change)));
         let id = self.last_request;
         self.submit(leader, Input::ChangeMembers { id, data, promotes, waiter: id })
     }

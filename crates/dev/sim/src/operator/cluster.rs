@@ -10,7 +10,7 @@ use crate::check::{CheckResult, Violation, ensure};
 use crate::member::Input;
 use crate::queue::{MS, Time};
 use crate::simulation::data_dir;
-use crate::workload::{Ask, Knowledge, Workload, entry, v2};
+use crate::workload::{ClientKnowledge, ClientRequest, Workload, entry, v2};
 
 const TICK: Time = 100 * MS;
 /// Maximum ticks for a fault-free cluster to converge.
@@ -55,19 +55,22 @@ impl OperatorRun {
         let view = self.histories.latest();
         let pairs = view.range(&Workload::everything()).map(|it| it.kvs).unwrap_or_default();
         let pair = pairs.get(self.rng.below(pairs.len().max(1))).cloned();
-        let knowledge = Knowledge { revision: view.revision(), pair, file: None };
+        let knowledge = ClientKnowledge { revision: view.revision(), pair, file: None };
         let ask = self.workload.next(&knowledge, self.now);
         self.encode(&ask)
     }
 
     /// Encodes a write under the next request ID.
-    pub(super) fn encode(&mut self, ask: &Ask) -> Bytes {
+    pub(super) fn encode(&mut self, ask: &ClientRequest) -> Bytes {
         self.last_request += 1;
         match ask {
-            Ask::Write(write) => entry(write, self.last_request),
-            Ask::V2(write) => v2::entry(write, self.last_request),
-            Ask::Change(change) => change.encode(self.last_request),
-            Ask::Read(_) | Ask::Members | Ask::SerializableRead(_) | Ask::Lease(_) => Bytes::new(),
+            ClientRequest::Write(write) => entry(write, self.last_request),
+            ClientRequest::V2(write) => v2::entry(write, self.last_request),
+            ClientRequest::Change(change) => change.encode(self.last_request),
+            ClientRequest::Read(_)
+            | ClientRequest::Members
+            | ClientRequest::SerializableRead(_)
+            | ClientRequest::Lease(_) => Bytes::new(),
         }
     }
 

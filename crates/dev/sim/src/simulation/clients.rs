@@ -7,14 +7,14 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_node::{Completion, LeaseCall, LeaseTime, RequestFailure, Urgency};
 use quoin_store::{Applied, EntryReply, V2Outcome};
 
-use super::request::{Client, Request};
+use super::request::{PendingRequest, SimClient};
 use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
 use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 use crate::member::{Input, Requests};
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
-use crate::workload::{Ask, Knowledge, entry, v2};
+use crate::workload::{ClientKnowledge, ClientRequest, entry, v2};
 
 /// The fake response to a renewal under the `PhantomRenewal` bug.
 const PHANTOM: LeaseTime = LeaseTime { granted_s: 600, remaining_s: 600 };
@@ -25,13 +25,13 @@ impl Simulation {
         if self.healing.is_some() {
             return;
         }
-        let Client { knowledge, member, .. } = &mut self.clients[client];
+        let SimClient { knowledge, member, .. } = &mut self.clients[client];
         if self.rng.chance(100) {
             *member = self.rng.below(self.members.len());
         }
         let (ask, mut member) = (self.workload.next(knowledge, self.now), *member);
         // Real members forward lease requests to the leader, so send most of them there.
-        if matches!(ask, Ask::Lease(_)) && self.rng.chance(800) {
+        if matches!(ask, ClientRequest::Lease(_)) && self.rng.chance(800) {
             member = self.leader().unwrap_or(member);
         }
         let request = self.ask(member, ask, Some(client));
@@ -41,10 +41,13 @@ impl Simulation {
     }
 
     /// Sends a request to a member and returns the request number.
-    pub(super) fn ask(&mut self, member: usize, ask: Ask, client: Option<usize>) -> u64 {
+    pub(super) fn ask(&mut self, member: usize, ask: ClientRequest, client: Option<usize>) -> u64 {
         self.next_request += 1;
         let number = self.next_request;
-        self.requests.insert(number, Request { client, member, ask, id: 0, asked_at: 0, asked: 0 });
+        self.requests.insert(
+            number,
+            PendingRequest { client, member, ask, id: 0, arrival_tick: 0, arrived_at: 0 },
+        );
         let after = self.rng.between(MS / 10, 3 * MS);
         self.queue.push(self.now + after, SimEvent::RequestArrival { member, request: number });
         number
@@ -70,11 +73,11 @@ impl Simulation {
             self.schedule_next_request(client, number);
             return Ok(());
         };
-        request.asked_at = process.ticks;
-        request.asked = self.now;
+        request.arrival_tick = process.ticks;
+        request.arrived_at = self.now;
         self.linearizability.record_call(number, &request.ask);
         let (what, input) = match &request.ask {
-            Ask::Write(write) => {
+            ClientRequest::Write(write) => {
                 request.id = process.ids.next();
                 self.history.write_started(request.id)?;
                 let data = entry(write, request.id);
@@ -88,7 +91,7 @@ impl Simulation {
                     },
                 )
             }
-            Ask::V2(write) => {
+            ClientRequest::V2(write) => {
                 request.id = process.ids.next();
                 self.history.write_started(request.id)?;
                 let data = v2::entry(write, request.id);
@@ -102,7 +105,7 @@ impl Simulation {
                     },
                 )
             }
-            Ask::Read(_) | Ask::Members => {
+            ClientRequest::Read(_) | ClientRequest::Members => {
                 self.history.read_started(number);
                 let is_early =
                     self.has_bug(Sabotage::ReadBeforeFirstCommit) && self.is_new_leader(member);
@@ -111,19 +114,19 @@ impl Simulation {
                 }
                 ("read", Input::Read(number))
             }
-            Ask::SerializableRead(_) => return self.serve_serializable(member, number),
-            Ask::Change(change) => {
+            ClientRequest::SerializableRead(_) => return self.serve_serializable(member, number),
+            ClientRequest::Change(change) => {
                 request.id = process.ids.next();
                 let (id, promotes) = (request.id, change.promotes());
                 let data = change.encode(id);
                 ("membership change", Input::ChangeMembers { id, data, promotes, waiter: number })
             }
-            Ask::Lease(LeaseCall::Renew(_))
+            ClientRequest::Lease(LeaseCall::Renew(_))
                 if self.plan.sabotage == Some(Sabotage::PhantomRenewal) =>
             {
                 return self.lease_completed(member, number, Some(PHANTOM));
             }
-            Ask::Lease(call) => ("lease", Input::Lease(*call, number)),
+            ClientRequest::Lease(call) => ("lease", Input::Lease(*call, number)),
         };
         self.note(TraceEvent::Requested { member, request: number, what });
         self.input(member, input);
@@ -164,10 +167,10 @@ impl Simulation {
         let Some(request) = self.requests.remove(&number) else {
             return Err(format!("request {number} received a second response").into());
         };
-        let Ask::Lease(call) = request.ask else {
+        let ClientRequest::Lease(call) = request.ask else {
             return Err(format!("request {number} is not a lease request").into());
         };
-        self.leases.check_response(call, time, request.asked, self.now)?;
+        self.leases.check_response(call, time, request.arrived_at, self.now)?;
         if matches!(call, LeaseCall::Renew(_)) && time.is_some() {
             self.coverage.hit(Mark::LeaseRenewed);
         }
@@ -188,7 +191,7 @@ impl Simulation {
         ensure(applied.request_id == request.id, || {
             format!("request {:x} received the response to {:x}", request.id, applied.request_id)
         })?;
-        if let Ask::Change(_) = &request.ask {
+        if let ClientRequest::Change(_) = &request.ask {
             self.note(TraceEvent::Responded { member, request: number, what: "members changed" });
             return match &result {
                 Ok(EntryReply::Members(members)) => self.check_members(members),
@@ -250,7 +253,7 @@ impl Simulation {
         let view = self.process(member).view.clone();
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
         let response = match &request.ask {
-            Ask::Read(range) => {
+            ClientRequest::Read(range) => {
                 let response = view.range(range);
                 if let Ok(response) = &response {
                     self.linearizability.completed(number, EntryReply::Range(response.clone()));
@@ -259,21 +262,21 @@ impl Simulation {
                 self.coverage.hit(Mark::ReadCompleted);
                 response.ok()
             }
-            Ask::Members => {
+            ClientRequest::Members => {
                 let members = view.membership().members().count();
                 self.history.member_list_completed(number, index, members)?;
                 self.coverage.hit(Mark::MembersListed);
                 None
             }
-            Ask::Write(_)
-            | Ask::V2(_)
-            | Ask::SerializableRead(_)
-            | Ask::Lease(_)
-            | Ask::Change(_) => {
+            ClientRequest::Write(_)
+            | ClientRequest::V2(_)
+            | ClientRequest::SerializableRead(_)
+            | ClientRequest::Lease(_)
+            | ClientRequest::Change(_) => {
                 return Err(format!("request {number} is not a read").into());
             }
         };
-        let waited = self.process(member).ticks - request.asked_at;
+        let waited = self.process(member).ticks - request.arrival_tick;
         if waited > self.plan.limits.read_retry_ticks {
             self.coverage.hit(Mark::ReadRetried);
         }
@@ -286,7 +289,7 @@ impl Simulation {
 
     fn serve_serializable(&mut self, member: usize, number: u64) -> CheckResult {
         let Some(request) = self.requests.remove(&number) else { return Ok(()) };
-        let Ask::SerializableRead(range) = &request.ask else { return Ok(()) };
+        let ClientRequest::SerializableRead(range) = &request.ask else { return Ok(()) };
         let view = &self.process(member).view;
         let response = view.range(range);
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
@@ -317,31 +320,33 @@ impl Simulation {
         self.note(TraceEvent::Responded { member, request: number, what });
         match (&request.ask, failure) {
             (
-                Ask::Write(_) | Ask::V2(_),
+                ClientRequest::Write(_) | ClientRequest::V2(_),
                 RequestFailure::Timeout | RequestFailure::LeaderFailed,
             ) if self.has_bug(Sabotage::TimeoutMeansRefused) => {
                 self.history.write_rejected(request.id)?;
             }
             (
-                Ask::Write(_) | Ask::V2(_),
+                ClientRequest::Write(_) | ClientRequest::V2(_),
                 RequestFailure::NeverProposed | RequestFailure::Overloaded,
             ) => {
                 self.coverage.hit(Mark::NeverProposed);
                 self.linearizability.record_rejection(number);
                 self.history.write_rejected(request.id)?;
             }
-            (Ask::Read(_) | Ask::Members, RequestFailure::LeaderChanged) => {
+            (ClientRequest::Read(_) | ClientRequest::Members, RequestFailure::LeaderChanged) => {
                 self.coverage.hit(Mark::ReadFailed)
             }
-            (Ask::Lease(_), RequestFailure::NotLeader) => self.coverage.hit(Mark::LeaseOnFollower),
+            (ClientRequest::Lease(_), RequestFailure::NotLeader) => {
+                self.coverage.hit(Mark::LeaseOnFollower)
+            }
             (
-                Ask::Write(_)
-                | Ask::V2(_)
-                | Ask::Read(_)
-                | Ask::Members
-                | Ask::SerializableRead(_)
-                | Ask::Lease(_)
-                | Ask::Change(_),
+                ClientRequest::Write(_)
+                | ClientRequest::V2(_)
+                | ClientRequest::Read(_)
+                | ClientRequest::Members
+                | ClientRequest::SerializableRead(_)
+                | ClientRequest::Lease(_)
+                | ClientRequest::Change(_),
                 _,
             ) => {}
         }
@@ -388,7 +393,7 @@ impl Simulation {
     }
 }
 
-fn learn_from_reply(knowledge: &mut Knowledge, reply: &EntryReply) {
+fn learn_from_reply(knowledge: &mut ClientKnowledge, reply: &EntryReply) {
     match reply {
         EntryReply::Put(put) => {
             learn_pair(knowledge, put.prev_kv.as_ref());
@@ -419,23 +424,23 @@ fn learn_from_reply(knowledge: &mut Knowledge, reply: &EntryReply) {
     }
 }
 
-fn learn_from_range(knowledge: &mut Knowledge, range: &RangeResponse) {
+fn learn_from_range(knowledge: &mut ClientKnowledge, range: &RangeResponse) {
     learn_revision(knowledge, range.header.map_or(0, |header| header.revision));
     learn_pair(knowledge, range.kvs.last());
 }
 
-fn learn_revision(knowledge: &mut Knowledge, revision: i64) {
+fn learn_revision(knowledge: &mut ClientKnowledge, revision: i64) {
     knowledge.revision = knowledge.revision.max(revision);
 }
 
-fn learn_pair(knowledge: &mut Knowledge, pair: Option<&KeyValue>) {
+fn learn_pair(knowledge: &mut ClientKnowledge, pair: Option<&KeyValue>) {
     if let Some(pair) = pair {
         knowledge.pair = Some(pair.clone());
     }
 }
 
 /// Returns a linearizable read of all keys, used to probe for recovery.
-pub(super) fn read_everything() -> Ask {
+pub(super) fn read_everything() -> ClientRequest {
     let range: RangeRequest = crate::workload::Workload::everything();
-    Ask::Read(range)
+    ClientRequest::Read(range)
 }

@@ -18,7 +18,7 @@ use crate::coverage::Mark;
 use crate::member::{Input, Requests, SimProcess};
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
-use crate::workload::{Ask, v2};
+use crate::workload::{ClientRequest, v2};
 
 /// Maximum turns per wakeup. The server runs turns until idle; stopping earlier simulates
 /// preemption.
@@ -86,7 +86,7 @@ impl Simulation {
         self.update_leader_reachability(member);
         self.sync_v2(member);
         self.check_hung_leader(member)?;
-        self.look_for_caught_up(member);
+        self.forget_caught_up(member);
         self.process(member).ticks += 1;
         Ok(())
     }
@@ -109,7 +109,7 @@ impl Simulation {
         let due = process.ticks.is_multiple_of(V2_SYNC_TICKS);
         if due && process.node.status().is_leader && process.view.v2().has_expiring() {
             let ahead_ms = self.members[member].clock_ahead_ms;
-            self.ask(member, Ask::V2(Box::new(v2::sync(self.now, ahead_ms))), None);
+            self.ask(member, ClientRequest::V2(Box::new(v2::sync(self.now, ahead_ms))), None);
         }
     }
 
@@ -192,7 +192,7 @@ impl Simulation {
             }
             NodeEvent::Checkpoint(meta, checkpoint) => {
                 let (meta, checkpoint) = match self.plan.sabotage {
-                    Some(_) => self.spoiled_checkpoint(member, meta, checkpoint)?,
+                    Some(_) => self.plant_in_checkpoint(member, meta, checkpoint)?,
                     None => (meta, checkpoint),
                 };
                 let after = self.rng.around(self.plan.disk.checkpoint);
@@ -204,7 +204,7 @@ impl Simulation {
                 Ok(())
             }
             NodeEvent::SendSnapshot(message, checkpoint) => {
-                self.check_state_sent(member, message.to, checkpoint.id().index)?;
+                self.check_snapshot_sent(member, message.to, checkpoint.id().index)?;
                 self.send_snapshot(member, message, &checkpoint)
             }
             NodeEvent::Backfill(span) => {
@@ -248,7 +248,7 @@ impl Simulation {
                 format!("{id} is the leader of term {} but lacks {must_hold:?}", status.term)
             })?;
             self.coverage.hit(Mark::LeaderElected);
-            self.doom_leader(member);
+            self.schedule_new_leader_fault(member);
             self.note(TraceEvent::Elected { member, term: status.term.0 });
         }
         for entry in new {

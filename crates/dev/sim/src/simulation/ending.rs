@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::clients::read_everything;
-use super::probe::{Ending, Probe};
+use super::probe::{HealingPhase, RecoveryProbe};
 use super::{SimEvent, Simulation, TICK, TraceEvent};
 use crate::check::states::describe;
 use crate::check::watches::{Incarnation, WatchCheckContext};
@@ -27,7 +27,7 @@ const STEPS: usize = 2;
 impl Simulation {
     pub(super) fn heal(&mut self) -> CheckResult {
         self.note(TraceEvent::Healed);
-        self.healing = Some(Ending { since: self.now, probes: BTreeMap::new() });
+        self.healing = Some(HealingPhase { since: self.now, probes: BTreeMap::new() });
         self.network.heal();
         for member in 0..self.members.len() {
             self.members[member].disk.stop_after(u64::MAX);
@@ -77,7 +77,7 @@ impl Simulation {
         }
     }
 
-    fn probe_of(&mut self, member: usize) -> Option<&mut Probe> {
+    fn probe_of(&mut self, member: usize) -> Option<&mut RecoveryProbe> {
         self.healing.as_mut().map(|healing| healing.probes.entry(member).or_default())
     }
 

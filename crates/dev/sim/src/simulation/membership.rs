@@ -11,12 +11,12 @@ use quoin_node::recover::rebuild::Rebuild;
 use quoin_raft::{EntryKind, NodeId};
 use quoin_store::member_id;
 
-use super::request::Request;
+use super::request::PendingRequest;
 use super::{SimEvent, Simulation, TraceEvent, data_dir, machine, peer_urls};
 use crate::check::{CheckResult, ensure};
 use crate::member::{Input, SimMachine};
 use crate::queue::{SECOND, Time};
-use crate::workload::Ask;
+use crate::workload::ClientRequest;
 
 /// Maximum number of machines added per run.
 pub(super) const NEW_MACHINES_MAX: usize = 4;
@@ -35,7 +35,7 @@ impl Simulation {
         if self.faults.chance(800) {
             asked = self.leader().unwrap_or(asked);
         }
-        self.ask(asked, Ask::Change(Box::new(change)), None);
+        self.ask(asked, ClientRequest::Change(Box::new(change)), None);
     }
 
     fn draw_change(&mut self) -> Option<MemberChange> {
@@ -80,8 +80,9 @@ impl Simulation {
 
     /// Returns whether a membership change may have been requested but not yet applied.
     pub(super) fn members_are_changing(&self) -> bool {
-        let asked = |request: &Request| {
-            matches!(request.ask, Ask::Change(_)) && request.asked + CHANGE_MAX > self.now
+        let asked = |request: &PendingRequest| {
+            matches!(request.ask, ClientRequest::Change(_))
+                && request.arrived_at + CHANGE_MAX > self.now
         };
         let pending = |machine: &SimMachine| {
             let Some(process) = &machine.process else { return false };

@@ -32,7 +32,7 @@ impl Simulation {
             return Ok(());
         }
         let copy = self.members[member].disk.crash(CrashMode::KeepAll);
-        let Some(place) = misdirect(&copy, &mut rng) else { return Ok(()) };
+        let Some(location) = misdirect(&copy, &mut rng) else { return Ok(()) };
         let disk: Arc<dyn FileSystem> = Arc::new(copy);
         let bootstrap = self.bootstrap(member);
         let found = |simulation: &mut Self| {
@@ -43,7 +43,7 @@ impl Simulation {
             Ok(recovered) => recovered.node,
             Err(error) if error.is_corruption() => return found(self),
             Err(error) => {
-                return Err(format!("{place} is not reported as corruption: {error}").into());
+                return Err(format!("{location} is not reported as corruption: {error}").into());
             }
         };
         // Recovery does not read values, but the scrub that follows it does.
@@ -56,7 +56,7 @@ impl Simulation {
         self.coverage.hit(Mark::MisdirectedHarmless);
         let has_log = self.members[member].shadow.recovered(node.raft(), 0);
         let has_all = has_log.and_then(|()| self.check_content(&node.store().view()));
-        has_all.map_err(|violation| format!("{place} is not detected: {violation}").into())
+        has_all.map_err(|violation| format!("{location} is not detected: {violation}").into())
     }
 }
 
@@ -77,8 +77,8 @@ fn misdirect(disk: &MemFs, rng: &mut Rng) -> Option<String> {
     let offset = rng.below(target.len()) / SECTOR_BYTES * SECTOR_BYTES;
     let file = disk.open(path, OpenMode::ReadWrite).ok()?;
     // The write bypasses the file system, so the file's length must not change.
-    let room = usize::try_from(file.len().ok()?).ok()? - offset;
-    file.write_at(&sector[..sector.len().min(room)], offset as u64).ok()?;
+    let bytes_to_end = usize::try_from(file.len().ok()?).ok()? - offset;
+    file.write_at(&sector[..sector.len().min(bytes_to_end)], offset as u64).ok()?;
     Some(format!("a misdirected write at {offset} of {}", path.display()))
 }
 

@@ -33,7 +33,7 @@ const KINDS: [FaultKind; 16] = [
 ];
 
 /// Multiplier that turns a fault's sequence number into a seed.
-const STRIKE_SEED: u64 = 0x9e37_79b9_7f4a_7c15;
+const FAULT_SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Maximum sizes of a clock jump in either direction: ten seconds or one hour.
 const CLOCK_JUMPS_MS: [u64; 2] = [10_000, 3_600_000];
@@ -72,14 +72,14 @@ impl Simulation {
         }
     }
 
-    pub(super) fn strike(&mut self, fault: FaultKind) -> CheckResult {
+    pub(super) fn inject(&mut self, fault: FaultKind) -> CheckResult {
         if self.healing.is_some() {
             return Ok(());
         }
         self.schedule(fault);
         self.fault_count += 1;
         // Reseed for each fault, so that omitting other faults does not change this one.
-        self.faults = Rng::new(self.seed ^ self.fault_count.wrapping_mul(STRIKE_SEED));
+        self.faults = Rng::new(self.seed ^ self.fault_count.wrapping_mul(FAULT_SEED));
         if self.plan.kept_faults.as_ref().is_some_and(|kept| !kept.contains(&self.fault_count)) {
             return Ok(());
         }
@@ -96,7 +96,7 @@ impl Simulation {
             FaultKind::CrashAll => self.crash_all(),
             FaultKind::CrashInWrite => self.stop_disk(victim),
             FaultKind::Partition => self.partition(victim),
-            FaultKind::LongIsolation => self.exile(victim),
+            FaultKind::LongIsolation => self.isolate_for_long(victim),
             FaultKind::Flapping => self.flap(victim),
             FaultKind::Pause => self.pause(victim),
             FaultKind::SlowDisk => {
@@ -105,7 +105,7 @@ impl Simulation {
                 let until = self.now + self.faults.around(3 * SECOND);
                 self.members[victim].slow_until = until;
             }
-            FaultKind::Transfer => self.disturb(victim),
+            FaultKind::Transfer => self.force_leader_change(victim),
             FaultKind::StaleSnapshot => self.send_stale_snapshot(victim)?,
             FaultKind::NonMemberMessage => self.send_as_non_member(victim),
             FaultKind::BadProposal => self.send_bad_proposal(victim),
@@ -219,26 +219,26 @@ impl Simulation {
         self.queue.push(self.now + length, SimEvent::Reconnect(cut));
     }
 
-    fn exile(&mut self, victim: usize) {
+    fn isolate_for_long(&mut self, victim: usize) {
         self.coverage.hit(Mark::LongIsolation);
         let length = self.faults.around(6 * SECOND);
-        self.cut_off(victim, length);
+        self.isolate(victim, length);
     }
 
     /// Sometimes schedules a fault for a newly elected leader, to interrupt its first replication.
-    pub(super) fn doom_leader(&mut self, member: usize) {
+    pub(super) fn schedule_new_leader_fault(&mut self, member: usize) {
         if self.healing.is_none() && self.faults.chance(self.plan.faults.new_leader_fault) {
-            let life = self.members[member].incarnation;
+            let incarnation = self.members[member].incarnation;
             let after = self.faults.between(0, 300 * MS);
-            self.queue
-                .push(self.now + after, SimEvent::NewLeaderFault { member, incarnation: life });
+            self.queue.push(self.now + after, SimEvent::NewLeaderFault { member, incarnation });
         }
     }
 
     /// Crashes, pauses or isolates a newly elected leader.
-    pub(super) fn fall(&mut self, member: usize, life: u32) {
+    pub(super) fn fail_new_leader(&mut self, member: usize, incarnation: u32) {
         let machine = &self.members[member];
-        if self.healing.is_some() || machine.incarnation != life || machine.process.is_none() {
+        if self.healing.is_some() || machine.incarnation != incarnation || machine.process.is_none()
+        {
             return;
         }
         self.coverage.hit(Mark::NewLeaderFault);
@@ -250,12 +250,12 @@ impl Simulation {
             2 => self.pause(member),
             _ => {
                 let length = self.faults.around(2 * SECOND);
-                self.cut_off(member, length);
+                self.isolate(member, length);
             }
         }
     }
 
-    fn cut_off(&mut self, member: usize, length: Time) {
+    fn isolate(&mut self, member: usize, length: Time) {
         let ways = pairs(self.members.len());
         let cut: Cut = ways.filter(|&(from, to)| from == member || to == member).collect();
         self.cut(&cut);
@@ -288,7 +288,7 @@ impl Simulation {
         }
     }
 
-    pub(super) fn mend(&mut self, cut: &Cut) {
+    pub(super) fn reconnect(&mut self, cut: &Cut) {
         self.note(TraceEvent::Reconnected { links: cut.len(), hash: hash_of_cut(cut) });
         self.network.reconnect(cut);
     }
@@ -300,25 +300,25 @@ impl Simulation {
         self.coverage.hit(Mark::Pause);
         self.note(TraceEvent::Paused { member });
         self.members[member].paused_events = Some(Vec::new());
-        let life = self.members[member].incarnation;
+        let incarnation = self.members[member].incarnation;
         let length = self.faults.around(2 * SECOND);
-        self.queue.push(self.now + length, SimEvent::Resume { member, incarnation: life });
+        self.queue.push(self.now + length, SimEvent::Resume { member, incarnation });
     }
 
-    pub(super) fn resume(&mut self, member: usize, life: u32) {
-        if self.members[member].incarnation != life {
+    pub(super) fn resume(&mut self, member: usize, incarnation: u32) {
+        if self.members[member].incarnation != incarnation {
             return;
         }
         let Some(held) = self.members[member].paused_events.take() else { return };
         self.note(TraceEvent::Resumed { member, held: held.len() });
-        self.end_leases_late(member);
-        for happening in held {
-            self.queue.push(self.now, happening);
+        self.revoke_as_former_leader(member);
+        for event in held {
+            self.queue.push(self.now, event);
         }
     }
 
     /// Requests a leadership transfer, or forces `victim` to campaign.
-    fn disturb(&mut self, victim: usize) {
+    fn force_leader_change(&mut self, victim: usize) {
         if self.faults.chance(300) {
             self.coverage.hit(Mark::Campaign);
             self.note(TraceEvent::Campaign { member: victim });

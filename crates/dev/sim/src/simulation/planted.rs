@@ -30,7 +30,7 @@ impl Simulation {
     }
 
     /// Rewrites an incoming message so that a correct member behaves as if it had the planted bug.
-    pub(super) fn misheard(&mut self, to: usize, mut message: Message) -> Message {
+    pub(super) fn plant_in_message(&mut self, to: usize, mut message: Message) -> Message {
         let Some(sabotage) = self.plan.sabotage else { return message };
         let committed = self.agreement.last();
         let serves = to.is_multiple_of(2);
@@ -80,9 +80,9 @@ impl Simulation {
 
     /// Applies the planted bug to log work that is about to be written. Returns the messages that
     /// the bug sends before the sync.
-    pub(super) fn spoil_work(&mut self, member: usize, work: &mut LogWork) -> Vec<Message> {
+    pub(super) fn plant_in_log_work(&mut self, member: usize, work: &mut LogWork) -> Vec<Message> {
         let Some(sabotage) = self.plan.sabotage else { return Vec::new() };
-        let flaws = &mut self.process(member).bug_state;
+        let bug_state = &mut self.process(member).bug_state;
         if sabotage == Sabotage::ForgetVote
             && let Some(state) = &mut work.hard_state
         {
@@ -91,14 +91,14 @@ impl Simulation {
         if sabotage == Sabotage::GhostTail
             && let (Some(first), Some(last)) = (work.entries.first(), work.entries.last())
         {
-            let replaced = flaws.written.split_off(&first.index);
+            let replaced = bug_state.written.split_off(&first.index);
             let ghosts = replaced.into_values().filter(|entry| entry.index > last.index);
-            flaws.false_tail = ghosts.collect();
-            flaws.written.extend(work.entries.iter().map(|entry| (entry.index, entry.clone())));
+            bug_state.false_tail = ghosts.collect();
+            bug_state.written.extend(work.entries.iter().map(|entry| (entry.index, entry.clone())));
         }
         if sabotage == Sabotage::TruncatedTail && !work.entries.is_empty() {
             // A later append would have repaired the truncated log.
-            flaws.false_tail.clear();
+            bug_state.false_tail.clear();
         }
         if sabotage != Sabotage::VoteBeforeSync {
             return Vec::new();
@@ -109,7 +109,7 @@ impl Simulation {
     }
 
     /// Writes the log tail that the planted bug would have left, just before the member crashes.
-    pub(super) fn spoil_log(&mut self, member: usize) {
+    pub(super) fn plant_in_log_tail(&mut self, member: usize) {
         let Some(process) = &mut self.members[member].process else { return };
         let tail = std::mem::take(&mut process.bug_state.false_tail);
         if let Some(last) = tail.last().cloned() {
@@ -121,7 +121,7 @@ impl Simulation {
 
     /// Returns the checkpoint that a member with the planted bug writes. Only a member's first
     /// checkpoint is altered, because the replacement must not share files with another.
-    pub(super) fn spoiled_checkpoint(
+    pub(super) fn plant_in_checkpoint(
         &mut self,
         member: usize,
         meta: SnapshotMeta,
@@ -153,7 +153,7 @@ impl Simulation {
     }
 
     /// Sometimes replaces a founding member's disk with an empty one, so that it forgets its vote.
-    pub(super) fn forget_all(&mut self, member: usize) {
+    pub(super) fn wipe_disk(&mut self, member: usize) {
         let chance = self.plan.faults.corrupt_disk;
         if member < self.plan.members && self.faults.chance(chance) {
             let machine = &mut self.members[member];
@@ -164,7 +164,7 @@ impl Simulation {
     }
 
     /// Rewrites an incoming snapshot message according to the planted bug.
-    pub(super) fn mistaken_state(
+    pub(super) fn plant_in_snapshot_message(
         &self,
         to: usize,
         is_forged: bool,
@@ -189,7 +189,7 @@ impl Simulation {
 
     /// With the `ExLeaderRevokes` bug, makes a resumed former leader propose revoking leases that
     /// it believes have expired.
-    pub(super) fn end_leases_late(&mut self, member: usize) {
+    pub(super) fn revoke_as_former_leader(&mut self, member: usize) {
         let Some(process) = &self.members[member].process else { return };
         if !self.has_bug(Sabotage::ExLeaderRevokes) || !process.node.status().is_leader {
             return;

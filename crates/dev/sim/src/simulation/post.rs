@@ -29,7 +29,7 @@ use crate::trace::hash_of;
 impl Simulation {
     /// Sends a message after checking that the state it depends on is durable.
     pub(super) fn send(&mut self, from: usize, message: Message) -> CheckResult {
-        self.check_promise(from, &message)?;
+        self.check_durability(from, &message)?;
         let Some(to) = self.position(message.to) else {
             return ensure(is_learner(message.to), || {
                 format!("a message for {}, which is not a member", message.to)
@@ -42,8 +42,8 @@ impl Simulation {
         let may_repeat = !matches!(message.body, Body::Propose { .. })
             || self.plan.sabotage == Some(Sabotage::DuplicateProposal);
         let bytes = Bytes::from(wire::encode(message).encode_to_vec());
-        let fate = self.network.send(from, to, self.now, may_repeat, &mut self.coverage);
-        let SendOutcome { arrivals, loss_reported: noticed } = fate;
+        let outcome = self.network.send(from, to, self.now, may_repeat, &mut self.coverage);
+        let SendOutcome { arrivals, loss_reported: noticed } = outcome;
         let (hash, copies) = (hash_of(&bytes), arrivals.len());
         self.note(TraceEvent::Sent { from, to, kind, hash, copies });
         for at in arrivals {
@@ -55,30 +55,30 @@ impl Simulation {
         Ok(())
     }
 
-    fn check_promise(&mut self, from: usize, message: &Message) -> CheckResult {
+    fn check_durability(&mut self, from: usize, message: &Message) -> CheckResult {
         let id = self.members[from].id;
         let log = self.members[from].shadow.durable();
         let (hard_state, last) = (log.hard_state(), log.last().index);
         let Message { to, term, body, .. } = message;
         // A message from an earlier term may be sent late, because its recipient will ignore it.
-        let overtaken = hard_state.term > *term || self.plan.only_consequences;
+        let is_exempt = hard_state.term > *term || self.plan.only_consequences;
         match body {
             Body::VoteResponse { reject: false } => {
                 self.agreement.votes(id, *term, *to)?;
                 let durable = hard_state.term == *term && hard_state.vote == *to;
-                ensure(durable || overtaken, || {
+                ensure(durable || is_exempt, || {
                     format!("{id} votes for {to} in term {term} with {hard_state:?} on disk")
                 })
             }
             Body::Vote { .. } => {
                 self.agreement.votes(id, *term, id)?;
                 let durable = hard_state.term == *term && hard_state.vote == id;
-                ensure(durable || overtaken, || {
+                ensure(durable || is_exempt, || {
                     format!("{id} campaigns in term {term} with {hard_state:?} on disk")
                 })
             }
             Body::AppendResponse { index, reject: None } => {
-                ensure(*index <= last || overtaken, || {
+                ensure(*index <= last || is_exempt, || {
                     format!("{id} acknowledges entry {index} to {to} with {last} on disk")
                 })
             }
@@ -105,7 +105,7 @@ impl Simulation {
         let hash = hash_of(&bytes);
         let message = read(bytes)?;
         self.note(TraceEvent::Received { to, from: message.from.0, hash });
-        let message = self.misheard(to, message);
+        let message = self.plant_in_message(to, message);
         self.input(to, Input::Message(message));
         Ok(())
     }
@@ -130,41 +130,33 @@ impl Simulation {
         let export = checkpoint.export().map_err(|error| error.to_string())?;
         let chunks: Result<Vec<Bytes>, ExportError> = export.collect();
         let mut chunks = chunks.map_err(|error| error.to_string())?;
-        let (at, broken) = self.network.transfer(self.now);
+        let (at, truncated) = self.network.transfer(self.now);
         let bytes = chunks.iter().map(Bytes::len).sum();
         self.coverage.hit(Mark::SnapshotSent);
-        self.note(TraceEvent::SnapshotSent { from, to: peer.0, index, bytes, truncated: broken });
-        if broken {
-            break_off(&mut chunks, self.rng.between(0, 999));
+        self.note(TraceEvent::SnapshotSent { from, to: peer.0, index, bytes, truncated });
+        if truncated {
+            truncate_stream(&mut chunks, self.rng.between(0, 999));
         }
         let header = Bytes::from(wire::encode(message).encode_to_vec());
-        let from_life = self.members[from].incarnation;
-        let parcel = SnapshotInTransit {
-            from,
-            from_incarnation: from_life,
-            header,
-            chunks,
-            truncated: broken,
-        };
-        self.queue.push(at, SimEvent::SnapshotArrival { to, snapshot: parcel });
+        let from_incarnation = self.members[from].incarnation;
+        let transfer = SnapshotInTransit { from, from_incarnation, header, chunks, truncated };
+        self.queue.push(at, SimEvent::SnapshotArrival { to, snapshot: transfer });
         Ok(())
     }
 
     /// Receives a snapshot as the server does: writes it to a file, loads a store from it, and
     /// passes the store and message to the node.
-    pub(super) fn receive_snapshot(&mut self, to: usize, parcel: SnapshotInTransit) -> CheckResult {
-        let SnapshotInTransit {
-            from,
-            from_incarnation: from_life,
-            header,
-            chunks,
-            truncated: broken,
-        } = parcel;
+    pub(super) fn receive_snapshot(
+        &mut self,
+        to: usize,
+        transfer: SnapshotInTransit,
+    ) -> CheckResult {
+        let SnapshotInTransit { from, from_incarnation, header, chunks, truncated } = transfer;
         let cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let receives = self.members[to].process.as_ref().is_some_and(|it| !it.receiving);
         if cut || !receives {
             self.coverage.hit(Mark::SnapshotInterrupted);
-            self.report_snapshot(to, from, from_life, false);
+            self.report_snapshot(to, from, from_incarnation, false);
             return Ok(());
         }
         let disk = self.failing_disk(to);
@@ -173,11 +165,11 @@ impl Simulation {
             return Err("a snapshot arrived with a non-snapshot message".to_owned().into());
         };
         match store(Arc::new(disk.clone()), &chunks, &wire::announced(snapshot)) {
-            Ok(_) if broken => Err("a truncated snapshot was accepted".to_owned().into()),
+            Ok(_) if truncated => Err("a truncated snapshot was accepted".to_owned().into()),
             Ok(loaded) => {
                 self.note(TraceEvent::SnapshotStored { member: to, index: loaded.index });
                 let store = self.sabotaged(loaded.store)?;
-                self.report_snapshot(to, from, from_life, true);
+                self.report_snapshot(to, from, from_incarnation, true);
                 let crashes = self.faults.chance(self.plan.faults.crash_at_snapshot);
                 if crashes && self.healing.is_none() {
                     self.coverage.hit(Mark::CrashAtSnapshot);
@@ -186,7 +178,8 @@ impl Simulation {
                     return Ok(());
                 }
                 self.process(to).receiving = true;
-                let message = self.mistaken_state(to, from_life == u32::MAX, message);
+                let message =
+                    self.plant_in_snapshot_message(to, from_incarnation == u32::MAX, message);
                 let after = self.rng.between(0, 50 * MS);
                 self.schedule_in_process(
                     to,
@@ -195,7 +188,7 @@ impl Simulation {
                 );
                 Ok(())
             }
-            Err(_) if (broken || disk.failed() > 0) && !self.members[to].disk.stopped() => {
+            Err(_) if (truncated || disk.failed() > 0) && !self.members[to].disk.stopped() => {
                 let failed = disk.failed() > 0;
                 self.coverage.hit(if failed {
                     Mark::FileFailed
@@ -203,23 +196,22 @@ impl Simulation {
                     Mark::SnapshotInterrupted
                 });
                 self.note(TraceEvent::SnapshotRefused { member: to });
-                self.report_snapshot(to, from, from_life, false);
+                self.report_snapshot(to, from, from_incarnation, false);
                 Ok(())
             }
             Err(error) => {
-                self.report_snapshot(to, from, from_life, false);
+                self.report_snapshot(to, from, from_incarnation, false);
                 self.disk_failed(to, &error)
             }
         }
     }
 
     /// Reports the result of a snapshot transfer to its sender, if that process is still running.
-    fn report_snapshot(&mut self, peer: usize, from: usize, life: u32, ok: bool) {
+    fn report_snapshot(&mut self, peer: usize, from: usize, incarnation: u32, ok: bool) {
         let peer = self.members[peer].id;
         let at = self.now + self.rng.between(0, SECOND / 10);
         let what = ProcessEvent::SnapshotSent(peer, ok);
-        self.queue
-            .push(at, SimEvent::ProcessEvent { member: from, incarnation: life, event: what });
+        self.queue.push(at, SimEvent::ProcessEvent { member: from, incarnation, event: what });
     }
 
     /// Returns the received store or, with the `SkipEntry` bug, a store that lacks one entry.
@@ -246,7 +238,7 @@ fn store(
 }
 
 /// Truncates a stream to `kept` thousandths of its bytes.
-fn break_off(chunks: &mut Vec<Bytes>, kept: u64) {
+fn truncate_stream(chunks: &mut Vec<Bytes>, kept: u64) {
     let total: usize = chunks.iter().map(Bytes::len).sum();
     let mut left = total * usize::try_from(kept).expect("the value is small") / 1000;
     for chunk in chunks.iter_mut() {

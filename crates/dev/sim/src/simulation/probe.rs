@@ -6,14 +6,14 @@ use crate::queue::Time;
 
 /// The state of the healing phase.
 #[derive(Debug)]
-pub(crate) struct Ending {
+pub(crate) struct HealingPhase {
     pub(super) since: Time,
-    pub(super) probes: BTreeMap<usize, Probe>,
+    pub(super) probes: BTreeMap<usize, RecoveryProbe>,
 }
 
 /// The progress of one member's health probe.
 #[derive(Debug, Default)]
-pub(super) struct Probe {
+pub(super) struct RecoveryProbe {
     pub(super) waits_for: Option<(u64, Time)>,
     /// Number of successful probe requests: first a write, then a read.
     pub(super) succeeded: usize,

@@ -33,7 +33,7 @@ const EPOCH_MS: u64 = 1_700_000_000_000;
 
 /// Whether the member survived adopting or discarding received snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Settled {
+enum SettleOutcome {
     Done,
     Crashed,
 }
@@ -51,7 +51,7 @@ impl Simulation {
         let count = if self.rng.chance(700) { all } else { self.rng.below(all) + 1 };
         let mut batch: Vec<LogWork> = self.process(member).work.drain(..count).collect();
         for work in &mut batch {
-            for early in self.spoil_work(member, work) {
+            for early in self.plant_in_log_work(member, work) {
                 self.send(member, early)?;
             }
         }
@@ -71,7 +71,7 @@ impl Simulation {
             return self.disk_failed(member, &error);
         }
         if self.plan.sabotage == Some(Sabotage::AckBeforeSync) {
-            self.announce(member, &mut batch)?;
+            self.complete_batch(member, &mut batch)?;
         }
         let sync = self.rng.around(if slow { sync * SLOWNESS } else { sync });
         let sync = sync.max(self.members[member].hung_until.saturating_sub(self.now));
@@ -101,7 +101,7 @@ impl Simulation {
         if must_sync {
             self.members[member].shadow.synced();
         }
-        if self.settle(member, &batch)? == Settled::Crashed {
+        if self.settle(member, &batch)? == SettleOutcome::Crashed {
             return Ok(());
         }
         let mut release = batch.iter().filter_map(|work| work.release).max();
@@ -112,7 +112,7 @@ impl Simulation {
         if let Some(Err(error)) = release.map(|index| wal.release_to(index)) {
             return self.disk_failed(member, &error);
         }
-        self.announce(member, &mut batch)?;
+        self.complete_batch(member, &mut batch)?;
         let last = self.members[member].shadow.durable().last().index.0;
         let (batches, durable) = (batch.len(), self.process(member).durable);
         self.note(TraceEvent::Synced { member, batches, durable, last });
@@ -126,14 +126,14 @@ impl Simulation {
     }
 
     /// Adopts or discards received snapshots as `batch` directs. The member may crash first.
-    fn settle(&mut self, member: usize, batch: &[LogWork]) -> Result<Settled, Violation> {
+    fn settle(&mut self, member: usize, batch: &[LogWork]) -> Result<SettleOutcome, Violation> {
         let adopts = batch.iter().any(|work| work.adopt.is_some());
         let chance = self.plan.faults.crash_at_snapshot;
         if adopts && self.healing.is_none() && self.faults.chance(chance) {
             self.coverage.hit(Mark::CrashAtAdoption);
             let mode = self.crash_mode();
             self.crash(member, mode);
-            return Ok(Settled::Crashed);
+            return Ok(SettleOutcome::Crashed);
         }
         let disk = self.members[member].disk.clone();
         for work in batch {
@@ -142,11 +142,11 @@ impl Simulation {
                 Ok(_) => self.process(member).receiving = false,
                 Err(error) => {
                     self.disk_failed(member, &error)?;
-                    return Ok(Settled::Crashed);
+                    return Ok(SettleOutcome::Crashed);
                 }
             }
         }
-        Ok(Settled::Done)
+        Ok(SettleOutcome::Done)
     }
 
     /// Returns true if the batch being synced is larger than a sector and so can be torn.
@@ -157,7 +157,7 @@ impl Simulation {
     }
 
     /// Sends the messages that were waiting for the sync, and marks the batch as durable.
-    fn announce(&mut self, member: usize, batch: &mut [LogWork]) -> CheckResult {
+    fn complete_batch(&mut self, member: usize, batch: &mut [LogWork]) -> CheckResult {
         let ready = batch.iter().filter_map(|work| work.ready).max();
         for work in batch {
             for message in std::mem::take(&mut work.messages) {
@@ -270,14 +270,14 @@ impl Simulation {
         };
         self.coverage.hit(mark);
         self.note(TraceEvent::Crashed { member, mode: name });
-        self.spoil_log(member);
+        self.plant_in_log_tail(member);
         let machine = &mut self.members[member];
         machine.process = None;
         // Redeliver snapshots that were waiting on the paused process, so that their senders see
         // them fail.
-        for happening in machine.paused_events.take().into_iter().flatten() {
-            if matches!(happening, SimEvent::SnapshotArrival { .. }) {
-                self.queue.push(self.now, happening);
+        for event in machine.paused_events.take().into_iter().flatten() {
+            if matches!(event, SimEvent::SnapshotArrival { .. }) {
+                self.queue.push(self.now, event);
             }
         }
         machine.crash_on_next_write = false;
@@ -302,9 +302,9 @@ impl Simulation {
         }
         self.start_without_log(member)?;
         if self.has_bug(Sabotage::Amnesia) {
-            self.forget_all(member);
+            self.wipe_disk(member);
         } else {
-            self.damage_disk(member)?;
+            self.corrupt_disk(member)?;
         }
         let machine = &self.members[member];
         let disk: Arc<dyn FileSystem> = Arc::new(machine.files.clone());
@@ -315,8 +315,8 @@ impl Simulation {
         let recovered = match recovered {
             Ok(recovered) => recovered,
             Err(error) => {
-                let life = self.members[member].incarnation;
-                self.note(TraceEvent::FailedToStart { member, incarnation: life });
+                let incarnation = self.members[member].incarnation;
+                self.note(TraceEvent::FailedToStart { member, incarnation });
                 if self.members[member].disk.stopped() {
                     self.coverage.hit(Mark::CrashInRecovery);
                 }
@@ -373,10 +373,10 @@ impl Simulation {
 
     /// Returns the shadow log to check recovery against. After a crash while files were being moved
     /// aside, the member either starts a rebuild or still has all its files.
-    fn shadow_at_start(&mut self, member: usize, begins_again: bool) -> &mut ShadowLog {
+    fn shadow_at_start(&mut self, member: usize, is_rebuilding: bool) -> &mut ShadowLog {
         let SimMachine { crashed_starting_rebuild: was_emptied, shadow, .. } =
             &mut self.members[member];
-        if std::mem::take(was_emptied) && begins_again {
+        if std::mem::take(was_emptied) && is_rebuilding {
             shadow.start_rebuild();
         }
         shadow
@@ -415,7 +415,7 @@ impl Simulation {
 
     /// Sometimes treats a starting member's disk as corrupt and starts a rebuild, if the cluster
     /// can spare the member.
-    fn damage_disk(&mut self, member: usize) -> CheckResult {
+    fn corrupt_disk(&mut self, member: usize) -> CheckResult {
         if !self.faults.chance(self.plan.faults.corrupt_disk) || !self.can_be_spared(member) {
             return Ok(());
         }
@@ -444,7 +444,7 @@ impl Simulation {
             return false;
         }
         let voters = &process.node.raft().conf().voters;
-        let is_whole = |id: &&NodeId| {
+        let is_healthy = |id: &&NodeId| {
             self.members.iter().enumerate().any(|(position, other)| {
                 let process = other.process.as_ref().filter(|_| other.paused_events.is_none());
                 other.id == **id
@@ -452,11 +452,11 @@ impl Simulation {
                     && process.is_some_and(|process| !process.node.raft().is_refilling())
             })
         };
-        voters.iter().filter(is_whole).count() > voters.len() / 2
+        voters.iter().filter(is_healthy).count() > voters.len() / 2
     }
 
     fn started(&mut self, member: usize, process: SimProcess) -> CheckResult {
-        let (id, life) = (self.members[member].id, self.members[member].incarnation);
+        let (id, incarnation) = (self.members[member].id, self.members[member].incarnation);
         let applied = process.view.applied().0;
         if applied > 0 {
             self.coverage.hit(Mark::CheckpointRestored);
@@ -464,7 +464,7 @@ impl Simulation {
         let status = process.node.status();
         let (term, commit) = (status.term.0, status.commit.0);
         let last = process.node.raft().last_entry().index.0;
-        self.note(TraceEvent::Started { member, incarnation: life, term, commit, last, applied });
+        self.note(TraceEvent::Started { member, incarnation, term, commit, last, applied });
         self.states.check_view(id, &process.view, None, self.history.model())?;
         self.check_content(&process.view)?;
         self.members[member].process = Some(Box::new(process));

@@ -10,7 +10,12 @@ use crate::coverage::Mark;
 impl Simulation {
     /// Checks that leader `from` is not sending `to` another snapshot after one that it already
     /// installed in this term.
-    pub(super) fn check_state_sent(&mut self, from: usize, to: NodeId, index: u64) -> CheckResult {
+    pub(super) fn check_snapshot_sent(
+        &mut self,
+        from: usize,
+        to: NodeId,
+        index: u64,
+    ) -> CheckResult {
         let process = self.process(from);
         let status = process.node.raft().status();
         let matched = status.progress.get(&to).map_or(0, |peer| peer.match_index.0);
@@ -28,7 +33,7 @@ impl Simulation {
     }
 
     /// Stops tracking the snapshots sent to followers that have caught up.
-    pub(super) fn look_for_caught_up(&mut self, member: usize) {
+    pub(super) fn forget_caught_up(&mut self, member: usize) {
         let catchup = self.plan.limits.catchup_entries;
         let process = self.process(member);
         if process.snapshots_sent.is_empty() {

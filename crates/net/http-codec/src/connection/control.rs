@@ -29,7 +29,7 @@ impl Connection {
                 _ => Err(ConnectionError::frame_size("SETTINGS ACK with a payload")),
             };
         }
-        if !self.allowances.settings.take(now_ms) {
+        if !self.budgets.settings.take(now_ms) {
             return Err(calm("too many SETTINGS frames"));
         }
         let settings = frame::settings(payload)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::Method;
 
-use super::{Connection, Event, OpenBlock, Opening};
+use super::{Connection, Event, HandshakeState, PartialHeaderBlock};
 use crate::error::{Code, ConnectionError};
 use crate::frame::{
     self, ACK, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, HEADER_LEN, Kind,
@@ -35,7 +35,7 @@ impl Connection {
     /// Fails if the client violates the protocol. A GOAWAY with the reason is appended to the
     /// output, and the connection is finished.
     pub fn next<'a>(&mut self, input: &mut &'a [u8], now_ms: u64) -> Received<'a> {
-        if self.is_over {
+        if self.is_closed {
             return Ok(None);
         }
         if !input.is_empty() {
@@ -43,20 +43,21 @@ impl Connection {
         }
         let length = input.len();
         let received = self.next_frames(input, now_ms);
-        let is_between_frames = self.opening == Opening::Done && self.open_block.is_none();
+        let is_between_frames =
+            self.handshake == HandshakeState::Done && self.partial_block.is_none();
         if input.len() < length && is_between_frames {
             // The partial input was completed. Any partial frame that follows gets a new deadline.
-            self.unfinished_ms = None;
+            self.partial_since_ms = None;
         }
         if let Ok(None) = received {
             let is_whole = input.is_empty() && is_between_frames;
-            self.unfinished_ms = (!is_whole).then(|| self.unfinished_ms.unwrap_or(now_ms));
+            self.partial_since_ms = (!is_whole).then(|| self.partial_since_ms.unwrap_or(now_ms));
         }
         received.map_err(|error| self.fail(error))
     }
 
     fn next_frames<'a>(&mut self, input: &mut &'a [u8], now_ms: u64) -> Received<'a> {
-        if self.opening == Opening::Preface && !self.take_preface(input)? {
+        if self.handshake == HandshakeState::Preface && !self.take_preface(input)? {
             return Ok(None);
         }
         while let Some(header) = FrameHeader::parse(input) {
@@ -83,19 +84,19 @@ impl Connection {
         let is_whole = length == PREFACE.len();
         if is_whole {
             *input = &input[length..];
-            self.opening = Opening::Settings;
+            self.handshake = HandshakeState::Settings;
         }
         Ok(is_whole)
     }
 
     fn handle<'a>(&mut self, header: FrameHeader, payload: &'a [u8], now_ms: u64) -> Received<'a> {
-        if self.opening == Opening::Settings {
+        if self.handshake == HandshakeState::Settings {
             if header.kind != Kind::Settings || header.has(ACK) {
                 return Err(ConnectionError::protocol("the first frame is not SETTINGS"));
             }
-            self.opening = Opening::Done;
+            self.handshake = HandshakeState::Done;
         }
-        if let Some(open) = &self.open_block
+        if let Some(open) = &self.partial_block
             && (header.kind != Kind::Continuation || header.stream != open.stream)
         {
             return Err(ConnectionError::protocol("expected a CONTINUATION frame"));
@@ -121,7 +122,7 @@ impl Connection {
 
     /// Charges a no-op frame to its rate limit.
     pub(super) fn pass_over(&mut self, now_ms: u64) -> Result<(), ConnectionError> {
-        if self.allowances.idle_frames.take(now_ms) {
+        if self.budgets.noop_frames.take(now_ms) {
             return Ok(());
         }
         Err(calm("too many no-op frames"))
@@ -198,13 +199,18 @@ impl Connection {
             depends_on(priority) == Some(id)
         };
         let ends_stream = header.has(END_STREAM);
-        let mut open =
-            OpenBlock { stream: id, ends_stream, depends_on_itself, block: Vec::new(), frames: 1 };
+        let mut open = PartialHeaderBlock {
+            stream: id,
+            ends_stream,
+            depends_on_itself,
+            block: Vec::new(),
+            frames: 1,
+        };
         if header.has(END_HEADERS) {
             return self.on_block(&open, block, now_ms);
         }
         open.block.extend_from_slice(block);
-        self.open_block = Some(open);
+        self.partial_block = Some(open);
         Ok(None)
     }
 
@@ -214,7 +220,7 @@ impl Connection {
         payload: &[u8],
         now_ms: u64,
     ) -> Received<'a> {
-        let open = self.open_block.take();
+        let open = self.partial_block.take();
         let mut open = open.ok_or(ConnectionError::protocol("CONTINUATION without HEADERS"))?;
         open.frames += 1;
         let length = open.block.len() + payload.len();
@@ -226,12 +232,17 @@ impl Connection {
             let block = std::mem::take(&mut open.block);
             return self.on_block(&open, &block, now_ms);
         }
-        self.open_block = Some(open);
+        self.partial_block = Some(open);
         Ok(None)
     }
 
     /// Handles a complete header block: either request headers or trailers.
-    fn on_block<'a>(&mut self, open: &OpenBlock, block: &[u8], now_ms: u64) -> Received<'a> {
+    fn on_block<'a>(
+        &mut self,
+        open: &PartialHeaderBlock,
+        block: &[u8],
+        now_ms: u64,
+    ) -> Received<'a> {
         let id = open.stream;
         if id > self.streams.highest() {
             return self.on_request(open, block, now_ms);
@@ -263,9 +274,14 @@ impl Connection {
         Ok(Some(Event::Data { stream: id, bytes: &[], is_end: true }))
     }
 
-    fn on_request<'a>(&mut self, open: &OpenBlock, block: &[u8], now_ms: u64) -> Received<'a> {
+    fn on_request<'a>(
+        &mut self,
+        open: &PartialHeaderBlock,
+        block: &[u8],
+        now_ms: u64,
+    ) -> Received<'a> {
         let (id, is_end) = (open.stream, open.ends_stream);
-        let known = self.known_heads.iter().find(|(known, _)| known == block);
+        let known = self.head_cache.iter().find(|(known, _)| known == block);
         let head = match known {
             Some((_, head)) => Ok(Arc::clone(head)),
             None => self.read_head(block)?,
@@ -312,10 +328,10 @@ impl Connection {
             && block.len() <= KNOWN_BLOCK_BYTES
             && head.headers.len() <= KNOWN_FIELDS
         {
-            if self.known_heads.len() == KNOWN_HEADS {
-                self.known_heads.remove(0);
+            if self.head_cache.len() == KNOWN_HEADS {
+                self.head_cache.remove(0);
             }
-            self.known_heads.push((block.to_vec(), Arc::clone(&head)));
+            self.head_cache.push((block.to_vec(), Arc::clone(&head)));
         }
         Ok(Ok(head))
     }
@@ -325,7 +341,7 @@ impl Connection {
         let before = self.decoder.generation();
         let fields = self.decoder.decode(block, self.limits.header_list_bytes);
         if self.decoder.generation() != before {
-            self.known_heads.clear();
+            self.head_cache.clear();
         }
         fields.map_err(|error| ConnectionError::new(Code::Compression, error.0))
     }
@@ -364,7 +380,7 @@ impl Connection {
         if !self.streams.contains(id) {
             return Ok(None);
         }
-        if !self.allowances.client_resets.take(now_ms) {
+        if !self.budgets.client_resets.take(now_ms) {
             return Err(calm("too many streams reset by the client"));
         }
         self.drop_stream(id, Past::Ended);
@@ -373,7 +389,7 @@ impl Connection {
 
     /// Resets a stream because of a client error, and charges the reset to its rate limit.
     pub(super) fn reset_for<'a>(&mut self, id: u32, code: Code, now_ms: u64) -> Received<'a> {
-        if !self.allowances.our_resets.take(now_ms) {
+        if !self.budgets.server_resets.take(now_ms) {
             return Err(calm("too many stream errors"));
         }
         let was_open = self.streams.contains(id);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::HeaderMap;
 
-use super::{Connection, Prepared};
+use super::{CachedHeaderBlock, Connection};
 use crate::error::Code;
 use crate::frame::{self, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, Kind};
 use crate::streams::{Past, Tail};
@@ -142,11 +142,11 @@ impl Connection {
             && (stream.tail.is_some() || !stream.waiting.is_empty())
         {
             stream.is_in_line = true;
-            self.line.push_back(id);
+            self.send_queue.push_back(id);
             // While the connection window is empty the queue never advances, so a client could grow
             // it without bound by opening and resetting streams.
-            if self.line.len() > 2 * self.streams.count() + ENDED_IN_LINE_MAX {
-                self.line.retain(|id| self.streams.contains(*id));
+            if self.send_queue.len() > 2 * self.streams.count() + ENDED_IN_LINE_MAX {
+                self.send_queue.retain(|id| self.streams.contains(*id));
             }
         }
     }
@@ -155,7 +155,7 @@ impl Connection {
     /// nothing more can be sent.
     pub(super) fn pump(&mut self) {
         while !self.is_output_full() {
-            let Some(id) = self.line.pop_front() else { break };
+            let Some(id) = self.send_queue.pop_front() else { break };
             let Some(stream) = self.streams.get(id) else { continue };
             stream.is_in_line = false;
             let Some(first) = stream.waiting.front_mut() else {
@@ -170,7 +170,7 @@ impl Connection {
                 // the connection window is empty, all streams keep their positions.
                 if self.send_window <= 0 {
                     stream.is_in_line = true;
-                    self.line.push_front(id);
+                    self.send_queue.push_front(id);
                     break;
                 }
                 continue;
@@ -229,7 +229,7 @@ impl Connection {
     fn write_block(&mut self, id: u32, status: Option<u16>, fields: &HeaderMap, is_end: bool) {
         self.keep_alive.answered();
         let generation = self.encoder.generation();
-        let known = self.prepared.iter().find(|known| {
+        let known = self.block_cache.iter().find(|known| {
             known.generation == generation && known.status == status && known.fields == *fields
         });
         let flags = if is_end { END_STREAM } else { 0 };
@@ -245,10 +245,15 @@ impl Connection {
         write_block_frames(self.output.buffer(), id, flags, &block);
         // A block that modified the HPACK table cannot be replayed, so do not cache it.
         if self.encoder.generation() == generation {
-            if self.prepared.len() == PREPARED_MAX {
-                self.prepared.remove(0);
+            if self.block_cache.len() == PREPARED_MAX {
+                self.block_cache.remove(0);
             }
-            self.prepared.push(Prepared { generation, status, fields: fields.clone(), block });
+            self.block_cache.push(CachedHeaderBlock {
+                generation,
+                status,
+                fields: fields.clone(),
+                block,
+            });
         }
     }
 }

@@ -10,7 +10,7 @@ use super::*;
 use crate::frame::{END_HEADERS, END_STREAM, FrameHeader, HEADER_LEN, PADDED, PREFACE};
 use crate::hpack;
 
-const LIMITS: Limits = Limits {
+const LIMITS: Http2Limits = Http2Limits {
     streams_max: 3,
     stream_window: 100_000,
     connection_window: 400_000,
@@ -18,7 +18,7 @@ const LIMITS: Limits = Limits {
     header_list_bytes: 8 << 10,
     output_bytes: 64 << 10,
     waiting_bytes: 16 << 20,
-    rest_time_ms: 3_000,
+    partial_input_timeout_ms: 3_000,
 };
 const TIMES: KeepAliveTimes =
     KeepAliveTimes { interval_ms: Some(10_000), timeout_ms: 1_000, min_time_ms: 5_000 };
@@ -95,7 +95,7 @@ impl Client {
         let seen = self.seen();
         let (kind, _, _, payload) = seen.last().expect("a GOAWAY was sent");
         assert_eq!((*kind, &payload[4..8]), (Kind::GoAway, &code.number().to_be_bytes()[..]));
-        assert!(self.connection.is_over());
+        assert!(self.connection.is_closed());
     }
 }
 
@@ -155,7 +155,7 @@ fn request_is_received_and_response_is_sent() {
         assert_eq!(client.connection.open_streams(), 0);
     }
     // Repeated header blocks are served from the caches.
-    assert_eq!((client.connection.prepared.len(), client.connection.known_heads.len()), (2, 1));
+    assert_eq!((client.connection.block_cache.len(), client.connection.head_cache.len()), (2, 1));
 }
 
 #[test]
@@ -443,7 +443,7 @@ fn protocol_violations_close_connection() {
             // Trailers without END_STREAM reset only the stream.
             Ok(events) => assert_eq!(events, ["1: reset 1"], "{what}"),
         }
-        if !client.connection.is_over() {
+        if !client.connection.is_closed() {
             continue;
         }
         client.goes_away_with(*code);
@@ -467,7 +467,7 @@ fn keepalive_pings_work_in_both_directions() {
     client.frame(Kind::Ping, ACK, 0, &PING).unwrap();
     assert_eq!(client.connection.deadline_ms(), Some(20_000));
     client.connection.tick(20_000).unwrap();
-    assert!(client.connection.tick(21_000).is_err() && client.connection.is_over());
+    assert!(client.connection.tick(21_000).is_err() && client.connection.is_closed());
     let mut client = Client::new();
     client.frame(Kind::Ping, 0, 0, b"12345678").unwrap();
     assert_eq!(client.seen(), [(Kind::Ping, ACK, 0, b"12345678".to_vec())]);
@@ -483,7 +483,7 @@ fn partial_input_times_out() {
     let mut half = &PREFACE[..7];
     assert_eq!(client.connection.next(&mut half, 2_000), Ok(None));
     client.connection.tick(2_999).unwrap();
-    assert!(client.connection.tick(3_000).is_err() && client.connection.is_over());
+    assert!(client.connection.tick(3_000).is_err() && client.connection.is_closed());
     let mut client = Client::new();
     assert_eq!(client.connection.deadline_ms(), Some(10_000));
     client.now_ms = 5_000;
@@ -526,10 +526,10 @@ fn shutdown_lets_open_streams_complete() {
     client.request(1, END_STREAM);
     client.connection.shut_down();
     assert_eq!(client.seen()[0].0, Kind::GoAway);
-    assert!(!client.connection.is_over());
+    assert!(!client.connection.is_closed());
     assert!(client.request(3, END_STREAM).is_empty());
     client.connection.send_head(1, 200, &head(), true);
-    assert!(client.connection.is_over());
+    assert!(client.connection.is_closed());
 }
 
 /// Clients retry every stream above the GOAWAY's last stream ID, including writes.

@@ -8,7 +8,7 @@ use std::ptr;
 use http::HeaderMap;
 
 use super::send::write_block_frames;
-use super::{Connection, Prepared};
+use super::{CachedHeaderBlock, Connection};
 use crate::frame::{END_STREAM, FrameHeader, Kind};
 
 /// The status, headers and trailers that all responses of one kind share.
@@ -89,10 +89,10 @@ impl Connection {
             return true;
         }
         let block = |status: Option<u16>, fields: &HeaderMap| {
-            let is_same = |known: &&Prepared| {
+            let is_same = |known: &&CachedHeaderBlock| {
                 known.generation == generation && known.status == status && known.fields == *fields
             };
-            self.prepared.iter().find(is_same).map(|known| known.block.clone())
+            self.block_cache.iter().find(is_same).map(|known| known.block.clone())
         };
         let head = block(Some(envelope.status), &envelope.head);
         let (Some(head), Some(tail)) = (head, block(None, &envelope.tail)) else { return false };

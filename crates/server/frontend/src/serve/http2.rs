@@ -35,7 +35,9 @@ use quoin_api::rpc::Rpc;
 use quoin_grpc::call::is_grpc_type;
 use quoin_grpc::turn::yield_to_sockets;
 use quoin_grpc::unfinished::OnConnection;
-use quoin_http_codec::{Code, Connection, ConnectionError, Event, Head, Limits, TOO_MANY_PINGS};
+use quoin_http_codec::{
+    Code, Connection, ConnectionError, Event, Head, Http2Limits, TOO_MANY_PINGS,
+};
 use thiserror::Error;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, Sleep};
@@ -129,7 +131,7 @@ enum Read {
 impl Http2Connection {
     /// Wraps a socket on which HTTP/2 was detected.
     pub(super) fn new(socket: Opened, router: Arc<Router>) -> Self {
-        let limits = Limits {
+        let limits = Http2Limits {
             streams_max: router.streams_max,
             stream_window: STREAM_WINDOW_BYTES,
             connection_window: CONNECTION_WINDOW_BYTES,
@@ -137,7 +139,7 @@ impl Http2Connection {
             header_list_bytes: HEADER_LIST_BYTES,
             output_bytes: OUTPUT_BYTES,
             waiting_bytes: UNTAKEN_MAX,
-            rest_time_ms: REST_TIME_MAX_MS,
+            partial_input_timeout_ms: REST_TIME_MAX_MS,
         };
         let began = Instant::now();
         let connection = Connection::new(limits, router.keep_alive, 0);
@@ -250,7 +252,7 @@ impl Http2Connection {
             let wrote = self.poll_write(context)?;
             let (is_over, has_output) = {
                 let state = self.shared.lock();
-                (state.connection.is_over(), !state.connection.output().is_empty())
+                (state.connection.is_closed(), !state.connection.output().is_empty())
             };
             if is_over && !has_output {
                 // Flush before closing, because the TLS layer may still hold buffered data.

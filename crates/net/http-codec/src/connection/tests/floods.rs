@@ -98,7 +98,7 @@ fn block_with_many_fields_is_not_cached() {
     fields.extend_from_slice(&[0x90; 100]);
     let events = client.frame(Kind::Headers, END_HEADERS | END_STREAM, 1, &fields).unwrap();
     assert_eq!(events, ["1: POST /a/b end=true"]);
-    assert!(client.connection.known_heads.is_empty());
+    assert!(client.connection.head_cache.is_empty());
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn closed_streams_leave_send_queue() {
         client.seen();
     }
     assert_eq!(client.connection.open_streams(), 1);
-    assert!(client.connection.line.len() < 100, "{}", client.connection.line.len());
+    assert!(client.connection.send_queue.len() < 100, "{}", client.connection.send_queue.len());
     // The first stream is still queued.
     client.frame(Kind::WindowUpdate, 0, 0, &100_000u32.to_be_bytes()).unwrap();
     let sent: usize = client.seen().iter().map(|(.., payload)| payload.len()).sum();

@@ -190,7 +190,7 @@ impl State {
             self.deadlines.pop_first();
             // This does not cancel a pending callback. The callback runs later, finds the stream
             // closed, and only records the outcome.
-            if self.connection.is_awaited(stream) {
+            if self.connection.awaits_response(stream) {
                 let exceeded = Status::from(error);
                 self.connection.send_head(stream, 200, exceeded.into_http::<()>().headers(), true);
                 self.gone(stream);
@@ -321,7 +321,7 @@ impl Place {
 
     /// Returns whether the stream is still open and waiting for its response.
     pub(super) fn is_awaited(&self) -> bool {
-        self.shared.lock().connection.is_awaited(self.stream)
+        self.shared.lock().connection.awaits_response(self.stream)
     }
 
     /// Returns whether the output buffer has capacity for a response.
@@ -334,7 +334,7 @@ impl Place {
         let code = status.code();
         let refusal = status.into_http::<()>();
         let mut state = self.shared.lock();
-        if !state.connection.is_awaited(self.stream) {
+        if !state.connection.awaits_response(self.stream) {
             drop(state);
             return self.given_up();
         }
@@ -362,7 +362,7 @@ impl Place {
         let running = Running { place: self, phase: Phase::Step(Some((step, rpc))) };
         let mut state = shared.lock();
         // Drop the RPC if its stream is already closed, because nothing would ever wake it.
-        if state.is_over || !state.connection.is_awaited(stream) {
+        if state.is_over || !state.connection.awaits_response(stream) {
             drop(state);
             return drop(running);
         }

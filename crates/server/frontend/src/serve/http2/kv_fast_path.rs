@@ -175,7 +175,7 @@ impl KeysCall {
         let length = answer.encoded_len();
         let mut state = place.shared.lock();
         // The stream may have been reset or expired while the RPC waited for consensus.
-        if !state.connection.is_awaited(place.stream) {
+        if !state.connection.awaits_response(place.stream) {
             drop(state);
             return rpcs.fail(counted, place.given_up() as usize);
         }
