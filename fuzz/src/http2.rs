@@ -93,7 +93,7 @@ fn answer(bytes: &[u8], piece: usize) {
                     assert!(bytes.len() <= LIMITS.stream_window as usize);
                     let length = u32::try_from(bytes.len()).expect("a frame");
                     connection.release(stream, length);
-                    if connection.has_room(stream) {
+                    if connection.is_writable(stream) {
                         connection.send_data(stream, Bytes::copy_from_slice(bytes));
                     }
                     if is_end {

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use http::HeaderMap;
 
 use crate::bounds::{FrameBudgets, Http2Limits};
-use crate::error::{Code, ConnectionError};
+use crate::error::{ConnectionError, Http2ErrorCode};
 use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, DEFAULT_WINDOW, Kind};
 use crate::head::Head;
 use crate::hpack::{Decoder, Encoder};
@@ -31,7 +31,7 @@ use crate::keep_alive::{Due, KeepAlive, KeepAliveTimes};
 use crate::output::Output;
 use crate::streams::{Past, Streams};
 use whole::EncodedEnvelope;
-pub use whole::Envelope;
+pub use whole::ResponseEnvelope;
 
 /// SETTINGS identifiers (RFC 9113, section 6.5.2).
 pub(crate) const HEADER_TABLE_SIZE: u16 = 1;
@@ -247,7 +247,7 @@ impl Connection {
     pub fn shut_down(&mut self) {
         if self.last_stream.is_none() && !self.is_closed {
             self.last_stream = Some(self.streams.highest());
-            self.write_go_away(Code::NoError, b"");
+            self.write_go_away(Http2ErrorCode::NoError, b"");
         }
     }
 
@@ -270,7 +270,7 @@ impl Connection {
         if self.partial_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
             self.is_closed = true;
             let reason = "timed out waiting for the rest of a preface, frame or header block";
-            return Err(ConnectionError::new(Code::NoError, reason));
+            return Err(ConnectionError::new(Http2ErrorCode::NoError, reason));
         }
         match self.keep_alive.due(now_ms) {
             Due::Nothing => Ok(()),
@@ -280,7 +280,7 @@ impl Connection {
             }
             Due::GiveUp => {
                 self.is_closed = true;
-                Err(ConnectionError::new(Code::NoError, "keepalive ping timed out"))
+                Err(ConnectionError::new(Http2ErrorCode::NoError, "keepalive ping timed out"))
             }
         }
     }
@@ -292,7 +292,7 @@ impl Connection {
         error
     }
 
-    fn write_go_away(&mut self, code: Code, reason: &[u8]) {
+    fn write_go_away(&mut self, code: Http2ErrorCode, reason: &[u8]) {
         let mut payload = Vec::with_capacity(8 + reason.len());
         // Clients retry every stream above this ID, so it must cover all dispatched streams. A
         // second GOAWAY must not raise it.

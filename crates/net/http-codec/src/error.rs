@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The error code of a RST_STREAM or GOAWAY frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Code {
+pub enum Http2ErrorCode {
     /// No error, as in a graceful shutdown.
     NoError = 0,
     /// The peer violated the protocol, and no more specific code applies.
@@ -35,7 +35,7 @@ pub enum Code {
     Http11Required = 13,
 }
 
-impl Code {
+impl Http2ErrorCode {
     /// Returns the numeric wire value.
     pub fn number(self) -> u32 {
         self as u32
@@ -46,22 +46,22 @@ impl Code {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionError {
     /// The HTTP/2 error code.
-    pub code: Code,
+    pub code: Http2ErrorCode,
     /// A description for logs and for the GOAWAY debug data.
     pub reason: &'static str,
 }
 
 impl ConnectionError {
-    pub(crate) fn new(code: Code, reason: &'static str) -> Self {
+    pub(crate) fn new(code: Http2ErrorCode, reason: &'static str) -> Self {
         Self { code, reason }
     }
 
     pub(crate) fn protocol(reason: &'static str) -> Self {
-        Self::new(Code::Protocol, reason)
+        Self::new(Http2ErrorCode::Protocol, reason)
     }
 
     pub(crate) fn frame_size(reason: &'static str) -> Self {
-        Self::new(Code::FrameSize, reason)
+        Self::new(Http2ErrorCode::FrameSize, reason)
     }
 }
 

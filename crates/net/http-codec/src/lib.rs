@@ -26,8 +26,8 @@ mod streams;
 mod target;
 
 pub use bounds::Http2Limits;
-pub use connection::{Connection, Envelope, Event};
-pub use error::{Code, ConnectionError};
+pub use connection::{Connection, Event, ResponseEnvelope};
+pub use error::{ConnectionError, Http2ErrorCode};
 pub use head::Head;
 pub use keep_alive::{KeepAliveTimes, TOO_MANY_PINGS};
 pub use output::Output;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::header::AGE;
 use http::{HeaderMap, HeaderValue, Request};
 use proptest::prelude::*;
-use quoin_http_codec::{Code, Connection, Event, Http2Limits, KeepAliveTimes};
+use quoin_http_codec::{Connection, Event, Http2ErrorCode, Http2Limits, KeepAliveTimes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 const TIMES: KeepAliveTimes =
@@ -144,7 +144,7 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
                     // A stream that got an early response may still send data.
                     if let Some((path, sum)) = sums.get_mut(&stream) {
                         if path.ends_with("Refused") {
-                            connection.reset(stream, Code::Internal);
+                            connection.reset(stream, Http2ErrorCode::Internal);
                             continue;
                         }
                         *sum += bytes.len() as u64;

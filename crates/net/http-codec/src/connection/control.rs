@@ -1,8 +1,8 @@
 //! Handles the control frames: SETTINGS, PING and WINDOW_UPDATE.
 
-use super::receive::{Received, calm};
+use super::receive::{ReceiveResult, enhance_your_calm};
 use super::{Connection, ENABLE_PUSH, HEADER_TABLE_SIZE, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE};
-use crate::error::{Code, ConnectionError};
+use crate::error::{ConnectionError, Http2ErrorCode};
 use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, FrameHeader, Kind, MAX_31_BIT};
 use crate::keep_alive::TOO_MANY_PINGS;
 use crate::streams::Past;
@@ -11,7 +11,7 @@ use crate::streams::Past;
 const MAX_24_BIT: u32 = 0x00ff_ffff;
 /// Upper bound on outgoing frames, even if the client accepts more, because a large frame delays
 /// other streams.
-const OWN_FRAME_MAX: u32 = 64 << 10;
+const SEND_FRAME_MAX: u32 = 64 << 10;
 
 impl Connection {
     pub(super) fn on_settings(
@@ -25,12 +25,12 @@ impl Connection {
         }
         if header.has(ACK) {
             return match payload {
-                [] => self.pass_over(now_ms),
+                [] => self.count_noop_frame(now_ms),
                 _ => Err(ConnectionError::frame_size("SETTINGS ACK with a payload")),
             };
         }
         if !self.budgets.settings.take(now_ms) {
-            return Err(calm("too many SETTINGS frames"));
+            return Err(enhance_your_calm("too many SETTINGS frames"));
         }
         let settings = frame::settings(payload)
             .map_err(|_| ConnectionError::frame_size("SETTINGS with an invalid length"))?;
@@ -41,12 +41,12 @@ impl Connection {
                 ENABLE_PUSH if value > 1 => {
                     return Err(ConnectionError::protocol("invalid ENABLE_PUSH value"));
                 }
-                INITIAL_WINDOW_SIZE if value > MAX_31_BIT => return Err(too_large_a_window()),
+                INITIAL_WINDOW_SIZE if value > MAX_31_BIT => return Err(window_too_large()),
                 INITIAL_WINDOW_SIZE => initial_window = Some(value),
                 MAX_FRAME_SIZE if !(DEFAULT_MAX_FRAME..=MAX_24_BIT).contains(&value) => {
                     return Err(ConnectionError::protocol("MAX_FRAME_SIZE out of range"));
                 }
-                MAX_FRAME_SIZE => self.peer.max_frame = value.min(OWN_FRAME_MAX),
+                MAX_FRAME_SIZE => self.peer.max_frame = value.min(SEND_FRAME_MAX),
                 _ => {}
             }
         }
@@ -68,13 +68,13 @@ impl Connection {
         for (id, stream) in self.streams.iter_mut() {
             stream.send_window += change;
             if stream.send_window > i64::from(MAX_31_BIT) {
-                return Err(too_large_a_window());
+                return Err(window_too_large());
             }
             if !stream.waiting.is_empty() {
                 waiting.push(id);
             }
         }
-        waiting.into_iter().for_each(|id| self.get_in_line(id));
+        waiting.into_iter().for_each(|id| self.schedule(id));
         Ok(())
     }
 
@@ -91,10 +91,10 @@ impl Connection {
             return Err(ConnectionError::frame_size("PING with an invalid length"));
         }
         if header.has(ACK) {
-            return self.pass_over(now_ms);
+            return self.count_noop_frame(now_ms);
         }
         if !self.keep_alive.asked(now_ms, self.streams.count() > 0) {
-            return Err(calm(TOO_MANY_PINGS));
+            return Err(enhance_your_calm(TOO_MANY_PINGS));
         }
         frame::write_frame(self.output.buffer(), Kind::Ping, ACK, 0, payload);
         Ok(())
@@ -105,7 +105,7 @@ impl Connection {
         header: FrameHeader,
         payload: &[u8],
         now_ms: u64,
-    ) -> Received<'a> {
+    ) -> ReceiveResult<'a> {
         let increment = frame::number(payload)
             .map_err(|_| ConnectionError::frame_size("WINDOW_UPDATE with an invalid length"))?;
         let increment = i64::from(increment & MAX_31_BIT);
@@ -117,7 +117,7 @@ impl Connection {
             }
             if self.send_window > i64::from(MAX_31_BIT) {
                 let reason = "connection window overflow";
-                return Err(ConnectionError::new(Code::FlowControl, reason));
+                return Err(ConnectionError::new(Http2ErrorCode::FlowControl, reason));
             }
             self.pump();
             return Ok(None);
@@ -129,18 +129,18 @@ impl Connection {
             };
         };
         if increment == 0 {
-            return self.reset_for(id, Code::Protocol, now_ms);
+            return self.stream_error(id, Http2ErrorCode::Protocol, now_ms);
         }
         stream.send_window += increment;
         if stream.send_window > i64::from(MAX_31_BIT) {
-            return self.reset_for(id, Code::FlowControl, now_ms);
+            return self.stream_error(id, Http2ErrorCode::FlowControl, now_ms);
         }
-        self.get_in_line(id);
+        self.schedule(id);
         self.pump();
         Ok(None)
     }
 }
 
-fn too_large_a_window() -> ConnectionError {
-    ConnectionError::new(Code::FlowControl, "stream window too large")
+fn window_too_large() -> ConnectionError {
+    ConnectionError::new(Http2ErrorCode::FlowControl, "stream window too large")
 }

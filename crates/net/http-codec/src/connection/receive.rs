@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::Method;
 
 use super::{Connection, Event, HandshakeState, PartialHeaderBlock};
-use crate::error::{Code, ConnectionError};
+use crate::error::{ConnectionError, Http2ErrorCode};
 use crate::frame::{
     self, ACK, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, HEADER_LEN, Kind,
     MAX_31_BIT, PADDED, PREFACE, PRIORITY,
@@ -15,16 +15,16 @@ use crate::hpack::Field;
 use crate::streams::{Past, Stream};
 
 /// Capacity of the request header cache. A client typically repeats a few kinds of RPC.
-const KNOWN_HEADS: usize = 16;
+const HEAD_CACHE_ENTRIES: usize = 16;
 /// Maximum encoded size of a cached header block.
-const KNOWN_BLOCK_BYTES: usize = 512;
+const CACHED_BLOCK_BYTES_MAX: usize = 512;
 /// Maximum number of fields in a cached header block. The size limit is not enough, because one
 /// byte can encode a whole field.
-const KNOWN_FIELDS: usize = 32;
+const CACHED_FIELDS_MAX: usize = 32;
 /// Maximum number of frames per header block (CONTINUATION flood, CVE-2024-27316).
 const BLOCK_FRAMES_MAX: usize = 32;
 
-pub(super) type Received<'a> = Result<Option<Event<'a>>, ConnectionError>;
+pub(super) type ReceiveResult<'a> = Result<Option<Event<'a>>, ConnectionError>;
 
 impl Connection {
     /// Consumes complete frames from the front of `input` until one produces an event. Returns
@@ -34,7 +34,7 @@ impl Connection {
     /// # Errors
     /// Fails if the client violates the protocol. A GOAWAY with the reason is appended to the
     /// output, and the connection is finished.
-    pub fn next<'a>(&mut self, input: &mut &'a [u8], now_ms: u64) -> Received<'a> {
+    pub fn next<'a>(&mut self, input: &mut &'a [u8], now_ms: u64) -> ReceiveResult<'a> {
         if self.is_closed {
             return Ok(None);
         }
@@ -50,13 +50,13 @@ impl Connection {
             self.partial_since_ms = None;
         }
         if let Ok(None) = received {
-            let is_whole = input.is_empty() && is_between_frames;
-            self.partial_since_ms = (!is_whole).then(|| self.partial_since_ms.unwrap_or(now_ms));
+            let is_complete = input.is_empty() && is_between_frames;
+            self.partial_since_ms = (!is_complete).then(|| self.partial_since_ms.unwrap_or(now_ms));
         }
         received.map_err(|error| self.fail(error))
     }
 
-    fn next_frames<'a>(&mut self, input: &mut &'a [u8], now_ms: u64) -> Received<'a> {
+    fn next_frames<'a>(&mut self, input: &mut &'a [u8], now_ms: u64) -> ReceiveResult<'a> {
         if self.handshake == HandshakeState::Preface && !self.take_preface(input)? {
             return Ok(None);
         }
@@ -81,15 +81,20 @@ impl Connection {
         if input[..length] != PREFACE[..length] {
             return Err(ConnectionError::protocol("invalid connection preface"));
         }
-        let is_whole = length == PREFACE.len();
-        if is_whole {
+        let is_complete = length == PREFACE.len();
+        if is_complete {
             *input = &input[length..];
             self.handshake = HandshakeState::Settings;
         }
-        Ok(is_whole)
+        Ok(is_complete)
     }
 
-    fn handle<'a>(&mut self, header: FrameHeader, payload: &'a [u8], now_ms: u64) -> Received<'a> {
+    fn handle<'a>(
+        &mut self,
+        header: FrameHeader,
+        payload: &'a [u8],
+        now_ms: u64,
+    ) -> ReceiveResult<'a> {
         if self.handshake == HandshakeState::Settings {
             if header.kind != Kind::Settings || header.has(ACK) {
                 return Err(ConnectionError::protocol("the first frame is not SETTINGS"));
@@ -116,19 +121,24 @@ impl Connection {
             Kind::WindowUpdate => self.on_window_update(header, payload, now_ms),
             // Ignore a client's GOAWAY: the client may keep opening streams until it closes the
             // connection.
-            Kind::GoAway | Kind::Unknown(_) => self.pass_over(now_ms).map(|()| None),
+            Kind::GoAway | Kind::Unknown(_) => self.count_noop_frame(now_ms).map(|()| None),
         }
     }
 
     /// Charges a no-op frame to its rate limit.
-    pub(super) fn pass_over(&mut self, now_ms: u64) -> Result<(), ConnectionError> {
+    pub(super) fn count_noop_frame(&mut self, now_ms: u64) -> Result<(), ConnectionError> {
         if self.budgets.noop_frames.take(now_ms) {
             return Ok(());
         }
-        Err(calm("too many no-op frames"))
+        Err(enhance_your_calm("too many no-op frames"))
     }
 
-    fn on_data<'a>(&mut self, header: FrameHeader, payload: &'a [u8], now_ms: u64) -> Received<'a> {
+    fn on_data<'a>(
+        &mut self,
+        header: FrameHeader,
+        payload: &'a [u8],
+        now_ms: u64,
+    ) -> ReceiveResult<'a> {
         if header.stream == 0 {
             return Err(ConnectionError::protocol("DATA on stream 0"));
         }
@@ -138,12 +148,12 @@ impl Connection {
         let length = header.length;
         if length > self.receive_window {
             let reason = "DATA exceeds the connection window";
-            return Err(ConnectionError::new(Code::FlowControl, reason));
+            return Err(ConnectionError::new(Http2ErrorCode::FlowControl, reason));
         }
         self.receive_window -= length;
         let is_end = header.has(END_STREAM);
         if content.is_empty() && !is_end {
-            self.pass_over(now_ms)?;
+            self.count_noop_frame(now_ms)?;
         }
         let Some(stream) = self.streams.get(header.stream) else {
             // The data is discarded, so return it to the window.
@@ -153,24 +163,26 @@ impl Connection {
                 // A well-behaved client may still be sending on a stream that the server reset, so
                 // this is not an error. A forgotten stream may have been reset, too.
                 Past::Reset | Past::Forgotten => Ok(None),
-                Past::Ended => self.reset_for(header.stream, Code::StreamClosed, now_ms),
+                Past::Ended => {
+                    self.stream_error(header.stream, Http2ErrorCode::StreamClosed, now_ms)
+                }
             };
         };
         let size = content.len() as u64;
         let is_too_long = stream.missing.is_some_and(|missing| missing < size);
         let is_too_short = is_end && stream.missing.is_some_and(|missing| missing > size);
         let fault = if stream.is_request_whole {
-            Some(Code::StreamClosed)
+            Some(Http2ErrorCode::StreamClosed)
         } else if length > stream.receive_window {
-            Some(Code::FlowControl)
+            Some(Http2ErrorCode::FlowControl)
         } else if is_too_long || is_too_short {
-            Some(Code::Protocol)
+            Some(Http2ErrorCode::Protocol)
         } else {
             None
         };
         if let Some(code) = fault {
             self.return_connection_window(length);
-            return self.reset_for(header.stream, code, now_ms);
+            return self.stream_error(header.stream, code, now_ms);
         }
         stream.receive_window -= length;
         stream.missing = stream.missing.map(|missing| missing - size);
@@ -187,7 +199,12 @@ impl Connection {
         Ok(Some(Event::Data { stream: header.stream, bytes: content, is_end }))
     }
 
-    fn on_headers<'a>(&mut self, header: FrameHeader, payload: &[u8], now_ms: u64) -> Received<'a> {
+    fn on_headers<'a>(
+        &mut self,
+        header: FrameHeader,
+        payload: &[u8],
+        now_ms: u64,
+    ) -> ReceiveResult<'a> {
         let id = header.stream;
         if id.is_multiple_of(2) {
             return Err(ConnectionError::protocol("HEADERS with an even stream ID"));
@@ -219,13 +236,13 @@ impl Connection {
         header: FrameHeader,
         payload: &[u8],
         now_ms: u64,
-    ) -> Received<'a> {
+    ) -> ReceiveResult<'a> {
         let open = self.partial_block.take();
         let mut open = open.ok_or(ConnectionError::protocol("CONTINUATION without HEADERS"))?;
         open.frames += 1;
         let length = open.block.len() + payload.len();
         if length > self.limits.header_block_bytes || open.frames > BLOCK_FRAMES_MAX {
-            return Err(calm("header block too large"));
+            return Err(enhance_your_calm("header block too large"));
         }
         open.block.extend_from_slice(payload);
         if header.has(END_HEADERS) {
@@ -242,7 +259,7 @@ impl Connection {
         open: &PartialHeaderBlock,
         block: &[u8],
         now_ms: u64,
-    ) -> Received<'a> {
+    ) -> ReceiveResult<'a> {
         let id = open.stream;
         if id > self.streams.highest() {
             return self.on_request(open, block, now_ms);
@@ -254,7 +271,7 @@ impl Connection {
                 Past::Reset => Ok(None),
                 Past::Ended => {
                     let reason = "HEADERS on a closed stream";
-                    Err(ConnectionError::new(Code::StreamClosed, reason))
+                    Err(ConnectionError::new(Http2ErrorCode::StreamClosed, reason))
                 }
                 Past::Idle | Past::Forgotten => {
                     Err(ConnectionError::protocol("stream ID is not increasing"))
@@ -262,13 +279,13 @@ impl Connection {
             };
         };
         if stream.is_request_whole {
-            return self.reset_for(id, Code::StreamClosed, now_ms);
+            return self.stream_error(id, Http2ErrorCode::StreamClosed, now_ms);
         }
         let is_well_formed = open.ends_stream
             && stream.missing.unwrap_or(0) == 0
             && fields.is_some_and(|fields| check_trailers(fields).is_ok());
         if !is_well_formed {
-            return self.reset_for(id, Code::Protocol, now_ms);
+            return self.stream_error(id, Http2ErrorCode::Protocol, now_ms);
         }
         stream.is_request_whole = true;
         Ok(Some(Event::Data { stream: id, bytes: &[], is_end: true }))
@@ -279,10 +296,10 @@ impl Connection {
         open: &PartialHeaderBlock,
         block: &[u8],
         now_ms: u64,
-    ) -> Received<'a> {
+    ) -> ReceiveResult<'a> {
         let (id, is_end) = (open.stream, open.ends_stream);
-        let known = self.head_cache.iter().find(|(known, _)| known == block);
-        let head = match known {
+        let cached = self.head_cache.iter().find(|(cached, _)| cached == block);
+        let head = match cached {
             Some((_, head)) => Ok(Arc::clone(head)),
             None => self.read_head(block)?,
         };
@@ -295,17 +312,19 @@ impl Connection {
             |head: &Head| is_end && head.content_length.is_some_and(|length| length > 0);
         let refusal = match &head {
             _ if self.streams.count() >= self.limits.streams_max as usize => {
-                Some(Code::RefusedStream)
+                Some(Http2ErrorCode::RefusedStream)
             }
             Err(code) => Some(*code),
-            Ok(head) if open.depends_on_itself || misses_body(head) => Some(Code::Protocol),
+            Ok(head) if open.depends_on_itself || misses_body(head) => {
+                Some(Http2ErrorCode::Protocol)
+            }
             Ok(_) => None,
         };
         let head = match (head, refusal) {
             (Ok(head), None) => head,
             (_, code) => {
                 self.streams.refuse(id);
-                return self.reset_for(id, code.unwrap_or(Code::Protocol), now_ms);
+                return self.stream_error(id, code.unwrap_or(Http2ErrorCode::Protocol), now_ms);
             }
         };
         let send_window = i64::from(self.peer.initial_window);
@@ -317,18 +336,23 @@ impl Connection {
 
     /// Decodes request headers after a cache miss, and caches them if possible. The inner error is
     /// the code with which to reset the stream.
-    fn read_head(&mut self, block: &[u8]) -> Result<Result<Arc<Head>, Code>, ConnectionError> {
+    fn read_head(
+        &mut self,
+        block: &[u8],
+    ) -> Result<Result<Arc<Head>, Http2ErrorCode>, ConnectionError> {
         let before = self.decoder.generation();
-        let Some(fields) = self.decode(block)? else { return Ok(Err(Code::EnhanceYourCalm)) };
-        let Ok(head) = Head::parse(fields) else { return Ok(Err(Code::Protocol)) };
+        let Some(fields) = self.decode(block)? else {
+            return Ok(Err(Http2ErrorCode::EnhanceYourCalm));
+        };
+        let Ok(head) = Head::parse(fields) else { return Ok(Err(Http2ErrorCode::Protocol)) };
         let head = Arc::new(head);
         // A block that modified the HPACK table would decode differently next time, so do not cache
         // it.
         if self.decoder.generation() == before
-            && block.len() <= KNOWN_BLOCK_BYTES
-            && head.headers.len() <= KNOWN_FIELDS
+            && block.len() <= CACHED_BLOCK_BYTES_MAX
+            && head.headers.len() <= CACHED_FIELDS_MAX
         {
-            if self.head_cache.len() == KNOWN_HEADS {
+            if self.head_cache.len() == HEAD_CACHE_ENTRIES {
                 self.head_cache.remove(0);
             }
             self.head_cache.push((block.to_vec(), Arc::clone(&head)));
@@ -343,7 +367,7 @@ impl Connection {
         if self.decoder.generation() != before {
             self.head_cache.clear();
         }
-        fields.map_err(|error| ConnectionError::new(Code::Compression, error.0))
+        fields.map_err(|error| ConnectionError::new(Http2ErrorCode::Compression, error.0))
     }
 
     fn on_priority<'a>(
@@ -351,26 +375,31 @@ impl Connection {
         header: FrameHeader,
         payload: &[u8],
         now_ms: u64,
-    ) -> Received<'a> {
+    ) -> ReceiveResult<'a> {
         if header.stream == 0 {
             return Err(ConnectionError::protocol("PRIORITY on stream 0"));
         }
         let code = if payload.len() != 5 {
-            Code::FrameSize
+            Http2ErrorCode::FrameSize
         } else if depends_on(payload) == Some(header.stream) {
-            Code::Protocol
+            Http2ErrorCode::Protocol
         } else {
             // Stream priorities are deprecated, so ignore the frame.
-            return self.pass_over(now_ms).map(|()| None);
+            return self.count_noop_frame(now_ms).map(|()| None);
         };
         if self.streams.past(header.stream) == Past::Idle {
             // An idle stream cannot be reset, so this is a connection error.
             return Err(ConnectionError::new(code, "invalid PRIORITY on an idle stream"));
         }
-        self.reset_for(header.stream, code, now_ms)
+        self.stream_error(header.stream, code, now_ms)
     }
 
-    fn on_reset<'a>(&mut self, header: FrameHeader, payload: &[u8], now_ms: u64) -> Received<'a> {
+    fn on_reset<'a>(
+        &mut self,
+        header: FrameHeader,
+        payload: &[u8],
+        now_ms: u64,
+    ) -> ReceiveResult<'a> {
         let code = frame::number(payload)
             .map_err(|_| ConnectionError::frame_size("RST_STREAM with an invalid length"))?;
         let id = header.stream;
@@ -381,16 +410,21 @@ impl Connection {
             return Ok(None);
         }
         if !self.budgets.client_resets.take(now_ms) {
-            return Err(calm("too many streams reset by the client"));
+            return Err(enhance_your_calm("too many streams reset by the client"));
         }
         self.drop_stream(id, Past::Ended);
         Ok(Some(Event::Reset { stream: id, code }))
     }
 
     /// Resets a stream because of a client error, and charges the reset to its rate limit.
-    pub(super) fn reset_for<'a>(&mut self, id: u32, code: Code, now_ms: u64) -> Received<'a> {
+    pub(super) fn stream_error<'a>(
+        &mut self,
+        id: u32,
+        code: Http2ErrorCode,
+        now_ms: u64,
+    ) -> ReceiveResult<'a> {
         if !self.budgets.server_resets.take(now_ms) {
-            return Err(calm("too many stream errors"));
+            return Err(enhance_your_calm("too many stream errors"));
         }
         let was_open = self.streams.contains(id);
         self.reset(id, code);
@@ -398,8 +432,8 @@ impl Connection {
     }
 }
 
-pub(super) fn calm(reason: &'static str) -> ConnectionError {
-    ConnectionError::new(Code::EnhanceYourCalm, reason)
+pub(super) fn enhance_your_calm(reason: &'static str) -> ConnectionError {
+    ConnectionError::new(Http2ErrorCode::EnhanceYourCalm, reason)
 }
 
 /// Returns the stream dependency in a priority field.

@@ -4,16 +4,16 @@ use bytes::Bytes;
 use http::HeaderMap;
 
 use super::{CachedHeaderBlock, Connection};
-use crate::error::Code;
+use crate::error::Http2ErrorCode;
 use crate::frame::{self, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, Kind};
 use crate::streams::{Past, Tail};
 
 /// Capacity of the cache of encoded header blocks. Most responses share the same headers and
 /// success trailers.
-const PREPARED_MAX: usize = 8;
+const CACHED_BLOCKS_MAX: usize = 8;
 /// Number of stale entries allowed in the send queue, beyond one per open stream, before it is
 /// compacted.
-const ENDED_IN_LINE_MAX: usize = 64;
+const STALE_QUEUE_ENTRIES_MAX: usize = 64;
 
 impl Connection {
     /// Sends the response headers. Repeated calls are ignored. If `is_end` is set, the response has
@@ -50,12 +50,12 @@ impl Connection {
             self.waiting_bytes += bytes.len();
         }
         stream.waiting.push_back(bytes);
-        self.get_in_line(id);
+        self.schedule(id);
         self.pump();
         let is_waiting = self.streams.get(id).is_some_and(|stream| stream.waiting_bytes() > 0);
         if is_waiting && self.waiting_bytes > self.limits.waiting_bytes {
             // The client keeps requesting data without reading it.
-            self.reset(id, Code::EnhanceYourCalm);
+            self.reset(id, Http2ErrorCode::EnhanceYourCalm);
             return false;
         }
         true
@@ -78,12 +78,12 @@ impl Connection {
             return;
         }
         stream.tail = Some(trailers.cloned().map_or(Tail::Empty, Tail::Trailers));
-        self.get_in_line(id);
+        self.schedule(id);
         self.pump();
     }
 
     /// Aborts a stream by sending RST_STREAM with `code`.
-    pub fn reset(&mut self, id: u32, code: Code) {
+    pub fn reset(&mut self, id: u32, code: Http2ErrorCode) {
         let number = code.number().to_be_bytes();
         frame::write_frame(self.output.buffer(), Kind::ResetStream, 0, id, &number);
         self.drop_stream(id, Past::Reset);
@@ -91,7 +91,7 @@ impl Connection {
 
     /// Returns whether the stream can accept more data without backpressure. If not,
     /// [`Self::next_with_room`] returns the stream once it can.
-    pub fn has_room(&mut self, id: u32) -> bool {
+    pub fn is_writable(&mut self, id: u32) -> bool {
         let is_output_full = self.is_output_full();
         let Some(stream) = self.streams.get(id) else { return false };
         let is_drained = stream.waiting.is_empty();
@@ -106,7 +106,7 @@ impl Connection {
 
     /// Returns the next backpressured stream that can accept data again. Each stream is returned
     /// once, so polling is cheap even if thousands of others are blocked on flow control.
-    pub fn next_with_room(&mut self) -> Option<u32> {
+    pub fn next_writable(&mut self) -> Option<u32> {
         while !self.is_output_full() {
             let id = self.drained.pop_front()?;
             if let Some(stream) = self.streams.get(id)
@@ -136,7 +136,7 @@ impl Connection {
         self.return_connection_window(bytes);
     }
 
-    pub(super) fn get_in_line(&mut self, id: u32) {
+    pub(super) fn schedule(&mut self, id: u32) {
         if let Some(stream) = self.streams.get(id)
             && !stream.is_in_line
             && (stream.tail.is_some() || !stream.waiting.is_empty())
@@ -145,7 +145,7 @@ impl Connection {
             self.send_queue.push_back(id);
             // While the connection window is empty the queue never advances, so a client could grow
             // it without bound by opening and resetting streams.
-            if self.send_queue.len() > 2 * self.streams.count() + ENDED_IN_LINE_MAX {
+            if self.send_queue.len() > 2 * self.streams.count() + STALE_QUEUE_ENTRIES_MAX {
                 self.send_queue.retain(|id| self.streams.contains(*id));
             }
         }
@@ -196,7 +196,7 @@ impl Connection {
             if is_last {
                 self.finish(id);
             } else {
-                self.get_in_line(id);
+                self.schedule(id);
             }
         }
     }
@@ -220,7 +220,7 @@ impl Connection {
             self.drop_stream(id, Past::Ended);
         } else {
             // RST_STREAM with NO_ERROR asks the client to stop sending the rest of its request.
-            self.reset(id, Code::NoError);
+            self.reset(id, Http2ErrorCode::NoError);
         }
     }
 
@@ -229,12 +229,12 @@ impl Connection {
     fn write_block(&mut self, id: u32, status: Option<u16>, fields: &HeaderMap, is_end: bool) {
         self.keep_alive.answered();
         let generation = self.encoder.generation();
-        let known = self.block_cache.iter().find(|known| {
-            known.generation == generation && known.status == status && known.fields == *fields
+        let cached = self.block_cache.iter().find(|cached| {
+            cached.generation == generation && cached.status == status && cached.fields == *fields
         });
         let flags = if is_end { END_STREAM } else { 0 };
-        if let Some(known) = known {
-            write_block_frames(self.output.buffer(), id, flags, &known.block);
+        if let Some(cached) = cached {
+            write_block_frames(self.output.buffer(), id, flags, &cached.block);
             return;
         }
         let mut block = Vec::new();
@@ -245,7 +245,7 @@ impl Connection {
         write_block_frames(self.output.buffer(), id, flags, &block);
         // A block that modified the HPACK table cannot be replayed, so do not cache it.
         if self.encoder.generation() == generation {
-            if self.block_cache.len() == PREPARED_MAX {
+            if self.block_cache.len() == CACHED_BLOCKS_MAX {
                 self.block_cache.remove(0);
             }
             self.block_cache.push(CachedHeaderBlock {

@@ -24,7 +24,7 @@ const TIMES: KeepAliveTimes =
     KeepAliveTimes { interval_ms: Some(10_000), timeout_ms: 1_000, min_time_ms: 5_000 };
 
 /// An output frame: type, flags, stream ID and payload.
-type Seen = (Kind, u8, u32, Vec<u8>);
+type SentFrame = (Kind, u8, u32, Vec<u8>);
 
 struct Client {
     connection: Connection,
@@ -34,7 +34,7 @@ struct Client {
 impl Client {
     /// Returns a client that has completed the handshake.
     fn new() -> Self {
-        let mut client = Self::silent();
+        let mut client = Self::before_handshake();
         let mut opening = PREFACE.to_vec();
         frame::write_settings(&mut opening, &[]);
         assert!(client.send(&opening).unwrap().is_empty());
@@ -42,7 +42,7 @@ impl Client {
         client
     }
 
-    fn silent() -> Self {
+    fn before_handshake() -> Self {
         Self { connection: Connection::new(LIMITS, TIMES, 0), now_ms: 0 }
     }
 
@@ -74,7 +74,7 @@ impl Client {
     }
 
     /// Drains the output and splits it into frames.
-    fn seen(&mut self) -> Vec<Seen> {
+    fn seen(&mut self) -> Vec<SentFrame> {
         let mut frames = Vec::new();
         while !self.connection.output().is_empty() {
             let bytes = self.connection.output().to_vec();
@@ -91,7 +91,7 @@ impl Client {
         frames
     }
 
-    fn goes_away_with(&mut self, code: Code) {
+    fn assert_goaway(&mut self, code: Http2ErrorCode) {
         let seen = self.seen();
         let (kind, _, _, payload) = seen.last().expect("a GOAWAY was sent");
         assert_eq!((*kind, &payload[4..8]), (Kind::GoAway, &code.number().to_be_bytes()[..]));
@@ -122,7 +122,7 @@ fn block(more: &[(&str, &str)]) -> Vec<u8> {
     block
 }
 
-fn reset(stream: u32, code: Code) -> Seen {
+fn reset(stream: u32, code: Http2ErrorCode) -> SentFrame {
     (Kind::ResetStream, 0, stream, code.number().to_be_bytes().to_vec())
 }
 
@@ -178,7 +178,7 @@ fn handshake_may_arrive_in_fragments() {
     let mut bytes = PREFACE.to_vec();
     frame::write_settings(&mut bytes, &[(INITIAL_WINDOW_SIZE, 7)]);
     frame::write_frame(&mut bytes, Kind::Headers, END_HEADERS | END_STREAM, 1, &block(&[]));
-    let mut client = Client::silent();
+    let mut client = Client::before_handshake();
     let mut buffer = Vec::new();
     let mut events = Vec::new();
     for byte in bytes {
@@ -190,19 +190,20 @@ fn handshake_may_arrive_in_fragments() {
         buffer = rest.to_vec();
     }
     assert_eq!(events, ["1: POST /a/b end=true"]);
-    let mut client = Client::silent();
+    let mut client = Client::before_handshake();
     assert!(client.send(b"GET / HTTP/1.1\r\n").is_err());
-    client.goes_away_with(Code::Protocol);
-    let mut client = Client::silent();
+    client.assert_goaway(Http2ErrorCode::Protocol);
+    let mut client = Client::before_handshake();
     client.send(PREFACE).unwrap();
     assert!(client.frame(Kind::Ping, 0, 0, &[0; 8]).is_err());
-    client.goes_away_with(Code::Protocol);
+    client.assert_goaway(Http2ErrorCode::Protocol);
 }
 
 #[test]
 fn unary_fast_path_matches_incremental_send() {
-    static ENVELOPE: std::sync::LazyLock<Envelope> =
-        std::sync::LazyLock::new(|| Envelope { status: 200, head: head(), tail: trailers() });
+    static ENVELOPE: std::sync::LazyLock<ResponseEnvelope> = std::sync::LazyLock::new(|| {
+        ResponseEnvelope { status: 200, head: head(), tail: trailers() }
+    });
     let (mut parts, mut whole) = (Client::new(), Client::new());
     // The first responses fill the HPACK table; later ones use the cached encoding. The sequence
     // also exhausts the windows, and includes responses that need several frames.
@@ -216,8 +217,8 @@ fn unary_fast_path_matches_incremental_send() {
         connection.send_head(stream, 200, &head(), false);
         connection.send_data(stream, data.clone());
         connection.send_end(stream, Some(&trailers()));
-        whole.connection.send_whole(stream, &ENVELOPE, length, |out| out.extend_from_slice(&data));
-        let without_empty = |seen: Vec<Seen>| -> Vec<Seen> {
+        whole.connection.send_unary(stream, &ENVELOPE, length, |out| out.extend_from_slice(&data));
+        let without_empty = |seen: Vec<SentFrame>| -> Vec<SentFrame> {
             seen.into_iter().filter(|frame| frame.0 != Kind::Data || !frame.3.is_empty()).collect()
         };
         assert_eq!(without_empty(whole.seen()), without_empty(parts.seen()), "{length} bytes");
@@ -244,7 +245,7 @@ fn data_obeys_flow_control_and_round_robin() {
     for stream in [1, 3] {
         client.frame(Kind::WindowUpdate, 0, stream, &1_000_000u32.to_be_bytes()).unwrap();
     }
-    let data = |seen: Vec<Seen>| {
+    let data = |seen: Vec<SentFrame>| {
         let mut sums = [0; 2];
         for (kind, _, stream, payload) in seen {
             sums[stream as usize / 2] += if kind == Kind::Data { payload.len() } else { 0 };
@@ -253,7 +254,7 @@ fn data_obeys_flow_control_and_round_robin() {
     };
     // The connection window is 65,535 bytes, and stream 1 queued its data first.
     assert_eq!(data(client.seen()), [65_535, 0]);
-    assert!(!client.connection.has_room(3));
+    assert!(!client.connection.is_writable(3));
     // From here on, the streams alternate frames.
     client.frame(Kind::WindowUpdate, 0, 0, &32_768u32.to_be_bytes()).unwrap();
     assert_eq!(data(client.seen()), [16_384, 16_384]);
@@ -300,21 +301,21 @@ fn backpressured_stream_is_reported_once() {
         client.request(stream, END_STREAM);
         client.connection.send_head(stream, 200, &head(), false);
     }
-    assert!(client.connection.has_room(1));
+    assert!(client.connection.is_writable(1));
     client.connection.send_data(1, Bytes::from(vec![0; 65_540]));
-    assert!(!client.connection.has_room(1) && client.connection.is_output_full());
+    assert!(!client.connection.is_writable(1) && client.connection.is_output_full());
     // Stream 3 waits only for the output buffer.
-    assert!(!client.connection.has_room(3));
-    assert_eq!(client.connection.next_with_room(), None);
+    assert!(!client.connection.is_writable(3));
+    assert_eq!(client.connection.next_writable(), None);
     client.seen();
-    assert_eq!(client.connection.next_with_room(), Some(3));
-    assert_eq!(client.connection.next_with_room(), None);
+    assert_eq!(client.connection.next_writable(), Some(3));
+    assert_eq!(client.connection.next_writable(), None);
     client.frame(Kind::WindowUpdate, 0, 0, &10u32.to_be_bytes()).unwrap();
-    assert_eq!(client.connection.next_with_room(), None);
+    assert_eq!(client.connection.next_writable(), None);
     client.frame(Kind::WindowUpdate, 0, 1, &10u32.to_be_bytes()).unwrap();
-    assert_eq!(client.connection.next_with_room(), Some(1));
-    assert!(client.connection.has_room(1));
-    assert_eq!(client.connection.next_with_room(), None);
+    assert_eq!(client.connection.next_writable(), Some(1));
+    assert!(client.connection.is_writable(1));
+    assert_eq!(client.connection.next_writable(), None);
 }
 
 #[test]
@@ -338,7 +339,7 @@ fn windows_reopen_when_data_is_released() {
         client.frame(Kind::Data, 0, 1, &[0; 16_384]).unwrap();
     }
     assert_eq!(client.frame(Kind::Data, 0, 1, &[0; 16_384]).unwrap(), ["1: reset 3"]);
-    assert!(client.seen().contains(&reset(1, Code::FlowControl)));
+    assert!(client.seen().contains(&reset(1, Http2ErrorCode::FlowControl)));
     let missing = LIMITS.connection_window - client.connection.receive_window;
     assert_eq!(missing, client.connection.unreturned);
 }
@@ -348,7 +349,7 @@ fn early_response_resets_unfinished_request() {
     let mut client = Client::new();
     client.request(1, 0);
     client.connection.send_head(1, 200, &trailers(), true);
-    assert_eq!(client.seen().last(), Some(&reset(1, Code::NoError)));
+    assert_eq!(client.seen().last(), Some(&reset(1, Http2ErrorCode::NoError)));
     // Data that was already in flight is dropped silently.
     assert!(client.frame(Kind::Data, END_STREAM, 1, b"late").unwrap().is_empty());
     assert!(client.seen().is_empty());
@@ -361,8 +362,8 @@ fn streams_over_limit_are_refused() {
         client.request(stream, END_STREAM);
     }
     assert!(client.request(7, END_STREAM).is_empty());
-    assert_eq!(client.seen(), [reset(7, Code::RefusedStream)]);
-    client.connection.reset(3, Code::Cancel);
+    assert_eq!(client.seen(), [reset(7, Http2ErrorCode::RefusedStream)]);
+    client.connection.reset(3, Http2ErrorCode::Cancel);
     assert_eq!(client.request(9, END_STREAM).len(), 1);
 }
 
@@ -375,7 +376,7 @@ fn malformed_request_resets_only_its_stream() {
         let stream = 1 + 2 * u32::try_from(number).unwrap();
         let flags = END_HEADERS | END_STREAM;
         assert!(client.frame(Kind::Headers, flags, stream, &block(&[*more])).unwrap().is_empty());
-        assert_eq!(client.seen(), [reset(stream, Code::Protocol)]);
+        assert_eq!(client.seen(), [reset(stream, Http2ErrorCode::Protocol)]);
     }
     // The body length differs from `content-length`.
     for (stream, body) in [(11, &b"123"[..]), (13, b"12345")] {
@@ -383,30 +384,30 @@ fn malformed_request_resets_only_its_stream() {
         client.frame(Kind::Headers, END_HEADERS, stream, &block).unwrap();
         let events = client.frame(Kind::Data, END_STREAM, stream, body).unwrap();
         assert_eq!(events, [format!("{stream}: reset 1")]);
-        assert_eq!(client.seen(), [reset(stream, Code::Protocol)]);
+        assert_eq!(client.seen(), [reset(stream, Http2ErrorCode::Protocol)]);
     }
     let long = "x".repeat(9 << 10);
     assert!(
         client.frame(Kind::Headers, END_HEADERS, 15, &block(&[("a", &long)])).unwrap().is_empty()
     );
-    assert_eq!(client.seen(), [reset(15, Code::EnhanceYourCalm)]);
+    assert_eq!(client.seen(), [reset(15, Http2ErrorCode::EnhanceYourCalm)]);
     assert_eq!(client.request(17, END_STREAM).len(), 1);
 }
 
 /// Each case lists a frame and the connection error code that it must cause.
 #[test]
 fn protocol_violations_close_connection() {
-    use Code::{FlowControl, FrameSize, Protocol, StreamClosed};
+    use Http2ErrorCode::{FlowControl, FrameSize, Protocol, StreamClosed};
     let large = [0; 16_385];
-    let cases: &[(Kind, u8, u32, &[u8], Code)] = &[
+    let cases: &[(Kind, u8, u32, &[u8], Http2ErrorCode)] = &[
         (Kind::Data, 0, 0, b"", Protocol),
         (Kind::Data, 0, 9, b"idle", Protocol),
         (Kind::Data, PADDED, 1, &[9, 0], Protocol),
         (Kind::Data, 0, 1, &large, FrameSize),
         (Kind::Headers, END_HEADERS, 2, &[0x82], Protocol),
         (Kind::Headers, END_HEADERS, 0, &[0x82], Protocol),
-        (Kind::Headers, END_HEADERS, 9, &[0xbe], Code::Compression),
-        (Kind::Headers, END_HEADERS, 9, &[0x82, 0x20], Code::Compression),
+        (Kind::Headers, END_HEADERS, 9, &[0xbe], Http2ErrorCode::Compression),
+        (Kind::Headers, END_HEADERS, 9, &[0x82, 0x20], Http2ErrorCode::Compression),
         (Kind::Headers, END_HEADERS, 3, &[0x82], StreamClosed),
         (Kind::Priority, 0, 0, &[0; 5], Protocol),
         (Kind::Priority, 0, 9, &[0; 4], FrameSize),
@@ -446,7 +447,7 @@ fn protocol_violations_close_connection() {
         if !client.connection.is_closed() {
             continue;
         }
-        client.goes_away_with(*code);
+        client.assert_goaway(*code);
         // No input is consumed after a connection error.
         let mut later = &[0; 9][..];
         assert_eq!(client.connection.next(&mut later, 0), Ok(None), "{what}");
@@ -455,7 +456,7 @@ fn protocol_violations_close_connection() {
     let mut client = Client::new();
     client.frame(Kind::Headers, 0, 1, &block(&[])).unwrap();
     assert!(client.frame(Kind::Ping, 0, 0, &[0; 8]).is_err());
-    client.goes_away_with(Protocol);
+    client.assert_goaway(Protocol);
 }
 
 #[test]
@@ -478,7 +479,7 @@ fn keepalive_pings_work_in_both_directions() {
 #[test]
 fn partial_input_times_out() {
     // Silent connections, partial prefaces and partial header blocks must not stay open forever.
-    let mut client = Client::silent();
+    let mut client = Client::before_handshake();
     assert_eq!(client.connection.deadline_ms(), Some(3_000));
     let mut half = &PREFACE[..7];
     assert_eq!(client.connection.next(&mut half, 2_000), Ok(None));

@@ -13,7 +13,7 @@ use crate::frame::{END_STREAM, FrameHeader, Kind};
 
 /// The status, headers and trailers that all responses of one kind share.
 #[derive(Debug)]
-pub struct Envelope {
+pub struct ResponseEnvelope {
     /// The HTTP status code.
     pub status: u16,
     /// The response headers.
@@ -25,7 +25,7 @@ pub struct Envelope {
 /// The HPACK encoding of an envelope.
 #[derive(Debug)]
 pub(super) struct EncodedEnvelope {
-    envelope: &'static Envelope,
+    envelope: &'static ResponseEnvelope,
     /// Generation of the HPACK table that the blocks were encoded against.
     generation: u64,
     head: Vec<u8>,
@@ -35,14 +35,14 @@ pub(super) struct EncodedEnvelope {
 impl Connection {
     /// Sends a complete response. `write` must append exactly `length` bytes of body to the buffer
     /// that it is given.
-    pub fn send_whole(
+    pub fn send_unary(
         &mut self,
         id: u32,
-        envelope: &'static Envelope,
+        envelope: &'static ResponseEnvelope,
         length: usize,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
-        if !self.has_room_for(id, length) || !self.encode_envelope(envelope) {
+        if !self.can_send_now(id, length) || !self.encode_envelope(envelope) {
             let mut data = Vec::with_capacity(length);
             write(&mut data);
             self.send_head(id, envelope.status, &envelope.head, false);
@@ -69,7 +69,7 @@ impl Connection {
 
     /// Returns whether a complete response with `length` bytes can be sent immediately, in a single
     /// DATA frame.
-    fn has_room_for(&mut self, id: u32, length: usize) -> bool {
+    fn can_send_now(&mut self, id: u32, length: usize) -> bool {
         let frame_max = self.peer.max_frame as usize;
         let (is_full, window) = (self.is_output_full(), self.send_window);
         let Some(stream) = self.streams.get(id) else { return false };
@@ -80,19 +80,21 @@ impl Connection {
 
     /// Makes `envelope` the connection's encoded envelope. Returns false until the slow path has
     /// sent responses of this kind and cached their header blocks against a stable HPACK table.
-    fn encode_envelope(&mut self, envelope: &'static Envelope) -> bool {
+    fn encode_envelope(&mut self, envelope: &'static ResponseEnvelope) -> bool {
         let generation = self.encoder.generation();
-        let is_current = |known: &EncodedEnvelope| {
-            known.generation == generation && ptr::eq(known.envelope, envelope)
+        let is_current = |cached: &EncodedEnvelope| {
+            cached.generation == generation && ptr::eq(cached.envelope, envelope)
         };
         if self.envelope.as_ref().is_some_and(is_current) {
             return true;
         }
         let block = |status: Option<u16>, fields: &HeaderMap| {
-            let is_same = |known: &&CachedHeaderBlock| {
-                known.generation == generation && known.status == status && known.fields == *fields
+            let is_same = |cached: &&CachedHeaderBlock| {
+                cached.generation == generation
+                    && cached.status == status
+                    && cached.fields == *fields
             };
-            self.block_cache.iter().find(is_same).map(|known| known.block.clone())
+            self.block_cache.iter().find(is_same).map(|cached| cached.block.clone())
         };
         let head = block(Some(envelope.status), &envelope.head);
         let (Some(head), Some(tail)) = (head, block(None, &envelope.tail)) else { return false };

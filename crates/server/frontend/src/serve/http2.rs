@@ -36,7 +36,7 @@ use quoin_grpc::call::is_grpc_type;
 use quoin_grpc::turn::yield_to_sockets;
 use quoin_grpc::unfinished::OnConnection;
 use quoin_http_codec::{
-    Code, Connection, ConnectionError, Event, Head, Http2Limits, TOO_MANY_PINGS,
+    Connection, ConnectionError, Event, Head, Http2ErrorCode, Http2Limits, TOO_MANY_PINGS,
 };
 use thiserror::Error;
 use tokio::io::AsyncWrite;
@@ -356,7 +356,7 @@ impl Http2Connection {
                 Event::Request { stream, head, is_end } => {
                     self.is_muted = false;
                     if !self.router.call_places.enter(state.connection.open_streams()) {
-                        state.connection.reset(stream, Code::RefusedStream);
+                        state.connection.reset(stream, Http2ErrorCode::RefusedStream);
                         continue;
                     }
                     // Unlock before starting an RPC: its handler and its `Place` take the lock.

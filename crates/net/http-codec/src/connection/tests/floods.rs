@@ -55,14 +55,14 @@ fn floods_close_connection_with_enhance_your_calm() {
             client.frame(Kind::Data, 0, stream, b"more")
         }),
     ];
-    for (name, most, flood) in floods {
+    for (name, burst, flood) in floods {
         let mut client = Client::new();
         let ended = (0..30_000).find_map(|number| {
             let error = flood(&mut client, number).err();
             client.seen();
             error.map(|error| (number, error.code))
         });
-        assert_eq!(ended, Some((most, Code::EnhanceYourCalm)), "{name}");
+        assert_eq!(ended, Some((burst, Http2ErrorCode::EnhanceYourCalm)), "{name}");
     }
 }
 
@@ -86,7 +86,7 @@ fn hpack_bomb_is_rejected() {
     bomb.extend_from_slice(&[0xbe; 10_000]);
     let events = client.frame(Kind::Headers, END_HEADERS | END_STREAM, 1, &bomb).unwrap();
     assert!(events.is_empty());
-    assert_eq!(client.seen(), [reset(1, Code::EnhanceYourCalm)]);
+    assert_eq!(client.seen(), [reset(1, Http2ErrorCode::EnhanceYourCalm)]);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn settings_frame_updates_windows_once() {
     assert_eq!(window, 0x7000_0000 + 5);
     // An invalid window size is rejected even if a later value overrides it.
     let windows = [(INITIAL_WINDOW_SIZE, frame::MAX_31_BIT + 1), (INITIAL_WINDOW_SIZE, 5)];
-    assert_eq!(client.send(&settings(&windows)).unwrap_err().code, Code::FlowControl);
+    assert_eq!(client.send(&settings(&windows)).unwrap_err().code, Http2ErrorCode::FlowControl);
 }
 
 #[test]
@@ -166,17 +166,17 @@ fn unread_responses_are_bounded() {
     // requests would make the server hold 900 MB of responses.
     let mut client = Client::new();
     client.send(&settings(&[(INITIAL_WINDOW_SIZE, 0)])).unwrap();
-    let answer = Bytes::from(vec![0; LIMITS.waiting_bytes / 2]);
-    let ask = |client: &mut Client, number| {
+    let response = Bytes::from(vec![0; LIMITS.waiting_bytes / 2]);
+    let request = |client: &mut Client, number| {
         let stream = open(client, number, END_STREAM);
         client.connection.send_head(stream, 200, &head(), false);
-        client.connection.send_data(stream, answer.clone())
+        client.connection.send_data(stream, response.clone())
     };
-    assert_eq!([0, 1, 2].map(|number| ask(&mut client, number)), [true, true, false]);
-    assert_eq!(client.seen().last(), Some(&reset(5, Code::EnhanceYourCalm)));
+    assert_eq!([0, 1, 2].map(|number| request(&mut client, number)), [true, true, false]);
+    assert_eq!(client.seen().last(), Some(&reset(5, Http2ErrorCode::EnhanceYourCalm)));
     // Data that is sent or canceled frees budget.
     client.frame(Kind::ResetStream, 0, 1, &[0, 0, 0, 8]).unwrap();
-    assert!(ask(&mut client, 3));
+    assert!(request(&mut client, 3));
     client.frame(Kind::WindowUpdate, 0, 3, &1_000u32.to_be_bytes()).unwrap();
     assert_eq!(client.connection.waiting_bytes(), LIMITS.waiting_bytes - 1_000);
     // Shared data is not counted: an event queued for a thousand watchers is in memory only once.
@@ -184,7 +184,7 @@ fn unread_responses_are_bounded() {
     let stream = open(&mut client, 4, END_STREAM);
     client.connection.set_shared(stream);
     client.connection.send_head(stream, 200, &head(), false);
-    assert!((0..10).all(|_| client.connection.send_data(stream, answer.clone())));
+    assert!((0..10).all(|_| client.connection.send_data(stream, response.clone())));
     assert_eq!(client.connection.waiting_bytes(), LIMITS.waiting_bytes / 2);
     client.frame(Kind::ResetStream, 0, stream, &[0, 0, 0, 8]).unwrap();
     assert_eq!(client.connection.waiting_bytes(), LIMITS.waiting_bytes / 2);

@@ -20,7 +20,7 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quoin_api::error::Error;
 use quoin_grpc::kv::pipeline::Next;
 use quoin_grpc::{Caller, Services, call};
-use quoin_http_codec::{Code, Connection, Envelope, Head};
+use quoin_http_codec::{Connection, Head, Http2ErrorCode, ResponseEnvelope};
 use quoin_metrics::Call;
 use tonic::body::Body;
 use tonic::{Code as GrpcCode, Status};
@@ -29,10 +29,10 @@ use crate::gateway::Answer;
 use crate::serve::router::Router;
 
 /// The headers and trailers of every successful unary response.
-pub(super) static SUCCESS: LazyLock<Envelope> = LazyLock::new(|| {
+pub(super) static SUCCESS: LazyLock<ResponseEnvelope> = LazyLock::new(|| {
     let content_type = HeaderValue::from_static("application/grpc");
     let status = HeaderName::from_static("grpc-status");
-    Envelope {
+    ResponseEnvelope {
         status: 200,
         head: HeaderMap::from_iter([(CONTENT_TYPE, content_type)]),
         tail: HeaderMap::from_iter([(status, HeaderValue::from_static("0"))]),
@@ -157,7 +157,7 @@ impl State {
 
     /// Wakes the RPCs whose streams have regained send capacity after a write.
     pub(super) fn wake_waiting(&mut self) {
-        while let Some(stream) = self.connection.next_with_room() {
+        while let Some(stream) = self.connection.next_writable() {
             if let Some(call) = self.waiting.remove(&stream) {
                 call.wake();
             }
@@ -202,7 +202,7 @@ impl State {
             self.cutoffs.pop_first();
             if self.arriving.get(&stream).is_some_and(|it| !it.is_gone) {
                 // Do not use `CANCEL`, because clientv3 may retry a write after it.
-                self.connection.reset(stream, Code::Internal);
+                self.connection.reset(stream, Http2ErrorCode::Internal);
                 self.gone(stream);
             }
         }
@@ -422,7 +422,7 @@ impl Running {
     /// Waits until the stream has send capacity.
     fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = self.place.shared.lock();
-        if state.connection.has_room(self.place.stream) {
+        if state.connection.is_writable(self.place.stream) {
             return Poll::Ready(());
         }
         // The failed check made the codec track this stream, and `wake_waiting` wakes it after a
@@ -563,11 +563,11 @@ impl Drop for Running {
 }
 
 /// Returns the HTTP/2 error code with which to reset a stream whose body failed with `status`.
-fn code_of(status: &Status) -> Code {
+fn code_of(status: &Status) -> Http2ErrorCode {
     let source = std::error::Error::source(status);
     let reset = source.and_then(|source| source.downcast_ref::<h2::Error>());
     match reset.and_then(h2::Error::reason) {
-        Some(h2::Reason::ENHANCE_YOUR_CALM) => Code::EnhanceYourCalm,
-        _ => Code::Internal,
+        Some(h2::Reason::ENHANCE_YOUR_CALM) => Http2ErrorCode::EnhanceYourCalm,
+        _ => Http2ErrorCode::Internal,
     }
 }

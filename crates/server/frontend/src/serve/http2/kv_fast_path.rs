@@ -179,7 +179,7 @@ impl KeysCall {
             drop(state);
             return rpcs.fail(counted, place.given_up() as usize);
         }
-        state.connection.send_whole(place.stream, &SUCCESS, PREFIX_BYTES + length, |out| {
+        state.connection.send_unary(place.stream, &SUCCESS, PREFIX_BYTES + length, |out| {
             write_prefix(length, out).expect("a small response fits the length prefix");
             answer.write(out);
         });
