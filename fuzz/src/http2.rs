@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use quoin_http_codec::frame::{
-    self, END_HEADERS, END_STREAM, FrameHeader, HEADER_LEN, Kind, PREFACE,
+    self, END_HEADERS, END_STREAM, FrameHeader, FrameType, HEADER_LEN, PREFACE,
 };
 use quoin_http_codec::{Connection, Event, Http2Limits, KeepAliveTimes, hpack};
 
@@ -135,18 +135,18 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let again = [0x83, 0x86, 0xc0, 0xbf, 0xbe];
     let mut call = Vec::new();
     let both = END_HEADERS | END_STREAM;
-    frame::write_frame(&mut call, Kind::Headers, END_HEADERS, 1, &block);
-    frame::write_frame(&mut call, Kind::Data, END_STREAM, 1, b"\0\0\0\0\x03abc");
-    frame::write_frame(&mut call, Kind::Headers, both, 3, &again);
-    frame::write_frame(&mut call, Kind::Headers, 0, 5, &again[..3]);
-    frame::write_frame(&mut call, Kind::Continuation, END_HEADERS, 5, &again[3..]);
-    frame::write_frame(&mut call, Kind::Data, frame::PADDED, 5, b"\x02data\0\0");
+    frame::write_frame(&mut call, FrameType::Headers, END_HEADERS, 1, &block);
+    frame::write_frame(&mut call, FrameType::Data, END_STREAM, 1, b"\0\0\0\0\x03abc");
+    frame::write_frame(&mut call, FrameType::Headers, both, 3, &again);
+    frame::write_frame(&mut call, FrameType::Headers, 0, 5, &again[..3]);
+    frame::write_frame(&mut call, FrameType::Continuation, END_HEADERS, 5, &again[3..]);
+    frame::write_frame(&mut call, FrameType::Data, frame::PADDED, 5, b"\x02data\0\0");
     frame::write_window_update(&mut call, 5, 1000);
-    frame::write_frame(&mut call, Kind::Headers, both, 5, &[0, 1, b'a', 1, b'b']);
-    frame::write_frame(&mut call, Kind::ResetStream, 0, 3, &[0, 0, 0, 8]);
-    frame::write_frame(&mut call, Kind::Ping, 0, 0, &[7; 8]);
+    frame::write_frame(&mut call, FrameType::Headers, both, 5, &[0, 1, b'a', 1, b'b']);
+    frame::write_frame(&mut call, FrameType::ResetStream, 0, 3, &[0, 0, 0, 8]);
+    frame::write_frame(&mut call, FrameType::Ping, 0, 0, &[7; 8]);
     frame::write_settings(&mut call, &[(1, 0), (4, 10), (5, 20_000)]);
-    frame::write_frame(&mut call, Kind::GoAway, 0, 0, &[0; 8]);
+    frame::write_frame(&mut call, FrameType::GoAway, 0, 0, &[0; 8]);
     let mut plain = vec![0, 7];
     plain.extend_from_slice(b"GET /version HTTP/1.1\r\n\r\n");
     vec![[&[1, 3], &call[..]].concat(), [&[1, 255], &call[..]].concat(), plain]

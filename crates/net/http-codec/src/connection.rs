@@ -24,8 +24,8 @@ use http::HeaderMap;
 
 use crate::bounds::{FrameBudgets, Http2Limits};
 use crate::error::{ConnectionError, Http2ErrorCode};
-use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, DEFAULT_WINDOW, Kind};
-use crate::head::Head;
+use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, DEFAULT_WINDOW, FrameType};
+use crate::head::Http2Head;
 use crate::hpack::{Decoder, Encoder};
 use crate::keep_alive::{Due, KeepAlive, KeepAliveTimes};
 use crate::output::Output;
@@ -51,7 +51,7 @@ pub enum Event<'a> {
         /// The stream ID, which is used to respond.
         stream: u32,
         /// The request headers.
-        head: Arc<Head>,
+        head: Arc<Http2Head>,
         /// Whether the request has no body.
         is_end: bool,
     },
@@ -120,7 +120,7 @@ pub struct Connection {
     decoder: Decoder,
     /// Cache of decoded request header blocks. Holds only blocks that were decoded against the
     /// current HPACK table and did not modify it.
-    head_cache: Vec<(Vec<u8>, Arc<Head>)>,
+    head_cache: Vec<(Vec<u8>, Arc<Http2Head>)>,
     encoder: Encoder,
     block_cache: Vec<CachedHeaderBlock>,
     envelope: Option<EncodedEnvelope>,
@@ -275,7 +275,7 @@ impl Connection {
         match self.keep_alive.due(now_ms) {
             Due::Nothing => Ok(()),
             Due::Ask => {
-                frame::write_frame(self.output.buffer(), Kind::Ping, 0, 0, &PING);
+                frame::write_frame(self.output.buffer(), FrameType::Ping, 0, 0, &PING);
                 Ok(())
             }
             Due::GiveUp => {
@@ -300,7 +300,7 @@ impl Connection {
         payload.extend_from_slice(&last_stream.to_be_bytes());
         payload.extend_from_slice(&code.number().to_be_bytes());
         payload.extend_from_slice(reason);
-        frame::write_frame(self.output.buffer(), Kind::GoAway, 0, 0, &payload);
+        frame::write_frame(self.output.buffer(), FrameType::GoAway, 0, 0, &payload);
     }
 
     /// Closes a stream and returns its unconsumed request bytes to the connection window.
@@ -321,7 +321,7 @@ impl Connection {
     }
 
     fn acknowledge_settings(&mut self) {
-        frame::write_frame(self.output.buffer(), Kind::Settings, ACK, 0, &[]);
+        frame::write_frame(self.output.buffer(), FrameType::Settings, ACK, 0, &[]);
     }
 }
 

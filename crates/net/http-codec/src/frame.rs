@@ -33,7 +33,7 @@ pub const PRIORITY: u8 = 0x20;
 
 /// The type of an HTTP/2 frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FrameType {
     /// A chunk of a request or response body.
     Data,
     /// A header block, or its first fragment.
@@ -58,20 +58,20 @@ pub enum Kind {
     Unknown(u8),
 }
 
-const KINDS: [Kind; 10] = [
-    Kind::Data,
-    Kind::Headers,
-    Kind::Priority,
-    Kind::ResetStream,
-    Kind::Settings,
-    Kind::PushPromise,
-    Kind::Ping,
-    Kind::GoAway,
-    Kind::WindowUpdate,
-    Kind::Continuation,
+const KINDS: [FrameType; 10] = [
+    FrameType::Data,
+    FrameType::Headers,
+    FrameType::Priority,
+    FrameType::ResetStream,
+    FrameType::Settings,
+    FrameType::PushPromise,
+    FrameType::Ping,
+    FrameType::GoAway,
+    FrameType::WindowUpdate,
+    FrameType::Continuation,
 ];
 
-impl Kind {
+impl FrameType {
     fn from_byte(byte: u8) -> Self {
         KINDS.get(usize::from(byte)).copied().unwrap_or(Self::Unknown(byte))
     }
@@ -99,7 +99,7 @@ pub struct FrameHeader {
     /// Payload length in bytes; 24 bits on the wire.
     pub length: u32,
     /// The frame type.
-    pub kind: Kind,
+    pub kind: FrameType,
     /// Flags, whose meaning depends on the frame type.
     pub flags: u8,
     /// The stream ID, or zero for connection-level frames.
@@ -113,7 +113,7 @@ impl FrameHeader {
         let [l0, l1, l2, kind, flags, s0, s1, s2, s3] = *bytes;
         Some(Self {
             length: u32::from_be_bytes([0, l0, l1, l2]),
-            kind: Kind::from_byte(kind),
+            kind: FrameType::from_byte(kind),
             flags,
             stream: u32::from_be_bytes([s0, s1, s2, s3]) & MAX_31_BIT,
         })
@@ -133,7 +133,7 @@ impl FrameHeader {
 }
 
 /// Appends a frame to `out`.
-pub fn write_frame(out: &mut Vec<u8>, kind: Kind, flags: u8, stream: u32, payload: &[u8]) {
+pub fn write_frame(out: &mut Vec<u8>, kind: FrameType, flags: u8, stream: u32, payload: &[u8]) {
     let length = u32::try_from(payload.len()).expect("callers split at the agreed frame size");
     FrameHeader { length, kind, flags, stream }.write(out);
     out.extend_from_slice(payload);
@@ -141,7 +141,7 @@ pub fn write_frame(out: &mut Vec<u8>, kind: Kind, flags: u8, stream: u32, payloa
 
 /// Appends a WINDOW_UPDATE for a stream, or for the connection if `stream` is zero.
 pub fn write_window_update(out: &mut Vec<u8>, stream: u32, increment: u32) {
-    write_frame(out, Kind::WindowUpdate, 0, stream, &increment.to_be_bytes());
+    write_frame(out, FrameType::WindowUpdate, 0, stream, &increment.to_be_bytes());
 }
 
 /// Appends a SETTINGS frame with these (identifier, value) pairs.
@@ -151,7 +151,7 @@ pub fn write_settings(out: &mut Vec<u8>, settings: &[(u16, u32)]) {
         payload.extend_from_slice(&identifier.to_be_bytes());
         payload.extend_from_slice(&value.to_be_bytes());
     }
-    write_frame(out, Kind::Settings, 0, 0, &payload);
+    write_frame(out, FrameType::Settings, 0, 0, &payload);
 }
 
 /// Returns the (identifier, value) pairs of a SETTINGS payload.
@@ -181,7 +181,7 @@ pub fn content<'a>(header: &FrameHeader, payload: &'a [u8]) -> Result<&'a [u8], 
         padding = usize::from(*length);
         rest = after;
     }
-    if header.kind == Kind::Headers && header.has(PRIORITY) {
+    if header.kind == FrameType::Headers && header.has(PRIORITY) {
         rest = rest.get(5..).ok_or(broken)?;
     }
     let end = rest.len().checked_sub(padding).ok_or(broken)?;
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn frame_headers_round_trip() {
         for byte in 0..=255 {
-            let kind = Kind::from_byte(byte);
+            let kind = FrameType::from_byte(byte);
             assert_eq!(kind.to_byte(), byte);
             let header = FrameHeader { length: 0x01_02_03, kind, flags: 5, stream: MAX_31_BIT };
             let mut bytes = Vec::new();
@@ -231,12 +231,12 @@ mod tests {
     #[test]
     fn padding_and_priority_are_stripped() {
         let header = |kind, flags| FrameHeader { length: 0, kind, flags, stream: 1 };
-        let data = header(Kind::Data, PADDED);
+        let data = header(FrameType::Data, PADDED);
         assert_eq!(content(&data, &[2, b'a', 0, 0]), Ok(&b"a"[..]));
         assert_eq!(content(&data, &[3, 0, 0, 0]), Ok(&b""[..]));
         assert!(content(&data, &[4, 0, 0, 0]).is_err());
         assert!(content(&data, &[]).is_err());
-        let headers = header(Kind::Headers, PADDED | PRIORITY);
+        let headers = header(FrameType::Headers, PADDED | PRIORITY);
         assert_eq!(content(&headers, &[1, 0, 0, 0, 0, 9, b'a', b'b', 0]), Ok(&b"ab"[..]));
         assert!(content(&headers, &[0, 0, 0]).is_err());
     }

@@ -13,7 +13,7 @@ const CONNECTION_FIELDS: [&str; 5] =
 
 /// The method, path and headers of an HTTP/2 request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct Http2Head {
     /// The request method.
     pub method: Method,
     /// The request path, including the query.
@@ -31,17 +31,17 @@ pub(crate) struct Malformed(pub(crate) &'static str);
 
 /// The pseudo-headers of a request.
 #[derive(Debug, Default)]
-struct Pseudo {
+struct PseudoHeaders {
     method: Option<Bytes>,
     scheme: Option<Bytes>,
     path: Option<Bytes>,
     authority: Option<Bytes>,
 }
 
-impl Head {
+impl Http2Head {
     /// Parses and validates the decoded header fields, which must be in wire order.
     pub(crate) fn parse(fields: Vec<Field>) -> Result<Self, Malformed> {
-        let mut pseudo = Pseudo::default();
+        let mut pseudo = PseudoHeaders::default();
         let mut headers = HeaderMap::with_capacity(fields.len());
         for (name, value) in fields {
             if let Some(name) = name.strip_prefix(b":") {
@@ -70,16 +70,16 @@ impl Head {
     }
 }
 
-impl Pseudo {
+impl PseudoHeaders {
     fn set(&mut self, name: &[u8], value: Bytes) -> Result<(), Malformed> {
-        let place = match name {
+        let slot = match name {
             b"method" => &mut self.method,
             b"scheme" => &mut self.scheme,
             b"path" => &mut self.path,
             b"authority" => &mut self.authority,
             _ => return Err(Malformed("unknown pseudo-header")),
         };
-        match place.replace(value) {
+        match slot.replace(value) {
             None => Ok(()),
             Some(_) => Err(Malformed("duplicate pseudo-header")),
         }
@@ -142,8 +142,8 @@ mod tests {
         pairs.iter().map(|(name, value)| (bytes(name), bytes(value))).collect()
     }
 
-    fn parse(more: &[(&'static str, &'static str)]) -> Result<Head, Malformed> {
-        Head::parse(fields(&[&GOOD[..], more].concat()))
+    fn parse(more: &[(&'static str, &'static str)]) -> Result<Http2Head, Malformed> {
+        Http2Head::parse(fields(&[&GOOD[..], more].concat()))
     }
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
         }
         for missing in &GOOD[..3] {
             let pairs: Vec<_> = GOOD.into_iter().filter(|pair| pair != missing).collect();
-            assert!(Head::parse(fields(&pairs)).is_err(), "without {missing:?}");
+            assert!(Http2Head::parse(fields(&pairs)).is_err(), "without {missing:?}");
         }
         assert!(check_trailers(fields(&[("a", "b")])).is_ok());
         assert!(check_trailers(fields(&[(":path", "/")])).is_err());

@@ -81,7 +81,7 @@ impl Decoder {
         let mut fields = Vec::new();
         let mut fields_bytes = 0;
         let mut may_resize = true;
-        let mut input = Input { rest: block };
+        let mut input = HpackCursor { rest: block };
         while let Some(&first) = input.rest.first() {
             if first & 0xe0 == 0x20 {
                 // A table size update is allowed only at the start of a block.
@@ -112,7 +112,7 @@ impl Decoder {
         Ok((fields_bytes <= max_bytes).then_some(fields))
     }
 
-    fn literal(&self, input: &mut Input<'_>, prefix: u32) -> Result<Field, ProtocolError> {
+    fn literal(&self, input: &mut HpackCursor<'_>, prefix: u32) -> Result<Field, ProtocolError> {
         let name = match input.integer(prefix)? {
             0 => input.string()?,
             index => self.entry(index)?.0,
@@ -161,11 +161,11 @@ fn entry_bytes((name, value): &Field) -> usize {
 }
 
 /// Cursor over the unread part of a header block.
-struct Input<'a> {
+struct HpackCursor<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Input<'a> {
+impl<'a> HpackCursor<'a> {
     fn byte(&mut self) -> Result<u8, ProtocolError> {
         let (first, rest) =
             self.rest.split_first().ok_or(ProtocolError("truncated header block"))?;
@@ -174,8 +174,8 @@ impl<'a> Input<'a> {
     }
 
     fn bytes(&mut self, length: usize) -> Result<&'a [u8], ProtocolError> {
-        let ends_early = ProtocolError("truncated header block");
-        let (bytes, rest) = self.rest.split_at_checked(length).ok_or(ends_early)?;
+        let truncated = ProtocolError("truncated header block");
+        let (bytes, rest) = self.rest.split_at_checked(length).ok_or(truncated)?;
         self.rest = rest;
         Ok(bytes)
     }

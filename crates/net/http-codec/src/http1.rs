@@ -56,7 +56,7 @@ pub enum Expectation {
 
 /// The reason why a request head is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum HeadError {
     /// The request line is not HTTP/1. The connection closes without a response.
     NotHttp1,
     /// The head is malformed. The reason is empty in the cases where Go reports none.
@@ -68,9 +68,9 @@ pub enum Refusal {
 }
 
 /// A malformed head, rejected with a plain `400 Bad Request`.
-pub const MALFORMED: Refusal = Refusal::Malformed("");
+pub const MALFORMED: HeadError = HeadError::Malformed("");
 
-impl Refusal {
+impl HeadError {
     /// Returns the complete error response. The caller closes the connection after sending it.
     pub fn response(self) -> Vec<u8> {
         const HEADERS: &str =
@@ -112,17 +112,17 @@ impl RequestHead {
     ///
     /// # Errors
     /// Fails if the head is invalid. If it has several errors, returns the one that Go reports.
-    pub fn parse(head: &Bytes) -> Result<Self, Refusal> {
-        let mut lines = Lines { head, at: 0 };
-        let first = lines.next().ok_or(Refusal::NotHttp1)?;
+    pub fn parse(head: &Bytes) -> Result<Self, HeadError> {
+        let mut lines = HeadLines { head, at: 0 };
+        let first = lines.next().ok_or(HeadError::NotHttp1)?;
         let (method, target, version) = request_line(&head[first.0..first.1])?;
         let method = Method::from_bytes(method).map_err(|_| MALFORMED)?;
         let target = target_of(&method, head.slice_ref(target))?;
-        let (headers, broken) = fields(lines)?;
+        let (headers, field_error) = fields(lines)?;
         let body = body_of(&headers, version)?;
         check_host(&headers, version)?;
-        if let Some(reason) = broken {
-            return Err(Refusal::Malformed(reason));
+        if let Some(reason) = field_error {
+            return Err(HeadError::Malformed(reason));
         }
         let has = |token: &str| {
             let values = headers.get_all(CONNECTION).into_iter();
@@ -141,12 +141,12 @@ impl RequestHead {
 
 /// Iterates over the lines of a head as byte ranges, excluding line terminators. Stops at the empty
 /// line.
-struct Lines<'a> {
+struct HeadLines<'a> {
     head: &'a Bytes,
     at: usize,
 }
 
-impl Iterator for Lines<'_> {
+impl Iterator for HeadLines<'_> {
     type Item = (usize, usize);
 
     fn next(&mut self) -> Option<(usize, usize)> {
@@ -160,21 +160,21 @@ impl Iterator for Lines<'_> {
 }
 
 /// Splits a request line such as `GET /path HTTP/1.1` into method, target and version.
-fn request_line(line: &[u8]) -> Result<(&[u8], &[u8], Version), Refusal> {
+fn request_line(line: &[u8]) -> Result<(&[u8], &[u8], Version), HeadError> {
     let mut parts = line.splitn(3, |byte| *byte == b' ');
     let (Some(method), Some(target), Some(protocol)) = (parts.next(), parts.next(), parts.next())
     else {
-        return Err(Refusal::NotHttp1);
+        return Err(HeadError::NotHttp1);
     };
     let version = match protocol.strip_prefix(b"HTTP/1.") {
         Some(b"0") => Version::HTTP_10,
         Some([b'1'..=b'9']) => Version::HTTP_11,
-        _ => return Err(Refusal::NotHttp1),
+        _ => return Err(HeadError::NotHttp1),
     };
     Ok((method, target, version))
 }
 
-fn target_of(method: &Method, target: Bytes) -> Result<Uri, Refusal> {
+fn target_of(method: &Method, target: Bytes) -> Result<Uri, HeadError> {
     // `Uri` would parse a bare name as a host, which is valid only for CONNECT.
     let is_rooted = target.starts_with(b"/") || target == "*";
     let is_absolute = target.windows(3).any(|part| part == b"://");
@@ -191,12 +191,12 @@ fn target_of(method: &Method, target: Bytes) -> Result<Uri, Refusal> {
 
 /// Parses the header lines. An invalid name or value is returned alongside the headers, because Go
 /// reports other errors first.
-fn fields(lines: Lines<'_>) -> Result<(HeaderMap, Option<&'static str>), Refusal> {
+fn fields(lines: HeadLines<'_>) -> Result<(HeaderMap, Option<&'static str>), HeadError> {
     /// Initial capacity, enough for the headers of most clients.
-    const USUAL: usize = 8;
+    const INITIAL_CAPACITY: usize = 8;
     let head = lines.head;
-    let mut headers = HeaderMap::with_capacity(USUAL);
-    let mut broken = None;
+    let mut headers = HeaderMap::with_capacity(INITIAL_CAPACITY);
+    let mut field_error = None;
     let mut lines = lines.peekable();
     while let Some((begin, end)) = lines.next() {
         let line = &head[begin..end];
@@ -219,16 +219,16 @@ fn fields(lines: Lines<'_>) -> Result<(HeaderMap, Option<&'static str>), Refusal
         let name = HeaderName::from_bytes(&line[..colon]);
         match (name, HeaderValue::from_maybe_shared(value)) {
             (Ok(name), Ok(value)) => {
-                headers.try_append(name, value).map_err(|_| Refusal::TooLarge)?;
+                headers.try_append(name, value).map_err(|_| HeadError::TooLarge)?;
             }
-            (Err(_), _) => broken = broken.or(Some("invalid header name")),
-            (_, Err(_)) => broken = broken.or(Some("invalid header value")),
+            (Err(_), _) => field_error = field_error.or(Some("invalid header name")),
+            (_, Err(_)) => field_error = field_error.or(Some("invalid header value")),
         }
     }
-    Ok((headers, broken))
+    Ok((headers, field_error))
 }
 
-fn body_of(headers: &HeaderMap, version: Version) -> Result<BodyDecoder, Refusal> {
+fn body_of(headers: &HeaderMap, version: Version) -> Result<BodyDecoder, HeadError> {
     let mut lengths = headers.get_all(CONTENT_LENGTH).iter().map(HeaderValue::as_bytes);
     let length = lengths.next();
     // Conflicting lengths enable request smuggling.
@@ -240,7 +240,7 @@ fn body_of(headers: &HeaderMap, version: Version) -> Result<BodyDecoder, Refusal
     if let Some(encoding) = encodings.next().filter(|_| version == Version::HTTP_11) {
         let is_chunked = encoding.as_bytes().eq_ignore_ascii_case(b"chunked");
         let is_known = is_chunked && encodings.next().is_none();
-        return if is_known { Ok(BodyDecoder::chunked()) } else { Err(Refusal::UnknownEncoding) };
+        return if is_known { Ok(BodyDecoder::chunked()) } else { Err(HeadError::UnknownEncoding) };
     }
     let Some(length) = length else { return Ok(BodyDecoder::counted(0)) };
     // `parse` accepts a leading sign, which the RFC does not allow.
@@ -249,7 +249,7 @@ fn body_of(headers: &HeaderMap, version: Version) -> Result<BodyDecoder, Refusal
     Ok(BodyDecoder::counted(length.cast_unsigned()))
 }
 
-fn check_host(headers: &HeaderMap, version: Version) -> Result<(), Refusal> {
+fn check_host(headers: &HeaderMap, version: Version) -> Result<(), HeadError> {
     let mut hosts = headers.get_all(HOST).iter();
     let host = hosts.next();
     if hosts.next().is_some() {
@@ -257,17 +257,17 @@ fn check_host(headers: &HeaderMap, version: Version) -> Result<(), Refusal> {
     }
     match host {
         None if version == Version::HTTP_11 => {
-            Err(Refusal::Malformed("missing required Host header"))
+            Err(HeadError::Malformed("missing required Host header"))
         }
-        Some(host) if !host.as_bytes().iter().all(|byte| is_of_host(*byte)) => {
-            Err(Refusal::Malformed("malformed Host header"))
+        Some(host) if !host.as_bytes().iter().all(|byte| is_host_byte(*byte)) => {
+            Err(HeadError::Malformed("malformed Host header"))
         }
         Some(_) | None => Ok(()),
     }
 }
 
 /// Returns whether `byte` is valid in a `Host` header.
-fn is_of_host(byte: u8) -> bool {
+fn is_host_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!$%&'()*+,-.:;=[]_~".contains(&byte)
 }
 

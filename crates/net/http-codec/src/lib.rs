@@ -28,7 +28,7 @@ mod target;
 pub use bounds::Http2Limits;
 pub use connection::{Connection, Event, ResponseEnvelope};
 pub use error::{ConnectionError, Http2ErrorCode};
-pub use head::Head;
+pub use head::Http2Head;
 pub use keep_alive::{KeepAliveTimes, TOO_MANY_PINGS};
 pub use output::Output;
 

@@ -14,8 +14,8 @@ use std::mem;
 
 use quoin_http_codec::ProtocolError;
 use quoin_http_codec::frame::{
-    self, ACK, DEFAULT_MAX_FRAME, DEFAULT_WINDOW, END_HEADERS, END_STREAM, FrameHeader, HEADER_LEN,
-    Kind, MAX_31_BIT,
+    self, ACK, DEFAULT_MAX_FRAME, DEFAULT_WINDOW, END_HEADERS, END_STREAM, FrameHeader, FrameType,
+    HEADER_LEN, MAX_31_BIT,
 };
 
 use super::headers::{RequestHeaders, ResponseHeaders};
@@ -206,7 +206,7 @@ impl Connection {
         let request = self.request.as_mut().expect("calls start only after SETTINGS arrive");
         let stream = self.streams.next_id().expect("calls start only while stream IDs remain");
         request.write_next(&mut self.output, |out, block| {
-            frame::write_frame(out, Kind::Headers, END_HEADERS, stream, block);
+            frame::write_frame(out, FrameType::Headers, END_HEADERS, stream, block);
         });
         self.streams.push(now_ns);
         let length = message.len();
@@ -215,7 +215,7 @@ impl Connection {
             && i64::try_from(length).is_ok_and(|length| length <= window);
         if fits && self.blocked.is_empty() {
             self.send_window -= length as i64;
-            frame::write_frame(&mut self.output, Kind::Data, END_STREAM, stream, message);
+            frame::write_frame(&mut self.output, FrameType::Data, END_STREAM, stream, message);
         } else {
             let window = i64::from(self.peer.initial_window);
             self.blocked.push_back(BlockedRequest {
@@ -289,7 +289,7 @@ impl Connection {
             let Some((bytes, after)) = rest.split_at_checked(end) else { break };
             let payload = &bytes[HEADER_LEN..];
             self.handle(header, payload, now_ns, completions)?;
-            if header.kind == Kind::Data {
+            if header.kind == FrameType::Data {
                 on_payload(frame::content(&header, payload)?);
             }
             rest = after;
@@ -304,12 +304,12 @@ impl Connection {
         now_ns: u64,
         completions: &mut Vec<CompletedCall>,
     ) -> Result<(), ProtocolError> {
-        if self.open_block.is_some() && header.kind != Kind::Continuation {
+        if self.open_block.is_some() && header.kind != FrameType::Continuation {
             return Err(ProtocolError("header block interrupted by another frame"));
         }
         match header.kind {
-            Kind::Data => self.on_data(header, payload, now_ns, completions)?,
-            Kind::Headers => {
+            FrameType::Data => self.on_data(header, payload, now_ns, completions)?,
+            FrameType::Headers => {
                 let (stream, ends_stream) = (header.stream, header.has(END_STREAM));
                 let block = frame::content(&header, payload)?;
                 if header.has(END_HEADERS) {
@@ -319,7 +319,7 @@ impl Connection {
                     self.open_block = Some(OpenBlock { stream, ends_stream, block });
                 }
             }
-            Kind::Continuation => {
+            FrameType::Continuation => {
                 let open = self.open_block.take().filter(|open| open.stream == header.stream);
                 let mut open =
                     open.ok_or(ProtocolError("CONTINUATION without an open header block"))?;
@@ -333,23 +333,29 @@ impl Connection {
                     self.open_block = Some(open);
                 }
             }
-            Kind::ResetStream => {
+            FrameType::ResetStream => {
                 let code = frame::number(payload)?;
                 self.finish(header.stream, Some(CallStatus::Reset(code)), now_ns, completions);
             }
-            Kind::Settings => self.on_settings(header, payload)?,
-            Kind::PushPromise => return Err(ProtocolError("PUSH_PROMISE while push is disabled")),
-            Kind::Ping if header.has(ACK) => {}
-            Kind::Ping => frame::write_frame(&mut self.output, Kind::Ping, ACK, 0, payload),
-            Kind::GoAway => {
+            FrameType::Settings => self.on_settings(header, payload)?,
+            FrameType::PushPromise => {
+                return Err(ProtocolError("PUSH_PROMISE while push is disabled"));
+            }
+            FrameType::Ping if header.has(ACK) => {}
+            FrameType::Ping => {
+                frame::write_frame(&mut self.output, FrameType::Ping, ACK, 0, payload)
+            }
+            FrameType::GoAway => {
                 let last = payload.first_chunk().ok_or(ProtocolError("GOAWAY too short"))?;
                 self.going_away = true;
                 for stream in self.streams.open_above(u32::from_be_bytes(*last) & MAX_31_BIT) {
                     self.finish(stream, Some(CallStatus::Lost), now_ns, completions);
                 }
             }
-            Kind::WindowUpdate => self.on_window_update(header.stream, frame::number(payload)?)?,
-            Kind::Priority | Kind::Unknown(_) => {}
+            FrameType::WindowUpdate => {
+                self.on_window_update(header.stream, frame::number(payload)?)?
+            }
+            FrameType::Priority | FrameType::Unknown(_) => {}
         }
         Ok(())
     }
@@ -426,7 +432,7 @@ impl Connection {
                 _ => {}
             }
         }
-        frame::write_frame(&mut self.output, Kind::Settings, ACK, 0, &[]);
+        frame::write_frame(&mut self.output, FrameType::Settings, ACK, 0, &[]);
         if self.request.is_none() {
             let table = self.peer.header_table;
             self.request =
@@ -464,7 +470,7 @@ impl Connection {
                     break;
                 }
                 let flags = if count == rest.len() { END_STREAM } else { 0 };
-                let (kind, stream) = (Kind::Data, blocked.stream);
+                let (kind, stream) = (FrameType::Data, blocked.stream);
                 frame::write_frame(&mut self.output, kind, flags, stream, &rest[..count]);
                 blocked.sent += count;
                 blocked.window -= count as i64;
@@ -487,7 +493,7 @@ impl Connection {
         self.blocked.retain(|blocked| blocked.stream != id);
         if self.blocked.len() < unsent && outcome.is_none() {
             let code = CANCEL.to_be_bytes();
-            frame::write_frame(&mut self.output, Kind::ResetStream, 0, id, &code);
+            frame::write_frame(&mut self.output, FrameType::ResetStream, 0, id, &code);
         }
         let outcome = outcome.unwrap_or(match stream.status {
             Some(0) if stream.received >= MESSAGE_PREFIX as u64 => CallStatus::Ok,

@@ -3,7 +3,7 @@
 use super::receive::{ReceiveResult, enhance_your_calm};
 use super::{Connection, ENABLE_PUSH, HEADER_TABLE_SIZE, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE};
 use crate::error::{ConnectionError, Http2ErrorCode};
-use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, FrameHeader, Kind, MAX_31_BIT};
+use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, FrameHeader, FrameType, MAX_31_BIT};
 use crate::keep_alive::TOO_MANY_PINGS;
 use crate::streams::Past;
 
@@ -96,7 +96,7 @@ impl Connection {
         if !self.keep_alive.asked(now_ms, self.streams.count() > 0) {
             return Err(enhance_your_calm(TOO_MANY_PINGS));
         }
-        frame::write_frame(self.output.buffer(), Kind::Ping, ACK, 0, payload);
+        frame::write_frame(self.output.buffer(), FrameType::Ping, ACK, 0, payload);
         Ok(())
     }
 

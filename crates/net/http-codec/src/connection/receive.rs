@@ -7,10 +7,10 @@ use http::Method;
 use super::{Connection, Event, HandshakeState, PartialHeaderBlock};
 use crate::error::{ConnectionError, Http2ErrorCode};
 use crate::frame::{
-    self, ACK, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, HEADER_LEN, Kind,
+    self, ACK, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, FrameType, HEADER_LEN,
     MAX_31_BIT, PADDED, PREFACE, PRIORITY,
 };
-use crate::head::{Head, check_trailers};
+use crate::head::{Http2Head, check_trailers};
 use crate::hpack::Field;
 use crate::streams::{Past, Stream};
 
@@ -96,32 +96,34 @@ impl Connection {
         now_ms: u64,
     ) -> ReceiveResult<'a> {
         if self.handshake == HandshakeState::Settings {
-            if header.kind != Kind::Settings || header.has(ACK) {
+            if header.kind != FrameType::Settings || header.has(ACK) {
                 return Err(ConnectionError::protocol("the first frame is not SETTINGS"));
             }
             self.handshake = HandshakeState::Done;
         }
         if let Some(open) = &self.partial_block
-            && (header.kind != Kind::Continuation || header.stream != open.stream)
+            && (header.kind != FrameType::Continuation || header.stream != open.stream)
         {
             return Err(ConnectionError::protocol("expected a CONTINUATION frame"));
         }
         match header.kind {
-            Kind::Data => self.on_data(header, payload, now_ms),
-            Kind::Headers => self.on_headers(header, payload, now_ms),
-            Kind::Continuation => self.on_continuation(header, payload, now_ms),
-            Kind::Priority => self.on_priority(header, payload, now_ms),
-            Kind::ResetStream => self.on_reset(header, payload, now_ms),
-            Kind::Settings => self.on_settings(header, payload, now_ms).map(|()| None),
-            Kind::PushPromise => Err(ConnectionError::protocol("PUSH_PROMISE from a client")),
-            Kind::Ping => self.on_ping(header, payload, now_ms).map(|()| None),
-            Kind::GoAway if header.stream != 0 => {
+            FrameType::Data => self.on_data(header, payload, now_ms),
+            FrameType::Headers => self.on_headers(header, payload, now_ms),
+            FrameType::Continuation => self.on_continuation(header, payload, now_ms),
+            FrameType::Priority => self.on_priority(header, payload, now_ms),
+            FrameType::ResetStream => self.on_reset(header, payload, now_ms),
+            FrameType::Settings => self.on_settings(header, payload, now_ms).map(|()| None),
+            FrameType::PushPromise => Err(ConnectionError::protocol("PUSH_PROMISE from a client")),
+            FrameType::Ping => self.on_ping(header, payload, now_ms).map(|()| None),
+            FrameType::GoAway if header.stream != 0 => {
                 Err(ConnectionError::protocol("GOAWAY on a stream"))
             }
-            Kind::WindowUpdate => self.on_window_update(header, payload, now_ms),
+            FrameType::WindowUpdate => self.on_window_update(header, payload, now_ms),
             // Ignore a client's GOAWAY: the client may keep opening streams until it closes the
             // connection.
-            Kind::GoAway | Kind::Unknown(_) => self.count_noop_frame(now_ms).map(|()| None),
+            FrameType::GoAway | FrameType::Unknown(_) => {
+                self.count_noop_frame(now_ms).map(|()| None)
+            }
         }
     }
 
@@ -309,7 +311,7 @@ impl Connection {
             return Ok(None);
         }
         let misses_body =
-            |head: &Head| is_end && head.content_length.is_some_and(|length| length > 0);
+            |head: &Http2Head| is_end && head.content_length.is_some_and(|length| length > 0);
         let refusal = match &head {
             _ if self.streams.count() >= self.limits.streams_max as usize => {
                 Some(Http2ErrorCode::RefusedStream)
@@ -339,12 +341,12 @@ impl Connection {
     fn read_head(
         &mut self,
         block: &[u8],
-    ) -> Result<Result<Arc<Head>, Http2ErrorCode>, ConnectionError> {
+    ) -> Result<Result<Arc<Http2Head>, Http2ErrorCode>, ConnectionError> {
         let before = self.decoder.generation();
         let Some(fields) = self.decode(block)? else {
             return Ok(Err(Http2ErrorCode::EnhanceYourCalm));
         };
-        let Ok(head) = Head::parse(fields) else { return Ok(Err(Http2ErrorCode::Protocol)) };
+        let Ok(head) = Http2Head::parse(fields) else { return Ok(Err(Http2ErrorCode::Protocol)) };
         let head = Arc::new(head);
         // A block that modified the HPACK table would decode differently next time, so do not cache
         // it.

@@ -5,7 +5,7 @@ use http::HeaderMap;
 
 use super::{CachedHeaderBlock, Connection};
 use crate::error::Http2ErrorCode;
-use crate::frame::{self, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, Kind};
+use crate::frame::{self, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, FrameType};
 use crate::streams::{Past, Tail};
 
 /// Capacity of the cache of encoded header blocks. Most responses share the same headers and
@@ -85,7 +85,7 @@ impl Connection {
     /// Aborts a stream by sending RST_STREAM with `code`.
     pub fn reset(&mut self, id: u32, code: Http2ErrorCode) {
         let number = code.number().to_be_bytes();
-        frame::write_frame(self.output.buffer(), Kind::ResetStream, 0, id, &number);
+        frame::write_frame(self.output.buffer(), FrameType::ResetStream, 0, id, &number);
         self.drop_stream(id, Past::Reset);
     }
 
@@ -190,7 +190,8 @@ impl Connection {
             }
             let is_last = stream.waiting.is_empty() && matches!(stream.tail, Some(Tail::Empty));
             let flags = if is_last { END_STREAM } else { 0 };
-            FrameHeader { length, kind: Kind::Data, flags, stream: id }.write(self.output.buffer());
+            FrameHeader { length, kind: FrameType::Data, flags, stream: id }
+                .write(self.output.buffer());
             self.output.push_payload(part);
             self.keep_alive.answered();
             if is_last {
@@ -206,7 +207,7 @@ impl Connection {
         match stream.tail.take() {
             None => return,
             Some(Tail::Empty) => {
-                frame::write_frame(self.output.buffer(), Kind::Data, END_STREAM, id, &[]);
+                frame::write_frame(self.output.buffer(), FrameType::Data, END_STREAM, id, &[]);
             }
             Some(Tail::Trailers(fields)) => self.write_block(id, None, &fields, true),
         }
@@ -262,10 +263,10 @@ pub(super) fn write_block_frames(out: &mut Vec<u8>, id: u32, flags: u8, block: &
     let largest = DEFAULT_MAX_FRAME as usize;
     let ends = |rest: &[u8]| if rest.is_empty() { END_HEADERS } else { 0 };
     let (part, mut rest) = block.split_at(block.len().min(largest));
-    frame::write_frame(out, Kind::Headers, flags | ends(rest), id, part);
+    frame::write_frame(out, FrameType::Headers, flags | ends(rest), id, part);
     while !rest.is_empty() {
         let (part, after) = rest.split_at(rest.len().min(largest));
         rest = after;
-        frame::write_frame(out, Kind::Continuation, ends(rest), id, part);
+        frame::write_frame(out, FrameType::Continuation, ends(rest), id, part);
     }
 }

@@ -24,7 +24,7 @@ const TIMES: KeepAliveTimes =
     KeepAliveTimes { interval_ms: Some(10_000), timeout_ms: 1_000, min_time_ms: 5_000 };
 
 /// An output frame: type, flags, stream ID and payload.
-type SentFrame = (Kind, u8, u32, Vec<u8>);
+type SentFrame = (FrameType, u8, u32, Vec<u8>);
 
 struct Client {
     connection: Connection,
@@ -59,7 +59,7 @@ impl Client {
 
     fn frame(
         &mut self,
-        kind: Kind,
+        kind: FrameType,
         flags: u8,
         stream: u32,
         payload: &[u8],
@@ -70,7 +70,7 @@ impl Client {
     }
 
     fn request(&mut self, stream: u32, flags: u8) -> Vec<String> {
-        self.frame(Kind::Headers, END_HEADERS | flags, stream, &block(&[])).unwrap()
+        self.frame(FrameType::Headers, END_HEADERS | flags, stream, &block(&[])).unwrap()
     }
 
     /// Drains the output and splits it into frames.
@@ -94,7 +94,7 @@ impl Client {
     fn assert_goaway(&mut self, code: Http2ErrorCode) {
         let seen = self.seen();
         let (kind, _, _, payload) = seen.last().expect("a GOAWAY was sent");
-        assert_eq!((*kind, &payload[4..8]), (Kind::GoAway, &code.number().to_be_bytes()[..]));
+        assert_eq!((*kind, &payload[4..8]), (FrameType::GoAway, &code.number().to_be_bytes()[..]));
         assert!(self.connection.is_closed());
     }
 }
@@ -123,7 +123,7 @@ fn block(more: &[(&str, &str)]) -> Vec<u8> {
 }
 
 fn reset(stream: u32, code: Http2ErrorCode) -> SentFrame {
-    (Kind::ResetStream, 0, stream, code.number().to_be_bytes().to_vec())
+    (FrameType::ResetStream, 0, stream, code.number().to_be_bytes().to_vec())
 }
 
 fn head() -> HeaderMap {
@@ -143,7 +143,7 @@ fn request_is_received_and_response_is_sent() {
     let mut client = Client::new();
     for stream in [1, 3, 5] {
         assert_eq!(client.request(stream, 0), [format!("{stream}: POST /a/b end=false")]);
-        let events = client.frame(Kind::Data, END_STREAM, stream, b"12345").unwrap();
+        let events = client.frame(FrameType::Data, END_STREAM, stream, b"12345").unwrap();
         assert_eq!(events, [format!("{stream}: 5 bytes end=true")]);
         client.connection.send_head(stream, 200, &head(), false);
         client.connection.send_data(stream, Bytes::from_static(b"answer"));
@@ -151,7 +151,10 @@ fn request_is_received_and_response_is_sent() {
         let kinds: Vec<_> =
             client.seen().into_iter().map(|(kind, flags, ..)| (kind, flags)).collect();
         let ends = END_HEADERS | END_STREAM;
-        assert_eq!(kinds, [(Kind::Headers, END_HEADERS), (Kind::Data, 0), (Kind::Headers, ends)]);
+        assert_eq!(
+            kinds,
+            [(FrameType::Headers, END_HEADERS), (FrameType::Data, 0), (FrameType::Headers, ends)]
+        );
         assert_eq!(client.connection.open_streams(), 0);
     }
     // Repeated header blocks are served from the caches.
@@ -166,18 +169,18 @@ fn response_to_head_has_no_body() {
     let mut head_request = vec![0x86];
     hpack::write_literal(&mut head_request, false, 2, "", "HEAD");
     hpack::write_literal(&mut head_request, false, 4, "", "/health");
-    client.frame(Kind::Headers, END_HEADERS | END_STREAM, 1, &head_request).unwrap();
+    client.frame(FrameType::Headers, END_HEADERS | END_STREAM, 1, &head_request).unwrap();
     client.connection.send_head(1, 200, &head(), false);
     assert!(client.connection.send_data(1, Bytes::from_static(b"{}")));
     client.connection.send_end(1, None);
-    assert_eq!(client.seen()[1..], [(Kind::Data, END_STREAM, 1, Vec::new())]);
+    assert_eq!(client.seen()[1..], [(FrameType::Data, END_STREAM, 1, Vec::new())]);
 }
 
 #[test]
 fn handshake_may_arrive_in_fragments() {
     let mut bytes = PREFACE.to_vec();
     frame::write_settings(&mut bytes, &[(INITIAL_WINDOW_SIZE, 7)]);
-    frame::write_frame(&mut bytes, Kind::Headers, END_HEADERS | END_STREAM, 1, &block(&[]));
+    frame::write_frame(&mut bytes, FrameType::Headers, END_HEADERS | END_STREAM, 1, &block(&[]));
     let mut client = Client::before_handshake();
     let mut buffer = Vec::new();
     let mut events = Vec::new();
@@ -195,7 +198,7 @@ fn handshake_may_arrive_in_fragments() {
     client.assert_goaway(Http2ErrorCode::Protocol);
     let mut client = Client::before_handshake();
     client.send(PREFACE).unwrap();
-    assert!(client.frame(Kind::Ping, 0, 0, &[0; 8]).is_err());
+    assert!(client.frame(FrameType::Ping, 0, 0, &[0; 8]).is_err());
     client.assert_goaway(Http2ErrorCode::Protocol);
 }
 
@@ -219,13 +222,15 @@ fn unary_fast_path_matches_incremental_send() {
         connection.send_end(stream, Some(&trailers()));
         whole.connection.send_unary(stream, &ENVELOPE, length, |out| out.extend_from_slice(&data));
         let without_empty = |seen: Vec<SentFrame>| -> Vec<SentFrame> {
-            seen.into_iter().filter(|frame| frame.0 != Kind::Data || !frame.3.is_empty()).collect()
+            seen.into_iter()
+                .filter(|frame| frame.0 != FrameType::Data || !frame.3.is_empty())
+                .collect()
         };
         assert_eq!(without_empty(whole.seen()), without_empty(parts.seen()), "{length} bytes");
         if length == 30_000 {
             for client in [&mut parts, &mut whole] {
                 let more = 100_000_u32.to_be_bytes();
-                client.frame(Kind::WindowUpdate, 0, 0, &more).unwrap();
+                client.frame(FrameType::WindowUpdate, 0, 0, &more).unwrap();
             }
             assert_eq!(without_empty(whole.seen()), without_empty(parts.seen()));
         }
@@ -243,12 +248,12 @@ fn data_obeys_flow_control_and_round_robin() {
         client.connection.send_end(stream, Some(&trailers()));
     }
     for stream in [1, 3] {
-        client.frame(Kind::WindowUpdate, 0, stream, &1_000_000u32.to_be_bytes()).unwrap();
+        client.frame(FrameType::WindowUpdate, 0, stream, &1_000_000u32.to_be_bytes()).unwrap();
     }
     let data = |seen: Vec<SentFrame>| {
         let mut sums = [0; 2];
         for (kind, _, stream, payload) in seen {
-            sums[stream as usize / 2] += if kind == Kind::Data { payload.len() } else { 0 };
+            sums[stream as usize / 2] += if kind == FrameType::Data { payload.len() } else { 0 };
         }
         sums
     };
@@ -256,9 +261,9 @@ fn data_obeys_flow_control_and_round_robin() {
     assert_eq!(data(client.seen()), [65_535, 0]);
     assert!(!client.connection.is_writable(3));
     // From here on, the streams alternate frames.
-    client.frame(Kind::WindowUpdate, 0, 0, &32_768u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 0, &32_768u32.to_be_bytes()).unwrap();
     assert_eq!(data(client.seen()), [16_384, 16_384]);
-    client.frame(Kind::WindowUpdate, 0, 0, &200_000u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 0, &200_000u32.to_be_bytes()).unwrap();
     assert_eq!(data(client.seen()), [100_000 - 65_535 - 16_384, 100_000 - 16_384]);
     assert_eq!(client.connection.open_streams(), 0);
 }
@@ -271,7 +276,7 @@ fn blocked_stream_does_not_block_others() {
     client.send(&settings).unwrap();
     client.request(1, END_STREAM);
     client.request(3, END_STREAM);
-    client.frame(Kind::WindowUpdate, 0, 3, &10u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 3, &10u32.to_be_bytes()).unwrap();
     for stream in [1, 3] {
         client.connection.send_head(stream, 200, &head(), false);
         client.connection.send_data(stream, Bytes::from_static(b"0123456789"));
@@ -284,12 +289,12 @@ fn blocked_stream_does_not_block_others() {
     frame::write_settings(&mut settings, &[(INITIAL_WINDOW_SIZE, 3)]);
     client.send(&settings).unwrap();
     let seen = client.seen();
-    assert_eq!(seen.last(), Some(&(Kind::Data, 0, 1, b"012".to_vec())));
+    assert_eq!(seen.last(), Some(&(FrameType::Data, 0, 1, b"012".to_vec())));
     settings.clear();
     frame::write_settings(&mut settings, &[(INITIAL_WINDOW_SIZE, 100)]);
     client.send(&settings).unwrap();
     let seen = client.seen();
-    assert_eq!(seen.last(), Some(&(Kind::Data, END_STREAM, 1, b"3456789".to_vec())));
+    assert_eq!(seen.last(), Some(&(FrameType::Data, END_STREAM, 1, b"3456789".to_vec())));
 }
 
 #[test]
@@ -310,9 +315,9 @@ fn backpressured_stream_is_reported_once() {
     client.seen();
     assert_eq!(client.connection.next_writable(), Some(3));
     assert_eq!(client.connection.next_writable(), None);
-    client.frame(Kind::WindowUpdate, 0, 0, &10u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 0, &10u32.to_be_bytes()).unwrap();
     assert_eq!(client.connection.next_writable(), None);
-    client.frame(Kind::WindowUpdate, 0, 1, &10u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 1, &10u32.to_be_bytes()).unwrap();
     assert_eq!(client.connection.next_writable(), Some(1));
     assert!(client.connection.is_writable(1));
     assert_eq!(client.connection.next_writable(), None);
@@ -324,21 +329,21 @@ fn windows_reopen_when_data_is_released() {
     client.request(1, 0);
     let mut sent = 0;
     while sent + 16_384 <= LIMITS.stream_window {
-        client.frame(Kind::Data, 0, 1, &[0; 16_384]).unwrap();
+        client.frame(FrameType::Data, 0, 1, &[0; 16_384]).unwrap();
         sent += 16_384;
     }
     assert!(client.seen().is_empty(), "no data was released");
     client.connection.release(1, sent);
     let updates = client.seen();
-    assert_eq!(updates[0], (Kind::WindowUpdate, 0, 1, sent.to_be_bytes().to_vec()));
+    assert_eq!(updates[0], (FrameType::WindowUpdate, 0, 1, sent.to_be_bytes().to_vec()));
     // Releasing more than the stream holds has no effect.
     client.connection.release(1, u32::MAX);
     assert!(client.seen().is_empty());
     // Exceeding the stream window resets the stream and returns its data to the connection window.
     for _ in 0..6 {
-        client.frame(Kind::Data, 0, 1, &[0; 16_384]).unwrap();
+        client.frame(FrameType::Data, 0, 1, &[0; 16_384]).unwrap();
     }
-    assert_eq!(client.frame(Kind::Data, 0, 1, &[0; 16_384]).unwrap(), ["1: reset 3"]);
+    assert_eq!(client.frame(FrameType::Data, 0, 1, &[0; 16_384]).unwrap(), ["1: reset 3"]);
     assert!(client.seen().contains(&reset(1, Http2ErrorCode::FlowControl)));
     let missing = LIMITS.connection_window - client.connection.receive_window;
     assert_eq!(missing, client.connection.unreturned);
@@ -351,7 +356,7 @@ fn early_response_resets_unfinished_request() {
     client.connection.send_head(1, 200, &trailers(), true);
     assert_eq!(client.seen().last(), Some(&reset(1, Http2ErrorCode::NoError)));
     // Data that was already in flight is dropped silently.
-    assert!(client.frame(Kind::Data, END_STREAM, 1, b"late").unwrap().is_empty());
+    assert!(client.frame(FrameType::Data, END_STREAM, 1, b"late").unwrap().is_empty());
     assert!(client.seen().is_empty());
 }
 
@@ -375,20 +380,25 @@ fn malformed_request_resets_only_its_stream() {
     {
         let stream = 1 + 2 * u32::try_from(number).unwrap();
         let flags = END_HEADERS | END_STREAM;
-        assert!(client.frame(Kind::Headers, flags, stream, &block(&[*more])).unwrap().is_empty());
+        assert!(
+            client.frame(FrameType::Headers, flags, stream, &block(&[*more])).unwrap().is_empty()
+        );
         assert_eq!(client.seen(), [reset(stream, Http2ErrorCode::Protocol)]);
     }
     // The body length differs from `content-length`.
     for (stream, body) in [(11, &b"123"[..]), (13, b"12345")] {
         let block = block(&[("content-length", "4")]);
-        client.frame(Kind::Headers, END_HEADERS, stream, &block).unwrap();
-        let events = client.frame(Kind::Data, END_STREAM, stream, body).unwrap();
+        client.frame(FrameType::Headers, END_HEADERS, stream, &block).unwrap();
+        let events = client.frame(FrameType::Data, END_STREAM, stream, body).unwrap();
         assert_eq!(events, [format!("{stream}: reset 1")]);
         assert_eq!(client.seen(), [reset(stream, Http2ErrorCode::Protocol)]);
     }
     let long = "x".repeat(9 << 10);
     assert!(
-        client.frame(Kind::Headers, END_HEADERS, 15, &block(&[("a", &long)])).unwrap().is_empty()
+        client
+            .frame(FrameType::Headers, END_HEADERS, 15, &block(&[("a", &long)]))
+            .unwrap()
+            .is_empty()
     );
     assert_eq!(client.seen(), [reset(15, Http2ErrorCode::EnhanceYourCalm)]);
     assert_eq!(client.request(17, END_STREAM).len(), 1);
@@ -399,38 +409,38 @@ fn malformed_request_resets_only_its_stream() {
 fn protocol_violations_close_connection() {
     use Http2ErrorCode::{FlowControl, FrameSize, Protocol, StreamClosed};
     let large = [0; 16_385];
-    let cases: &[(Kind, u8, u32, &[u8], Http2ErrorCode)] = &[
-        (Kind::Data, 0, 0, b"", Protocol),
-        (Kind::Data, 0, 9, b"idle", Protocol),
-        (Kind::Data, PADDED, 1, &[9, 0], Protocol),
-        (Kind::Data, 0, 1, &large, FrameSize),
-        (Kind::Headers, END_HEADERS, 2, &[0x82], Protocol),
-        (Kind::Headers, END_HEADERS, 0, &[0x82], Protocol),
-        (Kind::Headers, END_HEADERS, 9, &[0xbe], Http2ErrorCode::Compression),
-        (Kind::Headers, END_HEADERS, 9, &[0x82, 0x20], Http2ErrorCode::Compression),
-        (Kind::Headers, END_HEADERS, 3, &[0x82], StreamClosed),
-        (Kind::Priority, 0, 0, &[0; 5], Protocol),
-        (Kind::Priority, 0, 9, &[0; 4], FrameSize),
-        (Kind::Priority, 0, 9, &[0, 0, 0, 9, 0], Protocol),
-        (Kind::ResetStream, 0, 0, &[0; 4], Protocol),
-        (Kind::ResetStream, 0, 9, &[0; 4], Protocol),
-        (Kind::ResetStream, 0, 1, &[0; 3], FrameSize),
-        (Kind::Settings, 0, 1, &[], Protocol),
-        (Kind::Settings, 0, 0, &[0; 5], FrameSize),
-        (Kind::Settings, ACK, 0, &[0; 6], FrameSize),
-        (Kind::Settings, 0, 0, &[0, 2, 0, 0, 0, 2], Protocol),
-        (Kind::Settings, 0, 0, &[0, 4, 0x80, 0, 0, 0], FlowControl),
-        (Kind::Settings, 0, 0, &[0, 5, 0, 0, 0, 1], Protocol),
-        (Kind::PushPromise, END_HEADERS, 1, &[0; 8], Protocol),
-        (Kind::Ping, 0, 0, &[0; 7], FrameSize),
-        (Kind::Ping, 0, 1, &[0; 8], Protocol),
-        (Kind::GoAway, 0, 1, &[0; 8], Protocol),
-        (Kind::WindowUpdate, 0, 0, &[0; 4], Protocol),
-        (Kind::WindowUpdate, 0, 0, &[0x7f, 0xff, 0xff, 0xff], FlowControl),
-        (Kind::WindowUpdate, 0, 0, &[0; 3], FrameSize),
-        (Kind::WindowUpdate, 0, 9, &[0, 0, 0, 1], Protocol),
-        (Kind::Continuation, END_HEADERS, 1, &[], Protocol),
-        (Kind::Headers, END_HEADERS, 1, &[], Protocol),
+    let cases: &[(FrameType, u8, u32, &[u8], Http2ErrorCode)] = &[
+        (FrameType::Data, 0, 0, b"", Protocol),
+        (FrameType::Data, 0, 9, b"idle", Protocol),
+        (FrameType::Data, PADDED, 1, &[9, 0], Protocol),
+        (FrameType::Data, 0, 1, &large, FrameSize),
+        (FrameType::Headers, END_HEADERS, 2, &[0x82], Protocol),
+        (FrameType::Headers, END_HEADERS, 0, &[0x82], Protocol),
+        (FrameType::Headers, END_HEADERS, 9, &[0xbe], Http2ErrorCode::Compression),
+        (FrameType::Headers, END_HEADERS, 9, &[0x82, 0x20], Http2ErrorCode::Compression),
+        (FrameType::Headers, END_HEADERS, 3, &[0x82], StreamClosed),
+        (FrameType::Priority, 0, 0, &[0; 5], Protocol),
+        (FrameType::Priority, 0, 9, &[0; 4], FrameSize),
+        (FrameType::Priority, 0, 9, &[0, 0, 0, 9, 0], Protocol),
+        (FrameType::ResetStream, 0, 0, &[0; 4], Protocol),
+        (FrameType::ResetStream, 0, 9, &[0; 4], Protocol),
+        (FrameType::ResetStream, 0, 1, &[0; 3], FrameSize),
+        (FrameType::Settings, 0, 1, &[], Protocol),
+        (FrameType::Settings, 0, 0, &[0; 5], FrameSize),
+        (FrameType::Settings, ACK, 0, &[0; 6], FrameSize),
+        (FrameType::Settings, 0, 0, &[0, 2, 0, 0, 0, 2], Protocol),
+        (FrameType::Settings, 0, 0, &[0, 4, 0x80, 0, 0, 0], FlowControl),
+        (FrameType::Settings, 0, 0, &[0, 5, 0, 0, 0, 1], Protocol),
+        (FrameType::PushPromise, END_HEADERS, 1, &[0; 8], Protocol),
+        (FrameType::Ping, 0, 0, &[0; 7], FrameSize),
+        (FrameType::Ping, 0, 1, &[0; 8], Protocol),
+        (FrameType::GoAway, 0, 1, &[0; 8], Protocol),
+        (FrameType::WindowUpdate, 0, 0, &[0; 4], Protocol),
+        (FrameType::WindowUpdate, 0, 0, &[0x7f, 0xff, 0xff, 0xff], FlowControl),
+        (FrameType::WindowUpdate, 0, 0, &[0; 3], FrameSize),
+        (FrameType::WindowUpdate, 0, 9, &[0, 0, 0, 1], Protocol),
+        (FrameType::Continuation, END_HEADERS, 1, &[], Protocol),
+        (FrameType::Headers, END_HEADERS, 1, &[], Protocol),
     ];
     for (kind, flags, stream, payload, code) in cases {
         let mut client = Client::new();
@@ -454,8 +464,8 @@ fn protocol_violations_close_connection() {
         assert!(later.len() == 9 && client.connection.output().is_empty(), "{what}");
     }
     let mut client = Client::new();
-    client.frame(Kind::Headers, 0, 1, &block(&[])).unwrap();
-    assert!(client.frame(Kind::Ping, 0, 0, &[0; 8]).is_err());
+    client.frame(FrameType::Headers, 0, 1, &block(&[])).unwrap();
+    assert!(client.frame(FrameType::Ping, 0, 0, &[0; 8]).is_err());
     client.assert_goaway(Protocol);
 }
 
@@ -464,15 +474,15 @@ fn keepalive_pings_work_in_both_directions() {
     let mut client = Client::new();
     client.now_ms = 10_000;
     client.connection.tick(10_000).unwrap();
-    assert_eq!(client.seen()[0].0, Kind::Ping);
-    client.frame(Kind::Ping, ACK, 0, &PING).unwrap();
+    assert_eq!(client.seen()[0].0, FrameType::Ping);
+    client.frame(FrameType::Ping, ACK, 0, &PING).unwrap();
     assert_eq!(client.connection.deadline_ms(), Some(20_000));
     client.connection.tick(20_000).unwrap();
     assert!(client.connection.tick(21_000).is_err() && client.connection.is_closed());
     let mut client = Client::new();
-    client.frame(Kind::Ping, 0, 0, b"12345678").unwrap();
-    assert_eq!(client.seen(), [(Kind::Ping, ACK, 0, b"12345678".to_vec())]);
-    let ended = (0..5).find_map(|_| client.frame(Kind::Ping, 0, 0, &[0; 8]).err());
+    client.frame(FrameType::Ping, 0, 0, b"12345678").unwrap();
+    assert_eq!(client.seen(), [(FrameType::Ping, ACK, 0, b"12345678".to_vec())]);
+    let ended = (0..5).find_map(|_| client.frame(FrameType::Ping, 0, 0, &[0; 8]).err());
     assert_eq!(ended.map(|error| error.reason), Some("too_many_pings"));
 }
 
@@ -488,9 +498,9 @@ fn partial_input_times_out() {
     let mut client = Client::new();
     assert_eq!(client.connection.deadline_ms(), Some(10_000));
     client.now_ms = 5_000;
-    client.frame(Kind::Headers, 0, 1, &block(&[])).unwrap();
+    client.frame(FrameType::Headers, 0, 1, &block(&[])).unwrap();
     assert_eq!(client.connection.deadline_ms(), Some(8_000));
-    client.frame(Kind::Continuation, END_HEADERS, 1, &[]).unwrap();
+    client.frame(FrameType::Continuation, END_HEADERS, 1, &[]).unwrap();
     assert_eq!(client.connection.deadline_ms(), Some(15_000));
     // The deadline of a partial frame runs from its first byte, even if more bytes trickle in.
     for now_ms in [6_000, 8_000] {
@@ -508,7 +518,7 @@ fn upload_split_inside_frames_does_not_time_out() {
     let mut client = Client::new();
     client.request(1, 0);
     let mut data = Vec::new();
-    frame::write_frame(&mut data, Kind::Data, 0, 1, &[7; 1_000]);
+    frame::write_frame(&mut data, FrameType::Data, 0, 1, &[7; 1_000]);
     let mut buffer = data[..500].to_vec();
     for now_ms in (0..10_000).step_by(500) {
         buffer.extend_from_slice(&data[500..]);
@@ -526,7 +536,7 @@ fn shutdown_lets_open_streams_complete() {
     let mut client = Client::new();
     client.request(1, END_STREAM);
     client.connection.shut_down();
-    assert_eq!(client.seen()[0].0, Kind::GoAway);
+    assert_eq!(client.seen()[0].0, FrameType::GoAway);
     assert!(!client.connection.is_closed());
     assert!(client.request(3, END_STREAM).is_empty());
     client.connection.send_head(1, 200, &head(), true);
@@ -541,8 +551,8 @@ fn every_go_away_names_the_last_dispatched_stream() {
     client.request(3, END_STREAM);
     client.connection.shut_down();
     assert!(client.request(5, END_STREAM).is_empty());
-    client.frame(Kind::GoAway, 0, 1, &[0; 8]).unwrap_err();
-    let go_aways = client.seen().into_iter().filter(|frame| frame.0 == Kind::GoAway);
+    client.frame(FrameType::GoAway, 0, 1, &[0; 8]).unwrap_err();
+    let go_aways = client.seen().into_iter().filter(|frame| frame.0 == FrameType::GoAway);
     let named: Vec<Vec<u8>> = go_aways.map(|(.., payload)| payload[..4].to_vec()).collect();
     assert_eq!(named, [3_u32.to_be_bytes(); 2]);
 }
@@ -550,9 +560,9 @@ fn every_go_away_names_the_last_dispatched_stream() {
 #[test]
 fn output_is_bounded_if_client_does_not_read() {
     let mut client = Client::new();
-    client.frame(Kind::WindowUpdate, 0, 0, &0x7fff_0000_u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 0, &0x7fff_0000_u32.to_be_bytes()).unwrap();
     client.request(1, END_STREAM);
-    client.frame(Kind::WindowUpdate, 0, 1, &0x7fff_0000_u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 1, &0x7fff_0000_u32.to_be_bytes()).unwrap();
     client.seen();
     client.connection.send_head(1, 200, &head(), false);
     client.connection.send_data(1, Bytes::from(vec![0; 10 << 20]));
@@ -565,7 +575,7 @@ fn output_is_bounded_if_client_does_not_read() {
     assert!(sent >= 10 << 20);
     // The buffer must shrink after a burst, because a client that has listed all keys then only
     // watches. Otherwise even one metrics request would pin 170 kB per connection.
-    client.frame(Kind::Ping, 0, 0, &[0; 8]).unwrap();
+    client.frame(FrameType::Ping, 0, 0, &[0; 8]).unwrap();
     client.seen();
     assert!(client.connection.output.buffer().capacity() <= crate::output::KEPT_BYTES);
 }

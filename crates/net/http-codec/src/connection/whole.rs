@@ -9,7 +9,7 @@ use http::HeaderMap;
 
 use super::send::write_block_frames;
 use super::{CachedHeaderBlock, Connection};
-use crate::frame::{END_STREAM, FrameHeader, Kind};
+use crate::frame::{END_STREAM, FrameHeader, FrameType};
 
 /// The status, headers and trailers that all responses of one kind share.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Connection {
         write_block_frames(self.output.buffer(), id, 0, head);
         let announced =
             u32::try_from(length).expect("the length was checked against the frame size");
-        let header = FrameHeader { length: announced, kind: Kind::Data, flags: 0, stream: id };
+        let header = FrameHeader { length: announced, kind: FrameType::Data, flags: 0, stream: id };
         header.write(self.output.buffer());
         let begin = self.output.len();
         write(self.output.buffer());

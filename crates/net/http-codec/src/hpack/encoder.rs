@@ -19,11 +19,11 @@ const REPEATED: [&[u8]; 8] = [
     b"x-etcd-cluster-id",
 ];
 /// Maximum length of a value that is added to the dynamic table.
-const REMEMBERED_VALUE_BYTES: usize = 128;
+const INDEXED_VALUE_BYTES_MAX: usize = 128;
 
 /// An entry of the dynamic table.
 #[derive(Debug)]
-struct Entry {
+struct DynamicEntry {
     name: Box<[u8]>,
     value: Box<[u8]>,
 }
@@ -33,7 +33,7 @@ struct Entry {
 #[derive(Debug)]
 pub struct Encoder {
     /// The dynamic table, newest entry first.
-    dynamic: VecDeque<Entry>,
+    dynamic: VecDeque<DynamicEntry>,
     bytes: usize,
     max_bytes: usize,
     /// Whether the peer changed the table size, so the next block must start with a size update.
@@ -101,18 +101,18 @@ impl Encoder {
                 }
             }
         }
-        let is_same = |entry: &Entry| *entry.name == *name && *entry.value == *value;
+        let is_same = |entry: &DynamicEntry| *entry.name == *name && *entry.value == *value;
         if let Some(index) = self.dynamic.iter().position(is_same) {
             return write_integer(out, 0x80, 7, FIRST_DYNAMIC + index);
         }
         let size = name.len() + value.len() + ENTRY_OVERHEAD;
-        let is_remembered = REPEATED.contains(&name)
-            && value.len() <= REMEMBERED_VALUE_BYTES
+        let is_indexed = REPEATED.contains(&name)
+            && value.len() <= INDEXED_VALUE_BYTES_MAX
             && size <= self.max_bytes;
-        write_literal_bytes(out, is_remembered, name_index, name, value);
-        if is_remembered {
+        write_literal_bytes(out, is_indexed, name_index, name, value);
+        if is_indexed {
             self.bytes += size;
-            self.dynamic.push_front(Entry { name: name.into(), value: value.into() });
+            self.dynamic.push_front(DynamicEntry { name: name.into(), value: value.into() });
             self.generation += 1;
             while self.bytes > self.max_bytes {
                 let oldest = self.dynamic.pop_back().expect("an empty table has no bytes");

@@ -26,7 +26,7 @@ const LENGTHS: [u8; SYMBOLS] = [
 ];
 
 /// Decoding tables for the canonical Huffman code.
-struct Code {
+struct HuffmanTable {
     /// For each length, the first code of that length.
     first: [u32; MAX_LENGTH + 1],
     /// For each length, the offset of its first symbol in `symbols`. The extra entry is the end of
@@ -36,11 +36,14 @@ struct Code {
     symbols: [u16; SYMBOLS],
 }
 
-const CODE: Code = build();
+const CODE: HuffmanTable = build();
 
-const fn build() -> Code {
-    let mut code =
-        Code { first: [0; MAX_LENGTH + 1], start: [0; MAX_LENGTH + 2], symbols: [0; SYMBOLS] };
+const fn build() -> HuffmanTable {
+    let mut code = HuffmanTable {
+        first: [0; MAX_LENGTH + 1],
+        start: [0; MAX_LENGTH + 2],
+        symbols: [0; SYMBOLS],
+    };
     let mut next = 0u32;
     let mut filled = 0;
     let mut length = 0;

@@ -114,7 +114,7 @@ fn integers_round_trip() {
         for prefix in [4, 5, 6, 7] {
             let mut out = Vec::new();
             write_integer(&mut out, 0, prefix, value);
-            let mut input = Input { rest: &out };
+            let mut input = HpackCursor { rest: &out };
             assert_eq!(input.integer(prefix), Ok(value));
             assert!(input.rest.is_empty());
         }

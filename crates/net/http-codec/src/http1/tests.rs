@@ -2,13 +2,13 @@
 
 use super::*;
 
-fn parse(head: &str) -> Result<RequestHead, Refusal> {
+fn parse(head: &str) -> Result<RequestHead, HeadError> {
     let length = head_length(head.as_bytes(), 0).expect("the head is complete");
     RequestHead::parse(&Bytes::copy_from_slice(&head.as_bytes()[..length]))
 }
 
 #[track_caller]
-fn refused(head: &str, refusal: Refusal) {
+fn refused(head: &str, refusal: HeadError) {
     assert_eq!(parse(head).map(|head| head.target), Err(refusal), "{head:?}");
 }
 
@@ -51,9 +51,9 @@ fn body_length_is_unambiguous() {
     for wrong in ["-1", "+1", "", "x", "1 1", "9223372036854775808"] {
         assert_eq!(body(&format!("Content-Length: {wrong}\r\n")), Err(MALFORMED), "{wrong}");
     }
-    assert_eq!(body("Transfer-Encoding: gzip\r\n"), Err(Refusal::UnknownEncoding));
+    assert_eq!(body("Transfer-Encoding: gzip\r\n"), Err(HeadError::UnknownEncoding));
     let twice = "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n";
-    assert_eq!(body(twice), Err(Refusal::UnknownEncoding));
+    assert_eq!(body(twice), Err(HeadError::UnknownEncoding));
 }
 
 #[test]
@@ -61,20 +61,20 @@ fn malformed_head_errors_match_go() {
     for line in
         ["GET /", "GET  / HTTP/1.1", "GET / x HTTP/1.1", "GET / HTTP/2.0", "GET / HTTP/1.10"]
     {
-        refused(&format!("{line}\r\nHost: h\r\n\r\n"), Refusal::NotHttp1);
+        refused(&format!("{line}\r\nHost: h\r\n\r\n"), HeadError::NotHttp1);
     }
-    refused("\r\n\r\n", Refusal::NotHttp1);
+    refused("\r\n\r\n", HeadError::NotHttp1);
     refused("G@T / HTTP/1.1\r\nHost: h\r\n\r\n", MALFORMED);
     refused("GET /%2x HTTP/1.1\r\nHost: h\r\n\r\n", MALFORMED);
     refused("GET version HTTP/1.1\r\nHost: h\r\n\r\n", MALFORMED);
     refused("GET / HTTP/1.1\r\n Host: h\r\n\r\n", MALFORMED);
     refused("GET / HTTP/1.1\r\nHost\r\n\r\n", MALFORMED);
     refused("GET / HTTP/1.1\r\nHost: h\r\nHost: h\r\n\r\n", MALFORMED);
-    refused("GET / HTTP/1.1\r\n\r\n", Refusal::Malformed("missing required Host header"));
-    refused("GET / HTTP/1.1\r\nHost: h/\r\n\r\n", Refusal::Malformed("malformed Host header"));
-    let name = Refusal::Malformed("invalid header name");
+    refused("GET / HTTP/1.1\r\n\r\n", HeadError::Malformed("missing required Host header"));
+    refused("GET / HTTP/1.1\r\nHost: h/\r\n\r\n", HeadError::Malformed("malformed Host header"));
+    let name = HeadError::Malformed("invalid header name");
     refused("GET / HTTP/1.1\r\nHost: h\r\nA : b\r\n\r\n", name);
-    let value = Refusal::Malformed("invalid header value");
+    let value = HeadError::Malformed("invalid header value");
     refused("GET / HTTP/1.1\r\nHost: h\r\nA: \x01\r\n\r\n", value);
     let text = String::from_utf8(value.response()).expect("the response is UTF-8");
     assert!(text.starts_with("HTTP/1.1 400 Bad Request: invalid header value\r\n"), "{text}");

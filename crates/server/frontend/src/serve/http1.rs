@@ -26,7 +26,7 @@ use quoin_api_v2::{KeyAnswer, Usual};
 use quoin_grpc::Caller;
 use quoin_grpc::unfinished::OnConnection;
 use quoin_http_codec::http1::{
-    self, Expectation, Refusal, RequestHead, ResponseBody, ResponseHead,
+    self, Expectation, HeadError, RequestHead, ResponseBody, ResponseHead,
 };
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
@@ -110,7 +110,7 @@ impl Connection {
         &mut self,
         stopped: &mut Stopped,
         mut skippable: usize,
-    ) -> io::Result<Option<Result<RequestHead, Refusal>>> {
+    ) -> io::Result<Option<Result<RequestHead, HeadError>>> {
         let mut charge = self.on_connection.charge();
         let mut searched = 0;
         let mut deadline = None;
@@ -126,7 +126,7 @@ impl Connection {
             }
             let length = http1::head_length(&self.input, searched);
             if length.unwrap_or(self.input.len()) > http1::HEAD_BYTES_MAX {
-                return Ok(Some(Err(Refusal::TooLarge)));
+                return Ok(Some(Err(HeadError::TooLarge)));
             }
             if let Some(length) = length {
                 let head = Bytes::copy_from_slice(&self.input[..length]);

@@ -36,7 +36,7 @@ use quoin_grpc::call::is_grpc_type;
 use quoin_grpc::turn::yield_to_sockets;
 use quoin_grpc::unfinished::OnConnection;
 use quoin_http_codec::{
-    Connection, ConnectionError, Event, Head, Http2ErrorCode, Http2Limits, TOO_MANY_PINGS,
+    Connection, ConnectionError, Event, Http2ErrorCode, Http2Head, Http2Limits, TOO_MANY_PINGS,
 };
 use thiserror::Error;
 use tokio::io::AsyncWrite;
@@ -109,7 +109,7 @@ pub(super) struct Http2Connection {
 /// A KV fast-path RPC that is waiting for the end of its request.
 struct Begun {
     place: Place,
-    head: Arc<Head>,
+    head: Arc<Http2Head>,
     keys: KeysHead,
     /// The body received so far, if it is one complete message. Some clients send `END_STREAM` in a
     /// separate frame.
@@ -387,7 +387,7 @@ impl Http2Connection {
     }
 
     /// Starts an RPC whose headers have arrived, on the KV fast path if it qualifies.
-    fn begin_call(&mut self, stream: u32, head: Arc<Head>, is_end: bool) {
+    fn begin_call(&mut self, stream: u32, head: Arc<Http2Head>, is_end: bool) {
         if *debug::SHOWS_HEADS {
             debug::show(&head);
         }
@@ -442,7 +442,7 @@ impl Http2Connection {
     }
 
     /// Starts an RPC on the slow path, as a future polled by this connection's task.
-    fn begin_usual(&mut self, mut place: Place, head: &Head, is_end: bool) {
+    fn begin_usual(&mut self, mut place: Place, head: &Http2Head, is_end: bool) {
         if let Some(lifetime) = quoin_grpc::call::lifetime(head.path.path(), &head.headers) {
             place.cut_off_at(due_ms(now_ms(self.began), lifetime));
         }

@@ -6,7 +6,7 @@ use quoin_http_codec::hpack;
 const MESSAGE: &[u8] = b"\0\0\0\0\x03put";
 const REPLY: &[u8] = b"\0\0\0\0\x02ok";
 
-fn server(kind: Kind, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+fn server(kind: FrameType, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     frame::write_frame(&mut bytes, kind, flags, stream, payload);
     bytes
@@ -21,13 +21,13 @@ fn settings(pairs: &[(u16, u32)]) -> Vec<u8> {
 fn trailers(stream: u32, status: &str) -> Vec<u8> {
     let mut block = Vec::new();
     hpack::write_literal(&mut block, false, 0, "grpc-status", status);
-    server(Kind::Headers, END_HEADERS | END_STREAM, stream, &block)
+    server(FrameType::Headers, END_HEADERS | END_STREAM, stream, &block)
 }
 
 /// Builds a complete response: headers, one message and trailers.
 fn response(stream: u32, status: &str) -> Vec<u8> {
-    let head = server(Kind::Headers, END_HEADERS, stream, &[0x88]);
-    [head, server(Kind::Data, 0, stream, REPLY), trailers(stream, status)].concat()
+    let head = server(FrameType::Headers, END_HEADERS, stream, &[0x88]);
+    [head, server(FrameType::Data, 0, stream, REPLY), trailers(stream, status)].concat()
 }
 
 fn receive(connection: &mut Connection, bytes: &[u8]) -> Vec<CompletedCall> {
@@ -50,7 +50,7 @@ fn ready(pairs: &[(u16, u32)]) -> Connection {
 }
 
 /// Drains the connection's output and parses it into frames.
-fn sent(connection: &mut Connection) -> Vec<(Kind, u8, u32, Vec<u8>)> {
+fn sent(connection: &mut Connection) -> Vec<(FrameType, u8, u32, Vec<u8>)> {
     let output = connection.output().to_vec();
     connection.advance_output(output.len());
     let mut rest = output.strip_prefix(frame::PREFACE).unwrap_or(&output);
@@ -66,7 +66,7 @@ fn sent(connection: &mut Connection) -> Vec<(Kind, u8, u32, Vec<u8>)> {
 }
 
 fn data_sent(connection: &mut Connection) -> Vec<(u32, usize, bool)> {
-    let frames = sent(connection).into_iter().filter(|(kind, ..)| *kind == Kind::Data);
+    let frames = sent(connection).into_iter().filter(|(kind, ..)| *kind == FrameType::Data);
     frames.map(|(_, flags, stream, data)| (stream, data.len(), flags == END_STREAM)).collect()
 }
 
@@ -75,9 +75,9 @@ fn unary_call_succeeds() {
     let mut connection = ready(&[]);
     connection.start(MESSAGE, 40);
     let frames = sent(&mut connection);
-    let kinds: Vec<Kind> = frames.iter().map(|(kind, ..)| *kind).collect();
-    assert_eq!(kinds, [Kind::Headers, Kind::Data]);
-    assert_eq!(frames[1], (Kind::Data, END_STREAM, 1, MESSAGE.to_vec()));
+    let kinds: Vec<FrameType> = frames.iter().map(|(kind, ..)| *kind).collect();
+    assert_eq!(kinds, [FrameType::Headers, FrameType::Data]);
+    assert_eq!(frames[1], (FrameType::Data, END_STREAM, 1, MESSAGE.to_vec()));
     let completions = receive(&mut connection, &response(1, "0"));
     assert_eq!(completions.len(), 1);
     assert_eq!(completions[0].outcome, CallStatus::Ok);
@@ -113,9 +113,9 @@ fn each_failure_maps_to_its_status() {
     check(&mut connection, &trailers(1, "8"), CallStatus::Status(8));
     check(&mut connection, &trailers(3, "0"), CallStatus::Incomplete);
     check(&mut connection, &trailers(5, "what"), CallStatus::Incomplete);
-    let reset = server(Kind::ResetStream, 0, 7, &[0, 0, 0, 11]);
+    let reset = server(FrameType::ResetStream, 0, 7, &[0, 0, 0, 11]);
     check(&mut connection, &reset, CallStatus::Reset(11));
-    let no_trailers = server(Kind::Data, END_STREAM, 9, REPLY);
+    let no_trailers = server(FrameType::Data, END_STREAM, 9, REPLY);
     check(&mut connection, &no_trailers, CallStatus::Incomplete);
     let mut completions = Vec::new();
     connection.abandon(0, &mut completions);
@@ -127,7 +127,7 @@ fn each_failure_maps_to_its_status() {
 fn goaway_fails_only_later_streams() {
     let mut connection = ready(&[]);
     (0..3).for_each(|_| connection.start(MESSAGE, 0));
-    let go_away = server(Kind::GoAway, 0, 0, &[0, 0, 0, 3, 0, 0, 0, 0]);
+    let go_away = server(FrameType::GoAway, 0, 0, &[0, 0, 0, 3, 0, 0, 0, 0]);
     assert_eq!(outcomes(&mut connection, &go_away), [CallStatus::Lost]);
     assert!(!connection.can_start() && connection.is_finished());
     let rest = [response(3, "0"), response(1, "0"), response(5, "0")].concat();
@@ -151,7 +151,7 @@ fn large_request_waits_for_flow_control() {
     connection.start(MESSAGE, 0);
     // The second request overtakes the first, which is blocked on its own stream window.
     assert_eq!(data_sent(&mut connection), [(1, 10_000, false), (3, MESSAGE.len(), true)]);
-    let more = server(Kind::WindowUpdate, 0, 1, &40_000u32.to_be_bytes());
+    let more = server(FrameType::WindowUpdate, 0, 1, &40_000u32.to_be_bytes());
     receive(&mut connection, &more);
     let frames = [(1, 16_384, false), (1, 16_384, false), (1, 7_232, false)];
     assert_eq!(data_sent(&mut connection), frames);
@@ -159,7 +159,7 @@ fn large_request_waits_for_flow_control() {
     receive(&mut connection, &settings(&[(INITIAL_WINDOW_SIZE, 50_000)]));
     let left = 65_535 - 50_000 - MESSAGE.len();
     assert_eq!(data_sent(&mut connection), [(1, left, false)]);
-    let more = server(Kind::WindowUpdate, 0, 0, &1_000_000u32.to_be_bytes());
+    let more = server(FrameType::WindowUpdate, 0, 0, &1_000_000u32.to_be_bytes());
     receive(&mut connection, &more);
     assert_eq!(data_sent(&mut connection), [(1, 20_000 - left, true)]);
     assert!(connection.blocked.is_empty());
@@ -172,7 +172,7 @@ fn early_response_cancels_the_unsent_request() {
     sent(&mut connection);
     assert_eq!(outcomes(&mut connection, &trailers(1, "8")), [CallStatus::Status(8)]);
     let frames = sent(&mut connection);
-    assert_eq!(frames, [(Kind::ResetStream, 0, 1, CANCEL.to_be_bytes().to_vec())]);
+    assert_eq!(frames, [(FrameType::ResetStream, 0, 1, CANCEL.to_be_bytes().to_vec())]);
     assert!(connection.blocked.is_empty());
 }
 
@@ -182,12 +182,12 @@ fn receive_windows_are_replenished() {
     connection.start(MESSAGE, 0);
     sent(&mut connection);
     let frames = CONNECTION_WINDOW / 2 / DEFAULT_MAX_FRAME;
-    let chunk = server(Kind::Data, 0, 1, &[0; DEFAULT_MAX_FRAME as usize]);
+    let chunk = server(FrameType::Data, 0, 1, &[0; DEFAULT_MAX_FRAME as usize]);
     let mut returned = [0u32; 2];
     for _ in 0..frames {
         receive(&mut connection, &chunk);
         for (kind, _, stream, payload) in sent(&mut connection) {
-            assert_eq!(kind, Kind::WindowUpdate);
+            assert_eq!(kind, FrameType::WindowUpdate);
             returned[stream as usize] += frame::number(&payload).unwrap();
         }
     }
@@ -197,13 +197,15 @@ fn receive_windows_are_replenished() {
 #[test]
 fn ping_and_settings_are_acknowledged() {
     let mut connection = ready(&[]);
-    receive(&mut connection, &server(Kind::Ping, 0, 0, b"12345678"));
-    receive(&mut connection, &server(Kind::Ping, ACK, 0, b"12345678"));
-    receive(&mut connection, &server(Kind::Unknown(77), 0, 0, b"?"));
-    receive(&mut connection, &server(Kind::Settings, ACK, 0, &[]));
+    receive(&mut connection, &server(FrameType::Ping, 0, 0, b"12345678"));
+    receive(&mut connection, &server(FrameType::Ping, ACK, 0, b"12345678"));
+    receive(&mut connection, &server(FrameType::Unknown(77), 0, 0, b"?"));
+    receive(&mut connection, &server(FrameType::Settings, ACK, 0, &[]));
     receive(&mut connection, &settings(&[]));
-    let expected =
-        [(Kind::Ping, ACK, 0, b"12345678".to_vec()), (Kind::Settings, ACK, 0, Vec::new())];
+    let expected = [
+        (FrameType::Ping, ACK, 0, b"12345678".to_vec()),
+        (FrameType::Settings, ACK, 0, Vec::new()),
+    ];
     assert_eq!(sent(&mut connection), expected);
 }
 
@@ -211,12 +213,12 @@ fn ping_and_settings_are_acknowledged() {
 fn header_block_spans_continuation_frames() {
     let mut connection = ready(&[]);
     connection.start(MESSAGE, 0);
-    receive(&mut connection, &server(Kind::Data, 0, 1, REPLY));
+    receive(&mut connection, &server(FrameType::Data, 0, 1, REPLY));
     let mut block = Vec::new();
     hpack::write_literal(&mut block, true, 0, "grpc-status", "0");
     let (one, two) = block.split_at(4);
-    assert_eq!(outcomes(&mut connection, &server(Kind::Headers, END_STREAM, 1, one)), []);
-    let rest = server(Kind::Continuation, END_HEADERS, 1, two);
+    assert_eq!(outcomes(&mut connection, &server(FrameType::Headers, END_STREAM, 1, one)), []);
+    let rest = server(FrameType::Continuation, END_HEADERS, 1, two);
     assert_eq!(outcomes(&mut connection, &rest), [CallStatus::Ok]);
 }
 
@@ -231,21 +233,22 @@ fn body_is_kept_when_enabled() {
 
 #[test]
 fn protocol_violations_are_errors() {
-    let huge = FrameHeader { length: 16_385, kind: Kind::Data, flags: 0, stream: 1 };
+    let huge = FrameHeader { length: 16_385, kind: FrameType::Data, flags: 0, stream: 1 };
     let mut too_large = Vec::new();
     huge.write(&mut too_large);
-    let window = server(Kind::WindowUpdate, 0, 0, &MAX_31_BIT.to_be_bytes());
-    let interrupted = [server(Kind::Headers, 0, 1, &[0x88]), server(Kind::Data, 0, 1, REPLY)];
+    let window = server(FrameType::WindowUpdate, 0, 0, &MAX_31_BIT.to_be_bytes());
+    let interrupted =
+        [server(FrameType::Headers, 0, 1, &[0x88]), server(FrameType::Data, 0, 1, REPLY)];
     let cases = [
         too_large,
         window,
         interrupted.concat(),
-        server(Kind::Continuation, END_HEADERS, 1, &[0x88]),
-        server(Kind::PushPromise, END_HEADERS, 1, &[0, 0, 0, 2]),
-        server(Kind::Headers, END_HEADERS, 1, &[0x80]),
-        server(Kind::GoAway, 0, 0, &[0]),
-        server(Kind::Settings, 0, 0, &[0]),
-        server(Kind::ResetStream, 0, 1, &[0]),
+        server(FrameType::Continuation, END_HEADERS, 1, &[0x88]),
+        server(FrameType::PushPromise, END_HEADERS, 1, &[0, 0, 0, 2]),
+        server(FrameType::Headers, END_HEADERS, 1, &[0x80]),
+        server(FrameType::GoAway, 0, 0, &[0]),
+        server(FrameType::Settings, 0, 0, &[0]),
+        server(FrameType::ResetStream, 0, 1, &[0]),
         settings(&[(INITIAL_WINDOW_SIZE, MAX_31_BIT + 1)]),
         settings(&[(MAX_FRAME_SIZE, 1)]),
     ];

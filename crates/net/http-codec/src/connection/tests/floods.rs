@@ -24,35 +24,35 @@ fn floods_close_connection_with_enhance_your_calm() {
             if number == 0 {
                 open(client, 0, 0);
             }
-            client.frame(Kind::Data, 0, 1, b"")
+            client.frame(FrameType::Data, 0, 1, b"")
         }),
-        ("PRIORITY", 1_000, |client, _| client.frame(Kind::Priority, 0, 7, &[0; 5])),
-        ("unknown frames", 1_000, |client, _| client.frame(Kind::Unknown(99), 0, 7, b"")),
-        ("GOAWAY", 1_000, |client, _| client.frame(Kind::GoAway, 0, 0, &[0; 8])),
-        ("SETTINGS ACK", 1_000, |client, _| client.frame(Kind::Settings, ACK, 0, b"")),
-        ("PING ACK", 1_000, |client, _| client.frame(Kind::Ping, ACK, 0, &[0; 8])),
+        ("PRIORITY", 1_000, |client, _| client.frame(FrameType::Priority, 0, 7, &[0; 5])),
+        ("unknown frames", 1_000, |client, _| client.frame(FrameType::Unknown(99), 0, 7, b"")),
+        ("GOAWAY", 1_000, |client, _| client.frame(FrameType::GoAway, 0, 0, &[0; 8])),
+        ("SETTINGS ACK", 1_000, |client, _| client.frame(FrameType::Settings, ACK, 0, b"")),
+        ("PING ACK", 1_000, |client, _| client.frame(FrameType::Ping, ACK, 0, &[0; 8])),
         // The handshake used one token.
-        ("SETTINGS", 99, |client, _| client.frame(Kind::Settings, 0, 0, b"")),
-        ("PING", 3, |client, _| client.frame(Kind::Ping, 0, 0, &[0; 8])),
+        ("SETTINGS", 99, |client, _| client.frame(FrameType::Settings, 0, 0, b"")),
+        ("PING", 3, |client, _| client.frame(FrameType::Ping, 0, 0, &[0; 8])),
         ("CONTINUATION", 32, |client, number| match number {
-            0 => client.frame(Kind::Headers, 0, 1, &block(&[])),
-            _ => client.frame(Kind::Continuation, 0, 1, b""),
+            0 => client.frame(FrameType::Headers, 0, 1, &block(&[])),
+            _ => client.frame(FrameType::Continuation, 0, 1, b""),
         }),
         ("streams opened and reset", 20_000, |client, number| {
             let stream = open(client, number, END_STREAM);
-            client.frame(Kind::ResetStream, 0, stream, &[0, 0, 0, 8])
+            client.frame(FrameType::ResetStream, 0, stream, &[0, 0, 0, 8])
         }),
         // Variants of rapid reset in which the client makes the server reset the streams.
         ("malformed requests", 1_000, |client, number| {
-            client.frame(Kind::Headers, END_HEADERS, 1 + 2 * number, &[0x82])
+            client.frame(FrameType::Headers, END_HEADERS, 1 + 2 * number, &[0x82])
         }),
         ("zero window increments", 1_000, |client, number| {
             let stream = open(client, number, END_STREAM);
-            client.frame(Kind::WindowUpdate, 0, stream, &[0; 4])
+            client.frame(FrameType::WindowUpdate, 0, stream, &[0; 4])
         }),
         ("DATA after END_STREAM", 1_000, |client, number| {
             let stream = open(client, number, END_STREAM);
-            client.frame(Kind::Data, 0, stream, b"more")
+            client.frame(FrameType::Data, 0, stream, b"more")
         }),
     ];
     for (name, burst, flood) in floods {
@@ -72,7 +72,7 @@ fn resets_within_rate_limit_are_allowed() {
     for number in 0..25_000 {
         client.now_ms = u64::from(number);
         let stream = open(&mut client, number, END_STREAM);
-        client.frame(Kind::ResetStream, 0, stream, &[0, 0, 0, 8]).unwrap();
+        client.frame(FrameType::ResetStream, 0, stream, &[0, 0, 0, 8]).unwrap();
     }
 }
 
@@ -84,7 +84,7 @@ fn hpack_bomb_is_rejected() {
     let mut bomb = block(&[]);
     hpack::write_literal(&mut bomb, true, 0, "a", &"x".repeat(4_000));
     bomb.extend_from_slice(&[0xbe; 10_000]);
-    let events = client.frame(Kind::Headers, END_HEADERS | END_STREAM, 1, &bomb).unwrap();
+    let events = client.frame(FrameType::Headers, END_HEADERS | END_STREAM, 1, &bomb).unwrap();
     assert!(events.is_empty());
     assert_eq!(client.seen(), [reset(1, Http2ErrorCode::EnhanceYourCalm)]);
 }
@@ -96,7 +96,7 @@ fn block_with_many_fields_is_not_cached() {
     let mut client = Client::new();
     let mut fields = block(&[]);
     fields.extend_from_slice(&[0x90; 100]);
-    let events = client.frame(Kind::Headers, END_HEADERS | END_STREAM, 1, &fields).unwrap();
+    let events = client.frame(FrameType::Headers, END_HEADERS | END_STREAM, 1, &fields).unwrap();
     assert_eq!(events, ["1: POST /a/b end=true"]);
     assert!(client.connection.head_cache.is_empty());
 }
@@ -107,7 +107,7 @@ fn settings_frame_updates_windows_once() {
     // connection with 10,000 streams for 200 ms.
     let mut client = Client::new();
     open(&mut client, 0, END_STREAM);
-    client.frame(Kind::WindowUpdate, 0, 1, &0x7000_0000_u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 1, &0x7000_0000_u32.to_be_bytes()).unwrap();
     let mut windows = vec![(INITIAL_WINDOW_SIZE, frame::MAX_31_BIT); 2_000];
     windows.push((INITIAL_WINDOW_SIZE, 5));
     client.send(&settings(&windows)).unwrap();
@@ -126,18 +126,18 @@ fn closed_streams_leave_send_queue() {
     let stream = open(&mut client, 0, END_STREAM);
     client.connection.send_head(stream, 200, &head(), false);
     client.connection.send_data(stream, Bytes::from(vec![0; 100_000]));
-    client.frame(Kind::WindowUpdate, 0, stream, &100_000u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, stream, &100_000u32.to_be_bytes()).unwrap();
     for number in 1..5_000 {
         let stream = open(&mut client, number, END_STREAM);
         client.connection.send_head(stream, 200, &head(), false);
         client.connection.send_data(stream, Bytes::from_static(b"waits"));
-        client.frame(Kind::ResetStream, 0, stream, &[0, 0, 0, 8]).unwrap();
+        client.frame(FrameType::ResetStream, 0, stream, &[0, 0, 0, 8]).unwrap();
         client.seen();
     }
     assert_eq!(client.connection.open_streams(), 1);
     assert!(client.connection.send_queue.len() < 100, "{}", client.connection.send_queue.len());
     // The first stream is still queued.
-    client.frame(Kind::WindowUpdate, 0, 0, &100_000u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 0, &100_000u32.to_be_bytes()).unwrap();
     let sent: usize = client.seen().iter().map(|(.., payload)| payload.len()).sum();
     assert_eq!(sent, 100_000 - 65_535);
 }
@@ -154,9 +154,9 @@ fn late_data_on_reset_stream_is_not_an_error() {
     }
     client.seen();
     for number in 0..5_000 {
-        client.frame(Kind::Data, END_STREAM, 1 + 2 * number, b"late").unwrap();
+        client.frame(FrameType::Data, END_STREAM, 1 + 2 * number, b"late").unwrap();
     }
-    let resets = client.seen().iter().filter(|(kind, ..)| *kind == Kind::ResetStream).count();
+    let resets = client.seen().iter().filter(|(kind, ..)| *kind == FrameType::ResetStream).count();
     assert_eq!(resets, 0);
 }
 
@@ -175,17 +175,17 @@ fn unread_responses_are_bounded() {
     assert_eq!([0, 1, 2].map(|number| request(&mut client, number)), [true, true, false]);
     assert_eq!(client.seen().last(), Some(&reset(5, Http2ErrorCode::EnhanceYourCalm)));
     // Data that is sent or canceled frees budget.
-    client.frame(Kind::ResetStream, 0, 1, &[0, 0, 0, 8]).unwrap();
+    client.frame(FrameType::ResetStream, 0, 1, &[0, 0, 0, 8]).unwrap();
     assert!(request(&mut client, 3));
-    client.frame(Kind::WindowUpdate, 0, 3, &1_000u32.to_be_bytes()).unwrap();
+    client.frame(FrameType::WindowUpdate, 0, 3, &1_000u32.to_be_bytes()).unwrap();
     assert_eq!(client.connection.waiting_bytes(), LIMITS.waiting_bytes - 1_000);
     // Shared data is not counted: an event queued for a thousand watchers is in memory only once.
-    client.frame(Kind::ResetStream, 0, 3, &[0, 0, 0, 8]).unwrap();
+    client.frame(FrameType::ResetStream, 0, 3, &[0, 0, 0, 8]).unwrap();
     let stream = open(&mut client, 4, END_STREAM);
     client.connection.set_shared(stream);
     client.connection.send_head(stream, 200, &head(), false);
     assert!((0..10).all(|_| client.connection.send_data(stream, response.clone())));
     assert_eq!(client.connection.waiting_bytes(), LIMITS.waiting_bytes / 2);
-    client.frame(Kind::ResetStream, 0, stream, &[0, 0, 0, 8]).unwrap();
+    client.frame(FrameType::ResetStream, 0, stream, &[0, 0, 0, 8]).unwrap();
     assert_eq!(client.connection.waiting_bytes(), LIMITS.waiting_bytes / 2);
 }

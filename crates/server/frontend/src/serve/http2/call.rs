@@ -20,7 +20,7 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quoin_api::error::Error;
 use quoin_grpc::kv::pipeline::Next;
 use quoin_grpc::{Caller, Services, call};
-use quoin_http_codec::{Connection, Head, Http2ErrorCode, ResponseEnvelope};
+use quoin_http_codec::{Connection, Http2ErrorCode, Http2Head, ResponseEnvelope};
 use quoin_metrics::Call;
 use tonic::body::Body;
 use tonic::{Code as GrpcCode, Status};
@@ -216,7 +216,7 @@ impl Arriving {
 }
 
 /// Builds an HTTP request from a stream's headers and body.
-pub(super) fn request(body: Arrives, head: &Head) -> Request<Arrives> {
+pub(super) fn request(body: Arrives, head: &Http2Head) -> Request<Arrives> {
     let mut request = Request::new(body);
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = Uri::from(head.path.clone());

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use http::header::HOST;
 use quoin_gocompat::quote;
-use quoin_http_codec::Head;
+use quoin_http_codec::Http2Head;
 
 /// Whether header logging is enabled. The environment is read only once.
 pub(super) static SHOWS_HEADS: LazyLock<bool> = LazyLock::new(|| {
@@ -16,7 +16,7 @@ pub(super) static SHOWS_HEADS: LazyLock<bool> = LazyLock::new(|| {
 });
 
 /// Writes a request's header fields to stderr.
-pub(super) fn show(head: &Head) {
+pub(super) fn show(head: &Http2Head) {
     let method = (":method", head.method.as_str().as_bytes());
     let path = (":path", head.path.as_str().as_bytes());
     let fields = head.headers.iter().map(|(name, value)| {

@@ -21,7 +21,7 @@ use quoin_grpc::framing::{PREFIX_BYTES, message_bytes};
 use quoin_grpc::kv::pipeline::{self, Next, Responder};
 use quoin_grpc::preflight::Preflight;
 use quoin_grpc::{Caller, Services};
-use quoin_http_codec::Head;
+use quoin_http_codec::Http2Head;
 use quoin_metrics::{Call, Version, WholeCall};
 
 use super::call::{Place, SUCCESS, Step};
@@ -46,13 +46,13 @@ pub(super) struct KeysHead {
 
 /// A per-connection cache of parsed header blocks, keyed by pointer identity.
 #[derive(Debug, Default)]
-pub(super) struct KnownHeads(Vec<(Arc<Head>, Option<KeysHead>)>);
+pub(super) struct KnownHeads(Vec<(Arc<Http2Head>, Option<KeysHead>)>);
 
 impl KnownHeads {
     /// Returns the parsed headers, or `None` if the request does not qualify for the fast path.
     pub(super) fn read(
         &mut self,
-        head: &Arc<Head>,
+        head: &Arc<Http2Head>,
         router: &Router,
         caller: &Caller,
     ) -> Option<KeysHead> {
@@ -73,7 +73,7 @@ impl KnownHeads {
 }
 
 impl KeysHead {
-    fn read(head: &Head, router: &Router, caller: &Caller) -> Option<Self> {
+    fn read(head: &Http2Head, router: &Router, caller: &Caller) -> Option<Self> {
         let rpc = Rpc::from_path(head.path.as_str())?;
         let decode = call::kv_decoder(rpc)?;
         let preflight = Preflight::new(Some(rpc), &head.headers);
