@@ -27,9 +27,9 @@ use crate::error::{ConnectionError, Http2ErrorCode};
 use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, DEFAULT_WINDOW, FrameType};
 use crate::head::Http2Head;
 use crate::hpack::{Decoder, Encoder};
-use crate::keep_alive::{Due, KeepAlive, KeepAliveTimes};
-use crate::output::Output;
-use crate::streams::{Past, Streams};
+use crate::keep_alive::{KeepAlive, KeepAliveAction, KeepAliveTimes};
+use crate::output::OutputBuffer;
+use crate::streams::{InactiveState, StreamTable};
 use whole::EncodedEnvelope;
 pub use whole::ResponseEnvelope;
 
@@ -125,7 +125,7 @@ pub struct Connection {
     block_cache: Vec<CachedHeaderBlock>,
     envelope: Option<EncodedEnvelope>,
     peer: ClientSettings,
-    streams: Streams,
+    streams: StreamTable,
     partial_block: Option<PartialHeaderBlock>,
     /// Connection-level send window.
     send_window: i64,
@@ -138,7 +138,7 @@ pub struct Connection {
     /// Backpressured streams whose queued data has been written. They now wait only for space in
     /// the output buffer.
     drained: VecDeque<u32>,
-    output: Output,
+    output: OutputBuffer,
     /// Response bytes that are queued on streams and not yet in the output buffer.
     waiting_bytes: usize,
     budgets: FrameBudgets,
@@ -154,7 +154,7 @@ pub struct Connection {
 impl Connection {
     /// Creates a connection, with the server's SETTINGS frame already in the output buffer.
     pub fn new(limits: Http2Limits, times: KeepAliveTimes, now_ms: u64) -> Self {
-        let mut output = Output::default();
+        let mut output = OutputBuffer::default();
         let header_list = u32::try_from(limits.header_list_bytes).unwrap_or(u32::MAX);
         let mut settings =
             vec![(INITIAL_WINDOW_SIZE, limits.stream_window), (MAX_HEADER_LIST_SIZE, header_list)];
@@ -177,7 +177,7 @@ impl Connection {
             block_cache: Vec::new(),
             envelope: None,
             peer: ClientSettings { initial_window: DEFAULT_WINDOW, max_frame: DEFAULT_MAX_FRAME },
-            streams: Streams::default(),
+            streams: StreamTable::default(),
             partial_block: None,
             send_window: i64::from(DEFAULT_WINDOW),
             receive_window: limits.connection_window.max(DEFAULT_WINDOW),
@@ -216,7 +216,7 @@ impl Connection {
     }
 
     /// Returns the bytes to write to the socket.
-    pub fn output(&self) -> &Output {
+    pub fn output(&self) -> &OutputBuffer {
         &self.output
     }
 
@@ -273,12 +273,12 @@ impl Connection {
             return Err(ConnectionError::new(Http2ErrorCode::NoError, reason));
         }
         match self.keep_alive.due(now_ms) {
-            Due::Nothing => Ok(()),
-            Due::Ask => {
+            KeepAliveAction::Nothing => Ok(()),
+            KeepAliveAction::SendPing => {
                 frame::write_frame(self.output.buffer(), FrameType::Ping, 0, 0, &PING);
                 Ok(())
             }
-            Due::GiveUp => {
+            KeepAliveAction::TimedOut => {
                 self.is_closed = true;
                 Err(ConnectionError::new(Http2ErrorCode::NoError, "keepalive ping timed out"))
             }
@@ -304,7 +304,7 @@ impl Connection {
     }
 
     /// Closes a stream and returns its unconsumed request bytes to the connection window.
-    fn drop_stream(&mut self, id: u32, past: Past) {
+    fn drop_stream(&mut self, id: u32, past: InactiveState) {
         if let Some(stream) = self.streams.close(id, past) {
             self.waiting_bytes -= stream.waiting_bytes();
             self.return_connection_window(stream.held);

@@ -19,7 +19,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, HOST, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 
 pub use body::{BodyDecoder, BodyError};
-pub use response::{CONTINUE, ResponseBody, ResponseHead};
+pub use response::{BodyFraming, CONTINUE, ResponseHead};
 
 /// Maximum size of a request head. As in Go, 1 MiB plus one read buffer.
 pub const HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
@@ -242,11 +242,11 @@ fn body_of(headers: &HeaderMap, version: Version) -> Result<BodyDecoder, HeadErr
         let is_known = is_chunked && encodings.next().is_none();
         return if is_known { Ok(BodyDecoder::chunked()) } else { Err(HeadError::UnknownEncoding) };
     }
-    let Some(length) = length else { return Ok(BodyDecoder::counted(0)) };
+    let Some(length) = length else { return Ok(BodyDecoder::fixed_length(0)) };
     // `parse` accepts a leading sign, which the RFC does not allow.
     let digits = std::str::from_utf8(length).ok().filter(|_| length.iter().all(u8::is_ascii_digit));
     let length = digits.and_then(|digits| digits.parse::<i64>().ok()).ok_or(MALFORMED)?;
-    Ok(BodyDecoder::counted(length.cast_unsigned()))
+    Ok(BodyDecoder::fixed_length(length.cast_unsigned()))
 }
 
 fn check_host(headers: &HeaderMap, version: Version) -> Result<(), HeadError> {

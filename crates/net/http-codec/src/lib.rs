@@ -30,7 +30,7 @@ pub use connection::{Connection, Event, ResponseEnvelope};
 pub use error::{ConnectionError, Http2ErrorCode};
 pub use head::Http2Head;
 pub use keep_alive::{KeepAliveTimes, TOO_MANY_PINGS};
-pub use output::Output;
+pub use output::OutputBuffer;
 
 /// A protocol violation by the peer that makes the connection unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,13 +10,13 @@ use std::collections::VecDeque;
 use bytes::{Buf as _, Bytes};
 
 /// Buffer capacity that a connection may always retain.
-pub(crate) const KEPT_BYTES: usize = 16 << 10;
+pub(crate) const RETAINED_BYTES: usize = 16 << 10;
 /// Payloads below this size are copied, which is cheaper than a separate I/O slice.
 const SHARED_MIN_BYTES: usize = 4 << 10;
 
 /// The bytes waiting to be written to the socket, in order.
 #[derive(Debug, Default)]
-pub struct Output {
+pub struct OutputBuffer {
     /// Segments that precede `buffer`. Each is non-empty.
     parts: VecDeque<Bytes>,
     parts_bytes: usize,
@@ -25,7 +25,7 @@ pub struct Output {
     sent: usize,
 }
 
-impl Output {
+impl OutputBuffer {
     /// Returns the number of unsent bytes.
     pub fn len(&self) -> usize {
         self.parts_bytes + self.buffer.len() - self.sent
@@ -87,7 +87,7 @@ impl Output {
         // socket never drains it completely. The copy is no larger than the bytes already sent.
         if self.sent >= self.len() {
             // Release the memory of a past burst, but keep it while the bursts continue.
-            let kept = KEPT_BYTES.max(4 * self.buffer.len());
+            let kept = RETAINED_BYTES.max(4 * self.buffer.len());
             self.buffer.drain(..self.sent);
             self.buffer.shrink_to(kept);
             self.sent = 0;
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn bytes_stay_in_order_across_partial_writes() {
         for step in [1, 9, 1000, SHARED_MIN_BYTES + 9, 30_000] {
-            let (mut output, mut model) = (Output::default(), Vec::new());
+            let (mut output, mut model) = (OutputBuffer::default(), Vec::new());
             for number in 0..50_u8 {
                 let length = usize::from(number % 5) * SHARED_MIN_BYTES / 2;
                 let payload: Bytes = (0..=250).cycle().take(length).collect();
@@ -121,12 +121,12 @@ mod tests {
     /// not retain every byte ever sent.
     #[test]
     fn slow_reader_does_not_grow_buffer() {
-        let mut output = Output::default();
+        let mut output = OutputBuffer::default();
         output.buffer().extend([0; 5000]);
         for _ in 0..1000 {
             output.buffer().extend([0; 1000]);
             output.advance(1000);
         }
-        assert!(output.buffer.capacity() < 2 * KEPT_BYTES, "{}", output.buffer.capacity());
+        assert!(output.buffer.capacity() < 2 * RETAINED_BYTES, "{}", output.buffer.capacity());
     }
 }

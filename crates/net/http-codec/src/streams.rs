@@ -6,11 +6,11 @@ use bytes::Bytes;
 use http::HeaderMap;
 
 /// Number of recently closed streams whose final state is retained.
-const CLOSED_REMEMBERED: usize = 128;
+const CLOSED_HISTORY_MAX: usize = 128;
 
 /// The way a response is terminated after its body.
 #[derive(Debug)]
-pub(crate) enum Tail {
+pub(crate) enum ResponseEnd {
     /// No trailers: the last DATA frame carries END_STREAM.
     Empty,
     /// Trailers. They are encoded only when sent, because HPACK blocks must be encoded in wire
@@ -20,7 +20,7 @@ pub(crate) enum Tail {
 
 /// The state of an open stream.
 #[derive(Debug)]
-pub(crate) struct Stream {
+pub(crate) struct StreamState {
     /// Stream-level send window. Negative if the client reduced its initial window size.
     pub(crate) send_window: i64,
     /// Stream-level receive window.
@@ -30,9 +30,9 @@ pub(crate) struct Stream {
     /// Bytes that the application has released but that no WINDOW_UPDATE has returned yet.
     pub(crate) unreturned: u32,
     /// Body bytes still expected, if the request has a `content-length`.
-    pub(crate) missing: Option<u64>,
+    pub(crate) remaining_length: Option<u64>,
     /// Whether the client has sent END_STREAM.
-    pub(crate) is_request_whole: bool,
+    pub(crate) is_request_complete: bool,
     /// Whether this is a HEAD request, for which any response body is discarded (RFC 9110, section
     /// 9.3.2).
     pub(crate) is_head_only: bool,
@@ -43,29 +43,33 @@ pub(crate) struct Stream {
     /// Whether the queued data is shared with other streams, and so exempt from the memory limit.
     pub(crate) is_shared: bool,
     /// The response's termination, to be sent after the queued data.
-    pub(crate) tail: Option<Tail>,
+    pub(crate) tail: Option<ResponseEnd>,
     /// Whether the stream is in the connection's send queue.
-    pub(crate) is_in_line: bool,
+    pub(crate) is_scheduled: bool,
     /// Whether the application is waiting to be notified that it can send more data.
-    pub(crate) is_awaited: bool,
+    pub(crate) is_backpressured: bool,
 }
 
-impl Stream {
-    pub(crate) fn new(send_window: i64, receive_window: u32, missing: Option<u64>) -> Self {
+impl StreamState {
+    pub(crate) fn new(
+        send_window: i64,
+        receive_window: u32,
+        remaining_length: Option<u64>,
+    ) -> Self {
         Self {
             send_window,
             receive_window,
             held: 0,
             unreturned: 0,
-            missing,
-            is_request_whole: false,
+            remaining_length,
+            is_request_complete: false,
             is_head_only: false,
             has_head: false,
             waiting: VecDeque::new(),
             is_shared: false,
             tail: None,
-            is_in_line: false,
-            is_awaited: false,
+            is_scheduled: false,
+            is_backpressured: false,
         }
     }
 
@@ -77,11 +81,11 @@ impl Stream {
 
 /// The state of a stream that is not open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Past {
+pub(crate) enum InactiveState {
     /// The stream was never opened.
     Idle,
     /// The stream completed, or the client reset it.
-    Ended,
+    Closed,
     /// The server reset the stream, so client frames for it may still be in flight.
     Reset,
     /// The client skipped this ID, or the stream closed too long ago to be remembered.
@@ -90,15 +94,15 @@ pub(crate) enum Past {
 
 /// The open and recently closed streams of a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Streams {
+pub(crate) struct StreamTable {
     /// Boxed, because `BTreeMap` moves its values on insert and remove.
-    open: BTreeMap<u32, Box<Stream>>,
+    open: BTreeMap<u32, Box<StreamState>>,
     /// The highest stream ID that the client has used.
     highest: u32,
-    closed: VecDeque<(u32, Past)>,
+    closed: VecDeque<(u32, InactiveState)>,
 }
 
-impl Streams {
+impl StreamTable {
     pub(crate) fn highest(&self) -> u32 {
         self.highest
     }
@@ -107,7 +111,7 @@ impl Streams {
         self.open.len()
     }
 
-    pub(crate) fn get(&mut self, id: u32) -> Option<&mut Stream> {
+    pub(crate) fn get(&mut self, id: u32) -> Option<&mut StreamState> {
         self.open.get_mut(&id).map(|stream| &mut **stream)
     }
 
@@ -115,12 +119,12 @@ impl Streams {
         self.open.contains_key(&id)
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut Stream)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut StreamState)> {
         self.open.iter_mut().map(|(id, stream)| (*id, &mut **stream))
     }
 
     /// Opens a stream. `id` must be higher than all previous IDs.
-    pub(crate) fn open(&mut self, id: u32, stream: Stream) {
+    pub(crate) fn open(&mut self, id: u32, stream: StreamState) {
         self.highest = id;
         self.open.insert(id, Box::new(stream));
     }
@@ -128,29 +132,33 @@ impl Streams {
     /// Records a stream that was rejected without being opened.
     pub(crate) fn refuse(&mut self, id: u32) {
         self.highest = id;
-        self.remember(id, Past::Reset);
+        self.remember(id, InactiveState::Reset);
     }
 
     /// Removes an open stream and records `past` as its final state.
-    pub(crate) fn close(&mut self, id: u32, past: Past) -> Option<Box<Stream>> {
+    pub(crate) fn close(
+        &mut self,
+        id: u32,
+        inactive_state: InactiveState,
+    ) -> Option<Box<StreamState>> {
         let stream = self.open.remove(&id)?;
-        self.remember(id, past);
+        self.remember(id, inactive_state);
         Some(stream)
     }
 
     /// Returns the state of a stream that is not open.
-    pub(crate) fn past(&self, id: u32) -> Past {
+    pub(crate) fn inactive_state(&self, id: u32) -> InactiveState {
         if id > self.highest {
-            return Past::Idle;
+            return InactiveState::Idle;
         }
         let known = self.closed.iter().rev().find(|(closed, _)| *closed == id);
-        known.map_or(Past::Forgotten, |(_, past)| *past)
+        known.map_or(InactiveState::Forgotten, |(_, inactive_state)| *inactive_state)
     }
 
-    fn remember(&mut self, id: u32, past: Past) {
-        if self.closed.len() == CLOSED_REMEMBERED {
+    fn remember(&mut self, id: u32, inactive_state: InactiveState) {
+        if self.closed.len() == CLOSED_HISTORY_MAX {
             self.closed.pop_front();
         }
-        self.closed.push_back((id, past));
+        self.closed.push_back((id, inactive_state));
     }
 }

@@ -19,27 +19,27 @@ const TIMES: KeepAliveTimes =
 
 /// The scenario of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Course {
+enum CallScenario {
     /// The server responds after the complete request.
-    Usual,
+    Normal,
     /// The server responds before it reads the body.
     Early,
     /// The server resets the stream on the first chunk of the body.
     Refused,
     /// The client cancels the stream after sending the request.
-    GivenUp,
+    Canceled,
 }
 
 /// One generated request and its expected response.
 #[derive(Clone, Debug)]
 struct Call {
-    course: Course,
+    scenario: CallScenario,
     /// Lengths of the request body's chunks.
     parts: Vec<usize>,
     /// Whether the request has trailers.
     request_trailers: bool,
     /// Length of the response body.
-    answer: usize,
+    reply: usize,
     /// Whether the response has trailers.
     trailers: bool,
     /// A header value that varies between calls.
@@ -63,18 +63,18 @@ struct Plan {
 fn calls() -> impl Strategy<Value = Call> {
     let sizes = prop_oneof![0usize..100, 0usize..70_000];
     let parts = prop::collection::vec(sizes.clone(), 0..4);
-    let course = prop_oneof![
-        5 => Just(Course::Usual),
-        1 => Just(Course::Early),
-        2 => Just(Course::Refused),
-        1 => Just(Course::GivenUp),
+    let scenario = prop_oneof![
+        5 => Just(CallScenario::Normal),
+        1 => Just(CallScenario::Early),
+        2 => Just(CallScenario::Refused),
+        1 => Just(CallScenario::Canceled),
     ];
-    let call = (course, parts, any::<bool>(), sizes, any::<bool>(), 0u16..20);
-    call.prop_map(|(course, parts, request_trailers, answer, trailers, note)| Call {
-        course,
+    let call = (scenario, parts, any::<bool>(), sizes, any::<bool>(), 0u16..20);
+    call.prop_map(|(scenario, parts, request_trailers, reply, trailers, note)| Call {
+        scenario,
         parts,
         request_trailers,
-        answer,
+        reply,
         trailers,
         note,
     })
@@ -128,17 +128,17 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
             Ok(length) => buffer.extend_from_slice(&piece[..length]),
         }
         let mut rest = &buffer[..];
-        let mut ended = Vec::new();
+        let mut finished = Vec::new();
         while let Some(event) =
             connection.next(&mut rest, 0).expect("the client follows the protocol")
         {
             match event {
                 Event::Request { stream, head, .. } if head.path.as_str().ends_with("Early") => {
-                    answer(&mut connection, stream, head.path.as_str(), 0);
+                    reply(&mut connection, stream, head.path.as_str(), 0);
                 }
                 Event::Request { stream, head, is_end } => {
                     sums.insert(stream, (head.path.to_string(), 0));
-                    ended.extend(is_end.then_some(stream));
+                    finished.extend(is_end.then_some(stream));
                 }
                 Event::Data { stream, bytes, is_end } => {
                     // A stream that got an early response may still send data.
@@ -148,25 +148,25 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
                             continue;
                         }
                         *sum += bytes.len() as u64;
-                        ended.extend(is_end.then_some(stream));
+                        finished.extend(is_end.then_some(stream));
                     }
                     connection.release(stream, u32::try_from(bytes.len()).expect("a frame"));
                 }
                 Event::Reset { stream, .. } => {
                     sums.remove(&stream);
-                    ended.retain(|other| *other != stream);
+                    finished.retain(|other| *other != stream);
                 }
             }
         }
         buffer = rest.to_vec();
-        for stream in ended {
+        for stream in finished {
             let (path, sum) = sums.remove(&stream).expect("the request was recorded");
-            answer(&mut connection, stream, &path, sum);
+            reply(&mut connection, stream, &path, sum);
         }
     }
 }
 
-fn answer(connection: &mut Connection, stream: u32, path: &str, sum: u64) {
+fn reply(connection: &mut Connection, stream: u32, path: &str, sum: u64) {
     let mut parts = path[1..].split('/');
     let size: usize = parts.next().expect("a size").parse().expect("a number");
     let wants_trailers = parts.next() == Some("true");
@@ -193,36 +193,36 @@ fn byte_at(size: usize, position: usize) -> u8 {
 
 async fn call(mut client: h2::client::SendRequest<Bytes>, call: Call) {
     client = client.ready().await.expect("the connection is open");
-    let path = format!("http://a/{}/{}/{:?}", call.answer, call.trailers, call.course);
+    let path = format!("http://a/{}/{}/{:?}", call.reply, call.trailers, call.scenario);
     let request = Request::post(path).header("note", call.note).body(()).expect("a request");
-    let (answer, mut body) = client.send_request(request, false).expect("the request is sent");
+    let (reply, mut body) = client.send_request(request, false).expect("the request is sent");
     let sent = send(&mut body, &call).await;
-    match call.course {
-        Course::GivenUp => return body.send_reset(h2::Reason::CANCEL),
+    match call.scenario {
+        CallScenario::Canceled => return body.send_reset(h2::Reason::CANCEL),
         // The server may have reset the stream before the body was sent.
-        Course::Early | Course::Refused => {}
-        Course::Usual => sent.expect("the server accepts the whole body"),
+        CallScenario::Early | CallScenario::Refused => {}
+        CallScenario::Normal => sent.expect("the server accepts the whole body"),
     }
-    let answer = answer.await;
-    if call.course == Course::Refused {
-        let reason = answer.expect_err("a reset").reason();
+    let reply = reply.await;
+    if call.scenario == CallScenario::Refused {
+        let reason = reply.expect_err("a reset").reason();
         return assert_eq!(reason, Some(h2::Reason::INTERNAL_ERROR));
     }
-    let answer = answer.expect("a response");
-    let sum: usize = if call.course == Course::Early { 0 } else { call.parts.iter().sum() };
-    assert_eq!(answer.headers()["sum"], sum.to_string().as_str());
-    let mut body = answer.into_body();
+    let reply = reply.expect("a response");
+    let sum: usize = if call.scenario == CallScenario::Early { 0 } else { call.parts.iter().sum() };
+    assert_eq!(reply.headers()["sum"], sum.to_string().as_str());
+    let mut body = reply.into_body();
     let mut received = 0;
     while let Some(bytes) = unless_done(body.data().await.transpose()) {
-        let expected = (received..).map(|position| byte_at(call.answer, position));
+        let expected = (received..).map(|position| byte_at(call.reply, position));
         assert!(bytes.iter().copied().zip(expected).all(|(byte, expected)| byte == expected));
         received += bytes.len();
         body.flow_control().release_capacity(bytes.len()).expect("the bytes were received");
     }
-    assert_eq!(received, call.answer);
+    assert_eq!(received, call.reply);
     let trailers = unless_done(body.trailers().await);
     let status = trailers.map(|fields| fields["grpc-status"].to_str().expect("text").to_owned());
-    assert_eq!(status, call.trailers.then(|| (call.answer % 17).to_string()));
+    assert_eq!(status, call.trailers.then(|| (call.reply % 17).to_string()));
 }
 
 /// Sends a request body, respecting flow control.
@@ -259,8 +259,8 @@ async fn work(
 ) -> Result<(), h2::Error> {
     loop {
         let worked = tokio::time::timeout(Duration::from_millis(1), &mut connection).await;
-        if let Ok(ended) = worked {
-            return ended;
+        if let Ok(finished) = worked {
+            return finished;
         }
         // This fails until the server has acknowledged the previous SETTINGS.
         if connection.set_initial_window_size(window).is_ok() {

@@ -45,13 +45,13 @@ thread_local! {
 /// Accepts TLS connections for one listener.
 #[derive(Debug)]
 pub struct Acceptor {
-    config: Reloaded<config::Configs>,
-    places: Places,
+    config: Reloaded<config::ServerConfigs>,
+    permits: Places,
 }
 
 /// Details of a connection whose handshake failed, for logging.
 #[derive(Debug)]
-pub struct Rejected {
+pub struct RejectedConnection {
     /// The client's address, or `None` for a Unix socket.
     pub remote: Option<SocketAddr>,
     /// The SNI host name that the client sent, or empty.
@@ -61,7 +61,7 @@ pub struct Rejected {
     /// The reason, in etcd's wording.
     pub reason: String,
     /// Whether the client disconnected during the handshake.
-    pub is_gone: bool,
+    pub is_eof: bool,
 }
 
 impl Acceptor {
@@ -70,7 +70,7 @@ impl Acceptor {
     /// # Errors
     /// Returns etcd's error message if a file is unusable or the settings are inconsistent.
     pub fn new(settings: Settings) -> Result<Self, String> {
-        Ok(Self { config: config::listener(settings)?, places: Places::new(HANDSHAKES_MAX) })
+        Ok(Self { config: config::listener(settings)?, permits: Places::new(HANDSHAKES_MAX) })
     }
 
     /// Performs the TLS handshake with a client.
@@ -78,13 +78,13 @@ impl Acceptor {
     /// # Errors
     /// Returns the details to log if the handshake fails. For a TLS error, the client has already
     /// been sent an alert.
-    pub async fn accept(&self, socket: Socket) -> Result<Stream, Rejected> {
+    pub async fn accept(&self, socket: Socket) -> Result<Stream, RejectedConnection> {
         let remote = socket.peer_addr().ok();
         let mut server_name = String::new();
         let accepted = async {
             let stream = self.handshake(socket, &mut server_name).await?;
             self.check_address(&stream, remote).await?;
-            Ok::<_, Failure>(stream)
+            Ok::<_, HandshakeFailure>(stream)
         };
         let accepted = tokio::time::timeout(HANDSHAKE_TIME_MAX, accepted).await;
         let failure = match accepted {
@@ -92,8 +92,8 @@ impl Acceptor {
             Ok(Err(failure)) => failure,
             Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
         };
-        let Failure { names, reason, is_gone } = failure;
-        Err(Rejected { remote, server_name, names, reason, is_gone })
+        let HandshakeFailure { names, reason, is_eof } = failure;
+        Err(RejectedConnection { remote, server_name, names, reason, is_eof })
     }
 
     async fn handshake(
@@ -103,29 +103,29 @@ impl Acceptor {
     ) -> io::Result<TlsStream<Socket>> {
         // Wait for data first, so that an idle client cannot evict an active handshake.
         socket.readable().await?;
-        let mut place = self.places.take();
+        let mut permit = self.permits.take();
         tokio::select! {
             biased;
-            made = self.make(socket, server_name) => made,
-            _ = &mut place.lost => Err(io::Error::other("tls: too many handshakes")),
+            result = self.negotiate(socket, server_name) => result,
+            _ = &mut permit.lost => Err(io::Error::other("tls: too many handshakes")),
         }
     }
 
-    async fn make(
+    async fn negotiate(
         &self,
         mut socket: Socket,
         server_name: &mut String,
     ) -> io::Result<TlsStream<Socket>> {
         let hello = StartHandshake::from_parts(read_hello(&mut socket).await?, socket);
         *server_name = hello.client_hello().server_name().unwrap_or_default().to_owned();
-        let turn = SIGNING.with(Arc::clone).acquire_owned().await;
+        let signing_permit = SIGNING.with(Arc::clone).acquire_owned().await;
         let groups = hello.client_hello().named_groups().unwrap_or_default();
         let config = self.config.current().for_groups(groups);
         let rest = hello.into_stream(config);
         // Hold the permit across a yield, so that this thread's other tasks run before the next
         // signature.
         tokio::task::yield_now().await;
-        drop(turn);
+        drop(signing_permit);
         rest.await
     }
 
@@ -135,7 +135,7 @@ impl Acceptor {
         &self,
         stream: &TlsStream<Socket>,
         remote: Option<SocketAddr>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), HandshakeFailure> {
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let (Some(certificate), Some(remote)) = (certificates.first(), remote) else {
             return Ok(());
@@ -145,7 +145,7 @@ impl Acceptor {
         }
         let names = Certificate::read(certificate).as_ref().map(Names::of).unwrap_or_default();
         let checked = names.check(remote.ip().to_canonical()).await;
-        checked.map_err(|reason| Failure { names, reason, is_gone: false })
+        checked.map_err(|reason| HandshakeFailure { names, reason, is_eof: false })
     }
 }
 
@@ -169,10 +169,10 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
             Ok(Some(accepted)) => return Ok(accepted),
             Ok(None) => {}
             Err((error, mut alert)) => {
-                let mut said = Vec::new();
-                alert.write_all(&mut said)?;
+                let mut alert_bytes = Vec::new();
+                alert.write_all(&mut alert_bytes)?;
                 // Best effort: the client may have disconnected.
-                socket.write_all(&said).await.ok();
+                socket.write_all(&alert_bytes).await.ok();
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
         }
@@ -181,24 +181,24 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
 }
 
 /// The cause of a failed handshake.
-struct Failure {
+struct HandshakeFailure {
     names: Names,
     reason: String,
-    is_gone: bool,
+    is_eof: bool,
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for HandshakeFailure {
     fn from(error: io::Error) -> Self {
-        let is_gone = error.kind() == io::ErrorKind::UnexpectedEof;
-        Self { names: refused_names(&error), reason: reason(&error), is_gone }
+        let is_eof = error.kind() == io::ErrorKind::UnexpectedEof;
+        Self { names: refused_names(&error), reason: reason(&error), is_eof }
     }
 }
 
-impl Rejected {
+impl RejectedConnection {
     /// Adds the client's address, its names and the rejection reason to a log record.
     pub fn describe(self, mut line: Record) -> Record {
         // Load balancer health checks connect and disconnect, so log these at debug level.
-        if self.is_gone {
+        if self.is_eof {
             line.level = Level::Debug;
         }
         let remote = self.remote.map(|remote| remote.to_string()).unwrap_or_default();

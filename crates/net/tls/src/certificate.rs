@@ -84,8 +84,8 @@ pub(crate) struct Certificate<'a> {
 /// The basic constraints extension: the CA flag and the maximum number of intermediates below this
 /// certificate.
 struct BasicConstraints {
-    is_authority: bool,
-    authorities_max: Option<usize>,
+    is_ca: bool,
+    max_path_len: Option<usize>,
 }
 
 impl<'a> Certificate<'a> {
@@ -141,7 +141,7 @@ impl<'a> Certificate<'a> {
     ///
     /// The result is v3 and omits the extensions that `constraints` checks instead of webpki. A
     /// leaf also loses its basic constraints, because webpki rejects a leaf that is a CA.
-    pub(crate) fn to_plain(&self, is_leaf: bool) -> Option<Vec<u8>> {
+    pub(crate) fn normalize(&self, is_leaf: bool) -> Option<Vec<u8>> {
         let (mut rest, mut extensions, mut seen) = (self.extensions, Vec::new(), Vec::new());
         while let Some(mut extension) = next(&mut rest) {
             let id = next(&mut extension.content)?;
@@ -214,20 +214,20 @@ impl<'a> Certificate<'a> {
         let usages = self.extension(KEY_USAGE).and_then(|mut value| next(&mut value));
         // Skip the BIT STRING's first byte, which is the count of unused bits.
         let usages = usages.and_then(|bits| bits.content.get(1).copied()).unwrap_or_default();
-        constraints.map_or(!self.is_version_3, |it| it.is_authority)
+        constraints.map_or(!self.is_version_3, |it| it.is_ca)
             && (usages == 0 || usages & SIGNS_CERTIFICATES != 0)
     }
 
     /// Returns whether the path length constraint allows `count` intermediates below this
     /// certificate.
-    pub(crate) fn admits_authorities(&self, count: usize) -> bool {
-        let max = self.basic_constraints().and_then(|it| it.authorities_max);
+    pub(crate) fn allows_path_len(&self, count: usize) -> bool {
+        let max = self.basic_constraints().and_then(|it| it.max_path_len);
         max.is_none_or(|max| count <= max)
     }
 
     /// Returns whether the extended key usage includes one of `purposes`. A certificate without
     /// that extension allows any purpose.
-    pub(crate) fn serves(&self, purposes: &[&[u8]]) -> bool {
+    pub(crate) fn allows_usage(&self, purposes: &[&[u8]]) -> bool {
         let Some(mut value) = self.extension(EXTENDED_KEY_USAGE) else { return true };
         let mut listed = next(&mut value).map(|list| list.content).unwrap_or_default();
         std::iter::from_fn(|| next(&mut listed)).any(|it| purposes.contains(&it.content))
@@ -258,18 +258,18 @@ impl<'a> Certificate<'a> {
     fn basic_constraints(&self) -> Option<BasicConstraints> {
         let mut value = self.extension(BASIC_CONSTRAINTS)?;
         let mut parts = next(&mut value)?.content;
-        let (mut is_authority, mut authorities_max) = (false, None);
+        let (mut is_ca, mut max_path_len) = (false, None);
         while let Some(part) = next(&mut parts) {
             match part.kind {
-                BOOLEAN => is_authority = part.content != [0],
+                BOOLEAN => is_ca = part.content != [0],
                 _ => {
                     let digits = part.content.iter();
-                    authorities_max =
+                    max_path_len =
                         Some(digits.fold(0, |max: usize, it| max << 8 | usize::from(*it)));
                 }
             }
         }
-        Some(BasicConstraints { is_authority, authorities_max })
+        Some(BasicConstraints { is_ca, max_path_len })
     }
 }
 

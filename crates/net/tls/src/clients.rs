@@ -22,14 +22,14 @@ use crate::trust::{Purpose, Trusted};
 
 /// The checks on a trusted certificate: allowed names and revocation.
 #[derive(Debug)]
-pub(crate) struct Rules {
-    allowed: Allowed,
+pub(crate) struct CertificateRules {
+    allowed: AllowedNames,
     revocations: Option<Revocations>,
 }
 
 /// The allowlist of certificate names.
 #[derive(Clone, Debug)]
-pub(crate) enum Allowed {
+pub(crate) enum AllowedNames {
     All,
     CommonNames(Vec<String>),
     HostNames(Vec<String>),
@@ -37,18 +37,18 @@ pub(crate) enum Allowed {
 
 /// The rustls verifier for client certificates.
 #[derive(Debug)]
-struct Clients {
+struct ClientVerifier {
     trusted: Trusted,
     /// The trusted CAs' subjects, sent to the client so that it can select a certificate.
     subjects: Vec<DistinguishedName>,
-    rules: Rules,
+    rules: CertificateRules,
 }
 
-impl Rules {
+impl CertificateRules {
     pub(crate) fn new(settings: &Settings) -> Result<Self, String> {
         let revocations = Some(&settings.crl_file).filter(|path| !path.is_empty());
         let revocations = revocations.map(|path| Revocations::new(path));
-        Ok(Self { allowed: Allowed::parse(settings)?, revocations })
+        Ok(Self { allowed: AllowedNames::parse(settings)?, revocations })
     }
 
     /// Checks an already trusted certificate against the name allowlist and the CRL.
@@ -65,12 +65,12 @@ impl Rules {
             return Err(refuse("client certificate authentication failed".to_owned()));
         }
         let Some(revocations) = &self.revocations else { return Ok(()) };
-        let mut shown = std::iter::once(end_entity).chain(intermediates);
-        shown.try_for_each(|certificate| revocations.check(certificate)).map_err(refuse)
+        let mut presented = std::iter::once(end_entity).chain(intermediates);
+        presented.try_for_each(|certificate| revocations.check(certificate)).map_err(refuse)
     }
 }
 
-impl Allowed {
+impl AllowedNames {
     /// Builds the allowlist from `settings`. Fails if both common names and host names are set.
     pub(crate) fn parse(settings: &Settings) -> Result<Self, String> {
         let (common, hosts) = (&settings.allowed_common_names, &settings.allowed_host_names);
@@ -86,20 +86,20 @@ impl Allowed {
         }
     }
 
-    fn admits(&self, shown: &CertificateDer<'_>) -> bool {
+    fn admits(&self, presented: &CertificateDer<'_>) -> bool {
         match self {
             Self::All => true,
-            Self::CommonNames(names) => Certificate::read(shown)
+            Self::CommonNames(names) => Certificate::read(presented)
                 .and_then(|certificate| common_name(certificate.subject))
                 .is_some_and(|common| names.iter().any(|name| name == common)),
-            Self::HostNames(names) => names.iter().any(|name| is_valid_for(shown, name)),
+            Self::HostNames(names) => names.iter().any(|name| is_valid_for(presented, name)),
         }
     }
 }
 
 /// Returns whether the certificate's alternative names cover `host`.
-pub(crate) fn is_valid_for(shown: &CertificateDer<'_>, host: &str) -> bool {
-    Certificate::read(shown).is_some_and(|certificate| Names::of(&certificate).cover(host))
+pub(crate) fn is_valid_for(presented: &CertificateDer<'_>, host: &str) -> bool {
+    Certificate::read(presented).is_some_and(|certificate| Names::of(&certificate).cover(host))
 }
 
 /// Formats a list of strings as Go's `%q` does.
@@ -120,10 +120,10 @@ pub(crate) fn verifier(
     let path = &settings.trusted_ca_file;
     let trusted = Trusted::new(path, trusted_certificates(path)?, provider);
     let subjects = trusted.anchors().subjects();
-    Ok(Arc::new(Clients { trusted, subjects, rules: Rules::new(settings)? }))
+    Ok(Arc::new(ClientVerifier { trusted, subjects, rules: CertificateRules::new(settings)? }))
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }

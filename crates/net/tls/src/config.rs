@@ -10,7 +10,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::certificate::Certificate;
-use crate::clients::{Allowed, verifier};
+use crate::clients::{AllowedNames, verifier};
 use crate::der::{SEQUENCE, take};
 use crate::files::{certificates, in_file, key, malformed};
 use crate::odd_sni;
@@ -22,24 +22,24 @@ use crate::settings::Settings;
 /// rustls chooses P-384 whenever both sides support it, and sends a HelloRetryRequest to a client
 /// that offered another key share. P-384 is therefore enabled only for clients that prefer it.
 #[derive(Debug)]
-pub(crate) struct Configs {
-    usual: Arc<ServerConfig>,
+pub(crate) struct ServerConfigs {
+    standard: Arc<ServerConfig>,
     with_p384: Arc<ServerConfig>,
 }
 
-impl Configs {
+impl ServerConfigs {
     /// Returns the configuration for a client that supports `groups`, given in order of preference.
     pub(crate) fn for_groups(&self, groups: &[NamedGroup]) -> Arc<ServerConfig> {
         let is_supported = |group: &&NamedGroup| {
             self.with_p384.crypto_provider().kx_groups.iter().any(|it| it.name() == **group)
         };
         let prefers_p384 = groups.iter().find(is_supported) == Some(&NamedGroup::secp384r1);
-        Arc::clone(if prefers_p384 { &self.with_p384 } else { &self.usual })
+        Arc::clone(if prefers_p384 { &self.with_p384 } else { &self.standard })
     }
 }
 
 /// Validates a listener's settings and loads its files.
-pub(crate) fn listener(settings: Settings) -> Result<Reloaded<Configs>, String> {
+pub(crate) fn listener(settings: Settings) -> Result<Reloaded<ServerConfigs>, String> {
     check(&settings)?;
     Reloaded::new(settings, load)
 }
@@ -62,23 +62,23 @@ fn check(settings: &Settings) -> Result<(), String> {
     // certificate from a public CA.
     let restricts = settings.client_cert_auth
         || !settings.crl_file.is_empty()
-        || !matches!(Allowed::parse(settings)?, Allowed::All);
+        || !matches!(AllowedNames::parse(settings)?, AllowedNames::All);
     if restricts && settings.trusted_ca_file.is_empty() {
         return Err("client certificates cannot be checked without a trusted CA file".to_owned());
     }
     Ok(())
 }
 
-fn load(settings: &Settings) -> Result<Configs, String> {
+fn load(settings: &Settings) -> Result<ServerConfigs, String> {
     let provider = odd_sni::provider(&settings.cipher_suites.provider());
-    let shown = shown(settings, &provider)?;
+    let local_cert = local_cert(settings, &provider)?;
     let clients = verifier(settings, &provider)?;
     let build = |provider| {
         let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.versions.supported());
         let builder = builder.map_err(|error| format!("tls: {error}"))?;
         let builder = builder.with_client_cert_verifier(Arc::clone(&clients));
-        let mut config = builder.with_cert_resolver(Arc::clone(&shown) as _);
+        let mut config = builder.with_cert_resolver(Arc::clone(&local_cert) as _);
         config.alpn_protocols = settings.protocols.names();
         // Disable session resumption: a resumed session presents no certificate, so a revoked
         // client would be accepted. etcd clients keep their connections open and do not resume.
@@ -88,12 +88,12 @@ fn load(settings: &Settings) -> Result<Configs, String> {
     };
     let mut with_p384 = CryptoProvider::clone(&provider);
     with_p384.kx_groups.push(rustls::crypto::aws_lc_rs::kx_group::SECP384R1);
-    Ok(Configs { usual: build(provider)?, with_p384: build(Arc::new(with_p384))? })
+    Ok(ServerConfigs { standard: build(provider)?, with_p384: build(Arc::new(with_p384))? })
 }
 
 /// Loads the local certificate chain and private key, and checks that they match. Does not use
 /// rustls's own check, which rejects v1 certificates.
-pub(crate) fn shown(
+pub(crate) fn local_cert(
     settings: &Settings,
     provider: &CryptoProvider,
 ) -> Result<Arc<SingleCertAndKey>, String> {
@@ -101,7 +101,7 @@ pub(crate) fn shown(
     let chain = certificates(&settings.cert_file)?;
     let Settings { cert_file, key_file, .. } = settings;
     let der = key(key_file)?;
-    let certificate = chain.first().and_then(|shown| Certificate::read(shown));
+    let certificate = chain.first().and_then(|local_cert| Certificate::read(local_cert));
     let certificate = certificate.ok_or_else(|| in_file(&malformed(), cert_file))?;
     if let Some(reason) = certificate.unsupported_key() {
         return Err(in_file(&format!("tls: {reason}"), cert_file));

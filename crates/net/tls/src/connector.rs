@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::acceptor::HANDSHAKE_TIME_MAX;
-use crate::config::shown;
+use crate::config::local_cert;
 use crate::odd_sni;
 use crate::reloaded::Reloaded;
 use crate::servers::verifier;
@@ -60,7 +60,7 @@ fn load(settings: &Settings) -> Result<ClientConfig, String> {
     let mut config = if cert_file.is_empty() && key_file.is_empty() {
         builder.with_no_client_auth()
     } else {
-        builder.with_client_cert_resolver(shown(settings, &provider)?)
+        builder.with_client_cert_resolver(local_cert(settings, &provider)?)
     };
     // Omit ALPN for HTTP/1.1: it is the default, and some HTTP/1.1 servers do not accept it in
     // ALPN.

@@ -28,7 +28,7 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
         (name, it.validity(), it.serial.to_vec(), it.key.to_vec())
     };
     let claimed = claims(&certificate);
-    if let Some(plain) = certificate.to_plain(true) {
+    if let Some(plain) = certificate.normalize(true) {
         let plain = Certificate::read(&plain).expect("a re-encoded certificate parses");
         assert_eq!(claims(&plain), claimed);
         assert_eq!(plain.alternative_names().count(), 0, "names are checked on the original");

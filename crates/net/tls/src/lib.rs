@@ -44,7 +44,7 @@ mod subject;
 mod tests;
 mod trust;
 
-pub use acceptor::{Acceptor, Rejected};
+pub use acceptor::{Acceptor, RejectedConnection};
 pub use certificate::{Validity, key_of_certificate};
 pub use connector::Connector;
 pub use dial::{DialError, dial};

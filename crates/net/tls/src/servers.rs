@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
 use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
-use crate::clients::{Rules, is_valid_for};
+use crate::clients::{CertificateRules, is_valid_for};
 use crate::files::{malformed, trusted_certificates};
 use crate::names::Names;
 use crate::odd_sni;
@@ -22,7 +22,7 @@ use crate::trust::{Purpose, Trusted};
 #[derive(Debug)]
 struct Servers {
     trusted: Trusted,
-    rules: Rules,
+    rules: CertificateRules,
 }
 
 /// A verifier that accepts any server certificate.
@@ -43,7 +43,7 @@ pub(crate) fn verifier(
         path => (path, trusted_certificates(path)?),
     };
     let trusted = Trusted::new(source, trusted, provider);
-    Ok(Arc::new(Servers { trusted, rules: Rules::new(settings)? }))
+    Ok(Arc::new(Servers { trusted, rules: CertificateRules::new(settings)? }))
 }
 
 impl Servers {

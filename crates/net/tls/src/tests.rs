@@ -29,7 +29,9 @@ use crate::places::Places;
 use crate::self_signed::{Key, write_pem};
 use crate::subject::common_name;
 use crate::trust::{Purpose, Trusted};
-use crate::{Acceptor, CipherSuites, Pair, Rejected, Settings, Socket, Stream, self_signed};
+use crate::{
+    Acceptor, CipherSuites, Pair, RejectedConnection, Settings, Socket, Stream, self_signed,
+};
 
 const SERVER: &str = "server.test";
 
@@ -160,7 +162,7 @@ impl Fixture {
 
 /// The handshake results of both sides of a connection.
 struct Connected {
-    server: Result<Stream, Rejected>,
+    server: Result<Stream, RejectedConnection>,
     client: std::io::Result<TlsStream<TcpStream>>,
 }
 
@@ -447,7 +449,7 @@ async fn stalled_handshake_times_out() {
         let [mut client, accepted] = sockets().await;
         client.write_all(said).await.unwrap();
         let rejected = acceptor.accept(Socket::Tcp(accepted)).await.unwrap_err();
-        assert_eq!((rejected.reason.as_str(), rejected.is_gone), ("i/o timeout", false));
+        assert_eq!((rejected.reason.as_str(), rejected.is_eof), ("i/o timeout", false));
         assert_eq!(rejected.remote, client.local_addr().ok());
     }
     for (said, reason, is_gone) in [
@@ -458,7 +460,7 @@ async fn stalled_handshake_times_out() {
         client.write_all(said).await.unwrap();
         client.shutdown().await.unwrap();
         let rejected = acceptor.accept(Socket::Tcp(accepted)).await.unwrap_err();
-        assert_eq!((rejected.reason.as_str(), rejected.is_gone), (reason, is_gone));
+        assert_eq!((rejected.reason.as_str(), rejected.is_eof), (reason, is_gone));
     }
 }
 

@@ -61,7 +61,7 @@ impl Trusted {
         provider: &CryptoProvider,
     ) -> Self {
         let mut anchors = RootCertStore::empty();
-        let plain = certificates.iter().filter_map(|it| Certificate::read(it)?.to_plain(false));
+        let plain = certificates.iter().filter_map(|it| Certificate::read(it)?.normalize(false));
         anchors.add_parsable_certificates(plain.map(CertificateDer::from));
         let algorithms = provider.signature_verification_algorithms;
         Self { source: source.to_owned(), certificates, anchors, algorithms }
@@ -162,9 +162,7 @@ impl Trusted {
             }
             let checked = match trusted.may_sign() {
                 false => Err(Error::UnknownIssuer),
-                true if !trusted.admits_authorities(between) => {
-                    Err(Error::PathLenConstraintViolated)
-                }
+                true if !trusted.allows_path_len(between) => Err(Error::PathLenConstraintViolated),
                 true => trusted.check_time(now).and_then(|()| purpose.check(&trusted)),
             };
             match checked.and_then(|()| constraints::check(&chain, &trusted)) {
@@ -229,7 +227,7 @@ struct Presented<'a> {
 impl<'a> Presented<'a> {
     fn read(der: &'a [u8], is_leaf: bool) -> Option<Self> {
         let original = Certificate::read(der)?;
-        Some(Self { plain: original.to_plain(is_leaf)?.into(), original })
+        Some(Self { plain: original.normalize(is_leaf)?.into(), original })
     }
 
     fn plain_signed(&self) -> Option<&[u8]> {
@@ -286,7 +284,7 @@ impl Purpose {
     }
 
     fn check(self, certificate: &Certificate<'_>) -> Result<(), Error> {
-        if certificate.serves(&self.accepted()) { Ok(()) } else { Err(self.not_found()) }
+        if certificate.allows_usage(&self.accepted()) { Ok(()) } else { Err(self.not_found()) }
     }
 
     fn not_found(self) -> Error {

@@ -5,7 +5,7 @@ use super::{Connection, ENABLE_PUSH, HEADER_TABLE_SIZE, INITIAL_WINDOW_SIZE, MAX
 use crate::error::{ConnectionError, Http2ErrorCode};
 use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, FrameHeader, FrameType, MAX_31_BIT};
 use crate::keep_alive::TOO_MANY_PINGS;
-use crate::streams::Past;
+use crate::streams::InactiveState;
 
 /// The largest valid MAX_FRAME_SIZE.
 const MAX_24_BIT: u32 = 0x00ff_ffff;
@@ -93,7 +93,7 @@ impl Connection {
         if header.has(ACK) {
             return self.count_noop_frame(now_ms);
         }
-        if !self.keep_alive.asked(now_ms, self.streams.count() > 0) {
+        if !self.keep_alive.allow_ping(now_ms, self.streams.count() > 0) {
             return Err(enhance_your_calm(TOO_MANY_PINGS));
         }
         frame::write_frame(self.output.buffer(), FrameType::Ping, ACK, 0, payload);
@@ -123,9 +123,11 @@ impl Connection {
             return Ok(None);
         }
         let Some(stream) = self.streams.get(id) else {
-            return match self.streams.past(id) {
-                Past::Idle => Err(ConnectionError::protocol("WINDOW_UPDATE on an idle stream")),
-                Past::Ended | Past::Reset | Past::Forgotten => Ok(None),
+            return match self.streams.inactive_state(id) {
+                InactiveState::Idle => {
+                    Err(ConnectionError::protocol("WINDOW_UPDATE on an idle stream"))
+                }
+                InactiveState::Closed | InactiveState::Reset | InactiveState::Forgotten => Ok(None),
             };
         };
         if increment == 0 {

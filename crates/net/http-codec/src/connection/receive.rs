@@ -12,7 +12,7 @@ use crate::frame::{
 };
 use crate::head::{Http2Head, check_trailers};
 use crate::hpack::Field;
-use crate::streams::{Past, Stream};
+use crate::streams::{InactiveState, StreamState};
 
 /// Capacity of the request header cache. A client typically repeats a few kinds of RPC.
 const HEAD_CACHE_ENTRIES: usize = 16;
@@ -39,7 +39,7 @@ impl Connection {
             return Ok(None);
         }
         if !input.is_empty() {
-            self.keep_alive.heard(now_ms);
+            self.keep_alive.on_input(now_ms);
         }
         let length = input.len();
         let received = self.next_frames(input, now_ms);
@@ -160,20 +160,20 @@ impl Connection {
         let Some(stream) = self.streams.get(header.stream) else {
             // The data is discarded, so return it to the window.
             self.return_connection_window(length);
-            return match self.streams.past(header.stream) {
-                Past::Idle => Err(ConnectionError::protocol("DATA on an idle stream")),
+            return match self.streams.inactive_state(header.stream) {
+                InactiveState::Idle => Err(ConnectionError::protocol("DATA on an idle stream")),
                 // A well-behaved client may still be sending on a stream that the server reset, so
                 // this is not an error. A forgotten stream may have been reset, too.
-                Past::Reset | Past::Forgotten => Ok(None),
-                Past::Ended => {
+                InactiveState::Reset | InactiveState::Forgotten => Ok(None),
+                InactiveState::Closed => {
                     self.stream_error(header.stream, Http2ErrorCode::StreamClosed, now_ms)
                 }
             };
         };
         let size = content.len() as u64;
-        let is_too_long = stream.missing.is_some_and(|missing| missing < size);
-        let is_too_short = is_end && stream.missing.is_some_and(|missing| missing > size);
-        let fault = if stream.is_request_whole {
+        let is_too_long = stream.remaining_length.is_some_and(|missing| missing < size);
+        let is_too_short = is_end && stream.remaining_length.is_some_and(|missing| missing > size);
+        let fault = if stream.is_request_complete {
             Some(Http2ErrorCode::StreamClosed)
         } else if length > stream.receive_window {
             Some(Http2ErrorCode::FlowControl)
@@ -187,8 +187,8 @@ impl Connection {
             return self.stream_error(header.stream, code, now_ms);
         }
         stream.receive_window -= length;
-        stream.missing = stream.missing.map(|missing| missing - size);
-        stream.is_request_whole = is_end;
+        stream.remaining_length = stream.remaining_length.map(|missing| missing - size);
+        stream.is_request_complete = is_end;
         stream.held += length;
         // Release the padding immediately, because the application never sees it.
         let padding = length - u32::try_from(content.len()).expect("a frame length fits in u32");
@@ -269,27 +269,27 @@ impl Connection {
         // Decode even blocks that are discarded, to keep the HPACK table in sync.
         let fields = self.decode(block)?;
         let Some(stream) = self.streams.get(id) else {
-            return match self.streams.past(id) {
-                Past::Reset => Ok(None),
-                Past::Ended => {
+            return match self.streams.inactive_state(id) {
+                InactiveState::Reset => Ok(None),
+                InactiveState::Closed => {
                     let reason = "HEADERS on a closed stream";
                     Err(ConnectionError::new(Http2ErrorCode::StreamClosed, reason))
                 }
-                Past::Idle | Past::Forgotten => {
+                InactiveState::Idle | InactiveState::Forgotten => {
                     Err(ConnectionError::protocol("stream ID is not increasing"))
                 }
             };
         };
-        if stream.is_request_whole {
+        if stream.is_request_complete {
             return self.stream_error(id, Http2ErrorCode::StreamClosed, now_ms);
         }
         let is_well_formed = open.ends_stream
-            && stream.missing.unwrap_or(0) == 0
+            && stream.remaining_length.unwrap_or(0) == 0
             && fields.is_some_and(|fields| check_trailers(fields).is_ok());
         if !is_well_formed {
             return self.stream_error(id, Http2ErrorCode::Protocol, now_ms);
         }
-        stream.is_request_whole = true;
+        stream.is_request_complete = true;
         Ok(Some(Event::Data { stream: id, bytes: &[], is_end: true }))
     }
 
@@ -330,9 +330,9 @@ impl Connection {
             }
         };
         let send_window = i64::from(self.peer.initial_window);
-        let stream = Stream::new(send_window, self.limits.stream_window, head.content_length);
+        let stream = StreamState::new(send_window, self.limits.stream_window, head.content_length);
         let is_head_only = head.method == Method::HEAD;
-        self.streams.open(id, Stream { is_request_whole: is_end, is_head_only, ..stream });
+        self.streams.open(id, StreamState { is_request_complete: is_end, is_head_only, ..stream });
         Ok(Some(Event::Request { stream: id, head, is_end }))
     }
 
@@ -389,7 +389,7 @@ impl Connection {
             // Stream priorities are deprecated, so ignore the frame.
             return self.count_noop_frame(now_ms).map(|()| None);
         };
-        if self.streams.past(header.stream) == Past::Idle {
+        if self.streams.inactive_state(header.stream) == InactiveState::Idle {
             // An idle stream cannot be reset, so this is a connection error.
             return Err(ConnectionError::new(code, "invalid PRIORITY on an idle stream"));
         }
@@ -405,7 +405,7 @@ impl Connection {
         let code = frame::number(payload)
             .map_err(|_| ConnectionError::frame_size("RST_STREAM with an invalid length"))?;
         let id = header.stream;
-        if id == 0 || self.streams.past(id) == Past::Idle {
+        if id == 0 || self.streams.inactive_state(id) == InactiveState::Idle {
             return Err(ConnectionError::protocol("RST_STREAM on an idle stream"));
         }
         if !self.streams.contains(id) {
@@ -414,7 +414,7 @@ impl Connection {
         if !self.budgets.client_resets.take(now_ms) {
             return Err(enhance_your_calm("too many streams reset by the client"));
         }
-        self.drop_stream(id, Past::Ended);
+        self.drop_stream(id, InactiveState::Closed);
         Ok(Some(Event::Reset { stream: id, code }))
     }
 

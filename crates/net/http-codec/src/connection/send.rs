@@ -6,7 +6,7 @@ use http::HeaderMap;
 use super::{CachedHeaderBlock, Connection};
 use crate::error::Http2ErrorCode;
 use crate::frame::{self, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, FrameType};
-use crate::streams::{Past, Tail};
+use crate::streams::{InactiveState, ResponseEnd};
 
 /// Capacity of the cache of encoded header blocks. Most responses share the same headers and
 /// success trailers.
@@ -77,7 +77,7 @@ impl Connection {
             self.finish(id);
             return;
         }
-        stream.tail = Some(trailers.cloned().map_or(Tail::Empty, Tail::Trailers));
+        stream.tail = Some(trailers.cloned().map_or(ResponseEnd::Empty, ResponseEnd::Trailers));
         self.schedule(id);
         self.pump();
     }
@@ -86,7 +86,7 @@ impl Connection {
     pub fn reset(&mut self, id: u32, code: Http2ErrorCode) {
         let number = code.number().to_be_bytes();
         frame::write_frame(self.output.buffer(), FrameType::ResetStream, 0, id, &number);
-        self.drop_stream(id, Past::Reset);
+        self.drop_stream(id, InactiveState::Reset);
     }
 
     /// Returns whether the stream can accept more data without backpressure. If not,
@@ -98,7 +98,7 @@ impl Connection {
         if is_drained && !is_output_full {
             return true;
         }
-        if !std::mem::replace(&mut stream.is_awaited, true) && is_drained {
+        if !std::mem::replace(&mut stream.is_backpressured, true) && is_drained {
             self.drained.push_back(id);
         }
         false
@@ -111,7 +111,7 @@ impl Connection {
             let id = self.drained.pop_front()?;
             if let Some(stream) = self.streams.get(id)
                 && stream.waiting.is_empty()
-                && std::mem::take(&mut stream.is_awaited)
+                && std::mem::take(&mut stream.is_backpressured)
             {
                 return Some(id);
             }
@@ -128,7 +128,7 @@ impl Connection {
         stream.held -= bytes;
         stream.unreturned += bytes;
         // A complete request needs no further stream window.
-        if !stream.is_request_whole && stream.unreturned >= self.limits.stream_window / 2 {
+        if !stream.is_request_complete && stream.unreturned >= self.limits.stream_window / 2 {
             let increment = std::mem::take(&mut stream.unreturned);
             stream.receive_window += increment;
             frame::write_window_update(self.output.buffer(), id, increment);
@@ -138,10 +138,10 @@ impl Connection {
 
     pub(super) fn schedule(&mut self, id: u32) {
         if let Some(stream) = self.streams.get(id)
-            && !stream.is_in_line
+            && !stream.is_scheduled
             && (stream.tail.is_some() || !stream.waiting.is_empty())
         {
-            stream.is_in_line = true;
+            stream.is_scheduled = true;
             self.send_queue.push_back(id);
             // While the connection window is empty the queue never advances, so a client could grow
             // it without bound by opening and resetting streams.
@@ -157,7 +157,7 @@ impl Connection {
         while !self.is_output_full() {
             let Some(id) = self.send_queue.pop_front() else { break };
             let Some(stream) = self.streams.get(id) else { continue };
-            stream.is_in_line = false;
+            stream.is_scheduled = false;
             let Some(first) = stream.waiting.front_mut() else {
                 self.write_tail(id);
                 continue;
@@ -169,7 +169,7 @@ impl Connection {
                 // A stream blocked on its own window leaves the queue until that window grows. If
                 // the connection window is empty, all streams keep their positions.
                 if self.send_window <= 0 {
-                    stream.is_in_line = true;
+                    stream.is_scheduled = true;
                     self.send_queue.push_front(id);
                     break;
                 }
@@ -178,7 +178,7 @@ impl Connection {
             let part = first.split_to(count);
             if first.is_empty() {
                 stream.waiting.pop_front();
-                if stream.is_awaited && stream.waiting.is_empty() {
+                if stream.is_backpressured && stream.waiting.is_empty() {
                     self.drained.push_back(id);
                 }
             }
@@ -188,12 +188,13 @@ impl Connection {
             if !stream.is_shared {
                 self.waiting_bytes -= count;
             }
-            let is_last = stream.waiting.is_empty() && matches!(stream.tail, Some(Tail::Empty));
+            let is_last =
+                stream.waiting.is_empty() && matches!(stream.tail, Some(ResponseEnd::Empty));
             let flags = if is_last { END_STREAM } else { 0 };
             FrameHeader { length, kind: FrameType::Data, flags, stream: id }
                 .write(self.output.buffer());
             self.output.push_payload(part);
-            self.keep_alive.answered();
+            self.keep_alive.on_response();
             if is_last {
                 self.finish(id);
             } else {
@@ -206,10 +207,10 @@ impl Connection {
         let Some(stream) = self.streams.get(id) else { return };
         match stream.tail.take() {
             None => return,
-            Some(Tail::Empty) => {
+            Some(ResponseEnd::Empty) => {
                 frame::write_frame(self.output.buffer(), FrameType::Data, END_STREAM, id, &[]);
             }
-            Some(Tail::Trailers(fields)) => self.write_block(id, None, &fields, true),
+            Some(ResponseEnd::Trailers(fields)) => self.write_block(id, None, &fields, true),
         }
         self.finish(id);
     }
@@ -217,8 +218,8 @@ impl Connection {
     /// Closes a stream whose response is complete.
     pub(super) fn finish(&mut self, id: u32) {
         let Some(stream) = self.streams.get(id) else { return };
-        if stream.is_request_whole {
-            self.drop_stream(id, Past::Ended);
+        if stream.is_request_complete {
+            self.drop_stream(id, InactiveState::Closed);
         } else {
             // RST_STREAM with NO_ERROR asks the client to stop sending the rest of its request.
             self.reset(id, Http2ErrorCode::NoError);
@@ -228,7 +229,7 @@ impl Connection {
     /// Encodes a header block, or takes it from the cache, and writes it as HEADERS and
     /// CONTINUATION frames.
     fn write_block(&mut self, id: u32, status: Option<u16>, fields: &HeaderMap, is_end: bool) {
-        self.keep_alive.answered();
+        self.keep_alive.on_response();
         let generation = self.encoder.generation();
         let cached = self.block_cache.iter().find(|cached| {
             cached.generation == generation && cached.status == status && cached.fields == *fields

@@ -577,5 +577,5 @@ fn output_is_bounded_if_client_does_not_read() {
     // watches. Otherwise even one metrics request would pin 170 kB per connection.
     client.frame(FrameType::Ping, 0, 0, &[0; 8]).unwrap();
     client.seen();
-    assert!(client.connection.output.buffer().capacity() <= crate::output::KEPT_BYTES);
+    assert!(client.connection.output.buffer().capacity() <= crate::output::RETAINED_BYTES);
 }

@@ -51,7 +51,7 @@ impl Connection {
             return;
         }
         let Some(EncodedEnvelope { head, tail, .. }) = &self.envelope else { return };
-        self.keep_alive.answered();
+        self.keep_alive.on_response();
         write_block_frames(self.output.buffer(), id, 0, head);
         let announced =
             u32::try_from(length).expect("the length was checked against the frame size");

@@ -9,13 +9,13 @@ const TRAILER_BYTES_MAX: usize = 64 << 10;
 
 /// Incremental decoder for a request body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BodyDecoder(Expected);
+pub struct BodyDecoder(BodyState);
 
 /// The decoder's state: the input that it expects next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Expected {
+enum BodyState {
     /// The remaining bytes of a fixed-length body.
-    Counted(u64),
+    FixedLength(u64),
     /// A chunk size line.
     Length,
     /// The remaining bytes of the current chunk.
@@ -42,18 +42,18 @@ impl std::error::Error for BodyError {}
 
 impl BodyDecoder {
     /// Creates a decoder for a body of `length` bytes.
-    pub fn counted(length: u64) -> Self {
-        Self(if length == 0 { Expected::End } else { Expected::Counted(length) })
+    pub fn fixed_length(length: u64) -> Self {
+        Self(if length == 0 { BodyState::End } else { BodyState::FixedLength(length) })
     }
 
     /// Creates a decoder for a chunked body.
     pub fn chunked() -> Self {
-        Self(Expected::Length)
+        Self(BodyState::Length)
     }
 
     /// Returns whether the body is complete.
     pub fn is_end(&self) -> bool {
-        self.0 == Expected::End
+        self.0 == BodyState::End
     }
 
     /// Decodes body bytes from `input` and appends them to `body`. Returns the number of input
@@ -79,7 +79,7 @@ impl BodyDecoder {
         &self,
         rest: &[u8],
         body: &mut Vec<u8>,
-    ) -> Result<Option<(usize, Expected)>, BodyError> {
+    ) -> Result<Option<(usize, BodyState)>, BodyError> {
         if rest.is_empty() {
             return Ok(None);
         }
@@ -89,29 +89,29 @@ impl BodyDecoder {
             (length, left - length as u64)
         };
         Ok(match self.0 {
-            Expected::End => None,
-            Expected::Counted(left) => Some(match take(left) {
-                (length, 0) => (length, Expected::End),
-                (length, left) => (length, Expected::Counted(left)),
+            BodyState::End => None,
+            BodyState::FixedLength(left) => Some(match take(left) {
+                (length, 0) => (length, BodyState::End),
+                (length, left) => (length, BodyState::FixedLength(left)),
             }),
-            Expected::Chunk(left) => Some(match take(left) {
-                (length, 0) => (length, Expected::ChunkEnd),
-                (length, left) => (length, Expected::Chunk(left)),
+            BodyState::Chunk(left) => Some(match take(left) {
+                (length, 0) => (length, BodyState::ChunkEnd),
+                (length, left) => (length, BodyState::Chunk(left)),
             }),
-            Expected::ChunkEnd => match rest {
-                [b'\r', b'\n', ..] => Some((2, Expected::Length)),
+            BodyState::ChunkEnd => match rest {
+                [b'\r', b'\n', ..] => Some((2, BodyState::Length)),
                 [b'\r'] => None,
                 _ => return Err(BodyError("malformed chunked encoding")),
             },
-            Expected::Length => match line(rest)? {
+            BodyState::Length => match line(rest)? {
                 Some(line) => Some((line.len() + 1, chunk(line)?)),
                 None => None,
             },
-            Expected::Trailer(bytes) => match line(rest)? {
-                Some(line @ (b"" | b"\r")) => Some((line.len() + 1, Expected::End)),
+            BodyState::Trailer(bytes) => match line(rest)? {
+                Some(line @ (b"" | b"\r")) => Some((line.len() + 1, BodyState::End)),
                 // Trailers are discarded.
                 Some(line) if bytes + line.len() < TRAILER_BYTES_MAX => {
-                    Some((line.len() + 1, Expected::Trailer(bytes + line.len() + 1)))
+                    Some((line.len() + 1, BodyState::Trailer(bytes + line.len() + 1)))
                 }
                 Some(_) => return Err(BodyError("suspiciously long trailer after chunked body")),
                 None => None,
@@ -130,7 +130,7 @@ fn line(rest: &[u8]) -> Result<Option<&[u8]>, BodyError> {
 }
 
 /// Parses a chunk size line: a hex length, optionally followed by extensions.
-fn chunk(line: &[u8]) -> Result<Expected, BodyError> {
+fn chunk(line: &[u8]) -> Result<BodyState, BodyError> {
     /// Number of hex digits in a 64-bit length.
     const DIGITS_MAX: usize = 16;
     let digits = line.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii_end();
@@ -145,7 +145,7 @@ fn chunk(line: &[u8]) -> Result<Expected, BodyError> {
     }
     match length {
         _ if digits.is_empty() => Err(BodyError("empty hex number for chunk length")),
-        0 => Ok(Expected::Trailer(0)),
-        length => Ok(Expected::Chunk(length)),
+        0 => Ok(BodyState::Trailer(0)),
+        length => Ok(BodyState::Chunk(length)),
     }
 }

@@ -8,11 +8,11 @@ pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// The framing of a response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ResponseBody {
+pub enum BodyFraming {
     /// No body, and no `Content-Length` header.
     None,
     /// A body with this `Content-Length`.
-    Counted(u64),
+    FixedLength(u64),
     /// A body with chunked transfer encoding.
     Chunked,
     /// A body that is terminated by closing the connection.
@@ -32,7 +32,7 @@ pub struct ResponseHead<'a> {
     /// The value of the `Date` header.
     pub date: &'a str,
     /// The framing of the body.
-    pub body: ResponseBody,
+    pub body: BodyFraming,
     /// Whether the connection stays open for another request.
     pub keeps_alive: bool,
 }
@@ -55,12 +55,12 @@ impl ResponseHead<'_> {
         out.extend_from_slice(b"Date: ");
         out.extend_from_slice(self.date.as_bytes());
         match self.body {
-            ResponseBody::Counted(length) => {
+            BodyFraming::FixedLength(length) => {
                 out.extend_from_slice(b"\r\nContent-Length: ");
                 out.extend_from_slice(length.to_string().as_bytes());
             }
-            ResponseBody::Chunked => out.extend_from_slice(b"\r\nTransfer-Encoding: chunked"),
-            ResponseBody::None | ResponseBody::UntilClose => {}
+            BodyFraming::Chunked => out.extend_from_slice(b"\r\nTransfer-Encoding: chunked"),
+            BodyFraming::None | BodyFraming::UntilClose => {}
         }
         // Send `Connection` only if it differs from the version's default.
         match (is_10, self.keeps_alive) {

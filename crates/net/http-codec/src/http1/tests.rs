@@ -23,7 +23,7 @@ fn request_head_is_parsed() {
     assert_eq!(head.target, "/v2/keys/a?b=c");
     assert_eq!(head.headers["x-long"], "one two");
     assert_eq!(head.headers["accept"], "*/*");
-    assert_eq!(head.body, BodyDecoder::counted(7));
+    assert_eq!(head.body, BodyDecoder::fixed_length(7));
     assert_eq!((head.keeps_alive, head.expectation), (true, Expectation::Continue));
 }
 
@@ -43,8 +43,11 @@ fn body_length_is_unambiguous() {
     let body = |fields: &str| {
         parse(&format!("PUT / HTTP/1.1\r\nHost: h\r\n{fields}\r\n")).map(|it| it.body)
     };
-    assert_eq!(body(""), Ok(BodyDecoder::counted(0)));
-    assert_eq!(body("Content-Length: 2\r\nContent-Length: 2\r\n"), Ok(BodyDecoder::counted(2)));
+    assert_eq!(body(""), Ok(BodyDecoder::fixed_length(0)));
+    assert_eq!(
+        body("Content-Length: 2\r\nContent-Length: 2\r\n"),
+        Ok(BodyDecoder::fixed_length(2))
+    );
     assert_eq!(body("Content-Length: 2\r\nContent-Length: 3\r\n"), Err(MALFORMED));
     let both = "Content-Length: 2\r\nTransfer-Encoding: Chunked\r\n";
     assert_eq!(body(both), Ok(BodyDecoder::chunked()));
@@ -143,19 +146,19 @@ fn response_head_has_framing_and_connection_headers() {
         let begin = format!("201 Created\r\nX-Etcd-Index: 7\r\nDate: {date}\r\n");
         assert_eq!(String::from_utf8_lossy(&out)[9..], format!("{begin}{expected}\r\n"));
     };
-    check(Version::HTTP_11, ResponseBody::Counted(12), true, "Content-Length: 12\r\n");
+    check(Version::HTTP_11, BodyFraming::FixedLength(12), true, "Content-Length: 12\r\n");
     check(
         Version::HTTP_11,
-        ResponseBody::Chunked,
+        BodyFraming::Chunked,
         false,
         "Transfer-Encoding: chunked\r\nConnection: close\r\n",
     );
     check(
         Version::HTTP_10,
-        ResponseBody::Counted(0),
+        BodyFraming::FixedLength(0),
         true,
         "Content-Length: 0\r\nConnection: keep-alive\r\n",
     );
-    check(Version::HTTP_10, ResponseBody::UntilClose, false, "");
-    check(Version::HTTP_11, ResponseBody::None, true, "");
+    check(Version::HTTP_10, BodyFraming::UntilClose, false, "");
+    check(Version::HTTP_11, BodyFraming::None, true, "");
 }

@@ -26,7 +26,7 @@ use quoin_api_v2::{KeyAnswer, Usual};
 use quoin_grpc::Caller;
 use quoin_grpc::unfinished::OnConnection;
 use quoin_http_codec::http1::{
-    self, Expectation, HeadError, RequestHead, ResponseBody, ResponseHead,
+    self, BodyFraming, Expectation, HeadError, RequestHead, ResponseHead,
 };
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
@@ -330,13 +330,13 @@ impl Connection {
         let has_body = !(head.status.is_informational()
             || matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED));
         let framing = match body.size_hint().exact() {
-            _ if !has_body => ResponseBody::None,
-            Some(length) => ResponseBody::Counted(length),
-            None if *method == Method::HEAD => ResponseBody::None,
-            None if version == http::Version::HTTP_10 => ResponseBody::UntilClose,
-            None => ResponseBody::Chunked,
+            _ if !has_body => BodyFraming::None,
+            Some(length) => BodyFraming::FixedLength(length),
+            None if *method == Method::HEAD => BodyFraming::None,
+            None if version == http::Version::HTTP_10 => BodyFraming::UntilClose,
+            None => BodyFraming::Chunked,
         };
-        let keeps_alive = keeps_alive && framing != ResponseBody::UntilClose;
+        let keeps_alive = keeps_alive && framing != BodyFraming::UntilClose;
         let body_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(OUTPUT_BYTES);
         self.output.reserve(HEAD_BYTES + body_bytes.min(OUTPUT_BYTES));
         with_date(|date| {
@@ -346,7 +346,7 @@ impl Connection {
         });
         drop(head);
         if has_body && *method != Method::HEAD {
-            let is_chunked = framing == ResponseBody::Chunked;
+            let is_chunked = framing == BodyFraming::Chunked;
             while let Some(part) = poll_fn(|context| self.poll_part(context, &mut body)).await? {
                 self.send_part(&part, is_chunked).await?;
             }
