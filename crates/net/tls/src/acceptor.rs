@@ -19,13 +19,13 @@ use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
 use crate::certificate::Certificate;
-use crate::names::{Names, texts};
-use crate::places::Places;
-use crate::reason::{reason, refused_names};
-use crate::reloaded::Reloaded;
-use crate::settings::Settings;
+use crate::names::{SubjectAltNames, texts};
+use crate::places::HandshakeLimiter;
+use crate::reason::{reason, rejected_names};
+use crate::reloaded::Reloadable;
+use crate::settings::TlsOptions;
 use crate::socket::Socket;
-use crate::stream::Stream;
+use crate::stream::MaybeTlsStream;
 use crate::{config, odd_sni};
 
 /// Timeout of a TLS handshake, as in etcd.
@@ -45,8 +45,8 @@ thread_local! {
 /// Accepts TLS connections for one listener.
 #[derive(Debug)]
 pub struct Acceptor {
-    config: Reloaded<config::ServerConfigs>,
-    permits: Places,
+    config: Reloadable<config::ServerConfigs>,
+    permits: HandshakeLimiter,
 }
 
 /// Details of a connection whose handshake failed, for logging.
@@ -57,7 +57,7 @@ pub struct RejectedConnection {
     /// The SNI host name that the client sent, or empty.
     pub server_name: String,
     /// The names in the client's certificate, if a trusted certificate was rejected.
-    pub names: Names,
+    pub names: SubjectAltNames,
     /// The reason, in etcd's wording.
     pub reason: String,
     /// Whether the client disconnected during the handshake.
@@ -69,8 +69,11 @@ impl Acceptor {
     ///
     /// # Errors
     /// Returns etcd's error message if a file is unusable or the settings are inconsistent.
-    pub fn new(settings: Settings) -> Result<Self, String> {
-        Ok(Self { config: config::listener(settings)?, permits: Places::new(HANDSHAKES_MAX) })
+    pub fn new(settings: TlsOptions) -> Result<Self, String> {
+        Ok(Self {
+            config: config::listener(settings)?,
+            permits: HandshakeLimiter::new(HANDSHAKES_MAX),
+        })
     }
 
     /// Performs the TLS handshake with a client.
@@ -78,7 +81,7 @@ impl Acceptor {
     /// # Errors
     /// Returns the details to log if the handshake fails. For a TLS error, the client has already
     /// been sent an alert.
-    pub async fn accept(&self, socket: Socket) -> Result<Stream, RejectedConnection> {
+    pub async fn accept(&self, socket: Socket) -> Result<MaybeTlsStream, RejectedConnection> {
         let remote = socket.peer_addr().ok();
         let mut server_name = String::new();
         let accepted = async {
@@ -88,7 +91,7 @@ impl Acceptor {
         };
         let accepted = tokio::time::timeout(HANDSHAKE_TIME_MAX, accepted).await;
         let failure = match accepted {
-            Ok(Ok(stream)) => return Ok(Stream::Tls(Box::new(stream.into()))),
+            Ok(Ok(stream)) => return Ok(MaybeTlsStream::Tls(Box::new(stream.into()))),
             Ok(Err(failure)) => failure,
             Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
         };
@@ -103,11 +106,11 @@ impl Acceptor {
     ) -> io::Result<TlsStream<Socket>> {
         // Wait for data first, so that an idle client cannot evict an active handshake.
         socket.readable().await?;
-        let mut permit = self.permits.take();
+        let mut permit = self.permits.acquire();
         tokio::select! {
             biased;
             result = self.negotiate(socket, server_name) => result,
-            _ = &mut permit.lost => Err(io::Error::other("tls: too many handshakes")),
+            _ = &mut permit.evicted => Err(io::Error::other("tls: too many handshakes")),
         }
     }
 
@@ -143,7 +146,8 @@ impl Acceptor {
         if !self.config.settings().checks_address {
             return Ok(());
         }
-        let names = Certificate::read(certificate).as_ref().map(Names::of).unwrap_or_default();
+        let names =
+            Certificate::read(certificate).as_ref().map(SubjectAltNames::of).unwrap_or_default();
         let checked = names.check(remote.ip().to_canonical()).await;
         checked.map_err(|reason| HandshakeFailure { names, reason, is_eof: false })
     }
@@ -182,7 +186,7 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
 
 /// The cause of a failed handshake.
 struct HandshakeFailure {
-    names: Names,
+    names: SubjectAltNames,
     reason: String,
     is_eof: bool,
 }
@@ -190,7 +194,7 @@ struct HandshakeFailure {
 impl From<io::Error> for HandshakeFailure {
     fn from(error: io::Error) -> Self {
         let is_eof = error.kind() == io::ErrorKind::UnexpectedEof;
-        Self { names: refused_names(&error), reason: reason(&error), is_eof }
+        Self { names: rejected_names(&error), reason: reason(&error), is_eof }
     }
 }
 
@@ -203,7 +207,7 @@ impl RejectedConnection {
         }
         let remote = self.remote.map(|remote| remote.to_string()).unwrap_or_default();
         let mut line = line.with("remote-addr", remote).with("server-name", self.server_name);
-        if self.names != Names::default() {
+        if self.names != SubjectAltNames::default() {
             let addresses = texts(&self.names.addresses);
             line = line.with("ip-addresses", addresses).with("dns-names", self.names.hosts);
         }

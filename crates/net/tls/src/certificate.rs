@@ -19,7 +19,7 @@ use time::{Date, Month};
 use webpki::Error;
 
 use crate::constraints::NAME_CONSTRAINTS;
-use crate::der::{BOOLEAN, INTEGER, SEQUENCE, Value, next, take, values, write};
+use crate::der::{BOOLEAN, DerValue, INTEGER, SEQUENCE, next, take, values, write};
 use crate::policies::POLICY_EXTENSIONS;
 
 /// DER tags of the version and extensions fields of a TBSCertificate.
@@ -181,12 +181,12 @@ impl<'a> Certificate<'a> {
     }
 
     /// Returns the entries of the subject alternative name extension.
-    pub(crate) fn alternative_names(&self) -> impl Iterator<Item = Value<'a>> + use<'a> {
+    pub(crate) fn alternative_names(&self) -> impl Iterator<Item = DerValue<'a>> + use<'a> {
         self.list(ALTERNATIVE_NAMES)
     }
 
     /// Returns the entries of an extension whose value is a SEQUENCE.
-    pub(crate) fn list(&self, identifier: &[u8]) -> impl Iterator<Item = Value<'a>> + use<'a> {
+    pub(crate) fn list(&self, identifier: &[u8]) -> impl Iterator<Item = DerValue<'a>> + use<'a> {
         let list = values(self.extension(identifier).unwrap_or_default()).next();
         values(list.map(|list| list.content).unwrap_or_default())
     }
@@ -279,7 +279,7 @@ pub fn key_of_certificate(der: &[u8]) -> Option<&[u8]> {
 }
 
 /// Parses `YYMMDDhhmmssZ`, or the same format with a four-digit year.
-fn unix_time(value: &Value<'_>) -> Option<UnixTime> {
+fn unix_time(value: &DerValue<'_>) -> Option<UnixTime> {
     let digits = value.content.strip_suffix(b"Z")?;
     let mut numbers = digits.chunks(2).map(|pair| match pair {
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + ones - b'0'),

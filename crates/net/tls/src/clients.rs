@@ -13,10 +13,10 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use crate::certificate::Certificate;
 use crate::files::trusted_certificates;
-use crate::names::Names;
+use crate::names::SubjectAltNames;
 use crate::reason::bad_name;
 use crate::revocations::Revocations;
-use crate::settings::Settings;
+use crate::settings::TlsOptions;
 use crate::subject::common_name;
 use crate::trust::{Purpose, Trusted};
 
@@ -45,7 +45,7 @@ struct ClientVerifier {
 }
 
 impl CertificateRules {
-    pub(crate) fn new(settings: &Settings) -> Result<Self, String> {
+    pub(crate) fn new(settings: &TlsOptions) -> Result<Self, String> {
         let revocations = Some(&settings.crl_file).filter(|path| !path.is_empty());
         let revocations = revocations.map(|path| Revocations::new(path));
         Ok(Self { allowed: AllowedNames::parse(settings)?, revocations })
@@ -58,7 +58,8 @@ impl CertificateRules {
         intermediates: &[CertificateDer<'_>],
     ) -> Result<(), CertificateError> {
         let refuse = |reason| {
-            let names = Certificate::read(end_entity).as_ref().map(Names::of).unwrap_or_default();
+            let names =
+                Certificate::read(end_entity).as_ref().map(SubjectAltNames::of).unwrap_or_default();
             bad_name(reason, &names)
         };
         if !self.allowed.admits(end_entity) {
@@ -72,7 +73,7 @@ impl CertificateRules {
 
 impl AllowedNames {
     /// Builds the allowlist from `settings`. Fails if both common names and host names are set.
-    pub(crate) fn parse(settings: &Settings) -> Result<Self, String> {
+    pub(crate) fn parse(settings: &TlsOptions) -> Result<Self, String> {
         let (common, hosts) = (&settings.allowed_common_names, &settings.allowed_host_names);
         match (common.is_empty(), hosts.is_empty()) {
             (true, true) => Ok(Self::All),
@@ -99,7 +100,8 @@ impl AllowedNames {
 
 /// Returns whether the certificate's alternative names cover `host`.
 pub(crate) fn is_valid_for(presented: &CertificateDer<'_>, host: &str) -> bool {
-    Certificate::read(presented).is_some_and(|certificate| Names::of(&certificate).cover(host))
+    Certificate::read(presented)
+        .is_some_and(|certificate| SubjectAltNames::of(&certificate).cover(host))
 }
 
 /// Formats a list of strings as Go's `%q` does.
@@ -111,7 +113,7 @@ fn list(names: &[String]) -> String {
 /// Returns the client certificate verifier. Without a trusted CA file, no client certificate is
 /// requested.
 pub(crate) fn verifier(
-    settings: &Settings,
+    settings: &TlsOptions,
     provider: &CryptoProvider,
 ) -> Result<Arc<dyn ClientCertVerifier>, String> {
     if settings.trusted_ca_file.is_empty() {

@@ -14,8 +14,8 @@ use crate::clients::{AllowedNames, verifier};
 use crate::der::{SEQUENCE, take};
 use crate::files::{certificates, in_file, key, malformed};
 use crate::odd_sni;
-use crate::reloaded::Reloaded;
-use crate::settings::Settings;
+use crate::reloaded::Reloadable;
+use crate::settings::TlsOptions;
 
 /// The two rustls configurations of a listener: without and with P-384.
 ///
@@ -39,14 +39,14 @@ impl ServerConfigs {
 }
 
 /// Validates a listener's settings and loads its files.
-pub(crate) fn listener(settings: Settings) -> Result<Reloaded<ServerConfigs>, String> {
+pub(crate) fn listener(settings: TlsOptions) -> Result<Reloadable<ServerConfigs>, String> {
     check(&settings)?;
-    Reloaded::new(settings, load)
+    Reloadable::new(settings, load)
 }
 
 /// Returns an error unless both a certificate file and a key file are set.
-pub(crate) fn check_pair(settings: &Settings) -> Result<(), String> {
-    let Settings { cert_file, key_file, .. } = settings;
+pub(crate) fn check_pair(settings: &TlsOptions) -> Result<(), String> {
+    let TlsOptions { cert_file, key_file, .. } = settings;
     if cert_file.is_empty() || key_file.is_empty() {
         return Err(format!(
             "KeyFile and CertFile must both be present[key: {key_file}, cert: {cert_file}]"
@@ -56,7 +56,7 @@ pub(crate) fn check_pair(settings: &Settings) -> Result<(), String> {
 }
 
 /// Rejects inconsistent listener settings.
-fn check(settings: &Settings) -> Result<(), String> {
+fn check(settings: &TlsOptions) -> Result<(), String> {
     check_pair(settings)?;
     // Without a trusted CA file, these restrictions would admit every client, or any client with a
     // certificate from a public CA.
@@ -69,7 +69,7 @@ fn check(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-fn load(settings: &Settings) -> Result<ServerConfigs, String> {
+fn load(settings: &TlsOptions) -> Result<ServerConfigs, String> {
     let provider = odd_sni::provider(&settings.cipher_suites.provider());
     let local_cert = local_cert(settings, &provider)?;
     let clients = verifier(settings, &provider)?;
@@ -94,12 +94,12 @@ fn load(settings: &Settings) -> Result<ServerConfigs, String> {
 /// Loads the local certificate chain and private key, and checks that they match. Does not use
 /// rustls's own check, which rejects v1 certificates.
 pub(crate) fn local_cert(
-    settings: &Settings,
+    settings: &TlsOptions,
     provider: &CryptoProvider,
 ) -> Result<Arc<SingleCertAndKey>, String> {
     check_pair(settings)?;
     let chain = certificates(&settings.cert_file)?;
-    let Settings { cert_file, key_file, .. } = settings;
+    let TlsOptions { cert_file, key_file, .. } = settings;
     let der = key(key_file)?;
     let certificate = chain.first().and_then(|local_cert| Certificate::read(local_cert));
     let certificate = certificate.ok_or_else(|| in_file(&malformed(), cert_file))?;

@@ -12,16 +12,16 @@ use tokio_rustls::TlsConnector;
 use crate::acceptor::HANDSHAKE_TIME_MAX;
 use crate::config::local_cert;
 use crate::odd_sni;
-use crate::reloaded::Reloaded;
+use crate::reloaded::Reloadable;
 use crate::servers::verifier;
-use crate::settings::{Protocols, Settings};
+use crate::settings::{AlpnProtocols, TlsOptions};
 use crate::socket::Socket;
-use crate::stream::Stream;
+use crate::stream::MaybeTlsStream;
 
 /// Establishes outgoing TLS connections.
 #[derive(Debug)]
 pub struct Connector {
-    config: Reloaded<ClientConfig>,
+    config: Reloadable<ClientConfig>,
 }
 
 impl Connector {
@@ -29,8 +29,8 @@ impl Connector {
     ///
     /// # Errors
     /// Returns etcd's error message if a file is unusable or the settings are inconsistent.
-    pub fn new(settings: Settings) -> Result<Self, String> {
-        Ok(Self { config: Reloaded::new(settings, load)? })
+    pub fn new(settings: TlsOptions) -> Result<Self, String> {
+        Ok(Self { config: Reloadable::new(settings, load)? })
     }
 
     /// Performs the TLS handshake with `host`, a DNS name or IP address. A trailing dot is ignored,
@@ -39,24 +39,24 @@ impl Connector {
     /// # Errors
     /// Fails if the handshake fails or times out. [`crate::reason()`] converts the error to etcd's
     /// wording.
-    pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<Stream> {
+    pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<MaybeTlsStream> {
         let mut config = self.config.current();
         let name = odd_sni::server_name(host, &mut config);
         let invalid = || io::Error::other(format!("tls: invalid server name {}", quote(host)));
         let (name, connector) = (name.ok_or_else(invalid)?, TlsConnector::from(config));
         let stream = timeout(HANDSHAKE_TIME_MAX, connector.connect(name, socket)).await??;
-        Ok(Stream::Tls(Box::new(stream.into())))
+        Ok(MaybeTlsStream::Tls(Box::new(stream.into())))
     }
 }
 
-fn load(settings: &Settings) -> Result<ClientConfig, String> {
+fn load(settings: &TlsOptions) -> Result<ClientConfig, String> {
     let provider = settings.cipher_suites.provider();
     let servers = verifier(settings, &provider)?;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_protocol_versions(&settings.versions.supported());
     let builder = builder.map_err(|error| format!("tls: {error}"))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(servers);
-    let Settings { cert_file, key_file, .. } = settings;
+    let TlsOptions { cert_file, key_file, .. } = settings;
     let mut config = if cert_file.is_empty() && key_file.is_empty() {
         builder.with_no_client_auth()
     } else {
@@ -64,7 +64,7 @@ fn load(settings: &Settings) -> Result<ClientConfig, String> {
     };
     // Omit ALPN for HTTP/1.1: it is the default, and some HTTP/1.1 servers do not accept it in
     // ALPN.
-    if settings.protocols != Protocols::Http1 {
+    if settings.protocols != AlpnProtocols::Http1 {
         config.alpn_protocols = settings.protocols.names();
     }
     // Disable session resumption, which would skip the revocation check of the server's

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use webpki::Error;
 
 use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
-use crate::der::{SEQUENCE, Value, only, values};
+use crate::der::{DerValue, SEQUENCE, only, values};
 use crate::policies;
 
 /// DER tags of the name types that Go handles in alternative names and constraints.
@@ -46,7 +46,7 @@ pub(crate) fn check(chain: &[&Certificate<'_>], root: &Certificate<'_>) -> Resul
 pub(crate) fn check_extensions(certificate: &Certificate<'_>) -> Result<(), Error> {
     let is_list = |id| certificate.extension(id).is_none_or(|it| only(SEQUENCE, it).is_some());
     let bases = || bases(certificate, PERMITTED).chain(bases(certificate, EXCLUDED));
-    let is_name = |name: Value<'_>| match name.kind {
+    let is_name = |name: DerValue<'_>| match name.kind {
         EMAIL | DNS | URI => name.content.is_ascii(),
         IP => [4, 16].contains(&name.content.len()),
         _ => true,
@@ -60,7 +60,7 @@ pub(crate) fn check_extensions(certificate: &Certificate<'_>) -> Result<(), Erro
     if !is_well_formed {
         return Err(Error::MalformedExtensions);
     }
-    let is_handled = |name: Value<'_>| HANDLED.contains(&name.kind);
+    let is_handled = |name: DerValue<'_>| HANDLED.contains(&name.kind);
     let is_understood = |id: &[u8]| match id {
         ALTERNATIVE_NAMES => certificate.alternative_names().any(is_handled),
         NAME_CONSTRAINTS => bases().all(is_handled),
@@ -73,12 +73,12 @@ pub(crate) fn check_extensions(certificate: &Certificate<'_>) -> Result<(), Erro
 }
 
 /// Returns the base names of the issuer's permitted or excluded subtrees, as selected by `tag`.
-fn bases<'a>(issuer: &Certificate<'a>, tag: u8) -> impl Iterator<Item = Value<'a>> + use<'a> {
+fn bases<'a>(issuer: &Certificate<'a>, tag: u8) -> impl Iterator<Item = DerValue<'a>> + use<'a> {
     let subtrees = issuer.list(NAME_CONSTRAINTS).filter(move |subtrees| subtrees.kind == tag);
     subtrees.flat_map(|it| values(it.content)).filter_map(|it| values(it.content).next())
 }
 
-fn is_valid_base(base: &Value<'_>) -> bool {
+fn is_valid_base(base: &DerValue<'_>) -> bool {
     let text = String::from_utf8_lossy(base.content);
     match base.kind {
         IP => [8, 32].contains(&base.content.len()),
@@ -88,7 +88,7 @@ fn is_valid_base(base: &Value<'_>) -> bool {
     }
 }
 
-fn is_permitted(issuer: &Certificate<'_>, name: &Value<'_>) -> bool {
+fn is_permitted(issuer: &Certificate<'_>, name: &DerValue<'_>) -> bool {
     let text = String::from_utf8_lossy(name.content);
     let domain = match name.kind {
         EMAIL => mailbox(&text).map(|(_, domain)| domain),
@@ -97,7 +97,7 @@ fn is_permitted(issuer: &Certificate<'_>, name: &Value<'_>) -> bool {
         _ => Some(""),
     };
     let Some(domain) = domain else { return false };
-    let matches = |base: &Value<'_>, is_excluded: bool| {
+    let matches = |base: &DerValue<'_>, is_excluded: bool| {
         let base_text = String::from_utf8_lossy(base.content);
         match (name.kind, base_text.split_once('@')) {
             (IP, _) => {

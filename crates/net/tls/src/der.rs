@@ -12,7 +12,7 @@ pub(crate) const INTEGER: u8 = 0x02;
 pub(crate) const SEQUENCE: u8 = 0x30;
 
 /// A DER value: tag, length and content.
-pub(crate) struct Value<'a> {
+pub(crate) struct DerValue<'a> {
     pub(crate) kind: u8,
     pub(crate) content: &'a [u8],
     /// The complete encoding, including tag and length.
@@ -20,7 +20,7 @@ pub(crate) struct Value<'a> {
 }
 
 /// Consumes the first value of `bytes`. Returns `None` if it is missing or malformed.
-pub(crate) fn next<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
+pub(crate) fn next<'a>(bytes: &mut &'a [u8]) -> Option<DerValue<'a>> {
     let (&[kind, first], mut rest) = bytes.split_first_chunk()?;
     let mut length = usize::from(first);
     // Long form: the low bits count the length bytes. Two suffice, since a certificate is at most
@@ -33,16 +33,16 @@ pub(crate) fn next<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     let (content, rest) = rest.split_at_checked(length)?;
     let (encoded, _) = bytes.split_at(bytes.len() - rest.len());
     *bytes = rest;
-    Some(Value { kind, content, encoded })
+    Some(DerValue { kind, content, encoded })
 }
 
 /// Iterates over consecutive values, up to the first malformed one.
-pub(crate) fn values(mut bytes: &[u8]) -> impl Iterator<Item = Value<'_>> {
+pub(crate) fn values(mut bytes: &[u8]) -> impl Iterator<Item = DerValue<'_>> {
     std::iter::from_fn(move || next(&mut bytes))
 }
 
 /// Consumes the first value of `bytes`, and returns it if its tag is `kind`.
-pub(crate) fn take<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<Value<'a>> {
+pub(crate) fn take<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<DerValue<'a>> {
     next(bytes).filter(|value| value.kind == kind)
 }
 
@@ -52,15 +52,15 @@ pub(crate) fn only(kind: u8, mut bytes: &[u8]) -> Option<&[u8]> {
     /// Deeper values are names or qualifiers that are never parsed.
     const DEPTH_MAX: usize = 3;
     let value = take(kind, &mut bytes)?;
-    (bytes.is_empty() && is_whole(&value, DEPTH_MAX)).then_some(value.content)
+    (bytes.is_empty() && is_well_formed(&value, DEPTH_MAX)).then_some(value.content)
 }
 
-fn is_whole(value: &Value<'_>, depth: usize) -> bool {
+fn is_well_formed(value: &DerValue<'_>, depth: usize) -> bool {
     const CONSTRUCTED: u8 = 0x20;
     let mut rest = value.content;
     value.kind & CONSTRUCTED == 0
         || depth == 0
-        || std::iter::from_fn(|| next(&mut rest)).all(|it| is_whole(&it, depth - 1))
+        || std::iter::from_fn(|| next(&mut rest)).all(|it| is_well_formed(&it, depth - 1))
             && rest.is_empty()
 }
 

@@ -14,7 +14,7 @@ use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::task::JoinSet;
 
 use crate::listener::{keep_alive, split_host_port};
-use crate::proxy::{self, Route};
+use crate::proxy::{self, ProxyMode};
 
 /// Delay before the next address is tried concurrently with a pending attempt.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -50,14 +50,14 @@ impl std::error::Error for DialError {}
 /// Fails if no address accepts the connection. Only the OS's connect timeout applies.
 pub async fn dial(
     address: &str,
-    route: Route,
+    route: ProxyMode,
     local: Option<IpAddr>,
 ) -> Result<TcpStream, DialError> {
     let Some(proxy) = proxy::select(route, address) else { return direct(address, local).await };
     let proxy = proxy.as_ref().map_err(|reason| DialError::Proxy(reason.clone()))?;
     let connected = direct(&proxy.address, local).await;
     let mut stream = connected.map_err(|error| DialError::Proxy(error.to_string()))?;
-    if route == Route::Tunnel {
+    if route == ProxyMode::Tunnel {
         proxy.open_tunnel(&mut stream, address).await.map_err(DialError::Proxy)?;
     }
     Ok(stream)
@@ -85,7 +85,7 @@ async fn race(
             });
         }
         tokio::select! {
-            ended = attempts.join_next() => match ended {
+            finished = attempts.join_next() => match finished {
                 Some(Ok(Ok(stream))) => return Ok(stream),
                 Some(Ok(Err(error))) => drop(failure.get_or_insert(error)),
                 Some(Err(_)) | None => return Err(failure),

@@ -12,7 +12,7 @@ const PEM_BYTES_MAX: u64 = 16 << 20;
 
 /// File metadata used to detect that a file has changed, at the cost of one `stat` call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct FileStamp {
     device: u64,
     inode: u64,
     bytes: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Stamp {
     changed_ns: i64,
 }
 
-impl Stamp {
+impl FileStamp {
     /// Returns the file's current stamp, or `None` if `stat` fails.
     pub(crate) fn of(path: &str) -> Option<Self> {
         let found = std::fs::metadata(path).ok()?;

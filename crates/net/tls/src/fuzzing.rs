@@ -33,12 +33,11 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
         assert_eq!(claims(&plain), claimed);
         assert_eq!(plain.alternative_names().count(), 0, "names are checked on the original");
     }
-    let [shown, between, authority] = chain.map(CertificateDer::from);
-    is_valid_for(&shown, "good.test");
-    let trusted =
-        Trusted::new("", vec![authority.into_owned()], &CipherSuites::default().provider());
+    let [leaf, intermediate, ca] = chain.map(CertificateDer::from);
+    is_valid_for(&leaf, "good.test");
+    let trusted = Trusted::new("", vec![ca.into_owned()], &CipherSuites::default().provider());
     let now = UnixTime::since_unix_epoch(NOW);
-    let checked = trusted.check(&shown, &[between], now, Purpose::Client);
+    let checked = trusted.check(&leaf, &[intermediate], now, Purpose::Client);
     checked.map_err(|error| certificate_reason(&error)).ok()?;
     let is_revoked = list.is_ok_and(|it| !matches!(it.find_serial(certificate.serial), Ok(None)));
     (!is_revoked).then_some(certificate.signed)

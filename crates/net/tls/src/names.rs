@@ -17,14 +17,14 @@ const ADDRESS: u8 = 0x87;
 
 /// The DNS names and IP addresses for which a certificate is valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct SubjectAltNames {
     /// DNS names, which may start with `*.`.
     pub hosts: Vec<String>,
     /// IP addresses.
     pub addresses: Vec<IpAddr>,
 }
 
-impl Names {
+impl SubjectAltNames {
     /// Extracts a certificate's SANs. The result is empty if it has none.
     pub(crate) fn of(certificate: &Certificate<'_>) -> Self {
         let mut names = Self::default();
@@ -67,7 +67,7 @@ impl Names {
         if self.hosts.is_empty() {
             return Err(self.mismatch(&remote.to_string()));
         }
-        let mut failure = match name_of(remote).await {
+        let mut failure = match reverse_lookup(remote).await {
             Ok(found) if self.hosts.iter().any(|host| is_same_host(host, &found)) => return Ok(()),
             Ok(_) => None,
             Err(error) => Some(error),
@@ -111,7 +111,7 @@ pub(crate) fn texts(addresses: &[IpAddr]) -> Vec<String> {
 }
 
 /// Returns the host name of `address` by reverse DNS lookup.
-async fn name_of(address: IpAddr) -> Result<String, String> {
+async fn reverse_lookup(address: IpAddr) -> Result<String, String> {
     let look = move || dns_lookup::lookup_addr(&address);
     let found = tokio::task::spawn_blocking(look).await.map_err(|error| error.to_string())?;
     found.map_err(|error| format!("lookup {address}: {error}"))
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn wildcard_covers_exactly_one_label() {
         let hosts = vec!["*.etcd".to_owned(), "Node.1".to_owned(), "10.0.0.2".to_owned()];
-        let names = Names { hosts, addresses: vec![[10, 0, 0, 1].into()] };
+        let names = SubjectAltNames { hosts, addresses: vec![[10, 0, 0, 1].into()] };
         for host in ["etcd-0.etcd", "A.ETCD.", "node.1", "10.0.0.1", "[::ffff:10.0.0.1]"] {
             assert!(names.cover(host), "{host}");
         }

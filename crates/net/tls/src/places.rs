@@ -11,49 +11,49 @@ use tokio::sync::oneshot::{Receiver, Sender, channel};
 
 /// The handshake permits of one listener.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct HandshakeLimiter {
     max: usize,
-    taken: Mutex<Taken>,
+    active: Mutex<ActiveHandshakes>,
 }
 
 /// In-flight handshakes by sequence number, oldest first. Dropping a sender aborts its handshake.
 #[derive(Debug, Default)]
-struct Taken {
+struct ActiveHandshakes {
     next_number: u64,
-    ends: BTreeMap<u64, Sender<()>>,
+    evictors: BTreeMap<u64, Sender<()>>,
 }
 
 /// The permit of one handshake, released on drop.
 #[derive(Debug)]
-pub(crate) struct Place<'a> {
-    places: &'a Places,
+pub(crate) struct HandshakePermit<'a> {
+    limiter: &'a HandshakeLimiter,
     number: u64,
     /// Completes with an error when a newer handshake evicts this one.
-    pub(crate) lost: Receiver<()>,
+    pub(crate) evicted: Receiver<()>,
 }
 
-impl Places {
+impl HandshakeLimiter {
     pub(crate) fn new(max: usize) -> Self {
-        Self { max, taken: Mutex::default() }
+        Self { max, active: Mutex::default() }
     }
 
     /// Acquires a permit, evicting the oldest handshake if none is free.
-    pub(crate) fn take(&self) -> Place<'_> {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        if taken.ends.len() >= self.max {
-            taken.ends.pop_first();
+    pub(crate) fn acquire(&self) -> HandshakePermit<'_> {
+        let mut active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        if active.evictors.len() >= self.max {
+            active.evictors.pop_first();
         }
-        let number = taken.next_number;
-        taken.next_number += 1;
-        let (end, lost) = channel();
-        taken.ends.insert(number, end);
-        Place { places: self, number, lost }
+        let number = active.next_number;
+        active.next_number += 1;
+        let (evictor, evicted) = channel();
+        active.evictors.insert(number, evictor);
+        HandshakePermit { limiter: self, number, evicted }
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for HandshakePermit<'_> {
     fn drop(&mut self) {
-        let mut taken = self.places.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        taken.ends.remove(&self.number);
+        let mut active = self.limiter.active.lock().unwrap_or_else(PoisonError::into_inner);
+        active.evictors.remove(&self.number);
     }
 }

@@ -28,7 +28,7 @@ static PROXIES: LazyLock<Proxies> = LazyLock::new(|| {
 
 /// Selects the proxy variable that applies to a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
+pub enum ProxyMode {
     /// No proxy. Used for raw TCP.
     Direct,
     /// `HTTP_PROXY`, for plain HTTP. Each request needs [`prepare_request`].
@@ -50,24 +50,24 @@ pub(crate) struct Proxy {
 
 /// Returns the proxy to use for `host:port`, or `None` for a direct connection. The inner error
 /// means that the proxy variable is invalid.
-pub(crate) fn select(route: Route, address: &str) -> Option<&'static Result<Proxy, String>> {
+pub(crate) fn select(route: ProxyMode, address: &str) -> Option<&'static Result<Proxy, String>> {
     let proxy = match route {
-        Route::Direct => None,
-        Route::Forward => PROXIES.http.as_ref(),
-        Route::Tunnel => PROXIES.https.as_ref(),
+        ProxyMode::Direct => None,
+        ProxyMode::Forward => PROXIES.http.as_ref(),
+        ProxyMode::Tunnel => PROXIES.https.as_ref(),
     };
     proxy.filter(|_| !is_exempt(&PROXIES.exempt, address))
 }
 
 /// Returns true if plain HTTP requests for `host:port` go to a proxy.
 pub fn is_forwarded(address: &str) -> bool {
-    select(Route::Forward, address).is_some()
+    select(ProxyMode::Forward, address).is_some()
 }
 
 /// If requests for `host:port` go through an HTTP proxy, rewrites `request` to an absolute URI and
 /// adds the proxy credentials.
 pub fn prepare_request<B>(request: &mut http::Request<B>, address: &str) {
-    let Some(Ok(proxy)) = select(Route::Forward, address) else { return };
+    let Some(Ok(proxy)) = select(ProxyMode::Forward, address) else { return };
     if let Ok(uri) = format!("http://{address}{}", request.uri()).parse() {
         *request.uri_mut() = uri;
     }

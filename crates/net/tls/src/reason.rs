@@ -9,7 +9,7 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerInco
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::names::{Names, texts};
+use crate::names::{SubjectAltNames, texts};
 
 /// Prefix of Go's certificate verification errors.
 const UNVERIFIED: &str = "tls: failed to verify certificate: x509: ";
@@ -120,7 +120,7 @@ pub(crate) fn bad_certificate(reason: String) -> CertificateError {
 
 /// Like `bad_certificate`, for a trusted certificate. Also carries the certificate's names, which
 /// etcd includes in its log.
-pub(crate) fn bad_name(reason: String, names: &Names) -> CertificateError {
+pub(crate) fn bad_name(reason: String, names: &SubjectAltNames) -> CertificateError {
     let mut error = bad_certificate(reason);
     if let CertificateError::NotValidForNameContext { presented, .. } = &mut error {
         presented.extend(texts(&names.addresses).into_iter().chain(names.hosts.iter().cloned()));
@@ -129,15 +129,15 @@ pub(crate) fn bad_name(reason: String, names: &Names) -> CertificateError {
 }
 
 /// Returns the names that `bad_name` stored in `error`, or no names for any other error.
-pub(crate) fn refused_names(error: &io::Error) -> Names {
+pub(crate) fn rejected_names(error: &io::Error) -> SubjectAltNames {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     let Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
         presented, ..
     })) = inner
     else {
-        return Names::default();
+        return SubjectAltNames::default();
     };
-    let mut names = Names::default();
+    let mut names = SubjectAltNames::default();
     for name in presented.iter().skip(1) {
         match name.parse() {
             Ok(address) => names.addresses.push(address),
@@ -148,7 +148,7 @@ pub(crate) fn refused_names(error: &io::Error) -> Names {
 }
 
 /// Converts a webpki error to a certificate error with Go's wording.
-pub(crate) fn refusal(error: &webpki::Error) -> CertificateError {
+pub(crate) fn from_webpki_error(error: &webpki::Error) -> CertificateError {
     let text = match *error {
         webpki::Error::CertExpired { time, not_after } => {
             return CertificateError::ExpiredContext { time, not_after };

@@ -4,21 +4,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quoin_log as log;
 
-use crate::files::Stamp;
-use crate::settings::Settings;
+use crate::files::FileStamp;
+use crate::settings::TlsOptions;
 
 /// A value that is loaded from the TLS files and reloaded when they change.
 #[derive(Debug)]
-pub(crate) struct Reloaded<T> {
-    settings: Settings,
-    load: fn(&Settings) -> Result<T, String>,
-    current: Mutex<Current<T>>,
+pub(crate) struct Reloadable<T> {
+    settings: TlsOptions,
+    load: fn(&TlsOptions) -> Result<T, String>,
+    current: Mutex<LoadedValue<T>>,
 }
 
 #[derive(Debug)]
-struct Current<T> {
+struct LoadedValue<T> {
     stamps: Stamps,
-    made: Arc<T>,
+    value: Arc<T>,
     /// The last reload error, kept so that it is logged only once.
     failure: Option<String>,
 }
@@ -26,24 +26,24 @@ struct Current<T> {
 /// The stamps of the files at the time when they were loaded.
 #[derive(Debug, PartialEq, Eq)]
 struct Stamps {
-    certificate: Option<Stamp>,
-    key: Option<Stamp>,
-    authorities: Option<Stamp>,
+    certificate: Option<FileStamp>,
+    key: Option<FileStamp>,
+    ca: Option<FileStamp>,
 }
 
-impl<T> Reloaded<T> {
+impl<T> Reloadable<T> {
     /// Performs the initial load.
     pub(crate) fn new(
-        settings: Settings,
-        load: fn(&Settings) -> Result<T, String>,
+        settings: TlsOptions,
+        load: fn(&TlsOptions) -> Result<T, String>,
     ) -> Result<Self, String> {
         let stamps = Stamps::of(&settings);
-        let made = Arc::new(load(&settings)?);
-        let current = Mutex::new(Current { stamps, made, failure: None });
+        let value = Arc::new(load(&settings)?);
+        let current = Mutex::new(LoadedValue { stamps, value, failure: None });
         Ok(Self { settings, load, current })
     }
 
-    pub(crate) fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &TlsOptions {
         &self.settings
     }
 
@@ -55,8 +55,8 @@ impl<T> Reloaded<T> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if current.stamps != stamps {
             match (self.load)(&self.settings) {
-                Ok(made) => {
-                    *current = Current { stamps, made: Arc::new(made), failure: None };
+                Ok(value) => {
+                    *current = LoadedValue { stamps, value: Arc::new(value), failure: None };
                     log::info!("reloaded TLS files",
                         "cert-file" => &self.settings.cert_file);
                 }
@@ -73,16 +73,16 @@ impl<T> Reloaded<T> {
                 Err(_) => {}
             }
         }
-        Arc::clone(&current.made)
+        Arc::clone(&current.value)
     }
 }
 
 impl Stamps {
-    fn of(settings: &Settings) -> Self {
+    fn of(settings: &TlsOptions) -> Self {
         Self {
-            certificate: Stamp::of(&settings.cert_file),
-            key: Stamp::of(&settings.key_file),
-            authorities: Stamp::of(&settings.trusted_ca_file),
+            certificate: FileStamp::of(&settings.cert_file),
+            key: FileStamp::of(&settings.key_file),
+            ca: FileStamp::of(&settings.trusted_ca_file),
         }
     }
 }

@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateDer;
 use webpki::{CertRevocationList, OwnedCertRevocationList};
 
 use crate::certificate::Certificate;
-use crate::files::{Stamp, malformed, read};
+use crate::files::{FileStamp, malformed, read};
 
 const LIST_BYTES_MAX: u64 = 256 << 20;
 
@@ -18,13 +18,13 @@ const LIST_BYTES_MAX: u64 = 256 << 20;
 #[derive(Debug)]
 pub(crate) struct Revocations {
     path: String,
-    read: Mutex<Option<Read>>,
+    read: Mutex<Option<CachedCrl>>,
 }
 
 /// The parsed CRL and the stamp of the file that it was read from.
 #[derive(Debug)]
-struct Read {
-    stamp: Stamp,
+struct CachedCrl {
+    stamp: FileStamp,
     list: Arc<CertRevocationList<'static>>,
 }
 
@@ -51,7 +51,7 @@ impl Revocations {
     /// Returns the CRL, rereading the file if it has changed.
     fn list(&self) -> Result<Arc<CertRevocationList<'static>>, String> {
         // Stat before reading, so that a concurrent change is detected on the next call.
-        let stamp = Stamp::of(&self.path);
+        let stamp = FileStamp::of(&self.path);
         let mut last = self.read.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(read) = &*last
             && stamp == Some(read.stamp)
@@ -59,7 +59,7 @@ impl Revocations {
             return Ok(Arc::clone(&read.list));
         }
         let list = Arc::new(parse(&read(&self.path, LIST_BYTES_MAX)?)?);
-        *last = stamp.map(|stamp| Read { stamp, list: Arc::clone(&list) });
+        *last = stamp.map(|stamp| CachedCrl { stamp, list: Arc::clone(&list) });
         Ok(list)
     }
 }

@@ -26,7 +26,7 @@ const PEM_COLUMNS: usize = 64;
 
 /// The paths of a certificate and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pair {
+pub struct CertKeyPaths {
     /// Path of the certificate file.
     pub cert_file: String,
     /// Path of the private key file.
@@ -38,16 +38,16 @@ pub struct Pair {
 ///
 /// # Errors
 /// Fails if `years` is zero or the directory is not writable.
-pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<Pair, String> {
+pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<CertKeyPaths, String> {
     if years == 0 {
         return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
     }
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-    made.map_err(|error| format!("mkdir {}: {}", dir.display(), system_error(&error)))?;
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+    created.map_err(|error| format!("mkdir {}: {}", dir.display(), system_error(&error)))?;
     let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
     let text = |path: &PathBuf| path.display().to_string();
-    let pair = Pair { cert_file: text(&cert), key_file: text(&key) };
+    let pair = CertKeyPaths { cert_file: text(&cert), key_file: text(&key) };
     if cert.exists() && key.exists() {
         return Ok(pair);
     }
@@ -55,24 +55,24 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<Pair, Str
     let until = OffsetDateTime::now_utc() + Duration::days(days);
     log::warn!("automatically generate certificates",
         "certificate-validity-bound-not-after" => until.format(&Rfc3339).unwrap_or_default());
-    let made =
-        make(hosts, until).map_err(|error| format!("failed to generate a certificate: {error}"))?;
+    let created = generate_cert(hosts, until)
+        .map_err(|error| format!("failed to generate a certificate: {error}"))?;
     // Write the certificate last. After a crash in between, the incomplete pair is regenerated.
-    write_pem(&key, "PRIVATE KEY", &made.key, 0o600)?;
+    write_pem(&key, "PRIVATE KEY", &created.key, 0o600)?;
     log::info!("created key file", "path" => &pair.key_file);
-    write_pem(&cert, "CERTIFICATE", &made.certificate, 0o644)?;
+    write_pem(&cert, "CERTIFICATE", &created.certificate, 0o644)?;
     log::info!("created cert file", "path" => &pair.cert_file);
     Ok(pair)
 }
 
 /// A generated certificate and its key, in DER.
-struct Made {
+struct GeneratedCert {
     certificate: Vec<u8>,
     key: Vec<u8>,
 }
 
-fn make(hosts: &[&str], until: OffsetDateTime) -> Result<Made, rcgen::Error> {
-    let key = Key::generate()?;
+fn generate_cert(hosts: &[&str], until: OffsetDateTime) -> Result<GeneratedCert, rcgen::Error> {
+    let key = CertSigningKey::generate()?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "etcd");
@@ -88,17 +88,17 @@ fn make(hosts: &[&str], until: OffsetDateTime) -> Result<Made, rcgen::Error> {
         });
     }
     let certificate = params.self_signed(&key)?.der().to_vec();
-    Ok(Made { certificate, key: key.pkcs8 })
+    Ok(GeneratedCert { certificate, key: key.pkcs8 })
 }
 
 /// An ECDSA P-256 key for signing certificates.
-pub(crate) struct Key {
+pub(crate) struct CertSigningKey {
     pair: EcdsaKeyPair,
     random: SystemRandom,
     pub(crate) pkcs8: Vec<u8>,
 }
 
-impl Key {
+impl CertSigningKey {
     pub(crate) fn generate() -> Result<Self, rcgen::Error> {
         let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_ASN1_SIGNING);
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random);
@@ -117,7 +117,7 @@ impl Key {
     }
 }
 
-impl PublicKeyData for Key {
+impl PublicKeyData for CertSigningKey {
     fn der_bytes(&self) -> &[u8] {
         self.pair.public_key().as_ref()
     }
@@ -127,7 +127,7 @@ impl PublicKeyData for Key {
     }
 }
 
-impl SigningKey for Key {
+impl SigningKey for CertSigningKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         let signature = self.pair.sign(&self.random, message);
         Ok(signature.map_err(|_| rcgen::Error::RingUnspecified)?.as_ref().to_vec())
@@ -146,13 +146,13 @@ pub(crate) fn write_pem(path: &Path, label: &str, der: &[u8], mode: u32) -> Resu
         rest = behind;
     }
     text.push_str(&format!("-----END {label}-----\n"));
-    let unfinished = path.with_extension("tmp");
+    let temp_path = path.with_extension("tmp");
     let mut options = OpenOptions::new();
-    let opened = options.write(true).create(true).truncate(true).mode(mode).open(&unfinished);
+    let opened = options.write(true).create(true).truncate(true).mode(mode).open(&temp_path);
     let written = opened.and_then(|mut file: File| {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&unfinished, path)
+        fs::rename(&temp_path, path)
     });
     written.map_err(|error| format!("open {}: {}", path.display(), system_error(&error)))
 }

@@ -11,42 +11,42 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
 use crate::clients::{CertificateRules, is_valid_for};
 use crate::files::{malformed, trusted_certificates};
-use crate::names::Names;
+use crate::names::SubjectAltNames;
 use crate::odd_sni;
 use crate::reason::{bad_certificate, certificate_reason};
-use crate::settings::Settings;
+use crate::settings::TlsOptions;
 use crate::subject::common_name;
 use crate::trust::{Purpose, Trusted};
 
 /// The rustls verifier for server certificates.
 #[derive(Debug)]
-struct Servers {
+struct ServerVerifier {
     trusted: Trusted,
     rules: CertificateRules,
 }
 
 /// A verifier that accepts any server certificate.
 #[derive(Debug)]
-struct Anybody(Vec<SignatureScheme>);
+struct AcceptAnyServer(Vec<SignatureScheme>);
 
 /// Returns the server certificate verifier for `settings`.
 pub(crate) fn verifier(
-    settings: &Settings,
+    settings: &TlsOptions,
     provider: &CryptoProvider,
 ) -> Result<Arc<dyn ServerCertVerifier>, String> {
     if settings.trusts_all {
         let schemes = provider.signature_verification_algorithms.supported_schemes();
-        return Ok(Arc::new(Anybody(schemes)));
+        return Ok(Arc::new(AcceptAnyServer(schemes)));
     }
     let (source, trusted) = match settings.trusted_ca_file.as_str() {
         "" => ("the system's store", rustls_native_certs::load_native_certs().certs),
         path => (path, trusted_certificates(path)?),
     };
     let trusted = Trusted::new(source, trusted, provider);
-    Ok(Arc::new(Servers { trusted, rules: CertificateRules::new(settings)? }))
+    Ok(Arc::new(ServerVerifier { trusted, rules: CertificateRules::new(settings)? }))
 }
 
-impl Servers {
+impl ServerVerifier {
     fn check(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -66,18 +66,18 @@ impl Servers {
 
 /// Returns Go's error message for a certificate that is not valid for `host`, listing the names
 /// that it covers.
-fn mismatch(shown: &CertificateDer<'_>, host: &str) -> String {
-    let Some(certificate) = Certificate::read(shown) else { return malformed() };
+fn mismatch(presented: &CertificateDer<'_>, host: &str) -> String {
+    let Some(certificate) = Certificate::read(presented) else { return malformed() };
     let common_name = common_name(certificate.subject).unwrap_or_default();
     // Old tools put the host in the common name, which is no longer matched.
     if certificate.extension(ALTERNATIVE_NAMES).is_none() && common_name.eq_ignore_ascii_case(host)
     {
         return "x509: certificate relies on legacy Common Name field, use SANs instead".to_owned();
     }
-    Names::of(&certificate).mismatch(host)
+    SubjectAltNames::of(&certificate).mismatch(host)
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -117,7 +117,7 @@ impl ServerCertVerifier for Servers {
 
 /// Handshake signatures are not verified either, since an unverified certificate's key proves
 /// nothing.
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

@@ -10,7 +10,7 @@ use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 
 /// TLS settings of a listener or a client. An empty path means that no file is configured.
 #[derive(Clone, Debug, Default)]
-pub struct Settings {
+pub struct TlsOptions {
     /// The local certificate, followed by any intermediates. Optional for clients.
     pub cert_file: String,
     /// The private key of the local certificate.
@@ -31,16 +31,16 @@ pub struct Settings {
     /// If not empty, the peer's certificate must be valid for one of these host names.
     pub allowed_host_names: Vec<String>,
     /// The application protocols offered through ALPN.
-    pub protocols: Protocols,
+    pub protocols: AlpnProtocols,
     /// The enabled TLS versions.
-    pub versions: Versions,
+    pub versions: EnabledTlsVersions,
     /// The enabled TLS 1.2 cipher suites.
     pub cipher_suites: CipherSuites,
 }
 
 /// The application protocols offered through ALPN. A client that does not use ALPN gets HTTP/1.1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Protocols {
+pub enum AlpnProtocols {
     /// HTTP/2, which gRPC needs, with HTTP/1.1 as the fallback.
     #[default]
     Http2AndHttp1,
@@ -50,7 +50,7 @@ pub enum Protocols {
     Http1,
 }
 
-impl Protocols {
+impl AlpnProtocols {
     /// Returns the ALPN identifiers, in order of preference.
     pub(crate) fn names(self) -> Vec<Vec<u8>> {
         match self {
@@ -63,7 +63,7 @@ impl Protocols {
 
 /// The enabled TLS versions. Versions before 1.2 are insecure and not supported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Versions {
+pub enum EnabledTlsVersions {
     /// TLS 1.2 and 1.3.
     #[default]
     All,
@@ -73,7 +73,7 @@ pub enum Versions {
     Tls13,
 }
 
-impl Versions {
+impl EnabledTlsVersions {
     pub(crate) fn supported(self) -> Vec<&'static SupportedProtocolVersion> {
         match self {
             Self::All => vec![&version::TLS13, &version::TLS12],

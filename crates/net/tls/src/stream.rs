@@ -17,7 +17,7 @@ use crate::subject::common_name;
 /// An incoming or outgoing connection, with or without TLS. The TLS state is boxed, so plain
 /// connections do not pay for it.
 #[derive(Debug)]
-pub enum Stream {
+pub enum MaybeTlsStream {
     /// A plaintext connection.
     Plain(Socket),
     /// A TLS connection whose handshake has completed.
@@ -35,7 +35,7 @@ impl PeerCertificate {
     }
 }
 
-impl Stream {
+impl MaybeTlsStream {
     /// Returns the certificate that the remote side presented in the handshake.
     pub fn peer_certificate(&self) -> PeerCertificate {
         let Self::Tls(stream) = self else { return PeerCertificate(None) };
@@ -71,7 +71,7 @@ impl Stream {
 
     /// Returns the negotiated ALPN protocol, which defaults to HTTP/1.1. Returns `None` without
     /// TLS.
-    pub fn agreed_protocol(&self) -> Option<&[u8]> {
+    pub fn alpn_protocol(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
             Self::Tls(stream) => Some(stream.get_ref().1.alpn_protocol().unwrap_or(b"http/1.1")),
@@ -79,7 +79,7 @@ impl Stream {
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -102,7 +102,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

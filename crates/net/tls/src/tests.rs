@@ -25,12 +25,13 @@ use webpki::EndEntityCert;
 use crate::certificate::Certificate;
 use crate::der::{INTEGER, SEQUENCE, next, write};
 use crate::files::certificates;
-use crate::places::Places;
-use crate::self_signed::{Key, write_pem};
+use crate::places::HandshakeLimiter;
+use crate::self_signed::{CertSigningKey, write_pem};
 use crate::subject::common_name;
 use crate::trust::{Purpose, Trusted};
 use crate::{
-    Acceptor, CipherSuites, Pair, RejectedConnection, Settings, Socket, Stream, self_signed,
+    Acceptor, CertKeyPaths, CipherSuites, MaybeTlsStream, RejectedConnection, Socket, TlsOptions,
+    self_signed,
 };
 
 const SERVER: &str = "server.test";
@@ -69,16 +70,16 @@ fn params(common_name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    params.serial_number = Some(Key::generate().unwrap().random_serial().unwrap());
+    params.serial_number = Some(CertSigningKey::generate().unwrap().random_serial().unwrap());
     params.key_identifier_method = KeyIdMethod::PreSpecified(common_name.as_bytes().to_vec());
     params.subject_alt_names = vec![SanType::DnsName(common_name.try_into().unwrap())];
     params
 }
 
 /// A test CA.
-struct Authority {
+struct TestCa {
     certificate: CertificateDer<'static>,
-    issuer: Issuer<'static, Key>,
+    issuer: Issuer<'static, CertSigningKey>,
 }
 
 /// A certificate and its key.
@@ -88,16 +89,16 @@ struct Leaf {
     serial: SerialNumber,
 }
 
-impl Authority {
+impl TestCa {
     fn new(name: &str) -> Self {
-        let (key, mut params) = (Key::generate().unwrap(), params(name));
+        let (key, mut params) = (CertSigningKey::generate().unwrap(), params(name));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let certificate = params.self_signed(&key).unwrap().der().clone();
         Self { certificate, issuer: Issuer::new(params, key) }
     }
 
     fn sign(&self, params: &CertificateParams) -> Leaf {
-        let key = Key::generate().unwrap();
+        let key = CertSigningKey::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap().der().clone();
         Leaf { certificate, key: key.pkcs8, serial: params.serial_number.clone().unwrap() }
     }
@@ -125,22 +126,22 @@ impl Authority {
 /// Listener settings with a server certificate, the CA that signed it, and their files.
 struct Fixture {
     dir: Dir,
-    authority: Authority,
-    settings: Settings,
+    ca: TestCa,
+    settings: TlsOptions,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let (dir, authority) = (Dir::new(), Authority::new("authority"));
-        dir.write("server", &authority.sign(&params(SERVER)));
+        let (dir, ca) = (Dir::new(), TestCa::new("authority"));
+        dir.write("server", &ca.sign(&params(SERVER)));
         let path = dir.0.join("ca.pem");
-        write_pem(&path, "CERTIFICATE", &authority.certificate, 0o600).unwrap();
-        let settings = Settings {
+        write_pem(&path, "CERTIFICATE", &ca.certificate, 0o600).unwrap();
+        let settings = TlsOptions {
             cert_file: dir.path("server.pem"),
             key_file: dir.path("server.key"),
-            ..Settings::default()
+            ..TlsOptions::default()
         };
-        Self { dir, authority, settings }
+        Self { dir, ca, settings }
     }
 
     fn with_clients(mut self) -> Self {
@@ -150,7 +151,7 @@ impl Fixture {
 
     /// Connects a client that presents `leaf`, if given.
     async fn connect(&self, acceptor: &Acceptor, leaf: Option<&Leaf>) -> Connected {
-        connect(acceptor, &self.authority.certificate, leaf).await
+        connect(acceptor, &self.ca.certificate, leaf).await
     }
 
     /// Returns the server's reason for rejecting a client, or `None` if the client is accepted.
@@ -162,7 +163,7 @@ impl Fixture {
 
 /// The handshake results of both sides of a connection.
 struct Connected {
-    server: Result<Stream, RejectedConnection>,
+    server: Result<MaybeTlsStream, RejectedConnection>,
     client: std::io::Result<TlsStream<TcpStream>>,
 }
 
@@ -220,7 +221,7 @@ fn go_cipher_suite_names_are_parsed() {
 
 #[test]
 fn last_common_name_wins() {
-    let authority = Authority::new("authority");
+    let ca = TestCa::new("authority");
     let name_of = |names: &[DnValue]| {
         let mut params = params("x");
         params.distinguished_name = DistinguishedName::new();
@@ -231,7 +232,7 @@ fn last_common_name_wins() {
             let kind = if number == 0 { DnType::CommonName } else { common_name };
             params.distinguished_name.push(kind, name.clone());
         }
-        let leaf = authority.sign(&params);
+        let leaf = ca.sign(&params);
         let certificate = EndEntityCert::try_from(&leaf.certificate).unwrap();
         common_name(certificate.subject()).map(str::to_owned)
     };
@@ -250,15 +251,15 @@ fn last_common_name_wins() {
 fn unusable_files_fail_with_go_error_messages() {
     let fixture = Fixture::new();
     let (dir, good) = (&fixture.dir, &fixture.settings);
-    dir.write("other", &fixture.authority.sign(&params("other")));
+    dir.write("other", &fixture.ca.sign(&params("other")));
     fs::write(dir.path("empty"), "").unwrap();
     #[track_caller]
-    fn check(settings: Settings, expected: &str) {
+    fn check(settings: TlsOptions, expected: &str) {
         let error = Acceptor::new(settings).map(|_| ()).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
     let missing = format!("open {}: no such file or directory", dir.path("missing"));
-    let pair = |cert: &str, key: &str| Settings {
+    let pair = |cert: &str, key: &str| TlsOptions {
         cert_file: dir.path(cert),
         key_file: dir.path(key),
         ..good.clone()
@@ -269,17 +270,17 @@ fn unusable_files_fail_with_go_error_messages() {
     check(pair("server.key", "server.pem"), "PEM inputs may have been switched");
     check(pair("empty", "server.key"), "tls: failed to find any PEM data in certificate input");
     check(pair("server.pem", "empty"), "tls: failed to find any PEM data in key input");
-    let half = Settings { key_file: String::new(), ..good.clone() };
+    let half = TlsOptions { key_file: String::new(), ..good.clone() };
     check(half, "KeyFile and CertFile must both be present[key: , cert: ");
-    check(Settings { trusted_ca_file: dir.path("missing"), ..good.clone() }, &missing);
+    check(TlsOptions { trusted_ca_file: dir.path("missing"), ..good.clone() }, &missing);
     // Client restrictions without a CA must fail instead of admitting every client.
     let unchecked = "cannot be checked without a trusted CA file";
     let names = || vec!["a".to_owned()];
-    check(Settings { client_cert_auth: true, ..good.clone() }, unchecked);
-    check(Settings { allowed_common_names: names(), ..good.clone() }, unchecked);
-    check(Settings { crl_file: dir.path("empty"), ..good.clone() }, unchecked);
+    check(TlsOptions { client_cert_auth: true, ..good.clone() }, unchecked);
+    check(TlsOptions { allowed_common_names: names(), ..good.clone() }, unchecked);
+    check(TlsOptions { crl_file: dir.path("empty"), ..good.clone() }, unchecked);
     let both =
-        Settings { allowed_common_names: names(), allowed_host_names: names(), ..good.clone() };
+        TlsOptions { allowed_common_names: names(), allowed_host_names: names(), ..good.clone() };
     check(both, "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\"], hostnames=");
 }
 
@@ -299,8 +300,8 @@ async fn handshake_takes_one_round_trip() {
 #[tokio::test]
 async fn client_certificate_must_be_trusted_and_allowed() {
     let mut fixture = Fixture::new();
-    let authority = Authority::new("authority");
-    let alice = fixture.authority.sign(&params("alice"));
+    let ca = TestCa::new("authority");
+    let alice = fixture.ca.sign(&params("alice"));
     assert_eq!(fixture.rejected(None).await, None, "no certificate is requested");
     fixture = fixture.with_clients();
     assert_eq!(fixture.rejected(Some(&alice)).await, None);
@@ -308,11 +309,11 @@ async fn client_certificate_must_be_trusted_and_allowed() {
     let none = fixture.rejected(None).await.unwrap();
     assert_eq!(none, "tls: client didn't provide a certificate");
     let unverified = "tls: failed to verify certificate: x509: certificate";
-    let foreign = fixture.rejected(Some(&authority.sign(&params("alice")))).await.unwrap();
+    let foreign = fixture.rejected(Some(&ca.sign(&params("alice")))).await.unwrap();
     assert!(foreign.starts_with(unverified), "{foreign}");
     let mut old = params("alice");
     old.not_after = OffsetDateTime::now_utc() - Duration::days(1);
-    let expired = fixture.rejected(Some(&fixture.authority.sign(&old))).await.unwrap();
+    let expired = fixture.rejected(Some(&fixture.ca.sign(&old))).await.unwrap();
     let outdated = format!("{unverified} has expired or is not yet valid: current time 2");
     assert!(expired.starts_with(&outdated) && expired.contains("Z is after 2"), "{expired}");
 
@@ -331,14 +332,14 @@ async fn client_certificate_must_be_trusted_and_allowed() {
 /// `openssl x509 -req` produces v1 certificates, with a negative serial number if asked to.
 #[test]
 fn version_1_certificates_are_accepted() {
-    let authority = Authority::new("authority");
+    let ca = TestCa::new("authority");
     let provider = CipherSuites::default().provider();
-    let trusted = Trusted::new("", vec![authority.certificate.clone()], &provider);
+    let trusted = Trusted::new("", vec![ca.certificate.clone()], &provider);
     let now = UnixTime::now();
     let check = |certificate: Vec<u8>| {
         trusted.check(&certificate.into(), &[], now, Purpose::Client).map_err(|it| it.to_string())
     };
-    let leaf = authority.sign(&params("alice")).certificate;
+    let leaf = ca.sign(&params("alice")).certificate;
     let certificate = Certificate::read(&leaf).unwrap();
     let serial = certificate.serial.to_vec();
     let sign = |serial: &[u8], others: &[&[u8]]| {
@@ -349,7 +350,7 @@ fn version_1_certificates_are_accepted() {
         let kept: Vec<&[u8]> = (0..5).map(|_| next(&mut fields).unwrap().encoded).collect();
         let serial = write(INTEGER, &[serial]).unwrap();
         let signed = write(SEQUENCE, &[&[&serial[..]], &kept[..], others].concat()).unwrap();
-        let signature = [&[0], &authority.issuer.key().sign(&signed).unwrap()[..]].concat();
+        let signature = [&[0], &ca.issuer.key().sign(&signed).unwrap()[..]].concat();
         let mut algorithm = fields_after_signed(&leaf);
         let algorithm = next(&mut algorithm).unwrap().encoded;
         write(SEQUENCE, &[&signed, algorithm, &write(0x03, &[&signature]).unwrap()]).unwrap()
@@ -382,21 +383,21 @@ fn fields_after_signed(mut certificate: &[u8]) -> &[u8] {
 #[tokio::test]
 async fn crl_is_reloaded_and_fails_closed() {
     let mut fixture = Fixture::new().with_clients();
-    let [alice, bob] = ["alice", "bob"].map(|name| fixture.authority.sign(&params(name)));
+    let [alice, bob] = ["alice", "bob"].map(|name| fixture.ca.sign(&params(name)));
     let path = fixture.dir.path("crl");
     fixture.settings.crl_file = path.clone();
     let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
     let missing = fixture.connect(&acceptor, Some(&alice)).await.server.unwrap_err().reason;
     assert_eq!(missing, format!("open {path}: no such file or directory"));
 
-    fs::write(&path, fixture.authority.revoke(&bob.serial)).unwrap();
+    fs::write(&path, fixture.ca.revoke(&bob.serial)).unwrap();
     assert!(fixture.connect(&acceptor, Some(&alice)).await.server.is_ok());
     let revoked = fixture.connect(&acceptor, Some(&bob)).await.server.unwrap_err().reason;
     let digits: String = bob.serial.to_bytes().iter().map(|it| format!("{it:02x}")).collect();
     assert_eq!(revoked, format!("transport: certificate serial {digits} revoked"));
 
     // A new CRL applies to the next connection, and may be in PEM.
-    let list = fixture.authority.revoke(&alice.serial);
+    let list = fixture.ca.revoke(&alice.serial);
     write_pem(path.as_ref(), "X509 CRL", &list, 0o600).unwrap();
     assert!(fixture.connect(&acceptor, Some(&alice)).await.server.is_err());
     assert!(fixture.connect(&acceptor, Some(&bob)).await.server.is_ok());
@@ -409,33 +410,33 @@ async fn crl_is_reloaded_and_fails_closed() {
 async fn changed_files_apply_to_next_handshake() {
     let fixture = Fixture::new().with_clients();
     let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
-    let alice = fixture.authority.sign(&params("alice"));
-    let shown = async || {
+    let alice = fixture.ca.sign(&params("alice"));
+    let presented = async || {
         let connected = fixture.connect(&acceptor, Some(&alice)).await;
         let client = connected.client.unwrap();
-        let shown = client.get_ref().1.peer_certificates().unwrap();
-        shown[0].clone()
+        let presented = client.get_ref().1.peer_certificates().unwrap();
+        presented[0].clone()
     };
     let first = certificates(&fixture.settings.cert_file).unwrap().remove(0);
-    assert_eq!(shown().await, first);
+    assert_eq!(presented().await, first);
 
     // The new certificate is written before its key, so clients still get the old one.
-    let second = fixture.authority.sign(&params(SERVER));
+    let second = fixture.ca.sign(&params(SERVER));
     let path = fixture.dir.0.join("server.pem");
     write_pem(&path, "CERTIFICATE", &second.certificate, 0o600).unwrap();
-    assert_eq!(shown().await, first);
+    assert_eq!(presented().await, first);
     fixture.dir.write("server", &second);
-    assert_eq!(shown().await, second.certificate);
+    assert_eq!(presented().await, second.certificate);
     fs::remove_file(&path).unwrap();
-    assert_eq!(shown().await, second.certificate);
+    assert_eq!(presented().await, second.certificate);
 
     // The CA file is reloaded too, once the other files are valid again.
     fixture.dir.write("server", &second);
-    let authority = Authority::new("second");
+    let ca = TestCa::new("second");
     let path = fixture.dir.0.join("ca.pem");
-    write_pem(&path, "CERTIFICATE", &authority.certificate, 0o600).unwrap();
+    write_pem(&path, "CERTIFICATE", &ca.certificate, 0o600).unwrap();
     assert!(fixture.connect(&acceptor, Some(&alice)).await.server.is_err());
-    let bob = authority.sign(&params("bob"));
+    let bob = ca.sign(&params("bob"));
     assert!(fixture.connect(&acceptor, Some(&bob)).await.server.is_ok());
 }
 
@@ -445,19 +446,19 @@ async fn stalled_handshake_times_out() {
     let fixture = Fixture::new();
     let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
     // The second case is the header of a 512-byte record.
-    for said in [&b""[..], b"\x16\x03\x01\x02\x00"] {
+    for input in [&b""[..], b"\x16\x03\x01\x02\x00"] {
         let [mut client, accepted] = sockets().await;
-        client.write_all(said).await.unwrap();
+        client.write_all(input).await.unwrap();
         let rejected = acceptor.accept(Socket::Tcp(accepted)).await.unwrap_err();
         assert_eq!((rejected.reason.as_str(), rejected.is_eof), ("i/o timeout", false));
         assert_eq!(rejected.remote, client.local_addr().ok());
     }
-    for (said, reason, is_gone) in [
+    for (input, reason, is_gone) in [
         (&b""[..], "EOF", true),
         (b"GET / HTTP/1.1\r\n\r\n", "tls: first record does not look like a TLS handshake", false),
     ] {
         let [mut client, accepted] = sockets().await;
-        client.write_all(said).await.unwrap();
+        client.write_all(input).await.unwrap();
         client.shutdown().await.unwrap();
         let rejected = acceptor.accept(Socket::Tcp(accepted)).await.unwrap_err();
         assert_eq!((rejected.reason.as_str(), rejected.is_eof), (reason, is_gone));
@@ -468,19 +469,19 @@ async fn stalled_handshake_times_out() {
 /// other client.
 #[test]
 fn oldest_handshake_is_evicted_at_limit() {
-    let places = Places::new(2);
-    let [mut first, mut second] = [(); 2].map(|()| places.take());
-    let mut third = places.take();
-    assert_eq!(first.lost.try_recv(), Err(TryRecvError::Closed));
-    assert_eq!(second.lost.try_recv(), Err(TryRecvError::Empty));
+    let limiter = HandshakeLimiter::new(2);
+    let [mut first, mut second] = [(); 2].map(|()| limiter.acquire());
+    let mut third = limiter.acquire();
+    assert_eq!(first.evicted.try_recv(), Err(TryRecvError::Closed));
+    assert_eq!(second.evicted.try_recv(), Err(TryRecvError::Empty));
     // Dropping an evicted permit must not release another one.
     drop(first);
     drop(third);
-    third = places.take();
-    assert_eq!(second.lost.try_recv(), Err(TryRecvError::Empty));
-    let _fourth = places.take();
-    assert_eq!(second.lost.try_recv(), Err(TryRecvError::Closed));
-    assert_eq!(third.lost.try_recv(), Err(TryRecvError::Empty));
+    third = limiter.acquire();
+    assert_eq!(second.evicted.try_recv(), Err(TryRecvError::Empty));
+    let _fourth = limiter.acquire();
+    assert_eq!(second.evicted.try_recv(), Err(TryRecvError::Closed));
+    assert_eq!(third.evicted.try_recv(), Err(TryRecvError::Empty));
 }
 
 /// A TLS write completes once its data is encrypted. If data that did not fit in the socket were
@@ -491,7 +492,7 @@ async fn pending_output_is_flushed_while_reading() {
     let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
     let Connected { server, client } = fixture.connect(&acceptor, None).await;
     let (mut server, mut client) = (server.unwrap(), client.unwrap());
-    assert_eq!(server.agreed_protocol(), Some(&b"h2"[..]));
+    assert_eq!(server.alpn_protocol(), Some(&b"h2"[..]));
     let (bytes, mut written) = (vec![7; 64 << 10], 0);
     poll_fn(|context| {
         while let Poll::Ready(count) = Pin::new(&mut server).poll_write(context, &bytes) {
@@ -510,8 +511,8 @@ async fn pending_output_is_flushed_while_reading() {
 #[tokio::test]
 async fn self_signed_certificate_is_generated_once() {
     let dir = Dir::new();
-    let place = dir.0.join("fixtures/client");
-    let make = || self_signed(&place, &[SERVER, "127.0.0.1", "::1", ""], 1).unwrap();
+    let cert_dir = dir.0.join("fixtures/client");
+    let make = || self_signed(&cert_dir, &[SERVER, "127.0.0.1", "::1", ""], 1).unwrap();
     let pair = make();
     let (cert, key) = (fs::read(&pair.cert_file).unwrap(), fs::read(&pair.key_file).unwrap());
     assert_eq!(make(), pair);
@@ -520,8 +521,8 @@ async fn self_signed_certificate_is_generated_once() {
         (cert, key)
     );
 
-    let Pair { cert_file, key_file } = pair;
-    let settings = Settings { cert_file, key_file, ..Settings::default() };
+    let CertKeyPaths { cert_file, key_file } = pair;
+    let settings = TlsOptions { cert_file, key_file, ..TlsOptions::default() };
     let root = certificates(&settings.cert_file).unwrap().remove(0);
     let acceptor = Acceptor::new(settings.clone()).unwrap();
     assert!(connect(&acceptor, &root, None).await.client.is_ok(), "a client can trust it");
@@ -529,5 +530,5 @@ async fn self_signed_certificate_is_generated_once() {
     fs::write(&settings.key_file, "damaged").unwrap();
     make();
     assert!(Acceptor::new(settings).is_err());
-    assert!(self_signed(&place, &[], 0).is_err());
+    assert!(self_signed(&cert_dir, &[], 0).is_err());
 }

@@ -30,7 +30,7 @@ use webpki::{
 };
 
 use crate::certificate::Certificate;
-use crate::reason::{refusal, unverified};
+use crate::reason::{from_webpki_error, unverified};
 use crate::{constraints, odd_sni};
 
 /// The extended key usage for which a certificate is verified.
@@ -84,13 +84,14 @@ impl Trusted {
         if let Some(reason) = leaf.original.unsupported_key() {
             return Err(unverified(&reason));
         }
-        let end_entity = EndEntityCert::try_from(&leaf.plain).map_err(|error| refusal(&error))?;
-        leaf.original.check_time(now).map_err(|error| refusal(&error))?;
+        let end_entity =
+            EndEntityCert::try_from(&leaf.plain).map_err(|error| from_webpki_error(&error))?;
+        leaf.original.check_time(now).map_err(|error| from_webpki_error(&error))?;
         if self.certificates.contains(shown) {
             let checked = constraints::check_extensions(&leaf.original);
             return checked
                 .and_then(|()| purpose.check(&leaf.original))
-                .map_err(|error| refusal(&error));
+                .map_err(|error| from_webpki_error(&error));
         }
         let others = others.iter().take(INTERMEDIATES_MAX);
         let others: Vec<_> = others.filter_map(|other| Presented::read(other, false)).collect();
@@ -119,8 +120,9 @@ impl Trusted {
             None,
             Some(&check_path),
         );
-        path.map(|_| ())
-            .map_err(|error| self.unsupported_issuer(presented).unwrap_or(refusal(&error)))
+        path.map(|_| ()).map_err(|error| {
+            self.unsupported_issuer(presented).unwrap_or(from_webpki_error(&error))
+        })
     }
 
     /// Returns a specific error if an issuer's key type is unsupported, which webpki would report

@@ -29,7 +29,7 @@ use std::time::Duration;
 use quoin_critical_task::{self as vital, AbortOnPanic};
 use quoin_log as log;
 use quoin_runtime::ResponseQueue;
-use quoin_tls::{Acceptor, DetachedSocket, Stream};
+use quoin_tls::{Acceptor, DetachedSocket, MaybeTlsStream};
 use tokio::sync::{mpsc, watch};
 
 use places::{Place, Places};
@@ -223,7 +223,7 @@ async fn serve_dealt(
                 };
                 match tls {
                     None => {
-                        let (stream, router) = (Stream::Plain(stream), router_for(false));
+                        let (stream, router) = (MaybeTlsStream::Plain(stream), router_for(false));
                         connections.spawn(connection::serve(stream, place, router, stopped))
                     }
                     Some(tls) => {

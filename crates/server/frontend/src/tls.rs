@@ -11,8 +11,8 @@ use std::sync::Arc;
 use quoin_config::{Config, Url};
 use quoin_log as log;
 use quoin_tls::{
-    Acceptor, BoundSocket, CipherSuites, Pair, Protocols, Settings, Socket, Stream, Versions,
-    self_signed,
+    Acceptor, AlpnProtocols, BoundSocket, CertKeyPaths, CipherSuites, EnabledTlsVersions,
+    MaybeTlsStream, Socket, TlsOptions, self_signed,
 };
 
 pub use peers::{PeerTls, peers};
@@ -59,7 +59,7 @@ impl Traffic {
 ///
 /// # Errors
 /// Returns etcd's error message if the settings are invalid.
-pub fn settings(config: &Config) -> Result<Option<Settings>, String> {
+pub fn settings(config: &Config) -> Result<Option<TlsOptions>, String> {
     let cipher_suites = CipherSuites::parse(&config.cipher_suites)?;
     let pair = pair(config)?;
     let has_pair = !(pair.cert_file.is_empty() && pair.key_file.is_empty());
@@ -69,7 +69,7 @@ pub fn settings(config: &Config) -> Result<Option<Settings>, String> {
     if !has_pair {
         return Ok(None);
     }
-    let settings = Settings {
+    let settings = TlsOptions {
         cert_file: pair.cert_file,
         key_file: pair.key_file,
         trusted_ca_file: config.trusted_ca_file.clone(),
@@ -79,12 +79,12 @@ pub fn settings(config: &Config) -> Result<Option<Settings>, String> {
         crl_file: config.client_crl_file.clone(),
         allowed_common_names: config.client_cert_allowed_cn.clone(),
         allowed_host_names: config.client_cert_allowed_hostname.clone(),
-        protocols: Protocols::default(),
+        protocols: AlpnProtocols::default(),
         versions: versions(config),
         cipher_suites,
     };
     let (cert_file, key_file) = (config.client_cert_file.clone(), config.client_key_file.clone());
-    let client = Pair { cert_file, key_file };
+    let client = CertKeyPaths { cert_file, key_file };
     log::info!("starting with client TLS",
         "tls-info" => describe(&settings, &client),
         "cipher-suites" => config.cipher_suites.as_slice());
@@ -96,18 +96,19 @@ pub fn settings(config: &Config) -> Result<Option<Settings>, String> {
 /// # Errors
 /// Returns etcd's error message if a certificate or key file cannot be loaded.
 pub fn acceptor(
-    settings: Option<&Settings>,
+    settings: Option<&TlsOptions>,
     urls: &[Url],
-    protocols: Protocols,
+    protocols: AlpnProtocols,
 ) -> Result<Option<Arc<Acceptor>>, String> {
     let settings = settings.filter(|_| urls.iter().any(Url::is_tls));
-    let settings = settings.map(|settings| Settings { protocols, ..settings.clone() });
+    let settings = settings.map(|settings| TlsOptions { protocols, ..settings.clone() });
     settings.map(|settings| Acceptor::new(settings).map(Arc::new)).transpose()
 }
 
 /// Returns the certificate and key presented to clients, generating them if `--auto-tls` applies.
-fn pair(config: &Config) -> Result<Pair, String> {
-    let given = Pair { cert_file: config.cert_file.clone(), key_file: config.key_file.clone() };
+fn pair(config: &Config) -> Result<CertKeyPaths, String> {
+    let given =
+        CertKeyPaths { cert_file: config.cert_file.clone(), key_file: config.key_file.clone() };
     if !config.auto_tls {
         return Ok(given);
     }
@@ -143,16 +144,16 @@ fn check(url: &Url, has_pair: bool, client_cert_auth: bool) -> Result<(), String
 }
 
 /// Returns the allowed TLS versions. The configured range has already been validated as non-empty.
-fn versions(config: &Config) -> Versions {
+fn versions(config: &Config) -> EnabledTlsVersions {
     match (config.tls_min_version.as_str(), config.tls_max_version.as_str()) {
-        ("TLS1.3", _) => Versions::Tls13,
-        (_, "TLS1.2") => Versions::Tls12,
-        _ => Versions::All,
+        ("TLS1.3", _) => EnabledTlsVersions::Tls13,
+        (_, "TLS1.2") => EnabledTlsVersions::Tls12,
+        _ => EnabledTlsVersions::All,
     }
 }
 
 /// Formats the settings for the `tls-info` log field, as etcd does.
-fn describe(settings: &Settings, client: &Pair) -> String {
+fn describe(settings: &TlsOptions, client: &CertKeyPaths) -> String {
     format!(
         "cert = {}, key = {}, client-cert={}, client-key={}, trusted-ca = {}, client-cert-auth = \
          {}, crl-file = {}",
@@ -167,8 +168,8 @@ fn describe(settings: &Settings, client: &Pair) -> String {
 }
 
 /// Performs the TLS handshake if `tls` is set. Logs the error and returns `None` if it fails.
-pub async fn open(socket: Socket, tls: Option<&Acceptor>) -> Option<Stream> {
-    let Some(tls) = tls else { return Some(Stream::Plain(socket)) };
+pub async fn open(socket: Socket, tls: Option<&Acceptor>) -> Option<MaybeTlsStream> {
+    let Some(tls) = tls else { return Some(MaybeTlsStream::Plain(socket)) };
     let rejected = match tls.accept(socket).await {
         Ok(stream) => return Some(stream),
         Err(rejected) => rejected,

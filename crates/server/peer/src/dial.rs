@@ -15,7 +15,7 @@ use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
-use quoin_tls::{Stream, tls_reason};
+use quoin_tls::{MaybeTlsStream, tls_reason};
 use tokio::time::timeout;
 
 use super::dialer::ConnectError;
@@ -28,7 +28,7 @@ use super::urls::{PeerUrl, Scheme};
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
 /// The future that performs a connection's socket I/O.
-pub(super) type Driver = http1::Connection<TokioIo<Deadlined<Stream>>, RequestBody>;
+pub(super) type Driver = http1::Connection<TokioIo<Deadlined<MaybeTlsStream>>, RequestBody>;
 
 /// An HTTP/1 client connection to a peer.
 pub(super) struct Connection {
@@ -96,7 +96,7 @@ pub(super) async fn connect(
 }
 
 /// Opens the TCP or Unix connection and performs the TLS handshake if needed.
-async fn open(shared: &Shared, url: &PeerUrl) -> Result<Stream, ConnectError> {
+async fn open(shared: &Shared, url: &PeerUrl) -> Result<MaybeTlsStream, ConnectError> {
     let dialer = &shared.options.dialer;
     // Without a timeout, TCP would back off for minutes and be slow to notice a healed partition.
     let late =

@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use quoin_gocompat::connect_text;
-use quoin_tls::{Connector, DialError, Route, Settings, Socket, Stream, dial, reason};
+use quoin_tls::{
+    Connector, DialError, MaybeTlsStream, ProxyMode, Socket, TlsOptions, dial, reason,
+};
 use tokio::net::UnixStream;
 
 use super::urls::{PeerUrl, Scheme, UrlError};
@@ -68,7 +70,7 @@ impl Dialer {
     ///
     /// # Errors
     /// Fails if the URL is invalid or unreachable, or if the TLS handshake fails.
-    pub async fn connect(&self, url: &str) -> Result<Stream, ConnectError> {
+    pub async fn connect(&self, url: &str) -> Result<MaybeTlsStream, ConnectError> {
         let url = PeerUrl::parse(url)?;
         let socket = self.reach(&url).await?;
         self.secure(socket, &url).await
@@ -89,7 +91,7 @@ impl Dialer {
         }
         // The source address matters because peers check it against this member's certificate. On a
         // multihomed host, the OS could pick an address that the certificate does not list.
-        let route = if url.scheme == Scheme::Http { Route::Forward } else { Route::Tunnel };
+        let route = if url.scheme == Scheme::Http { ProxyMode::Forward } else { ProxyMode::Tunnel };
         Ok(Socket::Tcp(dial(&url.authority, route, self.shared.local_address).await?))
     }
 
@@ -98,9 +100,9 @@ impl Dialer {
         &self,
         socket: Socket,
         url: &PeerUrl,
-    ) -> Result<Stream, ConnectError> {
+    ) -> Result<MaybeTlsStream, ConnectError> {
         match url.scheme {
-            Scheme::Http | Scheme::Unix => Ok(Stream::Plain(socket)),
+            Scheme::Http | Scheme::Unix => Ok(MaybeTlsStream::Plain(socket)),
             // Offer no ALPN protocol: etcd's server advertises only HTTP/2, and speaks HTTP/1.1 to
             // clients that do not use ALPN.
             Scheme::Https | Scheme::Unixs => {
@@ -117,7 +119,7 @@ impl Dialer {
             return Ok(connector);
         }
         // Two tasks may race to create the connector; only one is kept.
-        let connector = Connector::new(Settings::default()).map_err(ConnectError::Unusable)?;
+        let connector = Connector::new(TlsOptions::default()).map_err(ConnectError::Unusable)?;
         Ok(self.shared.tls.get_or_init(|| connector))
     }
 }

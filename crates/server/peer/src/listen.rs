@@ -13,7 +13,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quoin_log::{Record, record};
-use quoin_tls::{Acceptor, Socket, SocketListener, Stream};
+use quoin_tls::{Acceptor, MaybeTlsStream, Socket, SocketListener};
 use tokio::task::JoinSet;
 
 use super::Transport;
@@ -90,8 +90,8 @@ pub(super) async fn open(
     socket: Socket,
     tls: Option<&Acceptor>,
     log: impl Fn(&Record),
-) -> Option<Stream> {
-    let Some(tls) = tls else { return Some(Stream::Plain(socket)) };
+) -> Option<MaybeTlsStream> {
+    let Some(tls) = tls else { return Some(MaybeTlsStream::Plain(socket)) };
     let rejected = match tls.accept(socket).await {
         Ok(stream) => return Some(stream),
         Err(rejected) => rejected,
@@ -101,7 +101,7 @@ pub(super) async fn open(
 }
 
 /// Serves one connection until it is closed.
-async fn serve_connection(io: Stream, transport: Arc<Transport>) {
+async fn serve_connection(io: MaybeTlsStream, transport: Arc<Transport>) {
     let shown = &io.peer_certificate();
     let io = TokioIo::new(Deadlined::writes(io, limits::IO_DEADLINE));
     let service = service_fn(|request| {

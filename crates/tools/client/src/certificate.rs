@@ -4,7 +4,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quoin_tls::{Protocols, Socket};
+use quoin_tls::{AlpnProtocols, Socket};
 use tokio::time::timeout;
 
 use crate::Tls;
@@ -61,7 +61,7 @@ pub async fn certificate_of(
     // Skip verification so that expired certificates can be inspected. No data is sent on this
     // connection.
     let trusting = Tls { trusts_all: true, trusted_ca_file: String::new(), ..tls };
-    let handshake = Handshake::new(&trusting, Protocols::Http2)?;
+    let handshake = Handshake::new(&trusting, AlpnProtocols::Http2)?;
     let stream = timeout(limit, handshake.make(Socket::Tcp(socket), endpoint.host())).await;
     let stream = stream.ok().and_then(Result::ok);
     Ok(stream.and_then(|stream| stream.peer_validity()).map(Validity::from))

@@ -24,7 +24,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quoin_gocompat::system_error;
-use quoin_tls::{DialError, Route, Socket, dial};
+use quoin_tls::{DialError, ProxyMode, Socket, dial};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::oneshot;
@@ -85,7 +85,7 @@ impl Connection {
 
 /// Connects to `host:port`, through the proxy if the environment names one.
 pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
-    dial(address, Route::Tunnel, None).await.map_err(|error| match error {
+    dial(address, ProxyMode::Tunnel, None).await.map_err(|error| match error {
         // As in Go, report an address without a host exactly as it was given.
         DialError::Connect(_, error) if address.starts_with(':') => {
             dial_error("tcp", address, &error)

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quoin_tls::Protocols;
+use quoin_tls::AlpnProtocols;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -58,7 +58,7 @@ impl Pool {
         greeting_wait: Option<Duration>,
     ) -> Result<Self, Error> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| Endpoint::parse(text)).collect();
-        let handshake = |tls: &Tls| Handshake::new(tls, Protocols::Http2).map_err(Error::Tls);
+        let handshake = |tls: &Tls| Handshake::new(tls, AlpnProtocols::Http2).map_err(Error::Tls);
         // As in etcd, invalid TLS files are an error even if no endpoint uses TLS.
         let given = options.tls.as_ref().map(handshake).transpose()?;
         // As in etcd, the scheme of the first endpoint decides whether all endpoints use TLS.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quoin_tls::{Connector, Protocols, Settings, Socket, Stream, reason};
+use quoin_tls::{AlpnProtocols, Connector, MaybeTlsStream, Socket, TlsOptions, reason};
 
 /// Client TLS settings. An empty string leaves a field unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,20 +31,20 @@ pub(crate) struct Handshake {
 
 impl Handshake {
     /// Loads the certificate, key and CA files.
-    pub(crate) fn new(tls: &Tls, protocols: Protocols) -> Result<Self, String> {
-        let connector = Connector::new(Settings {
+    pub(crate) fn new(tls: &Tls, protocols: AlpnProtocols) -> Result<Self, String> {
+        let connector = Connector::new(TlsOptions {
             cert_file: tls.cert_file.clone(),
             key_file: tls.key_file.clone(),
             trusted_ca_file: tls.trusted_ca_file.clone(),
             trusts_all: tls.trusts_all,
             protocols,
-            ..Settings::default()
+            ..TlsOptions::default()
         })?;
         Ok(Self { connector: Arc::new(connector), server_name: tls.server_name.clone() })
     }
 
     /// Performs the TLS handshake with the server at `host`. The error is a user-facing message.
-    pub(crate) async fn make(&self, socket: Socket, host: &str) -> Result<Stream, String> {
+    pub(crate) async fn make(&self, socket: Socket, host: &str) -> Result<MaybeTlsStream, String> {
         let name = if self.server_name.is_empty() { host } else { &self.server_name };
         self.connector.connect(socket, name).await.map_err(|error| reason(&error))
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_log as log;
-use quoin_tls::{Acceptor, Socket, Stream};
+use quoin_tls::{Acceptor, MaybeTlsStream, Socket};
 use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
 use tokio::sync::watch;
@@ -49,7 +49,7 @@ pub(super) async fn serve_over_tls(
         match peeked {
             Ok(Ok(1..)) if first == [HANDSHAKE] => {}
             Ok(Ok(1..)) => {
-                return Box::pin(serve(Stream::Plain(socket), place, plain, stopped)).await;
+                return Box::pin(serve(MaybeTlsStream::Plain(socket), place, plain, stopped)).await;
             }
             Ok(Ok(0) | Err(_)) | Err(_) => return ended("the client sent no data"),
         }
@@ -79,7 +79,7 @@ async fn peek(socket: &Socket, first: &mut [u8; 1]) -> io::Result<usize> {
 
 /// Serves a connection until it closes or is drained at shutdown, then releases its permit.
 pub(super) async fn serve(
-    stream: Stream,
+    stream: MaybeTlsStream,
     _place: Place,
     router: Arc<Router>,
     mut stopped: Stopped,

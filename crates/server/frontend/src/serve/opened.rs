@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use quoin_grpc::Caller;
-use quoin_tls::Stream;
+use quoin_tls::MaybeTlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// The start of the HTTP/2 connection preface. No HTTP/1 method starts this way.
@@ -35,7 +35,7 @@ thread_local! {
 /// A connection whose first bytes have been read to detect its protocol.
 #[derive(Debug)]
 pub(super) struct Opened {
-    stream: Stream,
+    stream: MaybeTlsStream,
     /// The bytes consumed by protocol detection, which the first read returns again.
     read: [u8; HTTP2_OPENING.len()],
     read_length: usize,
@@ -50,7 +50,7 @@ pub(super) enum Protocol {
 
 impl Opened {
     /// Reads until the protocol is known. Returns `None` if the client disconnects first.
-    pub(super) async fn begin(mut stream: Stream) -> io::Result<Option<(Self, Protocol)>> {
+    pub(super) async fn begin(mut stream: MaybeTlsStream) -> io::Result<Option<(Self, Protocol)>> {
         let mut opening = [0; HTTP2_OPENING.len()];
         let mut length = 0;
         let agreed = agreed(&stream);
@@ -118,8 +118,8 @@ pub(super) fn with_read<T>(length: usize, take: impl FnOnce(&[u8]) -> T) -> T {
 
 /// Returns the protocol negotiated by ALPN. As in etcd, a client that then uses another protocol
 /// gets a protocol error.
-fn agreed(stream: &Stream) -> Option<Protocol> {
-    let name = stream.agreed_protocol()?;
+fn agreed(stream: &MaybeTlsStream) -> Option<Protocol> {
+    let name = stream.alpn_protocol()?;
     Some(if name == b"h2" { Protocol::Http2 } else { Protocol::Http1 })
 }
 

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use quoin_config::{Config, Feature, Url, texts};
 use quoin_log as log;
 use quoin_peer::Dialer;
-use quoin_tls::{Acceptor, CipherSuites, Connector, Pair, Protocols, Settings, self_signed};
+use quoin_tls::{
+    Acceptor, AlpnProtocols, CertKeyPaths, CipherSuites, Connector, TlsOptions, self_signed,
+};
 
 use super::{describe, versions};
 
@@ -35,7 +37,7 @@ pub fn peers(config: &Config) -> Result<PeerTls, String> {
     if config.peer_verify_sender && config.peer_trusted_ca_file.is_empty() {
         return Err("--peer-verify-sender needs --peer-trusted-ca-file".to_owned());
     }
-    let settings = Settings {
+    let settings = TlsOptions {
         cert_file: pair.cert_file,
         key_file: pair.key_file,
         trusted_ca_file: config.peer_trusted_ca_file.clone(),
@@ -45,7 +47,7 @@ pub fn peers(config: &Config) -> Result<PeerTls, String> {
         crl_file: config.peer_crl_file.clone(),
         allowed_common_names: config.peer_cert_allowed_cn.clone(),
         allowed_host_names: config.peer_cert_allowed_hostname.clone(),
-        protocols: Protocols::Http1,
+        protocols: AlpnProtocols::Http1,
         versions: versions(config),
         cipher_suites,
     };
@@ -59,16 +61,16 @@ pub fn peers(config: &Config) -> Result<PeerTls, String> {
     let listens = config.listen_peer_urls.iter().any(Url::is_tls);
     let acceptor = listens.then(|| Acceptor::new(settings.clone())).transpose()?.map(Arc::new);
     let speaks_tls = has_pair || !settings.trusted_ca_file.is_empty();
-    let Pair { cert_file, key_file } = client;
-    let settings = Settings { cert_file, key_file, ..settings };
+    let CertKeyPaths { cert_file, key_file } = client;
+    let settings = TlsOptions { cert_file, key_file, ..settings };
     let connector = speaks_tls.then(|| Connector::new(settings)).transpose()?;
     Ok(PeerTls { dialer: Dialer::new(connector, local_address(config)), acceptor })
 }
 
 /// Returns the certificate and key presented to peers, and whether they are self-signed.
-fn pair(config: &Config) -> Result<(Pair, bool), String> {
+fn pair(config: &Config) -> Result<(CertKeyPaths, bool), String> {
     let cert_file = config.peer_cert_file.clone();
-    let given = Pair { cert_file, key_file: config.peer_key_file.clone() };
+    let given = CertKeyPaths { cert_file, key_file: config.peer_key_file.clone() };
     if !config.peer_auto_tls {
         return Ok((given, false));
     }
@@ -90,11 +92,11 @@ fn pair(config: &Config) -> Result<(Pair, bool), String> {
 }
 
 /// Returns the client certificate and key that this member presents when it dials a peer.
-fn client_pair(config: &Config, pair: &Pair) -> Result<Pair, String> {
+fn client_pair(config: &Config, pair: &CertKeyPaths) -> Result<CertKeyPaths, String> {
     let (cert, key) = (&config.peer_client_cert_file, &config.peer_client_key_file);
     match (cert.is_empty(), key.is_empty()) {
         (true, true) => Ok(pair.clone()),
-        (false, false) => Ok(Pair { cert_file: cert.clone(), key_file: key.clone() }),
+        (false, false) => Ok(CertKeyPaths { cert_file: cert.clone(), key_file: key.clone() }),
         _ => Err(format!(
             "ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, \
              cert: {cert}]"

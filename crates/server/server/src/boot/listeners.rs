@@ -7,7 +7,7 @@ use std::io;
 use quoin_config::{Config, Url};
 use quoin_log as log;
 use quoin_peer as peer;
-use quoin_tls::{BoundSocket, Protocols, Settings};
+use quoin_tls::{AlpnProtocols, BoundSocket, TlsOptions};
 
 use super::error::BootError;
 use super::sockets::{self, Unbound, has_descriptors};
@@ -60,7 +60,7 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     let shares_port = config.socket_reuse_port;
     let mut client = Vec::new();
     for (urls, traffic) in client_urls(config) {
-        let protocols = Protocols::Http2AndHttp1;
+        let protocols = AlpnProtocols::Http2AndHttp1;
         client.extend(listen(settings.as_ref(), urls, protocols, traffic, shares_port)?);
     }
     if !has_descriptors() {
@@ -73,7 +73,7 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     let mut metrics = Vec::new();
     for url in urls {
         let only = std::slice::from_ref(url);
-        let (protocols, traffic) = (Protocols::Http1, Traffic::Http);
+        let (protocols, traffic) = (AlpnProtocols::Http1, Traffic::Http);
         let listeners = listen(settings.as_ref(), only, protocols, traffic, shares_port)?;
         metrics.extend(listeners.into_iter().map(|listener| (url.to_string(), listener)));
     }
@@ -96,9 +96,9 @@ fn bind_one(url: &Url, shares_port: bool) -> Result<BoundSocket, BootError> {
 
 /// Binds the listeners for `urls`, with TLS for the URLs whose scheme requires it.
 fn listen(
-    settings: Option<&Settings>,
+    settings: Option<&TlsOptions>,
     urls: &[Url],
-    protocols: Protocols,
+    protocols: AlpnProtocols,
     traffic: Traffic,
     shares_port: bool,
 ) -> Result<Vec<Listener>, BootError> {

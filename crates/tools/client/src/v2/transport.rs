@@ -16,7 +16,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use quoin_gocompat::system_error;
-use quoin_tls::{Protocols, Route, Socket};
+use quoin_tls::{AlpnProtocols, ProxyMode, Socket};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -116,7 +116,7 @@ async fn exchange(
     let url = &request.url;
     let handshake = match url.scheme.as_str() {
         "http" => None,
-        "https" => Some(Handshake::new(&request.tls, Protocols::Http1).map_err(Error::Text)?),
+        "https" => Some(Handshake::new(&request.tls, AlpnProtocols::Http1).map_err(Error::Text)?),
         other => return Err(Error::Text(format!("unsupported protocol scheme {other:?}"))),
     };
     if url.host.is_empty() {
@@ -188,7 +188,7 @@ pub fn is_forwarded(url: &str) -> bool {
 
 async fn connect(url: &Url, limit: Duration) -> Result<(TcpStream, SocketAddr), Error> {
     let address = address(url)?;
-    let route = if url.scheme == "https" { Route::Tunnel } else { Route::Forward };
+    let route = if url.scheme == "https" { ProxyMode::Tunnel } else { ProxyMode::Forward };
     let dialed = timeout(limit, quoin_tls::dial(&address, route, None)).await;
     let dialed =
         dialed.map_err(|_| Error::Connection(format!("dial tcp {address}: i/o timeout")))?;

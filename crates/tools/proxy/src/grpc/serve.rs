@@ -18,7 +18,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use quoin_log as log;
-use quoin_tls::{Acceptor, Socket, SocketListener, Stream};
+use quoin_tls::{Acceptor, MaybeTlsStream, Socket, SocketListener};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -113,7 +113,7 @@ async fn serve(
     }
     let is_secure = tls.is_some();
     let stream = match tls {
-        None => Stream::Plain(socket),
+        None => MaybeTlsStream::Plain(socket),
         Some(tls) => match tls.accept(socket).await {
             Ok(stream) => stream,
             Err(rejected) => {

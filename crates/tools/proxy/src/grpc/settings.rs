@@ -8,7 +8,9 @@ use quoin_cli::flags::Values;
 use quoin_client::Tls;
 use quoin_gocompat::quote;
 use quoin_log as log;
-use quoin_tls::{CipherSuites, Settings as Listener, Versions, common_name_of_file, self_signed};
+use quoin_tls::{
+    CipherSuites, EnabledTlsVersions, TlsOptions as Listener, common_name_of_file, self_signed,
+};
 
 /// Directory for self-signed certificates, relative to the data directory, as in etcd.
 const SELF_SIGNED: &str = "fixtures/proxy";
@@ -40,7 +42,7 @@ pub(crate) fn check(flags: &Values) -> Result<(), Exit> {
 }
 
 /// Returns the TLS versions allowed for clients.
-fn versions(flags: &Values) -> Result<Versions, Exit> {
+fn versions(flags: &Values) -> Result<EnabledTlsVersions, Exit> {
     let version = |name: &str| -> Result<Option<u8>, Exit> {
         match flags.text(name).as_str() {
             "" => Ok(None),
@@ -65,9 +67,9 @@ fn versions(flags: &Values) -> Result<Versions, Exit> {
         return Err(refused(text.to_owned()));
     }
     Ok(match (min, max) {
-        (Some(3), _) => Versions::Tls13,
-        (_, Some(2)) => Versions::Tls12,
-        _ => Versions::All,
+        (Some(3), _) => EnabledTlsVersions::Tls13,
+        (_, Some(2)) => EnabledTlsVersions::Tls12,
+        _ => EnabledTlsVersions::All,
     })
 }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quoin_log as log;
-use quoin_tls::{Route, dial};
+use quoin_tls::{ProxyMode, dial};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -144,7 +144,8 @@ impl Server {
 /// # Errors
 /// Returns the dial error, worded as in Go.
 pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
-    let Ok(connected) = timeout(CONNECT_TIME_MAX, dial(address, Route::Direct, None)).await else {
+    let Ok(connected) = timeout(CONNECT_TIME_MAX, dial(address, ProxyMode::Direct, None)).await
+    else {
         return Err(format!("dial tcp {address}: i/o timeout"));
     };
     connected.map_err(|error| error.to_string())
