@@ -18,7 +18,7 @@ use crate::reason::bad_name;
 use crate::revocations::Revocations;
 use crate::settings::TlsOptions;
 use crate::subject::common_name;
-use crate::trust::{Purpose, Trusted};
+use crate::trust::{Purpose, TrustStore};
 
 /// The checks on a trusted certificate: allowed names and revocation.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) enum AllowedNames {
 /// The rustls verifier for client certificates.
 #[derive(Debug)]
 struct ClientVerifier {
-    trusted: Trusted,
+    trusted: TrustStore,
     /// The trusted CAs' subjects, sent to the client so that it can select a certificate.
     subjects: Vec<DistinguishedName>,
     rules: CertificateRules,
@@ -120,7 +120,7 @@ pub(crate) fn verifier(
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
     let path = &settings.trusted_ca_file;
-    let trusted = Trusted::new(path, trusted_certificates(path)?, provider);
+    let trusted = TrustStore::new(path, trusted_certificates(path)?, provider);
     let subjects = trusted.anchors().subjects();
     Ok(Arc::new(ClientVerifier { trusted, subjects, rules: CertificateRules::new(settings)? }))
 }

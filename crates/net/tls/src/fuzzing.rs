@@ -10,7 +10,7 @@ use crate::reason::certificate_reason;
 use crate::revocations;
 use crate::settings::CipherSuites;
 use crate::subject::common_name;
-use crate::trust::{Purpose, Trusted};
+use crate::trust::{Purpose, TrustStore};
 
 /// A fixed Unix time in 2033.
 const NOW: Duration = Duration::from_secs(2_000_000_000);
@@ -35,7 +35,7 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
     }
     let [leaf, intermediate, ca] = chain.map(CertificateDer::from);
     is_valid_for(&leaf, "good.test");
-    let trusted = Trusted::new("", vec![ca.into_owned()], &CipherSuites::default().provider());
+    let trusted = TrustStore::new("", vec![ca.into_owned()], &CipherSuites::default().provider());
     let now = UnixTime::since_unix_epoch(NOW);
     let checked = trusted.check(&leaf, &[intermediate], now, Purpose::Client);
     checked.map_err(|error| certificate_reason(&error)).ok()?;

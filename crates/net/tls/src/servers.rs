@@ -16,12 +16,12 @@ use crate::odd_sni;
 use crate::reason::{bad_certificate, certificate_reason};
 use crate::settings::TlsOptions;
 use crate::subject::common_name;
-use crate::trust::{Purpose, Trusted};
+use crate::trust::{Purpose, TrustStore};
 
 /// The rustls verifier for server certificates.
 #[derive(Debug)]
 struct ServerVerifier {
-    trusted: Trusted,
+    trusted: TrustStore,
     rules: CertificateRules,
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn verifier(
         "" => ("the system's store", rustls_native_certs::load_native_certs().certs),
         path => (path, trusted_certificates(path)?),
     };
-    let trusted = Trusted::new(source, trusted, provider);
+    let trusted = TrustStore::new(source, trusted, provider);
     Ok(Arc::new(ServerVerifier { trusted, rules: CertificateRules::new(settings)? }))
 }
 

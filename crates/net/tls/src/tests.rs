@@ -28,7 +28,7 @@ use crate::files::certificates;
 use crate::places::HandshakeLimiter;
 use crate::self_signed::{CertSigningKey, write_pem};
 use crate::subject::common_name;
-use crate::trust::{Purpose, Trusted};
+use crate::trust::{Purpose, TrustStore};
 use crate::{
     Acceptor, CertKeyPaths, CipherSuites, MaybeTlsStream, RejectedConnection, Socket, TlsOptions,
     self_signed,
@@ -334,7 +334,7 @@ async fn client_certificate_must_be_trusted_and_allowed() {
 fn version_1_certificates_are_accepted() {
     let ca = TestCa::new("authority");
     let provider = CipherSuites::default().provider();
-    let trusted = Trusted::new("", vec![ca.certificate.clone()], &provider);
+    let trusted = TrustStore::new("", vec![ca.certificate.clone()], &provider);
     let now = UnixTime::now();
     let check = |certificate: Vec<u8>| {
         trusted.check(&certificate.into(), &[], now, Purpose::Client).map_err(|it| it.to_string())

@@ -44,7 +44,7 @@ pub(crate) enum Purpose {
 const INTERMEDIATES_MAX: usize = 32;
 
 /// The set of trusted CA certificates.
-pub(crate) struct Trusted {
+pub(crate) struct TrustStore {
     /// The origin of the certificates, for error messages.
     source: String,
     certificates: Vec<CertificateDer<'static>>,
@@ -53,7 +53,7 @@ pub(crate) struct Trusted {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Trusted {
+impl TrustStore {
     /// Creates a store that trusts `certificates`. Unparsable ones are skipped.
     pub(crate) fn new(
         source: &str,
@@ -61,8 +61,9 @@ impl Trusted {
         provider: &CryptoProvider,
     ) -> Self {
         let mut anchors = RootCertStore::empty();
-        let plain = certificates.iter().filter_map(|it| Certificate::read(it)?.normalize(false));
-        anchors.add_parsable_certificates(plain.map(CertificateDer::from));
+        let normalized =
+            certificates.iter().filter_map(|it| Certificate::read(it)?.normalize(false));
+        anchors.add_parsable_certificates(normalized.map(CertificateDer::from));
         let algorithms = provider.signature_verification_algorithms;
         Self { source: source.to_owned(), certificates, anchors, algorithms }
     }
@@ -75,19 +76,19 @@ impl Trusted {
     /// Verifies the leaf `shown`, with the intermediates `others`, for `purpose` at time `now`.
     pub(crate) fn check(
         &self,
-        shown: &CertificateDer<'_>,
+        leaf_der: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
         now: UnixTime,
         purpose: Purpose,
     ) -> Result<(), CertificateError> {
-        let leaf = Presented::read(shown, true).ok_or(CertificateError::BadEncoding)?;
+        let leaf = Presented::read(leaf_der, true).ok_or(CertificateError::BadEncoding)?;
         if let Some(reason) = leaf.original.unsupported_key() {
             return Err(unverified(&reason));
         }
         let end_entity =
-            EndEntityCert::try_from(&leaf.plain).map_err(|error| from_webpki_error(&error))?;
+            EndEntityCert::try_from(&leaf.normalized).map_err(|error| from_webpki_error(&error))?;
         leaf.original.check_time(now).map_err(|error| from_webpki_error(&error))?;
-        if self.certificates.contains(shown) {
+        if self.certificates.contains(leaf_der) {
             let checked = constraints::check_extensions(&leaf.original);
             return checked
                 .and_then(|()| purpose.check(&leaf.original))
@@ -99,12 +100,14 @@ impl Trusted {
         // Each re-encoded form must map to a single original. Otherwise a forged certificate could
         // borrow another's signature.
         for other in &others {
-            if presented.iter().all(|known| known.plain_signed() != other.plain_signed()) {
+            if presented.iter().all(|known| known.normalized_signed() != other.normalized_signed())
+            {
                 presented.push(other);
             }
         }
         let presented = presented.as_slice();
-        let others: Vec<_> = presented[1..].iter().map(|it| it.plain.as_ref().into()).collect();
+        let others: Vec<_> =
+            presented[1..].iter().map(|it| it.normalized.as_ref().into()).collect();
         let algorithms =
             self.algorithms.all.iter().map(|&algorithm| AsSigned { algorithm, presented });
         let algorithms: Vec<AsSigned<'_>> = algorithms.collect();
@@ -128,10 +131,10 @@ impl Trusted {
     /// Returns a specific error if an issuer's key type is unsupported, which webpki would report
     /// as an unknown issuer.
     fn unsupported_issuer(&self, presented: &[&Presented<'_>]) -> Option<CertificateError> {
-        let reason = |issuer: &Certificate<'_>, place: &str| {
+        let reason = |issuer: &Certificate<'_>, origin: &str| {
             let is_issuer = presented.iter().any(|it| it.original.issuer == issuer.subject);
             let reason = is_issuer.then(|| issuer.unsupported_key()).flatten()?;
-            Some(unverified(&format!("a CA in {place} has an {reason}")))
+            Some(unverified(&format!("a CA in {origin} has an {reason}")))
         };
         let mut trusted = self.certificates.iter().filter_map(|it| Certificate::read(it));
         let in_chain = || presented.iter().find_map(|it| reason(&it.original, "the chain"));
@@ -148,12 +151,12 @@ impl Trusted {
         purpose: Purpose,
     ) -> Result<(), Error> {
         let mut chain = vec![&presented[0].original];
-        for authority in path.intermediate_certificates() {
-            let found = presented.iter().find(|it| it.plain == authority.der());
+        for intermediate in path.intermediate_certificates() {
+            let found = presented.iter().find(|it| it.normalized == intermediate.der());
             let found = found.map(|it| &it.original).filter(|it| it.may_sign());
             chain.push(found.ok_or(Error::UnknownIssuer)?);
         }
-        let between = chain.len() - 1;
+        let path_len = chain.len() - 1;
         // The CA file may hold both the old and the renewed certificate for one key, so try every
         // match.
         let (subject, key) = (&path.anchor().subject, &path.anchor().subject_public_key_info);
@@ -164,7 +167,7 @@ impl Trusted {
             }
             let checked = match trusted.may_sign() {
                 false => Err(Error::UnknownIssuer),
-                true if !trusted.allows_path_len(between) => Err(Error::PathLenConstraintViolated),
+                true if !trusted.allows_path_len(path_len) => Err(Error::PathLenConstraintViolated),
                 true => trusted.check_time(now).and_then(|()| purpose.check(&trusted)),
             };
             match checked.and_then(|()| constraints::check(&chain, &trusted)) {
@@ -180,13 +183,13 @@ impl Trusted {
     pub(crate) fn check_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        leaf_der: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         // A TLS 1.2 client signs the raw handshake messages, so restore any hidden SNI.
         verify_tls12_signature(
             &odd_sni::restore(message),
-            &plain(shown)?,
+            &normalized(leaf_der)?,
             signature,
             &self.algorithms,
         )
@@ -197,10 +200,10 @@ impl Trusted {
     pub(crate) fn check_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        leaf_der: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, &plain(shown)?, signature, &self.algorithms)
+        verify_tls13_signature(message, &normalized(leaf_der)?, signature, &self.algorithms)
     }
 
     /// Returns the supported signature schemes.
@@ -209,31 +212,31 @@ impl Trusted {
     }
 }
 
-impl fmt::Debug for Trusted {
+impl fmt::Debug for TrustStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Trusted").field("certificates", &self.certificates.len()).finish()
     }
 }
 
 /// Returns a leaf certificate in the form that webpki accepts.
-fn plain(shown: &CertificateDer<'_>) -> Result<CertificateDer<'static>, CertificateError> {
-    Presented::read(shown, true).map(|it| it.plain).ok_or(CertificateError::BadEncoding)
+fn normalized(leaf_der: &CertificateDer<'_>) -> Result<CertificateDer<'static>, CertificateError> {
+    Presented::read(leaf_der, true).map(|it| it.normalized).ok_or(CertificateError::BadEncoding)
 }
 
 /// A certificate that the peer sent, and its re-encoded form for webpki.
 struct Presented<'a> {
     original: Certificate<'a>,
-    plain: CertificateDer<'static>,
+    normalized: CertificateDer<'static>,
 }
 
 impl<'a> Presented<'a> {
     fn read(der: &'a [u8], is_leaf: bool) -> Option<Self> {
         let original = Certificate::read(der)?;
-        Some(Self { plain: original.normalize(is_leaf)?.into(), original })
+        Some(Self { normalized: original.normalize(is_leaf)?.into(), original })
     }
 
-    fn plain_signed(&self) -> Option<&[u8]> {
-        Certificate::read(&self.plain).map(|it| it.signed)
+    fn normalized_signed(&self) -> Option<&[u8]> {
+        Certificate::read(&self.normalized).map(|it| it.signed)
     }
 }
 
@@ -257,7 +260,7 @@ impl SignatureVerificationAlgorithm for AsSigned<'_> {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        let found = self.presented.iter().find(|it| it.plain_signed() == Some(message));
+        let found = self.presented.iter().find(|it| it.normalized_signed() == Some(message));
         let signed = found.ok_or(InvalidSignature)?.original.signed;
         self.algorithm.verify_signature(public_key, signed, signature)
     }

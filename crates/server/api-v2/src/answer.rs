@@ -13,7 +13,7 @@ use quoin_store::push_json_string;
 use tonic::body::Body;
 
 /// The largest body that is sent with `Content-Length`. Larger bodies are chunked.
-pub(super) const COUNTED_BYTES_MAX: usize = 2048;
+pub(super) const UNCHUNKED_BYTES_MAX: usize = 2048;
 
 /// The header capacity to reserve; enough for most responses.
 const HEADERS: usize = 12;
@@ -44,7 +44,7 @@ impl HttpBody for Chunked {
 pub(super) fn plain(status: StatusCode, body: Vec<u8>) -> Response<Body> {
     let body = Bytes::from(body);
     let body = match body.len() {
-        0..=COUNTED_BYTES_MAX => Body::new(Full::new(body)),
+        0..=UNCHUNKED_BYTES_MAX => Body::new(Full::new(body)),
         _ => Body::new(Chunked(body)),
     };
     let mut response = Response::new(body);

@@ -23,12 +23,12 @@ use quoin_store::{V2ErrorCode, V2Listing};
 
 use super::error::KeyError;
 use super::json::Json;
-use super::service::{Done, V2};
+use super::service::{V2Output, V2Service};
 use super::users::{GUEST, ROOT, Role, User};
 use super::{audit, path};
 
 /// Maximum number of concurrent password hashes. Each takes about 100 ms of CPU time.
-pub(super) const HASHES_AT_ONCE: usize = 2;
+pub(super) const CONCURRENT_HASHES_MAX: usize = 2;
 /// The bcrypt cost, as in etcd.
 const BCRYPT_COST: u32 = 10;
 /// The store directory that holds users and roles.
@@ -38,7 +38,7 @@ const ENABLED: &[u8] = b"/2/enabled";
 
 /// An error from a user or role operation.
 #[derive(Debug)]
-pub(super) enum AuthError {
+pub(super) enum V2AuthError {
     /// The request violates a user or role rule. The message excludes etcd's `auth: ` prefix.
     Rule(StatusCode, Vec<u8>),
     /// The store rejected the request, or the proposal failed.
@@ -47,30 +47,30 @@ pub(super) enum AuthError {
     Internal,
 }
 
-type Outcome<T> = Result<T, AuthError>;
+type AuthResult<T> = Result<T, V2AuthError>;
 
-fn rule(status: StatusCode, text: impl Into<Vec<u8>>) -> AuthError {
-    AuthError::Rule(status, text.into())
+fn rule(status: StatusCode, text: impl Into<Vec<u8>>) -> V2AuthError {
+    V2AuthError::Rule(status, text.into())
 }
 
 /// Builds a rule error whose message has `name` between `before` and `after`.
-fn named(status: StatusCode, before: &str, name: &[u8], after: &str) -> AuthError {
+fn named(status: StatusCode, before: &str, name: &[u8], after: &str) -> V2AuthError {
     rule(status, [before.as_bytes(), name, after.as_bytes()].concat())
 }
 
 /// Maps a store error with `code` to the result of `rule`, and wraps any other error.
-fn or_rule(error: KeyError, code: V2ErrorCode, rule: impl FnOnce() -> AuthError) -> AuthError {
-    if error.is(code) { rule() } else { AuthError::Key(error) }
+fn or_rule(error: KeyError, code: V2ErrorCode, rule: impl FnOnce() -> V2AuthError) -> V2AuthError {
+    if error.is(code) { rule() } else { V2AuthError::Key(error) }
 }
 
 /// Whether to read from this member's view or through Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Read {
+enum ReadMode {
     Local,
     Quorum,
 }
 
-impl V2 {
+impl V2Service {
     /// Returns whether v2 authentication is enabled. Counts as a read in the statistics, as in
     /// etcd.
     pub(super) fn is_auth_enabled(&self) -> bool {
@@ -111,22 +111,24 @@ impl V2 {
         let key_text = || String::from_utf8_lossy(key).into_owned();
         if authorization(parts).is_empty() {
             // As in etcd, a guest that may read a directory may also list it recursively.
-            let Ok(guest) = self.role(GUEST.as_bytes(), Read::Local).await else { return false };
-            let may = guest.may_access(key, writes);
-            if !may {
+            let Ok(guest) = self.role(GUEST.as_bytes(), ReadMode::Local).await else {
+                return false;
+            };
+            let is_allowed = guest.may_access(key, writes);
+            if !is_allowed {
                 log::warn!("invalid access for a guest role on key",
                     "role-name" => GUEST, "key" => key_text());
             }
-            return may;
+            return is_allowed;
         }
         let Some(user) = self.user_of(parts).await else { return false };
         for name in user.roles.iter().flatten() {
-            let Ok(role) = self.role(name.as_bytes(), Read::Local).await else { continue };
-            let may = match recursive {
+            let Ok(role) = self.role(name.as_bytes(), ReadMode::Local).await else { continue };
+            let is_allowed = match recursive {
                 true => role.may_access_below(key, writes),
                 false => role.may_access(key, writes),
             };
-            if may {
+            if is_allowed {
                 return true;
             }
         }
@@ -141,7 +143,7 @@ impl V2 {
             return None;
         };
         audit::update(|record| record.text("name", &name));
-        let user = self.user(&name, Read::Local).await.ok()?;
+        let user = self.user(&name, ReadMode::Local).await.ok()?;
         let hash = user.password.clone();
         let checked = self.hashed(move || bcrypt::verify(password, &hash).unwrap_or(false)).await;
         if checked != Some(true) {
@@ -164,32 +166,32 @@ impl V2 {
         hashed.await.ok().map(|(result, _permit)| result)
     }
 
-    async fn hash(&self, password: &str) -> Outcome<String> {
+    async fn hash(&self, password: &str) -> AuthResult<String> {
         // bcrypt ignores bytes after the first 72, as in etcd 3.4.
         let password = password.to_owned();
         let hashed = self.hashed(move || bcrypt::hash_with_result(password, BCRYPT_COST)).await;
-        let parts = hashed.and_then(Result::ok).ok_or(AuthError::Internal)?;
+        let parts = hashed.and_then(Result::ok).ok_or(V2AuthError::Internal)?;
         Ok(parts.format_for_version(bcrypt::Version::TwoA))
     }
 
     /// Returns the names of all users, sorted.
-    pub(super) fn user_names(&self) -> Outcome<Vec<Vec<u8>>> {
+    pub(super) fn user_names(&self) -> AuthResult<Vec<Vec<u8>>> {
         self.names("users")
     }
 
     /// Returns the names of all roles, sorted.
-    pub(super) fn role_names(&self) -> Outcome<Vec<Vec<u8>>> {
+    pub(super) fn role_names(&self) -> AuthResult<Vec<Vec<u8>>> {
         let mut names = self.names("roles")?;
         names.push(ROOT.into());
         names.sort();
         Ok(names)
     }
 
-    fn names(&self, kind: &str) -> Outcome<Vec<Vec<u8>>> {
+    fn names(&self, kind: &str) -> AuthResult<Vec<Vec<u8>>> {
         let listing = match self.read(format!("{PREFIX}/{kind}").as_bytes(), false) {
             Ok(reading) => reading.listing,
             Err(error) if error.is(V2ErrorCode::KeyNotFound) => return Ok(Vec::new()),
-            Err(error) => return Err(AuthError::Key(error)),
+            Err(error) => return Err(V2AuthError::Key(error)),
         };
         let name = |key: &Bytes| {
             let begin = key.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1);
@@ -202,27 +204,27 @@ impl V2 {
     }
 
     /// Returns a user from this member's view.
-    pub(super) async fn known_user(&self, name: &[u8]) -> Outcome<User> {
-        self.user(name, Read::Local).await
+    pub(super) async fn local_user(&self, name: &[u8]) -> AuthResult<User> {
+        self.user(name, ReadMode::Local).await
     }
 
     /// Returns a role from this member's view.
-    pub(super) async fn known_role(&self, name: &[u8]) -> Outcome<Role> {
-        self.role(name, Read::Local).await
+    pub(super) async fn local_role(&self, name: &[u8]) -> AuthResult<Role> {
+        self.role(name, ReadMode::Local).await
     }
 
-    async fn user(&self, name: &[u8], read: Read) -> Outcome<User> {
+    async fn user(&self, name: &[u8], read: ReadMode) -> AuthResult<User> {
         let value = self.resource("users", name, read).await.map_err(|error| {
             let status = StatusCode::NOT_FOUND;
             or_rule(error, V2ErrorCode::KeyNotFound, || {
                 named(status, "User ", name, " does not exist.")
             })
         })?;
-        let json = Json::parse(&value).map_err(|_| AuthError::Internal)?;
-        User::read(&json).map(User::with_root).ok_or(AuthError::Internal)
+        let json = Json::parse(&value).map_err(|_| V2AuthError::Internal)?;
+        User::read(&json).map(User::with_root).ok_or(V2AuthError::Internal)
     }
 
-    async fn role(&self, name: &[u8], read: Read) -> Outcome<Role> {
+    async fn role(&self, name: &[u8], read: ReadMode) -> AuthResult<Role> {
         if name == ROOT.as_bytes() {
             return Ok(Role::root());
         }
@@ -232,20 +234,20 @@ impl V2 {
                 named(status, "Role ", name, " does not exist.")
             })
         })?;
-        let json = Json::parse(&value).map_err(|_| AuthError::Internal)?;
-        Role::read(&json).ok_or(AuthError::Internal)
+        let json = Json::parse(&value).map_err(|_| V2AuthError::Internal)?;
+        Role::read(&json).ok_or(V2AuthError::Internal)
     }
 
     /// Creates or updates a user. The returned flag is true if the user was created.
-    pub(super) async fn create_or_update_user(&self, user: User) -> Outcome<(User, bool)> {
-        match self.user(user.name.as_bytes(), Read::Quorum).await {
+    pub(super) async fn create_or_update_user(&self, user: User) -> AuthResult<(User, bool)> {
+        match self.user(user.name.as_bytes(), ReadMode::Quorum).await {
             Ok(_) => Ok((self.update_user(user).await?, false)),
             Err(_) => Ok((self.create_user(user).await?, true)),
         }
     }
 
     /// Creates a user, hashing its password.
-    pub(super) async fn create_user(&self, user: User) -> Outcome<User> {
+    pub(super) async fn create_user(&self, user: User) -> AuthResult<User> {
         let mut user = user.with_root();
         if user.password.is_empty() {
             let name = user.name.as_bytes();
@@ -265,8 +267,8 @@ impl V2 {
     }
 
     /// Applies a password change, role grants and role revocations to a user.
-    pub(super) async fn update_user(&self, mut change: User) -> Outcome<User> {
-        let old = self.user(change.name.as_bytes(), Read::Quorum).await?;
+    pub(super) async fn update_user(&self, mut change: User) -> AuthResult<User> {
+        let old = self.user(change.name.as_bytes(), ReadMode::Quorum).await?;
         if old.name != change.name {
             let names = format!("{} {}", old.name, change.name);
             let text = format!("Merging user data with conflicting usernames: {names}");
@@ -282,13 +284,13 @@ impl V2 {
         }
         let mut json = Vec::new();
         merged.push(&mut json);
-        self.put("users", &change.name, json, true).await.map_err(AuthError::Key)?;
+        self.put("users", &change.name, json, true).await.map_err(V2AuthError::Key)?;
         log::info!("updated a user", "user-name" => change.name);
         Ok(merged)
     }
 
     /// Deletes a user. Root cannot be deleted while authentication is enabled.
-    pub(super) async fn delete_user(&self, name: &[u8]) -> Outcome<()> {
+    pub(super) async fn delete_user(&self, name: &[u8]) -> AuthResult<()> {
         if self.is_auth_enabled() && name == ROOT.as_bytes() {
             let text = "Cannot delete root user while auth is enabled.";
             return Err(rule(StatusCode::FORBIDDEN, text));
@@ -302,7 +304,7 @@ impl V2 {
         Ok(())
     }
 
-    pub(super) async fn create_role(&self, role: &Role) -> Outcome<()> {
+    pub(super) async fn create_role(&self, role: &Role) -> AuthResult<()> {
         check_not_root(role.name.as_bytes())?;
         let mut json = Vec::new();
         role.push(&mut json);
@@ -316,9 +318,9 @@ impl V2 {
     }
 
     /// Applies permission grants and revocations to a role.
-    pub(super) async fn update_role(&self, change: &Role) -> Outcome<Role> {
+    pub(super) async fn update_role(&self, change: &Role) -> AuthResult<Role> {
         check_not_root(change.name.as_bytes())?;
-        let old = self.role(change.name.as_bytes(), Read::Quorum).await?;
+        let old = self.role(change.name.as_bytes(), ReadMode::Quorum).await?;
         if old.name != change.name {
             let names = format!("{} {}", old.name, change.name);
             let text = format!("Merging role with conflicting names: {names}");
@@ -331,12 +333,12 @@ impl V2 {
         }
         let mut json = Vec::new();
         merged.push(&mut json);
-        self.put("roles", &change.name, json, true).await.map_err(AuthError::Key)?;
+        self.put("roles", &change.name, json, true).await.map_err(V2AuthError::Key)?;
         log::info!("updated a new role", "role-name" => change.name.clone());
         Ok(merged)
     }
 
-    pub(super) async fn delete_role(&self, name: &[u8]) -> Outcome<()> {
+    pub(super) async fn delete_role(&self, name: &[u8]) -> AuthResult<()> {
         check_not_root(name)?;
         self.delete("roles", name).await.map_err(|error| {
             or_rule(error, V2ErrorCode::KeyNotFound, || {
@@ -349,15 +351,15 @@ impl V2 {
 
     /// Enables v2 authentication. Requires a root user, and creates the guest role if it is
     /// missing.
-    pub(super) async fn enable_auth(&self) -> Outcome<()> {
+    pub(super) async fn enable_auth(&self) -> AuthResult<()> {
         if self.is_auth_enabled() {
             return Err(rule(StatusCode::CONFLICT, "already enabled"));
         }
-        if self.user(ROOT.as_bytes(), Read::Quorum).await.is_err() {
+        if self.user(ROOT.as_bytes(), ReadMode::Quorum).await.is_err() {
             let text = "No root user available, please create one";
             return Err(rule(StatusCode::CONFLICT, text));
         }
-        if self.role(GUEST.as_bytes(), Read::Quorum).await.is_err() {
+        if self.role(GUEST.as_bytes(), ReadMode::Quorum).await.is_err() {
             log::info!("no guest role access found; creating default", "role-name" => GUEST);
             self.create_role(&Role::guest()).await?;
         }
@@ -367,7 +369,7 @@ impl V2 {
     }
 
     /// Disables v2 authentication.
-    pub(super) async fn disable_auth(&self) -> Outcome<()> {
+    pub(super) async fn disable_auth(&self) -> AuthResult<()> {
         if !self.is_auth_enabled() {
             return Err(rule(StatusCode::CONFLICT, "already disabled"));
         }
@@ -376,21 +378,21 @@ impl V2 {
         Ok(())
     }
 
-    async fn put_enabled(&self, on: bool) -> Outcome<()> {
+    async fn put_enabled(&self, on: bool) -> AuthResult<()> {
         let value = on.to_string().into_bytes();
-        self.put("enabled", "", value, true).await.map_err(AuthError::Key)
+        self.put("enabled", "", value, true).await.map_err(V2AuthError::Key)
     }
 
-    async fn resource(&self, kind: &str, name: &[u8], read: Read) -> Result<Bytes, KeyError> {
+    async fn resource(&self, kind: &str, name: &[u8], read: ReadMode) -> Result<Bytes, KeyError> {
         let path = resource_path(kind, name);
         let listing = match read {
-            Read::Local => self.read(&path, false)?.listing,
-            Read::Quorum => {
+            ReadMode::Local => self.read(&path, false)?.listing,
+            ReadMode::Quorum => {
                 let method = "QGET".to_owned();
                 let request = Request { method, path: Bytes::from(path), ..Request::default() };
-                match self.carry_out(request).await? {
-                    Done::Read(reading) => reading.listing,
-                    Done::Event(_) => return Err(KeyError::raft(Error::Stopped)),
+                match self.propose(request).await? {
+                    V2Output::Read(reading) => reading.listing,
+                    V2Output::Event(_) => return Err(KeyError::raft(Error::Stopped)),
                 }
             }
         };
@@ -407,7 +409,7 @@ impl V2 {
     ) -> Result<(), KeyError> {
         self.ensure_auth_directories().await?;
         let path = resource_path(kind, name.as_bytes());
-        self.carry_out(put_request(path, value, exists)).await.map(drop)
+        self.propose(put_request(path, value, exists)).await.map(drop)
     }
 
     async fn delete(&self, kind: &str, name: &[u8]) -> Result<(), KeyError> {
@@ -418,7 +420,7 @@ impl V2 {
             prev_exist: Some(true),
             ..Request::default()
         };
-        self.carry_out(request).await.map(drop)
+        self.propose(request).await.map(drop)
     }
 
     /// Creates the auth directories and the enabled flag if they are missing. After one success,
@@ -433,7 +435,7 @@ impl V2 {
             .collect();
         requests.push(put_request(b"/2/enabled".to_vec(), b"false".to_vec(), false));
         for request in requests {
-            match self.carry_out(request).await {
+            match self.propose(request).await {
                 Err(error) if !error.is(V2ErrorCode::NodeExists) => {
                     let cause = String::from_utf8_lossy(&error.cause).into_owned();
                     log::warn!("failed to create auth directories", "error" => cause);
@@ -447,7 +449,7 @@ impl V2 {
     }
 }
 
-fn check_not_root(name: &[u8]) -> Outcome<()> {
+fn check_not_root(name: &[u8]) -> AuthResult<()> {
     if name == ROOT.as_bytes() {
         let (before, after) = ("Cannot modify role ", ": is root role.");
         return Err(named(StatusCode::FORBIDDEN, before, name, after));

@@ -10,11 +10,11 @@ use quoin_store::push_json_string;
 use tonic::body::Body;
 
 use super::answer;
-use super::auth::AuthError;
+use super::auth::V2AuthError;
 use super::error::REJECTED;
-use super::guards::{Effect, Guards};
+use super::guards::{RequestGuards, V2Effect};
 use super::json::Json;
-use super::service::V2;
+use super::service::V2Service;
 use super::users::{Role, User, is_empty};
 
 const URL_PREFIX: &[u8] = b"/v2/auth";
@@ -57,21 +57,21 @@ impl Resource {
 }
 
 /// An error from a `/v2/auth` handler.
-enum Refusal {
-    Auth(AuthError),
+enum AuthHandlerError {
+    Auth(V2AuthError),
     BadRequest(&'static str),
 }
 
-impl From<AuthError> for Refusal {
-    fn from(error: AuthError) -> Self {
+impl From<V2AuthError> for AuthHandlerError {
+    fn from(error: V2AuthError) -> Self {
         Self::Auth(error)
     }
 }
 
 /// Handles a request under `/v2/auth`.
 pub(super) async fn handle<B>(
-    v2: &Arc<V2>,
-    guards: &dyn Guards,
+    v2: &Arc<V2Service>,
+    guards: &dyn RequestGuards,
     path: &[u8],
     parts: &Parts,
     body: Pin<&mut B>,
@@ -104,26 +104,28 @@ where
         _ => Bytes::new(),
     };
     let effect = match (&resource, &parts.method) {
-        (Resource::User(_) | Resource::Role(_), &Method::PUT) => Effect::Store(body.len()),
-        (Resource::User(_) | Resource::Role(_), &Method::DELETE) => Effect::Delete,
+        (Resource::User(_) | Resource::Role(_), &Method::PUT) => V2Effect::Store(body.len()),
+        (Resource::User(_) | Resource::Role(_), &Method::DELETE) => V2Effect::Delete,
         // Alarms never block reads, or enabling and disabling authentication.
-        _ => Effect::None,
+        _ => V2Effect::None,
     };
     let _charge = match v2.admit(guards, effect).await {
         Ok(charge) => charge,
         Err(error) => return answer::message(REJECTED, error.message().as_bytes()),
     };
-    let answered = match resource {
+    let result = match resource {
         Resource::Users => users(v2).await,
         Resource::User(name) => user(v2, &parts.method, &name, &body).await,
         Resource::Roles => roles(v2).await,
         Resource::Role(name) => role(v2, &parts.method, &name, &body).await,
         Resource::Enabled | Resource::Invalid => enabled(v2, &parts.method).await,
     };
-    let mut response = match answered {
+    let mut response = match result {
         Ok((status, body)) => answer::json(status, body),
-        Err(Refusal::BadRequest(text)) => answer::message(StatusCode::BAD_REQUEST, text.as_bytes()),
-        Err(Refusal::Auth(error)) => refused(error),
+        Err(AuthHandlerError::BadRequest(text)) => {
+            answer::message(StatusCode::BAD_REQUEST, text.as_bytes())
+        }
+        Err(AuthHandlerError::Auth(error)) => error_response(error),
     };
     answer::set_cluster(&mut response, v2.member.cluster_id);
     response
@@ -134,30 +136,30 @@ pub(super) fn no_access() -> Response<Body> {
     answer::message(StatusCode::UNAUTHORIZED, b"Insufficient credentials")
 }
 
-fn refused(error: AuthError) -> Response<Body> {
+fn error_response(error: V2AuthError) -> Response<Body> {
     match error {
-        AuthError::Rule(status, text) => {
+        V2AuthError::Rule(status, text) => {
             answer::message(status, &[b"auth: ", text.as_slice()].concat())
         }
-        AuthError::Key(error) if error.is_of_store() => error.into_response(),
-        AuthError::Key(_) | AuthError::Internal => {
+        V2AuthError::Key(error) if error.is_store_error() => error.into_response(),
+        V2AuthError::Key(_) | V2AuthError::Internal => {
             answer::message(StatusCode::INTERNAL_SERVER_ERROR, b"Internal Server Error")
         }
     }
 }
 
-type Answered = Result<(StatusCode, Vec<u8>), Refusal>;
+type AuthHandlerResult = Result<(StatusCode, Vec<u8>), AuthHandlerError>;
 
-async fn users(v2: &V2) -> Answered {
+async fn users(v2: &V2Service) -> AuthHandlerResult {
     let mut body = b"{\"users\":".to_vec();
     let names = v2.user_names()?;
     for (position, name) in names.iter().enumerate() {
         body.push(if position == 0 { b'[' } else { b',' });
-        let user = v2.known_user(name).await?;
+        let user = v2.local_user(name).await?;
         let mut roles = Vec::new();
         // Skip roles that have been deleted.
         for role in user.roles.iter().flatten() {
-            roles.extend(v2.known_role(role.as_bytes()).await.ok());
+            roles.extend(v2.local_role(role.as_bytes()).await.ok());
         }
         push_user(&mut body, &user.name, &roles);
     }
@@ -176,22 +178,22 @@ fn push_user(out: &mut Vec<u8>, name: &str, roles: &[Role]) {
     out.extend_from_slice(if roles.is_empty() { b"}" } else { b"]}" });
 }
 
-async fn roles(v2: &V2) -> Answered {
+async fn roles(v2: &V2Service) -> AuthHandlerResult {
     let mut body = b"{\"roles\":".to_vec();
     for (position, name) in v2.role_names()?.iter().enumerate() {
         body.push(if position == 0 { b'[' } else { b',' });
-        v2.known_role(name).await?.push(&mut body);
+        v2.local_role(name).await?.push(&mut body);
     }
     body.extend_from_slice(b"]}\n");
     Ok((StatusCode::OK, body))
 }
 
-async fn user(v2: &V2, method: &Method, name: &[u8], body: &[u8]) -> Answered {
+async fn user(v2: &V2Service, method: &Method, name: &[u8], body: &[u8]) -> AuthHandlerResult {
     if *method == Method::GET {
-        let user = v2.known_user(name).await?;
+        let user = v2.local_user(name).await?;
         let mut roles = Vec::new();
         for role in user.roles.iter().flatten() {
-            roles.push(v2.known_role(role.as_bytes()).await?);
+            roles.push(v2.local_role(role.as_bytes()).await?);
         }
         let mut body = Vec::new();
         push_user(&mut body, &user.name, &roles);
@@ -204,13 +206,17 @@ async fn user(v2: &V2, method: &Method, name: &[u8], body: &[u8]) -> Answered {
     }
     let given = read(body, User::read)?;
     if given.name.as_bytes() != name {
-        return Err(Refusal::BadRequest("User JSON name does not match the name in the URL"));
+        return Err(AuthHandlerError::BadRequest(
+            "User JSON name does not match the name in the URL",
+        ));
     }
     let is_change = !is_empty(&given.grant) || !is_empty(&given.revoke);
     let (mut user, is_new) = match (is_change, is_empty(&given.roles)) {
         (true, true) => (v2.update_user(given).await?, false),
         (true, false) => {
-            return Err(Refusal::BadRequest("User JSON contains both roles and grant/revoke"));
+            return Err(AuthHandlerError::BadRequest(
+                "User JSON contains both roles and grant/revoke",
+            ));
         }
         (false, true) => v2.create_or_update_user(given).await?,
         // etcd returns 200, not 201, for a new user with roles.
@@ -223,9 +229,9 @@ async fn user(v2: &V2, method: &Method, name: &[u8], body: &[u8]) -> Answered {
     Ok((if is_new { StatusCode::CREATED } else { StatusCode::OK }, body))
 }
 
-async fn role(v2: &V2, method: &Method, name: &[u8], body: &[u8]) -> Answered {
+async fn role(v2: &V2Service, method: &Method, name: &[u8], body: &[u8]) -> AuthHandlerResult {
     let (status, role) = match *method {
-        Method::GET => (StatusCode::OK, v2.known_role(name).await?),
+        Method::GET => (StatusCode::OK, v2.local_role(name).await?),
         Method::DELETE => {
             v2.delete_role(name).await?;
             return Ok((StatusCode::OK, Vec::new()));
@@ -234,7 +240,7 @@ async fn role(v2: &V2, method: &Method, name: &[u8], body: &[u8]) -> Answered {
             let given = read(body, Role::read)?;
             if given.name.as_bytes() != name {
                 let text = "Role JSON name does not match the name in the URL";
-                return Err(Refusal::BadRequest(text));
+                return Err(AuthHandlerError::BadRequest(text));
             }
             if given.is_new() {
                 v2.create_role(&given).await?;
@@ -243,7 +249,7 @@ async fn role(v2: &V2, method: &Method, name: &[u8], body: &[u8]) -> Answered {
                 (StatusCode::OK, v2.update_role(&given).await?)
             } else {
                 let text = "Role JSON contains both permissions and grant/revoke";
-                return Err(Refusal::BadRequest(text));
+                return Err(AuthHandlerError::BadRequest(text));
             }
         }
     };
@@ -253,7 +259,7 @@ async fn role(v2: &V2, method: &Method, name: &[u8], body: &[u8]) -> Answered {
     Ok((status, body))
 }
 
-async fn enabled(v2: &V2, method: &Method) -> Answered {
+async fn enabled(v2: &V2Service, method: &Method) -> AuthHandlerResult {
     let is_enabled = v2.is_auth_enabled();
     let body = match *method {
         Method::GET => format!("{{\"enabled\":{is_enabled}}}\n").into_bytes(),
@@ -269,7 +275,8 @@ async fn enabled(v2: &V2, method: &Method) -> Answered {
     Ok((StatusCode::OK, body))
 }
 
-fn read<T>(body: &[u8], read: impl FnOnce(&Json) -> Option<T>) -> Result<T, Refusal> {
+fn read<T>(body: &[u8], read: impl FnOnce(&Json) -> Option<T>) -> Result<T, AuthHandlerError> {
     let json = Json::parse_first(body).ok();
-    json.and_then(|json| read(&json)).ok_or(Refusal::BadRequest("Invalid JSON in request body."))
+    json.and_then(|json| read(&json))
+        .ok_or(AuthHandlerError::BadRequest("Invalid JSON in request body."))
 }

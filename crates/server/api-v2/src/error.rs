@@ -14,7 +14,7 @@ pub(crate) const REJECTED: StatusCode = StatusCode::FORBIDDEN;
 
 /// The kind of a v2 error: a store error, an invalid request or a failed proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Code {
+pub(super) enum KeyErrorCode {
     /// The store rejected the request.
     Store(V2ErrorCode),
     /// The client lacks permission.
@@ -42,13 +42,13 @@ pub(super) enum Code {
 /// An error response of the `/v2/keys` API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyError {
-    pub(super) code: Code,
+    pub(super) code: KeyErrorCode,
     pub(super) cause: Vec<u8>,
     /// The v2 index at which the store rejected the request; 0 for other errors.
     pub(super) index: u64,
 }
 
-impl Code {
+impl KeyErrorCode {
     fn row(self) -> (u16, StatusCode, &'static str) {
         use StatusCode as Status;
         match self {
@@ -95,7 +95,7 @@ impl Code {
 
 impl KeyError {
     /// Creates an error that did not come from the store, so its index is 0.
-    pub(super) fn request(code: Code, cause: impl Into<Vec<u8>>) -> Self {
+    pub(super) fn request(code: KeyErrorCode, cause: impl Into<Vec<u8>>) -> Self {
         Self { code, cause: cause.into(), index: 0 }
     }
 
@@ -106,12 +106,12 @@ impl KeyError {
             Error::ContextDeadlineExceeded => Error::Timeout,
             other => other,
         };
-        Self::request(Code::RaftInternal, error.message())
+        Self::request(KeyErrorCode::RaftInternal, error.message())
     }
 
     /// Creates the error for a write that an alarm, the quota or a limit rejected.
     pub(super) fn rejected(error: Error) -> Self {
-        Self::request(Code::Rejected, error.message())
+        Self::request(KeyErrorCode::Rejected, error.message())
     }
 
     /// Strips the internal `/1` key prefix from the cause.
@@ -124,12 +124,12 @@ impl KeyError {
 
     /// Returns whether this is a store error with `code`.
     pub(super) fn is(&self, code: V2ErrorCode) -> bool {
-        self.code == Code::Store(code)
+        self.code == KeyErrorCode::Store(code)
     }
 
     /// Returns whether this is a store error.
-    pub(super) fn is_of_store(&self) -> bool {
-        matches!(self.code, Code::Store(_))
+    pub(super) fn is_store_error(&self) -> bool {
+        matches!(self.code, KeyErrorCode::Store(_))
     }
 
     /// Builds the HTTP response. The caller adds the cluster ID header.
@@ -150,6 +150,6 @@ impl KeyError {
 impl From<V2Error> for KeyError {
     fn from(error: V2Error) -> Self {
         let V2Error { code, cause, index } = error;
-        Self { code: Code::Store(code), cause: cause.to_vec(), index }
+        Self { code: KeyErrorCode::Store(code), cause: cause.to_vec(), index }
     }
 }

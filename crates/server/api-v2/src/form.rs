@@ -208,8 +208,8 @@ mod tests {
     #[test]
     fn malformed_forms_fail_with_go_messages() {
         let check = |text: &str, reason: &str| {
-            let refused = Form::parse(None, Some(text)).expect_err("the form is malformed");
-            assert_eq!(String::from_utf8_lossy(&refused), reason);
+            let error = Form::parse(None, Some(text)).expect_err("the form is malformed");
+            assert_eq!(String::from_utf8_lossy(&error), reason);
         };
         check("x=%zz", "invalid URL escape \"%zz\"");
         check("x=1;y=2", "invalid semicolon separator in query");

@@ -24,22 +24,22 @@ use quoin_store::{RequestUser, V2View};
 
 use super::audit;
 use super::auth::{authorization, credentials};
-use super::service::V2;
+use super::service::V2Service;
 
 /// The future that an asynchronous guard returns.
-pub type Verdict<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+pub type GuardFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
 
 /// Bytes that are charged to the quota until this is dropped.
 pub type QuotaCharge<'a> = Box<dyn Send + 'a>;
 
 /// Gives the v2 API access to the member's v3 authentication, quota and rate limits.
-pub trait Guards: Sync {
+pub trait RequestGuards: Sync {
     /// Authenticates a request by a user name and password, or else by its token or certificate.
     fn log_in<'a>(
         &'a self,
         request: &'a Parts,
         password: Option<(String, String)>,
-    ) -> Verdict<'a, RequestUser>;
+    ) -> GuardFuture<'a, RequestUser>;
 
     /// Counts a request against the rate limit of a v3 user.
     ///
@@ -48,12 +48,12 @@ pub trait Guards: Sync {
     fn throttle(&self, user: &RequestUser) -> Result<(), Error>;
 
     /// Charges `bytes` to the quota until the result is dropped.
-    fn charge(&self, bytes: i64) -> Verdict<'_, QuotaCharge<'_>>;
+    fn charge(&self, bytes: i64) -> GuardFuture<'_, QuotaCharge<'_>>;
 }
 
 /// The effect of a request on the store, which determines the alarms that block it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub(crate) enum V2Effect {
     /// A read or a TTL refresh. Like a lease renewal, it is exempt from alarms.
     None,
     Delete,
@@ -61,7 +61,7 @@ pub(crate) enum Effect {
     Store(usize),
 }
 
-impl Effect {
+impl V2Effect {
     pub(crate) fn of(request: &Request) -> Self {
         let only_refreshes = request.refresh == Some(true) && request.prev_exist != Some(false);
         match request.method.as_str() {
@@ -80,20 +80,20 @@ pub(crate) enum KeyDenial {
     Limit(Error),
 }
 
-impl V2 {
+impl V2Service {
     /// Checks a write against the alarms and the quota. The caller must hold the returned charge
     /// until the write is applied.
     pub(crate) async fn admit<'a>(
         &self,
-        guards: &'a dyn Guards,
-        effect: Effect,
+        guards: &'a dyn RequestGuards,
+        effect: V2Effect,
     ) -> Result<Option<QuotaCharge<'a>>, Error> {
         let bytes = match effect {
-            Effect::None => return Ok(None),
+            V2Effect::None => return Ok(None),
             _ if self.is_raised(AlarmType::Corrupt) => return Err(Error::Corrupt),
-            Effect::Delete => return Ok(None),
-            Effect::Store(_) if self.is_raised(AlarmType::Nospace) => return Err(Error::NoSpace),
-            Effect::Store(bytes) => bytes + V2View::NODE_BYTES,
+            V2Effect::Delete => return Ok(None),
+            V2Effect::Store(_) if self.is_raised(AlarmType::Nospace) => return Err(Error::NoSpace),
+            V2Effect::Store(bytes) => bytes + V2View::NODE_BYTES,
         };
         guards.charge(i64::try_from(bytes).unwrap_or(i64::MAX)).await.map(Some)
     }
@@ -124,7 +124,7 @@ impl V2 {
 
     pub(crate) async fn authorize_key(
         &self,
-        guards: &dyn Guards,
+        guards: &dyn RequestGuards,
         parts: &Parts,
         key: &[u8],
         recursive: bool,
@@ -143,18 +143,22 @@ impl V2 {
     }
 
     /// Returns whether the request may list members and read statistics.
-    pub(crate) async fn may_inspect(&self, guards: &dyn Guards, parts: &Parts) -> bool {
+    pub(crate) async fn may_inspect(&self, guards: &dyn RequestGuards, parts: &Parts) -> bool {
         !self.requires_v3_login() || self.require_user(guards, parts).await.is_some()
     }
 
-    pub(crate) async fn may_change_members(&self, guards: &dyn Guards, parts: &Parts) -> bool {
+    pub(crate) async fn may_change_members(
+        &self,
+        guards: &dyn RequestGuards,
+        parts: &Parts,
+    ) -> bool {
         if self.has_v3_auth() {
             return self.require_root(guards, parts).await.is_some();
         }
         self.has_root_access(parts).await
     }
 
-    pub(crate) async fn may_manage_users(&self, guards: &dyn Guards, parts: &Parts) -> bool {
+    pub(crate) async fn may_manage_users(&self, guards: &dyn RequestGuards, parts: &Parts) -> bool {
         if !self.has_v3_auth() {
             return self.has_root_access(parts).await;
         }
@@ -165,18 +169,18 @@ impl V2 {
         self.require_root(guards, parts).await.is_some()
     }
 
-    async fn require_user(&self, guards: &dyn Guards, parts: &Parts) -> Option<RequestUser> {
+    async fn require_user(&self, guards: &dyn RequestGuards, parts: &Parts) -> Option<RequestUser> {
         let user = log_in(guards, parts).await;
         record(parts, user.as_ref());
         user
     }
 
-    async fn require_root(&self, guards: &dyn Guards, parts: &Parts) -> Option<RequestUser> {
+    async fn require_root(&self, guards: &dyn RequestGuards, parts: &Parts) -> Option<RequestUser> {
         self.require_user(guards, parts).await.filter(|user| self.is_root(user))
     }
 
     /// Returns whether the request is from v3 root. If not, the caller falls back to the v2 users.
-    async fn try_root(&self, guards: &dyn Guards, parts: &Parts) -> bool {
+    async fn try_root(&self, guards: &dyn RequestGuards, parts: &Parts) -> bool {
         // Skip the v3 login for non-root names, so that a v2 user's password is hashed only once.
         if let Some((name, _)) = password(parts)
             && !self.is_root(&RequestUser { name, auth_revision: 0 })
@@ -192,7 +196,7 @@ impl V2 {
     }
 }
 
-async fn log_in(guards: &dyn Guards, parts: &Parts) -> Option<RequestUser> {
+async fn log_in(guards: &dyn RequestGuards, parts: &Parts) -> Option<RequestUser> {
     guards.log_in(parts, password(parts)).await.ok()
 }
 
@@ -217,12 +221,12 @@ mod tests {
         let refresh = |method: &str, prev_exist| {
             let (method, path) = (method.to_owned(), "/1/a".into());
             let refresh = Some(true);
-            Effect::of(&Request { method, path, refresh, prev_exist, ..Request::default() })
+            V2Effect::of(&Request { method, path, refresh, prev_exist, ..Request::default() })
         };
-        assert_eq!(refresh("PUT", None), Effect::None);
-        assert_eq!(refresh("PUT", Some(true)), Effect::None);
-        assert_eq!(refresh("PUT", Some(false)), Effect::Store(4));
-        assert_eq!(refresh("POST", None), Effect::Store(4));
-        assert_eq!(refresh("DELETE", None), Effect::Delete);
+        assert_eq!(refresh("PUT", None), V2Effect::None);
+        assert_eq!(refresh("PUT", Some(true)), V2Effect::None);
+        assert_eq!(refresh("PUT", Some(false)), V2Effect::Store(4));
+        assert_eq!(refresh("POST", None), V2Effect::Store(4));
+        assert_eq!(refresh("DELETE", None), V2Effect::Delete);
     }
 }

@@ -27,8 +27,8 @@ impl Json {
     /// Returns Go's error message.
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
         let (value, rest) = Self::split_first(text)?;
-        let blanks = rest.iter().take_while(|byte| b" \t\r\n".contains(byte)).count();
-        match rest.get(blanks) {
+        let whitespace = rest.iter().take_while(|byte| b" \t\r\n".contains(byte)).count();
+        match rest.get(whitespace) {
             None => Ok(value),
             Some(&byte) => Err(JsonScanner::unexpected_behind_value(byte)),
         }
@@ -50,7 +50,7 @@ impl Json {
             None => return Err("unexpected end of JSON input".to_owned()),
         };
         let (value, rest) = text.split_at(length);
-        Ok((Reader { text: value, at: 0 }.value(), rest))
+        Ok((JsonValueReader { text: value, at: 0 }.value(), rest))
     }
 
     /// Returns the name of the value's type in Go's error messages.
@@ -75,12 +75,12 @@ impl Json {
 }
 
 /// Builds a value from text that the scanner has already validated.
-struct Reader<'a> {
+struct JsonValueReader<'a> {
     text: &'a [u8],
     at: usize,
 }
 
-impl Reader<'_> {
+impl JsonValueReader<'_> {
     /// Returns the next byte, or zero at the end of the input. Valid JSON contains no zero byte.
     fn next(&mut self) -> u8 {
         let byte = self.text.get(self.at).copied().unwrap_or_default();

@@ -17,13 +17,13 @@ use quoin_store::{V2Action, V2Event, V2WatchOptions};
 use tonic::body::Body;
 
 use super::answer;
-use super::error::{Code, KeyError};
+use super::error::{KeyError, KeyErrorCode};
 use super::form::Form;
-use super::guards::{Effect, Guards, KeyDenial};
-use super::listing::Reading;
+use super::guards::{KeyDenial, RequestGuards, V2Effect};
+use super::listing::V2ReadResult;
 use super::path::KEYS_PREFIX;
 use super::render::now_ns;
-use super::service::{Done, V2};
+use super::service::{V2Output, V2Service};
 use super::{audit, path, render};
 
 /// The URL path prefix of keys.
@@ -45,8 +45,8 @@ pub(super) struct KeyRequest {
 
 /// Handles a `/v2/keys` request. `path` must be percent-decoded.
 pub(super) async fn handle<B>(
-    v2: &Arc<V2>,
-    guards: &dyn Guards,
+    v2: &Arc<V2Service>,
+    guards: &dyn RequestGuards,
     path: &[u8],
     parts: &Parts,
     body: Pin<&mut B>,
@@ -58,15 +58,15 @@ where
     if !METHODS.split(',').any(|method| parts.method == method) {
         return answer::method_not_allowed(METHODS);
     }
-    let answered = answer_request(v2, guards, path, parts, body).await;
-    let mut response = answered.unwrap_or_else(KeyError::into_response);
+    let result = handle_request(v2, guards, path, parts, body).await;
+    let mut response = result.unwrap_or_else(KeyError::into_response);
     answer::set_cluster(&mut response, v2.member.cluster_id);
     response
 }
 
-async fn answer_request<B>(
-    v2: &Arc<V2>,
-    guards: &dyn Guards,
+async fn handle_request<B>(
+    v2: &Arc<V2Service>,
+    guards: &dyn RequestGuards,
     path: &[u8],
     parts: &Parts,
     body: Pin<&mut B>,
@@ -81,37 +81,39 @@ where
     let recursive = request.recursive;
     audit::update(|record| record.flag("recursive", recursive).flag("wait", request.wait));
     v2.authorize_key(guards, parts, key, recursive).await.map_err(|denial| match denial {
-        KeyDenial::Credentials => KeyError::request(Code::Unauthorized, "Insufficient credentials"),
+        KeyDenial::Credentials => {
+            KeyError::request(KeyErrorCode::Unauthorized, "Insufficient credentials")
+        }
         KeyDenial::Limit(error) => KeyError::rejected(error),
     })?;
     check_created_paths(&request)?;
-    let done = if matches!(request.method.as_str(), "GET" | "HEAD") {
+    let output = if matches!(request.method.as_str(), "GET" | "HEAD") {
         if request.wait {
             let Request { path, recursive, stream, since, .. } = request;
             return watch(v2, V2WatchOptions { path, recursive, stream, since });
         }
-        v2.read_listed(&request.path, recursive).await.map(Done::Read)
+        v2.read_listed(&request.path, recursive).await.map(V2Output::Read)
     } else {
         write(v2, guards, request).await
     };
-    match done.map_err(KeyError::without_prefix)? {
-        Done::Event(event) => Ok(event_response(v2, &event, no_value_on_success)),
-        Done::Read(reading) => listing_response(v2, reading).await,
+    match output.map_err(KeyError::without_prefix)? {
+        V2Output::Event(event) => Ok(event_response(v2, &event, no_value_on_success)),
+        V2Output::Read(reading) => listing_response(v2, reading).await,
     }
 }
 
 /// Proposes a key request, unless an alarm or the quota rejects it.
 pub(super) async fn write(
-    v2: &V2,
-    guards: &dyn Guards,
+    v2: &V2Service,
+    guards: &dyn RequestGuards,
     request: Request,
-) -> Result<Done, KeyError> {
+) -> Result<V2Output, KeyError> {
     // Check the size first: a write that can never be stored must not raise NOSPACE.
     if request.val.len() > v2.member.limits.request_bytes {
         return Err(KeyError::raft(quoin_api::error::Error::RequestTooLarge));
     }
-    let _charge = v2.admit(guards, Effect::of(&request)).await.map_err(KeyError::rejected)?;
-    v2.carry_out(request).await
+    let _charge = v2.admit(guards, V2Effect::of(&request)).await.map_err(KeyError::rejected)?;
+    v2.propose(request).await
 }
 
 /// Parses and validates a key request. Returns `None` if it is invalid.
@@ -137,18 +139,19 @@ pub(super) fn parse(
     let stream = flag(form, "stream")?;
     if wait && method != Method::GET {
         let cause = "\"wait\" can only be used with GET requests";
-        return Err(KeyError::request(Code::InvalidField, cause));
+        return Err(KeyError::request(KeyErrorCode::InvalidField, cause));
     }
     let prev_value = form.first("prevValue");
     if prev_value.is_some_and(<[u8]>::is_empty) {
         let cause = "\"prevValue\" cannot be empty";
-        return Err(KeyError::request(Code::PrevValueRequired, cause));
+        return Err(KeyError::request(KeyErrorCode::PrevValueRequired, cause));
     }
     let no_value_on_success = flag(form, "noValueOnSuccess")?;
     let ttl_s = time_to_live(form)?;
     // These two fields distinguish false from absent, and etcd's errors name them without quotes.
     let nullable = |name: &str| {
-        let invalid = || KeyError::request(Code::InvalidField, format!("invalid value for {name}"));
+        let invalid =
+            || KeyError::request(KeyErrorCode::InvalidField, format!("invalid value for {name}"));
         form.first(name).map(|text| boolean(text).ok_or_else(invalid)).transpose()
     };
     let prev_exist = nullable("prevExist")?;
@@ -157,10 +160,10 @@ pub(super) fn parse(
     if refresh == Some(true) {
         if !value.is_empty() {
             let cause = "A value was provided on a refresh";
-            return Err(KeyError::request(Code::RefreshValue, cause));
+            return Err(KeyError::request(KeyErrorCode::RefreshValue, cause));
         }
         if ttl_s.is_none() {
-            return Err(KeyError::request(Code::RefreshTtlRequired, "No TTL value set"));
+            return Err(KeyError::request(KeyErrorCode::RefreshTtlRequired, "No TTL value set"));
         }
     }
     // A quorum read is proposed with the method `QGET`.
@@ -195,20 +198,20 @@ fn expiration_ns(ttl_s: u64, now_ns: i64) -> i64 {
 
 fn time_to_live(form: &Form) -> Result<Option<u64>, KeyError> {
     let Some(text) = form.first("ttl").filter(|text| !text.is_empty()) else { return Ok(None) };
-    let invalid = || KeyError::request(Code::TtlNotNumber, "invalid value for \"ttl\"");
+    let invalid = || KeyError::request(KeyErrorCode::TtlNotNumber, "invalid value for \"ttl\"");
     unsigned(text).map(Some).ok_or_else(invalid)
 }
 
 fn number(form: &Form, name: &str) -> Result<u64, KeyError> {
     let Some(text) = form.first(name) else { return Ok(0) };
     let cause = || format!("invalid value for \"{name}\"");
-    unsigned(text).ok_or_else(|| KeyError::request(Code::IndexNotNumber, cause()))
+    unsigned(text).ok_or_else(|| KeyError::request(KeyErrorCode::IndexNotNumber, cause()))
 }
 
 fn flag(form: &Form, name: &str) -> Result<bool, KeyError> {
     let Some(text) = form.first(name) else { return Ok(false) };
     let cause = || format!("invalid value for \"{name}\"");
-    boolean(text).ok_or_else(|| KeyError::request(Code::InvalidField, cause()))
+    boolean(text).ok_or_else(|| KeyError::request(KeyErrorCode::InvalidField, cause()))
 }
 
 /// Parses an unsigned decimal integer; a sign or prefix is invalid.
@@ -244,14 +247,17 @@ pub(super) fn event_body(event: &V2Event, no_value_on_success: bool) -> (StatusC
     (status, body)
 }
 
-fn event_response(v2: &V2, event: &V2Event, no_value_on_success: bool) -> Response<Body> {
+fn event_response(v2: &V2Service, event: &V2Event, no_value_on_success: bool) -> Response<Body> {
     let (status, body) = event_body(event, no_value_on_success);
     let mut response = answer::json(status, body);
     set_indexes(v2, &mut response, event.index());
     response
 }
 
-async fn listing_response(v2: &V2, reading: Reading) -> Result<Response<Body>, KeyError> {
+async fn listing_response(
+    v2: &V2Service,
+    reading: V2ReadResult,
+) -> Result<Response<Body>, KeyError> {
     let index = reading.index;
     let mut response = v2.render(reading).await?;
     answer::set_json(&mut response);
@@ -260,7 +266,7 @@ async fn listing_response(v2: &V2, reading: Reading) -> Result<Response<Body>, K
 }
 
 /// Starts a watch. The response headers are sent immediately, and the body waits for an event.
-fn watch(v2: &Arc<V2>, options: V2WatchOptions) -> Result<Response<Body>, KeyError> {
+fn watch(v2: &Arc<V2Service>, options: V2WatchOptions) -> Result<Response<Body>, KeyError> {
     let watching = v2.watchers.watch(options).map_err(KeyError::without_prefix)?;
     let index = watching.start_index;
     let mut response = Response::new(Body::new(watching));
@@ -270,7 +276,7 @@ fn watch(v2: &Arc<V2>, options: V2WatchOptions) -> Result<Response<Body>, KeyErr
 }
 
 /// Sets the `X-Etcd-Index`, `X-Raft-Index` and `X-Raft-Term` headers.
-fn set_indexes(v2: &V2, response: &mut Response<Body>, index: u64) {
+fn set_indexes(v2: &V2Service, response: &mut Response<Body>, index: u64) {
     let (commit, _) = v2.member.indexes();
     answer::set_number(response, answer::ETCD_INDEX, index);
     answer::set_number(response, answer::RAFT_INDEX, commit);
@@ -293,7 +299,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn refused(method: Method, query: &str, code: Code, cause: &str) {
+    fn assert_rejected(method: Method, query: &str, code: KeyErrorCode, cause: &str) {
         let error = KeyError::request(code, cause);
         assert_eq!(parsed(method, query), Err(error), "{query}");
     }
@@ -343,21 +349,41 @@ mod tests {
 
     #[test]
     fn invalid_fields_fail_with_etcd_messages() {
-        let index = Code::IndexNotNumber;
-        refused(Method::PUT, "prevIndex=-1", index, "invalid value for \"prevIndex\"");
-        refused(Method::PUT, "prevIndex=", index, "invalid value for \"prevIndex\"");
-        refused(Method::GET, "waitIndex=0x1", index, "invalid value for \"waitIndex\"");
-        let field = Code::InvalidField;
-        refused(Method::GET, "recursive=yes", field, "invalid value for \"recursive\"");
-        refused(Method::GET, "recursive", field, "invalid value for \"recursive\"");
-        refused(Method::PUT, "prevExist=2", field, "invalid value for prevExist");
-        refused(Method::PUT, "wait=1", field, "\"wait\" can only be used with GET requests");
+        let index = KeyErrorCode::IndexNotNumber;
+        assert_rejected(Method::PUT, "prevIndex=-1", index, "invalid value for \"prevIndex\"");
+        assert_rejected(Method::PUT, "prevIndex=", index, "invalid value for \"prevIndex\"");
+        assert_rejected(Method::GET, "waitIndex=0x1", index, "invalid value for \"waitIndex\"");
+        let field = KeyErrorCode::InvalidField;
+        assert_rejected(Method::GET, "recursive=yes", field, "invalid value for \"recursive\"");
+        assert_rejected(Method::GET, "recursive", field, "invalid value for \"recursive\"");
+        assert_rejected(Method::PUT, "prevExist=2", field, "invalid value for prevExist");
+        assert_rejected(
+            Method::PUT,
+            "wait=1",
+            field,
+            "\"wait\" can only be used with GET requests",
+        );
         let empty = "\"prevValue\" cannot be empty";
-        refused(Method::PUT, "prevValue=&ttl=x", Code::PrevValueRequired, empty);
-        refused(Method::PUT, "ttl=+1", Code::TtlNotNumber, "invalid value for \"ttl\"");
-        refused(Method::PUT, "refresh=true", Code::RefreshTtlRequired, "No TTL value set");
+        assert_rejected(Method::PUT, "prevValue=&ttl=x", KeyErrorCode::PrevValueRequired, empty);
+        assert_rejected(
+            Method::PUT,
+            "ttl=+1",
+            KeyErrorCode::TtlNotNumber,
+            "invalid value for \"ttl\"",
+        );
+        assert_rejected(
+            Method::PUT,
+            "refresh=true",
+            KeyErrorCode::RefreshTtlRequired,
+            "No TTL value set",
+        );
         let value = "A value was provided on a refresh";
-        refused(Method::PUT, "refresh=true&value=1&ttl=1", Code::RefreshValue, value);
+        assert_rejected(
+            Method::PUT,
+            "refresh=true&value=1&ttl=1",
+            KeyErrorCode::RefreshValue,
+            value,
+        );
     }
 
     #[test]

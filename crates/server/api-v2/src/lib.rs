@@ -47,17 +47,17 @@ use tonic::body::Body;
 
 pub use self::answer::{bad_request, no_path, not_found, options, redirect};
 use self::form::{ContentType, Form};
-pub use self::guards::{Guards, QuotaCharge, Verdict};
+pub use self::guards::{GuardFuture, QuotaCharge, RequestGuards};
 pub use self::path::{decode as decode_path, redirect as clean_location};
-pub use self::service::V2;
+pub use self::service::V2Service;
 pub use self::usual::{KeyAnswer, Usual};
 pub use self::watch::Watchers;
 
-impl V2 {
+impl V2Service {
     /// Handles a v2 request. `path` must be percent-decoded and normalized.
     pub async fn handle<B>(
         self: &Arc<Self>,
-        guards: &dyn Guards,
+        guards: &dyn RequestGuards,
         path: &[u8],
         remote: Option<SocketAddr>,
         request: Request<B>,
@@ -82,7 +82,7 @@ impl V2 {
 
     async fn route<B>(
         self: &Arc<Self>,
-        guards: &dyn Guards,
+        guards: &dyn RequestGuards,
         path: &[u8],
         parts: &Parts,
         body: Pin<&mut B>,

@@ -14,12 +14,12 @@ use tonic::body::Body;
 
 use super::error::KeyError;
 use super::render::now_ns;
-use super::service::V2;
+use super::service::V2Service;
 use super::{answer, render};
 use quoin_response_budget::{self as large, ResponseBudget};
 
 /// Maximum number of large listings in progress.
-pub(super) const LISTINGS_AT_ONCE: usize = 4;
+pub(super) const CONCURRENT_LISTINGS_MAX: usize = 4;
 /// Maximum number of nodes that are listed inline on the network thread.
 const SMALL_NODES_MAX: usize = 100;
 /// Maximum total size of the paths and values that are listed inline.
@@ -27,7 +27,7 @@ const SMALL_BYTES_MAX: usize = 256 << 10;
 
 /// The result of a v2 read.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct V2ReadResult {
     pub(super) listing: V2Listing,
     /// The v2 index at the time of the read.
     pub(super) index: u64,
@@ -35,9 +35,9 @@ pub(super) struct Reading {
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl V2 {
+impl V2Service {
     /// Reads inline from this member's view, and counts the read in the statistics.
-    pub(super) fn read(&self, path: &[u8], recursive: bool) -> Result<Reading, KeyError> {
+    pub(super) fn read(&self, path: &[u8], recursive: bool) -> Result<V2ReadResult, KeyError> {
         let read = read_view(&self.member.peek(), path, recursive);
         self.count_read(read.is_ok());
         read
@@ -48,14 +48,18 @@ impl V2 {
         &self,
         path: &[u8],
         recursive: bool,
-    ) -> Result<Reading, KeyError> {
+    ) -> Result<V2ReadResult, KeyError> {
         let read = self.list(path, recursive).await;
         self.count_read(read.is_ok());
         read
     }
 
     /// Reads a possibly large directory, without counting the read in the statistics.
-    pub(super) async fn list(&self, path: &[u8], recursive: bool) -> Result<Reading, KeyError> {
+    pub(super) async fn list(
+        &self,
+        path: &[u8],
+        recursive: bool,
+    ) -> Result<V2ReadResult, KeyError> {
         let view = self.member.peek();
         if is_small(view.v2(), path) {
             return read_view(&view, path, recursive);
@@ -64,21 +68,22 @@ impl V2 {
         let permit = Arc::clone(&self.listing).acquire_owned().await.map_err(stopped)?;
         let (view, path) = (self.member.view(), path.to_vec());
         // The closure owns the permit, because it keeps running if the client disconnects.
-        let read =
-            move || Ok(Reading { permit: Some(permit), ..read_view(&view, &path, recursive)? });
+        let read = move || {
+            Ok(V2ReadResult { permit: Some(permit), ..read_view(&view, &path, recursive)? })
+        };
         tokio::task::spawn_blocking(read).await.map_err(stopped)?
     }
 
     /// Renders a read result as a response without headers.
-    pub(super) async fn render(&self, reading: Reading) -> Result<Response<Body>, KeyError> {
-        let Reading { listing, permit, .. } = reading;
+    pub(super) async fn render(&self, reading: V2ReadResult) -> Result<Response<Body>, KeyError> {
+        let V2ReadResult { listing, permit, .. } = reading;
         let now_ns = now_ns();
         let Some(permit) = permit else {
             return Ok(answer::plain(StatusCode::OK, render::listing(&listing, now_ns)));
         };
         let bytes = render::listing_bytes(&listing);
-        let room = match ResponseBudget::is_large(bytes) {
-            true => Some(self.room.enter(bytes).await.map_err(KeyError::raft)?),
+        let reservation = match ResponseBudget::is_large(bytes) {
+            true => Some(self.response_budget.enter(bytes).await.map_err(KeyError::raft)?),
             false => None,
         };
         let rendered = tokio::task::spawn_blocking(move || {
@@ -88,17 +93,17 @@ impl V2 {
             body
         });
         let body = rendered.await.map_err(stopped)?;
-        let Some(room) = room else { return Ok(answer::plain(StatusCode::OK, body)) };
-        let held = self.room.settle(room, body.len());
+        let Some(reservation) = reservation else { return Ok(answer::plain(StatusCode::OK, body)) };
+        let held = self.response_budget.settle(reservation, body.len());
         let mut response = Response::new(Body::new(Full::from(body)));
         response.extensions_mut().insert(held);
         Ok(large::pace(response))
     }
 }
 
-fn read_view(view: &View, path: &[u8], recursive: bool) -> Result<Reading, KeyError> {
+fn read_view(view: &View, path: &[u8], recursive: bool) -> Result<V2ReadResult, KeyError> {
     let listing = view.v2().get(path, recursive)?;
-    Ok(Reading { listing, index: view.v2().index(), permit: None })
+    Ok(V2ReadResult { listing, index: view.v2().index(), permit: None })
 }
 
 /// Returns whether `path` is a file, missing, or a directory small enough to list inline.

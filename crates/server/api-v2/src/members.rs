@@ -14,25 +14,25 @@ use quoin_store::{Member as Listed, push_json_string};
 use tonic::body::Body;
 
 use super::answer;
-use super::guards::Guards;
+use super::guards::RequestGuards;
 use super::json::Json;
-use super::service::V2;
+use super::service::V2Service;
 
 const URL_PREFIX: &[u8] = b"/v2/members";
 
 /// The error response to a membership change.
-enum Refused {
+enum MembersApiError {
     /// A JSON error with this status and message.
     Message(StatusCode, Vec<u8>),
     /// The path has no member ID.
     WithoutId,
 }
 
-fn refused(status: StatusCode, text: impl Into<Vec<u8>>) -> Refused {
-    Refused::Message(status, text.into())
+fn api_error(status: StatusCode, text: impl Into<Vec<u8>>) -> MembersApiError {
+    MembersApiError::Message(status, text.into())
 }
 
-impl Refused {
+impl MembersApiError {
     fn into_response(self) -> Response<Body> {
         match self {
             Self::Message(status, text) => answer::message(status, &text),
@@ -42,7 +42,7 @@ impl Refused {
 }
 
 /// Handles `/v2/machines`, which lists all client URLs.
-pub(super) fn machines(v2: &V2, parts: &Parts) -> Response<Body> {
+pub(super) fn machines(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if !matches!(parts.method, Method::GET | Method::HEAD) {
         return answer::method_not_allowed("GET,HEAD");
     }
@@ -62,8 +62,8 @@ pub(super) fn machines(v2: &V2, parts: &Parts) -> Response<Body> {
 
 /// Handles `/v2/members` and its subpaths.
 pub(super) async fn handle<B>(
-    v2: &Arc<V2>,
-    guards: &dyn Guards,
+    v2: &Arc<V2Service>,
+    guards: &dyn RequestGuards,
     path: &[u8],
     parts: &Parts,
     body: Pin<&mut B>,
@@ -84,15 +84,15 @@ where
     let name = path.strip_prefix(b"/").unwrap_or(path);
     let mut response = match parts.method {
         Method::GET => list(v2, name),
-        Method::POST => add(v2, parts, body).await.unwrap_or_else(Refused::into_response),
-        Method::DELETE => remove(v2, name).await.unwrap_or_else(Refused::into_response),
-        _ => update(v2, name, parts, body).await.unwrap_or_else(Refused::into_response),
+        Method::POST => add(v2, parts, body).await.unwrap_or_else(MembersApiError::into_response),
+        Method::DELETE => remove(v2, name).await.unwrap_or_else(MembersApiError::into_response),
+        _ => update(v2, name, parts, body).await.unwrap_or_else(MembersApiError::into_response),
     };
     answer::set_cluster(&mut response, v2.member.cluster_id);
     response
 }
 
-fn list(v2: &V2, name: &[u8]) -> Response<Body> {
+fn list(v2: &V2Service, name: &[u8]) -> Response<Body> {
     let view = v2.member.view();
     let mut body = Vec::new();
     match name {
@@ -135,13 +135,17 @@ fn push_member(out: &mut Vec<u8>, member: &Listed) {
     out.push(b'}');
 }
 
-async fn add<B>(v2: &V2, parts: &Parts, body: Pin<&mut B>) -> Result<Response<Body>, Refused>
+async fn add<B>(
+    v2: &V2Service,
+    parts: &Parts,
+    body: Pin<&mut B>,
+) -> Result<Response<Body>, MembersApiError>
 where
     B: hyper::body::Body<Data = Bytes>,
     B::Error: std::fmt::Display,
 {
     let urls = peer_urls(v2, parts, body).await?;
-    let (member, _) = v2.changes.add(urls, false).await.map_err(refusal)?;
+    let (member, _) = v2.changes.add(urls, false).await.map_err(map_error)?;
     let mut body = Vec::new();
     push_member(&mut body, &member);
     body.push(b'\n');
@@ -149,11 +153,11 @@ where
 }
 
 async fn update<B>(
-    v2: &V2,
+    v2: &V2Service,
     name: &[u8],
     parts: &Parts,
     body: Pin<&mut B>,
-) -> Result<Response<Body>, Refused>
+) -> Result<Response<Body>, MembersApiError>
 where
     B: hyper::body::Body<Data = Bytes>,
     B::Error: std::fmt::Display,
@@ -165,50 +169,54 @@ where
         Error::MemberNotFound if !v2.member.view().membership().is_removed(id) => {
             no_such(&format!("{id:x}"))
         }
-        other => refusal(other),
+        other => map_error(other),
     })?;
     Ok(answer::plain(StatusCode::NO_CONTENT, Vec::new()))
 }
 
-async fn remove(v2: &V2, name: &[u8]) -> Result<Response<Body>, Refused> {
+async fn remove(v2: &V2Service, name: &[u8]) -> Result<Response<Body>, MembersApiError> {
     let id = member_id(name)?;
     v2.changes.remove(id).await.map_err(|error| match error {
         Error::MemberNotFound if v2.member.view().membership().is_removed(id) => {
-            refused(StatusCode::GONE, format!("Member permanently removed: {id:x}"))
+            api_error(StatusCode::GONE, format!("Member permanently removed: {id:x}"))
         }
         Error::MemberNotFound => no_such(&format!("{id:x}")),
-        other => refusal(other),
+        other => map_error(other),
     })?;
     Ok(answer::plain(StatusCode::NO_CONTENT, Vec::new()))
 }
 
 /// Maps a membership error to its response. As in etcd, most errors become a generic 500.
-fn refusal(error: Error) -> Refused {
+fn map_error(error: Error) -> MembersApiError {
     match error {
-        Error::PeerUrlExists => refused(StatusCode::CONFLICT, "membership: peerURL exists"),
-        Error::MemberExists => refused(StatusCode::CONFLICT, "membership: ID exists"),
-        _ => refused(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error"),
+        Error::PeerUrlExists => api_error(StatusCode::CONFLICT, "membership: peerURL exists"),
+        Error::MemberExists => api_error(StatusCode::CONFLICT, "membership: ID exists"),
+        _ => api_error(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error"),
     }
 }
 
-fn no_such(name: &str) -> Refused {
-    refused(StatusCode::NOT_FOUND, format!("No such member: {name}"))
+fn no_such(name: &str) -> MembersApiError {
+    api_error(StatusCode::NOT_FOUND, format!("No such member: {name}"))
 }
 
-fn member_id(name: &[u8]) -> Result<u64, Refused> {
+fn member_id(name: &[u8]) -> Result<u64, MembersApiError> {
     if name.is_empty() {
-        return Err(Refused::WithoutId);
+        return Err(MembersApiError::WithoutId);
     }
     let digits = std::str::from_utf8(name).ok().filter(|text| !text.starts_with('+'));
     let id = digits.and_then(|text| u64::from_str_radix(text, 16).ok());
     id.ok_or_else(|| {
         let mut text = b"No such member: ".to_vec();
         text.extend_from_slice(name);
-        refused(StatusCode::NOT_FOUND, text)
+        api_error(StatusCode::NOT_FOUND, text)
     })
 }
 
-async fn peer_urls<B>(v2: &V2, parts: &Parts, body: Pin<&mut B>) -> Result<Vec<String>, Refused>
+async fn peer_urls<B>(
+    v2: &V2Service,
+    parts: &Parts,
+    body: Pin<&mut B>,
+) -> Result<Vec<String>, MembersApiError>
 where
     B: hyper::body::Body<Data = Bytes>,
     B::Error: std::fmt::Display,
@@ -221,9 +229,9 @@ where
     };
     if kind != "application/json" {
         let text = format!("Bad Content-Type {kind}, accept application/json");
-        return Err(refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
+        return Err(api_error(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    let bad = |text: Vec<u8>| refused(StatusCode::BAD_REQUEST, text);
+    let bad = |text: Vec<u8>| api_error(StatusCode::BAD_REQUEST, text);
     let body = v2.body(body).await.map_err(|error| bad(error.cause))?;
     read_peer_urls(&body).map_err(|text| bad(text.into_bytes()))
 }
@@ -231,8 +239,8 @@ where
 /// Parses `{"peerURLs":[...]}` and sorts the URLs. Error messages match Go's JSON decoder and etcd.
 fn read_peer_urls(text: &[u8]) -> Result<Vec<String>, String> {
     let json = Json::parse(text)?;
-    let wrong = |value: &Json, place: &str| {
-        Err(format!("json: cannot unmarshal {} into Go {place}", value.kind()))
+    let wrong = |value: &Json, target: &str| {
+        Err(format!("json: cannot unmarshal {} into Go {target}", value.kind()))
     };
     let listed = match &json {
         Json::Null => None,

@@ -57,7 +57,7 @@ fn node_bytes(node: &V2Node) -> usize {
 }
 
 /// A node whose JSON object is still open, and whether a child has been written.
-struct Open<'a> {
+struct OpenJsonNode<'a> {
     node: &'a V2Node,
     has_nodes: bool,
 }
@@ -72,7 +72,7 @@ fn push_node<'a>(
 ) {
     let mut open = Vec::new();
     push_head(out, top, now_ns);
-    open.push(Open { node: top, has_nodes: false });
+    open.push(OpenJsonNode { node: top, has_nodes: false });
     for node in below {
         // Close every open node that is not an ancestor of this one.
         while let Some(last) = open.pop_if(|last| !is_in(node, last.node)) {
@@ -83,7 +83,7 @@ fn push_node<'a>(
         out.extend_from_slice(if directory.has_nodes { b"," } else { b",\"nodes\":[" });
         directory.has_nodes = true;
         push_head(out, node, now_ns);
-        open.push(Open { node, has_nodes: false });
+        open.push(OpenJsonNode { node, has_nodes: false });
     }
     while let Some(last) = open.pop() {
         push_tail(out, &last);
@@ -120,7 +120,7 @@ fn push_head(out: &mut Vec<u8>, node: &V2Node, now_ns: i64) {
 }
 
 /// Appends the fields that follow a node's children, and closes its object.
-fn push_tail(out: &mut Vec<u8>, open: &Open<'_>) {
+fn push_tail(out: &mut Vec<u8>, open: &OpenJsonNode<'_>) {
     if open.has_nodes {
         out.push(b']');
     }

@@ -21,9 +21,9 @@ use quoin_store::{EntryReply, V2Event, V2Outcome};
 use tokio::sync::Semaphore;
 
 use crate::auth;
-use crate::error::{Code, KeyError};
+use crate::error::{KeyError, KeyErrorCode};
 use crate::form::{ContentType, Form};
-use crate::listing::{self, Reading};
+use crate::listing::{self, V2ReadResult};
 use crate::watch::Watchers;
 
 /// Body bytes allowed per byte of the request size limit: percent-encoding can triple the size.
@@ -34,15 +34,15 @@ const BODY_OVERHEAD_BYTES: usize = 64 << 10;
 const FORM_BYTES_MAX: usize = 10 << 20;
 
 /// The v2 API of one member.
-pub struct V2 {
+pub struct V2Service {
     pub(crate) member: Arc<Member>,
     pub(crate) peer_versions: Arc<PeerVersions>,
     pub(crate) config: Arc<Config>,
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) changes: MemberChanges,
-    pub(crate) room: Arc<ResponseBudget>,
-    reads: Reads,
+    pub(crate) response_budget: Arc<ResponseBudget>,
+    reads: LocalReadCounters,
     /// Limits concurrent password hashing.
     pub(crate) hashing: Arc<Semaphore>,
     /// Limits concurrent listings of large directories.
@@ -53,21 +53,21 @@ pub struct V2 {
 
 /// Counts local reads, which bypass Raft and so are missing from the store's statistics.
 #[derive(Default)]
-struct Reads {
+struct LocalReadCounters {
     success: Counter,
     fail: Counter,
 }
 
 /// The result of a successful v2 request.
 #[derive(Debug)]
-pub(crate) enum Done {
+pub(crate) enum V2Output {
     /// The event that a write produced.
     Event(Arc<V2Event>),
     /// The result of a read.
-    Read(Reading),
+    Read(V2ReadResult),
 }
 
-impl V2 {
+impl V2Service {
     /// Creates the v2 API for the member in `peer_versions`.
     pub fn new(
         peer_versions: Arc<PeerVersions>,
@@ -75,7 +75,7 @@ impl V2 {
         watchers: Arc<Watchers>,
         transport: Arc<Transport>,
         changes: MemberChanges,
-        room: Arc<ResponseBudget>,
+        response_budget: Arc<ResponseBudget>,
     ) -> Self {
         let v2 = Self {
             member: Arc::clone(&peer_versions.member),
@@ -84,10 +84,10 @@ impl V2 {
             watchers,
             transport,
             changes,
-            room,
-            reads: Reads::default(),
-            hashing: Arc::new(Semaphore::new(auth::HASHES_AT_ONCE)),
-            listing: Arc::new(Semaphore::new(listing::LISTINGS_AT_ONCE)),
+            response_budget,
+            reads: LocalReadCounters::default(),
+            hashing: Arc::new(Semaphore::new(auth::CONCURRENT_HASHES_MAX)),
+            listing: Arc::new(Semaphore::new(listing::CONCURRENT_LISTINGS_MAX)),
             has_auth_directories: AtomicBool::new(false),
             exemption_warning: Once::new(),
         };
@@ -112,9 +112,9 @@ impl V2 {
             }
         }
         let form = Form::parse(bytes.as_deref(), parts.uri.query());
-        let form = form.map_err(|reason| KeyError::request(Code::InvalidForm, reason));
+        let form = form.map_err(|reason| KeyError::request(KeyErrorCode::InvalidForm, reason));
         match kind.error {
-            Some(reason) => Err(KeyError::request(Code::InvalidForm, reason)),
+            Some(reason) => Err(KeyError::request(KeyErrorCode::InvalidForm, reason)),
             None => form,
         }
     }
@@ -129,8 +129,8 @@ impl V2 {
         let bytes_max = bytes_max.saturating_add(BODY_OVERHEAD_BYTES).min(FORM_BYTES_MAX);
         let mut read = Vec::new();
         while let Some(frame) = body.as_mut().frame().await {
-            let frame =
-                frame.map_err(|error| KeyError::request(Code::InvalidForm, error.to_string()))?;
+            let frame = frame
+                .map_err(|error| KeyError::request(KeyErrorCode::InvalidForm, error.to_string()))?;
             let Ok(data) = frame.into_data() else { continue };
             if read.len() + data.len() > bytes_max {
                 return Err(KeyError::raft(Error::RequestTooLarge));
@@ -144,17 +144,17 @@ impl V2 {
     ///
     /// Fails with error code 300 while any member runs etcd 3.6 or later, which cannot apply v2
     /// requests. That includes quorum reads.
-    pub(crate) async fn carry_out(&self, request: V2Request) -> Result<Done, KeyError> {
+    pub(crate) async fn propose(&self, request: V2Request) -> Result<V2Output, KeyError> {
         if let Some(reason) = self.peer_versions.refusal_heard().await {
-            return Err(KeyError::request(Code::RaftInternal, reason));
+            return Err(KeyError::request(KeyErrorCode::RaftInternal, reason));
         }
         let (path, recursive) = (request.path.clone(), request.recursive);
         let applied = self.member.propose_v2(request).await.map_err(KeyError::raft)?;
         let unexpected = || KeyError::raft(Error::UnknownMethod);
         match applied.reply().map_err(KeyError::raft)? {
-            EntryReply::V2(Ok(V2Outcome::Event(event))) => Ok(Done::Event(event)),
+            EntryReply::V2(Ok(V2Outcome::Event(event))) => Ok(V2Output::Event(event)),
             EntryReply::V2(Ok(V2Outcome::Read)) => {
-                self.list(&path, recursive).await.map(Done::Read)
+                self.list(&path, recursive).await.map(V2Output::Read)
             }
             EntryReply::V2(Ok(V2Outcome::None)) => Err(unexpected()),
             EntryReply::V2(Err(error)) => Err(error.into()),

@@ -8,11 +8,11 @@ use quoin_peer::FollowerStats;
 use quoin_store::{V2Stats, push_json_string};
 use tonic::body::Body;
 
-use super::service::V2;
+use super::service::V2Service;
 use super::{answer, render};
 
 /// Handles `/v2/stats/store`.
-pub(super) fn store(v2: &V2, parts: &Parts) -> Response<Body> {
+pub(super) fn store(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
         return answer::method_not_allowed("GET");
     }
@@ -57,7 +57,7 @@ pub(super) fn store(v2: &V2, parts: &Parts) -> Response<Body> {
 }
 
 /// Handles `/v2/stats/self`.
-pub(super) fn own(v2: &V2, parts: &Parts) -> Response<Body> {
+pub(super) fn own(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
         return answer::method_not_allowed("GET");
     }
@@ -94,7 +94,7 @@ fn rates(way: &str, per_s: Option<(f64, f64)>) -> String {
 }
 
 /// Handles `/v2/stats/leader`.
-pub(super) fn leader(v2: &V2, parts: &Parts) -> Response<Body> {
+pub(super) fn leader(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
         return answer::method_not_allowed("GET");
     }

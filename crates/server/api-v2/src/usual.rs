@@ -12,10 +12,10 @@ use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use tonic::body::Body;
 
 use super::form::{FORM, Form};
-use super::guards::Guards;
+use super::guards::RequestGuards;
 use super::keys::{self, KeyRequest, URL_PREFIX};
 use super::render::{self, now_ns};
-use super::service::{Done, V2};
+use super::service::{V2Output, V2Service};
 use super::{answer, audit};
 
 /// The response to a fast-path request.
@@ -46,16 +46,16 @@ impl KeyAnswer {
     /// Returns whether the body is small enough to send with `Content-Length` instead of chunked,
     /// as in Go.
     pub fn is_counted(&self) -> bool {
-        self.body.len() <= answer::COUNTED_BYTES_MAX
+        self.body.len() <= answer::UNCHUNKED_BYTES_MAX
     }
 }
 
-impl V2 {
+impl V2Service {
     /// Serves a request on the fast path. Returns `None`, with no side effects, if the request
     /// needs the general path.
     pub async fn answer_usual(
         &self,
-        guards: &dyn Guards,
+        guards: &dyn RequestGuards,
         remote: Option<SocketAddr>,
         method: &Method,
         target: &Uri,
@@ -103,15 +103,15 @@ impl V2 {
         Some(self.key_answer(StatusCode::OK, view.v2().index(), body))
     }
 
-    async fn set(&self, guards: &dyn Guards, request: KeyRequest) -> Usual {
+    async fn set(&self, guards: &dyn RequestGuards, request: KeyRequest) -> Usual {
         let KeyRequest { request, no_value_on_success } = request;
         let refused = match keys::write(self, guards, request).await {
-            Ok(Done::Event(event)) => {
+            Ok(V2Output::Event(event)) => {
                 let (status, body) = keys::event_body(&event, no_value_on_success);
                 return Usual::Key(self.key_answer(status, event.index(), body));
             }
             // Unreachable: a write never returns a read result.
-            Ok(Done::Read(_)) => answer::not_found(),
+            Ok(V2Output::Read(_)) => answer::not_found(),
             Err(error) => error.without_prefix().into_response(),
         };
         let mut response = refused;

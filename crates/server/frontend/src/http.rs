@@ -41,7 +41,7 @@ use self::responses::{failure, json, method_not_allowed, text};
 use self::v2_guards::V2Guards;
 use crate::exporter::Exporter;
 use crate::gateway::{self, Calls};
-use quoin_api_v2::{self as v2, Usual, V2};
+use quoin_api_v2::{self as v2, Usual, V2Service};
 
 /// The JSON body of a `/health` response.
 #[derive(Serialize)]
@@ -54,7 +54,7 @@ struct Health {
 pub(crate) async fn handle<B, C>(
     exporter: &Arc<Exporter>,
     services: &Services,
-    v2: &Arc<V2>,
+    v2: &Arc<V2Service>,
     calls: &Arc<C>,
     request: Request<B>,
 ) -> Response<Body>
@@ -149,7 +149,7 @@ pub(crate) fn without_beta(path: Vec<u8>) -> Vec<u8> {
 /// Serves a v2 key request on the fast path; see [`Usual`]. Returns `None`, with no side effects,
 /// if the request does not qualify.
 pub(crate) async fn answer_usual(
-    v2: &V2,
+    v2: &V2Service,
     services: &Services,
     caller: &Caller,
     method: &Method,

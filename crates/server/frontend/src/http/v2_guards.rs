@@ -2,18 +2,18 @@
 
 use http::request::Parts;
 use quoin_api::error::Error;
-use quoin_api_v2::{Guards, QuotaCharge, Verdict};
+use quoin_api_v2::{GuardFuture, QuotaCharge, RequestGuards};
 use quoin_grpc::{Caller, Services};
 use quoin_store::RequestUser;
 
 pub(super) struct V2Guards<'a>(pub(super) &'a Services);
 
-impl Guards for V2Guards<'_> {
+impl RequestGuards for V2Guards<'_> {
     fn log_in<'a>(
         &'a self,
         request: &'a Parts,
         password: Option<(String, String)>,
-    ) -> Verdict<'a, RequestUser> {
+    ) -> GuardFuture<'a, RequestUser> {
         let services = self.0;
         Box::pin(async move {
             if let Some((name, password)) = password {
@@ -30,7 +30,7 @@ impl Guards for V2Guards<'_> {
         self.0.throttle(user)
     }
 
-    fn charge(&self, bytes: i64) -> Verdict<'_, QuotaCharge<'_>> {
+    fn charge(&self, bytes: i64) -> GuardFuture<'_, QuotaCharge<'_>> {
         let services = self.0;
         Box::pin(async move {
             let charge: QuotaCharge<'_> = Box::new(services.charge(bytes).await?);

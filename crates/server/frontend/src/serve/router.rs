@@ -9,7 +9,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
-use quoin_api_v2::V2;
+use quoin_api_v2::V2Service;
 use quoin_config::Config;
 use quoin_gocompat::quote;
 use quoin_grpc::unfinished::Unfinished;
@@ -43,7 +43,7 @@ const PING_TIME_MIN_DEFAULT: Duration = Duration::from_secs(5 * 60);
 pub struct Router {
     pub(super) services: Arc<Services>,
     pub(super) exporter: Arc<Exporter>,
-    pub(super) v2: Arc<V2>,
+    pub(super) v2: Arc<V2Service>,
     pub(super) member: Arc<Member>,
     pub(super) config: Arc<Config>,
     pub(super) message_bytes: usize,
@@ -64,7 +64,7 @@ impl Router {
     pub fn new(
         services: Services,
         exporter: Exporter,
-        v2: Arc<V2>,
+        v2: Arc<V2Service>,
         config: &Config,
         tracing: Option<Arc<Tracing>>,
     ) -> Self {

@@ -26,7 +26,7 @@ use super::error::BootError;
 use super::listeners::{Listeners, PeerListeners};
 use super::running::Running;
 use crate::notify::ServiceManager;
-use quoin_api_v2::V2;
+use quoin_api_v2::V2Service;
 use quoin_frontend::clock::request_timeout;
 use quoin_frontend::exporter::Exporter;
 use quoin_frontend::http::Listening;
@@ -56,7 +56,7 @@ impl Running {
         tasks.push(vital::spawn(Arc::clone(&services.limiter).run()));
         let exporter = self.exporter(&services);
         let metrics = Listening::start(listeners.metrics, &exporter)?;
-        let v2 = Arc::new(V2::new(
+        let v2 = Arc::new(V2Service::new(
             Arc::clone(&peer_versions),
             Arc::clone(&self.config),
             Arc::clone(&self.watchers),
