@@ -24,7 +24,7 @@ use quoin_store::{V2ErrorCode, V2Listing};
 use super::error::KeyError;
 use super::json::Json;
 use super::service::{V2Output, V2Service};
-use super::users::{GUEST, ROOT, Role, User};
+use super::users::{GUEST, ROOT, V2Role, V2User};
 use super::{audit, path};
 
 /// Maximum number of concurrent password hashes. Each takes about 100 ms of CPU time.
@@ -137,7 +137,7 @@ impl V2Service {
     }
 
     /// Authenticates the request's basic credentials and returns the user.
-    async fn user_of(&self, parts: &Parts) -> Option<User> {
+    async fn user_of(&self, parts: &Parts) -> Option<V2User> {
         let Some((name, password)) = credentials(authorization(parts)) else {
             log::warn!("malformed basic auth encoding");
             return None;
@@ -204,16 +204,16 @@ impl V2Service {
     }
 
     /// Returns a user from this member's view.
-    pub(super) async fn local_user(&self, name: &[u8]) -> AuthResult<User> {
+    pub(super) async fn local_user(&self, name: &[u8]) -> AuthResult<V2User> {
         self.user(name, ReadMode::Local).await
     }
 
     /// Returns a role from this member's view.
-    pub(super) async fn local_role(&self, name: &[u8]) -> AuthResult<Role> {
+    pub(super) async fn local_role(&self, name: &[u8]) -> AuthResult<V2Role> {
         self.role(name, ReadMode::Local).await
     }
 
-    async fn user(&self, name: &[u8], read: ReadMode) -> AuthResult<User> {
+    async fn user(&self, name: &[u8], read: ReadMode) -> AuthResult<V2User> {
         let value = self.resource("users", name, read).await.map_err(|error| {
             let status = StatusCode::NOT_FOUND;
             or_rule(error, V2ErrorCode::KeyNotFound, || {
@@ -221,12 +221,12 @@ impl V2Service {
             })
         })?;
         let json = Json::parse(&value).map_err(|_| V2AuthError::Internal)?;
-        User::read(&json).map(User::with_root).ok_or(V2AuthError::Internal)
+        V2User::read(&json).map(V2User::with_root).ok_or(V2AuthError::Internal)
     }
 
-    async fn role(&self, name: &[u8], read: ReadMode) -> AuthResult<Role> {
+    async fn role(&self, name: &[u8], read: ReadMode) -> AuthResult<V2Role> {
         if name == ROOT.as_bytes() {
-            return Ok(Role::root());
+            return Ok(V2Role::root());
         }
         let value = self.resource("roles", name, read).await.map_err(|error| {
             let status = StatusCode::NOT_FOUND;
@@ -235,11 +235,11 @@ impl V2Service {
             })
         })?;
         let json = Json::parse(&value).map_err(|_| V2AuthError::Internal)?;
-        Role::read(&json).ok_or(V2AuthError::Internal)
+        V2Role::read(&json).ok_or(V2AuthError::Internal)
     }
 
     /// Creates or updates a user. The returned flag is true if the user was created.
-    pub(super) async fn create_or_update_user(&self, user: User) -> AuthResult<(User, bool)> {
+    pub(super) async fn create_or_update_user(&self, user: V2User) -> AuthResult<(V2User, bool)> {
         match self.user(user.name.as_bytes(), ReadMode::Quorum).await {
             Ok(_) => Ok((self.update_user(user).await?, false)),
             Err(_) => Ok((self.create_user(user).await?, true)),
@@ -247,7 +247,7 @@ impl V2Service {
     }
 
     /// Creates a user, hashing its password.
-    pub(super) async fn create_user(&self, user: User) -> AuthResult<User> {
+    pub(super) async fn create_user(&self, user: V2User) -> AuthResult<V2User> {
         let mut user = user.with_root();
         if user.password.is_empty() {
             let name = user.name.as_bytes();
@@ -267,7 +267,7 @@ impl V2Service {
     }
 
     /// Applies a password change, role grants and role revocations to a user.
-    pub(super) async fn update_user(&self, mut change: User) -> AuthResult<User> {
+    pub(super) async fn update_user(&self, mut change: V2User) -> AuthResult<V2User> {
         let old = self.user(change.name.as_bytes(), ReadMode::Quorum).await?;
         if old.name != change.name {
             let names = format!("{} {}", old.name, change.name);
@@ -304,7 +304,7 @@ impl V2Service {
         Ok(())
     }
 
-    pub(super) async fn create_role(&self, role: &Role) -> AuthResult<()> {
+    pub(super) async fn create_role(&self, role: &V2Role) -> AuthResult<()> {
         check_not_root(role.name.as_bytes())?;
         let mut json = Vec::new();
         role.push(&mut json);
@@ -318,7 +318,7 @@ impl V2Service {
     }
 
     /// Applies permission grants and revocations to a role.
-    pub(super) async fn update_role(&self, change: &Role) -> AuthResult<Role> {
+    pub(super) async fn update_role(&self, change: &V2Role) -> AuthResult<V2Role> {
         check_not_root(change.name.as_bytes())?;
         let old = self.role(change.name.as_bytes(), ReadMode::Quorum).await?;
         if old.name != change.name {
@@ -361,7 +361,7 @@ impl V2Service {
         }
         if self.role(GUEST.as_bytes(), ReadMode::Quorum).await.is_err() {
             log::info!("no guest role access found; creating default", "role-name" => GUEST);
-            self.create_role(&Role::guest()).await?;
+            self.create_role(&V2Role::guest()).await?;
         }
         self.put_enabled(true).await?;
         log::info!("enabled auth");

@@ -15,7 +15,7 @@ use super::error::REJECTED;
 use super::guards::{RequestGuards, V2Effect};
 use super::json::Json;
 use super::service::V2Service;
-use super::users::{Role, User, is_empty};
+use super::users::{V2Role, V2User, is_empty};
 
 const URL_PREFIX: &[u8] = b"/v2/auth";
 const METHODS: &str = "GET,PUT,DELETE";
@@ -168,7 +168,7 @@ async fn users(v2: &V2Service) -> AuthHandlerResult {
 }
 
 /// Appends a user as JSON, with the permissions of each role.
-fn push_user(out: &mut Vec<u8>, name: &str, roles: &[Role]) {
+fn push_user(out: &mut Vec<u8>, name: &str, roles: &[V2Role]) {
     out.extend_from_slice(b"{\"user\":");
     push_json_string(out, name.as_bytes());
     for (position, role) in roles.iter().enumerate() {
@@ -204,7 +204,7 @@ async fn user(v2: &V2Service, method: &Method, name: &[u8], body: &[u8]) -> Auth
         v2.delete_user(name).await?;
         return Ok((StatusCode::OK, Vec::new()));
     }
-    let given = read(body, User::read)?;
+    let given = read(body, V2User::read)?;
     if given.name.as_bytes() != name {
         return Err(AuthHandlerError::BadRequest(
             "User JSON name does not match the name in the URL",
@@ -237,7 +237,7 @@ async fn role(v2: &V2Service, method: &Method, name: &[u8], body: &[u8]) -> Auth
             return Ok((StatusCode::OK, Vec::new()));
         }
         _ => {
-            let given = read(body, Role::read)?;
+            let given = read(body, V2Role::read)?;
             if given.name.as_bytes() != name {
                 let text = "Role JSON name does not match the name in the URL";
                 return Err(AuthHandlerError::BadRequest(text));

@@ -50,8 +50,8 @@ use self::form::{ContentType, Form};
 pub use self::guards::{GuardFuture, QuotaCharge, RequestGuards};
 pub use self::path::{decode as decode_path, redirect as clean_location};
 pub use self::service::V2Service;
-pub use self::usual::{KeyAnswer, Usual};
-pub use self::watch::Watchers;
+pub use self::usual::{FastPathResponse, V2KeyResponse};
+pub use self::watch::V2Watchers;
 
 impl V2Service {
     /// Handles a v2 request. `path` must be percent-decoded and normalized.
@@ -130,7 +130,7 @@ pub fn read_request(
     now_ns: i64,
 ) -> Option<V2Request> {
     if let Ok(json) = json::Json::parse_first(body) {
-        drop((users::User::read(&json), users::Role::read(&json)));
+        drop((users::V2User::read(&json), users::V2Role::read(&json)));
     }
     let (path, query) =
         target.split_once('?').map_or((target, None), |(it, query)| (it, Some(query)));

@@ -24,7 +24,7 @@ use crate::auth;
 use crate::error::{KeyError, KeyErrorCode};
 use crate::form::{ContentType, Form};
 use crate::listing::{self, V2ReadResult};
-use crate::watch::Watchers;
+use crate::watch::V2Watchers;
 
 /// Body bytes allowed per byte of the request size limit: percent-encoding can triple the size.
 const BODY_BYTES_PER_BYTE: usize = 3;
@@ -38,7 +38,7 @@ pub struct V2Service {
     pub(crate) member: Arc<Member>,
     pub(crate) peer_versions: Arc<PeerVersions>,
     pub(crate) config: Arc<Config>,
-    pub(crate) watchers: Arc<Watchers>,
+    pub(crate) watchers: Arc<V2Watchers>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) changes: MemberChanges,
     pub(crate) response_budget: Arc<ResponseBudget>,
@@ -72,7 +72,7 @@ impl V2Service {
     pub fn new(
         peer_versions: Arc<PeerVersions>,
         config: Arc<Config>,
-        watchers: Arc<Watchers>,
+        watchers: Arc<V2Watchers>,
         transport: Arc<Transport>,
         changes: MemberChanges,
         response_budget: Arc<ResponseBudget>,

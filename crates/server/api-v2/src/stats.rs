@@ -50,7 +50,7 @@ pub(super) fn store(v2: &V2Service, parts: &Parts) -> Response<Body> {
         ("compareAndDeleteSuccess", compare_and_delete_success),
         ("compareAndDeleteFail", compare_and_delete_fail),
         ("expireCount", expire_count),
-        ("watchers", v2.watchers.waiting() as u64),
+        ("watchers", v2.watchers.watcher_count() as u64),
     ];
     let rows = rows.map(|(name, count)| format!("\"{name}\":{count}"));
     answer::json(StatusCode::OK, format!("{{{}}}", rows.join(",")).into_bytes())
@@ -87,10 +87,10 @@ pub(super) fn own(v2: &V2Service, parts: &Parts) -> Response<Body> {
 }
 
 /// Formats the request and byte rate fields, or nothing if there is no traffic.
-fn rates(way: &str, per_s: Option<(f64, f64)>) -> String {
+fn rates(direction: &str, per_s: Option<(f64, f64)>) -> String {
     let Some((requests, bytes)) = per_s else { return String::new() };
     let (requests, bytes) = (float(requests), float(bytes));
-    format!(",\"{way}PkgRate\":{requests},\"{way}BandwidthRate\":{bytes}")
+    format!(",\"{direction}PkgRate\":{requests},\"{direction}BandwidthRate\":{bytes}")
 }
 
 /// Handles `/v2/stats/leader`.

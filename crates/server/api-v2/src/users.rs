@@ -15,49 +15,49 @@ pub(super) const ROOT: &str = "root";
 pub(super) const GUEST: &str = "guest";
 
 /// A list of strings that may be `null` in JSON.
-pub(super) type List = Option<Vec<String>>;
+pub(super) type NullableList = Option<Vec<String>>;
 
 /// A stored v2 user, or a request to create or update one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct User {
+pub(super) struct V2User {
     pub(super) name: String,
     /// The password hash, or the plaintext password in a request. May be empty.
     pub(super) password: String,
-    pub(super) roles: List,
+    pub(super) roles: NullableList,
     /// Roles to add.
-    pub(super) grant: List,
+    pub(super) grant: NullableList,
     /// Roles to remove.
-    pub(super) revoke: List,
+    pub(super) revoke: NullableList,
 }
 
 /// A stored v2 role, or a request to create or update one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Role {
+pub(super) struct V2Role {
     pub(super) name: String,
-    pub(super) permissions: Permissions,
-    pub(super) grant: Option<Permissions>,
-    pub(super) revoke: Option<Permissions>,
+    pub(super) permissions: V2Permissions,
+    pub(super) grant: Option<V2Permissions>,
+    pub(super) revoke: Option<V2Permissions>,
 }
 
 /// The key patterns that a role may read and write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Permissions {
-    pub(super) read: List,
-    pub(super) write: List,
+pub(super) struct V2Permissions {
+    pub(super) read: NullableList,
+    pub(super) write: NullableList,
 }
 
 /// The message for an update that conflicts with the stored state, without etcd's `auth: ` prefix.
 pub(super) type Conflict = String;
 
-pub(super) fn is_empty(list: &List) -> bool {
+pub(super) fn is_empty(list: &NullableList) -> bool {
     list.as_ref().is_none_or(Vec::is_empty)
 }
 
-fn entries(list: &List) -> &[String] {
+fn entries(list: &NullableList) -> &[String] {
     list.as_deref().unwrap_or_default()
 }
 
-impl User {
+impl V2User {
     /// Decodes a user from JSON. Returns `None` if a field has the wrong type.
     pub(super) fn read(json: &Json) -> Option<Self> {
         check_object(json)?;
@@ -124,15 +124,15 @@ impl User {
     }
 }
 
-impl Role {
+impl V2Role {
     /// Returns the built-in root role.
     pub(super) fn root() -> Self {
-        Self { name: ROOT.to_owned(), permissions: Permissions::all(), ..Self::default() }
+        Self { name: ROOT.to_owned(), permissions: V2Permissions::all(), ..Self::default() }
     }
 
     /// Returns the default guest role, which may read and write all keys.
     pub(super) fn guest() -> Self {
-        Self { name: GUEST.to_owned(), permissions: Permissions::all(), ..Self::default() }
+        Self { name: GUEST.to_owned(), permissions: V2Permissions::all(), ..Self::default() }
     }
 
     /// Decodes a role from JSON. Returns `None` if a field has the wrong type.
@@ -140,7 +140,7 @@ impl Role {
         check_object(json)?;
         let permissions = |name| match json.field(name) {
             None => Some(None),
-            Some(json) => Permissions::read(json).map(Some),
+            Some(json) => V2Permissions::read(json).map(Some),
         };
         Some(Self {
             name: text(json, "role")?,
@@ -167,7 +167,7 @@ impl Role {
     /// Returns whether this request grants and revokes nothing, which makes it a request to create
     /// the role.
     pub(super) fn is_new(&self) -> bool {
-        [&self.grant, &self.revoke].into_iter().flatten().all(Permissions::is_empty)
+        [&self.grant, &self.revoke].into_iter().flatten().all(V2Permissions::is_empty)
     }
 
     /// Returns the role with the grants and revocations of `change` applied.
@@ -201,7 +201,7 @@ fn matches(pattern: &str, key: &[u8]) -> bool {
     }
 }
 
-impl Permissions {
+impl V2Permissions {
     fn all() -> Self {
         let all = Some(vec!["/*".to_owned()]);
         Self { read: all.clone(), write: all }
@@ -231,7 +231,7 @@ impl Permissions {
     }
 
     fn grant(&self, more: &Self) -> Result<Self, Conflict> {
-        let add = |kind: &str, old: &List, new: &List| {
+        let add = |kind: &str, old: &NullableList, new: &NullableList| {
             let mut all: BTreeSet<String> = entries(old).iter().cloned().collect();
             for pattern in entries(new) {
                 if !all.insert(pattern.clone()) {
@@ -248,7 +248,7 @@ impl Permissions {
 
     /// Removes the patterns in `less`, ignoring any that were not granted.
     fn revoke(&self, less: &Self) -> Self {
-        let remove = |old: &List, less: &List| {
+        let remove = |old: &NullableList, less: &NullableList| {
             let mut all: BTreeSet<String> = entries(old).iter().cloned().collect();
             for pattern in entries(less) {
                 all.remove(pattern);
@@ -271,7 +271,7 @@ fn text(json: &Json, name: &str) -> Option<String> {
     }
 }
 
-fn list(json: &Json, name: &str) -> Option<List> {
+fn list(json: &Json, name: &str) -> Option<NullableList> {
     let values = match json.field(name) {
         None => return Some(None),
         Some(Json::Array(values)) => values,
@@ -285,7 +285,7 @@ fn list(json: &Json, name: &str) -> Option<List> {
     texts.collect::<Option<Vec<String>>>().map(Some)
 }
 
-fn push_list(out: &mut Vec<u8>, list: &List) {
+fn push_list(out: &mut Vec<u8>, list: &NullableList) {
     let Some(texts) = list else { return out.extend_from_slice(b"null") };
     out.push(b'[');
     for (position, text) in texts.iter().enumerate() {
@@ -301,12 +301,12 @@ fn push_list(out: &mut Vec<u8>, list: &List) {
 mod tests {
     use super::*;
 
-    fn user(text: &str) -> Option<User> {
-        User::read(&Json::parse(text.as_bytes()).expect("valid JSON"))
+    fn user(text: &str) -> Option<V2User> {
+        V2User::read(&Json::parse(text.as_bytes()).expect("valid JSON"))
     }
 
-    fn role(text: &str) -> Role {
-        Role::read(&Json::parse(text.as_bytes()).expect("valid JSON")).expect("a valid role")
+    fn role(text: &str) -> V2Role {
+        V2Role::read(&Json::parse(text.as_bytes()).expect("valid JSON")).expect("a valid role")
     }
 
     #[track_caller]
@@ -388,7 +388,7 @@ mod tests {
         assert!(!allowed.may_access_below(b"/a", false));
         assert!(allowed.may_access_below(b"/b/c", false));
         assert!(!allowed.may_access(b"", false));
-        assert!(Role::root().may_access_below(b"", true));
-        assert!(!Role::guest().may_access(b"", true));
+        assert!(V2Role::root().may_access_below(b"", true));
+        assert!(!V2Role::guest().may_access(b"", true));
     }
 }

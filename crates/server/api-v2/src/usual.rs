@@ -20,16 +20,16 @@ use super::{answer, audit};
 
 /// The response to a fast-path request.
 #[derive(Debug)]
-pub enum Usual {
+pub enum FastPathResponse {
     /// A successful response.
-    Key(KeyAnswer),
+    Key(V2KeyResponse),
     /// A full HTTP response, for a write that failed.
     Response(Box<Response<Body>>),
 }
 
 /// A successful key response: the JSON body and the header values.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyAnswer {
+pub struct V2KeyResponse {
     /// 201 if the request created the key, and 200 otherwise.
     pub status: StatusCode,
     /// The v2 index, for `X-Etcd-Index`.
@@ -42,10 +42,10 @@ pub struct KeyAnswer {
     pub body: Vec<u8>,
 }
 
-impl KeyAnswer {
+impl V2KeyResponse {
     /// Returns whether the body is small enough to send with `Content-Length` instead of chunked,
     /// as in Go.
-    pub fn is_counted(&self) -> bool {
+    pub fn has_content_length(&self) -> bool {
         self.body.len() <= answer::UNCHUNKED_BYTES_MAX
     }
 }
@@ -53,7 +53,7 @@ impl KeyAnswer {
 impl V2Service {
     /// Serves a request on the fast path. Returns `None`, with no side effects, if the request
     /// needs the general path.
-    pub async fn answer_usual(
+    pub async fn try_fast_path(
         &self,
         guards: &dyn RequestGuards,
         remote: Option<SocketAddr>,
@@ -61,7 +61,7 @@ impl V2Service {
         target: &Uri,
         headers: &HeaderMap,
         body: &[u8],
-    ) -> Option<Usual> {
+    ) -> Option<FastPathResponse> {
         let key = plain_key(target)?;
         let setting = self.auth_setting();
         let is_open = setting != Some(true) && !headers.contains_key(AUTHORIZATION);
@@ -70,8 +70,8 @@ impl V2Service {
             return None;
         }
         let begin_record = || audit::begin(method, target.path().as_bytes(), remote);
-        let (answer, record) = match *method {
-            Method::GET => (Usual::Key(self.read_value(key)?), begin_record()),
+        let (reply, record) = match *method {
+            Method::GET => (FastPathResponse::Key(self.read_value(key)?), begin_record()),
             Method::PUT if headers.get(CONTENT_TYPE).is_some_and(|kind| kind == FORM) => {
                 let form = Form::parse(Some(body), None).ok()?;
                 let request = keys::parse(method, key, &form, now_ns()).ok()?;
@@ -81,18 +81,22 @@ impl V2Service {
             }
             _ => return None,
         };
-        match (record, &answer) {
-            (Some(record), Usual::Key(key)) => audit::end(record, key.status, key.etcd_index),
-            (Some(record), Usual::Response(response)) => audit::end_with(record, response),
+        match (record, &reply) {
+            (Some(record), FastPathResponse::Key(key)) => {
+                audit::end(record, key.status, key.etcd_index)
+            }
+            (Some(record), FastPathResponse::Response(response)) => {
+                audit::end_with(record, response)
+            }
             (None, _) => {}
         }
         // Count the read of the auth setting only now, because the general path counts its own.
         self.count_read(setting.is_some());
-        Some(answer)
+        Some(reply)
     }
 
     /// Reads a key. Returns `None` if it is missing or a directory.
-    fn read_value(&self, key: &[u8]) -> Option<KeyAnswer> {
+    fn read_value(&self, key: &[u8]) -> Option<V2KeyResponse> {
         let view = self.member.peek();
         let path = [super::path::KEYS_PREFIX.as_bytes(), key].concat();
         let listing = view.v2().get(&path, false).ok()?;
@@ -100,28 +104,28 @@ impl V2Service {
         listing.node.value.as_ref()?;
         self.count_read(true);
         let body = render::listing(&listing, now_ns());
-        Some(self.key_answer(StatusCode::OK, view.v2().index(), body))
+        Some(self.key_response(StatusCode::OK, view.v2().index(), body))
     }
 
-    async fn set(&self, guards: &dyn RequestGuards, request: KeyRequest) -> Usual {
+    async fn set(&self, guards: &dyn RequestGuards, request: KeyRequest) -> FastPathResponse {
         let KeyRequest { request, no_value_on_success } = request;
-        let refused = match keys::write(self, guards, request).await {
+        let error_response = match keys::write(self, guards, request).await {
             Ok(V2Output::Event(event)) => {
                 let (status, body) = keys::event_body(&event, no_value_on_success);
-                return Usual::Key(self.key_answer(status, event.index(), body));
+                return FastPathResponse::Key(self.key_response(status, event.index(), body));
             }
             // Unreachable: a write never returns a read result.
             Ok(V2Output::Read(_)) => answer::not_found(),
             Err(error) => error.without_prefix().into_response(),
         };
-        let mut response = refused;
+        let mut response = error_response;
         answer::set_cluster(&mut response, self.member.cluster_id);
-        Usual::Response(Box::new(response))
+        FastPathResponse::Response(Box::new(response))
     }
 
-    fn key_answer(&self, status: StatusCode, etcd_index: u64, body: Vec<u8>) -> KeyAnswer {
+    fn key_response(&self, status: StatusCode, etcd_index: u64, body: Vec<u8>) -> V2KeyResponse {
         let ((raft_index, _), raft_term) = (self.member.indexes(), self.member.term());
-        KeyAnswer { status, etcd_index, raft_index, raft_term, body }
+        V2KeyResponse { status, etcd_index, raft_index, raft_term, body }
     }
 }
 

@@ -44,28 +44,28 @@ const INBOX_BYTES_MAX: usize = 64 << 20;
 /// The length of the event history. The inbox keeps this many events regardless of their size.
 const HISTORY_EVENTS: usize = 1000;
 /// Number of events matched before the task yields.
-const MATCHED_AT_ONCE: usize = 64;
+const MATCH_BATCH_EVENTS: usize = 64;
 /// A flag in the ID of a watcher that is not registered in the hub and gets no further events.
 const SILENT: V2WatcherId = 1 << 63;
 
 /// The v2 watchers of this member.
-pub struct Watchers {
-    inbox: Mutex<Inbox>,
-    bell: Notify,
-    board: Mutex<Board>,
+pub struct V2Watchers {
+    inbox: Mutex<WatchInbox>,
+    notify: Notify,
+    registry: Mutex<WatchRegistry>,
 }
 
 /// Changes that have not been matched yet, in order.
 #[derive(Default)]
-struct Inbox {
-    changes: VecDeque<Change>,
+struct WatchInbox {
+    changes: VecDeque<InboxItem>,
     bytes: usize,
     /// A replacement store that overflow evicted from `changes`. It must be installed before them.
     base: Option<Box<V2Store>>,
     overflowed: bool,
 }
 
-enum Change {
+enum InboxItem {
     Replaced(Box<V2Store>),
     /// An event and the time at which it was applied, in Unix nanoseconds.
     Event(V2Notice, i64),
@@ -73,40 +73,40 @@ enum Change {
 
 /// An event and the time at which it was applied. The remaining TTL is computed from that time,
 /// even for a client that requests the event later.
-type Timed = (Arc<V2Event>, i64);
+type TimedEvent = (Arc<V2Event>, i64);
 
-struct Board {
+struct WatchRegistry {
     hub: V2WatchHub,
     /// The index of the last event in the hub.
     index: u64,
     /// The (index, apply time) pairs of recent events, ordered by index.
     applied_ns: VecDeque<(u64, i64)>,
-    queues: BTreeMap<V2WatcherId, Arc<Mutex<Queue>>>,
+    queues: BTreeMap<V2WatcherId, Arc<Mutex<WatcherQueue>>>,
     silent_ids: u64,
     is_closed: bool,
 }
 
 /// The events that are waiting to be sent to one client.
 #[derive(Default)]
-struct Queue {
-    events: VecDeque<Timed>,
+struct WatcherQueue {
+    events: VecDeque<TimedEvent>,
     /// Whether the client asked for a stream of events instead of just one.
     stream: bool,
     /// Whether the watcher is closed, so no more events will be queued.
-    ended: bool,
+    is_finished: bool,
     waker: Option<Waker>,
 }
 
 /// The response body of a watch: one line per event, until the watcher closes.
-pub(crate) struct Watching {
+pub(crate) struct V2WatchBody {
     /// The v2 index at which the watch started.
     pub(super) start_index: u64,
-    queue: Arc<Mutex<Queue>>,
+    queue: Arc<Mutex<WatcherQueue>>,
     /// The registration to remove on drop.
-    registered: Option<(Arc<Watchers>, V2WatcherId)>,
+    registered: Option<(Arc<V2Watchers>, V2WatcherId)>,
 }
 
-impl Change {
+impl InboxItem {
     fn bytes(&self) -> usize {
         match self {
             Self::Replaced(_) => 0,
@@ -120,8 +120,8 @@ impl Change {
     }
 }
 
-impl Inbox {
-    fn push(&mut self, change: Change) {
+impl WatchInbox {
+    fn push(&mut self, change: InboxItem) {
         self.bytes += change.bytes();
         self.changes.push_back(change);
         while self.changes.len() > INBOX_EVENTS_MAX
@@ -130,17 +130,17 @@ impl Inbox {
             self.overflowed = true;
             let Some(oldest) = self.changes.pop_front() else { return };
             self.bytes = self.bytes.saturating_sub(oldest.bytes());
-            if let Change::Replaced(store) = oldest {
+            if let InboxItem::Replaced(store) = oldest {
                 self.base = Some(store);
             }
         }
     }
 }
 
-impl Watchers {
+impl V2Watchers {
     /// Creates an empty set of watchers, with the event history of `store`.
     pub fn new(store: &V2Store) -> Self {
-        let board = Board {
+        let registry = WatchRegistry {
             hub: V2WatchHub::new(store),
             index: store.index(),
             applied_ns: VecDeque::new(),
@@ -148,7 +148,7 @@ impl Watchers {
             silent_ids: 0,
             is_closed: false,
         };
-        Self { inbox: Mutex::default(), bell: Notify::new(), board: Mutex::new(board) }
+        Self { inbox: Mutex::default(), notify: Notify::new(), registry: Mutex::new(registry) }
     }
 
     /// Queues a turn's changes. Must be called before the turn's view is published. Never blocks on
@@ -161,20 +161,20 @@ impl Watchers {
         let now_ns = now_ns();
         let mut inbox = locked(&self.inbox);
         if let Some(store) = replaced {
-            inbox.push(Change::Replaced(store));
+            inbox.push(InboxItem::Replaced(store));
         }
         for notice in notices {
-            inbox.push(Change::Event(notice, now_ns));
+            inbox.push(InboxItem::Event(notice, now_ns));
         }
         drop(inbox);
-        self.bell.notify_one();
+        self.notify.notify_one();
     }
 
     /// Matches events to watchers as they arrive. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
-            self.bell.notified().await;
-            while self.deliver(MATCHED_AT_ONCE) {
+            self.notify.notified().await;
+            while self.deliver(MATCH_BATCH_EVENTS) {
                 tokio::task::yield_now().await;
             }
         }
@@ -182,8 +182,8 @@ impl Watchers {
 
     /// Matches up to `limit` events. Returns whether more are queued.
     fn deliver(&self, limit: usize) -> bool {
-        let mut board = locked(&self.board);
-        board.take_in(&self.inbox, limit)
+        let mut registry = locked(&self.registry);
+        registry.drain_inbox(&self.inbox, limit)
     }
 
     /// Registers a watcher.
@@ -191,67 +191,74 @@ impl Watchers {
     /// # Errors
     /// Fails if the requested index is no longer in the history, there are too many watchers, or
     /// the member is stopping.
-    pub(super) fn watch(self: &Arc<Self>, options: V2WatchOptions) -> Result<Watching, KeyError> {
+    pub(super) fn watch(
+        self: &Arc<Self>,
+        options: V2WatchOptions,
+    ) -> Result<V2WatchBody, KeyError> {
         let stream = options.stream;
-        let mut board = locked(&self.board);
+        let mut registry = locked(&self.registry);
         // Drain the inbox first, so that this watcher does not get already published events as new
         // ones.
-        board.take_in(&self.inbox, INBOX_EVENTS_MAX);
-        if board.is_closed {
+        registry.drain_inbox(&self.inbox, INBOX_EVENTS_MAX);
+        if registry.is_closed {
             return Err(KeyError::raft(Error::Stopped));
         }
-        if board.queues.len() >= WATCHERS_MAX {
+        if registry.queues.len() >= WATCHERS_MAX {
             return Err(KeyError::raft(Error::TooManyRequests));
         }
-        let start_index = board.index;
-        let found = board.hub.watch(options, start_index)?;
+        let start_index = registry.index;
+        let found = registry.hub.watch(options, start_index)?;
         let (events, id) = match found {
             V2Watch::Waiting(id) => (VecDeque::new(), Some(id)),
             // As in etcd, a stream that starts at a past event gets only that event and then stays
             // open.
             V2Watch::Found(event) if stream => {
-                board.silent_ids += 1;
-                (VecDeque::from([board.timed(event)]), Some(SILENT | board.silent_ids))
+                registry.silent_ids += 1;
+                (VecDeque::from([registry.timed(event)]), Some(SILENT | registry.silent_ids))
             }
-            V2Watch::Found(event) => (VecDeque::from([board.timed(event)]), None),
+            V2Watch::Found(event) => (VecDeque::from([registry.timed(event)]), None),
         };
-        let queue =
-            Arc::new(Mutex::new(Queue { events, stream, ended: id.is_none(), waker: None }));
+        let queue = Arc::new(Mutex::new(WatcherQueue {
+            events,
+            stream,
+            is_finished: id.is_none(),
+            waker: None,
+        }));
         if let Some(id) = id {
-            board.queues.insert(id, Arc::clone(&queue));
+            registry.queues.insert(id, Arc::clone(&queue));
         }
         let registered = id.map(|id| (Arc::clone(self), id));
-        Ok(Watching { start_index, queue, registered })
+        Ok(V2WatchBody { start_index, queue, registered })
     }
 
     /// Closes all watchers and rejects new ones.
     pub fn close(&self) {
-        let mut board = locked(&self.board);
-        board.is_closed = true;
-        board.cut_off_all();
+        let mut registry = locked(&self.registry);
+        registry.is_closed = true;
+        registry.close_all();
     }
 
     /// Returns the number of registered watchers.
-    pub fn waiting(&self) -> usize {
-        locked(&self.board).hub.len()
+    pub fn watcher_count(&self) -> usize {
+        locked(&self.registry).hub.len()
     }
 }
 
-impl Board {
+impl WatchRegistry {
     /// Drains up to `limit` changes from the inbox and delivers them to the matching watchers.
     /// Returns whether more are queued.
-    fn take_in(&mut self, inbox: &Mutex<Inbox>, limit: usize) -> bool {
+    fn drain_inbox(&mut self, inbox: &Mutex<WatchInbox>, limit: usize) -> bool {
         let mut inbox = locked(inbox);
         let base = inbox.base.take();
         let overflowed = std::mem::take(&mut inbox.overflowed);
         let count = inbox.changes.len().min(limit);
-        let changes: Vec<Change> = inbox.changes.drain(..count).collect();
-        inbox.bytes = inbox.bytes.saturating_sub(changes.iter().map(Change::bytes).sum());
+        let changes: Vec<InboxItem> = inbox.changes.drain(..count).collect();
+        inbox.bytes = inbox.bytes.saturating_sub(changes.iter().map(InboxItem::bytes).sum());
         let has_more = !inbox.changes.is_empty();
         drop(inbox);
 
         if overflowed {
-            self.cut_off_all();
+            self.close_all();
         }
         if let Some(store) = base {
             self.replace(&store);
@@ -259,15 +266,15 @@ impl Board {
         let mut deliveries = Vec::new();
         for change in changes {
             match change {
-                Change::Replaced(store) => self.replace(&store),
-                Change::Event(notice, applied_ns) => {
+                InboxItem::Replaced(store) => self.replace(&store),
+                InboxItem::Event(notice, applied_ns) => {
                     self.index = notice.event.index();
                     self.applied_ns.push_back((self.index, applied_ns));
                     if self.applied_ns.len() > HISTORY_EVENTS {
                         self.applied_ns.pop_front();
                     }
                     self.hub.notify(&notice, &mut deliveries);
-                    self.hand_over(&mut deliveries, applied_ns);
+                    self.enqueue(&mut deliveries, applied_ns);
                 }
             }
         }
@@ -276,7 +283,7 @@ impl Board {
 
     /// Pairs an event with its apply time, or with the current time if this process did not record
     /// one.
-    fn timed(&self, event: Arc<V2Event>) -> Timed {
+    fn timed(&self, event: Arc<V2Event>) -> TimedEvent {
         let at = self.applied_ns.binary_search_by_key(&event.index(), |(index, _)| *index);
         let applied_ns = at.ok().and_then(|at| self.applied_ns.get(at)).map(|(_, at)| *at);
         (event, applied_ns.unwrap_or_else(now_ns))
@@ -290,7 +297,7 @@ impl Board {
 
     /// Appends events to their watchers' queues, and closes one-shot watchers and those whose queue
     /// is full.
-    fn hand_over(&mut self, deliveries: &mut Vec<V2Delivery>, applied_ns: i64) {
+    fn enqueue(&mut self, deliveries: &mut Vec<V2Delivery>, applied_ns: i64) {
         for V2Delivery { watcher, event } in deliveries.drain(..) {
             let Some(queue) = self.queues.get(&watcher) else { continue };
             let mut queue = locked(queue);
@@ -298,11 +305,11 @@ impl Board {
             if !is_full {
                 queue.events.push_back((event, applied_ns));
             }
-            queue.ended = is_full || !queue.stream;
-            let (ended, waker) = (queue.ended, queue.waker.take());
+            queue.is_finished = is_full || !queue.stream;
+            let (is_finished, waker) = (queue.is_finished, queue.waker.take());
             drop(queue);
-            if ended {
-                self.forget(watcher);
+            if is_finished {
+                self.unregister(watcher);
             }
             if let Some(waker) = waker {
                 waker.wake();
@@ -310,16 +317,16 @@ impl Board {
         }
     }
 
-    fn forget(&mut self, watcher: V2WatcherId) {
+    fn unregister(&mut self, watcher: V2WatcherId) {
         self.hub.cancel(watcher);
         self.queues.remove(&watcher);
     }
 
-    fn cut_off_all(&mut self) {
+    fn close_all(&mut self) {
         for (watcher, queue) in std::mem::take(&mut self.queues) {
             self.hub.cancel(watcher);
             let mut queue = locked(&queue);
-            queue.ended = true;
+            queue.is_finished = true;
             let waker = queue.waker.take();
             drop(queue);
             if let Some(waker) = waker {
@@ -329,7 +336,7 @@ impl Board {
     }
 }
 
-impl HttpBody for Watching {
+impl HttpBody for V2WatchBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 
@@ -343,7 +350,7 @@ impl HttpBody for Watching {
             let line = render::event(&event, true, applied_ns);
             return Poll::Ready(Some(Ok(Frame::data(Bytes::from(line)))));
         }
-        if queue.ended {
+        if queue.is_finished {
             return Poll::Ready(None);
         }
         let waker = context.waker();
@@ -354,10 +361,10 @@ impl HttpBody for Watching {
     }
 }
 
-impl Drop for Watching {
+impl Drop for V2WatchBody {
     fn drop(&mut self) {
         if let Some((watchers, id)) = self.registered.take() {
-            locked(&watchers.board).forget(id);
+            locked(&watchers.registry).unregister(id);
         }
     }
 }

@@ -30,20 +30,20 @@ use std::time::Duration;
 
 use quoin_log::{self as log, Clock, RotatedFile, Rotation};
 
-pub use queue::Counts;
-use queue::Queue;
-pub use record::Record;
-use writer::Writer;
+use queue::AuditQueue;
+pub use queue::RecordCounts;
+pub use record::AuditRecord;
+use writer::AuditWriter;
 
 /// Maximum time that shutdown waits for the queued lines to be written.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-static QUEUE: OnceLock<Queue> = OnceLock::new();
+static QUEUE: OnceLock<AuditQueue> = OnceLock::new();
 
 /// Handle to the process-wide audit log. Dropping it flushes the queued records.
 #[derive(Debug)]
 pub struct AuditLog {
-    queue: &'static Queue,
+    queue: &'static AuditQueue,
     closed: mpsc::Receiver<()>,
 }
 
@@ -58,9 +58,9 @@ impl AuditLog {
             rotation.max_bytes = u64::MAX;
         }
         let file = RotatedFile::open(path, rotation, Clock::system())?;
-        let mut writer = Writer::new(file, ends_within_line(path).unwrap_or(false));
-        let queue = QUEUE.get_or_init(Queue::default);
-        Record::begin(queue, "AuditStart", None).end("OK");
+        let mut writer = AuditWriter::new(file, has_partial_last_line(path).unwrap_or(false));
+        let queue = QUEUE.get_or_init(AuditQueue::default);
+        AuditRecord::begin(queue, "AuditStart", None).end("OK");
         let (done, closed) = mpsc::channel();
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || {
             while queue.wait() {
@@ -75,7 +75,7 @@ impl AuditLog {
 
 impl Drop for AuditLog {
     fn drop(&mut self) {
-        Record::begin(self.queue, "AuditStop", None).end("OK");
+        AuditRecord::begin(self.queue, "AuditStop", None).end("OK");
         self.queue.close();
         if self.closed.recv_timeout(CLOSE_WAIT_MAX).is_err() {
             log::warn!("timed out flushing the audit log at shutdown");
@@ -85,17 +85,17 @@ impl Drop for AuditLog {
 
 /// Starts the record of a request. Returns `None` if audit logging is disabled.
 #[inline]
-pub fn begin(operation: &str, remote: Option<SocketAddr>) -> Option<Record> {
-    QUEUE.get().map(|queue| Record::begin(queue, operation, remote))
+pub fn begin(operation: &str, remote: Option<SocketAddr>) -> Option<AuditRecord> {
+    QUEUE.get().map(|queue| AuditRecord::begin(queue, operation, remote))
 }
 
 /// Returns the number of records submitted and lost so far.
-pub fn counts() -> Counts {
-    QUEUE.get().map(Queue::counts).unwrap_or_default()
+pub fn counts() -> RecordCounts {
+    QUEUE.get().map(AuditQueue::counts).unwrap_or_default()
 }
 
 /// Returns whether the file's last line is incomplete, as after a crash or a full disk.
-fn ends_within_line(path: &Path) -> io::Result<bool> {
+fn has_partial_last_line(path: &Path) -> io::Result<bool> {
     let Some(offset) = fs::metadata(path)?.len().checked_sub(1) else { return Ok(false) };
     let mut last = [0];
     File::open(path)?.read_exact_at(&mut last, offset)?;

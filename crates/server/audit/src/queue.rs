@@ -18,7 +18,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Counters of audit records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct RecordCounts {
     /// Total number of records, including lost records.
     pub records: u64,
     /// Records lost because the queue was full or the write failed.
@@ -29,9 +29,9 @@ pub struct Counts {
 /// read-only data that every request accesses.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(crate) struct Queue {
+pub(crate) struct AuditQueue {
     state: Mutex<State>,
-    due: Condvar,
+    flush_due: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -39,12 +39,12 @@ struct State {
     lines: Vec<u8>,
     /// Number of records dropped since `lines` filled up.
     dropped: u64,
-    counts: Counts,
+    counts: RecordCounts,
     timestamps: Timestamps,
     is_closed: bool,
 }
 
-impl Queue {
+impl AuditQueue {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -65,7 +65,7 @@ impl Queue {
         let fills_batch = before < BATCH_BYTES && lines.len() >= BATCH_BYTES;
         drop(state);
         if fills_batch {
-            self.due.notify_one();
+            self.flush_due.notify_one();
         }
     }
 
@@ -73,7 +73,7 @@ impl Queue {
     /// closed.
     pub(crate) fn wait(&self) -> bool {
         let is_early = |state: &mut State| state.lines.len() < BATCH_BYTES && !state.is_closed;
-        let waited = self.due.wait_timeout_while(self.lock(), WRITE_INTERVAL, is_early);
+        let waited = self.flush_due.wait_timeout_while(self.lock(), WRITE_INTERVAL, is_early);
         !waited.unwrap_or_else(PoisonError::into_inner).0.is_closed
     }
 
@@ -90,13 +90,13 @@ impl Queue {
         self.lock().counts.lost += records;
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> RecordCounts {
         self.lock().counts
     }
 
     pub(crate) fn close(&self) {
         self.lock().is_closed = true;
-        self.due.notify_one();
+        self.flush_due.notify_one();
     }
 }
 
@@ -104,7 +104,7 @@ impl Queue {
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps {
     second: Option<u64>,
-    up_to_second: String,
+    cached_prefix: String,
 }
 
 impl Timestamps {
@@ -114,10 +114,10 @@ impl Timestamps {
         if self.second != Some(since_epoch.as_secs()) {
             self.second = Some(since_epoch.as_secs());
             let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].");
-            self.up_to_second = OffsetDateTime::from(now).format(format).unwrap_or_default();
+            self.cached_prefix = OffsetDateTime::from(now).format(format).unwrap_or_default();
         }
         lines.extend_from_slice(b"{\"ts\":\"");
-        lines.extend_from_slice(self.up_to_second.as_bytes());
+        lines.extend_from_slice(self.cached_prefix.as_bytes());
         // Zero-pad to six digits: add a leading 1, then skip it.
         let micros = 1_000_000 + since_epoch.subsec_micros();
         lines.extend_from_slice(&itoa::Buffer::new().format(micros).as_bytes()[1..]);

@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quoin_gocompat::json_string;
 
-use crate::queue::Queue;
+use crate::queue::AuditQueue;
 
 /// Keys and names are truncated to this length.
 pub(crate) const TEXT_BYTES_MAX: usize = 1 << 10;
@@ -19,18 +19,18 @@ pub(crate) const TEXT_BYTES_MAX: usize = 1 << 10;
 /// never reach it; otherwise a client could hide operations behind padding.
 pub(crate) const RECORD_BYTES_MAX: usize = 16 << 20;
 /// Maximum total size of the lists in the record of a rejected request. Larger lists are dropped.
-const REFUSED_LIST_BYTES_MAX: usize = 4 << 10;
+const REJECTED_LIST_BYTES_MAX: usize = 4 << 10;
 /// Record size beyond which text is base64-encoded if that is shorter than JSON escaping, which can
 /// expand one byte to six.
 const ESCAPED_BYTES_MAX: usize = 16 << 10;
 /// Initial buffer capacity, enough for most records.
-const USUAL_BYTES: usize = 256;
+const INITIAL_CAPACITY: usize = 256;
 
 /// The audit record of an in-flight request. Dropping it without calling [`Record::end`] means that
 /// the client disconnected, and logs the result `Abandoned`.
 #[derive(Debug)]
-pub struct Record {
-    queue: &'static Queue,
+pub struct AuditRecord {
+    queue: &'static AuditQueue,
     /// The JSON fields so far, each followed by a comma. Empty once the record is submitted.
     json: Vec<u8>,
     /// Byte range in `json` from the start of the first list to the end of the last.
@@ -38,13 +38,13 @@ pub struct Record {
     has_user: bool,
 }
 
-impl Record {
+impl AuditRecord {
     pub(crate) fn begin(
-        queue: &'static Queue,
+        queue: &'static AuditQueue,
         operation: &str,
         remote: Option<SocketAddr>,
     ) -> Self {
-        let json = Vec::with_capacity(USUAL_BYTES);
+        let json = Vec::with_capacity(INITIAL_CAPACITY);
         let mut record = Self { queue, json, lists: 0..0, has_user: false };
         record.text("op", operation);
         match remote {
@@ -83,13 +83,13 @@ impl Record {
             self.json.extend_from_slice(text);
             self.push("\",");
         } else {
-            self.unusual_text(name, text);
+            self.text_slow_path(name, text);
         }
         self
     }
 
-    fn unusual_text(&mut self, name: &str, whole: &[u8]) {
-        let text = &whole[..whole.len().min(TEXT_BYTES_MAX)];
+    fn text_slow_path(&mut self, name: &str, full_text: &[u8]) {
+        let text = &full_text[..full_text.len().min(TEXT_BYTES_MAX)];
         let is_compact = |json: &String| {
             self.json.len() < ESCAPED_BYTES_MAX || json.len() <= text.len() * 4 / 3 + 8
         };
@@ -99,8 +99,8 @@ impl Record {
         } else {
             self.field(&format!("{name}_base64"), &format!("\"{}\"", STANDARD.encode(text)));
         }
-        if text.len() < whole.len() {
-            self.field(&format!("{name}_length"), &whole.len().to_string());
+        if text.len() < full_text.len() {
+            self.field(&format!("{name}_length"), &full_text.len().to_string());
         }
     }
 
@@ -177,8 +177,8 @@ impl Record {
 
     /// Drops long lists from the record of a request that had no effect. Any client can send such
     /// requests, and a few of them must not be able to rotate other records out of the log.
-    pub fn shorten(&mut self) {
-        if self.lists.len() > REFUSED_LIST_BYTES_MAX {
+    pub fn drop_long_lists(&mut self) {
+        if self.lists.len() > REJECTED_LIST_BYTES_MAX {
             self.json.drain(std::mem::take(&mut self.lists));
             self.flag("shortened", true);
         }
@@ -220,12 +220,12 @@ impl Record {
     }
 }
 
-impl Drop for Record {
+impl Drop for AuditRecord {
     fn drop(&mut self) {
         if !self.json.is_empty() {
             // The request had no effect: only transactions have lists, and a proposed transaction
             // is always recorded with its outcome, even if the client disconnects.
-            self.shorten();
+            self.drop_long_lists();
             self.submit("Abandoned");
         }
     }

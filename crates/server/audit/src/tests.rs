@@ -8,10 +8,10 @@ use super::*;
 use crate::queue::{QUEUED_BYTES_MAX, Timestamps};
 use crate::record::{RECORD_BYTES_MAX, TEXT_BYTES_MAX};
 
-impl writer::Output for &mut Vec<u8> {}
-impl writer::Output for &Disk {}
+impl writer::AuditSink for &mut Vec<u8> {}
+impl writer::AuditSink for &Disk {}
 
-fn queue() -> &'static Queue {
+fn queue() -> &'static AuditQueue {
     Box::leak(Box::default())
 }
 
@@ -25,22 +25,22 @@ fn parse(bytes: &[u8]) -> Vec<Value> {
     str::from_utf8(bytes).unwrap().lines().map(|line| parse(line).unwrap_or_default()).collect()
 }
 
-fn written(queue: &Queue) -> Vec<u8> {
+fn written(queue: &AuditQueue) -> Vec<u8> {
     let mut file = Vec::new();
-    Writer::new(&mut file, false).drain(queue);
+    AuditWriter::new(&mut file, false).drain(queue);
     file
 }
 
 #[test]
 fn completed_and_dropped_records_are_written() {
     let queue = queue();
-    let mut record = Record::begin(queue, "Txn", "10.0.200.7:80".parse().ok());
+    let mut record = AuditRecord::begin(queue, "Txn", "10.0.200.7:80".parse().ok());
     record.list("success", &["a", ""], |record, key| {
         record.text("key", key);
     });
     record.number("revision", 7).number("deleted", 0).id("lease", 255).flag("succeeded", false);
     record.end("OK");
-    drop(Record::begin(queue, "Lock", "[::1]:80".parse().ok()));
+    drop(AuditRecord::begin(queue, "Lock", "[::1]:80".parse().ok()));
     let expected = [
         json!({"op": "Txn", "remote": "10.0.200.7:80", "success": [{"key": "a"}, {}],
             "revision": 7, "lease": "ff", "succeeded": false, "result": "OK"}),
@@ -53,7 +53,7 @@ fn completed_and_dropped_records_are_written() {
 fn any_key_byte_yields_valid_json() {
     let queue = queue();
     for byte in 0..=u8::MAX {
-        Record::begin(queue, "Put", None).text("key", [byte]);
+        AuditRecord::begin(queue, "Put", None).text("key", [byte]);
     }
     let lines = parse(&written(queue));
     assert_eq!(lines.len(), 256);
@@ -66,7 +66,7 @@ fn any_key_byte_yields_valid_json() {
 #[test]
 fn oversized_keys_and_lists_are_truncated_and_marked() {
     let (queue, key) = (queue(), "k".repeat(5000));
-    let mut record = Record::begin(queue, "Txn", None);
+    let mut record = AuditRecord::begin(queue, "Txn", None);
     record.list("success", &[(); 20_000], |record, ()| {
         record.text("key", &key);
     });
@@ -85,14 +85,14 @@ fn oversized_keys_and_lists_are_truncated_and_marked() {
 fn padding_hides_no_operation_and_is_dropped_on_rejection() {
     let queue = queue();
     for is_refused in [false, true] {
-        let mut record = Record::begin(queue, "Txn", None);
-        let key = |record: &mut Record, key: &&[u8]| {
+        let mut record = AuditRecord::begin(queue, "Txn", None);
+        let key = |record: &mut AuditRecord, key: &&[u8]| {
             record.text("key", key);
         };
         record.list("compare", &[&[1; 1024][..]; 1536], key).list("success", &[&b"a"[..]], key);
         record.text("user", "ann");
         if is_refused {
-            record.shorten();
+            record.drop_long_lists();
         }
         record.end("any");
     }
@@ -106,7 +106,7 @@ fn padding_hides_no_operation_and_is_dropped_on_rejection() {
 #[test]
 fn padding_is_dropped_from_abandoned_request() {
     let queue = queue();
-    Record::begin(queue, "Txn", None).list("compare", &[[1; 1024]; 128], |record, key| {
+    AuditRecord::begin(queue, "Txn", None).list("compare", &[[1; 1024]; 128], |record, key| {
         record.text("key", key);
     });
     let lines = parse(&written(queue));
@@ -128,7 +128,7 @@ fn full_queue_drops_records_and_logs_their_count() {
     let queue = queue();
     let quarter = format!("\"key\":\"{}\"}}\n", "k".repeat(QUEUED_BYTES_MAX / 4));
     (0..7).for_each(|_| queue.push(quarter.as_bytes()));
-    assert_eq!(queue.counts(), Counts { records: 7, lost: 3 });
+    assert_eq!(queue.counts(), RecordCounts { records: 7, lost: 3 });
     assert_eq!(parse(&written(queue))[4..], [json!({"op": "AuditLost", "records": 3})]);
 }
 
@@ -154,23 +154,25 @@ impl Write for &Disk {
 #[test]
 fn gap_after_full_disk_is_reported_in_order() {
     let (queue, disk) = (queue(), Disk::default());
-    let mut writer = Writer::new(&disk, false);
+    let mut writer = AuditWriter::new(&disk, false);
     // The disk has space for a line and a half, then for nothing, then for everything.
     for (free, operations) in [(90, &["a", "b", "c"][..]), (0, &["d"]), (1000, &["e"])] {
         disk.free.set(free);
-        operations.iter().for_each(|operation| Record::begin(queue, operation, None).end("OK"));
+        operations
+            .iter()
+            .for_each(|operation| AuditRecord::begin(queue, operation, None).end("OK"));
         writer.drain(queue);
     }
     let ok = |operation| json!({"op": operation, "result": "OK"});
     let lost = json!({"op": "AuditLost", "records": 3});
     assert_eq!(parse(&disk.bytes.borrow()), [ok("a"), Value::Null, lost, ok("e")]);
-    assert_eq!(queue.counts(), Counts { records: 5, lost: 3 });
+    assert_eq!(queue.counts(), RecordCounts { records: 5, lost: 3 });
 }
 
 #[test]
 fn escaping_does_not_inflate_large_record() {
     let queue = queue();
-    let mut record = Record::begin(queue, "Txn", None);
+    let mut record = AuditRecord::begin(queue, "Txn", None);
     record.list("success", &[[1; 1023]; 1000], |record, key| {
         record.text("key", key);
     });
@@ -194,9 +196,9 @@ fn moved_file_is_reopened_or_records_count_as_lost() {
         compresses: false,
     };
     let file = RotatedFile::open(&path, rotation, Clock::system()).unwrap();
-    let (queue, mut writer) = (queue(), Writer::new(file, false));
+    let (queue, mut writer) = (queue(), AuditWriter::new(file, false));
     let mut record = |operation| {
-        Record::begin(queue, operation, None).end("OK");
+        AuditRecord::begin(queue, operation, None).end("OK");
         writer.drain(queue);
         // A drain with no records must not write the gap marker to the deleted file.
         writer.drain(queue);
@@ -219,6 +221,6 @@ fn moved_file_is_reopened_or_records_count_as_lost() {
     fs::remove_dir(&path).unwrap();
     record("e");
     assert_eq!(operations(&path), ["AuditReopen", "AuditLost", "e"]);
-    assert_eq!(queue.counts(), Counts { records: 5, lost: 1 });
+    assert_eq!(queue.counts(), RecordCounts { records: 5, lost: 1 });
     fs::remove_dir_all(&dir).unwrap();
 }

@@ -7,26 +7,26 @@ use std::time::{Duration, Instant, SystemTime};
 
 use quoin_log::{self as log, RotatedFile};
 
-use crate::queue::{BATCH_BYTES, Queue, Timestamps};
+use crate::queue::{AuditQueue, BATCH_BYTES, Timestamps};
 
 /// Minimum interval between warnings about lost records.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Destination of audit lines.
-pub(crate) trait Output: Write {
+pub(crate) trait AuditSink: Write {
     /// See [`RotatedFile::reopen_if_moved`].
     fn reopen_if_moved(&mut self) -> io::Result<bool> {
         Ok(false)
     }
 }
 
-impl Output for RotatedFile {
+impl AuditSink for RotatedFile {
     fn reopen_if_moved(&mut self) -> io::Result<bool> {
         Self::reopen_if_moved(self)
     }
 }
 
-pub(crate) struct Writer<W> {
+pub(crate) struct AuditWriter<W> {
     file: W,
     batch: Vec<u8>,
     /// Whether the file's last line is incomplete.
@@ -39,27 +39,27 @@ pub(crate) struct Writer<W> {
     warned_at: Option<Instant>,
 }
 
-impl<W: Output> Writer<W> {
+impl<W: AuditSink> AuditWriter<W> {
     pub(crate) fn new(file: W, is_torn: bool) -> Self {
         Self { file, batch: Vec::new(), is_torn, is_deleted: false, unreported: 0, warned_at: None }
     }
 
     /// Writes all queued lines.
-    pub(crate) fn drain(&mut self, queue: &Queue) {
+    pub(crate) fn drain(&mut self, queue: &AuditQueue) {
         let mut batch = std::mem::take(&mut self.batch);
         let dropped = queue.take(&mut batch);
         let mut rest = &batch[..];
-        let opened = if rest.is_empty() { Ok(()) } else { self.follow_path() };
+        let opened = if rest.is_empty() { Ok(()) } else { self.reopen_if_needed() };
         // Write the gap marker first, so that no record follows an unreported gap.
         if let Err(error) =
             opened.and_then(|()| self.report_gap()).and_then(|()| self.write(&mut rest))
         {
             let unwritten = rest.iter().filter(|byte| **byte == b'\n').count() as u64;
             queue.count_lost(unwritten);
-            self.lose(unwritten, &error.to_string());
+            self.record_loss(unwritten, &error.to_string());
         }
         if dropped > 0 {
-            self.lose(dropped, "requests arrive faster than the audit log can be written");
+            self.record_loss(dropped, "requests arrive faster than the audit log can be written");
             // On failure, the next batch retries.
             self.report_gap().ok();
         }
@@ -68,7 +68,7 @@ impl<W: Output> Writer<W> {
         self.batch = batch;
     }
 
-    fn lose(&mut self, records: u64, reason: &str) {
+    fn record_loss(&mut self, records: u64, reason: &str) {
         self.unreported += records;
         if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
@@ -78,7 +78,7 @@ impl<W: Output> Writer<W> {
     }
 
     /// Reopens the log if the open file was renamed or deleted.
-    fn follow_path(&mut self) -> io::Result<()> {
+    fn reopen_if_needed(&mut self) -> io::Result<()> {
         let reopened = self.file.reopen_if_moved();
         self.is_deleted = reopened.is_err();
         if reopened? {

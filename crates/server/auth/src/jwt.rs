@@ -24,22 +24,22 @@ use quoin_store::RequestUser;
 use serde_json::{Map, Value, json};
 
 use crate::INVALID_OPTIONS;
-use crate::keys::Key;
+use crate::keys::JwtKey;
 
 /// Token lifetime if the `ttl` option is not set, as in etcd.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Capacity of the cache of verified tokens. Clients send the same token with every request.
-const KNOWN_MAX: usize = 4096;
+const CACHED_TOKENS_MAX: usize = 4096;
 const OPTIONS: [&str; 4] = ["priv-key", "pub-key", "sign-method", "ttl"];
 
 #[derive(Debug)]
-pub(crate) struct SignedTokens {
+pub(crate) struct JwtTokens {
     method: String,
-    key: Key,
+    key: JwtKey,
     ttl: Duration,
     /// Cache of verified tokens, keyed by the token's SHA-256.
-    known: Mutex<HashMap<[u8; 32], Claims>>,
+    cache: Mutex<HashMap<[u8; 32], Claims>>,
 }
 
 /// The claims of a verified token.
@@ -48,10 +48,10 @@ struct Claims {
     user: RequestUser,
     /// The `exp` claim as Unix time in seconds, if present.
     expires_at: Option<f64>,
-    begins_at: Option<f64>,
+    not_before: Option<f64>,
 }
 
-impl SignedTokens {
+impl JwtTokens {
     pub(crate) fn new(options: &BTreeMap<&str, &str>) -> Result<Self, String> {
         let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
         let invalid = |reason: String| {
@@ -73,12 +73,12 @@ impl SignedTokens {
             log::warn!("unknown JWT options", "keys" => names);
         }
         let method = option("sign-method").unwrap_or_default().to_owned();
-        let key = match Key::new(&method, private.as_deref(), public.as_deref()) {
+        let key = match JwtKey::new(&method, private.as_deref(), public.as_deref()) {
             Some(key) => key?,
             None => return Err(invalid("auth: invalid auth signature method".to_owned())),
         };
         let ttl = ttl.map_or(TTL_DEFAULT, |ttl| ttl.std());
-        Ok(Self { method, key, ttl, known: Mutex::default() })
+        Ok(Self { method, key, ttl, cache: Mutex::default() })
     }
 
     /// Issues a signed token for `user` at the given auth revision.
@@ -95,25 +95,25 @@ impl SignedTokens {
     /// Returns the token's user if the signature is valid and the current time is within `nbf` and
     /// `exp`.
     pub(crate) fn user_of(&self, token: &str) -> Option<RequestUser> {
-        let code: [u8; 32] = digest(&SHA256, token.as_bytes()).as_ref().try_into().ok()?;
-        let lock = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = lock().get(&code).cloned();
-        let claims = match known {
+        let token_hash: [u8; 32] = digest(&SHA256, token.as_bytes()).as_ref().try_into().ok()?;
+        let lock = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = lock().get(&token_hash).cloned();
+        let claims = match cache {
             Some(claims) => claims,
             None => {
                 let claims = self.verify(token)?;
-                let mut known = lock();
-                if known.len() >= KNOWN_MAX {
-                    known.clear();
+                let mut cache = lock();
+                if cache.len() >= CACHED_TOKENS_MAX {
+                    cache.clear();
                 }
-                known.insert(code, claims.clone());
+                cache.insert(token_hash, claims.clone());
                 claims
             }
         };
         let now = seconds_since_epoch();
-        let is_now = claims.expires_at.is_none_or(|end| now < end)
-            && claims.begins_at.is_none_or(|begin| now >= begin);
-        is_now.then_some(claims.user)
+        let is_valid_now = claims.expires_at.is_none_or(|end| now < end)
+            && claims.not_before.is_none_or(|begin| now >= begin);
+        is_valid_now.then_some(claims.user)
     }
 
     fn verify(&self, token: &str) -> Option<Claims> {
@@ -131,8 +131,8 @@ impl SignedTokens {
         let name = claims.get("username")?.as_str()?.to_owned();
         Some(Claims {
             user: RequestUser { name, auth_revision: revision as u64 },
-            expires_at: time(&claims, "exp")?,
-            begins_at: time(&claims, "nbf")?,
+            expires_at: time_claim(&claims, "exp")?,
+            not_before: time_claim(&claims, "nbf")?,
         })
     }
 }
@@ -142,11 +142,13 @@ fn object(part: &str) -> Option<Map<String, Value>> {
 }
 
 /// Reads a time claim. Returns `Some(None)` if it is absent and `None` if it is not a number.
-fn time(claims: &Map<String, Value>, name: &str) -> Option<Option<f64>> {
+fn time_claim(claims: &Map<String, Value>, name: &str) -> Option<Option<f64>> {
     match claims.get(name) {
         None => Some(None),
         // As in etcd, zero means absent.
-        Some(value) => value.as_f64().map(|time| Some(time).filter(|time| *time != 0.0)),
+        Some(value) => value
+            .as_f64()
+            .map(|time_claim| Some(time_claim).filter(|time_claim| *time_claim != 0.0)),
     }
 }
 

@@ -20,7 +20,7 @@ const MISSING: &str = "auth: missing key data";
 const MISMATCH: &str = "auth: public and private keys don't match";
 
 /// A JWT key, bound to its algorithm.
-pub(crate) enum Key {
+pub(crate) enum JwtKey {
     Hmac(Box<hmac::Key>),
     Pair { private: Option<PrivateKey>, public: ParsedPublicKey },
 }
@@ -33,20 +33,20 @@ pub(crate) enum PrivateKey {
 
 /// The signature algorithm, which also determines how the private key is parsed.
 #[derive(Clone, Copy)]
-enum Signing {
+enum SigningAlgorithm {
     Rsa(&'static dyn RsaEncoding),
     Ecdsa(&'static EcdsaSigningAlgorithm),
     Ed25519,
 }
 
-impl Key {
+impl JwtKey {
     /// Parses the keys for the signing method `method`. Returns `None` if the method is unknown.
     pub(crate) fn new(
         method: &str,
         private: Option<&[u8]>,
         public: Option<&[u8]>,
     ) -> Option<Result<Self, String>> {
-        use Signing::{Ecdsa, Ed25519, Rsa};
+        use SigningAlgorithm::{Ecdsa, Ed25519, Rsa};
         let secret = |algorithm| {
             let secret = private.filter(|secret| !secret.is_empty()).ok_or(MISSING)?;
             Ok(Self::Hmac(Box::new(hmac::Key::new(algorithm, secret))))
@@ -86,7 +86,7 @@ impl Key {
     }
 
     fn pair(
-        signing: Signing,
+        signing: SigningAlgorithm,
         verification: &'static dyn VerificationAlgorithm,
         private: Option<&[u8]>,
         public: Option<&[u8]>,
@@ -124,7 +124,7 @@ impl Key {
     }
 }
 
-impl Signing {
+impl SigningAlgorithm {
     fn name(self) -> &'static str {
         match self {
             Self::Rsa(_) => "RSA",
@@ -135,15 +135,17 @@ impl Signing {
 }
 
 impl PrivateKey {
-    fn read(signing: Signing, der: &[u8]) -> Result<Self, String> {
+    fn read(signing: SigningAlgorithm, der: &[u8]) -> Result<Self, String> {
         let read = match signing {
-            Signing::Rsa(encoding) => RsaKeyPair::from_der(der)
+            SigningAlgorithm::Rsa(encoding) => RsaKeyPair::from_der(der)
                 .or_else(|_| RsaKeyPair::from_pkcs8(der))
                 .map(|pair| Self::Rsa(pair, encoding)),
-            Signing::Ecdsa(curve) => {
+            SigningAlgorithm::Ecdsa(curve) => {
                 EcdsaKeyPair::from_private_key_der(curve, der).map(Self::Ecdsa)
             }
-            Signing::Ed25519 => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(Self::Ed25519),
+            SigningAlgorithm::Ed25519 => {
+                Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(Self::Ed25519)
+            }
         };
         read.map_err(|error| format!("key is not a valid {} private key: {error}", signing.name()))
     }
@@ -178,7 +180,7 @@ fn pem(file: &[u8]) -> Result<Vec<u8>, String> {
     key.map(|block| block.der).ok_or_else(missing)
 }
 
-impl fmt::Debug for Key {
+impl fmt::Debug for JwtKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Never print key material.
         formatter.write_str("Key")

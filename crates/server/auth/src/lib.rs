@@ -20,7 +20,7 @@ use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_store::{Auth, AuthChange, RequestUser};
 
-use jwt::SignedTokens;
+use jwt::JwtTokens;
 use passwords::Passwords;
 use simple::SimpleTokens;
 
@@ -46,7 +46,7 @@ pub struct Authenticator {
 #[derive(Debug)]
 enum Tokens {
     Simple(SimpleTokens),
-    Signed(Box<SignedTokens>),
+    Signed(Box<JwtTokens>),
     /// No tokens are issued or accepted.
     None,
 }
@@ -63,7 +63,7 @@ impl Authenticator {
                 log::warn!("simple token is not cryptographically signed");
                 Tokens::Simple(SimpleTokens::new(settings.token_ttl))
             }
-            "jwt" => Tokens::Signed(Box::new(SignedTokens::new(&options)?)),
+            "jwt" => Tokens::Signed(Box::new(JwtTokens::new(&options)?)),
             "" => Tokens::None,
             _ => return Err(INVALID_OPTIONS.to_owned()),
         };

@@ -41,7 +41,7 @@ use self::responses::{failure, json, method_not_allowed, text};
 use self::v2_guards::V2Guards;
 use crate::exporter::Exporter;
 use crate::gateway::{self, Calls};
-use quoin_api_v2::{self as v2, Usual, V2Service};
+use quoin_api_v2::{self as v2, FastPathResponse, V2Service};
 
 /// The JSON body of a `/health` response.
 #[derive(Serialize)]
@@ -156,15 +156,16 @@ pub(crate) async fn answer_usual(
     target: &Uri,
     headers: &HeaderMap,
     body: &[u8],
-) -> Option<Usual> {
+) -> Option<FastPathResponse> {
     let config = &services.config;
     let is_usual = config.cors.admits_all() && config.host_whitelist.admits(host(target, headers));
     if !is_usual {
         return None;
     }
     let guards = V2Guards(services);
-    let mut answer = v2.answer_usual(&guards, caller.remote, method, target, headers, body).await?;
-    if let Usual::Response(response) = &mut answer {
+    let mut answer =
+        v2.try_fast_path(&guards, caller.remote, method, target, headers, body).await?;
+    if let FastPathResponse::Response(response) = &mut answer {
         v2::allow_origins(config, None, response.headers_mut());
     }
     Some(answer)

@@ -18,7 +18,7 @@ use quoin_api::etcdserverpb::{
     LeaseGrantResponse, MemberAddResponse, ResponseHeader, WatchRequest,
 };
 use quoin_api::rpc::Rpc;
-use quoin_audit::Record;
+use quoin_audit::AuditRecord;
 use quoin_runtime::{Outcome, Proposal, audit};
 use quoin_store::PendingReply;
 use tonic::{Code, Status};
@@ -38,10 +38,10 @@ const REFUSALS: [Code; 4] =
 /// The audit record of an RPC; empty if auditing is disabled. The first call to `end` writes the
 /// record, and later calls do nothing.
 #[derive(Debug, Default)]
-pub(super) struct Audit(Option<Record>);
+pub(super) struct Audit(Option<AuditRecord>);
 
 impl Audit {
-    fn begin(name: &str, caller: &Caller, describe: impl FnOnce(&mut Record)) -> Self {
+    fn begin(name: &str, caller: &Caller, describe: impl FnOnce(&mut AuditRecord)) -> Self {
         Self(quoin_audit::begin(name, caller.remote).map(|mut record| {
             record.text("cert", caller.common_name.as_deref().unwrap_or_default());
             describe(&mut record);
@@ -54,7 +54,7 @@ impl Audit {
         services: &Services,
         caller: &Caller,
         rpc: Rpc,
-        describe: impl FnOnce(&mut Record),
+        describe: impl FnOnce(&mut AuditRecord),
     ) -> Self {
         if !rpc.is_audited() {
             return Self::default();
@@ -214,7 +214,7 @@ impl Audit {
             record.text("error", error.message());
         }
         if REFUSALS.contains(&status.code()) {
-            record.shorten();
+            record.drop_long_lists();
         }
         record.end(STATUS_NAMES[status.code() as usize]);
     }
@@ -231,19 +231,23 @@ fn decode<T: Message + Default>(message: &Bytes) -> T {
     T::decode(message.clone()).unwrap_or_default()
 }
 
-pub(super) fn permission(record: &mut Record, permission: Permission) -> &mut Record {
+pub(super) fn permission(record: &mut AuditRecord, permission: Permission) -> &mut AuditRecord {
     record.text("permission", permission.perm_type().as_str_name());
     keys(record, &permission.key, &permission.range_end)
 }
 
-pub(super) fn keys<'a>(record: &'a mut Record, key: &[u8], range_end: &[u8]) -> &'a mut Record {
+pub(super) fn keys<'a>(
+    record: &'a mut AuditRecord,
+    key: &[u8],
+    range_end: &[u8],
+) -> &'a mut AuditRecord {
     record.text("key", key).text("range_end", range_end)
 }
 
-pub(super) fn lease(record: &mut Record, id: i64) -> &mut Record {
+pub(super) fn lease(record: &mut AuditRecord, id: i64) -> &mut AuditRecord {
     record.id("lease", id.cast_unsigned())
 }
 
-fn revision(record: &mut Record, header: Option<ResponseHeader>) -> &mut Record {
+fn revision(record: &mut AuditRecord, header: Option<ResponseHeader>) -> &mut AuditRecord {
     record.number("revision", header.map_or(0, |header| header.revision))
 }

@@ -19,7 +19,7 @@ use quoin_api::v3electionpb::{
     CampaignRequest, LeaderRequest, LeaderResponse, ProclaimRequest, ResignRequest,
 };
 use quoin_api::v3lockpb::{LockRequest, UnlockRequest};
-use quoin_audit::Record;
+use quoin_audit::AuditRecord;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -33,7 +33,7 @@ use crate::{
 type HandlerFuture<T> = Pin<Box<dyn Future<Output = Reply<T>> + Send>>;
 
 /// Adds the fields of an encoded request to its audit record.
-pub(super) type AuditFields = fn(&mut Record, &Bytes);
+pub(super) type AuditFields = fn(&mut AuditRecord, &Bytes);
 
 /// Serves an RPC whose request is a single message.
 type HandlerFn<T> = fn(Arc<Services>, Bytes, Caller, StreamTerms) -> HandlerFuture<T>;

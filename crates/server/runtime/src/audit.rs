@@ -8,7 +8,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quoin_api::error::Error;
-use quoin_audit::Record;
+use quoin_audit::AuditRecord;
 use quoin_node::RequestFailure;
 use quoin_store::{Applied, Effect, PendingReply};
 
@@ -27,7 +27,7 @@ pub(crate) struct SharedRecord(Arc<Mutex<OpenRecord>>);
 #[derive(Debug)]
 struct OpenRecord {
     /// `None` after the call has completed and taken the record back.
-    record: Option<Record>,
+    record: Option<AuditRecord>,
     /// The result of the call's last proposal.
     result: Option<Result<Effect, Error>>,
     /// The ID of a proposal that may still commit.
@@ -38,7 +38,7 @@ struct OpenRecord {
 /// dropped early, the record is written when its last proposal has an outcome.
 ///
 /// With `None`, the proposals are attributed to no record, not even that of an enclosing call.
-pub async fn track<T>(record: &mut Option<Record>, handler: impl Future<Output = T>) -> T {
+pub async fn track<T>(record: &mut Option<AuditRecord>, handler: impl Future<Output = T>) -> T {
     let shared = record.take().map(|record| {
         let open = OpenRecord { record: Some(record), result: None, unknown: None };
         SharedRecord(Arc::new(Mutex::new(open)))
@@ -49,14 +49,14 @@ pub async fn track<T>(record: &mut Option<Record>, handler: impl Future<Output =
 }
 
 /// Adds fields to the record of the enclosing [`track`], if there is one.
-pub fn update(fields: impl FnOnce(&mut Record) -> &mut Record) {
+pub fn update(fields: impl FnOnce(&mut AuditRecord) -> &mut AuditRecord) {
     if let Some(shared) = SharedRecord::current() {
         shared.lock().record.as_mut().map(fields);
     }
 }
 
 /// Adds an applied entry's revision, deleted count and transaction result to `record`.
-pub fn add_effect(record: &mut Record, effect: Effect) {
+pub fn add_effect(record: &mut AuditRecord, effect: Effect) {
     record.number("revision", effect.revision).number("deleted", effect.deleted);
     if let Some(succeeded) = effect.succeeded {
         record.flag("succeeded", succeeded);
@@ -64,7 +64,7 @@ pub fn add_effect(record: &mut Record, effect: Effect) {
 }
 
 /// Marks a record whose proposal may still commit.
-pub fn add_unknown_outcome(record: &mut Record, proposal_id: u64) {
+pub fn add_unknown_outcome(record: &mut AuditRecord, proposal_id: u64) {
     record.text("outcome", "unknown").id("proposal", proposal_id);
 }
 
@@ -115,7 +115,7 @@ impl SharedRecord {
 }
 
 impl OpenRecord {
-    fn take(&mut self) -> Option<Record> {
+    fn take(&mut self) -> Option<AuditRecord> {
         let mut record = self.record.take()?;
         if let Some(proposal_id) = self.unknown {
             add_unknown_outcome(&mut record, proposal_id);
@@ -139,7 +139,7 @@ fn result_of(answer: &Result<Applied, RequestFailure>) -> Result<Effect, Error> 
     applied.result.as_ref().map(PendingReply::effect).map_err(|error| *error)
 }
 
-fn end(mut record: Record, result: Result<Effect, Error>) {
+fn end(mut record: AuditRecord, result: Result<Effect, Error>) {
     match result {
         Ok(effect) => {
             add_effect(&mut record, effect);

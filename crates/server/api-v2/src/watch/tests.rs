@@ -5,15 +5,15 @@ use quoin_api::etcdserverpb::Request;
 use super::*;
 
 /// A store that feeds its events to a set of watchers.
-struct Watched {
+struct WatchedStore {
     store: V2Store,
-    watchers: Arc<Watchers>,
+    watchers: Arc<V2Watchers>,
 }
 
-impl Watched {
+impl WatchedStore {
     fn new() -> Self {
         let store = V2Store::new();
-        let watchers = Arc::new(Watchers::new(&store));
+        let watchers = Arc::new(V2Watchers::new(&store));
         Self { store, watchers }
     }
 
@@ -30,10 +30,10 @@ impl Watched {
     }
 
     fn deliver(&self) {
-        while self.watchers.deliver(MATCHED_AT_ONCE) {}
+        while self.watchers.deliver(MATCH_BATCH_EVENTS) {}
     }
 
-    fn watch(&self, path: &'static str, stream: bool, since: u64) -> Watching {
+    fn watch(&self, path: &'static str, stream: bool, since: u64) -> V2WatchBody {
         let path = Bytes::from_static(path.as_bytes());
         let options = V2WatchOptions { path, recursive: false, stream, since };
         self.watchers.watch(options).expect("the event is in the history")
@@ -41,7 +41,7 @@ impl Watched {
 }
 
 /// Drains the body. Returns the modified indexes of its events and whether the body is finished.
-fn lines(watching: &mut Watching) -> (Vec<u64>, bool) {
+fn lines(watching: &mut V2WatchBody) -> (Vec<u64>, bool) {
     let mut context = Context::from_waker(Waker::noop());
     let mut indexes = Vec::new();
     loop {
@@ -60,10 +60,10 @@ fn lines(watching: &mut Watching) -> (Vec<u64>, bool) {
 
 #[test]
 fn one_shot_watcher_gets_one_event_and_stream_gets_all() {
-    let mut watched = Watched::new();
+    let mut watched = WatchedStore::new();
     let mut once = watched.watch("/1/a", false, 0);
     let mut stream = watched.watch("/1/a", true, 0);
-    assert_eq!((once.start_index, watched.watchers.waiting()), (0, 2));
+    assert_eq!((once.start_index, watched.watchers.watcher_count()), (0, 2));
     watched.set("/1/b");
     watched.set("/1/a");
     assert_eq!(lines(&mut once), (vec![], false));
@@ -72,14 +72,14 @@ fn one_shot_watcher_gets_one_event_and_stream_gets_all() {
     watched.deliver();
     assert_eq!(lines(&mut once), (vec![2], true));
     assert_eq!(lines(&mut stream), (vec![2, 3], false));
-    assert_eq!(watched.watchers.waiting(), 1);
+    assert_eq!(watched.watchers.watcher_count(), 1);
     drop(stream);
-    assert_eq!(watched.watchers.waiting(), 0);
+    assert_eq!(watched.watchers.watcher_count(), 0);
 }
 
 #[test]
 fn watcher_starts_after_undelivered_events() {
-    let mut watched = Watched::new();
+    let mut watched = WatchedStore::new();
     watched.set("/1/a");
     let mut watching = watched.watch("/1/a", false, 0);
     assert_eq!((watching.start_index, lines(&mut watching)), (1, (vec![], false)));
@@ -89,20 +89,20 @@ fn watcher_starts_after_undelivered_events() {
 
 #[test]
 fn stream_from_a_past_event_gets_only_that_event() {
-    let mut watched = Watched::new();
+    let mut watched = WatchedStore::new();
     watched.set("/1/a");
     let mut stream = watched.watch("/1/a", true, 1);
     watched.set("/1/a");
     watched.deliver();
     assert_eq!(lines(&mut stream), (vec![1], false));
-    assert_eq!(watched.watchers.waiting(), 0);
+    assert_eq!(watched.watchers.watcher_count(), 0);
     watched.watchers.close();
     assert_eq!(lines(&mut stream), (vec![], true));
 }
 
 #[test]
 fn slow_stream_is_closed_after_its_queued_events() {
-    let mut watched = Watched::new();
+    let mut watched = WatchedStore::new();
     let mut slow = watched.watch("/1/a", true, 0);
     let mut fast = watched.watch("/1/a", true, 0);
     for _ in 0..=QUEUE_EVENTS_MAX {
@@ -117,7 +117,7 @@ fn slow_stream_is_closed_after_its_queued_events() {
 
 #[test]
 fn inbox_overflow_closes_all_watchers() {
-    let mut watched = Watched::new();
+    let mut watched = WatchedStore::new();
     let mut stream = watched.watch("/1/b", true, 0);
     for _ in 0..=INBOX_EVENTS_MAX {
         watched.set("/1/a");
@@ -133,7 +133,7 @@ fn inbox_overflow_closes_all_watchers() {
 
 #[test]
 fn replacing_the_store_keeps_the_watchers() {
-    let mut watched = Watched::new();
+    let mut watched = WatchedStore::new();
     let mut stream = watched.watch("/1/a", true, 0);
     let mut other = V2Store::new();
     let put = Request {
@@ -157,7 +157,7 @@ fn replacing_the_store_keeps_the_watchers() {
 
 #[test]
 fn close_finishes_watchers_and_rejects_new_ones() {
-    let watched = Watched::new();
+    let watched = WatchedStore::new();
     let mut watching = watched.watch("/1/a", false, 0);
     watched.watchers.close();
     assert_eq!(lines(&mut watching), (vec![], true));

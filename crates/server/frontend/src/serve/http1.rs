@@ -22,7 +22,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as HttpBody;
-use quoin_api_v2::{KeyAnswer, Usual};
+use quoin_api_v2::{FastPathResponse, V2KeyResponse};
 use quoin_grpc::Caller;
 use quoin_grpc::unfinished::OnConnection;
 use quoin_http_codec::http1::{
@@ -71,7 +71,7 @@ enum Handled {
     /// A response, and whether the request body was read completely.
     Response(Response<Body>, bool),
     /// A v2 key response from the fast path. The request body was read completely.
-    Key(KeyAnswer),
+    Key(V2KeyResponse),
 }
 
 impl Connection {
@@ -226,8 +226,10 @@ impl Connection {
                 &first,
             );
             match usual.await {
-                Some(Usual::Key(answer)) => return Ok(Handled::Key(answer)),
-                Some(Usual::Response(response)) => return Ok(Handled::Response(*response, true)),
+                Some(FastPathResponse::Key(answer)) => return Ok(Handled::Key(answer)),
+                Some(FastPathResponse::Response(response)) => {
+                    return Ok(Handled::Response(*response, true));
+                }
                 None => {}
             }
         }

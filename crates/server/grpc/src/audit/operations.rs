@@ -6,7 +6,7 @@
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use quoin_api::rpc::Rpc;
-use quoin_audit::Record;
+use quoin_audit::AuditRecord;
 
 use super::{keys, lease};
 
@@ -35,7 +35,7 @@ struct Reads<'a> {
     is_unbounded: bool,
 }
 
-pub(crate) fn describe_keys(record: &mut Record, request: &Request) {
+pub(crate) fn describe_keys(record: &mut AuditRecord, request: &Request) {
     let mut reads = Reads::default();
     if let Request::RequestTxn(txn) = request {
         reads.add_txn(txn);
@@ -50,7 +50,7 @@ pub(crate) fn describe_keys(record: &mut Record, request: &Request) {
 }
 
 /// Lists the writes that were executed, given the branch taken by each nested transaction.
-pub(super) fn describe_executed(record: &mut Record, txn: &TxnRequest, branches: Vec<bool>) {
+pub(super) fn describe_executed(record: &mut AuditRecord, txn: &TxnRequest, branches: Vec<bool>) {
     let mut writes = Vec::new();
     collect_executed(txn, &mut branches.into_iter(), &mut writes);
     if writes.is_empty() {
@@ -74,11 +74,12 @@ fn collect_executed<'a>(
     }
 }
 
-fn describe(record: &mut Record, request: &Request, listed: Listed) {
-    let compare = |record: &mut Record, compare: &Compare| {
+fn describe(record: &mut AuditRecord, request: &Request, listed: Listed) {
+    let compare = |record: &mut AuditRecord, compare: &Compare| {
         keys(record, &compare.key, &compare.range_end);
     };
-    let item = |record: &mut Record, request: &&Request| describe_item(record, request, listed);
+    let item =
+        |record: &mut AuditRecord, request: &&Request| describe_item(record, request, listed);
     match request {
         Request::RequestRange(range) => {
             keys(record, &range.key, &range.range_end).number("at", range.revision)
@@ -92,7 +93,7 @@ fn describe(record: &mut Record, request: &Request, listed: Listed) {
     };
 }
 
-fn describe_item(record: &mut Record, request: &Request, listed: Listed) {
+fn describe_item(record: &mut AuditRecord, request: &Request, listed: Listed) {
     describe(record.text("op", Rpc::of_kv(request).name()), request, listed);
 }
 

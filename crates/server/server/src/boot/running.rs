@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 use super::error::BootError;
 use super::etcd_db::DbKeeper;
 use super::rebuild;
-use quoin_api_v2::Watchers;
+use quoin_api_v2::V2Watchers;
 use quoin_frontend::clock::{now_ms, request_timeout};
 
 /// The `--metrics` value that enables handler latency histograms. As in etcd, any other value
@@ -35,7 +35,7 @@ pub(super) struct Running {
     pub(super) peers: Arc<Peers>,
     pub(super) transport: Arc<Transport>,
     pub(super) changes: MemberChanges,
-    pub(super) watchers: Arc<Watchers>,
+    pub(super) watchers: Arc<V2Watchers>,
     pub(super) threads: Threads,
     pub(super) inputs: SyncSender<Queued>,
     pub(super) backup: Option<Shipper>,
@@ -79,7 +79,7 @@ impl Running {
         );
         peers.connect(Arc::clone(&transport), changes.clone());
         log_start(&member);
-        let watchers = Arc::new(Watchers::new(node.store().v2()));
+        let watchers = Arc::new(V2Watchers::new(node.store().v2()));
         let inbox = Arc::clone(&watchers);
         let changed = Arc::clone(&auth);
         let parts = Parts {
