@@ -7,7 +7,7 @@ use std::time::Duration;
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use quoin_auth::{Authenticator, Settings};
+use quoin_auth::{AuthSettings, Authenticator};
 use quoin_store::{AuthChange, RequestUser, Store};
 
 /// The prefix of the only simple token that has been issued.
@@ -37,11 +37,11 @@ pub fn token(data: &[u8]) {
 /// Checks that a simple token is accepted if and only if it has the issued prefix and a log index.
 fn simple(token: &str) {
     let (user, token_prefix) = ("alice".to_owned(), PREFIX.to_owned());
-    SIMPLE.changed(AuthChange::Authenticated { user, token_prefix, index: 9 });
-    let names_entry = SIMPLE.entry_of(token).is_some();
+    SIMPLE.on_change(AuthChange::Authenticated { user, token_prefix, index: 9 });
+    let names_entry = SIMPLE.issuing_index(token).is_some();
     let is_given = token.starts_with(&format!("{PREFIX}."));
     assert_eq!(user_of(&SIMPLE, token).is_some(), is_given && names_entry);
-    assert_eq!(SIMPLE.knows(token), is_given || !names_entry);
+    assert_eq!(SIMPLE.can_validate(token), is_given || !names_entry);
 }
 
 /// Checks that an accepted JWT has a valid signature, and that a token reissued for its user
@@ -60,7 +60,7 @@ fn user_of(authenticator: &Authenticator, token: &str) -> Option<RequestUser> {
 }
 
 fn authenticator(tokens: &str) -> Authenticator {
-    let settings = Settings { tokens, token_ttl: Duration::from_secs(86_400), bcrypt_cost: 4 };
+    let settings = AuthSettings { tokens, token_ttl: Duration::from_secs(86_400), bcrypt_cost: 4 };
     Authenticator::new(settings).expect("the settings are valid")
 }
 

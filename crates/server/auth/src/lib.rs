@@ -26,7 +26,7 @@ use simple::SimpleTokens;
 
 /// Token and password hashing settings.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings<'a> {
+pub struct AuthSettings<'a> {
     /// The token type and its options, as given in `--auth-token`.
     pub tokens: &'a str,
     /// Idle time after which a simple token expires.
@@ -38,15 +38,15 @@ pub struct Settings<'a> {
 /// Authenticates clients by password or token.
 #[derive(Debug)]
 pub struct Authenticator {
-    tokens: Tokens,
+    tokens: TokenProvider,
     passwords: Passwords,
 }
 
 /// The configured token provider.
 #[derive(Debug)]
-enum Tokens {
+enum TokenProvider {
     Simple(SimpleTokens),
-    Signed(Box<JwtTokens>),
+    Jwt(Box<JwtTokens>),
     /// No tokens are issued or accepted.
     None,
 }
@@ -56,15 +56,15 @@ impl Authenticator {
     ///
     /// # Errors
     /// Returns etcd's error message for settings that etcd would reject at startup.
-    pub fn new(settings: Settings<'_>) -> Result<Self, String> {
-        let (kind, options) = parts(settings.tokens).ok_or(INVALID_OPTIONS)?;
+    pub fn new(settings: AuthSettings<'_>) -> Result<Self, String> {
+        let (kind, options) = token_options(settings.tokens).ok_or(INVALID_OPTIONS)?;
         let tokens = match kind {
             "simple" => {
                 log::warn!("simple token is not cryptographically signed");
-                Tokens::Simple(SimpleTokens::new(settings.token_ttl))
+                TokenProvider::Simple(SimpleTokens::new(settings.token_ttl))
             }
-            "jwt" => Tokens::Signed(Box::new(JwtTokens::new(&options)?)),
-            "" => Tokens::None,
+            "jwt" => TokenProvider::Jwt(Box::new(JwtTokens::new(&options)?)),
+            "" => TokenProvider::None,
             _ => return Err(INVALID_OPTIONS.to_owned()),
         };
         Ok(Self { tokens, passwords: Passwords::new(settings.bcrypt_cost) })
@@ -77,30 +77,30 @@ impl Authenticator {
     /// Fails if the token is invalid or expired.
     pub fn user_of(&self, token: &str, auth: &Auth) -> Result<RequestUser, Error> {
         let found = match &self.tokens {
-            Tokens::Simple(tokens) => tokens
+            TokenProvider::Simple(tokens) => tokens
                 .user_of(token)
                 .map(|name| RequestUser { name, auth_revision: auth.revision() }),
-            Tokens::Signed(tokens) => tokens.user_of(token),
-            Tokens::None => None,
+            TokenProvider::Jwt(tokens) => tokens.user_of(token),
+            TokenProvider::None => None,
         };
         found.ok_or(Error::InvalidAuthToken)
     }
 
     /// Returns whether this member can validate `token` without waiting for apply to catch up. Does
     /// not imply that the token is valid.
-    pub fn knows(&self, token: &str) -> bool {
+    pub fn can_validate(&self, token: &str) -> bool {
         match &self.tokens {
-            Tokens::Simple(tokens) => tokens.knows(token),
-            Tokens::Signed(_) | Tokens::None => true,
+            TokenProvider::Simple(tokens) => tokens.can_validate(token),
+            TokenProvider::Jwt(_) | TokenProvider::None => true,
         }
     }
 
     /// Returns the index of the log entry that issued a simple token, or `None` for other tokens. A
     /// member cannot validate the token until it has applied that entry.
-    pub fn entry_of(&self, token: &str) -> Option<u64> {
+    pub fn issuing_index(&self, token: &str) -> Option<u64> {
         match &self.tokens {
-            Tokens::Simple(_) => simple::entry_of(token),
-            Tokens::Signed(_) | Tokens::None => None,
+            TokenProvider::Simple(_) => simple::issuing_index(token),
+            TokenProvider::Jwt(_) | TokenProvider::None => None,
         }
     }
 
@@ -136,8 +136,8 @@ impl Authenticator {
     /// Fails if the system's random number generator fails.
     pub fn new_prefix(&self) -> Result<String, Error> {
         match &self.tokens {
-            Tokens::Simple(_) => simple::new_prefix().ok_or(Error::AuthFailed),
-            Tokens::Signed(_) | Tokens::None => Ok(String::new()),
+            TokenProvider::Simple(_) => simple::new_prefix().ok_or(Error::AuthFailed),
+            TokenProvider::Jwt(_) | TokenProvider::None => Ok(String::new()),
         }
     }
 
@@ -154,18 +154,18 @@ impl Authenticator {
         revision: u64,
     ) -> Result<String, Error> {
         match &self.tokens {
-            Tokens::Simple(_) => Ok(simple::token(prefix, index)),
-            Tokens::Signed(tokens) => tokens.token(user, revision),
-            Tokens::None => Err(Error::AuthFailed),
+            TokenProvider::Simple(_) => Ok(simple::token(prefix, index)),
+            TokenProvider::Jwt(tokens) => tokens.token(user, revision),
+            TokenProvider::None => Err(Error::AuthFailed),
         }
     }
 
     /// Logs an applied auth change and updates the simple token table accordingly.
-    pub fn changed(&self, change: AuthChange) {
-        if let Some(line) = lines::of(&change) {
+    pub fn on_change(&self, change: AuthChange) {
+        if let Some(line) = lines::record_for(&change) {
             log::write(&line);
         }
-        let Tokens::Simple(tokens) = &self.tokens else { return };
+        let TokenProvider::Simple(tokens) = &self.tokens else { return };
         match change {
             AuthChange::Authenticated { user, token_prefix, .. } => {
                 tokens.insert(token_prefix, user);
@@ -191,11 +191,11 @@ const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
 /// Splits `--auth-token` into the token type and its options. Returns `None` if an option is
 /// malformed or repeated.
-fn parts(setting: &str) -> Option<(&str, BTreeMap<&str, &str>)> {
-    let mut parts = setting.split(',');
-    let kind = parts.next()?;
+fn token_options(setting: &str) -> Option<(&str, BTreeMap<&str, &str>)> {
+    let mut token_options = setting.split(',');
+    let kind = token_options.next()?;
     let mut options = BTreeMap::new();
-    for part in parts {
+    for part in token_options {
         let (key, value) = part.split_once('=').filter(|(_, value)| !value.contains('='))?;
         if options.insert(key, value).is_some() {
             return None;

@@ -11,7 +11,7 @@ fn name_of(permission: &Permission) -> &'static str {
 
 /// Returns the log record for `change`. Logins and replacements of the whole auth state are not
 /// logged.
-pub(crate) fn of(change: &AuthChange) -> Option<Record> {
+pub(crate) fn record_for(change: &AuthChange) -> Option<Record> {
     Some(match change {
         AuthChange::Authenticated { .. } | AuthChange::Replaced => return None,
         AuthChange::Enabled => record!(Info, "enabled authentication",),

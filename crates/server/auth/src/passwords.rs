@@ -29,35 +29,35 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// Maximum time that a request waits for a hashing permit.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum number of users in the verified password cache.
-const KNOWN_MAX: usize = 1 << 16;
+const CACHED_USERS_MAX: usize = 1 << 16;
 /// Salt and digest of a dummy bcrypt hash that matches no password. Used for unknown users.
-const NOBODY: &str = "abcdefghijklmnopqrstuuABCDEFGHIJKLMNOPQRSTUVWXYZabcde";
+const DUMMY_HASH: &str = "abcdefghijklmnopqrstuuABCDEFGHIJKLMNOPQRSTUVWXYZabcde";
 
 #[derive(Debug)]
 pub(crate) struct Passwords {
     cost: u32,
-    turns: Arc<Semaphore>,
-    known: Option<Known>,
+    permits: Arc<Semaphore>,
+    cache: Option<PasswordCache>,
 }
 
 /// Cache of each user's last verified password.
 #[derive(Debug)]
-struct Known {
+struct PasswordCache {
     key: hmac::Key,
-    by_user: Mutex<HashMap<String, Right>>,
+    by_user: Mutex<HashMap<String, VerifiedPassword>>,
 }
 
 #[derive(Debug)]
-struct Right {
+struct VerifiedPassword {
     /// The bcrypt hash that the password was verified against.
     hash: Vec<u8>,
-    code: hmac::Tag,
+    tag: hmac::Tag,
 }
 
 impl Passwords {
     pub(crate) fn new(cost: usize) -> Self {
-        let known_cost = u32::try_from(cost).ok().filter(|_| COSTS.contains(&cost));
-        if known_cost.is_none() {
+        let valid_cost = u32::try_from(cost).ok().filter(|_| COSTS.contains(&cost));
+        if valid_cost.is_none() {
             log::warn!("use default bcrypt cost instead of the invalid given cost",
                 "min-cost" => *COSTS.start(), "max-cost" => *COSTS.end(),
                 "default-cost" => COST_DEFAULT, "given-cost" => cost);
@@ -65,10 +65,10 @@ impl Passwords {
         let processors = thread::available_parallelism().map_or(1, usize::from);
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok();
         Self {
-            cost: known_cost.unwrap_or(COST_DEFAULT),
+            cost: valid_cost.unwrap_or(COST_DEFAULT),
             // Leave half of the CPUs for already authenticated clients.
-            turns: Arc::new(Semaphore::new((processors / 2).max(1))),
-            known: key.map(|key| Known { key, by_user: Mutex::default() }),
+            permits: Arc::new(Semaphore::new((processors / 2).max(1))),
+            cache: key.map(|key| PasswordCache { key, by_user: Mutex::default() }),
         }
     }
 
@@ -83,27 +83,28 @@ impl Passwords {
         let hash = match expected {
             Some(Password::None) => return Err(Error::NoPasswordUser),
             Some(Password::Hash(hash)) => hash.to_vec(),
-            None => format!("$2a${:02}${NOBODY}", self.cost).into_bytes(),
+            None => format!("$2a${:02}${DUMMY_HASH}", self.cost).into_bytes(),
         };
-        let is_known = || self.known.as_ref().is_some_and(|known| known.has(name, &hash, password));
-        if is_known() {
+        let is_cached =
+            || self.cache.as_ref().is_some_and(|cache| cache.has(name, &hash, password));
+        if is_cached() {
             return Ok(());
         }
-        let turn = self.turn().await?;
+        let permit = self.permit().await?;
         // Check the cache again: after a restart, all clients of a user queue up while the first
         // one's password is being verified.
-        if is_known() {
+        if is_cached() {
             return Ok(());
         }
         let (given, text) = (password.to_owned(), String::from_utf8(hash.clone()));
         // A malformed hash matches no password.
         let verify = move || text.is_ok_and(|text| bcrypt::verify(given, &text).unwrap_or(false));
-        if !in_turn(&turn, verify).await? {
+        if !run_blocking(&permit, verify).await? {
             log::info!("invalid password", "user-name" => name.to_owned());
             return Err(Error::AuthFailed);
         }
-        if let Some(known) = &self.known {
-            known.insert(name, hash, password);
+        if let Some(cache) = &self.cache {
+            cache.insert(name, hash, password);
         }
         Ok(())
     }
@@ -114,50 +115,50 @@ impl Passwords {
             return Err(Error::PasswordTooLong);
         }
         let (given, cost) = (password.to_owned(), self.cost);
-        let turn = self.turn().await?;
-        let hashed = in_turn(&turn, move || bcrypt::hash_with_result(given, cost)).await?;
+        let permit = self.permit().await?;
+        let hashed = run_blocking(&permit, move || bcrypt::hash_with_result(given, cost)).await?;
         let parts = hashed.map_err(|_| Error::AuthFailed)?;
         Ok(STANDARD.encode(parts.format_for_version(bcrypt::Version::TwoA)))
     }
 
-    async fn turn(&self) -> Result<Turn, Error> {
-        let turn = Arc::clone(&self.turns).acquire_owned();
-        let turn = tokio::time::timeout(WAIT_MAX, turn).await;
-        turn.map_err(|_| Error::TooManyRequests)?.map(Arc::new).map_err(|_| Error::Stopped)
+    async fn permit(&self) -> Result<HashPermit, Error> {
+        let permit = Arc::clone(&self.permits).acquire_owned();
+        let permit = tokio::time::timeout(WAIT_MAX, permit).await;
+        permit.map_err(|_| Error::TooManyRequests)?.map(Arc::new).map_err(|_| Error::Stopped)
     }
 }
 
 /// A permit to run bcrypt. It is released once both the blocking task and its caller have finished.
-type Turn = Arc<OwnedSemaphorePermit>;
+type HashPermit = Arc<OwnedSemaphorePermit>;
 
-async fn in_turn<T: Send + 'static>(
-    turn: &Turn,
+async fn run_blocking<T: Send + 'static>(
+    permit: &HashPermit,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    let turn = Arc::clone(turn);
+    let permit = Arc::clone(permit);
     let done = tokio::task::spawn_blocking(move || {
         // Hold the permit here, because the work continues even if the request is canceled.
-        let _turn = turn;
+        let _permit = permit;
         work()
     });
     done.await.map_err(|_| Error::Stopped)
 }
 
-impl Known {
+impl PasswordCache {
     fn has(&self, name: &str, hash: &[u8], password: &str) -> bool {
         let by_user = self.by_user.lock().unwrap_or_else(PoisonError::into_inner);
-        by_user.get(name).filter(|right| right.hash == hash).is_some_and(|right| {
-            hmac::verify(&self.key, password.as_bytes(), right.code.as_ref()).is_ok()
+        by_user.get(name).filter(|verified| verified.hash == hash).is_some_and(|verified| {
+            hmac::verify(&self.key, password.as_bytes(), verified.tag.as_ref()).is_ok()
         })
     }
 
     fn insert(&self, name: &str, hash: Vec<u8>, password: &str) {
-        let code = hmac::sign(&self.key, password.as_bytes());
+        let tag = hmac::sign(&self.key, password.as_bytes());
         let mut by_user = self.by_user.lock().unwrap_or_else(PoisonError::into_inner);
-        if by_user.len() >= KNOWN_MAX {
+        if by_user.len() >= CACHED_USERS_MAX {
             by_user.clear();
         }
-        by_user.insert(name.to_owned(), Right { hash, code });
+        by_user.insert(name.to_owned(), VerifiedPassword { hash, tag });
     }
 }
 
@@ -169,13 +170,13 @@ mod tests {
     /// Otherwise most of a thousand clients that reconnect at once time out.
     #[tokio::test]
     async fn password_cached_while_waiting_is_not_hashed_again() {
-        let passwords = Passwords { turns: Arc::new(Semaphore::new(0)), ..Passwords::new(4) };
+        let passwords = Passwords { permits: Arc::new(Semaphore::new(0)), ..Passwords::new(4) };
         // No password matches this hash, so a successful check must have come from the cache.
         let hash = || b"no hash".to_vec();
         let check = |password| passwords.check(Some(Password::Hash(hash().into())), "u", password);
         let first = async {
-            passwords.known.as_ref().unwrap().insert("u", hash(), "right");
-            passwords.turns.add_permits(1);
+            passwords.cache.as_ref().unwrap().insert("u", hash(), "right");
+            passwords.permits.add_permits(1);
         };
         let checked = tokio::join!(biased; check("right"), check("wrong"), first);
         assert_eq!(checked, (Ok(()), Err(Error::AuthFailed), ()));

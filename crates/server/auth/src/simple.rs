@@ -26,31 +26,31 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct SimpleTokens {
     ttl: Duration,
-    tokens: Mutex<Table>,
+    tokens: Mutex<TokenTable>,
 }
 
 #[derive(Debug)]
-struct Table {
+struct TokenTable {
     /// Tokens by prefix. Lookup time depends on the key's hash, so it does not leak the characters
     /// of a valid prefix.
-    by_prefix: HashMap<String, Token>,
-    swept: Instant,
+    by_prefix: HashMap<String, SimpleToken>,
+    swept_at: Instant,
 }
 
 #[derive(Debug)]
-struct Token {
+struct SimpleToken {
     user: String,
-    due: Instant,
+    expires_at: Instant,
 }
 
 impl SimpleTokens {
     pub(crate) fn new(ttl: Duration) -> Self {
         let ttl = if ttl.is_zero() { TTL_DEFAULT } else { ttl };
-        let table = Table { by_prefix: HashMap::new(), swept: Instant::now() };
+        let table = TokenTable { by_prefix: HashMap::new(), swept_at: Instant::now() };
         Self { ttl, tokens: Mutex::new(table) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, TokenTable> {
         // Ignore poisoning: a panic cannot leave the table inconsistent.
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -65,19 +65,19 @@ impl SimpleTokens {
         let mut table = self.lock();
         // Sweep on a timer only. Sweeping whenever the table is full would make every login scan
         // all tokens on the consensus thread.
-        if now >= table.swept + SWEEP_PERIOD {
-            table.by_prefix.retain(|_, token| token.due > now);
-            table.swept = now;
+        if now >= table.swept_at + SWEEP_PERIOD {
+            table.by_prefix.retain(|_, token| token.expires_at > now);
+            table.swept_at = now;
         }
         if table.by_prefix.len() >= TOKENS_MAX {
             // Evict an arbitrary token; the iteration order is random.
             let first = table.by_prefix.keys().next().cloned();
             first.and_then(|prefix| table.by_prefix.remove(&prefix));
         }
-        table.by_prefix.insert(prefix, Token { user, due: now + self.ttl });
+        table.by_prefix.insert(prefix, SimpleToken { user, expires_at: now + self.ttl });
     }
 
-    pub(crate) fn knows(&self, token: &str) -> bool {
+    pub(crate) fn can_validate(&self, token: &str) -> bool {
         split(token).is_none_or(|(prefix, _)| self.lock().by_prefix.contains_key(prefix))
     }
 
@@ -88,8 +88,8 @@ impl SimpleTokens {
         let (prefix, _) = split(token)?;
         let now = Instant::now();
         let mut table = self.lock();
-        let found = table.by_prefix.get_mut(prefix).filter(|token| token.due > now)?;
-        found.due = now + self.ttl;
+        let found = table.by_prefix.get_mut(prefix).filter(|token| token.expires_at > now)?;
+        found.expires_at = now + self.ttl;
         Some(found.user.clone())
     }
 
@@ -110,9 +110,9 @@ pub(crate) fn new_prefix() -> Option<String> {
     while prefix.len() < PREFIX_LETTERS {
         random.fill(&mut bytes).ok()?;
         // Avoid modulo bias: reject bytes beyond the last whole multiple of 52.
-        let fair = bytes.iter().map(|byte| usize::from(*byte)).filter(|byte| *byte < 4 * 52);
+        let unbiased = bytes.iter().map(|byte| usize::from(*byte)).filter(|byte| *byte < 4 * 52);
         let left = PREFIX_LETTERS - prefix.len();
-        prefix.extend(fair.take(left).map(|byte| char::from(LETTERS[byte % 52])));
+        prefix.extend(unbiased.take(left).map(|byte| char::from(LETTERS[byte % 52])));
     }
     Some(prefix)
 }
@@ -123,7 +123,7 @@ pub(crate) fn token(prefix: &str, index: u64) -> String {
 }
 
 /// Returns the index of the log entry that issued `token`, or `None` if the token is malformed.
-pub(crate) fn entry_of(token: &str) -> Option<u64> {
+pub(crate) fn issuing_index(token: &str) -> Option<u64> {
     split(token).map(|(_, before)| before.saturating_add(1))
 }
 

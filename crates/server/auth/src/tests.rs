@@ -10,8 +10,8 @@ use quoin_store::{EntryData, Store};
 
 use super::*;
 
-const SIMPLE: Settings<'_> =
-    Settings { tokens: "simple", token_ttl: Duration::from_millis(50), bcrypt_cost: 4 };
+const SIMPLE: AuthSettings<'_> =
+    AuthSettings { tokens: "simple", token_ttl: Duration::from_millis(50), bcrypt_cost: 4 };
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -69,16 +69,16 @@ fn only_correct_password_is_accepted() {
 /// Rejecting unknown users faster would let any client enumerate user names by timing.
 #[test]
 fn unknown_user_takes_as_long_as_wrong_password() {
-    let settings = Settings { bcrypt_cost: 7, ..SIMPLE };
+    let settings = AuthSettings { bcrypt_cost: 7, ..SIMPLE };
     let authenticator = Authenticator::new(settings).unwrap();
     let store = store(&authenticator);
     let time = |name| {
-        let began = Instant::now();
+        let started = Instant::now();
         for _ in 0..3 {
             let refused = block_on(authenticator.check_password(store.auth(), name, "x"));
             assert_eq!(refused, Err(Error::AuthFailed));
         }
-        began.elapsed()
+        started.elapsed()
     };
     let (known, unknown) = (time("alice"), time("nobody"));
     assert!(unknown > known / 4 && known > unknown / 4, "{known:?} {unknown:?}");
@@ -93,36 +93,36 @@ fn simple_token_is_valid_until_expired_or_revoked() {
     assert_ne!(authenticator.new_prefix().unwrap(), prefix);
     let token = authenticator.token("alice", &prefix, 9, 4).unwrap();
     assert_eq!(token, format!("{prefix}.8"));
-    assert_eq!(authenticator.entry_of(&token), Some(9));
-    assert!(!authenticator.knows(&token));
+    assert_eq!(authenticator.issuing_index(&token), Some(9));
+    assert!(!authenticator.can_validate(&token));
     let user_of = |token: &str| authenticator.user_of(token, store.auth()).map(|user| user.name);
     assert_eq!(user_of(&token), Err(Error::InvalidAuthToken));
-    let give = || {
+    let issue = || {
         let (user, token_prefix) = ("alice".to_owned(), prefix.clone());
-        authenticator.changed(AuthChange::Authenticated { user, token_prefix, index: 9 });
+        authenticator.on_change(AuthChange::Authenticated { user, token_prefix, index: 9 });
     };
     // A member that issues JWTs proposes an empty prefix. `.8` must not authenticate as that user.
     let (user, token_prefix) = ("root".to_owned(), String::new());
-    authenticator.changed(AuthChange::Authenticated { user, token_prefix, index: 9 });
-    give();
-    assert!(authenticator.knows(&token));
+    authenticator.on_change(AuthChange::Authenticated { user, token_prefix, index: 9 });
+    issue();
+    assert!(authenticator.can_validate(&token));
     assert_eq!(user_of(&token), Ok("alice".to_owned()));
     assert_eq!(user_of(&format!("{prefix}.9")), Ok("alice".to_owned()));
     for bad in ["", ".8", &prefix, &format!("{prefix}."), &format!("{token}.1"), "x.8"] {
         assert_eq!(user_of(bad), Err(Error::InvalidAuthToken), "{bad:?}");
     }
-    authenticator.changed(AuthChange::PasswordChanged("bob".to_owned(), Vec::new()));
+    authenticator.on_change(AuthChange::PasswordChanged("bob".to_owned(), Vec::new()));
     assert!(user_of(&token).is_ok());
-    authenticator.changed(AuthChange::PasswordChanged("alice".to_owned(), Vec::new()));
+    authenticator.on_change(AuthChange::PasswordChanged("alice".to_owned(), Vec::new()));
     assert!(user_of(&token).is_err());
-    give();
+    issue();
     std::thread::sleep(Duration::from_millis(60));
     assert!(user_of(&token).is_err(), "an idle token must expire");
 }
 
 #[test]
 fn settings_are_checked_as_in_etcd() {
-    let check = |tokens| Authenticator::new(Settings { tokens, ..SIMPLE }).map(|_| ());
+    let check = |tokens| Authenticator::new(AuthSettings { tokens, ..SIMPLE }).map(|_| ());
     let refused = || Err(INVALID_OPTIONS.to_owned());
     assert_eq!(check(""), Ok(()));
     assert_eq!(check("simple,a=1"), Ok(()));
@@ -142,7 +142,7 @@ fn jwt_must_use_configured_signing_method() {
     let path = std::env::temp_dir().join(format!("quoin-auth-{}", std::process::id()));
     std::fs::write(&path, "nobody knows this").unwrap();
     let tokens = format!("jwt,sign-method=HS256,priv-key={},ttl=1s", path.display());
-    let authenticator = Authenticator::new(Settings { tokens: &tokens, ..SIMPLE });
+    let authenticator = Authenticator::new(AuthSettings { tokens: &tokens, ..SIMPLE });
     std::fs::remove_file(&path).unwrap();
     let authenticator = authenticator.unwrap();
     let store = store(&authenticator);

@@ -33,7 +33,7 @@ const LINEAGE_MAGIC: &[u8] = b"LINEAGE2";
 
 /// The payload of a batch object: log entries and their marks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Batch {
+pub(crate) struct LogBatch {
     pub(crate) anchor: Anchor,
     pub(crate) marks: Marks,
     entries: Vec<u8>,
@@ -75,7 +75,7 @@ impl Anchor {
     }
 }
 
-impl Batch {
+impl LogBatch {
     pub(crate) fn after(anchor: Anchor) -> Self {
         let links = Some(Links { start: anchor, checksums: Vec::new() });
         Self { anchor, links, ..Self::default() }
@@ -121,7 +121,7 @@ impl Batch {
             // Copy the entry, so that a value retained by the store does not pin the whole batch in
             // memory.
             let entry = split.and_then(|(it, _)| decode_entry(&Bytes::copy_from_slice(it)).ok());
-            Some(entry.ok_or_else(|| Error::damaged(name, MALFORMED)))
+            Some(entry.ok_or_else(|| Error::corrupt(name, MALFORMED)))
         })
     }
 
@@ -148,7 +148,7 @@ impl Batch {
     }
 
     pub(crate) fn decode(name: &str, payload: Bytes) -> Result<Self, Error> {
-        Self::parse(payload).map_err(|_| Error::damaged(name, MALFORMED))
+        Self::parse(payload).map_err(|_| Error::corrupt(name, MALFORMED))
     }
 
     fn parse(mut payload: Bytes) -> Result<Self, TryGetError> {

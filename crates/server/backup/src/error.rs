@@ -16,7 +16,7 @@ pub enum Error {
     Local(String),
     /// An object is missing or corrupt.
     #[error("{object} {problem}")]
-    Damaged {
+    Corrupt {
         /// The object name, relative to the backup URL.
         object: String,
         /// The problem, phrased to follow the object name, such as "is missing".
@@ -36,8 +36,8 @@ impl Error {
         Self::Local(error.to_string())
     }
 
-    pub(crate) fn damaged(object: impl Display, problem: impl Display) -> Self {
-        Self::Damaged { object: object.to_string(), problem: problem.to_string() }
+    pub(crate) fn corrupt(object: impl Display, problem: impl Display) -> Self {
+        Self::Corrupt { object: object.to_string(), problem: problem.to_string() }
     }
 }
 

@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::batch::Batch;
+use crate::batch::LogBatch;
 use crate::clock::Timestamp;
 use crate::names::{BatchId, LOG, PARTS, Point, SNAPSHOTS, TimelineId};
-use crate::plan::Target;
+use crate::plan::RestoreTarget;
 use crate::seal::{Keys, decompress};
 use crate::snapshot::Manifest;
 
@@ -19,7 +19,7 @@ pub fn check_name(text: &str) {
     if let Some(id) = TimelineId::parse(text) {
         assert_eq!(id.to_string(), text);
     }
-    let id = TimelineId { began: Timestamp(1), cluster: 2, member: 3 };
+    let id = TimelineId { started: Timestamp(1), cluster: 2, member: 3 };
     if let Some(batch) = BatchId::parse(text) {
         assert_eq!(id.batch(batch), format!("{id}/{LOG}/{text}"));
     }
@@ -31,7 +31,7 @@ pub fn check_name(text: &str) {
         assert!(Timestamp::parse(&point.time.to_string()).is_none_or(|time| time == point.time));
     }
     Keys::parse(text);
-    text.parse::<Target>().ok();
+    text.parse::<RestoreTarget>().ok();
 }
 
 /// Checks that sealing round-trips and that no envelope opens under two different names.
@@ -51,7 +51,7 @@ pub fn check_envelope(bytes: &[u8]) {
 /// decoder.
 pub fn check_payload(payload: &[u8]) {
     Manifest::decode(payload).ok();
-    let Ok(batch) = Batch::decode(NAME, Bytes::copy_from_slice(payload)) else { return };
+    let Ok(batch) = LogBatch::decode(NAME, Bytes::copy_from_slice(payload)) else { return };
     batch.entries(NAME).for_each(drop);
-    assert_eq!(Batch::decode(NAME, batch.encode().into()).ok(), Some(batch));
+    assert_eq!(LogBatch::decode(NAME, batch.encode().into()).ok(), Some(batch));
 }

@@ -49,10 +49,10 @@ mod verify;
 
 pub use clock::Timestamp;
 pub use error::Error;
-pub use metrics::Metrics;
+pub use metrics::BackupMetrics;
 pub use names::{Point, TimelineId};
 pub use omissions::{Omission, omissions};
-pub use plan::{Plan, Target};
+pub use plan::{RestorePlan, RestoreTarget};
 pub use repository::Repository;
 pub use restore::restore;
 pub use scratch::{RESTORE_SCRATCH, Scratch};

@@ -10,10 +10,10 @@
 
 use quoin_raft::{Entry, EntryKind};
 
-use crate::batch::Batch;
+use crate::batch::LogBatch;
 use crate::error::Error;
 use crate::names::BatchId;
-use crate::planted::Bug;
+use crate::planted::InjectedBackupBug;
 use crate::repository::Repository;
 use crate::timeline::Timeline;
 
@@ -57,7 +57,8 @@ pub(crate) fn compare(
     if relation == Relation::Unknown && up_to < last {
         relation = compare_entries(repository, left, right, last)?;
     }
-    if relation == Relation::Unknown && (went_back(left, right) || went_back(right, left)) {
+    if relation == Relation::Unknown && (is_rolled_back(left, right) || is_rolled_back(right, left))
+    {
         return Ok(Relation::Different);
     }
     Ok(relation)
@@ -91,7 +92,7 @@ pub(crate) fn find_fork(
     repository: &Repository,
     timeline: &Timeline,
 ) -> Result<Option<Fork>, Error> {
-    if Bug::JoinByIndex.is_planted() {
+    if InjectedBackupBug::JoinByIndex.is_planted() {
         return Ok(None);
     }
     let mut batches = timeline.batches.clone();
@@ -122,7 +123,7 @@ impl Fork {
             "and {right} have different histories from entry {index} on; restore an earlier entry \
              or another timeline, or move the objects of the unwanted history away"
         );
-        Error::damaged(left, problem)
+        Error::corrupt(left, problem)
     }
 }
 
@@ -135,14 +136,17 @@ fn compare_entries(
     mut last: u64,
 ) -> Result<Relation, Error> {
     for _ in 0..BATCH_PAIRS_MAX {
-        let Some((ours, theirs)) = left.batch_with(last).zip(right.batch_with(last)) else { break };
-        let after = ours.start.index.max(theirs.start.index);
-        let Some(ours) = entries(repository, left, ours, after, last)? else { break };
-        let Some(theirs) = entries(repository, right, theirs, after, last)? else { break };
-        if ours != theirs {
+        let Some((left_side, right_side)) = left.batch_with(last).zip(right.batch_with(last))
+        else {
+            break;
+        };
+        let after = left_side.start.index.max(right_side.start.index);
+        let Some(left_side) = entries(repository, left, left_side, after, last)? else { break };
+        let Some(right_side) = entries(repository, right, right_side, after, last)? else { break };
+        if left_side != right_side {
             return Ok(Relation::Different);
         }
-        if ours.iter().any(|entry| entry.kind == EntryKind::Normal && !entry.data.is_empty()) {
+        if left_side.iter().any(|entry| entry.kind == EntryKind::Normal && !entry.data.is_empty()) {
             return Ok(Relation::Same);
         }
         last = after;
@@ -161,26 +165,26 @@ fn entries(
 ) -> Result<Option<Vec<Entry>>, Error> {
     let name = timeline.id.batch(batch);
     let read = || {
-        let batch = Batch::decode(&name, repository.read(&name)?)?;
+        let batch = LogBatch::decode(&name, repository.read(&name)?)?;
         let mut entries: Vec<Entry> = batch.entries(&name).collect::<Result<_, _>>()?;
         entries.retain(|entry| after < entry.index.0 && entry.index.0 <= last);
         Ok(entries)
     };
     match read() {
         Ok(entries) => Ok(Some(entries)),
-        Err(Error::Damaged { .. } | Error::Settings(_)) => Ok(None),
+        Err(Error::Corrupt { .. } | Error::Settings(_)) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// Returns whether the object names alone show that `later` does not continue `earlier`.
-fn went_back(earlier: &Timeline, later: &Timeline) -> bool {
+fn is_rolled_back(earlier: &Timeline, later: &Timeline) -> bool {
     let end = earlier.end();
     // A timeline starts with a linearizable read, so it includes every write acknowledged before
     // its start.
-    let began_later = later.id.began > end.time;
+    let started_later = later.id.started > end.time;
     // A snapshot's revision is exact, while a batch's revision is only a lower bound.
     let mut snapshots = later.snapshots.iter();
-    snapshots.any(|it| it.revision < end.revision && (began_later || it.index >= end.index))
-        || (began_later && later.start().index < end.index)
+    snapshots.any(|it| it.revision < end.revision && (started_later || it.index >= end.index))
+        || (started_later && later.start().index < end.index)
 }

@@ -6,7 +6,7 @@ use quoin_metrics::Page;
 
 /// Backup progress metrics. Timestamps are 0 until the object store has been reached.
 #[derive(Debug, Default)]
-pub struct Metrics {
+pub struct BackupMetrics {
     /// Whether test restores are enabled.
     pub(crate) verifies: bool,
     /// Whether pruning is enabled, that is, the retention period is not zero.
@@ -21,7 +21,7 @@ pub struct Metrics {
     pub(crate) uploaded_bytes: AtomicU64,
 }
 
-impl Metrics {
+impl BackupMetrics {
     /// Appends the metrics to a Prometheus page.
     pub fn write(&self, page: &mut Page) {
         let count = |value: &AtomicU64| value.load(Ordering::Relaxed);

@@ -25,7 +25,7 @@ pub(crate) const VERIFIED: &str = "verified";
 /// Identifies a timeline. IDs are ordered by start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimelineId {
-    pub(crate) began: Timestamp,
+    pub(crate) started: Timestamp,
     pub(crate) cluster: u64,
     pub(crate) member: u64,
 }
@@ -54,11 +54,11 @@ impl TimelineId {
         let mut fields = name.splitn(3, '-');
         let mut hex = || u64::from_str_radix(fields.next()?, 16).ok();
         let (cluster, member) = (hex()?, hex()?);
-        let id = Self { cluster, member, began: Timestamp(number(fields.next()?)?) };
+        let id = Self { cluster, member, started: Timestamp(number(fields.next()?)?) };
         (id.to_string() == name).then_some(id)
     }
 
-    pub(crate) fn is_of(self, identity: WalMetadata) -> bool {
+    pub(crate) fn belongs_to(self, identity: WalMetadata) -> bool {
         self.cluster == identity.cluster && self.member == identity.node.0
     }
 
@@ -81,7 +81,7 @@ impl TimelineId {
 
 impl fmt::Display for TimelineId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{:016x}-{}", self.cluster, self.member, self.began.0)
+        write!(f, "{:016x}-{:016x}-{}", self.cluster, self.member, self.started.0)
     }
 }
 

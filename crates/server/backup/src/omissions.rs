@@ -12,13 +12,13 @@ use crate::timeline::Timeline;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Omission {
     pub(crate) timeline: TimelineId,
-    kind: Kind,
+    kind: OmissionKind,
     from: Point,
     to: Point,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum OmissionKind {
     /// The timeline continues after the restored state.
     Later,
     OtherHistory,
@@ -54,9 +54,9 @@ pub fn omissions(
         let (start, to) = (timeline.start(), timeline.end());
         let is_later = to.index > restored.index || to.revision > restored.revision;
         let (kind, from) = match relation {
-            Relation::Different => (Kind::OtherHistory, start),
-            Relation::Same | Relation::Unknown if is_later => (Kind::Later, restored),
-            Relation::Unknown => (Kind::Unproven, start),
+            Relation::Different => (OmissionKind::OtherHistory, start),
+            Relation::Same | Relation::Unknown if is_later => (OmissionKind::Later, restored),
+            Relation::Unknown => (OmissionKind::Unproven, start),
             Relation::Same => continue,
         };
         omissions.push(Omission { timeline: timeline.id, kind, from, to });
@@ -69,19 +69,19 @@ impl fmt::Display for Omission {
         let Self { timeline, kind, from, to } = self;
         let (first, last) = (from.revision, to.revision);
         match kind {
-            Kind::Later if first < last => {
+            OmissionKind::Later if first < last => {
                 write!(f, "Not restored: revisions {} to {last} of timeline {timeline}", first + 1)
             }
-            Kind::Later => {
+            OmissionKind::Later => {
                 let (first, last) = (from.index + 1, to.index);
                 write!(f, "Not restored: entries {first} to {last} of timeline {timeline}")
             }
-            Kind::OtherHistory => write!(
+            OmissionKind::OtherHistory => write!(
                 f,
                 "Not restored: timeline {timeline}, which has a different history or \
                  cluster ID (revisions {first} to {last})"
             ),
-            Kind::Unproven => write!(
+            OmissionKind::Unproven => write!(
                 f,
                 "Possibly not restored: timeline {timeline}, which shares no readable entry with \
                  this history (revisions {first} to {last})"

@@ -9,12 +9,12 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::batch::Batch;
+use crate::batch::LogBatch;
 use crate::clock::Timestamp;
 use crate::error::Error;
 use crate::lineage::{Relation, compare};
 use crate::names::{BatchId, Point};
-use crate::planted::Bug;
+use crate::planted::InjectedBackupBug;
 use crate::repository::Repository;
 use crate::timeline::{Span, Timeline};
 
@@ -24,7 +24,7 @@ const UNCERTAINTY_MAX: Duration = Duration::from_secs(5);
 
 /// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum RestoreTarget {
     /// The newest state in the backup.
     Latest,
     /// The state created by this revision.
@@ -37,7 +37,7 @@ pub enum Target {
 
 /// A resolved restore target: the timeline to use and the position at which replay stops.
 #[derive(Debug)]
-pub struct Plan<'a> {
+pub struct RestorePlan<'a> {
     /// The timeline that contains the target.
     pub timeline: &'a Timeline,
     /// The restored state includes every write acknowledged before this time. `None` if unknown.
@@ -52,29 +52,33 @@ pub(crate) enum Goal {
     Revision(i64),
 }
 
-impl<'a> Plan<'a> {
+impl<'a> RestorePlan<'a> {
     /// Resolves the target `to` against the timelines in `all`.
     ///
     /// # Errors
     /// Fails if no timeline contains the target, if timelines with different histories contain it,
     /// or if the best timeline is corrupt.
-    pub fn new(repository: &Repository, all: &'a [Timeline], to: Target) -> Result<Self, Error> {
+    pub fn new(
+        repository: &Repository,
+        all: &'a [Timeline],
+        to: RestoreTarget,
+    ) -> Result<Self, Error> {
         let holds = |Span { from, to: end }| match to {
-            Target::Latest => true,
-            Target::Revision(at) => from.revision <= at && at <= end.revision,
-            Target::Time(at) => from.time <= at && at <= end.time,
-            Target::Entry(at) => from.index <= at && at <= end.index,
+            RestoreTarget::Latest => true,
+            RestoreTarget::Revision(at) => from.revision <= at && at <= end.revision,
+            RestoreTarget::Time(at) => from.time <= at && at <= end.time,
+            RestoreTarget::Entry(at) => from.index <= at && at <= end.index,
         };
         let mut found: Vec<&Timeline> =
             all.iter().filter(|timeline| timeline.span().is_some_and(holds)).collect();
         found.sort_by_cached_key(|timeline| timeline.end().time);
-        if to != Target::Latest {
+        if to != RestoreTarget::Latest {
             check_one_history(repository, &found, to)?;
-        } else if Bug::FallBackOnCorruption.is_planted() {
+        } else if InjectedBackupBug::FallBackOnCorruption.is_planted() {
             furthest(repository, all)?;
             found.retain(|timeline| Self::within(repository, timeline, to).is_ok());
             found.sort_by_key(|timeline| timeline.end().index);
-        } else if !Bug::LatestByTime.is_planted() {
+        } else if !InjectedBackupBug::LatestByTime.is_planted() {
             found = Vec::from_iter(furthest(repository, all)?);
         }
         let (mut plans, mut failure) = (Vec::new(), Error::Target(format!("no backup holds {to}")));
@@ -87,32 +91,36 @@ impl<'a> Plan<'a> {
                 Err(error) => return Err(error),
             }
         }
-        if let Target::Time(_) = to {
+        if let RestoreTarget::Time(_) = to {
             plans.sort_by_key(|plan| plan.complete);
         }
         plans.pop().ok_or(failure)
     }
 
-    fn within(repository: &Repository, timeline: &'a Timeline, to: Target) -> Result<Self, Error> {
+    fn within(
+        repository: &Repository,
+        timeline: &'a Timeline,
+        to: RestoreTarget,
+    ) -> Result<Self, Error> {
         let (goal, complete) = match to {
-            Target::Latest => {
+            RestoreTarget::Latest => {
                 let end = timeline.end();
                 if let Some(lost) = timeline.verified.keys().find(|it| it.index > end.index) {
                     let problem = "is missing, and so is the log before it";
-                    return Err(Error::damaged(timeline.id.manifest(*lost), problem));
+                    return Err(Error::corrupt(timeline.id.manifest(*lost), problem));
                 }
                 let last = timeline.last_batch();
                 // Read the batch to authenticate it: anyone with write access to the store can
                 // forge an object's name, but not its content.
                 if let Some(name) = last.map(|batch| timeline.id.batch(batch)) {
-                    Batch::decode(&name, repository.read(&name)?)?;
+                    LogBatch::decode(&name, repository.read(&name)?)?;
                 }
                 let complete = last.map(|batch| batch.end.time);
                 (Goal::Entry(end.index), complete)
             }
-            Target::Revision(revision) => (Goal::Revision(revision), None),
-            Target::Entry(index) => (Goal::Entry(index), None),
-            Target::Time(time) => {
+            RestoreTarget::Revision(revision) => (Goal::Revision(revision), None),
+            RestoreTarget::Entry(index) => (Goal::Entry(index), None),
+            RestoreTarget::Time(time) => {
                 let point = point_at(repository, timeline, time)?;
                 (Goal::Entry(point.index), Some(point.time))
             }
@@ -144,7 +152,7 @@ fn furthest<'a>(
     let best = members().max_by_key(|it| (it.end().index, it.span().is_some(), it.end().time));
     let Some(best) = best else { return Ok(None) };
     let (id, end) = (best.id, best.end());
-    let founded = members().map(|it| it.id.began).fold(id.began, Timestamp::min);
+    let cluster_started = members().map(|it| it.id.started).fold(id.started, Timestamp::min);
     for other in all.iter().filter(|it| it.id != id) {
         let is_superseded = match compare(repository, best, other, u64::MAX)? {
             Relation::Same => true,
@@ -152,10 +160,12 @@ fn furthest<'a>(
             // omission.
             Relation::Unknown => other.end().revision <= end.revision,
             // If the two clusters ran concurrently, the operator may want to restore either.
-            Relation::Different => other.id.cluster != id.cluster && other.end().time < founded,
+            Relation::Different => {
+                other.id.cluster != id.cluster && other.end().time < cluster_started
+            }
         };
         if !is_superseded {
-            return Err(ambiguous(best, other, Target::Latest));
+            return Err(ambiguous(best, other, RestoreTarget::Latest));
         }
     }
     if best.span().is_none() {
@@ -170,7 +180,7 @@ fn furthest<'a>(
 fn check_one_history(
     repository: &Repository,
     timelines: &[&Timeline],
-    target: Target,
+    target: RestoreTarget,
 ) -> Result<(), Error> {
     for (position, later) in timelines.iter().enumerate() {
         for earlier in &timelines[..position] {
@@ -186,18 +196,18 @@ fn check_one_history(
 }
 
 /// Returns a log index at or after the target.
-fn index_bound(timeline: &Timeline, target: Target) -> u64 {
+fn index_bound(timeline: &Timeline, target: RestoreTarget) -> u64 {
     let mut ends = timeline.batches.iter().map(|batch| batch.end);
     let end = match target {
-        Target::Entry(index) => return index,
-        Target::Latest => None,
-        Target::Revision(revision) => ends.find(|end| end.revision >= revision),
-        Target::Time(time) => ends.find(|end| end.time >= time),
+        RestoreTarget::Entry(index) => return index,
+        RestoreTarget::Latest => None,
+        RestoreTarget::Revision(revision) => ends.find(|end| end.revision >= revision),
+        RestoreTarget::Time(time) => ends.find(|end| end.time >= time),
     };
     end.map_or(u64::MAX, |end| end.index)
 }
 
-fn ambiguous(left: &Timeline, right: &Timeline, target: Target) -> Error {
+fn ambiguous(left: &Timeline, right: &Timeline, target: RestoreTarget) -> Error {
     let [left, right] =
         [left, right].map(|it| format!("{} (up to revision {})", it.id, it.end().revision));
     Error::Target(format!(
@@ -213,10 +223,10 @@ fn point_at(repository: &Repository, timeline: &Timeline, time: Timestamp) -> Re
         batches.iter().find(|batch| batch.end.time >= time).or(batches.last()).copied();
     let snapshot = timeline.snapshots.iter().rfind(|snapshot| snapshot.time <= time);
     let snapshot = snapshot.copied().unwrap_or_default();
-    let mut point = Point { time: timeline.id.began, ..snapshot };
+    let mut point = Point { time: timeline.id.started, ..snapshot };
     while let Some(id) = next {
         let name = timeline.id.batch(id);
-        let marks = Batch::decode(&name, repository.read(&name)?)?.marks.0;
+        let marks = LogBatch::decode(&name, repository.read(&name)?)?.marks.0;
         if let Some(mark) = marks.iter().rfind(|mark| mark.seen <= time) {
             point.time = mark.complete.min(time);
             point.index = point.index.max(mark.index);
@@ -241,7 +251,7 @@ fn point_at(repository: &Repository, timeline: &Timeline, time: Timestamp) -> Re
     Ok(point)
 }
 
-impl FromStr for Target {
+impl FromStr for RestoreTarget {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
@@ -259,7 +269,7 @@ impl FromStr for Target {
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for RestoreTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Latest => f.write_str("a latest state"),

@@ -5,7 +5,7 @@
 
 /// A bug that the simulation can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Bug {
+pub(crate) enum InjectedBackupBug {
     /// If the newest object is corrupt, a restore silently falls back to an older timeline.
     FallBackOnCorruption,
     /// A restore picks the latest timeline by wall-clock time and ignores lineage.
@@ -24,10 +24,10 @@ pub(crate) enum Bug {
 
 #[cfg(test)]
 thread_local! {
-    pub(crate) static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+    pub(crate) static PLANTED: std::cell::Cell<Option<InjectedBackupBug>> = const { std::cell::Cell::new(None) };
 }
 
-impl Bug {
+impl InjectedBackupBug {
     #[cfg(test)]
     pub(crate) fn is_planted(self) -> bool {
         PLANTED.get() == Some(self)

@@ -21,7 +21,7 @@ use quoin_log as log;
 use crate::error::Error;
 use crate::lineage::{Relation, compare_with_history, find_fork};
 use crate::names::{BatchId, PARTS, Point, TimelineId};
-use crate::planted::Bug;
+use crate::planted::InjectedBackupBug;
 use crate::repository::Repository;
 use crate::snapshot::SnapshotFile;
 use crate::timeline::Timeline;
@@ -30,7 +30,7 @@ const SNAPSHOTS_MIN: usize = 2;
 
 /// The retention policy for pruning.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Retention {
+pub(crate) struct RetentionPolicy {
     pub(crate) time: Duration,
     /// The maximum age that a single batch contributes. A running member ships batches more often
     /// than this, so a longer batch spans an outage or a clock jump.
@@ -44,15 +44,15 @@ pub(crate) struct Retention {
 pub(crate) fn prune(
     repository: &Repository,
     timeline: &Timeline,
-    retention: Retention,
+    retention: RetentionPolicy,
 ) -> Result<usize, Error> {
     let Some(base) = base_snapshot(repository, timeline, retention)? else { return Ok(0) };
     let mut deleted = 0;
     // Delete superseded timelines first, oldest first: the lineage proof for each depends on
     // objects that are deleted after it.
-    for ended in superseded(repository, timeline, base)?.iter().rev() {
-        deleted += delete_before(repository, ended, None)?;
-        repository.remove_folders(ended.id);
+    for inactive in superseded(repository, timeline, base)?.iter().rev() {
+        deleted += delete_before(repository, inactive, None)?;
+        repository.remove_folders(inactive.id);
     }
     Ok(deleted + delete_before(repository, timeline, Some(base))?)
 }
@@ -61,14 +61,14 @@ pub(crate) fn prune(
 fn base_snapshot(
     repository: &Repository,
     timeline: &Timeline,
-    retention: Retention,
+    retention: RetentionPolicy,
 ) -> Result<Option<Point>, Error> {
     let Some(cutoff) = cutoff(timeline, retention) else { return Ok(None) };
     let candidates = timeline.snapshots.iter().rev().skip(SNAPSHOTS_MIN - 1);
     for &snapshot in candidates.filter(|it| it.time <= cutoff.time && it.index <= cutoff.index) {
         match SnapshotFile::check(repository, timeline.id, snapshot) {
-            Err(Error::Damaged { .. }) if Bug::TrustBaseSnapshot.is_planted() => {}
-            Err(Error::Damaged { .. } | Error::Settings(_)) => continue,
+            Err(Error::Corrupt { .. }) if InjectedBackupBug::TrustBaseSnapshot.is_planted() => {}
+            Err(Error::Corrupt { .. } | Error::Settings(_)) => continue,
             checked => checked?,
         }
         return Ok(Some(snapshot));
@@ -77,9 +77,10 @@ fn base_snapshot(
 }
 
 /// Returns the newest point after which the shipped batches cover the whole retention period.
-fn cutoff(timeline: &Timeline, retention: Retention) -> Option<Point> {
-    let Retention { time, batch_time_max } = retention;
-    let batch_time_max = if Bug::PruneByClock.is_planted() { time } else { batch_time_max };
+fn cutoff(timeline: &Timeline, retention: RetentionPolicy) -> Option<Point> {
+    let RetentionPolicy { time, batch_time_max } = retention;
+    let batch_time_max =
+        if InjectedBackupBug::PruneByClock.is_planted() { time } else { batch_time_max };
     let (mut age, mut counted_from) = (Duration::ZERO, timeline.batches.last()?.end.time);
     for BatchId { start, end } in timeline.batches.iter().rev() {
         // Batches can overlap, so count each time interval only once.
@@ -98,7 +99,7 @@ fn superseded(
     own: &Timeline,
     base: Point,
 ) -> Result<Vec<Timeline>, Error> {
-    let mut ended = Vec::new();
+    let mut inactive = Vec::new();
     for id in repository.timelines()? {
         // The snapshot listing is enough to skip the timelines of live members, which avoids
         // listing their many batches.
@@ -110,16 +111,16 @@ fn superseded(
         }
         let timeline = Timeline::list_twice(repository, id)?;
         if timeline.end().index < base.index {
-            ended.push(timeline);
+            inactive.push(timeline);
         }
     }
-    ended.sort_by_cached_key(|timeline| Reverse(timeline.end().index));
+    inactive.sort_by_cached_key(|timeline| Reverse(timeline.end().index));
     let mut superseded: Vec<Timeline> = Vec::new();
-    for timeline in ended {
+    for timeline in inactive {
         let history: Vec<&Timeline> = [own].into_iter().chain(&superseded).collect();
         let relation = compare_with_history(repository, &history, &timeline, u64::MAX)?;
         if (relation == Relation::Same && find_fork(repository, &timeline)?.is_none())
-            || Bug::PruneWithoutLineage.is_planted()
+            || InjectedBackupBug::PruneWithoutLineage.is_planted()
         {
             superseded.push(timeline);
         } else {
@@ -141,7 +142,9 @@ pub(crate) fn delete_orphaned_parts(
     parts.retain(|(snapshot, _)| !listed.contains(snapshot));
     let mut deleted = 0;
     for parts in parts.chunk_by(|left, right| left.0 == right.0) {
-        if Bug::TrustListing.is_planted() || !repository.exists(&id.manifest(parts[0].0))? {
+        if InjectedBackupBug::TrustListing.is_planted()
+            || !repository.exists(&id.manifest(parts[0].0))?
+        {
             deleted += repository.delete(parts.iter().map(|(it, number)| id.part(*it, *number)))?;
         }
     }

@@ -183,12 +183,12 @@ impl Repository {
     async fn download(&self, name: &str, bytes_max: u64) -> Result<Vec<u8>, Error> {
         let found = match self.store.get(&name.into()).await {
             Err(object_store::Error::NotFound { .. }) => {
-                return Err(Error::damaged(name, "is missing"));
+                return Err(Error::corrupt(name, "is missing"));
             }
             other => other?,
         };
         if found.meta.size > bytes_max {
-            return Err(Error::damaged(name, "is too large to be part of a backup"));
+            return Err(Error::corrupt(name, "is too large to be part of a backup"));
         }
         Ok(found.bytes().await?.into())
     }

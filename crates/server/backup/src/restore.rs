@@ -12,13 +12,13 @@ use quoin_raft::Entry;
 use quoin_store::{Checkpoint, Store};
 use quoin_vfs::{FileSystem, OsFs};
 
-use crate::batch::Batch;
+use crate::batch::LogBatch;
 use crate::error::Error;
 use crate::lineage::find_fork;
 use crate::marks::Mark;
 use crate::names::Point;
-use crate::plan::{Goal, Plan};
-use crate::planted::Bug;
+use crate::plan::{Goal, RestorePlan};
+use crate::planted::InjectedBackupBug;
 use crate::repository::Repository;
 use crate::scratch::{Scratch, failed};
 use crate::snapshot::SnapshotFile;
@@ -36,10 +36,10 @@ const UNFLUSHED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 64 << 20 };
 /// Fails if a required object is missing or corrupt.
 pub fn restore(
     repository: &Repository,
-    plan: &Plan<'_>,
+    plan: &RestorePlan<'_>,
     scratch: &Scratch,
 ) -> Result<Store, Error> {
-    let Plan { timeline, goal, .. } = *plan;
+    let RestorePlan { timeline, goal, .. } = *plan;
     let fork = find_fork(repository, timeline)?;
     let restored = reach(repository, timeline, scratch, goal);
     match fork {
@@ -74,7 +74,7 @@ fn reach(
         return from(&reached);
     }
     from(&before).map_err(|error| match error {
-        Error::Damaged { .. } => Error::Target(format!(
+        Error::Corrupt { .. } => Error::Target(format!(
             "{error}; `--at entry:{}` restores the same revision, with later changes of users, \
              leases and v2 keys",
             first.index
@@ -101,12 +101,12 @@ fn from_any(
                 replay.run_to(goal)?;
                 return replay.into_store();
             }
-            Err(error @ Error::Damaged { .. }) => failure = Some(error),
+            Err(error @ Error::Corrupt { .. }) => failure = Some(error),
             Err(error) => return Err(error),
         }
     }
     Err(failure
-        .unwrap_or_else(|| Error::damaged(timeline.id, "has no snapshot at or before the target")))
+        .unwrap_or_else(|| Error::corrupt(timeline.id, "has no snapshot at or before the target")))
 }
 
 /// A replay in progress: a store to which the entries of a timeline are being applied.
@@ -132,7 +132,7 @@ impl<'a> Replay<'a> {
     ) -> Result<Self, Error> {
         let file = SnapshotFile::download(repository, scratch, timeline.id, snapshot)?;
         let mut store = file.load().map_err(|reason| {
-            Error::damaged(timeline.id.manifest(snapshot), format!("cannot be loaded: {reason}"))
+            Error::corrupt(timeline.id.manifest(snapshot), format!("cannot be loaded: {reason}"))
         })?;
         // This store serves no reads, so a value cache would only take memory from the running
         // member.
@@ -154,7 +154,7 @@ impl<'a> Replay<'a> {
         let with_entries = chain.iter().filter(|batch| batch.has_entries());
         let names = with_entries.map(|batch| timeline.id.batch(*batch));
         for (name, payload) in names.clone().zip(self.repository.read_all(names)) {
-            self.apply_batch(&name, &Batch::decode(&name, payload?)?, goal)?;
+            self.apply_batch(&name, &LogBatch::decode(&name, payload?)?, goal)?;
             if self.has_reached(goal) {
                 return Ok(());
             }
@@ -162,10 +162,10 @@ impl<'a> Replay<'a> {
                 self.flush()?;
             }
         }
-        Err(Error::damaged(timeline.id.batch(*last), "has fewer entries than its name indicates"))
+        Err(Error::corrupt(timeline.id.batch(*last), "has fewer entries than its name indicates"))
     }
 
-    fn apply_batch(&mut self, name: &str, batch: &Batch, goal: Goal) -> Result<(), Error> {
+    fn apply_batch(&mut self, name: &str, batch: &LogBatch, goal: Goal) -> Result<(), Error> {
         let mut marks = batch.marks.0.iter().peekable();
         let applied = self.store.applied().0;
         for (position, entry) in batch.entries(name).enumerate() {
@@ -176,19 +176,21 @@ impl<'a> Replay<'a> {
                 continue;
             }
             let link = self.log_checksum.zip(batch.checksum_after(position));
-            if link.is_some_and(|(ours, theirs)| ours != theirs) && !Bug::JoinByIndex.is_planted() {
+            if link.is_some_and(|(ours, theirs)| ours != theirs)
+                && !InjectedBackupBug::JoinByIndex.is_planted()
+            {
                 let problem =
                     format!("belongs to a different history than the state before entry {index}");
-                return Err(Error::damaged(name, problem));
+                return Err(Error::corrupt(name, problem));
             }
             self.log_checksum = batch.checksum_after(position + 1);
-            let failed = |fatal| Error::damaged(name, format!("cannot be applied: {fatal}"));
+            let failed = |fatal| Error::corrupt(name, format!("cannot be applied: {fatal}"));
             self.apply(&entry).map_err(failed)?;
             while let Some(mark) = marks.next_if(|mark| mark.index <= index) {
                 if mark.index == index && !self.matches(mark) {
                     let problem =
                         format!("produces a state that differs from the member's at entry {index}");
-                    return Err(Error::damaged(name, problem));
+                    return Err(Error::corrupt(name, problem));
                 }
             }
             if self.has_reached(goal) {

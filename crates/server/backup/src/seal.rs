@@ -79,7 +79,7 @@ impl Keys {
     pub(crate) fn open(&self, name: &str, object: &[u8]) -> Result<Bytes, Error> {
         let refused = |problem: &str| Err(Error::Settings(format!("{name} {problem}")));
         let head_before = |rest: &[u8]| &object[..object.len() - rest.len()];
-        let damaged = || Error::damaged(name, "is truncated or corrupt");
+        let damaged = || Error::corrupt(name, "is truncated or corrupt");
         match object.strip_prefix(MAGIC).ok_or_else(damaged)? {
             // Reject plaintext when keys are configured. Otherwise anyone with write access to the
             // store could forge objects in an encrypted backup.
@@ -105,7 +105,7 @@ impl Keys {
                 body.ok().and_then(|body| decompress(body)).ok_or_else(damaged)
             }
             [version, ..] if *version > VERSION => {
-                Err(Error::damaged(name, "is corrupt, or was written by a newer release"))
+                Err(Error::corrupt(name, "is corrupt, or was written by a newer release"))
             }
             _ => Err(damaged()),
         }

@@ -25,7 +25,7 @@ use quoin_vfs::OsFs;
 
 use crate::clock::SystemClock;
 use crate::error::Error;
-use crate::metrics::Metrics;
+use crate::metrics::BackupMetrics;
 use crate::repository::Repository;
 use crate::source::Source;
 use log_shipping::LogShipping;
@@ -90,7 +90,7 @@ impl Shipper {
     }
 
     /// Returns the backup's metrics.
-    pub fn metrics(&self) -> Arc<Metrics> {
+    pub fn metrics(&self) -> Arc<BackupMetrics> {
         Arc::clone(&self.shared.metrics)
     }
 

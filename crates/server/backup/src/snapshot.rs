@@ -157,7 +157,7 @@ impl Manifest {
     pub(crate) fn read(repository: &Repository, id: TimelineId, at: Point) -> Result<Self, Error> {
         let name = id.manifest(at);
         Self::decode(repository.read(&name)?)
-            .map_err(|_| Error::damaged(name, "is not a valid manifest"))
+            .map_err(|_| Error::corrupt(name, "is not a valid manifest"))
     }
 
     fn parts(&self) -> u64 {

@@ -19,10 +19,10 @@ use quoin_wal::TailedEntry;
 use tempfile::TempDir;
 
 use super::*;
-use crate::batch::Batch;
+use crate::batch::LogBatch;
 use crate::marks::Mark;
 use crate::names::BatchId;
-use crate::prune::{Retention, prune};
+use crate::prune::{RetentionPolicy, prune};
 use crate::snapshot::digest;
 
 struct Bucket {
@@ -54,7 +54,7 @@ impl Bucket {
     }
 
     fn member(&self, cluster: u64, member: u64, began: Timestamp) -> Member<'_> {
-        let (id, store) = (TimelineId { began, cluster, member }, Store::new());
+        let (id, store) = (TimelineId { started: began, cluster, member }, Store::new());
         let digests = vec![digest(&store.view()).unwrap()];
         let at = Point { time: began, index: 0, revision: 1 };
         Member { bucket: self, id, history: 0, store, at, digests }
@@ -70,10 +70,10 @@ impl Bucket {
 
     /// Restores `target`, checkpoints the result, deletes the scratch files, and returns the digest
     /// of the reloaded checkpoint.
-    fn restore(&self, target: Target) -> Result<Vec<u8>, Error> {
+    fn restore(&self, target: RestoreTarget) -> Result<Vec<u8>, Error> {
         let (timelines, member) = (self.timelines(), TempDir::new().unwrap());
         let scratch = Scratch::create(&self.path("scratch"))?;
-        let plan = Plan::new(&self.repository, &timelines, target)?;
+        let plan = RestorePlan::new(&self.repository, &timelines, target)?;
         let mut store = restore(&self.repository, &plan, &scratch)?;
         store.checkpoint(store.view().conf()).write(&OsFs, member.path()).unwrap();
         drop((store, scratch));
@@ -81,7 +81,7 @@ impl Bucket {
     }
 
     #[track_caller]
-    fn assert_refused(&self, target: Target, text: &str) {
+    fn assert_refused(&self, target: RestoreTarget, text: &str) {
         let error = self.restore(target).unwrap_err().to_string();
         assert!(error.contains(text), "{error}");
     }
@@ -89,7 +89,7 @@ impl Bucket {
     fn prune(&self, id: TimelineId, retention_s: u64) -> usize {
         let (time, batch_time_max) = (Duration::from_secs(retention_s), Duration::from_secs(5));
         let timeline = Timeline::list(&self.repository, id).unwrap();
-        prune(&self.repository, &timeline, Retention { time, batch_time_max }).unwrap()
+        prune(&self.repository, &timeline, RetentionPolicy { time, batch_time_max }).unwrap()
     }
 
     fn problems(&self) -> String {
@@ -117,7 +117,7 @@ impl Member<'_> {
 
     /// Ships a batch of five entries, passing each through `change` first.
     fn ship_changed(&mut self, change: impl Fn(&mut Entry)) -> String {
-        let (start, mut batch) = (self.at, Batch::default());
+        let (start, mut batch) = (self.at, LogBatch::default());
         for value in 0..5 {
             let mut entry = self.put(value + self.history);
             change(&mut entry);
@@ -158,13 +158,19 @@ fn every_revision_and_time_is_restorable() {
     let bucket = Bucket::new();
     let member = bucket.member(1, 1, second(100)).run(2);
     for (index, expected) in (0..).zip(&member.digests) {
-        for target in [Target::Revision(index as i64 + 1), Target::Time(second(100 + index))] {
+        for target in
+            [RestoreTarget::Revision(index as i64 + 1), RestoreTarget::Time(second(100 + index))]
+        {
             assert_eq!(&bucket.restore(target).unwrap(), expected, "{target}");
         }
     }
-    assert_eq!(bucket.restore(Target::Time(Timestamp(105_999))).unwrap(), member.digests[5]);
-    assert_eq!(bucket.restore(Target::Latest).unwrap(), member.digests[30]);
-    for target in [Target::Revision(32), Target::Time(second(99)), Target::Time(second(131))] {
+    assert_eq!(bucket.restore(RestoreTarget::Time(Timestamp(105_999))).unwrap(), member.digests[5]);
+    assert_eq!(bucket.restore(RestoreTarget::Latest).unwrap(), member.digests[30]);
+    for target in [
+        RestoreTarget::Revision(32),
+        RestoreTarget::Time(second(99)),
+        RestoreTarget::Time(second(131)),
+    ] {
         bucket.assert_refused(target, "no backup holds");
     }
     assert_eq!(bucket.problems(), "");
@@ -178,12 +184,12 @@ fn missing_batch_is_reported_and_fails_only_dependent_restores() {
         let name = member.id.batch(bucket.timelines()[0].batches[lost]);
         std::fs::remove_file(bucket.path(&name)).unwrap();
         let gap = format!("log is missing from revision {} ", lost * 5 + 1);
-        bucket.assert_refused(Target::Revision(14), &gap);
-        bucket.assert_refused(Target::Time(second(13)), &gap);
+        bucket.assert_refused(RestoreTarget::Revision(14), &gap);
+        bucket.assert_refused(RestoreTarget::Time(second(13)), &gap);
         assert!(bucket.problems().contains(&gap));
-        let before = bucket.restore(Target::Entry(lost as u64 * 5));
+        let before = bucket.restore(RestoreTarget::Entry(lost as u64 * 5));
         assert_eq!(before.unwrap(), member.digests[lost * 5]);
-        assert_eq!(bucket.restore(Target::Latest).unwrap(), member.digests[30]);
+        assert_eq!(bucket.restore(RestoreTarget::Latest).unwrap(), member.digests[30]);
     }
 }
 
@@ -193,7 +199,7 @@ fn restore_falls_back_to_older_snapshot_on_corruption() {
     let member = bucket.member(1, 1, second(0)).run(1);
     let part = member.id.part(member.snapshot(), 0);
     std::fs::remove_file(bucket.path(&part)).unwrap();
-    assert_eq!(bucket.restore(Target::Latest).unwrap(), member.digests[15]);
+    assert_eq!(bucket.restore(RestoreTarget::Latest).unwrap(), member.digests[15]);
     assert_eq!(bucket.problems(), format!("{part} is missing\n"));
 }
 
@@ -206,7 +212,7 @@ fn divergent_log_fails_the_test_restore() {
     member.snapshot();
     assert!(bucket.problems().contains("differs from the state"));
     let name = member.ship_changed(|entry| entry.data.clear());
-    bucket.assert_refused(Target::Latest, &format!("{name} produces a state that differs"));
+    bucket.assert_refused(RestoreTarget::Latest, &format!("{name} produces a state that differs"));
 }
 
 #[test]
@@ -215,11 +221,11 @@ fn restore_to_a_time_during_downtime_uses_another_member() {
     let mut down = bucket.member(1, 1, second(0)).run(1);
     down.at.time = second(50);
     down.ship();
-    bucket.assert_refused(Target::Time(second(25)), "last known point is revision 16 ");
+    bucket.assert_refused(RestoreTarget::Time(second(25)), "last known point is revision 16 ");
     let up = bucket.member(1, 2, second(0)).run(2);
-    assert_eq!(bucket.restore(Target::Time(second(17))).unwrap(), up.digests[17]);
-    assert_eq!(bucket.restore(Target::Time(second(25))).unwrap(), up.digests[25]);
-    assert_eq!(bucket.restore(Target::Latest).unwrap(), up.digests[30]);
+    assert_eq!(bucket.restore(RestoreTarget::Time(second(17))).unwrap(), up.digests[17]);
+    assert_eq!(bucket.restore(RestoreTarget::Time(second(25))).unwrap(), up.digests[25]);
+    assert_eq!(bucket.restore(RestoreTarget::Latest).unwrap(), up.digests[30]);
 }
 
 #[test]
@@ -230,8 +236,8 @@ fn restore_rejects_ambiguous_histories() {
         let bucket = Bucket::new();
         bucket.member(1, 1, second(0)).run(2);
         bucket.member(1, 1, second(began)).diverging(9).run(snapshots);
-        bucket.assert_refused(Target::Revision(5), "different histories");
-        bucket.assert_refused(Target::Latest, "different histories");
+        bucket.assert_refused(RestoreTarget::Revision(5), "different histories");
+        bucket.assert_refused(RestoreTarget::Latest, "different histories");
     }
 }
 
@@ -241,7 +247,7 @@ fn latest_does_not_select_a_cluster_that_restarted_empty() {
         let bucket = Bucket::new();
         bucket.member(1, 1, second(0)).run(2);
         bucket.member(cluster, 1, second(500)).snapshot();
-        bucket.assert_refused(Target::Latest, "(up to revision 31) and ");
+        bucket.assert_refused(RestoreTarget::Latest, "(up to revision 31) and ");
     }
 }
 
@@ -251,7 +257,7 @@ fn corrupt_newest_object_fails_despite_intact_older_timeline() {
     bucket.member(1, 1, second(0)).run(1);
     let name = bucket.member(1, 2, second(0)).run(1).ship();
     std::fs::write(bucket.path(&name), "QUOINBAK").unwrap();
-    bucket.assert_refused(Target::Latest, &name);
+    bucket.assert_refused(RestoreTarget::Latest, &name);
 }
 
 #[test]
@@ -278,7 +284,7 @@ fn clock_jump_prunes_nothing() {
     let mut member = bucket.member(1, 1, second(0)).run(3);
     member.at.time = second(30 * 86_400);
     let name = member.id.batch(BatchId { start: bucket.timelines()[0].end(), end: member.at });
-    bucket.repository.put(&name, &Batch::default().encode()).unwrap();
+    bucket.repository.put(&name, &LogBatch::default().encode()).unwrap();
     assert_eq!(bucket.prune(member.run(2).id, 3600), 0);
 }
 
@@ -320,7 +326,7 @@ fn late_snapshot_of_stale_state_supersedes_nothing() {
     stale.at.time = second(1000);
     stale.snapshot();
     bucket.prune(stale.id, 1);
-    assert_eq!(bucket.restore(Target::Latest).unwrap(), newer.digests[30]);
+    assert_eq!(bucket.restore(RestoreTarget::Latest).unwrap(), newer.digests[30]);
 }
 
 /// Scenario: a member without a quorum ships no entries but keeps taking snapshots. Pruning must
@@ -334,7 +340,7 @@ fn member_without_quorum_is_never_selected_as_latest() {
         stale.at.time = second(time);
         stale.snapshot();
         bucket.prune(stale.id, 1);
-        assert_eq!(bucket.restore(Target::Latest).unwrap(), newer.digests[30], "at {time}");
+        assert_eq!(bucket.restore(RestoreTarget::Latest).unwrap(), newer.digests[30], "at {time}");
     }
 }
 
@@ -373,13 +379,15 @@ fn restore_to_revision_excludes_later_entries() {
     member.snapshot();
     let applied = || {
         let (timelines, scratch) = (bucket.timelines(), bucket.path("scratch"));
-        let plan = Plan::new(&bucket.repository, &timelines, Target::Revision(16)).unwrap();
+        let plan =
+            RestorePlan::new(&bucket.repository, &timelines, RestoreTarget::Revision(16)).unwrap();
         restore(&bucket.repository, &plan, &Scratch::create(&scratch).unwrap()).unwrap().applied().0
     };
     assert_eq!(applied(), 15);
     // If the log is missing, the operator must request the snapshot's entry explicitly.
     std::fs::remove_file(bucket.path(&member.id.batch(bucket.timelines()[0].batches[1]))).unwrap();
-    bucket.assert_refused(Target::Revision(16), "`--at entry:16` restores the same revision");
+    bucket
+        .assert_refused(RestoreTarget::Revision(16), "`--at entry:16` restores the same revision");
 }
 
 /// Scenario: a copy runs alongside a cluster and starts another timeline after the original has
@@ -390,7 +398,7 @@ fn latest_is_ambiguous_between_a_cluster_and_its_copy() {
     bucket.member(1, 1, second(0)).run(2);
     bucket.member(2, 1, second(10)).run(1);
     bucket.member(2, 2, second(500)).run(1);
-    bucket.assert_refused(Target::Latest, "different histories");
+    bucket.assert_refused(RestoreTarget::Latest, "different histories");
 }
 
 /// Scenario: an empty file is named like a batch without entries, which a restore does not replay.
@@ -403,7 +411,7 @@ fn forged_batch_name_does_not_make_a_timeline_the_latest() {
     bucket.member(1, 2, second(0)).run(1);
     let name = old.id.batch(BatchId { start: old.at, end: Point { time: second(900), ..old.at } });
     std::fs::write(bucket.path(&name), "").unwrap();
-    bucket.assert_refused(Target::Latest, &name);
+    bucket.assert_refused(RestoreTarget::Latest, &name);
 }
 
 #[test]

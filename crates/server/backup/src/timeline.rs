@@ -109,7 +109,7 @@ impl Timeline {
     pub fn end(&self) -> Point {
         let last = self.last_batch();
         let ends = last.as_ref().map(|batch| &batch.end).into_iter().chain(&self.snapshots);
-        let start = Point { time: self.id.began, ..Point::default() };
+        let start = Point { time: self.id.started, ..Point::default() };
         let end = ends.copied().max_by_key(|point| (point.index, point.time)).unwrap_or(start);
         // Prefer the batch's time. A member without a quorum still takes snapshots, so a snapshot's
         // time does not show how recent its state is.
@@ -165,6 +165,6 @@ impl Timeline {
     /// Returns the error that reports `gap` as missing.
     pub fn missing(&self, gap: Span) -> Error {
         let Span { from, to } = gap;
-        Error::damaged(format!("{}/{LOG}", self.id), format!("is missing from {from} to {to}"))
+        Error::corrupt(format!("{}/{LOG}", self.id), format!("is missing from {from} to {to}"))
     }
 }

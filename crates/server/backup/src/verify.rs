@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::batch::Batch;
+use crate::batch::LogBatch;
 use crate::error::Error;
 use crate::lineage::find_fork;
 use crate::names::Point;
@@ -24,14 +24,14 @@ pub fn verify(repository: &Repository, timeline: &Timeline, scratch: &Path) -> V
     let mut problems: Vec<Error> =
         timeline.gaps().into_iter().map(|gap| timeline.missing(gap)).collect();
     let lost = verified.keys().filter(|snapshot| !snapshots.contains(snapshot));
-    problems.extend(lost.map(|snapshot| Error::damaged(id.manifest(*snapshot), "is missing")));
+    problems.extend(lost.map(|snapshot| Error::corrupt(id.manifest(*snapshot), "is missing")));
     let fork = find_fork(repository, timeline).transpose();
     problems.extend(fork.map(|fork| fork.map_or_else(|error| error, |it| it.error(timeline))));
     // Decode all batches separately, because a restore skips empty batches and stops at the first
     // corrupt one.
     let names = batches.iter().map(|batch| id.batch(*batch));
     let read = names.clone().zip(repository.read_all(names));
-    let decoded = read.map(|(name, payload)| Batch::decode(&name, payload?));
+    let decoded = read.map(|(name, payload)| LogBatch::decode(&name, payload?));
     problems.extend(decoded.filter_map(Result::err).take(PROBLEMS_MAX));
     for snapshot in snapshots {
         let problem = test_restore(repository, timeline, scratch, *snapshot).err();
@@ -57,7 +57,7 @@ pub(crate) fn test_restore(
     match next {
         Some(next) if Manifest::read(repository, timeline.id, next)?.digest != restored => {
             let problem = "differs from the state restored from the previous snapshot and the log";
-            Err(Error::damaged(timeline.id.manifest(next), problem))
+            Err(Error::corrupt(timeline.id.manifest(next), problem))
         }
         Some(_) | None => Ok(()),
     }

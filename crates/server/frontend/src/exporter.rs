@@ -46,7 +46,7 @@ pub struct Exporter {
     /// The freshness of `member/snap/db`.
     pub db: Arc<DbStatus>,
     /// The continuous backup's progress, if one is configured.
-    pub backup: Option<Arc<quoin_backup::Metrics>>,
+    pub backup: Option<Arc<quoin_backup::BackupMetrics>>,
 }
 
 /// Metric sources owned by the client port. They are registered when its router is built.

@@ -155,16 +155,16 @@ impl Services {
     /// Returns whether the caller has a token that this member does not recognize yet.
     pub(super) fn waits_for_token(&self, caller: &Caller) -> bool {
         let Some(token) = &caller.token else { return false };
-        self.member.peek().auth().is_enabled() && !self.auth.knows(token)
+        self.member.peek().auth().is_enabled() && !self.auth.can_validate(token)
     }
 
     /// Waits up to `TOKEN_WAIT_MAX` for this member to recognize the caller's token.
     pub(super) async fn await_token(&self, caller: &Caller) {
         let Some(token) = &caller.token else { return };
-        let Some(entry) = self.auth.entry_of(token) else { return };
+        let Some(entry) = self.auth.issuing_index(token) else { return };
         let began = Instant::now();
         let mut was_applied = false;
-        while !self.auth.knows(token) && !was_applied && began.elapsed() < TOKEN_WAIT_MAX {
+        while !self.auth.can_validate(token) && !was_applied && began.elapsed() < TOKEN_WAIT_MAX {
             // The authenticator learns of a token slightly after the applied index advances, so
             // sleep once more after the entry is applied.
             was_applied = self.member.indexes().1 >= entry;

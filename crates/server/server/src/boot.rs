@@ -87,7 +87,7 @@ fn audit_log(config: &Config) -> Result<Option<AuditLog>, String> {
 
 /// Builds the authenticator from the token and bcrypt settings, and loads its signing keys.
 fn authenticator(config: &Config) -> Result<Authenticator, String> {
-    Authenticator::new(quoin_auth::Settings {
+    Authenticator::new(quoin_auth::AuthSettings {
         tokens: &config.auth_token,
         token_ttl: Duration::from_secs(config.auth_token_ttl as u64),
         bcrypt_cost: config.bcrypt_cost,

@@ -15,7 +15,7 @@ use quoin_raft::{EntryId, Index, Term};
 use quoin_wal::{Tailer, WalMetadata};
 
 use super::shared::{CLOCK_SKEW_MAX, IDLE_INTERVALS, Progress, Shared};
-use crate::batch::{Anchor, Batch};
+use crate::batch::{Anchor, LogBatch};
 use crate::error::Error;
 use crate::marks::{Mark, Marks};
 use crate::names::{BatchId, Point, TimelineId};
@@ -80,7 +80,7 @@ struct Writer {
     tailer: Tailer,
     /// Marks whose entries have not been read from the WAL yet.
     marks: Marks,
-    batch: Batch,
+    batch: LogBatch,
     batch_id: BatchId,
     /// Whether an upload of `batch` was attempted. If so, the batch must not change.
     is_sealed: bool,
@@ -92,10 +92,10 @@ impl Writer {
     fn resume(shared: &Arc<Shared>, identity: WalMetadata) -> Result<Option<Self>, Error> {
         let repository = &shared.repository;
         let mut ids = repository.timelines()?;
-        ids.retain(|id| id.is_of(identity));
+        ids.retain(|id| id.belongs_to(identity));
         // Skip timelines with a start time in the future. They were created while the clock was
         // ahead, and only appear to be the newest.
-        let newest = ids.iter().rfind(|id| id.began.since(shared.clock.now()) <= CLOCK_SKEW_MAX);
+        let newest = ids.iter().rfind(|id| id.started.since(shared.clock.now()) <= CLOCK_SKEW_MAX);
         let Some(&id) = newest.or(ids.last()) else { return Ok(None) };
         let timeline = Timeline::list_twice(repository, id)?;
         let Some(last) = timeline.last_batch() else { return Ok(None) };
@@ -106,7 +106,7 @@ impl Writer {
                 return Err(timeline.missing(timeline.unlogged_end()));
             }
             let name = id.batch(last);
-            let anchor = Batch::decode(&name, repository.read(&name)?)?.anchor;
+            let anchor = LogBatch::decode(&name, repository.read(&name)?)?.anchor;
             let entry = EntryId { index: Index(last.end.index), term: Term(anchor.term) };
             match shared.open_log_after(entry.index, entry)? {
                 (tailer, Some(found)) if found == anchor => Ok((tailer, anchor)),
@@ -137,7 +137,7 @@ impl Writer {
             return Err(Error::Settings(format!("{dir:?} is not the log of member {member:x}")));
         }
         let (cluster, member) = (identity.cluster, identity.node.0);
-        let id = TimelineId { began: mark.complete, cluster, member };
+        let id = TimelineId { started: mark.complete, cluster, member };
         shared.state().marks = Marks([mark].into());
         log::info!("backup started a new timeline",
             "timeline" => id.to_string(), "revision" => mark.revision);
@@ -156,7 +156,7 @@ impl Writer {
         let progress =
             Progress { id, shipped: at, checked, wanted: 0, has_snapshot: false, must_end: None };
         shared.update(|state| state.current = Some(progress));
-        let (batch, batch_id) = (Batch::after(anchor), BatchId { start: at, end: at });
+        let (batch, batch_id) = (LogBatch::after(anchor), BatchId { start: at, end: at });
         let marks = Marks::default();
         Self { shared, id, tailer, marks, batch, batch_id, is_sealed: false, uploaded_at: None }
     }
@@ -219,7 +219,7 @@ impl Writer {
             return Err(Error::Gap(reason.to_owned()));
         }
         self.tailer.check(&*self.shared.fs)?;
-        if !self.id.is_of(observation.identity) {
+        if !self.id.belongs_to(observation.identity) {
             return Err(Error::Gap("the server's member ID or cluster ID changed".to_owned()));
         }
         if observation.is_current && observation.committed.index.0 < self.batch_id.end.index {
@@ -247,7 +247,7 @@ impl Writer {
         let is_idle = (start.index, start.revision) == (end.index, end.revision);
         let interval = self.shared.settings.log_interval * if is_idle { IDLE_INTERVALS } else { 1 };
         (start.index < wanted && wanted <= end.index)
-            || start.time == self.id.began
+            || start.time == self.id.started
             || self.uploaded_at.is_none_or(|at| self.shared.clock.monotonic() - at >= interval)
     }
 
@@ -261,7 +261,7 @@ impl Writer {
         let bytes = self.shared.repository.put(&name, &self.batch.encode())?;
         self.shared.metrics.uploaded_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.shared.advance(self.id, |progress| progress.shipped = end);
-        self.batch = Batch::after(self.batch.anchor);
+        self.batch = LogBatch::after(self.batch.anchor);
         self.batch_id.start = end;
         (self.is_sealed, self.uploaded_at) = (false, Some(self.shared.clock.monotonic()));
         Ok(())

@@ -14,9 +14,9 @@ use crate::batch::Anchor;
 use crate::clock::{Clock, Timestamp};
 use crate::error::Error;
 use crate::marks::{Mark, Marks};
-use crate::metrics::Metrics;
+use crate::metrics::BackupMetrics;
 use crate::names::{Point, TimelineId};
-use crate::prune::Retention;
+use crate::prune::RetentionPolicy;
 use crate::repository::Repository;
 use crate::source::{Observation, Source};
 
@@ -70,9 +70,9 @@ impl Settings {
         Ok(self)
     }
 
-    pub(super) fn retention(&self) -> Retention {
+    pub(super) fn retention(&self) -> RetentionPolicy {
         let batch_time_max = self.log_interval.saturating_mul(2 * IDLE_INTERVALS);
-        Retention { time: self.retention, batch_time_max }
+        RetentionPolicy { time: self.retention, batch_time_max }
     }
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Shared {
     pub(super) repository: Repository,
     pub(super) source: Box<dyn Source>,
     pub(super) settings: Settings,
-    pub(super) metrics: Arc<Metrics>,
+    pub(super) metrics: Arc<BackupMetrics>,
     pub(super) clock: Box<dyn Clock>,
     /// The file system that holds the member's WAL.
     pub(super) fs: Arc<dyn FileSystem>,
@@ -125,7 +125,7 @@ impl Shared {
         fs: Arc<dyn FileSystem>,
     ) -> Self {
         let (verifies, prunes) = (settings.verifies, !settings.retention.is_zero());
-        let metrics = Metrics { verifies, prunes, ..Metrics::default() }.into();
+        let metrics = BackupMetrics { verifies, prunes, ..BackupMetrics::default() }.into();
         let (state, changed) = Default::default();
         Self { repository, source, settings, metrics, clock, fs, state, changed }
     }

@@ -69,7 +69,7 @@ impl Snapshots {
         };
         if settings.verifies && !timeline.verified.contains_key(&newest) {
             let verified = self.verify(id, newest);
-            self.damaged = matches!(verified, Err(Error::Damaged { .. })).then_some(newest);
+            self.damaged = matches!(verified, Err(Error::Corrupt { .. })).then_some(newest);
             // Count corruption as a gap, because the next snapshot hides it from all other metrics.
             metrics.gaps.fetch_add(u64::from(self.damaged.is_some()), Ordering::Relaxed);
             verified?;
@@ -95,7 +95,7 @@ impl Snapshots {
         let scratch = Scratch::create(&self.scratch_dir(id))?;
         let mut file = source.snapshot(&scratch)?;
         // Snapshots are ordered by time, so this snapshot would be mistaken for an older one.
-        if file.point.time < timeline.snapshots.last().map_or(id.began, |newest| newest.time) {
+        if file.point.time < timeline.snapshots.last().map_or(id.started, |newest| newest.time) {
             return Err(Error::local("the clock was set back during a snapshot"));
         }
         self.wait_for_log(id, file.point.index, wait)?;
@@ -117,7 +117,7 @@ impl Snapshots {
         // Also require one shipped batch: a timeline without batches cannot be resumed after a
         // restart.
         let is_there = |it: Progress| {
-            it.checked > now && it.shipped.index >= index && it.shipped.time > id.began
+            it.checked > now && it.shipped.index >= index && it.shipped.time > id.started
         };
         wait(&|state| current(state).is_none_or(is_there));
         if current(&self.shared.state()).is_some_and(is_there) {

@@ -11,7 +11,7 @@ mod checker;
 mod member;
 mod world;
 
-use crate::planted::{Bug, PLANTED};
+use crate::planted::{InjectedBackupBug, PLANTED};
 
 const SEEDS: u64 = 60;
 /// Each injected bug must be detected within this many seeds.
@@ -53,13 +53,13 @@ fn same_seed_gives_same_run() {
 #[test]
 fn random_runs_detect_each_injected_bug() {
     for (bug, symptom) in [
-        (Bug::FallBackOnCorruption, "is not the latest"),
-        (Bug::LatestByTime, "is not the latest"),
-        (Bug::JoinByIndex, "mixes histories"),
-        (Bug::PruneByClock, "within the retention"),
-        (Bug::PruneWithoutLineage, "of another history"),
-        (Bug::TrustListing, "within the retention"),
-        (Bug::TrustBaseSnapshot, "within the retention"),
+        (InjectedBackupBug::FallBackOnCorruption, "is not the latest"),
+        (InjectedBackupBug::LatestByTime, "is not the latest"),
+        (InjectedBackupBug::JoinByIndex, "mixes histories"),
+        (InjectedBackupBug::PruneByClock, "within the retention"),
+        (InjectedBackupBug::PruneWithoutLineage, "of another history"),
+        (InjectedBackupBug::TrustListing, "within the retention"),
+        (InjectedBackupBug::TrustBaseSnapshot, "within the retention"),
     ] {
         let run = |seed, bug| {
             PLANTED.set(bug);

@@ -38,7 +38,7 @@ proptest! {
         payloads in vec(vec(any::<u8>(), 0..40), 0..8),
         changes in vec(any::<(sample::Index, u8)>(), 1..6),
     ) {
-        let (mut batch, mut entries) = (Batch::after(Default::default()), Vec::new());
+        let (mut batch, mut entries) = (LogBatch::after(Default::default()), Vec::new());
         for (index, data) in (1..).zip(payloads) {
             let entry = Entry { index: Index(index), data: data.into(), ..Entry::default() };
             batch.push(&TailedEntry { entry: entry.clone(), checksum: 7 });
@@ -47,7 +47,7 @@ proptest! {
             entries.push(entry);
         }
         let mut payload = batch.encode();
-        prop_assert_eq!(&Batch::decode("", payload.clone().into()).unwrap(), &batch);
+        prop_assert_eq!(&LogBatch::decode("", payload.clone().into()).unwrap(), &batch);
         prop_assert_eq!(batch.entries("").collect::<Result<Vec<_>, _>>().unwrap(), entries);
         let mut compressed = lz4_flex::compress_prepend_size(&payload);
         for (at, byte) in changes {
@@ -55,14 +55,14 @@ proptest! {
             *at.get_mut(&mut compressed) = byte;
         }
         decompress(&compressed);
-        if let Ok(batch) = Batch::decode("", payload.into()) {
+        if let Ok(batch) = LogBatch::decode("", payload.into()) {
             batch.entries("").for_each(drop);
         }
     }
 
     #[test]
     fn names_are_canonical(name in "([+0-9]{1,2}-){2}[0-9]{1,20}_([0-9]{1,2}-){2}-?[0-9]") {
-        let id = TimelineId { began: second(1), cluster: 2, member: u64::MAX };
+        let id = TimelineId { started: second(1), cluster: 2, member: u64::MAX };
         prop_assert_eq!(TimelineId::parse(&id.to_string()), Some(id));
         if let Some(batch) = BatchId::parse(&name) {
             prop_assert_eq!(id.batch(batch), format!("{id}/log/{name}"));
@@ -110,10 +110,10 @@ fn version_1_stays_readable() {
         c2b448ba391f5960c97fcc5d1a81323482330f5a512385ccb1";
     let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
     let object: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
-    let mut expected = Batch::default();
+    let mut expected = LogBatch::default();
     let entry = Entry { index: Index(3), term: Term(2), data: "x".into(), ..Entry::default() };
     expected.push(&TailedEntry { entry, checksum: 7 });
     let (seen, complete) = (second(6), second(5));
     expected.marks.push(Mark { index: 3, revision: 4, state_hash: None, seen, complete });
-    assert_eq!(Batch::decode("", keys("a").open("name", &object).unwrap()).unwrap(), expected);
+    assert_eq!(LogBatch::decode("", keys("a").open("name", &object).unwrap()).unwrap(), expected);
 }

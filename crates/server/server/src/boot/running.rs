@@ -84,7 +84,7 @@ impl Running {
         let changed = Arc::clone(&auth);
         let parts = Parts {
             v2_changes: Box::new(move |changes| inbox.push(changes)),
-            auth_changes: Box::new(move |change| changed.changed(change)),
+            auth_changes: Box::new(move |change| changed.on_change(change)),
             member: Arc::clone(&member),
             network: Arc::clone(&peers) as Arc<dyn PeerNetwork>,
             inputs: inputs.clone(),

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quoin_api::etcdserverpb::AlarmType;
-use quoin_backup::{Plan, Point, RESTORE_SCRATCH, Scratch, Target};
+use quoin_backup::{Point, RESTORE_SCRATCH, RestorePlan, RestoreTarget, Scratch};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_cli::output;
@@ -74,7 +74,7 @@ const ALARMS: &str = "Warning: the restored state has active alarms, which block
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     invocation.require(&["from", "data-dir"])?;
     let (flags, fs) = (&invocation.flags, &invocation.fs);
-    let target: Target = flags.text("at").parse().map_err(Exit::bad_arguments)?;
+    let target: RestoreTarget = flags.text("at").parse().map_err(Exit::bad_arguments)?;
     if flags.int("bump-revision") < 0 {
         return Err(Exit::bad_arguments("--bump-revision must not be negative"));
     }
@@ -84,7 +84,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
         let hint = "Nothing was restored. --timeline and --at select another source or point.";
         Exit::failure(format!("{error}\n{hint}\nThe backup has:\n{}", backup.describe()))
     };
-    let plan = Plan::new(&backup.repository, &backup.timelines, target).map_err(explain)?;
+    let plan = RestorePlan::new(&backup.repository, &backup.timelines, target).map_err(explain)?;
     let scratches = members.iter().map(|member| member.claim(fs.as_ref()));
     let scratches: Vec<Scratch> = scratches.collect::<Result<_, _>>().map_err(Exit::failure)?;
     let store = quoin_backup::restore(&backup.repository, &plan, &scratches[0]).map_err(explain)?;
@@ -123,7 +123,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 /// Returns the report lines that state which revisions are restored and which are omitted.
-fn report(backup: &Backup, plan: &Plan<'_>, restored: Point) -> Vec<String> {
+fn report(backup: &Backup, plan: &RestorePlan<'_>, restored: Point) -> Vec<String> {
     let (timeline, revision) = (plan.timeline, restored.revision);
     let mut lines = vec![format!("Restored revision {revision} from timeline {}", timeline.id)];
     lines.extend(plan.complete.map(|at| format!("It has every write acknowledged before {at}")));

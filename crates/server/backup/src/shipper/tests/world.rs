@@ -12,7 +12,9 @@ use super::super::shared::Settings;
 use super::bucket::{Bucket, Faults};
 use super::checker::Checker;
 use super::member::{Clocks, History, Member, WAL_DIR};
-use crate::{Error, Plan, Point, Repository, Scratch, Target, Timeline, omissions, restore};
+use crate::{
+    Error, Point, Repository, RestorePlan, RestoreTarget, Scratch, Timeline, omissions, restore,
+};
 
 const ROUNDS: usize = 60;
 const ROUND_MS: u64 = 10_000;
@@ -235,7 +237,7 @@ impl World<'_> {
         let is_healthy = self.count(&[Action::Kill, Action::Rebuild]) as usize == self.done.len()
             && !all.is_empty()
             && all.iter().all(|timeline| timeline.span().is_some());
-        if let Some(error) = self.restore(&repository, &all, &all, Target::Latest)?
+        if let Some(error) = self.restore(&repository, &all, &all, RestoreTarget::Latest)?
             && is_healthy
         {
             return Err(format!("restore of a healthy backup was rejected: {error}"));
@@ -243,7 +245,7 @@ impl World<'_> {
         let Some(timeline) = self.rng.choice(all.chunks(1).collect::<Vec<_>>()) else {
             return Ok(());
         };
-        let target = Target::Revision(timeline[0].end().revision - self.rng.i64(0..20));
+        let target = RestoreTarget::Revision(timeline[0].end().revision - self.rng.i64(0..20));
         let chosen = if self.rng.bool() { timeline } else { &all };
         self.restore(&repository, &all, chosen, target).map(drop)
     }
@@ -255,30 +257,30 @@ impl World<'_> {
         repository: &Repository,
         all: &[Timeline],
         chosen: &[Timeline],
-        target: Target,
+        target: RestoreTarget,
     ) -> Result<Option<Error>, String> {
         let scratch = Scratch::create(&self.settings.scratch_dir.join("restore")).unwrap();
-        let restored = Plan::new(repository, chosen, target)
+        let restored = RestorePlan::new(repository, chosen, target)
             .and_then(|plan| Ok((restore(repository, &plan, &scratch)?, plan.timeline)));
         let (store, timeline) = match restored {
             Ok(restored) => restored,
             Err(error) => {
-                self.totals.refused += usize::from(target == Target::Latest);
+                self.totals.refused += usize::from(target == RestoreTarget::Latest);
                 return Ok(Some(error));
             }
         };
-        self.totals.restored += usize::from(target == Target::Latest);
+        self.totals.restored += usize::from(target == RestoreTarget::Latest);
         let writes = self.checker.history_of(&store)?;
         let (index, revision) = (store.applied().0, store.revision());
         let point = Point { index, revision, ..Point::default() };
         let omissions = omissions(repository, all, timeline, point);
         let contents = self.bucket.contents();
         match target {
-            Target::Revision(wanted) if wanted != revision => {
+            RestoreTarget::Revision(wanted) if wanted != revision => {
                 return Err(format!("restored revision {revision} instead of {wanted}"));
             }
-            Target::Latest => self.checker.check_latest(&contents, revision)?,
-            Target::Revision(_) | Target::Time(_) | Target::Entry(_) => {}
+            RestoreTarget::Latest => self.checker.check_latest(&contents, revision)?,
+            RestoreTarget::Revision(_) | RestoreTarget::Time(_) | RestoreTarget::Entry(_) => {}
         }
         if !self.may_hide_fork() {
             self.checker.check_reported(&contents, &writes, &omissions)?;
