@@ -8,7 +8,7 @@ use crate::batch::LogBatch;
 use crate::clock::Timestamp;
 use crate::names::{BatchId, LOG, PARTS, Point, SNAPSHOTS, TimelineId};
 use crate::plan::RestoreTarget;
-use crate::seal::{Keys, decompress};
+use crate::seal::{EncryptionKeys, decompress};
 use crate::snapshot::Manifest;
 
 const NAME: &str = "name";
@@ -30,13 +30,15 @@ pub fn check_name(text: &str) {
         assert_eq!(id.manifest(point), format!("{id}/{SNAPSHOTS}/{text}"));
         assert!(Timestamp::parse(&point.time.to_string()).is_none_or(|time| time == point.time));
     }
-    Keys::parse(text);
+    EncryptionKeys::parse(text);
     text.parse::<RestoreTarget>().ok();
 }
 
 /// Checks that sealing round-trips and that no envelope opens under two different names.
 pub fn check_envelope(bytes: &[u8]) {
-    for keys in [Keys::default(), Keys::parse(&"a".repeat(64)).expect("64 digits")] {
+    for keys in
+        [EncryptionKeys::default(), EncryptionKeys::parse(&"a".repeat(64)).expect("64 digits")]
+    {
         let sealed = keys.seal(NAME, bytes).expect("the system random number generator works");
         assert_eq!(keys.open(NAME, &sealed).ok().as_deref(), Some(bytes));
         for object in [bytes, &sealed] {

@@ -16,7 +16,7 @@ use crate::lineage::{Relation, compare};
 use crate::names::{BatchId, Point};
 use crate::planted::InjectedBackupBug;
 use crate::repository::Repository;
-use crate::timeline::{Span, Timeline};
+use crate::timeline::{Timeline, TimelineRange};
 
 /// A restore to a time is rejected if writes older than this, relative to that time, could be
 /// missing.
@@ -63,7 +63,7 @@ impl<'a> RestorePlan<'a> {
         all: &'a [Timeline],
         to: RestoreTarget,
     ) -> Result<Self, Error> {
-        let holds = |Span { from, to: end }| match to {
+        let holds = |TimelineRange { from, to: end }| match to {
             RestoreTarget::Latest => true,
             RestoreTarget::Revision(at) => from.revision <= at && at <= end.revision,
             RestoreTarget::Time(at) => from.time <= at && at <= end.time,

@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 use crate::error::Error;
 use crate::names::TimelineId;
 use crate::s3;
-use crate::seal::{Keys, OBJECT_BYTES_MAX};
+use crate::seal::{EncryptionKeys, OBJECT_BYTES_MAX};
 
 /// Retry timeout for S3 requests from command-line tools, where one failed request fails the whole
 /// command.
@@ -44,7 +44,7 @@ pub struct Repository {
     rejects_checksum: AtomicBool,
     /// The directory of a `file://` URL.
     directory: Option<PathBuf>,
-    keys: Keys,
+    keys: EncryptionKeys,
     /// Always `Some`, except during `drop`.
     runtime: Option<Runtime>,
 }
@@ -78,7 +78,7 @@ impl Repository {
         let mut repository = match url.split_once("://") {
             Some(("file", path)) if path.starts_with('/') => {
                 let files = LocalFileSystem::new().with_fsync(true);
-                let mut repository = Self::over(PrefixStore::new(files, prefix(path)?))?;
+                let mut repository = Self::with_store(PrefixStore::new(files, prefix(path)?))?;
                 repository.directory = Some(PathBuf::from(path));
                 repository
             }
@@ -89,27 +89,28 @@ impl Repository {
                 }
                 let (prefix, clients) = (prefix(path)?, s3::clients(bucket, retry_timeout)?);
                 let fallback = PrefixStore::new(clients.without_checksum, prefix.clone());
-                let mut repository = Self::over(PrefixStore::new(clients.with_checksum, prefix))?;
+                let mut repository =
+                    Self::with_store(PrefixStore::new(clients.with_checksum, prefix))?;
                 repository.without_checksum = Some(Box::new(fallback));
                 repository
             }
             _ => return Err(bad_url()),
         };
         if !key_file.is_empty() {
-            repository.keys = Keys::read(Path::new(key_file))?;
+            repository.keys = EncryptionKeys::read(Path::new(key_file))?;
         }
         Ok(repository)
     }
 
     /// Creates an unencrypted repository on top of any object store.
-    pub(crate) fn over(store: impl ObjectStore) -> Result<Self, Error> {
+    pub(crate) fn with_store(store: impl ObjectStore) -> Result<Self, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         Ok(Self {
             store: Box::new(store),
             without_checksum: None,
             rejects_checksum: AtomicBool::new(false),
             directory: None,
-            keys: Keys::default(),
+            keys: EncryptionKeys::default(),
             runtime: Some(runtime.map_err(Error::local)?),
         })
     }

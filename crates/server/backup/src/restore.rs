@@ -41,7 +41,7 @@ pub fn restore(
 ) -> Result<Store, Error> {
     let RestorePlan { timeline, goal, .. } = *plan;
     let fork = find_fork(repository, timeline)?;
-    let restored = reach(repository, timeline, scratch, goal);
+    let restored = restore_to_goal(repository, timeline, scratch, goal);
     match fork {
         Some(fork) if !restored.as_ref().is_ok_and(|store| store.applied().0 < fork.index) => {
             Err(fork.error(timeline))
@@ -50,13 +50,15 @@ pub fn restore(
     }
 }
 
-fn reach(
+fn restore_to_goal(
     repository: &Repository,
     timeline: &Timeline,
     scratch: &Scratch,
     goal: Goal,
 ) -> Result<Store, Error> {
-    let from = |snapshots: &[Point]| from_any(repository, timeline, scratch, goal, snapshots);
+    let from = |snapshots: &[Point]| {
+        replay_from_first_intact(repository, timeline, scratch, goal, snapshots)
+    };
     let mut usable = timeline.snapshots.clone();
     usable.retain(|it| goal.compare(*it).is_le());
     usable.reverse();
@@ -84,7 +86,7 @@ fn reach(
 }
 
 /// Replays up to `goal` from the first of `snapshots` that is not corrupt.
-fn from_any(
+fn replay_from_first_intact(
     repository: &Repository,
     timeline: &Timeline,
     scratch: &Scratch,
@@ -176,7 +178,7 @@ impl<'a> Replay<'a> {
                 continue;
             }
             let link = self.log_checksum.zip(batch.checksum_after(position));
-            if link.is_some_and(|(ours, theirs)| ours != theirs)
+            if link.is_some_and(|(expected, actual)| expected != actual)
                 && !InjectedBackupBug::JoinByIndex.is_planted()
             {
                 let problem =
@@ -260,7 +262,7 @@ impl<'a> Replay<'a> {
         // A checkpoint of this store in another directory would still refer to the scratch
         // segments. Only a store loaded from a database has all its records copied, so export and
         // reload it.
-        let file = SnapshotFile::of_view(scratch, &store.view())?;
+        let file = SnapshotFile::from_view(scratch, &store.view())?;
         drop(store);
         file.load().map_err(Error::Local)
     }

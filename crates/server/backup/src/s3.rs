@@ -18,14 +18,14 @@ const RETRIES_MAX: usize = 1000;
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
 
 /// Two clients for the same bucket, with and without upload checksums.
-pub(crate) struct Clients {
+pub(crate) struct S3Clients {
     pub(crate) with_checksum: AmazonS3,
     pub(crate) without_checksum: AmazonS3,
 }
 
 /// Builds the clients without contacting the server. They retry 5xx, 429 and connection errors
 /// until `retry_timeout` has elapsed.
-pub(crate) fn clients(bucket: &str, retry_timeout: Duration) -> Result<Clients, Error> {
+pub(crate) fn clients(bucket: &str, retry_timeout: Duration) -> Result<S3Clients, Error> {
     // The HTTP client uses the process-wide crypto provider, which may already be installed.
     rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
     let builder = AmazonS3Builder::from_env();
@@ -37,7 +37,7 @@ pub(crate) fn clients(bucket: &str, retry_timeout: Duration) -> Result<Clients, 
         Some(_) => builder.clone(),
         None => builder.clone().with_checksum_algorithm(Checksum::SHA256),
     };
-    Ok(Clients { with_checksum: build(checked)?, without_checksum: build(builder)? })
+    Ok(S3Clients { with_checksum: build(checked)?, without_checksum: build(builder)? })
 }
 
 /// Returns whether a failed upload may have been rejected because of its checksum header.

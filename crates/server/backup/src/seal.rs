@@ -40,11 +40,11 @@ const EXPANSION_MAX: usize = 256;
 /// The encryption keys from a key file. The first key encrypts and all keys decrypt. An empty list
 /// disables encryption.
 #[derive(Default)]
-pub(crate) struct Keys(Vec<Key>);
+pub(crate) struct EncryptionKeys(Vec<EncryptionKey>);
 
-struct Key([u8; KEY_BYTES]);
+struct EncryptionKey([u8; KEY_BYTES]);
 
-impl Keys {
+impl EncryptionKeys {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
         let text = quoin_gocompat::read_file(path, KEY_FILE_BYTES_MAX)
             .map_err(|error| Error::Settings(format!("cannot read key file {path:?}: {error}")))?;
@@ -57,69 +57,70 @@ impl Keys {
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let keys: Vec<Key> = text.split_whitespace().map(Key::parse).collect::<Option<_>>()?;
+        let keys: Vec<EncryptionKey> =
+            text.split_whitespace().map(EncryptionKey::parse).collect::<Option<_>>()?;
         (!keys.is_empty()).then_some(Self(keys))
     }
 
     pub(crate) fn seal(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, Error> {
         let mut body = lz4_flex::compress_prepend_size(payload);
         let Some(key) = self.0.first() else {
-            let head = [MAGIC, &[VERSION, PLAIN]].concat();
-            return Ok([&head, &body, hash(&head, name, &body).as_ref()].concat());
+            let header = [MAGIC, &[VERSION, PLAIN]].concat();
+            return Ok([&header, &body, hash(&header, name, &body).as_ref()].concat());
         };
         let failed = |_| Error::local("encryption failed");
         let mut salt = [0; SALT_BYTES];
         SystemRandom::new().fill(&mut salt).map_err(failed)?;
-        let head = [MAGIC, &[VERSION, ENCRYPTED], &key.id(), &salt].concat();
+        let header = [MAGIC, &[VERSION, ENCRYPTED], &key.id(), &salt].concat();
         let cipher = key.cipher(&salt);
-        let tag = cipher.seal_in_place_separate_tag(nonce(), associated(&head, name), &mut body);
-        Ok([&head, &body, tag.map_err(failed)?.as_ref()].concat())
+        let tag = cipher.seal_in_place_separate_tag(nonce(), associated(&header, name), &mut body);
+        Ok([&header, &body, tag.map_err(failed)?.as_ref()].concat())
     }
 
     pub(crate) fn open(&self, name: &str, object: &[u8]) -> Result<Bytes, Error> {
-        let refused = |problem: &str| Err(Error::Settings(format!("{name} {problem}")));
-        let head_before = |rest: &[u8]| &object[..object.len() - rest.len()];
-        let damaged = || Error::corrupt(name, "is truncated or corrupt");
-        match object.strip_prefix(MAGIC).ok_or_else(damaged)? {
+        let rejected = |problem: &str| Err(Error::Settings(format!("{name} {problem}")));
+        let header_before = |rest: &[u8]| &object[..object.len() - rest.len()];
+        let corrupt = || Error::corrupt(name, "is truncated or corrupt");
+        match object.strip_prefix(MAGIC).ok_or_else(corrupt)? {
             // Reject plaintext when keys are configured. Otherwise anyone with write access to the
             // store could forge objects in an encrypted backup.
             [1..=VERSION, PLAIN, ..] if !self.0.is_empty() => {
-                refused("is not encrypted; if that is expected, omit the key file")
+                rejected("is not encrypted; if that is expected, omit the key file")
             }
             [1..=VERSION, PLAIN, rest @ ..] => {
                 let split = rest.split_last_chunk::<{ digest::SHA256_OUTPUT_LEN }>();
-                let (body, sum) = split.ok_or_else(damaged)?;
-                if hash(head_before(rest), name, body).as_ref() != sum {
-                    return Err(damaged());
+                let (body, sum) = split.ok_or_else(corrupt)?;
+                if hash(header_before(rest), name, body).as_ref() != sum {
+                    return Err(corrupt());
                 }
-                decompress(body).ok_or_else(damaged)
+                decompress(body).ok_or_else(corrupt)
             }
             [1..=VERSION, ENCRYPTED, rest @ ..] => {
-                let (id, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
-                let (salt, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
+                let (id, rest) = rest.split_first_chunk().ok_or_else(corrupt)?;
+                let (salt, rest) = rest.split_first_chunk().ok_or_else(corrupt)?;
                 let Some(key) = self.0.iter().find(|key| key.id() == *id) else {
-                    return refused("is encrypted; specify a key file that contains its key");
+                    return rejected("is encrypted; specify a key file that contains its key");
                 };
-                let (mut body, associated) = (rest.to_vec(), associated(head_before(rest), name));
+                let (mut body, associated) = (rest.to_vec(), associated(header_before(rest), name));
                 let body = key.cipher(salt).open_in_place(nonce(), associated, &mut body);
-                body.ok().and_then(|body| decompress(body)).ok_or_else(damaged)
+                body.ok().and_then(|body| decompress(body)).ok_or_else(corrupt)
             }
             [version, ..] if *version > VERSION => {
                 Err(Error::corrupt(name, "is corrupt, or was written by a newer release"))
             }
-            _ => Err(damaged()),
+            _ => Err(corrupt()),
         }
     }
 }
 
 /// Prints only the number of keys, never the key material.
-impl fmt::Debug for Keys {
+impl fmt::Debug for EncryptionKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} keys", self.0.len())
     }
 }
 
-impl Key {
+impl EncryptionKey {
     fn parse(hex: &str) -> Option<Self> {
         let digit = |digit: &u8| char::from(*digit).to_digit(16).map(|value| value as u8);
         let byte = |pair: &[u8]| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?);
@@ -144,13 +145,13 @@ fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
-fn associated(head: &[u8], name: &str) -> Aad<Vec<u8>> {
-    Aad::from([head, name.as_bytes()].concat())
+fn associated(header: &[u8], name: &str) -> Aad<Vec<u8>> {
+    Aad::from([header, name.as_bytes()].concat())
 }
 
-fn hash(head: &[u8], name: &str, body: &[u8]) -> digest::Digest {
+fn hash(header: &[u8], name: &str, body: &[u8]) -> digest::Digest {
     let mut hash = digest::Context::new(&digest::SHA256);
-    [head, name.as_bytes(), body].iter().for_each(|part| hash.update(part));
+    [header, name.as_bytes(), body].iter().for_each(|part| hash.update(part));
     hash.finish()
 }
 

@@ -27,9 +27,9 @@ use crate::clock::SystemClock;
 use crate::error::Error;
 use crate::metrics::BackupMetrics;
 use crate::repository::Repository;
-use crate::source::Source;
+use crate::source::BackupSource;
 use log_shipping::LogShipping;
-pub use shared::Settings;
+pub use shared::BackupSettings;
 use shared::Shared;
 
 /// How long `stop` waits for the remaining entries to be shipped.
@@ -56,8 +56,8 @@ impl Shipper {
     /// Fails if a thread cannot be spawned.
     pub fn start(
         repository: Repository,
-        source: Box<dyn Source>,
-        settings: Settings,
+        source: Box<dyn BackupSource>,
+        settings: BackupSettings,
     ) -> Result<Self, Error> {
         let (clock, fs) = (Box::new(SystemClock), Arc::new(OsFs));
         let shared = Arc::new(Shared::new(repository, source, settings, clock, fs));

@@ -62,7 +62,7 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// Fails if the state cannot be read or the file cannot be written.
-    pub fn of_view(scratch: &Scratch, view: &View) -> Result<Self, Error> {
+    pub fn from_view(scratch: &Scratch, view: &View) -> Result<Self, Error> {
         let (index, term) = view.applied();
         let point = Point { time: Timestamp::now(), index, revision: view.revision() };
         let export = DbExport::with_v2(view.clone(), &view.conf()).map_err(Error::local)?;
@@ -82,7 +82,7 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// Fails if the stream is incomplete or the file cannot be written.
-    pub fn of_stream(
+    pub fn from_stream(
         scratch: &Scratch,
         applied: u64,
         chunks: impl Iterator<Item = Result<Bytes, Error>>,
@@ -142,8 +142,8 @@ impl SnapshotFile {
         let store = if v2_store.is_empty() {
             import.into_loaded(*term).store
         } else {
-            let beside = SnapFile { v2_store: v2_store.clone(), ..SnapFile::default() };
-            import.into_loaded_with_exact_v2(*term, ClusterReplay::new(&beside)?)?.store
+            let snap_file = SnapFile { v2_store: v2_store.clone(), ..SnapFile::default() };
+            import.into_loaded_with_exact_v2(*term, ClusterReplay::new(&snap_file)?)?.store
         };
         let found = digest(&store.view()).map_err(|error| error.to_string())?;
         if found != self.manifest.digest || store.applied().0 != self.point.index {

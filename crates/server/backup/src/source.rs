@@ -9,7 +9,7 @@ use crate::snapshot::SnapshotFile;
 
 /// The member being backed up: either this process or a remote server. The two methods are called
 /// from different threads and may block.
-pub trait Source: Send + Sync {
+pub trait BackupSource: Send + Sync {
     /// Returns the member's current commit position and revision.
     ///
     /// # Errors

@@ -53,10 +53,10 @@ impl Bucket {
         Self { repository: Repository::open(&url, "").unwrap(), dir }
     }
 
-    fn member(&self, cluster: u64, member: u64, began: Timestamp) -> Member<'_> {
-        let (id, store) = (TimelineId { started: began, cluster, member }, Store::new());
+    fn member(&self, cluster: u64, member: u64, started: Timestamp) -> Member<'_> {
+        let (id, store) = (TimelineId { started, cluster, member }, Store::new());
         let digests = vec![digest(&store.view()).unwrap()];
-        let at = Point { time: began, index: 0, revision: 1 };
+        let at = Point { time: started, index: 0, revision: 1 };
         Member { bucket: self, id, history: 0, store, at, digests }
     }
 
@@ -81,7 +81,7 @@ impl Bucket {
     }
 
     #[track_caller]
-    fn assert_refused(&self, target: RestoreTarget, text: &str) {
+    fn assert_rejected(&self, target: RestoreTarget, text: &str) {
         let error = self.restore(target).unwrap_err().to_string();
         assert!(error.contains(text), "{error}");
     }
@@ -137,7 +137,7 @@ impl Member<'_> {
 
     fn snapshot(&self) -> Point {
         let scratch = Scratch::create(&self.bucket.path("scratch")).unwrap();
-        let mut file = SnapshotFile::of_view(&scratch, &self.store.view()).unwrap();
+        let mut file = SnapshotFile::from_view(&scratch, &self.store.view()).unwrap();
         file.point = self.at;
         file.upload(&self.bucket.repository, self.id).unwrap();
         self.at
@@ -171,7 +171,7 @@ fn every_revision_and_time_is_restorable() {
         RestoreTarget::Time(second(99)),
         RestoreTarget::Time(second(131)),
     ] {
-        bucket.assert_refused(target, "no backup holds");
+        bucket.assert_rejected(target, "no backup holds");
     }
     assert_eq!(bucket.problems(), "");
 }
@@ -184,8 +184,8 @@ fn missing_batch_is_reported_and_fails_only_dependent_restores() {
         let name = member.id.batch(bucket.timelines()[0].batches[lost]);
         std::fs::remove_file(bucket.path(&name)).unwrap();
         let gap = format!("log is missing from revision {} ", lost * 5 + 1);
-        bucket.assert_refused(RestoreTarget::Revision(14), &gap);
-        bucket.assert_refused(RestoreTarget::Time(second(13)), &gap);
+        bucket.assert_rejected(RestoreTarget::Revision(14), &gap);
+        bucket.assert_rejected(RestoreTarget::Time(second(13)), &gap);
         assert!(bucket.problems().contains(&gap));
         let before = bucket.restore(RestoreTarget::Entry(lost as u64 * 5));
         assert_eq!(before.unwrap(), member.digests[lost * 5]);
@@ -212,7 +212,7 @@ fn divergent_log_fails_the_test_restore() {
     member.snapshot();
     assert!(bucket.problems().contains("differs from the state"));
     let name = member.ship_changed(|entry| entry.data.clear());
-    bucket.assert_refused(RestoreTarget::Latest, &format!("{name} produces a state that differs"));
+    bucket.assert_rejected(RestoreTarget::Latest, &format!("{name} produces a state that differs"));
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn restore_to_a_time_during_downtime_uses_another_member() {
     let mut down = bucket.member(1, 1, second(0)).run(1);
     down.at.time = second(50);
     down.ship();
-    bucket.assert_refused(RestoreTarget::Time(second(25)), "last known point is revision 16 ");
+    bucket.assert_rejected(RestoreTarget::Time(second(25)), "last known point is revision 16 ");
     let up = bucket.member(1, 2, second(0)).run(2);
     assert_eq!(bucket.restore(RestoreTarget::Time(second(17))).unwrap(), up.digests[17]);
     assert_eq!(bucket.restore(RestoreTarget::Time(second(25))).unwrap(), up.digests[25]);
@@ -232,12 +232,12 @@ fn restore_to_a_time_during_downtime_uses_another_member() {
 fn restore_rejects_ambiguous_histories() {
     // A wiped cluster reuses IDs, indexes and terms. Test new logs both shorter and longer than the
     // old one.
-    for (began, snapshots) in [(40, 1), (40, 3), (1, 2)] {
+    for (started, snapshots) in [(40, 1), (40, 3), (1, 2)] {
         let bucket = Bucket::new();
         bucket.member(1, 1, second(0)).run(2);
-        bucket.member(1, 1, second(began)).diverging(9).run(snapshots);
-        bucket.assert_refused(RestoreTarget::Revision(5), "different histories");
-        bucket.assert_refused(RestoreTarget::Latest, "different histories");
+        bucket.member(1, 1, second(started)).diverging(9).run(snapshots);
+        bucket.assert_rejected(RestoreTarget::Revision(5), "different histories");
+        bucket.assert_rejected(RestoreTarget::Latest, "different histories");
     }
 }
 
@@ -247,7 +247,7 @@ fn latest_does_not_select_a_cluster_that_restarted_empty() {
         let bucket = Bucket::new();
         bucket.member(1, 1, second(0)).run(2);
         bucket.member(cluster, 1, second(500)).snapshot();
-        bucket.assert_refused(RestoreTarget::Latest, "(up to revision 31) and ");
+        bucket.assert_rejected(RestoreTarget::Latest, "(up to revision 31) and ");
     }
 }
 
@@ -257,7 +257,7 @@ fn corrupt_newest_object_fails_despite_intact_older_timeline() {
     bucket.member(1, 1, second(0)).run(1);
     let name = bucket.member(1, 2, second(0)).run(1).ship();
     std::fs::write(bucket.path(&name), "QUOINBAK").unwrap();
-    bucket.assert_refused(RestoreTarget::Latest, &name);
+    bucket.assert_rejected(RestoreTarget::Latest, &name);
 }
 
 #[test]
@@ -306,14 +306,14 @@ fn pruning_keeps_everything_since_the_cutoff() {
 #[test]
 fn only_timelines_of_the_same_history_are_pruned() {
     let bucket = Bucket::new();
-    let stranger = bucket.member(2, 1, second(0)).run(1).id;
+    let other_cluster = bucket.member(2, 1, second(0)).run(1).id;
     let wiped = bucket.member(1, 1, second(1)).diverging(9).run(1).id;
     let removed = bucket.member(1, 2, second(2)).run(1).id;
     let own = bucket.member(1, 1, second(3)).run(4).id;
     bucket.prune(own, 45);
-    assert_eq!(bucket.repository.timelines().unwrap(), [stranger, wiped, removed, own]);
+    assert_eq!(bucket.repository.timelines().unwrap(), [other_cluster, wiped, removed, own]);
     bucket.prune(own, 30);
-    assert_eq!(bucket.repository.timelines().unwrap(), [stranger, wiped, own]);
+    assert_eq!(bucket.repository.timelines().unwrap(), [other_cluster, wiped, own]);
 }
 
 /// Scenario: the other members are lost, and a member that was down for days starts alone and takes
@@ -387,7 +387,7 @@ fn restore_to_revision_excludes_later_entries() {
     // If the log is missing, the operator must request the snapshot's entry explicitly.
     std::fs::remove_file(bucket.path(&member.id.batch(bucket.timelines()[0].batches[1]))).unwrap();
     bucket
-        .assert_refused(RestoreTarget::Revision(16), "`--at entry:16` restores the same revision");
+        .assert_rejected(RestoreTarget::Revision(16), "`--at entry:16` restores the same revision");
 }
 
 /// Scenario: a copy runs alongside a cluster and starts another timeline after the original has
@@ -398,7 +398,7 @@ fn latest_is_ambiguous_between_a_cluster_and_its_copy() {
     bucket.member(1, 1, second(0)).run(2);
     bucket.member(2, 1, second(10)).run(1);
     bucket.member(2, 2, second(500)).run(1);
-    bucket.assert_refused(RestoreTarget::Latest, "different histories");
+    bucket.assert_rejected(RestoreTarget::Latest, "different histories");
 }
 
 /// Scenario: an empty file is named like a batch without entries, which a restore does not replay.
@@ -411,7 +411,7 @@ fn forged_batch_name_does_not_make_a_timeline_the_latest() {
     bucket.member(1, 2, second(0)).run(1);
     let name = old.id.batch(BatchId { start: old.at, end: Point { time: second(900), ..old.at } });
     std::fs::write(bucket.path(&name), "").unwrap();
-    bucket.assert_refused(RestoreTarget::Latest, &name);
+    bucket.assert_rejected(RestoreTarget::Latest, &name);
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub struct Timeline {
 
 /// A range of a timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct TimelineRange {
     /// The start point.
     pub from: Point,
     /// The end point.
@@ -84,8 +84,8 @@ impl Timeline {
 
     /// Returns the range from the oldest snapshot to the end, or `None` if there is no snapshot.
     /// The range may contain [`Self::gaps`].
-    pub fn span(&self) -> Option<Span> {
-        Some(Span { from: *self.snapshots.first()?, to: self.end() })
+    pub fn span(&self) -> Option<TimelineRange> {
+        Some(TimelineRange { from: *self.snapshots.first()?, to: self.end() })
     }
 
     /// Returns the oldest point.
@@ -118,7 +118,7 @@ impl Timeline {
     }
 
     /// Returns the ranges after the oldest snapshot whose batches are missing.
-    pub fn gaps(&self) -> Vec<Span> {
+    pub fn gaps(&self) -> Vec<TimelineRange> {
         let Some(oldest) = self.snapshots.first() else { return Vec::new() };
         let needed = self.batches.iter().filter(|batch| batch.start.index > oldest.index);
         let inner = needed.filter_map(|batch| self.before(*batch).err());
@@ -129,10 +129,10 @@ impl Timeline {
     /// Returns the range from the end of the last batch to the end of the timeline. A snapshot is
     /// uploaded after the log that precedes it, so this range has entries only if batches were
     /// lost.
-    pub(crate) fn unlogged_end(&self) -> Span {
+    pub(crate) fn unlogged_end(&self) -> TimelineRange {
         let logged = self.last_batch().map(|batch| batch.end).into_iter();
         let from = logged.chain(self.snapshots.first().copied()).max_by_key(|point| point.index);
-        Span { from: from.unwrap_or_default(), to: self.end() }
+        TimelineRange { from: from.unwrap_or_default(), to: self.end() }
     }
 
     /// Returns the batches from `snapshot` up to and including `last`, in order.
@@ -150,7 +150,7 @@ impl Timeline {
     }
 
     /// Returns the predecessor of `batch`, or the gap if the predecessor is missing.
-    pub(crate) fn before(&self, batch: BatchId) -> Result<BatchId, Span> {
+    pub(crate) fn before(&self, batch: BatchId) -> Result<BatchId, TimelineRange> {
         let earlier = &self.batches[..self.batches.partition_point(|it| it.end <= batch.start)];
         let from = match earlier.last() {
             // Match by index only: empty batches may be missing, because they only record elapsed
@@ -159,12 +159,12 @@ impl Timeline {
             Some(previous) => previous.end,
             None => self.snapshots.first().copied().unwrap_or_default(),
         };
-        Err(Span { from, to: batch.start })
+        Err(TimelineRange { from, to: batch.start })
     }
 
     /// Returns the error that reports `gap` as missing.
-    pub fn missing(&self, gap: Span) -> Error {
-        let Span { from, to } = gap;
+    pub fn missing(&self, gap: TimelineRange) -> Error {
+        let TimelineRange { from, to } = gap;
         Error::corrupt(format!("{}/{LOG}", self.id), format!("is missing from {from} to {to}"))
     }
 }

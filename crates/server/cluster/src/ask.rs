@@ -11,26 +11,26 @@ use hyper_util::rt::TokioIo;
 use quoin_peer::Dialer;
 
 /// Timeout of a `GET` request, including the dial.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a response body.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Error text for a peer that does not serve the requested path.
 pub(crate) const UNKNOWN_PATH: &str = "unexpected status 404";
 
 /// A successful HTTP response from a peer.
 #[derive(Debug)]
-pub struct Answer {
+pub struct PeerResponse {
     /// The response headers.
     pub headers: HeaderMap,
     /// The response body.
     pub body: Bytes,
 }
 
-impl Answer {
+impl PeerResponse {
     /// Returns whether `header` holds `id` in hex. Callers check this because a known URL may since
     /// have been taken over by another member or cluster.
-    pub(crate) fn names(&self, header: &HeaderName, id: u64) -> bool {
+    pub(crate) fn has_id(&self, header: &HeaderName, id: u64) -> bool {
         self.headers.get(header).is_some_and(|value| value == &format!("{id:x}"))
     }
 }
@@ -43,18 +43,23 @@ pub(crate) fn set_id(response: &mut Response<String>, header: HeaderName, id: u6
 }
 
 /// Sends `GET <url><path>`. Returns `None` on any error or non-2xx status.
-pub async fn get(dialer: &Dialer, url: &str, path: &str) -> Option<Answer> {
+pub async fn get(dialer: &Dialer, url: &str, path: &str) -> Option<PeerResponse> {
     try_get(dialer, url, path).await.ok()
 }
 
 /// Sends `GET <url><path>`. Returns an error in Go's format on any failure or non-2xx status.
-pub(crate) async fn try_get(dialer: &Dialer, url: &str, path: &str) -> Result<Answer, String> {
-    let answer = ask(dialer, url, bare(Method::GET, path), ANSWER_TIMEOUT).await;
-    let answer = answer.and_then(|(status, answer)| match status.is_success() {
-        true => Ok(answer),
+pub(crate) async fn try_get(
+    dialer: &Dialer,
+    url: &str,
+    path: &str,
+) -> Result<PeerResponse, String> {
+    let reply =
+        exchange_with_timeout(dialer, url, empty_request(Method::GET, path), REQUEST_TIMEOUT).await;
+    let reply = reply.and_then(|(status, reply)| match status.is_success() {
+        true => Ok(reply),
         false => Err(format!("unexpected status {status}")),
     });
-    answer.map_err(|reason| format!("Get \"{url}{path}\": {reason}"))
+    reply.map_err(|reason| format!("Get \"{url}{path}\": {reason}"))
 }
 
 /// Sends `request` to `url` and returns the response's status and body.
@@ -62,33 +67,33 @@ pub(crate) async fn send(
     dialer: &Dialer,
     url: &str,
     request: Request<Full<Bytes>>,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    let (status, answer) = ask(dialer, url, request, within).await?;
-    Ok((status, answer.body))
+    let (status, reply) = exchange_with_timeout(dialer, url, request, timeout).await?;
+    Ok((status, reply.body))
 }
 
 /// Builds a request with an empty body.
-pub(crate) fn bare(method: Method, path: &str) -> Request<Full<Bytes>> {
+pub(crate) fn empty_request(method: Method, path: &str) -> Request<Full<Bytes>> {
     let request = Request::builder().method(method).uri(path).body(Full::default());
     request.expect("peer API paths are valid URIs")
 }
 
-async fn ask(
+async fn exchange_with_timeout(
     dialer: &Dialer,
     url: &str,
     request: Request<Full<Bytes>>,
     within: Duration,
-) -> Result<(StatusCode, Answer), String> {
-    let answer = tokio::time::timeout(within, exchange(dialer, url, request)).await;
-    answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+) -> Result<(StatusCode, PeerResponse), String> {
+    let reply = tokio::time::timeout(within, exchange(dialer, url, request)).await;
+    reply.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
 }
 
 async fn exchange(
     dialer: &Dialer,
     url: &str,
     mut request: Request<Full<Bytes>>,
-) -> Result<(StatusCode, Answer), String> {
+) -> Result<(StatusCode, PeerResponse), String> {
     let stream = dialer.connect(url).await.map_err(|error| error.to_string())?;
     let authority = match url.split_once("://") {
         // A Unix socket path may not be a valid `Host` value.
@@ -100,19 +105,19 @@ async fn exchange(
     dialer.prepare(&mut request, url);
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    let answer = async {
+    let reply = async {
         let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
-        Ok((head.status, Answer { headers: head.headers, body }))
+        Ok((head.status, PeerResponse { headers: head.headers, body }))
     };
     let mut connection = std::pin::pin!(connection);
-    let mut answer = std::pin::pin!(answer);
+    let mut reply = std::pin::pin!(reply);
     loop {
         tokio::select! {
-            answer = &mut answer => return answer,
-            ended = &mut connection => ended.map_err(|error| error.to_string())?,
+            reply = &mut reply => return reply,
+            closed = &mut connection => closed.map_err(|error| error.to_string())?,
         }
     }
 }
@@ -124,7 +129,7 @@ pub(crate) mod tests {
     use tokio::net::TcpListener;
 
     /// Starts a server that replies to `questions` requests with `response`, and returns its URL.
-    pub(crate) async fn serve(response: &Response<String>, questions: usize) -> String {
+    pub(crate) async fn serve(response: &Response<String>, request_count: usize) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let body = response.body();
@@ -135,7 +140,7 @@ pub(crate) mod tests {
         }
         let text = [&text, "\r\n", body].concat();
         tokio::spawn(async move {
-            for _ in 0..questions {
+            for _ in 0..request_count {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
                 stream.write_all(text.as_bytes()).await.unwrap();

@@ -22,33 +22,33 @@ use crate::promotion;
 use crate::quorum::{self, Voter};
 
 /// Minimum time that a peer must have been connected to count as healthy, as in etcd.
-const HEALTHY_SINCE: Duration = Duration::from_secs(5);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval for polling whether a leadership transfer has completed.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
 /// Delay before retrying a request that is forwarded to the leader.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Interval between checks for deferred learners.
 const DEFERRED_POLL: Duration = Duration::from_millis(200);
 /// Interval at which the leader checks for learners to promote.
 const AUTO_PROMOTE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Log messages for a membership change that is rejected because it endangers quorum.
-struct RefusalTexts {
+struct RejectionMessages {
     not_enough_started: &'static str,
     unhealthy: &'static str,
 }
 
-const ADD_REFUSED: RefusalTexts = RefusalTexts {
+const ADD_REJECTED: RejectionMessages = RejectionMessages {
     not_enough_started: "rejecting member add request; not enough healthy members",
     unhealthy: "rejecting member add request; local member has not been connected to majority \
                 peers, reconfigure breaks active quorum",
 };
-const REMOVE_REFUSED: RefusalTexts = RefusalTexts {
+const REMOVE_REJECTED: RejectionMessages = RejectionMessages {
     not_enough_started: "rejecting member remove request; not enough healthy members",
     unhealthy: "rejecting member remove request; local member has not been connected to all \
                 peers, reconfigure breaks active quorum",
 };
-const PROMOTE_REFUSED: RefusalTexts = RefusalTexts {
+const PROMOTE_REJECTED: RejectionMessages = RejectionMessages {
     not_enough_started: "rejecting member promote request; not enough healthy members",
     // Only the leader promotes, and a leader is connected to a quorum, so this case does not occur.
     unhealthy: "rejecting member promote request; not enough healthy members",
@@ -63,7 +63,7 @@ pub struct MemberChanges {
     max_learners: usize,
     election_timeout: Duration,
     /// Time limit for forwarding a request to the leader, including retries.
-    patience: Duration,
+    forward_timeout: Duration,
 }
 
 impl std::fmt::Debug for MemberChanges {
@@ -79,12 +79,12 @@ impl MemberChanges {
         member: Arc<Member>,
         transport: Arc<Transport>,
         config: &Config,
-        patience: Duration,
+        forward_timeout: Duration,
     ) -> Self {
         let election_timeout = Duration::from_millis(config.election_timeout as u64);
         let is_strict = config.strict_reconfig_check;
         let max_learners = usize::try_from(config.max_learners).unwrap_or(0);
-        Self { member, transport, is_strict, max_learners, election_timeout, patience }
+        Self { member, transport, is_strict, max_learners, election_timeout, forward_timeout }
     }
 
     /// Adds an unstarted member with the given peer URLs. Returns the new member and the updated
@@ -101,7 +101,7 @@ impl MemberChanges {
         let new = store::Member { id, peer_urls, is_learner, ..store::Member::default() };
         if self.is_strict {
             let safe = quorum::check_add(&self.voters(), is_learner);
-            safe.inspect_err(|error| self.log_refusal(&ADD_REFUSED, id, *error))?;
+            safe.inspect_err(|error| self.log_rejection(&ADD_REJECTED, id, *error))?;
         }
         if is_learner {
             self.member.linearize().await?;
@@ -121,15 +121,15 @@ impl MemberChanges {
     pub async fn admit_deferred_learners(self) {
         // Evaluate each learner only once, so that one that was over the limit is not admitted
         // later, when a slot becomes free.
-        let mut judged = BTreeSet::new();
+        let mut evaluated = BTreeSet::new();
         loop {
             sleep(DEFERRED_POLL).await;
             let deferred = self.member.view().membership().deferred_learners().to_vec();
-            judged.retain(|(id, _)| deferred.iter().any(|learner| learner.id == *id));
+            evaluated.retain(|(id, _)| deferred.iter().any(|learner| learner.id == *id));
             for learner in deferred {
                 let key = (learner.id, learner.name.is_empty());
-                if !judged.contains(&key) && self.admit(learner).await.is_ok() {
-                    judged.insert(key);
+                if !evaluated.contains(&key) && self.admit(learner).await.is_ok() {
+                    evaluated.insert(key);
                 }
             }
         }
@@ -162,10 +162,10 @@ impl MemberChanges {
         if is_last || (self.is_strict && !is_learner) {
             let is_down = id != self.member.id && self.transport.active_since(id).is_none();
             let safe = quorum::check_remove(&voters, id, is_down);
-            safe.inspect_err(|error| self.log_refusal(&REMOVE_REFUSED, id, *error))?;
+            safe.inspect_err(|error| self.log_rejection(&REMOVE_REJECTED, id, *error))?;
         }
         if id == self.member.leader() {
-            self.replace_leader().await;
+            self.transfer_leadership().await;
         }
         self.propose(&MemberChange::Remove(id)).await
     }
@@ -190,25 +190,25 @@ impl MemberChanges {
     /// # Errors
     /// Same as [`Self::add`]. Also fails if the learner has not caught up.
     pub async fn promote(&self, id: u64, token: Option<&str>) -> Result<Vec<store::Member>, Error> {
-        let give_up = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.forward_timeout;
         loop {
-            match self.promote_here(id).await {
+            match self.promote_locally(id).await {
                 Err(Error::NotLeader) => {}
                 outcome => return outcome,
             }
             let view = self.member.view();
             let leader = view.membership().member(self.member.leader());
             for url in leader.iter().flat_map(|leader| &leader.peer_urls) {
-                let left = give_up.saturating_duration_since(Instant::now());
+                let left = deadline.saturating_duration_since(Instant::now());
                 let dialer = self.transport.dialer();
                 if let Some(outcome) = promotion::ask(dialer, url, id, token, left).await {
                     return outcome;
                 }
             }
-            if Instant::now() >= give_up {
+            if Instant::now() >= deadline {
                 return Err(Error::Timeout);
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -242,7 +242,7 @@ impl MemberChanges {
 
     /// Promotes the learner without forwarding. Returns [`Error::NotLeader`] unless this member is
     /// the leader.
-    pub(crate) async fn promote_here(&self, id: u64) -> Result<Vec<store::Member>, Error> {
+    pub(crate) async fn promote_locally(&self, id: u64) -> Result<Vec<store::Member>, Error> {
         if !self.member.is_leader() {
             return Err(Error::NotLeader);
         }
@@ -258,7 +258,7 @@ impl MemberChanges {
     async fn promote_as_leader(&self, id: u64) -> Result<Vec<store::Member>, Error> {
         if self.is_strict {
             let safe = quorum::check_promote(&self.voters());
-            safe.inspect_err(|error| self.log_refusal(&PROMOTE_REFUSED, id, *error))?;
+            safe.inspect_err(|error| self.log_rejection(&PROMOTE_REJECTED, id, *error))?;
         }
         self.propose(&MemberChange::Promote(id)).await
     }
@@ -281,14 +281,14 @@ impl MemberChanges {
     /// Transfers leadership to another voter before the leader is removed. If a leader applied its
     /// own removal and crashed before the followers learned of the commit, they could be stuck
     /// waiting for its vote.
-    async fn replace_leader(&self) {
-        let own = self.member.id;
+    async fn transfer_leadership(&self) {
+        let local_id = self.member.id;
         let target = if self.member.is_leader() {
-            let others = self.voters().into_iter().filter(|voter| voter.id != own);
+            let others = self.voters().into_iter().filter(|voter| voter.id != local_id);
             let since = |voter: Voter| Some((self.transport.active_since(voter.id)?, voter.id));
             others.filter_map(since).min().map(|(_, id)| id)
         } else {
-            Some(own)
+            Some(local_id)
         };
         let Some(target) = target else { return };
         let moved = async {
@@ -305,7 +305,7 @@ impl MemberChanges {
 
     fn is_connected(&self, id: u64) -> bool {
         let since = self.transport.active_since(id);
-        id == self.member.id || since.is_some_and(|since| since.elapsed() > HEALTHY_SINCE)
+        id == self.member.id || since.is_some_and(|since| since.elapsed() > HEALTH_INTERVAL)
     }
 
     fn voters(&self) -> Vec<Voter> {
@@ -319,7 +319,7 @@ impl MemberChanges {
         voters.map(voter).collect()
     }
 
-    fn log_refusal(&self, texts: &RefusalTexts, id: u64, error: Error) {
+    fn log_rejection(&self, texts: &RejectionMessages, id: u64, error: Error) {
         let is_unhealthy = error == Error::Unhealthy;
         let text = if is_unhealthy { texts.unhealthy } else { texts.not_enough_started };
         log::write(&record!(Warn, text, "local-member-id" => format!("{:x}", self.member.id),

@@ -29,11 +29,11 @@ use quoin_store::{HashKv, Membership, View};
 use crate::hash_kv::{self, PeerHash};
 
 /// The ID of each peer, with the result of requesting its hash.
-type Hashes = Vec<(u64, Result<PeerHash, Error>)>;
+type PeerHashes = Vec<(u64, Result<PeerHash, Error>)>;
 
 /// Compares this member's KV hashes with those of its peers.
 #[derive(Clone, Debug)]
-pub struct Comparison {
+pub struct CorruptionChecker {
     /// The local member ID.
     pub id: u64,
     /// The cluster ID.
@@ -44,22 +44,22 @@ pub struct Comparison {
     pub timeout: Duration,
 }
 
-impl Comparison {
-    async fn ask(&self, membership: &Membership, revision: i64) -> Hashes {
+impl CorruptionChecker {
+    async fn fetch_peer_hashes(&self, membership: &Membership, revision: i64) -> PeerHashes {
         let others = membership.members().filter(|other| other.id != self.id);
-        let asked = others.map(async |other| {
+        let requests = others.map(async |other| {
             let Self { dialer, cluster_id, timeout, .. } = self;
             let hash = hash_kv::ask(dialer, *cluster_id, other, revision, *timeout).await;
             (other.id, hash)
         });
-        join_all(asked).await
+        join_all(requests).await
     }
 
     /// Runs the initial corruption check, before this member serves clients.
     ///
     /// # Errors
     /// Returns etcd's error message if a peer has a different hash for the same revision range.
-    pub async fn check_start(&self, view: Arc<View>) -> Result<(), String> {
+    pub async fn initial_check(&self, view: Arc<View>) -> Result<(), String> {
         let local = format!("{:x}", self.id);
         log::info!("starting initial corruption check", "local-member-id" => &local,
             "timeout" => self.timeout);
@@ -68,8 +68,8 @@ impl Comparison {
         let hash = hash.map_err(|error| error.to_string())?;
         let hash = hash.map_err(|error| format!("{local} failed to fetch hash ({error})"))?;
         let mut is_different = false;
-        for (id, answer) in self.ask(&membership, hash.hash_revision).await {
-            let text = match answer {
+        for (id, response) in self.fetch_peer_hashes(&membership, hash.hash_revision).await {
+            let text = match response {
                 Ok(other) if other.hash == hash.hash => continue,
                 Ok(other) if other.compact_revision == hash.compact_revision => {
                     is_different = true;
@@ -99,28 +99,30 @@ impl Comparison {
 
     /// Compares all members' hashes at the latest revision every `period`, while this member is the
     /// leader. Never returns.
-    pub async fn watch_data(self, member: Arc<Member>, period: Duration) {
+    pub async fn monitor_kv_hash(self, member: Arc<Member>, period: Duration) {
         loop {
             tokio::time::sleep(period).await;
             if member.is_leader()
-                && let Err(error) = self.check_data(&member).await
+                && let Err(error) = self.periodic_check(&member).await
             {
                 log::warn!("failed to check hash KV", "error" => error.to_string());
             }
         }
     }
 
-    async fn check_data(&self, member: &Member) -> Result<(), Error> {
+    async fn periodic_check(&self, member: &Member) -> Result<(), Error> {
         let (before, view) = member.hash_kv(0).await?;
-        let answers = self.ask(view.membership(), before.hash_revision).await;
+        let responses = self.fetch_peer_hashes(view.membership(), before.hash_revision).await;
         drop(view);
         // After a linearizable read, this member has applied every revision that a peer can have
         // reported.
         member.linearize().await?;
         let view = member.view();
         let compacted = view.compact_revision();
-        let checked = answers.iter().filter(|(_, answer)| answer.is_ok()).count();
-        if let Some((id, text)) = first_suspect(before, compacted, view.revision(), &answers) {
+        let checked = responses.iter().filter(|(_, response)| response.is_ok()).count();
+        if let Some((id, text)) =
+            first_inconsistent_peer(before, compacted, view.revision(), &responses)
+        {
             log::write(&record!(Warn, text, "leader-revision" => view.revision(),
                 "leader-compact-revision" => compacted,
                 "leader-hash" => u64::from(before.hash), "follower-peer-id" => format!("{id:x}")));
@@ -132,7 +134,7 @@ impl Comparison {
 
     /// Compares all members' compaction hashes every `period`, while this member is the leader.
     /// Never returns.
-    pub async fn watch_compactions(self, member: Arc<Member>, period: Duration) {
+    pub async fn monitor_compact_hash(self, member: Arc<Member>, period: Duration) {
         let mut last_checked = 0;
         loop {
             tokio::time::sleep(period).await;
@@ -154,24 +156,24 @@ impl Comparison {
                 break;
             }
             let view = member.view();
-            let answers = self.ask(view.membership(), hash.hash_revision).await;
+            let responses = self.fetch_peer_hashes(view.membership(), hash.hash_revision).await;
             checked += 1;
-            match compare(self.id, hash, &answers) {
-                Verdict::Same => {
+            match compare(self.id, hash, &responses) {
+                HashComparison::Same => {
                     log::info!("successfully checked hash on whole cluster",
-                        "number-of-peers-checked" => answers.len(),
+                        "number-of-peers-checked" => responses.len(),
                         "revision" => hash.hash_revision,
                         "compactRevision" => hash.compact_revision);
                     newest = newest.max(hash.hash_revision);
                     break;
                 }
-                Verdict::Unknown => {
+                HashComparison::Unknown => {
                     log::warn!("skipped revision in compaction hash check; was not able to check \
-                                all peers", "number-of-peers" => answers.len(),
+                                all peers", "number-of-peers" => responses.len(),
                         "revision" => hash.hash_revision,
                         "compactRevision" => hash.compact_revision);
                 }
-                Verdict::Different(members) => {
+                HashComparison::Different(members) => {
                     for id in members {
                         log::error!("Detected compaction hash mismatch",
                             "leader-revision" => hash.hash_revision,
@@ -223,14 +225,14 @@ async fn change_alarm(member: &Member, member_id: u64, action: AlarmAction) -> R
 /// Returns the first peer whose response is inconsistent with the leader's data, and the reason.
 /// `before` is the leader's hash from before the requests; `compacted` and `revision` are its
 /// compact and current revisions after them.
-fn first_suspect(
+fn first_inconsistent_peer(
     before: HashKv,
     compacted: i64,
     revision: i64,
-    answers: &Hashes,
+    responses: &PeerHashes,
 ) -> Option<(u64, &'static str)> {
-    let answers = answers.iter().filter_map(|(id, answer)| Some((*id, answer.ok()?)));
-    let suspicion = |(id, other): (u64, PeerHash)| {
+    let responses = responses.iter().filter_map(|(id, response)| Some((*id, response.ok()?)));
+    let inconsistency = |(id, other): (u64, PeerHash)| {
         if other.revision > revision {
             Some((id, "revision from follower must be less than or equal to leader's"))
         } else if other.compact_revision > compacted {
@@ -241,11 +243,11 @@ fn first_suspect(
             None
         }
     };
-    answers.filter_map(suspicion).next()
+    responses.filter_map(inconsistency).next()
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum HashComparison {
     /// All members have the same hash.
     Same,
     /// The comparable hashes match, but some peers provided none.
@@ -256,11 +258,11 @@ enum Verdict {
 }
 
 /// Compares the local hash of one compaction with the peers' hashes.
-fn compare(own: u64, hash: HashKv, answers: &Hashes) -> Verdict {
-    let mut members = BTreeMap::from([(hash.hash, vec![own])]);
+fn compare(local_id: u64, hash: HashKv, responses: &PeerHashes) -> HashComparison {
+    let mut members = BTreeMap::from([(hash.hash, vec![local_id])]);
     let mut is_complete = true;
-    for (id, answer) in answers {
-        match answer {
+    for (id, response) in responses {
+        match response {
             Ok(other) if other.compact_revision == hash.compact_revision => {
                 members.entry(other.hash).or_default().push(*id);
             }
@@ -268,13 +270,13 @@ fn compare(own: u64, hash: HashKv, answers: &Hashes) -> Verdict {
         }
     }
     if members.len() == 1 {
-        return if is_complete { Verdict::Same } else { Verdict::Unknown };
+        return if is_complete { HashComparison::Same } else { HashComparison::Unknown };
     }
-    let quorum = answers.len().div_ceil(2) + 1;
-    let right = members.iter().find(|(_, ids)| ids.len() >= quorum).map(|(hash, _)| *hash);
-    let Some(right) = right else { return Verdict::Different(vec![0]) };
-    members.remove(&right);
-    Verdict::Different(members.into_values().flatten().collect())
+    let quorum = responses.len().div_ceil(2) + 1;
+    let majority_hash = members.iter().find(|(_, ids)| ids.len() >= quorum).map(|(hash, _)| *hash);
+    let Some(majority_hash) = majority_hash else { return HashComparison::Different(vec![0]) };
+    members.remove(&majority_hash);
+    HashComparison::Different(members.into_values().flatten().collect())
 }
 
 #[cfg(test)]
@@ -287,46 +289,47 @@ mod tests {
 
     const OWN: HashKv = HashKv { hash: 7, compact_revision: 5, hash_revision: 9 };
 
-    fn answer(hash: u32, compact_revision: i64, revision: i64) -> Result<PeerHash, Error> {
+    fn response(hash: u32, compact_revision: i64, revision: i64) -> Result<PeerHash, Error> {
         Ok(PeerHash { hash, compact_revision, revision })
     }
 
-    fn answers(answers: &[Result<PeerHash, Error>]) -> Hashes {
-        (2..).zip(answers.iter().copied()).collect()
+    fn responses(responses: &[Result<PeerHash, Error>]) -> PeerHashes {
+        (2..).zip(responses.iter().copied()).collect()
     }
 
     #[test]
     fn members_that_differ_from_majority_are_reported() {
-        let (same, other, third) = (answer(7, 5, 9), answer(8, 5, 9), answer(9, 5, 9));
-        let (behind, silent) = (answer(8, 4, 9), Err(Error::Unhealthy));
+        let (same, other, third) = (response(7, 5, 9), response(8, 5, 9), response(9, 5, 9));
+        let (behind, unreachable) = (response(8, 4, 9), Err(Error::Unhealthy));
         for (given, expected) in [
-            (&[][..], Verdict::Same),
-            (&[same, same], Verdict::Same),
-            (&[same, behind], Verdict::Unknown),
-            (&[silent, silent], Verdict::Unknown),
-            (&[same, other], Verdict::Different(vec![3])),
-            (&[other, other], Verdict::Different(vec![1])),
-            (&[other], Verdict::Different(vec![0])),
-            (&[other, third], Verdict::Different(vec![0])),
-            (&[other, silent], Verdict::Different(vec![0])),
-            (&[same, other, same, third], Verdict::Different(vec![3, 5])),
-            (&[same, same, other], Verdict::Different(vec![4])),
+            (&[][..], HashComparison::Same),
+            (&[same, same], HashComparison::Same),
+            (&[same, behind], HashComparison::Unknown),
+            (&[unreachable, unreachable], HashComparison::Unknown),
+            (&[same, other], HashComparison::Different(vec![3])),
+            (&[other, other], HashComparison::Different(vec![1])),
+            (&[other], HashComparison::Different(vec![0])),
+            (&[other, third], HashComparison::Different(vec![0])),
+            (&[other, unreachable], HashComparison::Different(vec![0])),
+            (&[same, other, same, third], HashComparison::Different(vec![3, 5])),
+            (&[same, same, other], HashComparison::Different(vec![4])),
         ] {
-            assert_eq!(compare(1, OWN, &answers(given)), expected, "{given:?}");
+            assert_eq!(compare(1, OWN, &responses(given)), expected, "{given:?}");
         }
     }
 
     #[test]
     fn only_matching_revision_ranges_are_compared() {
         let check = |given, expected| {
-            let found = first_suspect(OWN, OWN.compact_revision, 10, &answers(&[given]));
+            let found =
+                first_inconsistent_peer(OWN, OWN.compact_revision, 10, &responses(&[given]));
             assert_eq!(found.is_some(), expected, "{given:?}");
         };
-        check(answer(7, 5, 10), false);
-        check(answer(8, 4, 10), false);
-        check(answer(8, 5, 10), true);
-        check(answer(7, 5, 11), true);
-        check(answer(7, 6, 10), true);
+        check(response(7, 5, 10), false);
+        check(response(8, 4, 10), false);
+        check(response(8, 5, 10), true);
+        check(response(7, 5, 11), true);
+        check(response(7, 6, 10), true);
         check(Err(Error::Compacted), false);
     }
 
@@ -334,26 +337,26 @@ mod tests {
     #[tokio::test]
     async fn initial_check_fails_on_hash_mismatch() {
         let hash = Store::new().view().hash_kv(0).unwrap();
-        for (answered, is_same) in [(hash.hash, true), (hash.hash ^ 1, false)] {
+        for (peer_hash, is_same) in [(hash.hash, true), (hash.hash ^ 1, false)] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}", listener.local_addr().unwrap());
             let body = format!(
-                r#"{{"header":{{"revision":1}},"hash":{answered},"compact_revision":{}}}"#,
+                r#"{{"header":{{"revision":1}},"hash":{peer_hash},"compact_revision":{}}}"#,
                 hash.compact_revision
             );
             let other = tokio::spawn(async move {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let mut asked = [0; 1024];
-                let length = stream.read(&mut asked).await.unwrap();
-                assert!(asked[..length].starts_with(b"GET /members/hashkv HTTP/1.1\r\n"));
+                let mut requests = [0; 1024];
+                let length = stream.read(&mut requests).await.unwrap();
+                assert!(requests[..length].starts_with(b"GET /members/hashkv HTTP/1.1\r\n"));
                 let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", body.len());
                 stream.write_all(&[head, body].concat().into_bytes()).await.unwrap();
             });
             let members = vec![StoredMember { id: 2, peer_urls: vec![url], ..Default::default() }];
             let view = Arc::new(Store::new().view().with_members(members));
             let (dialer, timeout) = (Dialer::default(), Duration::from_secs(9));
-            let comparison = Comparison { id: 1, cluster_id: 7, dialer, timeout };
-            let checked = comparison.check_start(view).await;
+            let checker = CorruptionChecker { id: 1, cluster_id: 7, dialer, timeout };
+            let checked = checker.initial_check(view).await;
             assert_eq!(checked.is_ok(), is_same, "{checked:?}");
             other.await.unwrap();
         }

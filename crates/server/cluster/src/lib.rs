@@ -39,7 +39,7 @@ pub mod states;
 mod unknown_senders;
 
 pub use changes::MemberChanges;
-pub use corruption::Comparison;
+pub use corruption::CorruptionChecker;
 pub use lease::Leases;
 pub use listed::read_members;
 pub use peer_versions::{PeerVersions, Refusal, storage_version, versions};

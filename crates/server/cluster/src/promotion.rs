@@ -30,7 +30,7 @@ pub(crate) async fn ask(
     token: Option<&str>,
     within: Duration,
 ) -> Option<Result<Vec<Member>, Error>> {
-    let mut request = ask::bare(Method::POST, &format!("{PATH}{id}"));
+    let mut request = ask::empty_request(Method::POST, &format!("{PATH}{id}"));
     // A token that is not a valid header value cannot have been issued by a member, so omit it.
     if let Some(Ok(token)) = token.map(HeaderValue::from_str) {
         request.headers_mut().insert(AUTHORIZATION, token);
@@ -77,7 +77,7 @@ pub(crate) async fn answer<B>(
 
 async fn promote(changes: &MemberChanges, id: u64) -> Response<String> {
     // Never forward again: members that disagree about the leader would forward in a loop.
-    let error = match changes.promote_here(id).await {
+    let error = match changes.promote_locally(id).await {
         Ok(members) => return json(listed::write(&members) + "\n"),
         Err(error) => error,
     };

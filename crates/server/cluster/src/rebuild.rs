@@ -207,7 +207,7 @@ async fn whole_others(dialer: &Dialer, voters: &[&Described], own: &WalMetadata)
 /// leader.
 async fn is_whole(dialer: &Dialer, url: &str, cluster: u64) -> bool {
     match ask::try_get(dialer, url, downgrade::PATH).await {
-        Ok(answer) => answer.names(&CLUSTER_ID, cluster),
+        Ok(answer) => answer.has_id(&CLUSTER_ID, cluster),
         // etcd 3.4 lacks this endpoint. Treat it as healthy if it responds with the right cluster
         // ID.
         Err(reason) if reason.contains(ask::UNKNOWN_PATH) => {

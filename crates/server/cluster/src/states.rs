@@ -204,7 +204,7 @@ async fn ask_states(dialer: &Dialer, cluster: u64, other: &Described) -> (u64, A
     for url in &other.peer_urls {
         match ask::try_get(dialer, url, &path).await {
             Ok(answer)
-                if answer.names(&CLUSTER_ID, cluster) && answer.names(&SERVER_FROM, other.id) =>
+                if answer.has_id(&CLUSTER_ID, cluster) && answer.has_id(&SERVER_FROM, other.id) =>
             {
                 let points = read(&answer.body);
                 return (other.id, points.map_or(Answer::None, Answer::States));

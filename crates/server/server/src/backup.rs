@@ -7,7 +7,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use quoin_backup::{
-    Error, Observation, Repository, Scratch, Settings, Shipper, SnapshotFile, Source,
+    BackupSettings, BackupSource, Error, Observation, Repository, Scratch, Shipper, SnapshotFile,
 };
 use quoin_config::Config;
 use quoin_node::raft::{EntryId, Index, NodeId, Term};
@@ -20,7 +20,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// A validated backup configuration, prepared before the member starts.
 pub(crate) struct Prepared {
     repository: Repository,
-    settings: Settings,
+    settings: BackupSettings,
 }
 
 impl Prepared {
@@ -30,7 +30,7 @@ impl Prepared {
         if config.backup_to.is_empty() {
             return Ok(None);
         }
-        let settings = Settings {
+        let settings = BackupSettings {
             wal_dir: config.wal_path(),
             scratch_dir: match config.backup_scratch_dir.as_str() {
                 "" => Path::new(&config.data_dir).join("member"),
@@ -76,7 +76,7 @@ impl OwnMember {
     }
 }
 
-impl Source for OwnMember {
+impl BackupSource for OwnMember {
     fn observe(&self) -> Result<Observation, Error> {
         let is_current = self.is_current();
         let view = self.member.view();
@@ -91,6 +91,6 @@ impl Source for OwnMember {
     }
 
     fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
-        SnapshotFile::of_view(scratch, &self.member.view())
+        SnapshotFile::from_view(scratch, &self.member.view())
     }
 }

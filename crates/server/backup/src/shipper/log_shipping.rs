@@ -14,7 +14,7 @@ use quoin_log as log;
 use quoin_raft::{EntryId, Index, Term};
 use quoin_wal::{Tailer, WalMetadata};
 
-use super::shared::{CLOCK_SKEW_MAX, IDLE_INTERVALS, Progress, Shared};
+use super::shared::{CLOCK_SKEW_MAX, IDLE_INTERVALS, Shared, TimelineProgress};
 use crate::batch::{Anchor, LogBatch};
 use crate::error::Error;
 use crate::marks::{Mark, Marks};
@@ -29,7 +29,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct LogShipping {
     shared: Arc<Shared>,
-    writer: Option<Writer>,
+    writer: Option<TimelineWriter>,
     /// Whether the object store may hold a timeline to resume.
     may_resume: bool,
 }
@@ -57,24 +57,24 @@ impl LogShipping {
     /// Uploads all entries up to the newest mark.
     pub(super) fn flush(&mut self) -> Result<(), Error> {
         self.ship()?;
-        self.writer.as_mut().map_or(Ok(()), Writer::upload)
+        self.writer.as_mut().map_or(Ok(()), TimelineWriter::upload)
     }
 
     fn ship(&mut self) -> Result<(), Error> {
         let Some((observation, mark)) = self.shared.state().observed else { return Ok(()) };
         if self.may_resume {
-            self.writer = Writer::resume(&self.shared, observation.identity)?;
+            self.writer = TimelineWriter::resume(&self.shared, observation.identity)?;
             self.may_resume = false;
         }
         if self.writer.is_none() && observation.is_current {
-            self.writer = Some(Writer::begin(&self.shared, observation, mark)?);
+            self.writer = Some(TimelineWriter::begin(&self.shared, observation, mark)?);
         }
-        self.writer.as_mut().map_or(Ok(()), Writer::step)
+        self.writer.as_mut().map_or(Ok(()), TimelineWriter::step)
     }
 }
 
 /// Builds and uploads the batches of one timeline.
-struct Writer {
+struct TimelineWriter {
     shared: Arc<Shared>,
     id: TimelineId,
     tailer: Tailer,
@@ -87,7 +87,7 @@ struct Writer {
     uploaded_at: Option<Instant>,
 }
 
-impl Writer {
+impl TimelineWriter {
     /// Resumes the member's newest timeline. Returns `None` if there is none to resume.
     fn resume(shared: &Arc<Shared>, identity: WalMetadata) -> Result<Option<Self>, Error> {
         let repository = &shared.repository;
@@ -115,7 +115,7 @@ impl Writer {
         };
         let (tailer, anchor) = open().map_err(|error| match error {
             Error::Store(_) | Error::Local(_) => error,
-            _ => ended(id, last.end, error),
+            _ => gap_error(id, last.end, error),
         })?;
         log::info!("backup resumed its timeline",
             "timeline" => id.to_string(), "revision" => last.end.revision);
@@ -153,8 +153,14 @@ impl Writer {
         at: Point,
     ) -> Self {
         let (shared, checked) = (Arc::clone(shared), shared.clock.monotonic());
-        let progress =
-            Progress { id, shipped: at, checked, wanted: 0, has_snapshot: false, must_end: None };
+        let progress = TimelineProgress {
+            id,
+            shipped: at,
+            checked,
+            wanted: 0,
+            has_snapshot: false,
+            restart_reason: None,
+        };
         shared.update(|state| state.current = Some(progress));
         let (batch, batch_id) = (LogBatch::after(anchor), BatchId { start: at, end: at });
         let marks = Marks::default();
@@ -171,7 +177,7 @@ impl Writer {
             self.upload()?;
         }
         read.map_err(|error| match error {
-            Error::Gap(_) => ended(self.id, self.batch_id.end, error),
+            Error::Gap(_) => gap_error(self.id, self.batch_id.end, error),
             _ => error,
         })
     }
@@ -215,7 +221,7 @@ impl Writer {
     /// log nor the clock has moved backward.
     fn check(&self, observation: Observation) -> Result<(), Error> {
         let checked = self.shared.clock.monotonic();
-        if let Some(reason) = self.shared.state().current.and_then(|it| it.must_end) {
+        if let Some(reason) = self.shared.state().current.and_then(|it| it.restart_reason) {
             return Err(Error::Gap(reason.to_owned()));
         }
         self.tailer.check(&*self.shared.fs)?;
@@ -268,6 +274,6 @@ impl Writer {
     }
 }
 
-fn ended(id: TimelineId, end: Point, reason: Error) -> Error {
+fn gap_error(id: TimelineId, end: Point, reason: Error) -> Error {
     Error::Gap(format!("timeline {id} stops at {end}: {reason}"))
 }

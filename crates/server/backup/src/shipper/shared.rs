@@ -18,7 +18,7 @@ use crate::metrics::BackupMetrics;
 use crate::names::{Point, TimelineId};
 use crate::prune::RetentionPolicy;
 use crate::repository::Repository;
-use crate::source::{Observation, Source};
+use crate::source::{BackupSource, Observation};
 
 /// The interval between marks, which determines the precision of a restore to a time.
 const TICK: Duration = Duration::from_millis(200);
@@ -36,7 +36,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Configuration of a continuous backup.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct BackupSettings {
     /// The member's WAL directory.
     pub wal_dir: PathBuf,
     /// The parent of the scratch directory.
@@ -51,7 +51,7 @@ pub struct Settings {
     pub verifies: bool,
 }
 
-impl Settings {
+impl BackupSettings {
     /// Validates the intervals and the retention period.
     ///
     /// # Errors
@@ -78,24 +78,24 @@ impl Settings {
 
 pub(super) struct Shared {
     pub(super) repository: Repository,
-    pub(super) source: Box<dyn Source>,
-    pub(super) settings: Settings,
+    pub(super) source: Box<dyn BackupSource>,
+    pub(super) settings: BackupSettings,
     pub(super) metrics: Arc<BackupMetrics>,
     pub(super) clock: Box<dyn Clock>,
     /// The file system that holds the member's WAL.
     pub(super) fs: Arc<dyn FileSystem>,
-    state: Mutex<State>,
+    state: Mutex<ShipperState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct ShipperState {
     /// The latest observation of the member, and the mark derived from it.
     pub(super) observed: Option<(Observation, Mark)>,
     /// Marks that the log thread has not consumed yet.
     pub(super) marks: Marks,
     /// The progress of the timeline being written.
-    pub(super) current: Option<Progress>,
+    pub(super) current: Option<TimelineProgress>,
     pub(super) is_stopping: bool,
     /// Set when the log thread exits: whether it shipped the remaining entries.
     pub(super) is_flushed: Option<bool>,
@@ -103,7 +103,7 @@ pub(super) struct State {
 
 /// The shipping progress of a timeline.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Progress {
+pub(super) struct TimelineProgress {
     pub(super) id: TimelineId,
     /// The end point of the last uploaded batch.
     pub(super) shipped: Point,
@@ -113,14 +113,14 @@ pub(super) struct Progress {
     pub(super) wanted: u64,
     pub(super) has_snapshot: bool,
     /// Set by the snapshot thread to request a new timeline. Holds the reason.
-    pub(super) must_end: Option<&'static str>,
+    pub(super) restart_reason: Option<&'static str>,
 }
 
 impl Shared {
     pub(super) fn new(
         repository: Repository,
-        source: Box<dyn Source>,
-        settings: Settings,
+        source: Box<dyn BackupSource>,
+        settings: BackupSettings,
         clock: Box<dyn Clock>,
         fs: Arc<dyn FileSystem>,
     ) -> Self {
@@ -130,17 +130,17 @@ impl Shared {
         Self { repository, source, settings, metrics, clock, fs, state, changed }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, ShipperState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn update(&self, change: impl FnOnce(&mut State)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut ShipperState)) {
         change(&mut self.state());
         self.changed.notify_all();
     }
 
     /// Updates the progress of timeline `id`. Does nothing if that timeline is no longer current.
-    pub(super) fn advance(&self, id: TimelineId, change: impl FnOnce(&mut Progress)) {
+    pub(super) fn advance(&self, id: TimelineId, change: impl FnOnce(&mut TimelineProgress)) {
         self.update(|state| {
             let Some(progress) = state.current.as_mut().filter(|it| it.id == id) else { return };
             change(progress);
@@ -158,8 +158,8 @@ impl Shared {
     pub(super) fn wait(
         &self,
         timeout: Duration,
-        is_done: impl Fn(&State) -> bool,
-    ) -> MutexGuard<'_, State> {
+        is_done: impl Fn(&ShipperState) -> bool,
+    ) -> MutexGuard<'_, ShipperState> {
         let waited = self.changed.wait_timeout_while(self.state(), timeout, |it| !is_done(it));
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
@@ -209,14 +209,14 @@ impl Shared {
 
     /// Polls the member and queues a mark for its current position.
     pub(super) fn mark(&self) -> Result<(), Error> {
-        let asked = self.clock.now();
+        let requested_at = self.clock.now();
         let observation = self.source.observe()?;
         // Round up, so that no write in the observed state is later than `seen`.
         let seen = Timestamp(self.clock.now().0 + 1);
         let Observation { committed, revision, state_hash, is_current, .. } = observation;
         let mut state = self.state();
         let before = state.observed.map(|(_, mark)| mark.complete).unwrap_or_default();
-        let complete = if is_current { asked } else { before };
+        let complete = if is_current { requested_at } else { before };
         let mark = Mark { index: committed.index.0, revision, state_hash, seen, complete };
         state.marks.push(mark);
         state.observed = Some((observation, mark));

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use quoin_log as log;
 use quoin_raft::Index;
 
-use super::shared::{CLOCK_SKEW_MAX, Progress, Shared, State};
+use super::shared::{CLOCK_SKEW_MAX, Shared, ShipperState, TimelineProgress};
 use crate::error::Error;
 use crate::lineage::find_fork;
 use crate::names::{Point, TimelineId};
@@ -25,7 +25,7 @@ const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A callback that blocks until a condition on the shared state holds, or until a timeout. The
 /// simulation runs the other threads' steps instead.
-pub(super) type Wait<'a> = &'a mut dyn FnMut(&dyn Fn(&State) -> bool);
+pub(super) type Wait<'a> = &'a mut dyn FnMut(&dyn Fn(&ShipperState) -> bool);
 
 pub(super) struct Snapshots {
     shared: Arc<Shared>,
@@ -33,19 +33,19 @@ pub(super) struct Snapshots {
     idle: Option<(TimelineId, Instant)>,
     /// The snapshot whose test restore found corruption. A new snapshot is taken to make the
     /// current state restorable again.
-    damaged: Option<Point>,
+    corrupt: Option<Point>,
     /// The newest snapshot at the time of the last pruning run.
     pruned: Option<Point>,
 }
 
 impl Snapshots {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, idle: None, damaged: None, pruned: None }
+        Self { shared, idle: None, corrupt: None, pruned: None }
     }
 
     pub(super) fn step(&mut self, wait: Wait<'_>) -> Result<(), Error> {
         let Shared { repository, settings, metrics, clock, .. } = &*self.shared;
-        let Some(Progress { id, .. }) = self.shared.state().current else { return Ok(()) };
+        let Some(TimelineProgress { id, .. }) = self.shared.state().current else { return Ok(()) };
         if self.idle.is_some_and(|(idle, until)| idle == id && clock.monotonic() < until) {
             return Ok(());
         }
@@ -54,7 +54,8 @@ impl Snapshots {
         self.report(id, newest);
         if newest.is_some_and(|it| it.time.since(clock.now()) > CLOCK_SKEW_MAX) {
             // Start a new timeline. Otherwise no snapshot would be due until the clock caught up.
-            self.shared.advance(id, |progress| progress.must_end = Some("the clock was set back"));
+            self.shared
+                .advance(id, |progress| progress.restart_reason = Some("the clock was set back"));
             return Ok(());
         }
         if let Some(at) = timeline.verified.values().max() {
@@ -64,14 +65,14 @@ impl Snapshots {
             settings.snapshot_interval.saturating_sub(clock.now().since(snapshot.time))
         };
         let newest = match newest {
-            Some(newest) if !due_in(newest).is_zero() && self.damaged != Some(newest) => newest,
+            Some(newest) if !due_in(newest).is_zero() && self.corrupt != Some(newest) => newest,
             Some(_) | None => self.take(&timeline, wait)?,
         };
         if settings.verifies && !timeline.verified.contains_key(&newest) {
             let verified = self.verify(id, newest);
-            self.damaged = matches!(verified, Err(Error::Corrupt { .. })).then_some(newest);
+            self.corrupt = matches!(verified, Err(Error::Corrupt { .. })).then_some(newest);
             // Count corruption as a gap, because the next snapshot hides it from all other metrics.
-            metrics.gaps.fetch_add(u64::from(self.damaged.is_some()), Ordering::Relaxed);
+            metrics.gaps.fetch_add(u64::from(self.corrupt.is_some()), Ordering::Relaxed);
             verified?;
         }
         if !settings.retention.is_zero() && self.pruned != Some(newest) {
@@ -88,7 +89,7 @@ impl Snapshots {
 
     fn take(&self, timeline: &Timeline, wait: Wait<'_>) -> Result<Point, Error> {
         let Shared { repository, source, metrics, .. } = &*self.shared;
-        let (id, began) = (timeline.id, Instant::now());
+        let (id, started) = (timeline.id, Instant::now());
         // Clean up parts of interrupted uploads. Ignore errors, so that a store that forbids
         // deletes still receives snapshots.
         delete_orphaned_parts(repository, id, &timeline.snapshots).ok();
@@ -104,7 +105,7 @@ impl Snapshots {
         metrics.uploaded_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.report(id, Some(file.point));
         log::info!("backup snapshot saved", "timeline" => id.to_string(),
-            "revision" => file.point.revision, "bytes" => bytes, "took" => began.elapsed());
+            "revision" => file.point.revision, "bytes" => bytes, "took" => started.elapsed());
         Ok(file.point)
     }
 
@@ -113,14 +114,14 @@ impl Snapshots {
     fn wait_for_log(&self, id: TimelineId, index: u64, wait: Wait<'_>) -> Result<(), Error> {
         let now = self.shared.clock.monotonic();
         self.shared.advance(id, |progress| progress.wanted = index);
-        let current = |state: &State| state.current.filter(|progress| progress.id == id);
+        let current = |state: &ShipperState| state.current.filter(|progress| progress.id == id);
         // Also require one shipped batch: a timeline without batches cannot be resumed after a
         // restart.
-        let is_there = |it: Progress| {
+        let is_shipped = |it: TimelineProgress| {
             it.checked > now && it.shipped.index >= index && it.shipped.time > id.started
         };
-        wait(&|state| current(state).is_none_or(is_there));
-        if current(&self.shared.state()).is_some_and(is_there) {
+        wait(&|state| current(state).is_none_or(is_shipped));
+        if current(&self.shared.state()).is_some_and(is_shipped) {
             return Ok(());
         }
         Err(Error::Local(format!("the log of timeline {id} did not reach the snapshot")))
@@ -137,7 +138,7 @@ impl Snapshots {
     /// two.
     fn verify(&self, id: TimelineId, newest: Point) -> Result<(), Error> {
         let Shared { repository, metrics, clock, .. } = &*self.shared;
-        let began = Instant::now();
+        let started = Instant::now();
         let timeline = self.list_without_fork(id)?;
         let previous = timeline.snapshots.iter().rfind(|snapshot| **snapshot < newest);
         for snapshot in [&newest].into_iter().chain(previous) {
@@ -147,7 +148,7 @@ impl Snapshots {
         repository.put(&id.verified(newest, now), &[])?;
         metrics.verified_ms.store(now.0, Ordering::Relaxed);
         log::info!("backup passed a test restore", "timeline" => id.to_string(),
-            "revision" => timeline.end().revision, "took" => began.elapsed());
+            "revision" => timeline.end().revision, "took" => started.elapsed());
         Ok(())
     }
 
@@ -158,7 +159,7 @@ impl Snapshots {
             return Ok(timeline);
         };
         let reason = "another copy of this member wrote to it";
-        self.shared.advance(id, |progress| progress.must_end = Some(reason));
+        self.shared.advance(id, |progress| progress.restart_reason = Some(reason));
         Err(fork.error(&timeline))
     }
 

@@ -6,11 +6,11 @@ use proptest::sample;
 
 use super::*;
 use crate::marks::{MARKS_MAX, Marks};
-use crate::seal::{Keys, decompress};
+use crate::seal::{EncryptionKeys, decompress};
 
-fn keys(digits: &str) -> Keys {
+fn keys(digits: &str) -> EncryptionKeys {
     let lines: String = digits.chars().map(|digit| digit.to_string().repeat(64) + "\n").collect();
-    Keys::parse(&lines).unwrap_or_default()
+    EncryptionKeys::parse(&lines).unwrap_or_default()
 }
 
 proptest! {
@@ -80,7 +80,7 @@ fn keys_can_be_rotated_but_not_skipped() {
     assert!(error("", &old).contains("is encrypted") && error("b", &old).contains("is encrypted"));
     assert!(error("a", &keys("").seal("name", b"forged").unwrap()).contains("is not encrypted"));
     for text in [String::new(), "a".repeat(63), "a".repeat(66), "g".repeat(64)] {
-        assert!(Keys::parse(&text).is_none(), "{text}");
+        assert!(EncryptionKeys::parse(&text).is_none(), "{text}");
     }
 }
 

@@ -85,7 +85,7 @@ impl Running {
         }
         publish::decided_version(member).await;
         if config.feature_gates.enabled(Feature::InitialCorruptCheck) {
-            self.comparison().check_start(member.view()).await.map_err(|reason| {
+            self.comparison().initial_check(member.view()).await.map_err(|reason| {
                 log::error!("checkInitialHashKV failed", "error" => reason.clone());
                 BootError::Bootstrap(reason)
             })?;

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use quoin_cluster::{Comparison, PeerVersions, downgrade, publish, rebuild as rebuilding, states};
+use quoin_cluster::{
+    CorruptionChecker, PeerVersions, downgrade, publish, rebuild as rebuilding, states,
+};
 use quoin_config::Feature;
 use quoin_critical_task as vital;
 use quoin_grpc::quota::{self, Quota};
@@ -37,10 +39,10 @@ impl Running {
         Ok(tasks)
     }
 
-    pub(super) fn comparison(&self) -> Comparison {
+    pub(super) fn comparison(&self) -> CorruptionChecker {
         let Member { id, cluster_id, .. } = *self.member;
         let (dialer, timeout) = (self.transport.dialer().clone(), request_timeout(&self.config));
-        Comparison { id, cluster_id, dialer, timeout }
+        CorruptionChecker { id, cluster_id, dialer, timeout }
     }
 
     /// Spawns the cluster maintenance tasks: version and downgrade monitoring, learner promotion,
@@ -70,11 +72,12 @@ impl Running {
         if !period.is_zero() {
             log::info!("enabled corruption checking",
                 "local-member-id" => format!("{:x}", member.id), "interval" => period);
-            tasks.push(vital::spawn(comparison.clone().watch_data(Arc::clone(member), period)));
+            tasks
+                .push(vital::spawn(comparison.clone().monitor_kv_hash(Arc::clone(member), period)));
         }
         if config.feature_gates.enabled(Feature::CompactHashCheck) {
             let period = config.compact_hash_check_time.std();
-            tasks.push(vital::spawn(comparison.watch_compactions(Arc::clone(member), period)));
+            tasks.push(vital::spawn(comparison.monitor_compact_hash(Arc::clone(member), period)));
         }
         tasks
     }

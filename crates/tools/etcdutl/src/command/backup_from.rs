@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quoin_backup::{Point, Repository, Span, Timeline};
+use quoin_backup::{Point, Repository, Timeline, TimelineRange};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
@@ -70,11 +70,11 @@ impl Backup {
     pub(super) fn describe(&self) -> String {
         let mut lines = Vec::new();
         for timeline in &self.timelines {
-            if let Some(Span { from, to }) = self.uncovered_before(timeline) {
+            if let Some(TimelineRange { from, to }) = self.uncovered_before(timeline) {
                 lines.push(format!("GAP: no timeline covers the range from {from} to {to}"));
             }
             lines.push(format!("timeline {}", timeline.id));
-            let Some(Span { from, to }) = timeline.span() else {
+            let Some(TimelineRange { from, to }) = timeline.span() else {
                 lines.push("  no snapshot: nothing can be restored from it".to_owned());
                 continue;
             };
@@ -83,7 +83,7 @@ impl Backup {
             let verified = verified.map_or("never".to_owned(), ToString::to_string);
             let snapshots = timeline.snapshots.len();
             lines.push(format!("  snapshots: {snapshots}, last test restore: {verified}"));
-            for Span { from, to } in timeline.gaps() {
+            for TimelineRange { from, to } in timeline.gaps() {
                 lines.push(format!("  GAP: the log is missing from {from} to {to}"));
             }
         }
@@ -92,11 +92,11 @@ impl Backup {
 
     /// Returns the gap between the end of all earlier timelines and the start of `timeline`, if
     /// any.
-    fn uncovered_before(&self, timeline: &Timeline) -> Option<Span> {
+    fn uncovered_before(&self, timeline: &Timeline) -> Option<TimelineRange> {
         let to = timeline.span()?.from;
         let spans = self.timelines.iter().filter_map(Timeline::span);
         let from = spans.filter(|span| span.from < to).map(|span| span.to).max()?;
-        (from.time < to.time && from.revision != to.revision).then_some(Span { from, to })
+        (from.time < to.time && from.revision != to.revision).then_some(TimelineRange { from, to })
     }
 
     fn json(&self) -> Value {
@@ -104,7 +104,7 @@ impl Backup {
             let time = time.to_string();
             json!({"revision": revision, "time": time, "entry": index})
         };
-        let span = |span: Span| json!({"from": point(span.from), "to": point(span.to)});
+        let span = |span: TimelineRange| json!({"from": point(span.from), "to": point(span.to)});
         let timelines = self.timelines.iter().map(|timeline| {
             let gaps = self.uncovered_before(timeline).into_iter().chain(timeline.gaps());
             json!({

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusResponse};
 use quoin_backup::{
-    Error, Observation, Repository, Scratch, Settings, Shipper, SnapshotFile, Source,
+    BackupSettings, BackupSource, Error, Observation, Repository, Scratch, Shipper, SnapshotFile,
 };
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Values;
@@ -44,9 +44,9 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     runtime.map_err(Exit::failure)?.block_on(ship(flags, repository, settings))
 }
 
-fn settings(flags: &Values) -> Result<Settings, Error> {
+fn settings(flags: &Values) -> Result<BackupSettings, Error> {
     let duration = |name| Duration::from_nanos(u64::try_from(flags.int(name)).unwrap_or(0));
-    let settings = Settings {
+    let settings = BackupSettings {
         wal_dir: match flags.text("wal-dir").as_str() {
             "" => DataDir::new(Path::new(&flags.text("data-dir"))).wal(),
             wal_dir => wal_dir.into(),
@@ -61,7 +61,11 @@ fn settings(flags: &Values) -> Result<Settings, Error> {
 }
 
 /// Runs the backup until SIGTERM or SIGINT. This task's runtime also drives the client connections.
-async fn ship(flags: &Values, repository: Repository, settings: Settings) -> Result<(), Exit> {
+async fn ship(
+    flags: &Values,
+    repository: Repository,
+    settings: BackupSettings,
+) -> Result<(), Exit> {
     let server = Box::new(Server::connect(flags)?);
     let shipper = Shipper::start(repository, server, settings).map_err(Exit::failure)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Exit::failure)?;
@@ -165,7 +169,7 @@ impl Server {
     }
 }
 
-impl Source for Server {
+impl BackupSource for Server {
     fn observe(&self) -> Result<Observation, Error> {
         // The fields of one status response are not read atomically. Separate calls order them: the
         // revision is read before the index, and the term after it.
@@ -192,6 +196,6 @@ impl Source for Server {
         self.call(self.snapshots.authenticate())?;
         let mut snapshot = self.call(self.snapshots.snapshot())?;
         let chunks = std::iter::from_fn(|| self.call(snapshot.next()).transpose());
-        SnapshotFile::of_stream(scratch, applied, chunks)
+        SnapshotFile::from_stream(scratch, applied, chunks)
     }
 }

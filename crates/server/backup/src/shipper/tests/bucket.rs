@@ -53,7 +53,7 @@ impl Contents {
     }
 
     /// Deletes, truncates or corrupts an object, chosen at random.
-    pub(super) fn damage(&mut self, name: &str) {
+    pub(super) fn corrupt_object(&mut self, name: &str) {
         let Some(object) = self.objects.remove(name).filter(|it| !it.is_empty()) else { return };
         let (mut object, at) = (object.to_vec(), self.rng.usize(..object.len()));
         match self.rng.u8(..3) {

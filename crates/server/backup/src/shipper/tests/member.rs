@@ -14,11 +14,11 @@ use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{Wal, WalMetadata, WalOptions};
 
 use super::super::log_shipping::LogShipping;
-use super::super::shared::{Settings, Shared};
+use super::super::shared::{BackupSettings, Shared};
 use super::super::snapshots::Snapshots;
 use super::bucket::Bucket;
 use crate::clock::{Clock, Timestamp};
-use crate::{Error, Observation, Repository, Scratch, SnapshotFile, Source};
+use crate::{BackupSource, Error, Observation, Repository, Scratch, SnapshotFile};
 
 pub(super) const WAL_DIR: &str = "/member/wal";
 /// The wall-clock time at the start of a run.
@@ -42,7 +42,7 @@ pub(super) struct History {
 /// The clocks of one machine.
 #[derive(Clone, Debug)]
 pub(super) struct Clocks {
-    began: Instant,
+    started: Instant,
     /// True time, shared by all machines.
     elapsed_ms: Arc<AtomicU64>,
     pub(super) error_ms: Arc<AtomicI64>,
@@ -89,7 +89,7 @@ impl History {
 
 impl Clocks {
     pub(super) fn new() -> Self {
-        Self { began: Instant::now(), elapsed_ms: Arc::default(), error_ms: Arc::default() }
+        Self { started: Instant::now(), elapsed_ms: Arc::default(), error_ms: Arc::default() }
     }
 
     pub(super) fn of_another_machine(&self) -> Self {
@@ -112,7 +112,7 @@ impl Clock for Clocks {
     }
 
     fn monotonic(&self) -> Instant {
-        self.began + self.elapsed()
+        self.started + self.elapsed()
     }
 }
 
@@ -138,10 +138,10 @@ impl Member {
         Self { identity, clocks, fs, wal: wal.unwrap(), vote, store, view, process: None }
     }
 
-    pub(super) fn start(&mut self, bucket: &Bucket, settings: &Settings) {
+    pub(super) fn start(&mut self, bucket: &Bucket, settings: &BackupSettings) {
         let (identity, clocks, view) = (self.identity, self.clocks.clone(), Arc::clone(&self.view));
         let shared = Arc::new(Shared::new(
-            Repository::over(bucket.clone()).unwrap(),
+            Repository::with_store(bucket.clone()).unwrap(),
             Box::new(Observed { identity, clocks, view }),
             settings.clone(),
             Box::new(self.clocks.clone()),
@@ -186,7 +186,7 @@ fn ship(clocks: &Clocks, shared: &Shared, shipping: &mut LogShipping) {
     shipping.step().ok();
 }
 
-impl Source for Observed {
+impl BackupSource for Observed {
     fn observe(&self) -> Result<Observation, Error> {
         let view = self.view.lock().unwrap();
         let (index, term) = view.applied();
@@ -200,7 +200,7 @@ impl Source for Observed {
     }
 
     fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
-        let mut file = SnapshotFile::of_view(scratch, &self.view.lock().unwrap())?;
+        let mut file = SnapshotFile::from_view(scratch, &self.view.lock().unwrap())?;
         file.point.time = self.clocks.now();
         Ok(file)
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use tempfile::TempDir;
 
-use super::super::shared::Settings;
+use super::super::shared::BackupSettings;
 use super::bucket::{Bucket, Faults};
 use super::checker::Checker;
 use super::member::{Clocks, History, Member, WAL_DIR};
@@ -34,9 +34,9 @@ enum Action {
     Kill,
     /// A member gets a new WAL with the same entries.
     Rebuild,
-    DamageAnyObject,
-    DamageNewestBatch,
-    DamageSnapshot,
+    CorruptAnyObject,
+    CorruptNewestBatch,
+    CorruptSnapshot,
     JumpClock,
     Wipe,
     RollBack,
@@ -53,9 +53,9 @@ enum Action {
 const ACTIONS: [(Action, u8); 11] = [
     (Action::Kill, 40),
     (Action::Rebuild, 50),
-    (Action::DamageAnyObject, 25),
-    (Action::DamageNewestBatch, 25),
-    (Action::DamageSnapshot, 25),
+    (Action::CorruptAnyObject, 25),
+    (Action::CorruptNewestBatch, 25),
+    (Action::CorruptSnapshot, 25),
     (Action::JumpClock, 40),
     (Action::Wipe, 15),
     (Action::RollBack, 15),
@@ -73,7 +73,7 @@ struct World<'a> {
     rng: Rng,
     clocks: Clocks,
     bucket: Bucket,
-    settings: Settings,
+    settings: BackupSettings,
     /// The original cluster, optionally followed by its clone.
     clusters: Vec<Cluster>,
     checker: Checker,
@@ -90,7 +90,7 @@ pub(super) fn run(seed: u64, totals: &mut Totals) -> Result<(), String> {
     let is_enabled = |&(_, percent): &(Action, u8)| rng.u8(..100) < percent;
     let actions: Vec<Action> = ACTIONS.into_iter().filter(is_enabled).map(|it| it.0).collect();
     let faults = Faults { failure: rng.u8(..2) * 3, incomplete_listing: rng.u8(..2) * 20 };
-    let settings = Settings {
+    let settings = BackupSettings {
         wal_dir: WAL_DIR.into(),
         scratch_dir: scratch.path().to_owned(),
         log_interval: Duration::from_secs(3),
@@ -184,9 +184,9 @@ impl World<'_> {
             Action::Rebuild => {
                 *member = copy(history, member, member.vote + 1, member.clocks.clone());
             }
-            Action::DamageAnyObject => self.damage("/", false),
-            Action::DamageNewestBatch => self.damage("/log/", true),
-            Action::DamageSnapshot => self.damage("/parts/", false),
+            Action::CorruptAnyObject => self.corrupt_object("/", false),
+            Action::CorruptNewestBatch => self.corrupt_object("/log/", true),
+            Action::CorruptSnapshot => self.corrupt_object("/parts/", false),
             Action::JumpClock => {
                 let errors = [0, 0, 30 * DAY_MS, 30 * DAY_MS, -30 * DAY_MS, 600_000, -40_000];
                 member.clocks.error_ms.store(self.rng.choice(errors).unwrap(), Ordering::Relaxed);
@@ -216,7 +216,7 @@ impl World<'_> {
         }
     }
 
-    fn damage(&mut self, folder: &str, is_newest: bool) {
+    fn corrupt_object(&mut self, folder: &str, is_newest: bool) {
         let mut contents = self.bucket.contents();
         let names: Vec<&String> =
             contents.objects.keys().filter(|name| name.contains(folder)).collect();
@@ -226,13 +226,13 @@ impl World<'_> {
             false => self.rng.choice(names),
         };
         if let Some(name) = name.cloned() {
-            contents.damage(&name);
+            contents.corrupt_object(&name);
         }
     }
 
     /// Restores the latest state, and a random revision of a random timeline.
     fn check_restore(&mut self) -> Result<(), String> {
-        let repository = Repository::over(self.bucket.clone()).unwrap();
+        let repository = Repository::with_store(self.bucket.clone()).unwrap();
         let all = Timeline::list_all(&repository).unwrap();
         let is_healthy = self.count(&[Action::Kill, Action::Rebuild]) as usize == self.done.len()
             && !all.is_empty()
@@ -293,7 +293,7 @@ impl World<'_> {
     /// another history.
     fn may_hide_fork(&self) -> bool {
         self.count(&[Action::Clone]) > 0
-            && self.count(&[Action::DamageAnyObject, Action::DamageNewestBatch]) > 0
+            && self.count(&[Action::CorruptAnyObject, Action::CorruptNewestBatch]) > 0
     }
 
     fn count(&self, actions: &[Action]) -> u32 {
