@@ -145,7 +145,7 @@ impl V2Service {
     /// Fails with error code 300 while any member runs etcd 3.6 or later, which cannot apply v2
     /// requests. That includes quorum reads.
     pub(crate) async fn propose(&self, request: V2Request) -> Result<V2Output, KeyError> {
-        if let Some(reason) = self.peer_versions.refusal_heard().await {
+        if let Some(reason) = self.peer_versions.rejection_after_poll().await {
             return Err(KeyError::request(KeyErrorCode::RaftInternal, reason));
         }
         let (path, recursive) = (request.path.clone(), request.recursive);

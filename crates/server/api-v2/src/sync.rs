@@ -26,7 +26,7 @@ pub async fn run(peer_versions: Arc<PeerVersions>) {
         }
         // Expiry is a delete, so the CORRUPT alarm suspends it, as it does for leases.
         let is_corrupt = !member.view().alarms(AlarmType::Corrupt).is_empty();
-        if is_corrupt || peer_versions.refusal().is_some() {
+        if is_corrupt || peer_versions.rejection().is_some() {
             continue;
         }
         let request = Request { method: "SYNC".to_owned(), time: now_ns(), ..Request::default() };

@@ -201,7 +201,7 @@ impl MemberChanges {
             for url in leader.iter().flat_map(|leader| &leader.peer_urls) {
                 let left = deadline.saturating_duration_since(Instant::now());
                 let dialer = self.transport.dialer();
-                if let Some(outcome) = promotion::ask(dialer, url, id, token, left).await {
+                if let Some(outcome) = promotion::forward(dialer, url, id, token, left).await {
                     return outcome;
                 }
             }

@@ -49,7 +49,7 @@ impl CorruptionChecker {
         let others = membership.members().filter(|other| other.id != self.id);
         let requests = others.map(async |other| {
             let Self { dialer, cluster_id, timeout, .. } = self;
-            let hash = hash_kv::ask(dialer, *cluster_id, other, revision, *timeout).await;
+            let hash = hash_kv::fetch(dialer, *cluster_id, other, revision, *timeout).await;
             (other.id, hash)
         });
         join_all(requests).await

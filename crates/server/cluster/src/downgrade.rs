@@ -24,13 +24,13 @@ use quoin_store::{ClusterVersion, Membership};
 use tokio::time::Instant;
 
 use crate::ask;
-use crate::peer_versions::{Others, PeerVersions, minor};
+use crate::peer_versions::{PeerVersions, VersionsByPeer, minor};
 
 /// Peer endpoint that reports whether a downgrade is in progress.
 pub(crate) const PATH: &str = "/downgrade/enabled";
 /// The first etcd version that supports the downgrade log entry. Older versions crash when they
 /// apply it.
-const KNOWN_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 5, patch: 0 };
+const MIN_DOWNGRADE_VERSION: ClusterVersion = ClusterVersion { major: 3, minor: 5, patch: 0 };
 /// Interval for polling whether the cluster version has reached the downgrade target.
 const POLL: Duration = Duration::from_millis(500);
 
@@ -61,13 +61,13 @@ pub async fn validate(member: &Member, wanted: &str) -> Result<String, Error> {
 /// Same as [`validate`]. Also fails if the proposal times out.
 pub async fn enable(member: &Member, wanted: &str) -> Result<String, Error> {
     let wanted = parse(wanted)?;
-    let begun = async {
+    let started = async {
         let version = check(member, wanted).await?;
         set(member, true, wanted.to_string()).await?;
         Ok(version)
     };
-    let begun: Result<String, Error> = begun.await;
-    begun.inspect_err(|error| {
+    let started: Result<String, Error> = started.await;
+    started.inspect_err(|error| {
         log::warn!("reject downgrade request", "error" => error.to_string());
     })
 }
@@ -75,14 +75,14 @@ pub async fn enable(member: &Member, wanted: &str) -> Result<String, Error> {
 /// Cancels the downgrade in progress and returns the cluster version. As in etcd, a failure is
 /// logged but not returned.
 pub async fn cancel(member: &Member) -> String {
-    let cancelled = async {
+    let canceled = async {
         member.linearize().await?;
         if target(member.view().membership()).is_none() {
             return Err(Error::NoDowngrade);
         }
         set(member, false, String::new()).await
     };
-    if let Err(error) = cancelled.await {
+    if let Err(error) = canceled.await {
         log::warn!("failed to cancel downgrade", "error" => error.to_string());
     }
     member.view().membership().version().map(text).unwrap_or_default()
@@ -101,7 +101,7 @@ async fn check(member: &Member, wanted: ClusterVersion) -> Result<String, Error>
     member.linearize().await?;
     let view = member.view();
     let version = view.membership().version().ok_or(Error::ClusterVersionUnavailable)?;
-    if !is_one_below(wanted, version) || version < KNOWN_SINCE {
+    if !is_one_below(wanted, version) || version < MIN_DOWNGRADE_VERSION {
         return Err(Error::InvalidDowngradeTarget);
     }
     match target(view.membership()) {
@@ -123,10 +123,10 @@ fn text(version: ClusterVersion) -> String {
 /// Monitors a downgrade: logs when the cluster is ready for older members, and completes the
 /// downgrade once all members run the target version. The leader checks for completion every
 /// `period`; zero disables that check. Never returns.
-pub async fn watch(peer_versions: Arc<PeerVersions>, period: Duration) {
+pub async fn monitor(peer_versions: Arc<PeerVersions>, period: Duration) {
     let member = &peer_versions.member;
     let mut announced = None;
-    let mut next_look = Instant::now() + period;
+    let mut next_check = Instant::now() + period;
     loop {
         tokio::time::sleep(POLL).await;
         let (target, version) = {
@@ -141,13 +141,17 @@ pub async fn watch(peer_versions: Arc<PeerVersions>, period: Duration) {
                 "server-version" => version::ETCD_VERSION);
         }
         announced = reached;
-        if period.is_zero() || Instant::now() < next_look {
+        if period.is_zero() || Instant::now() < next_check {
             continue;
         }
-        next_look = Instant::now() + period;
+        next_check = Instant::now() + period;
         if let Some(target) = target
             && member.is_leader()
-            && is_complete(target, minor(version::ETCD_VERSION), &peer_versions.ask(false).await)
+            && is_complete(
+                target,
+                minor(version::ETCD_VERSION),
+                &peer_versions.poll_peers(false).await,
+            )
         {
             log::info!("the cluster has been downgraded", "cluster-version" => target.to_string());
             if let Err(error) = set(member, false, String::new()).await {
@@ -158,13 +162,17 @@ pub async fn watch(peer_versions: Arc<PeerVersions>, period: Duration) {
 }
 
 /// Returns whether every member runs the target version. An unreachable member makes this false.
-fn is_complete(target: ClusterVersion, own: Option<ClusterVersion>, others: &Others) -> bool {
+fn is_complete(
+    target: ClusterVersion,
+    own: Option<ClusterVersion>,
+    others: &VersionsByPeer,
+) -> bool {
     let others = others.values().map(|program| program.map(|program| program.version));
     std::iter::once(own).chain(others).all(|version| version == Some(target))
 }
 
 /// Handles a peer's `GET /downgrade/enabled`, which reports whether a downgrade is in progress.
-pub(crate) async fn answer(member: &Member, method: &Method) -> Response<String> {
+pub(crate) async fn reply(member: &Member, method: &Method) -> Response<String> {
     if method != Method::GET {
         return wrong_method(Method::GET);
     }
@@ -193,7 +201,7 @@ pub(crate) async fn answer(member: &Member, method: &Method) -> Response<String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer_versions::Program;
+    use crate::peer_versions::PeerVersion;
 
     const fn version(minor: u64) -> ClusterVersion {
         ClusterVersion { major: 3, minor, patch: 0 }
@@ -216,8 +224,8 @@ mod tests {
 
     #[test]
     fn downgrade_completes_when_all_members_run_target() {
-        let member = |minor| Some(Program { version: version(minor), is_ours: false });
-        let check = |own, others: &[Option<Program>]| {
+        let member = |minor| Some(PeerVersion { version: version(minor), is_quoin: false });
+        let check = |own, others: &[Option<PeerVersion>]| {
             let others = (1..).zip(others.iter().copied()).collect();
             is_complete(version(7), Some(version(own)), &others)
         };

@@ -25,20 +25,20 @@ const MISMATCH: &str = "cluster ID mismatch";
 const COMPACTED: &str = "mvcc: required revision has been compacted";
 const FUTURE: &str = "mvcc: required revision is a future revision";
 /// Maximum size of the request body, which holds a single number.
-const QUESTION_BYTES_MAX: usize = 64 << 10;
+const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// The JSON body of a hash request.
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
-struct Question {
+struct HashKvPeerRequest {
     revision: i64,
 }
 
 /// The JSON body of a hash response. As in Go, an omitted number means zero.
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
-struct Answer {
-    header: Header,
+struct HashKvPeerResponse {
+    header: HashKvPeerHeader,
     #[serde(skip_serializing_if = "is_zero")]
     hash: u32,
     #[serde(skip_serializing_if = "is_zero")]
@@ -49,7 +49,7 @@ struct Answer {
 
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
-struct Header {
+struct HashKvPeerHeader {
     #[serde(skip_serializing_if = "is_zero")]
     revision: i64,
 }
@@ -72,16 +72,16 @@ pub(crate) struct PeerHash {
 /// # Errors
 /// Returns [`Error::Compacted`], [`Error::FutureRevision`] or [`Error::ClusterIdMismatch`] if the
 /// peer reports that error, and `Error::Unhealthy` for any other failure. Each failure is logged.
-pub(crate) async fn ask(
+pub(crate) async fn fetch(
     dialer: &Dialer,
     cluster_id: u64,
     member: &StoredMember,
     revision: i64,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<PeerHash, Error> {
     let mut last = Error::Unhealthy;
     for url in &member.peer_urls {
-        match ask_at(dialer, cluster_id, url, revision, within).await {
+        match fetch_from(dialer, cluster_id, url, revision, timeout).await {
             Ok(hash) => return Ok(hash),
             Err((error, reason)) => {
                 log::warn!("failed hash kv request", "requested-revision" => revision,
@@ -93,24 +93,24 @@ pub(crate) async fn ask(
     Err(last)
 }
 
-async fn ask_at(
+async fn fetch_from(
     dialer: &Dialer,
     cluster_id: u64,
     url: &str,
     revision: i64,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<PeerHash, (Error, String)> {
-    let question =
-        serde_json::to_vec(&Question { revision }).expect("an integer serializes to JSON");
+    let request_body =
+        serde_json::to_vec(&HashKvPeerRequest { revision }).expect("an integer serializes to JSON");
     let request = Request::get(PATH).header(CONTENT_TYPE, "application/json");
     let request = request.header(CLUSTER_ID, format!("{cluster_id:x}"));
-    let request = request.body(Full::from(question)).expect("the header values are ASCII");
+    let request = request.body(Full::from(request_body)).expect("the header values are ASCII");
     let unknown = |reason: String| (Error::Unhealthy, reason);
-    let (status, body) = ask::send(dialer, url, request, within).await.map_err(unknown)?;
+    let (status, body) = ask::send(dialer, url, request, timeout).await.map_err(unknown)?;
     if status == StatusCode::OK {
-        let answer: Answer =
+        let reply: HashKvPeerResponse =
             serde_json::from_slice(&body).map_err(|error| unknown(error.to_string()))?;
-        let Answer { header, hash, compact_revision, hash_revision: _ } = answer;
+        let HashKvPeerResponse { header, hash, compact_revision, hash_revision: _ } = reply;
         return Ok(PeerHash { hash, compact_revision, revision: header.revision });
     }
     let text = String::from_utf8_lossy(&body).trim_end().to_owned();
@@ -124,7 +124,7 @@ async fn ask_at(
 }
 
 /// Handles a peer's `GET /members/hashkv` request.
-pub(crate) async fn answer<B>(member: &Member, request: Request<B>) -> Response<String>
+pub(crate) async fn reply<B>(member: &Member, request: Request<B>) -> Response<String>
 where
     B: Body<Data = Bytes>,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -137,12 +137,12 @@ where
     if !stated.is_empty() && stated != cluster_id.as_bytes() {
         return plain_text(StatusCode::PRECONDITION_FAILED, MISMATCH);
     }
-    let body = Limited::new(request.into_body(), QUESTION_BYTES_MAX).collect();
+    let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect();
     // Without a timeout, an unfinished request body would hold a peer connection permit forever.
     let Ok(Ok(body)) = tokio::time::timeout(limits::IO_DEADLINE, body).await else {
         return plain_text(StatusCode::BAD_REQUEST, "error reading body");
     };
-    let Ok(Question { revision }) = serde_json::from_slice(&body.to_bytes()) else {
+    let Ok(HashKvPeerRequest { revision }) = serde_json::from_slice(&body.to_bytes()) else {
         return plain_text(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
     let (hash, view) = match member.hash_kv(revision).await {
@@ -169,8 +169,13 @@ where
 
 fn write(hash: HashKv, revision: i64) -> String {
     let HashKv { hash, compact_revision, hash_revision } = hash;
-    let answer = Answer { header: Header { revision }, hash, compact_revision, hash_revision };
-    serde_json::to_string(&answer).expect("integers serialize to JSON")
+    let reply = HashKvPeerResponse {
+        header: HashKvPeerHeader { revision },
+        hash,
+        compact_revision,
+        hash_revision,
+    };
+    serde_json::to_string(&reply).expect("integers serialize to JSON")
 }
 
 #[cfg(test)]

@@ -21,12 +21,12 @@ use crate::{ask, downgrade, publish};
 
 /// The cluster version in a peer's `/version` response.
 #[derive(Deserialize)]
-struct Versions {
+struct ClusterVersionResponse {
     etcdcluster: String,
 }
 
 /// A cluster's ID and members, as reported by one of its members.
-pub(crate) struct Existing {
+pub(crate) struct ExistingCluster {
     pub(crate) id: u64,
     pub(crate) members: Vec<Member>,
 }
@@ -43,12 +43,12 @@ pub async fn identify(
     resolve: impl FnMut(&Url) -> Result<String, String>,
 ) -> Result<WalMetadata, String> {
     let cluster = config.check_join()?;
-    let existing = existing_cluster(dialer, &contacts(config)).await;
+    let existing = existing_cluster(dialer, &seed_urls(config)).await;
     let existing =
         existing.map_err(|error| format!("cannot fetch cluster info from peer urls: {error}"))?;
-    let own = own_id(&cluster, &config.name, &existing.members, resolve)
+    let local_id = find_local_id(&cluster, &config.name, &existing.members, resolve)
         .map_err(|reason| format!("error validating peerURLs {}: {reason}", describe(&existing)))?;
-    let others = existing.members.iter().filter(|member| member.id != own);
+    let others = existing.members.iter().filter(|member| member.id != local_id);
     if !is_compatible(dialer, others).await {
         return Err("incompatible with current running cluster".to_owned());
     }
@@ -56,12 +56,12 @@ pub async fn identify(
     if learners > usize::try_from(config.max_learners).unwrap_or(0) {
         return Err(Error::TooManyLearners.message().replace("etcdserver", "membership"));
     }
-    Ok(WalMetadata { node: NodeId(own), cluster: existing.id })
+    Ok(WalMetadata { node: NodeId(local_id), cluster: existing.id })
 }
 
 /// Returns the peer URLs of the other members in `--initial-cluster`, sorted in the order in which
 /// they are tried.
-pub fn contacts(config: &Config) -> Vec<String> {
+pub fn seed_urls(config: &Config) -> Vec<String> {
     let cluster = config.initial_cluster().unwrap_or_default().0;
     let others = cluster.iter().filter(|(name, _)| **name != config.name);
     let mut urls: Vec<String> = others.flat_map(|(_, urls)| texts(urls)).collect();
@@ -70,9 +70,12 @@ pub fn contacts(config: &Config) -> Vec<String> {
 }
 
 /// Returns the cluster description from the first URL that responds.
-async fn existing_cluster(dialer: &Dialer, urls: &[String]) -> Result<Existing, &'static str> {
+async fn existing_cluster(
+    dialer: &Dialer,
+    urls: &[String],
+) -> Result<ExistingCluster, &'static str> {
     for url in urls {
-        match describe_by(dialer, url).await {
+        match fetch_cluster(dialer, url).await {
             Ok(existing) if existing.members.is_empty() => {
                 return Err("failed to get raft cluster member(s) from the given URLs");
             }
@@ -84,17 +87,17 @@ async fn existing_cluster(dialer: &Dialer, urls: &[String]) -> Result<Existing, 
     Err("could not retrieve cluster information from the given URLs")
 }
 
-pub(crate) async fn describe_by(dialer: &Dialer, url: &str) -> Result<Existing, String> {
-    let answer = ask::try_get(dialer, url, "/members").await?;
-    let members = read_members(&answer.body).map_err(|error| error.to_string())?;
-    let id = answer.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
+pub(crate) async fn fetch_cluster(dialer: &Dialer, url: &str) -> Result<ExistingCluster, String> {
+    let response = ask::try_get(dialer, url, "/members").await?;
+    let members = read_members(&response.body).map_err(|error| error.to_string())?;
+    let id = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-    Ok(Existing { id: id.ok_or("the response has no valid cluster ID header")?, members })
+    Ok(ExistingCluster { id: id.ok_or("the response has no valid cluster ID header")?, members })
 }
 
 /// Matches every cluster member to an `--initial-cluster` entry by its peer URLs. Returns the ID of
 /// the member that matches `name`.
-fn own_id(
+fn find_local_id(
     cluster: &InitialCluster,
     name: &str,
     members: &[Member],
@@ -103,7 +106,7 @@ fn own_id(
     if members.len() != cluster.0.len() {
         return Err("member count is unequal".to_owned());
     }
-    let mut own = None;
+    let mut local_id = None;
     for member in members {
         let found = cluster.name_at(&member.peer_urls, &mut resolve).map_err(|reason| {
             let urls = member.peer_urls.join(" ");
@@ -114,14 +117,14 @@ fn own_id(
             )
         })?;
         if found == name {
-            own = Some(member.id);
+            local_id = Some(member.id);
         }
     }
-    own.ok_or_else(|| format!("no member has the URLs of {name}"))
+    local_id.ok_or_else(|| format!("no member has the URLs of {name}"))
 }
 
 /// Formats a cluster as etcd prints it in error messages.
-fn describe(existing: &Existing) -> String {
+fn describe(existing: &ExistingCluster) -> String {
     let member = |member: &Member| {
         format!(
             "&{{ID:{:x} RaftAttributes:{{PeerURLs:[{}] IsLearner:{}}} Attributes:{}}}",
@@ -140,7 +143,7 @@ fn describe(existing: &Existing) -> String {
 async fn is_compatible(dialer: &Dialer, others: impl Iterator<Item = &Member>) -> bool {
     let others: Vec<&Member> = others.collect();
     let mut newest = minor(version::ETCD_VERSION);
-    if is_downgraded(dialer, &others).await {
+    if is_downgrading(dialer, &others).await {
         // During a downgrade, this member may be an older replacement, so allow one more minor
         // version.
         newest = newest.map(|newest| ClusterVersion { minor: newest.minor + 1, ..newest });
@@ -164,11 +167,11 @@ async fn is_compatible(dialer: &Dialer, others: impl Iterator<Item = &Member>) -
 }
 
 /// Returns whether a cluster downgrade is in progress.
-async fn is_downgraded(dialer: &Dialer, others: &[&Member]) -> bool {
+async fn is_downgrading(dialer: &Dialer, others: &[&Member]) -> bool {
     for url in others.iter().flat_map(|other| &other.peer_urls) {
         // One response is enough, because the peer serves it with a linearizable read.
-        if let Ok(answer) = ask::try_get(dialer, url, downgrade::PATH).await {
-            return answer.body == "true";
+        if let Ok(response) = ask::try_get(dialer, url, downgrade::PATH).await {
+            return response.body == "true";
         }
     }
     false
@@ -176,8 +179,8 @@ async fn is_downgraded(dialer: &Dialer, others: &[&Member]) -> bool {
 
 async fn cluster_version(dialer: &Dialer, member: &Member) -> Option<ClusterVersion> {
     for url in &member.peer_urls {
-        if let Ok(answer) = ask::try_get(dialer, url, "/version").await {
-            let versions: Versions = serde_json::from_slice(&answer.body).ok()?;
+        if let Ok(response) = ask::try_get(dialer, url, "/version").await {
+            let versions: ClusterVersionResponse = serde_json::from_slice(&response.body).ok()?;
             return versions.etcdcluster.parse().ok();
         }
     }
@@ -199,7 +202,7 @@ mod tests {
             "b" => Ok(format!("10.0.0.2:{}", url.port_text())),
             host => Ok(format!("{host}:{}", url.port_text())),
         };
-        let found = own_id(&cluster, "b", members, resolve);
+        let found = find_local_id(&cluster, "b", members, resolve);
         assert_eq!(found, expected.map_err(str::to_owned));
     }
 
@@ -217,7 +220,7 @@ mod tests {
 
     #[test]
     fn cluster_description_matches_go_format() {
-        let existing = Existing { id: 0xab, members: vec![member(0xc, "http://a:1")] };
+        let existing = ExistingCluster { id: 0xab, members: vec![member(0xc, "http://a:1")] };
         assert_eq!(
             describe(&existing),
             "{ClusterID:ab Members:[&{ID:c RaftAttributes:{PeerURLs:[http://a:1] IsLearner:false} \

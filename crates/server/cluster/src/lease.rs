@@ -18,52 +18,52 @@ use quoin_runtime::{Member, error_of};
 use tokio::time::{Instant, sleep};
 
 /// Delay between retries, as in etcd.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Routes lease requests to the leader.
 #[derive(Clone)]
-pub struct Leases {
+pub struct LeaseRouter {
     member: Arc<Member>,
     transport: Arc<Transport>,
     /// Time limit for retrying a request.
-    patience: Duration,
+    retry_timeout: Duration,
 }
 
-impl Leases {
+impl LeaseRouter {
     /// Creates a router that forwards requests over `transport` and retries them for up to
     /// `patience`.
-    pub fn new(member: Arc<Member>, transport: Arc<Transport>, patience: Duration) -> Self {
-        Self { member, transport, patience }
+    pub fn new(member: Arc<Member>, transport: Arc<Transport>, retry_timeout: Duration) -> Self {
+        Self { member, transport, retry_timeout }
     }
 
     /// Executes a lease request on the current leader. Returns `None` if the lease does not exist.
     /// The response header is left unset.
-    pub async fn ask(
+    pub async fn call_leader(
         &self,
-        question: LeaseQuestion,
+        request: LeaseQuestion,
     ) -> Result<Option<LeaseTimeToLiveResponse>, Error> {
-        let give_up = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.retry_timeout;
         loop {
             let leader = self.member.leader();
             if leader == self.member.id {
-                match answer(&self.member, question).await {
-                    Ok(answer) => return Ok(answer),
+                match reply(&self.member, request).await {
+                    Ok(reply) => return Ok(reply),
                     Err(RequestFailure::NotLeader | RequestFailure::LeaderChanged) => {}
                     Err(failure) => return Err(error_of(failure)),
                 }
             } else if leader != 0
-                && let Ok(answer) = self.transport.ask_lease(leader, question).await
+                && let Ok(reply) = self.transport.ask_lease(leader, request).await
             {
-                return Ok(answer);
+                return Ok(reply);
             }
-            if Instant::now() >= give_up {
+            if Instant::now() >= deadline {
                 return Err(if self.member.leader() == 0 {
                     Error::NoLeader
                 } else {
                     Error::Timeout
                 });
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -80,23 +80,23 @@ impl Leases {
     }
 }
 
-impl std::fmt::Debug for Leases {
+impl std::fmt::Debug for LeaseRouter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Leases").field("patience", &self.patience).finish_non_exhaustive()
+        f.debug_struct("Leases").field("patience", &self.retry_timeout).finish_non_exhaustive()
     }
 }
 
 /// Executes a lease request locally. Fails unless this member is the leader.
-async fn answer(
+async fn reply(
     member: &Member,
-    question: LeaseQuestion,
+    request: LeaseQuestion,
 ) -> Result<Option<LeaseTimeToLiveResponse>, RequestFailure> {
-    let (call, id, wants_keys) = match question {
+    let (call, id, wants_keys) = match request {
         LeaseQuestion::Renew(id) => (LeaseCall::Renew(id), id, false),
         LeaseQuestion::Time { id, keys } => (LeaseCall::Time(id), id, keys),
     };
     let Some(time) = member.lease(call).await? else { return Ok(None) };
-    let ttl = match question {
+    let ttl = match request {
         LeaseQuestion::Renew(_) => {
             member.metrics.store.leases_renewed.add(1);
             time.granted_s
@@ -114,11 +114,11 @@ async fn answer(
 }
 
 /// Handles a lease request that a follower forwarded.
-pub(crate) async fn answer_peer(
+pub(crate) async fn handle_forwarded(
     member: &Member,
-    question: LeaseQuestion,
+    request: LeaseQuestion,
 ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseRefusal> {
-    answer(member, question).await.map_err(|failure| match failure {
+    reply(member, request).await.map_err(|failure| match failure {
         RequestFailure::NotLeader | RequestFailure::LeaderChanged => LeaseRefusal::NotPrimary,
         RequestFailure::Timeout | RequestFailure::LeaderFailed | RequestFailure::NeverProposed => {
             LeaseRefusal::Timeout

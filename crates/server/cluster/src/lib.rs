@@ -40,8 +40,8 @@ mod unknown_senders;
 
 pub use changes::MemberChanges;
 pub use corruption::CorruptionChecker;
-pub use lease::Leases;
+pub use lease::LeaseRouter;
 pub use listed::read_members;
-pub use peer_versions::{PeerVersions, Refusal, storage_version, versions};
+pub use peer_versions::{PeerVersions, V2Rejection, storage_version, versions};
 pub use peers::Peers;
 pub use send_rate::SendRate;

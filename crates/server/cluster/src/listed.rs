@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
-struct Listed {
+struct MemberJson {
     id: u64,
     /// Go encodes a nil slice as `null`.
     #[serde(rename = "peerURLs")]
@@ -22,9 +22,9 @@ struct Listed {
 pub(crate) fn write<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
     let listed = members.into_iter().cloned().map(|member| {
         let Member { id, peer_urls, is_learner, name, client_urls } = member;
-        Listed { id, peer_urls: Some(peer_urls), is_learner, name, client_urls }
+        MemberJson { id, peer_urls: Some(peer_urls), is_learner, name, client_urls }
     });
-    let listed: Vec<Listed> = listed.collect();
+    let listed: Vec<MemberJson> = listed.collect();
     serde_json::to_string(&listed).expect("a member list serializes to JSON")
 }
 
@@ -33,9 +33,9 @@ pub(crate) fn write<'a>(members: impl IntoIterator<Item = &'a Member>) -> String
 /// # Errors
 /// Fails if `json` is not a valid member list.
 pub fn read_members(json: &[u8]) -> Result<Vec<Member>, serde_json::Error> {
-    let listed: Vec<Listed> = serde_json::from_slice(json)?;
-    let member = |listed: Listed| {
-        let Listed { id, peer_urls, is_learner, name, client_urls } = listed;
+    let listed: Vec<MemberJson> = serde_json::from_slice(json)?;
+    let member = |listed: MemberJson| {
+        let MemberJson { id, peer_urls, is_learner, name, client_urls } = listed;
         Member { id, peer_urls: peer_urls.unwrap_or_default(), is_learner, name, client_urls }
     };
     Ok(listed.into_iter().map(member).collect())

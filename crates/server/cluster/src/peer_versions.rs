@@ -41,22 +41,22 @@ const V2_REQUESTS_UNTIL: ClusterVersion = ClusterVersion { major: 3, minor: 7, p
 pub(crate) const UNDECIDED: ClusterVersion = ClusterVersion { major: 3, minor: 0, patch: 0 };
 
 /// Maximum time that a v2 request waits for peers of unknown version to report it.
-const HEARD_MAX: Duration = Duration::from_secs(2);
+const VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Minimum interval between version polls on behalf of waiting v2 requests.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const REPOLL_DELAY: Duration = Duration::from_millis(100);
 
 /// The server version and implementation that a peer runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Program {
+pub(crate) struct PeerVersion {
     /// The reported etcd version, with the patch number set to zero.
     pub(crate) version: ClusterVersion,
     /// Whether the peer is quoin, which supports the v2 API at any reported version.
-    pub(crate) is_ours: bool,
+    pub(crate) is_quoin: bool,
 }
 
 /// The type of log entry used to publish member attributes or the cluster version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum PublishFormat {
     /// A v2 API request.
     V2Request,
     /// An `InternalRaftRequest`.
@@ -64,16 +64,16 @@ pub(crate) enum Form {
 }
 
 /// The version of each peer, by member ID. `None` if unknown.
-pub(crate) type Others = BTreeMap<u64, Option<Program>>;
+pub(crate) type VersionsByPeer = BTreeMap<u64, Option<PeerVersion>>;
 
 /// The reason why a client's v2 request must not be proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct V2Rejection {
     /// The error message for the client.
     pub reason: String,
     /// Whether the only obstacle is a peer of unknown version, which may turn out to support v2
     /// requests.
-    pub is_unheard: bool,
+    pub is_version_unknown: bool,
 }
 
 /// Cache of the version that each peer last reported.
@@ -82,47 +82,47 @@ pub struct PeerVersions {
     /// The local member.
     pub member: Arc<Member>,
     dialer: Dialer,
-    known: Mutex<BTreeMap<u64, Program>>,
+    known: Mutex<BTreeMap<u64, PeerVersion>>,
     /// Held by the one request that polls the peers on behalf of all waiting requests.
-    asking: tokio::sync::Mutex<()>,
+    poll_lock: tokio::sync::Mutex<()>,
 }
 
 impl PeerVersions {
     /// Creates an empty cache.
     pub fn new(member: Arc<Member>, dialer: Dialer) -> Self {
-        Self { member, dialer, known: Mutex::default(), asking: tokio::sync::Mutex::default() }
+        Self { member, dialer, known: Mutex::default(), poll_lock: tokio::sync::Mutex::default() }
     }
 
     /// Polls all peers concurrently, updates the cache, and returns this round's results. If `logs`
     /// is set, logs unreachable peers as an etcd leader does.
-    pub(crate) async fn ask(&self, logs: bool) -> Others {
+    pub(crate) async fn poll_peers(&self, logs: bool) -> VersionsByPeer {
         let view = self.member.view();
         let others = view.membership().members().filter(|other| other.id != self.member.id);
-        let answers =
-            others.map(async |other| (other.id, program_of(&self.dialer, other, logs).await));
-        let answers: Others = join_all(answers).await.into_iter().collect();
+        let responses =
+            others.map(async |other| (other.id, fetch_version(&self.dialer, other, logs).await));
+        let responses: VersionsByPeer = join_all(responses).await.into_iter().collect();
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         // Forget removed members, but keep the last version of unreachable ones.
-        known.retain(|id, _| answers.contains_key(id));
-        known.extend(answers.iter().filter_map(|(id, program)| Some((*id, (*program)?))));
-        answers
+        known.retain(|id, _| responses.contains_key(id));
+        known.extend(responses.iter().filter_map(|(id, program)| Some((*id, (*program)?))));
+        responses
     }
 
     /// Polls the peers for a request that is blocked on a peer of unknown version. Polls run one at
     /// a time, at least [`ASK_AGAIN`] apart.
-    async fn ask_in_turn(&self) {
-        let _turn = self.asking.lock().await;
-        let is_unheard = || self.last_known().values().any(Option::is_none);
-        if is_unheard() {
-            self.ask(false).await;
+    async fn poll_throttled(&self) {
+        let _guard = self.poll_lock.lock().await;
+        let is_version_unknown = || self.last_known().values().any(Option::is_none);
+        if is_version_unknown() {
+            self.poll_peers(false).await;
         }
-        if is_unheard() {
-            tokio::time::sleep(ASK_AGAIN).await;
+        if is_version_unknown() {
+            tokio::time::sleep(REPOLL_DELAY).await;
         }
     }
 
     /// Returns the last reported version of each current peer.
-    pub(crate) fn last_known(&self) -> Others {
+    pub(crate) fn last_known(&self) -> VersionsByPeer {
         let view = self.member.peek();
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let others = view.membership().members().filter(|other| other.id != self.member.id);
@@ -131,94 +131,102 @@ impl PeerVersions {
 
     /// Returns the reason to reject client v2 requests, if a member may crash when it applies one.
     /// Uses cached versions only.
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub fn rejection(&self) -> Option<V2Rejection> {
         let view = self.member.peek();
         let others = self.last_known();
-        v2_refusal(view.membership().version(), view.v2().is_used(), &others)
+        v2_rejection(view.membership().version(), view.v2().is_used(), &others)
     }
 
     /// Returns the error message for a client's v2 request if a member may be unable to apply it.
     /// Members that start together can serve before they know each other's versions, so this polls
     /// peers of unknown version and waits briefly for them.
-    pub async fn refusal_heard(&self) -> Option<String> {
+    pub async fn rejection_after_poll(&self) -> Option<String> {
         // Fast path: nothing blocks the request, so skip the timer.
-        self.refusal()?;
-        let heard = async {
+        self.rejection()?;
+        let resolved = async {
             loop {
-                let refusal = self.refusal()?;
-                if !refusal.is_unheard {
-                    return Some(refusal.reason);
+                let rejection = self.rejection()?;
+                if !rejection.is_version_unknown {
+                    return Some(rejection.reason);
                 }
-                self.ask_in_turn().await;
+                self.poll_throttled().await;
             }
         };
-        match tokio::time::timeout(HEARD_MAX, heard).await {
+        match tokio::time::timeout(VERSION_WAIT_MAX, resolved).await {
             Ok(reason) => reason,
-            Err(_) => self.refusal().map(|refusal| refusal.reason),
+            Err(_) => self.rejection().map(|rejection| rejection.reason),
         }
     }
 }
 
 /// Returns the entry type that all members can apply, if the cluster version alone determines it.
-pub(crate) fn form_by_version(version: Option<ClusterVersion>) -> Option<Form> {
-    version.is_some_and(|version| version >= RAFT_REQUESTS_SINCE).then_some(Form::RaftRequest)
+pub(crate) fn form_by_version(version: Option<ClusterVersion>) -> Option<PublishFormat> {
+    version
+        .is_some_and(|version| version >= RAFT_REQUESTS_SINCE)
+        .then_some(PublishFormat::RaftRequest)
 }
 
 /// Returns the entry type that all members can apply. Returns `None` if that is unknown until the
 /// cluster version is decided or all peers have responded.
-pub(crate) fn form(version: Option<ClusterVersion>, others: &Others) -> Option<Form> {
+pub(crate) fn form(
+    version: Option<ClusterVersion>,
+    others: &VersionsByPeer,
+) -> Option<PublishFormat> {
     if let Some(form) = form_by_version(version) {
         return Some(form);
     }
-    let mut known = others.values().flatten().filter(|program| !program.is_ours);
+    let mut known = others.values().flatten().filter(|program| !program.is_quoin);
     if known.clone().any(|program| program.version >= V2_REQUESTS_UNTIL) {
-        return Some(Form::RaftRequest);
+        return Some(PublishFormat::RaftRequest);
     }
     if known.any(|program| program.version < RAFT_REQUESTS_SINCE) {
-        return Some(Form::V2Request);
+        return Some(PublishFormat::V2Request);
     }
     match version {
         // The cluster version was held below 3.5 by a member that needs v2 requests and may return.
-        Some(version) if version > UNDECIDED => Some(Form::V2Request),
+        Some(version) if version > UNDECIDED => Some(PublishFormat::V2Request),
         // The cluster is bootstrapping. No known member needs v2 requests, and a missing member
         // could be etcd 3.7, which crashes on them.
-        Some(_) => Some(Form::RaftRequest),
-        None => others.values().all(Option::is_some).then_some(Form::RaftRequest),
+        Some(_) => Some(PublishFormat::RaftRequest),
+        None => others.values().all(Option::is_some).then_some(PublishFormat::RaftRequest),
     }
 }
 
 /// Returns the reason to reject a client's v2 request if a member cannot, or might not be able to,
 /// apply it.
-pub(crate) fn v2_refusal(
+pub(crate) fn v2_rejection(
     version: Option<ClusterVersion>,
     is_used: bool,
-    others: &Others,
-) -> Option<Refusal> {
+    others: &VersionsByPeer,
+) -> Option<V2Rejection> {
     // Assume that unreachable peers support v2 requests in two cases: the cluster version is below
     // 3.6, which members that support them decided, or the cluster has already applied some.
-    let trusts = is_used || version.is_some_and(|version| version < V2_CLIENTS_UNTIL);
+    let assume_support = is_used || version.is_some_and(|version| version < V2_CLIENTS_UNTIL);
     let refused = |id: u64, what: &dyn Display| {
         format!(
             "etcdserver: v2 requests are refused while member {id:x} ({what}) cannot apply them"
         )
     };
-    let mut unheard = None;
+    let mut unknown_peer = None;
     for (id, program) in others {
         match program {
-            Some(program) if program.is_ours || program.version < V2_CLIENTS_UNTIL => {}
+            Some(program) if program.is_quoin || program.version < V2_CLIENTS_UNTIL => {}
             // This rejection is final: no other peer's version can change it.
             Some(program) => {
-                return Some(Refusal { reason: refused(*id, program), is_unheard: false });
+                return Some(V2Rejection {
+                    reason: refused(*id, program),
+                    is_version_unknown: false,
+                });
             }
-            None if trusts => {}
-            None => unheard = unheard.or(Some(*id)),
+            None if assume_support => {}
+            None => unknown_peer = unknown_peer.or(Some(*id)),
         }
     }
-    let reason = refused(unheard?, &"of unknown version");
-    Some(Refusal { reason, is_unheard: true })
+    let reason = refused(unknown_peer?, &"of unknown version");
+    Some(V2Rejection { reason, is_version_unknown: true })
 }
 
-impl Display for Program {
+impl Display for PeerVersion {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         write!(out, "etcd {}.{}", self.version.major, self.version.minor)
     }
@@ -226,23 +234,25 @@ impl Display for Program {
 
 /// The server version in a peer's `/version` response.
 #[derive(Deserialize)]
-struct Answer {
+struct ServerVersionResponse {
     etcdserver: String,
 }
 
 /// Fetches a peer's version, or returns `None` if it is unreachable. Tries all of its URLs
 /// concurrently, so that an unresponsive URL does not delay the others.
-async fn program_of(dialer: &Dialer, other: &StoredMember, logs: bool) -> Option<Program> {
+async fn fetch_version(dialer: &Dialer, other: &StoredMember, logs: bool) -> Option<PeerVersion> {
     let id = format!("{:x}", other.id);
-    let ask = async |url: &String| (url.clone(), ask::try_get(dialer, url, "/version").await);
-    let mut answers: FuturesUnordered<_> = other.peer_urls.iter().map(ask).collect();
+    let poll_peers =
+        async |url: &String| (url.clone(), ask::try_get(dialer, url, "/version").await);
+    let mut responses: FuturesUnordered<_> = other.peer_urls.iter().map(poll_peers).collect();
     let mut last = None;
-    while let Some((url, answer)) = answers.next().await {
-        match answer {
-            Ok(answer) => {
-                let versions: Answer = serde_json::from_slice(&answer.body).ok()?;
-                let is_ours = answer.headers.contains_key(QUOIN_VERSION);
-                return Some(Program { version: minor(&versions.etcdserver)?, is_ours });
+    while let Some((url, response)) = responses.next().await {
+        match response {
+            Ok(response) => {
+                let versions: ServerVersionResponse =
+                    serde_json::from_slice(&response.body).ok()?;
+                let is_quoin = response.headers.contains_key(QUOIN_VERSION);
+                return Some(PeerVersion { version: minor(&versions.etcdserver)?, is_quoin });
             }
             Err(error) if logs => {
                 log::warn!("failed to reach the peer URL", "address" => format!("{url}/version"),
@@ -261,7 +271,7 @@ async fn program_of(dialer: &Dialer, other: &StoredMember, logs: bool) -> Option
 
 /// The JSON body of the `/version` response.
 #[derive(Serialize)]
-struct Versions {
+struct VersionBody {
     etcdserver: String,
     etcdcluster: String,
     storage: String,
@@ -270,7 +280,7 @@ struct Versions {
 /// Returns the body of `/version`.
 pub fn versions(member: &Member) -> String {
     let cluster = member.view().membership().version();
-    let versions = Versions {
+    let versions = VersionBody {
         etcdserver: version::ETCD_VERSION.to_owned(),
         etcdcluster: cluster.map_or_else(|| "not_decided".to_owned(), |it| it.to_string()),
         storage: storage_version(&member.view()).unwrap_or_else(|| "unknown".to_owned()),
@@ -302,19 +312,23 @@ pub(crate) fn minor(version: &str) -> Option<ClusterVersion> {
 mod tests {
     use super::*;
 
-    const OURS: Option<&str> = Some("ours");
+    const QUOIN: Option<&str> = Some("ours");
 
     /// Builds peers with IDs from 1. Each is `ours` (quoin), an etcd version, or `None` (never
     /// responded).
-    fn others(peer_versions: &[Option<&str>]) -> Others {
+    fn others(peer_versions: &[Option<&str>]) -> VersionsByPeer {
         let program = |text: &str| match text {
-            "ours" => Program { version: minor("3.7.1").expect("a version"), is_ours: true },
-            text => Program { version: minor(text).expect("a version"), is_ours: false },
+            "ours" => PeerVersion { version: minor("3.7.1").expect("a version"), is_quoin: true },
+            text => PeerVersion { version: minor(text).expect("a version"), is_quoin: false },
         };
         (1..).zip(peer_versions).map(|(id, text)| (id, text.map(program))).collect()
     }
 
-    fn check_form(version: Option<&str>, peer_versions: &[Option<&str>], expected: Option<Form>) {
+    fn check_form(
+        version: Option<&str>,
+        peer_versions: &[Option<&str>],
+        expected: Option<PublishFormat>,
+    ) {
         let version = version.map(|text| text.parse().expect("a version"));
         assert_eq!(
             form(version, &others(peer_versions)),
@@ -325,46 +339,46 @@ mod tests {
 
     #[test]
     fn cluster_of_3_4_publishes_with_v2_requests() {
-        let (old, new) = (Some(Form::V2Request), Some(Form::RaftRequest));
+        let (old, new) = (Some(PublishFormat::V2Request), Some(PublishFormat::RaftRequest));
         let v34 = Some("3.4.0");
         check_form(v34, &[Some("3.4.23"), Some("3.4.23")], old);
-        check_form(v34, &[OURS, Some("3.4.23")], old);
+        check_form(v34, &[QUOIN, Some("3.4.23")], old);
         // The unreachable peer may be the etcd 3.4 that holds the cluster version down.
-        check_form(v34, &[OURS, None], old);
+        check_form(v34, &[QUOIN, None], old);
         // The upgrade to a later cluster version also uses a v2 request, so that a returning etcd
         // 3.4 can apply it and exit cleanly.
-        check_form(v34, &[OURS, OURS], old);
-        check_form(v34, &[OURS, Some("3.6.14")], old);
-        check_form(v34, &[OURS, Some("3.7.1")], new);
-        check_form(Some("3.5.0"), &[OURS, Some("3.5.33")], new);
-        check_form(Some("3.7.0"), &[OURS, None], new);
+        check_form(v34, &[QUOIN, QUOIN], old);
+        check_form(v34, &[QUOIN, Some("3.6.14")], old);
+        check_form(v34, &[QUOIN, Some("3.7.1")], new);
+        check_form(Some("3.5.0"), &[QUOIN, Some("3.5.33")], new);
+        check_form(Some("3.7.0"), &[QUOIN, None], new);
     }
 
     #[test]
     fn new_cluster_picks_entry_type_from_peer_versions() {
-        let (old, new) = (Some(Form::V2Request), Some(Form::RaftRequest));
+        let (old, new) = (Some(PublishFormat::V2Request), Some(PublishFormat::RaftRequest));
         check_form(None, &[], new);
-        check_form(None, &[OURS, OURS], new);
-        check_form(None, &[OURS, Some("3.7.1")], new);
+        check_form(None, &[QUOIN, QUOIN], new);
+        check_form(None, &[QUOIN, Some("3.7.1")], new);
         check_form(None, &[None, Some("3.4.23")], old);
         check_form(None, &[None, Some("3.7.1")], new);
-        check_form(None, &[OURS, None], None);
+        check_form(None, &[QUOIN, None], None);
         // The cluster was bootstrapped while a member was missing.
-        check_form(Some("3.0.0"), &[OURS, None], new);
+        check_form(Some("3.0.0"), &[QUOIN, None], new);
         check_form(Some("3.0.0"), &[None, Some("3.4.23")], old);
     }
 
-    fn check_refusal(
+    fn check_rejection(
         version: Option<&str>,
         is_used: bool,
         peer_versions: &[Option<&str>],
         expected: Option<&str>,
     ) {
         let version = version.map(|text| text.parse().expect("a version"));
-        let refused = v2_refusal(version, is_used, &others(peer_versions));
-        let refused = refused.map(|refusal| {
-            assert_eq!(refusal.is_unheard, refusal.reason.contains("unknown"));
-            refusal.reason
+        let refused = v2_rejection(version, is_used, &others(peer_versions));
+        let refused = refused.map(|rejection| {
+            assert_eq!(rejection.is_version_unknown, rejection.reason.contains("unknown"));
+            rejection.reason
         });
         let expected = expected.map(|who| {
             format!("etcdserver: v2 requests are refused while member {who} cannot apply them")
@@ -376,18 +390,18 @@ mod tests {
     fn v2_requests_are_rejected_unless_all_members_support_them() {
         let v37 = Some("3.7.0");
         for is_used in [false, true] {
-            check_refusal(v37, is_used, &[], None);
-            check_refusal(v37, is_used, &[OURS, OURS], None);
-            check_refusal(Some("3.4.0"), is_used, &[OURS, Some("3.4.23")], None);
-            check_refusal(Some("3.5.0"), is_used, &[Some("3.5.33"), OURS], None);
-            check_refusal(v37, is_used, &[OURS, Some("3.7.1")], Some("2 (etcd 3.7)"));
-            check_refusal(Some("3.4.0"), is_used, &[Some("3.6.14"), None], Some("1 (etcd 3.6)"));
-            check_refusal(None, is_used, &[Some("3.6.14")], Some("1 (etcd 3.6)"));
+            check_rejection(v37, is_used, &[], None);
+            check_rejection(v37, is_used, &[QUOIN, QUOIN], None);
+            check_rejection(Some("3.4.0"), is_used, &[QUOIN, Some("3.4.23")], None);
+            check_rejection(Some("3.5.0"), is_used, &[Some("3.5.33"), QUOIN], None);
+            check_rejection(v37, is_used, &[QUOIN, Some("3.7.1")], Some("2 (etcd 3.7)"));
+            check_rejection(Some("3.4.0"), is_used, &[Some("3.6.14"), None], Some("1 (etcd 3.6)"));
+            check_rejection(None, is_used, &[Some("3.6.14")], Some("1 (etcd 3.6)"));
             // Peers of unknown version.
-            check_refusal(Some("3.5.0"), is_used, &[OURS, None], None);
+            check_rejection(Some("3.5.0"), is_used, &[QUOIN, None], None);
             let unknown = Some("2 (of unknown version)").filter(|_| !is_used);
-            check_refusal(v37, is_used, &[OURS, None], unknown);
-            check_refusal(None, is_used, &[OURS, None], unknown);
+            check_rejection(v37, is_used, &[QUOIN, None], unknown);
+            check_rejection(None, is_used, &[QUOIN, None], unknown);
         }
     }
 

@@ -42,11 +42,11 @@ const SNAPSHOT_CHUNKS: usize = 16;
 /// Maximum proposal bytes per message forwarded to the leader. A larger proposal is sent alone.
 const PROPOSALS_BYTES: usize = 1 << 20;
 /// Delay before retrying a snapshot status report when the input queue is full.
-const REPORT_PAUSE: Duration = Duration::from_millis(10);
+const REPORT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// How long connections to a removed member stay open. A removed etcd keeps running for the same
 /// time.
-const FAREWELL: Duration = Duration::from_secs(1);
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Adapter between the consensus thread and the peer transport, in both directions.
 pub struct Peers {
@@ -77,14 +77,14 @@ impl Peers {
         member: Arc<Member>,
         fs: Arc<dyn FileSystem>,
         dir: DataDir,
-        contacts: Vec<String>,
+        seed_urls: Vec<String>,
         dialer: Dialer,
         snapshot_rate: SendRate,
         runtime: Handle,
     ) -> Self {
         let removed = Arc::new(Notify::new());
         let receiving = Arc::new(Semaphore::new(1));
-        let unknown_senders = UnknownSenders::new(contacts, dialer, runtime.clone());
+        let unknown_senders = UnknownSenders::new(seed_urls, dialer, runtime.clone());
         let (transport, changes) = (Mutex::new(None), OnceLock::new());
         Self {
             member,
@@ -141,7 +141,7 @@ impl PeerNetwork for Peers {
                     return report_snapshot(&runtime, member, to, false);
                 }
             };
-            let began = Instant::now();
+            let started = Instant::now();
             let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(SNAPSHOT_CHUNKS);
             let source = Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver));
             transport.send_snapshot(to, wire::encode(message), source);
@@ -157,7 +157,7 @@ impl PeerNetwork for Peers {
                     }
                 }
             }
-            member.metrics.disk.backup.observe(began.elapsed());
+            member.metrics.disk.backup.observe(started.elapsed());
         });
     }
 
@@ -183,7 +183,7 @@ impl PeerNetwork for Peers {
                 // be queued, and one of its clients may be waiting for the response.
                 let transport = Arc::clone(&transport);
                 self.runtime.spawn(async move {
-                    tokio::time::sleep(FAREWELL).await;
+                    tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;
                     transport.remove_peer(id);
                 });
             }
@@ -242,8 +242,8 @@ impl Inbound for Peers {
         }
         let bytes = entry_bytes(&message);
         let message = wire::decode(message).map_err(|error| Rejected::Failed(error.to_string()))?;
-        let room = self.member.peer_queue_permit(bytes).ok_or(Rejected::QueueFull)?;
-        self.member.input(Queued::Message(message, room)).map_err(|_| Rejected::QueueFull)
+        let permit = self.member.peer_queue_permit(bytes).ok_or(Rejected::QueueFull)?;
+        self.member.input(Queued::Message(message, permit)).map_err(|_| Rejected::QueueFull)
     }
 
     fn snapshot(
@@ -261,14 +261,14 @@ impl Inbound for Peers {
             };
             let announced = wire::announced(snapshot);
             let (peers, from) = (&member.metrics.peers, message.from.0);
-            let began = Instant::now();
+            let started = Instant::now();
             peers.snapshot_begins(from, Direction::Received);
             let id = ReceivedId { index: announced.index, term: announced.term };
             let store_dir = dir.store();
             let received = receive(Arc::clone(&fs), dir, body, announced, permit).await;
             peers.snapshot_ends(from, Direction::Received, received.is_ok());
             let (store, permit) = received?;
-            member.metrics.disk.received_save.observe(began.elapsed());
+            member.metrics.disk.received_save.observe(started.elapsed());
             let input = Input::Snapshot(message, Box::new(store));
             if let Err(error) = member.input(input) {
                 id.discard(fs.as_ref(), &store_dir);
@@ -322,20 +322,20 @@ impl Inbound for Peers {
         let (changes, member) = (self.changes.get().cloned(), Arc::clone(&self.member));
         Box::pin(async move {
             match request.uri().path() {
-                downgrade::PATH => Some(downgrade::answer(&member, request.method()).await),
-                hash_kv::PATH => Some(hash_kv::answer(&member, request).await),
+                downgrade::PATH => Some(downgrade::reply(&member, request.method()).await),
+                hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
                 path if states::is_path(path) => Some(states::answer(&member, request.method())),
-                _ => promotion::answer(changes, member.cluster_id, request).await,
+                _ => promotion::reply(changes, member.cluster_id, request).await,
             }
         })
     }
 
     fn lease(
         &self,
-        question: LeaseQuestion,
+        request: LeaseQuestion,
     ) -> BoxFuture<Result<Option<LeaseTimeToLiveResponse>, LeaseRefusal>> {
         let member = Arc::clone(&self.member);
-        Box::pin(async move { lease::answer_peer(&member, question).await })
+        Box::pin(async move { lease::handle_forwarded(&member, request).await })
     }
 
     fn versions(&self) -> String {
@@ -350,13 +350,13 @@ fn report_snapshot(runtime: &Handle, member: Arc<Member>, peer: u64, ok: bool) {
     runtime.spawn(async move {
         while let Err(Error::TooManyRequests) = member.input(Input::SnapshotSent(NodeId(peer), ok))
         {
-            tokio::time::sleep(REPORT_PAUSE).await;
+            tokio::time::sleep(REPORT_RETRY_DELAY).await;
         }
     });
 }
 
 /// An item of an incoming snapshot stream.
-enum Piece {
+enum SnapshotItem {
     Chunk(Bytes),
     /// The body is complete. If the channel closes without this, the transfer was aborted.
     End,
@@ -379,8 +379,8 @@ async fn receive(
         let mut received = ReceivedDatabase::begin(fs, &dir.store())?;
         while let Some(piece) = receiver.blocking_recv() {
             match piece {
-                Piece::Chunk(chunk) => received.push(&chunk)?,
-                Piece::End => {
+                SnapshotItem::Chunk(chunk) => received.push(&chunk)?,
+                SnapshotItem::End => {
                     return received.finish(&announced).map(|loaded| Some((loaded.store, permit)));
                 }
             }
@@ -389,11 +389,11 @@ async fn receive(
     });
     while let Some(chunk) = body.next_chunk().await.map_err(|error| error.to_string())? {
         // The writer failed. Its error is returned below.
-        if sender.send(Piece::Chunk(chunk)).await.is_err() {
+        if sender.send(SnapshotItem::Chunk(chunk)).await.is_err() {
             break;
         }
     }
-    sender.send(Piece::End).await.ok();
+    sender.send(SnapshotItem::End).await.ok();
     let written = writer.await.map_err(|error| error.to_string())?;
     let store = written.map_err(|error| error.to_string())?;
     store.ok_or_else(|| "the snapshot transfer was aborted".to_owned())

@@ -23,19 +23,19 @@ const NOT_LEARNER: &str = "membership: can only promote a learner member";
 
 /// Asks the member at `url` to promote learner `id`, passing on the client's auth token. Returns
 /// `None` if the failure is retryable.
-pub(crate) async fn ask(
+pub(crate) async fn forward(
     dialer: &Dialer,
     url: &str,
     id: u64,
     token: Option<&str>,
-    within: Duration,
+    timeout: Duration,
 ) -> Option<Result<Vec<Member>, Error>> {
     let mut request = ask::empty_request(Method::POST, &format!("{PATH}{id}"));
     // A token that is not a valid header value cannot have been issued by a member, so omit it.
     if let Some(Ok(token)) = token.map(HeaderValue::from_str) {
         request.headers_mut().insert(AUTHORIZATION, token);
     }
-    let (status, body) = ask::send(dialer, url, request, within).await.ok()?;
+    let (status, body) = ask::send(dialer, url, request, timeout).await.ok()?;
     let text = String::from_utf8_lossy(&body);
     match status {
         StatusCode::OK => listed::read_members(&body).ok().map(Ok),
@@ -54,7 +54,7 @@ pub(crate) async fn ask(
 
 /// Handles a forwarded promotion. Returns `None` if the path does not match. Responds with status
 /// 500 if `changes` is not available yet.
-pub(crate) async fn answer<B>(
+pub(crate) async fn reply<B>(
     changes: Option<MemberChanges>,
     cluster_id: u64,
     request: Request<B>,
@@ -65,7 +65,7 @@ pub(crate) async fn answer<B>(
     }
     let mut response = match (id.parse(), changes) {
         (Ok(id), Some(changes)) => promote(&changes, id).await,
-        (Ok(_), None) => failed(),
+        (Ok(_), None) => internal_error(),
         (Err(_), _) => {
             let text = format!("member {id} not found in cluster");
             plain_text(StatusCode::NOT_FOUND, &text)
@@ -89,7 +89,7 @@ async fn promote(changes: &MemberChanges, id: u64) -> Response<String> {
         Error::LearnerNotReady => {
             plain_text(StatusCode::PRECONDITION_FAILED, Error::LearnerNotReady.message())
         }
-        _ => failed(),
+        _ => internal_error(),
     }
 }
 
@@ -100,7 +100,7 @@ fn json(text: String) -> Response<String> {
 }
 
 /// Returns a generic 500 response, which makes the forwarding member retry.
-fn failed() -> Response<String> {
+fn internal_error() -> Response<String> {
     let mut response = json(r#"{"message":"Internal Server Error"}"#.to_owned());
     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
     response
@@ -125,12 +125,12 @@ mod tests {
             while !head.ends_with(b"\r\n\r\n") {
                 head.push(stream.read_u8().await.expect("the request head arrives"));
             }
-            let answer = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n";
-            stream.write_all(answer).await.expect("the connection is open");
+            let reply = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n";
+            stream.write_all(reply).await.expect("the connection is open");
             String::from_utf8(head).expect("the request head is UTF-8").to_lowercase()
         });
         let dialer = Dialer::default();
-        let outcome = ask(&dialer, &url, 7, Some("Secret.5"), Duration::from_secs(10)).await;
+        let outcome = forward(&dialer, &url, 7, Some("Secret.5"), Duration::from_secs(10)).await;
         assert_eq!(outcome, Some(Err(Error::MemberNotFound)));
         let head = leader.await.expect("no panic");
         assert!(head.starts_with("post /members/promote/7 http/1.1\r\n"), "{head}");

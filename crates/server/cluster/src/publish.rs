@@ -19,7 +19,7 @@ use quoin_store::{Applied, ClusterVersion, EntryReply};
 use tokio::time::Instant;
 
 use crate::downgrade;
-use crate::peer_versions::{self, Form, Others, PeerVersions, UNDECIDED};
+use crate::peer_versions::{self, PeerVersions, PublishFormat, UNDECIDED, VersionsByPeer};
 
 /// Interval at which every member polls its peers' versions. In etcd, only the leader does this.
 const VERSION_POLL: Duration = Duration::from_secs(4);
@@ -32,7 +32,7 @@ const EARLY_POLL: Duration = Duration::from_millis(500);
 /// Interval for checking whether this member has become the leader.
 const LEADER_POLL: Duration = Duration::from_millis(100);
 /// Delay before retrying a failed publish.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Publishes this member's name and client URLs, retrying until it succeeds. `timeout` is the limit
 /// of one attempt and is used only in log messages.
@@ -43,12 +43,12 @@ pub async fn attributes(
     timeout: Duration,
 ) {
     let member = &peer_versions.member;
-    let told = |record: Record| {
+    let with_member_fields = |record: Record| {
         record
             .with("local-member-id", format!("{:x}", member.id))
             .with("local-member-attributes", attributes_text(name, client_urls))
     };
-    know_oneself(member).await;
+    wait_until_added(member).await;
     loop {
         let form = form(peer_versions).await;
         if let Some(form) = form {
@@ -56,14 +56,16 @@ pub async fn attributes(
                 Ok(_) => break,
                 Err(error) => {
                     let text = "failed to publish local member to cluster through raft";
-                    let failed = told(record!(Warn, text)).with("publish-timeout", timeout);
+                    let failed =
+                        with_member_fields(record!(Warn, text)).with("publish-timeout", timeout);
                     log::write(&failed.with("error", error.to_string()));
                 }
             }
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-    let published = told(record!(Info, "published local member to cluster through raft"));
+    let published =
+        with_member_fields(record!(Info, "published local member to cluster through raft"));
     let published = published.with("cluster-id", format!("{:x}", member.cluster_id));
     log::write(&published.with("publish-timeout", timeout));
 }
@@ -71,7 +73,7 @@ pub async fn attributes(
 /// Waits until this member has applied its own addition, which happens soon after it joins. Until
 /// then it knows neither its peers nor the cluster version, and could publish an entry that crashes
 /// a peer.
-async fn know_oneself(member: &Member) {
+async fn wait_until_added(member: &Member) {
     while member.peek().membership().member(member.id).is_none() {
         tokio::time::sleep(DECISION_POLL).await;
     }
@@ -79,17 +81,17 @@ async fn know_oneself(member: &Member) {
 
 /// Returns the entry type that all members can apply, polling the peers if needed. Returns `None`
 /// if it is still unknown.
-async fn form(peer_versions: &PeerVersions) -> Option<Form> {
+async fn form(peer_versions: &PeerVersions) -> Option<PublishFormat> {
     let member = &peer_versions.member;
     let version = || member.view().membership().version();
     if let Some(form) = peer_versions::form_by_version(version()) {
         return Some(form);
     }
-    let others = peer_versions.ask(false).await;
+    let others = peer_versions.poll_peers(false).await;
     if peer_versions::form(version(), &others).is_none() {
         // A cluster that bootstraps with an unreachable member decides its version soon. Wait for
         // that, then reuse the poll results.
-        decided_version(member).await;
+        wait_for_cluster_version(member).await;
     }
     peer_versions::form(version(), &others)
 }
@@ -101,16 +103,16 @@ pub(crate) fn attributes_text(name: &str, client_urls: &[String]) -> String {
 
 async fn propose_attributes(
     member: &Member,
-    form: Form,
+    form: PublishFormat,
     name: &str,
     client_urls: &[String],
 ) -> Result<Applied, Error> {
     match form {
-        Form::V2Request => {
+        PublishFormat::V2Request => {
             let path = format!("/0/members/{:x}/attributes", member.id);
             member.propose_v2(v2_put(path, attributes_json(name, client_urls))).await
         }
-        Form::RaftRequest => {
+        PublishFormat::RaftRequest => {
             let client_urls = client_urls.to_vec();
             let attributes = Some(Attributes { name: name.to_owned(), client_urls });
             let member_id = member.id;
@@ -126,7 +128,7 @@ async fn propose_attributes(
 /// Waits until the cluster version is decided, so that clients see one as soon as this member is
 /// ready. A new cluster briefly has none. The wait is bounded, so the member also serves if no
 /// version is decided.
-pub async fn decided_version(member: &Member) {
+pub async fn wait_for_cluster_version(member: &Member) {
     let decided = async {
         while member.view().membership().version().is_none() {
             tokio::time::sleep(DECISION_POLL).await;
@@ -139,24 +141,24 @@ pub async fn decided_version(member: &Member) {
 /// Never returns.
 pub async fn cluster_version(peer_versions: Arc<PeerVersions>) {
     let member = &peer_versions.member;
-    let mut led = false;
+    let mut was_leader = false;
     let (mut next_poll, mut next_log) = (Instant::now(), Instant::now());
     loop {
-        let leads = member.is_leader();
+        let is_leader = member.is_leader();
         // A new leader polls immediately, because a new cluster has no version until it does.
-        if Instant::now() >= next_poll || (leads && !led) {
-            let logs = leads && Instant::now() >= next_log;
-            let others = peer_versions.ask(logs).await;
-            if leads {
+        if Instant::now() >= next_poll || (is_leader && !was_leader) {
+            let logs = is_leader && Instant::now() >= next_log;
+            let others = peer_versions.poll_peers(logs).await;
+            if is_leader {
                 raise_version(member, &others).await;
             }
             if logs {
                 next_log = Instant::now() + VERSION_POLL;
             }
-            led = leads;
+            was_leader = is_leader;
             next_poll = Instant::now() + poll_interval(&peer_versions);
         }
-        led &= leads;
+        was_leader &= is_leader;
         tokio::time::sleep(LEADER_POLL).await;
     }
 }
@@ -167,7 +169,7 @@ fn poll_interval(peer_versions: &PeerVersions) -> Duration {
     if all_known && is_decided { VERSION_POLL } else { EARLY_POLL }
 }
 
-async fn raise_version(member: &Member, others: &Others) {
+async fn raise_version(member: &Member, others: &VersionsByPeer) {
     let (current, target) = {
         let view = member.view();
         (view.membership().version(), downgrade::target(view.membership()))
@@ -175,7 +177,8 @@ async fn raise_version(member: &Member, others: &Others) {
     let Some(wanted) = wanted_version(current, lowest_version(others), target) else { return };
     // A new cluster cannot wait for members that have not started, so fall back to the v3 entry
     // type.
-    let form = peer_versions::form(current.or(Some(wanted)), others).unwrap_or(Form::RaftRequest);
+    let form =
+        peer_versions::form(current.or(Some(wanted)), others).unwrap_or(PublishFormat::RaftRequest);
     let text = format!("{}.{}", wanted.major, wanted.minor);
     log_intent(form, current, &text);
     let proposed = propose_version(member, form, wanted).await;
@@ -192,14 +195,20 @@ async fn raise_version(member: &Member, others: &Others) {
     }
 }
 
-fn log_intent(form: Form, current: Option<ClusterVersion>, wanted: &str) {
+fn log_intent(form: PublishFormat, current: Option<ClusterVersion>, wanted: &str) {
     let record = match (form, current) {
-        (Form::V2Request, None) => record!(Info, "setting up initial cluster version using v2 API"),
-        (Form::RaftRequest, None) => {
+        (PublishFormat::V2Request, None) => {
+            record!(Info, "setting up initial cluster version using v2 API")
+        }
+        (PublishFormat::RaftRequest, None) => {
             record!(Info, "setting up initial cluster version using v3 API")
         }
-        (Form::V2Request, Some(_)) => record!(Info, "updating cluster version using v2 API"),
-        (Form::RaftRequest, Some(_)) => record!(Info, "updating cluster version using v3 API"),
+        (PublishFormat::V2Request, Some(_)) => {
+            record!(Info, "updating cluster version using v2 API")
+        }
+        (PublishFormat::RaftRequest, Some(_)) => {
+            record!(Info, "updating cluster version using v3 API")
+        }
     };
     log::write(&match current {
         None => record.with("cluster-version", wanted.to_owned()),
@@ -212,13 +221,13 @@ fn log_intent(form: Form, current: Option<ClusterVersion>, wanted: &str) {
 
 async fn propose_version(
     member: &Member,
-    form: Form,
+    form: PublishFormat,
     version: ClusterVersion,
 ) -> Result<Applied, Error> {
     let ver = version.to_string();
     match form {
-        Form::V2Request => member.propose_v2(v2_put("/0/version".to_owned(), ver)).await,
-        Form::RaftRequest => {
+        PublishFormat::V2Request => member.propose_v2(v2_put("/0/version".to_owned(), ver)).await,
+        PublishFormat::RaftRequest => {
             let cluster_version_set = Some(ClusterVersionSetRequest { ver });
             let request =
                 InternalRaftRequest { cluster_version_set, ..InternalRaftRequest::default() };
@@ -250,7 +259,7 @@ fn wanted_version(
 }
 
 /// Returns the lowest version among all members, or `None` if a peer did not respond.
-fn lowest_version(others: &Others) -> Option<ClusterVersion> {
+fn lowest_version(others: &VersionsByPeer) -> Option<ClusterVersion> {
     let mut lowest = peer_versions::minor(version::ETCD_VERSION)?;
     for program in others.values() {
         lowest = lowest.min((*program)?.version);

@@ -83,14 +83,14 @@ mod tests {
         let check = |states: &str, is_learner, expected| {
             assert_eq!(check_add(&voters(states), is_learner).err(), expected, "{states}");
         };
-        let (few, ill) = (Some(Error::MemberNotEnoughStarted), Some(Error::Unhealthy));
+        let (few, unhealthy) = (Some(Error::MemberNotEnoughStarted), Some(Error::Unhealthy));
         check("c", false, None);
         check("cc", false, None);
         check("cn", false, few);
-        check("cn", true, ill);
+        check("cn", true, unhealthy);
         check("ccc", false, None);
-        check("ccs", false, ill);
-        check("ccs", true, ill);
+        check("ccs", false, unhealthy);
+        check("ccs", true, unhealthy);
         check("ccn", false, few);
         check("ccccs", false, None);
     }
@@ -101,14 +101,14 @@ mod tests {
             let found = check_remove(&voters(states), id, is_down);
             assert_eq!(found.err(), expected, "{states} without {id}");
         };
-        let (few, ill) = (Some(Error::MemberNotEnoughStarted), Some(Error::Unhealthy));
+        let (few, unhealthy) = (Some(Error::MemberNotEnoughStarted), Some(Error::Unhealthy));
         check("c", 1, false, few);
         check("cc", 2, false, None);
         check("cs", 2, true, None);
         check("cn", 1, false, few);
         check("ccc", 3, false, None);
         check("ccs", 3, true, None);
-        check("ccs", 2, false, ill);
+        check("ccs", 2, false, unhealthy);
         check("ccn", 2, false, few);
     }
 

@@ -21,21 +21,21 @@ use quoin_store::Member as Described;
 use tokio::time::{Instant, sleep};
 
 use crate::corruption::{clear_alarm, has_alarm};
-use crate::join::{Existing, describe_by};
+use crate::join::{ExistingCluster, fetch_cluster};
 use crate::{Peers, ask, downgrade};
 
 /// Maximum wait for the other members to become healthy. Members that lost power together restart
 /// together, and one of them may have to be rebuilt first.
-const PATIENCE: Duration = Duration::from_secs(300);
+const QUORUM_WAIT_MAX: Duration = Duration::from_secs(300);
 /// Delay between rounds of health checks.
-const PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of backoff slots. A member waits `id % TURNS` extra pauses between attempts, so that two
 /// corrupted members do not keep blocking each other.
-const TURNS: u64 = 7;
+const BACKOFF_SLOTS: u64 = 7;
 
 /// The longest time between two leadership transfers of a corrupted member. The time doubles up to
 /// this, so that two corrupted members do not keep the cluster busy with transfers.
-const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(64);
+const TRANSFER_BACKOFF_MAX: Duration = Duration::from_secs(64);
 
 /// Waits until the other voters form a healthy majority without this member. `urls` are their peer
 /// URLs.
@@ -43,48 +43,48 @@ const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(64);
 /// # Errors
 /// Returns a message for the operator if they cannot form a majority, if the wait times out, or if
 /// this member was removed.
-pub async fn others_go_on(
+pub async fn wait_for_peer_quorum(
     dialer: &Dialer,
     urls: &[String],
-    own: &WalMetadata,
+    local: &WalMetadata,
 ) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
-    let mut has_told = false;
+    let deadline = Instant::now() + QUORUM_WAIT_MAX;
+    let mut has_logged = false;
     loop {
         for url in urls {
-            let Ok(existing) = describe_by(dialer, url).await else { continue };
-            if let Err(reason) = check_listed(&existing, own) {
+            let Ok(existing) = fetch_cluster(dialer, url).await else { continue };
+            if let Err(reason) = check_listed(&existing, local) {
                 // Trust the member list only if the peer is healthy: a rebuilding peer's list is
                 // still empty.
-                if is_whole(dialer, url, existing.id).await {
+                if is_healthy(dialer, url, existing.id).await {
                     return Err(reason);
                 }
                 continue;
             }
             let voters: Vec<&Described> = voters(&existing.members).collect();
-            let others = voters.iter().filter(|voter| voter.id != own.node.0).count();
+            let others = voters.iter().filter(|voter| voter.id != local.node.0).count();
             if others <= voters.len() / 2 {
                 return Err(format!(
                     "the other {others} of {} voters do not form a majority",
                     voters.len()
                 ));
             }
-            let whole = whole_others(dialer, &voters, own).await;
-            if whole.len() > voters.len() / 2 {
+            let healthy = healthy_peers(dialer, &voters, local).await;
+            if healthy.len() > voters.len() / 2 {
                 return Ok(());
             }
             // One response is enough, because it lists all members.
             break;
         }
-        if !has_told {
-            has_told = true;
+        if !has_logged {
+            has_logged = true;
             log::warn!("waiting to rebuild: the other members have no quorum without this member",
-                "local-member-id" => format!("{:x}", own.node.0));
+                "local-member-id" => format!("{:x}", local.node.0));
         }
         if Instant::now() >= deadline {
             return Err("the other members have no quorum without this member".to_owned());
         }
-        sleep(PAUSE).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -93,64 +93,64 @@ pub async fn others_go_on(
 /// A corrupted leader first transfers leadership. If `can_rebuild` is set and the other voters form
 /// a healthy majority, the member restarts to be rebuilt. Otherwise it keeps serving its intact
 /// data.
-pub async fn watch(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
+pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let Peers { member, fs, dir, .. } = &*peers;
-    let own = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
-    let (mut has_told, mut transfers) = (false, Transfers::default());
+    let local = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
+    let (mut has_logged, mut transfers) = (false, TransferBackoff::default());
     // Clear the alarm only once after a rebuild: any later alarm has a different cause.
     let mut may_have_alarm = true;
     loop {
-        sleep(PAUSE).await;
+        sleep(CHECK_INTERVAL).await;
         if may_have_alarm && member.damage.was_rebuilt() {
-            may_have_alarm = !is_alarm_over(&peers).await;
+            may_have_alarm = !clear_rebuild_alarm(&peers).await;
         }
         let Some(reason) = member.damage.found() else { continue };
         let view = member.view();
         let voters: Vec<&Described> = voters(view.membership().members()).collect();
-        let mut whole = whole_others(&dialer, &voters, &own).await;
-        if can_rebuild && whole.len() > voters.len() / 2 {
+        let mut healthy = healthy_peers(&dialer, &voters, &local).await;
+        if can_rebuild && healthy.len() > voters.len() / 2 {
             // Announce the rebuild, then check again: a peer may be running the same check and must
             // not count on this member from now on. Announcing before the first check would let a
             // member that is needed for quorum block the rebuild of another corrupted member that
             // is down.
             member.damage.set_leaving(true);
-            whole = whole_others(&dialer, &voters, &own).await;
+            healthy = healthy_peers(&dialer, &voters, &local).await;
         }
-        match whole.first() {
+        match healthy.first() {
             // Transfer leadership first: a corrupted leader cannot send a snapshot, so no other
             // member could be rebuilt. Repeat as needed, because a transfer can fail or this member
             // can be reelected.
             Some(_) if member.is_leader() && transfers.is_due(Instant::now()) => {
-                let target = transfers.next_target(&whole, Instant::now());
+                let target = transfers.next_target(&healthy, Instant::now());
                 member.input(Input::TransferLeader(NodeId(target))).ok();
             }
-            Some(_) if can_rebuild && whole.len() > voters.len() / 2 => {
+            Some(_) if can_rebuild && healthy.len() > voters.len() / 2 => {
                 begin_again(fs.as_ref(), dir, &reason);
             }
-            Some(_) | None if has_told => {}
+            Some(_) | None if has_logged => {}
             Some(_) | None if !can_rebuild => {
-                has_told = true;
+                has_logged = true;
                 log::error!("found corruption; replace this member", "error" => reason);
             }
             Some(_) | None => {
-                has_told = true;
+                has_logged = true;
                 log::error!("found corruption; the affected data is not served, and the other \
                     members have no quorum without this member", "error" => reason);
             }
         }
         member.damage.set_leaving(false);
-        sleep(PAUSE * u32::try_from(member.id % TURNS).unwrap_or(0)).await;
+        sleep(CHECK_INTERVAL * u32::try_from(member.id % BACKOFF_SLOTS).unwrap_or(0)).await;
     }
 }
 
 /// Backoff state of a corrupted leader's leadership transfers.
 #[derive(Default)]
-struct Transfers {
+struct TransferBackoff {
     count: u32,
     not_before: Option<Instant>,
 }
 
-impl Transfers {
+impl TransferBackoff {
     fn is_due(&self, now: Instant) -> bool {
         self.not_before.is_none_or(|at| now >= at)
     }
@@ -160,15 +160,15 @@ impl Transfers {
     fn next_target(&mut self, candidates: &[u64], now: Instant) -> u64 {
         let target = candidates[self.count as usize % candidates.len()];
         self.count = self.count.saturating_add(1);
-        let pause = PAUSE.saturating_mul(2_u32.saturating_pow(self.count));
-        self.not_before = Some(now + pause.min(TRANSFER_PAUSE_MAX));
+        let pause = CHECK_INTERVAL.saturating_mul(2_u32.saturating_pow(self.count));
+        self.not_before = Some(now + pause.min(TRANSFER_BACKOFF_MAX));
         target
     }
 }
 
 /// Clears the CORRUPT alarm raised for this member before its rebuild. All of its data now comes
 /// from its peers, so it is consistent with them. Returns false if the caller should retry.
-async fn is_alarm_over(peers: &Peers) -> bool {
+async fn clear_rebuild_alarm(peers: &Peers) -> bool {
     let Peers { member, fs, dir, .. } = peers;
     // Catch up first: the entry that raised the alarm may not be applied locally yet.
     if member.linearize().await.is_err() {
@@ -190,41 +190,41 @@ fn voters<'a>(
 }
 
 /// Returns the IDs of the other voters that are healthy and have a leader.
-async fn whole_others(dialer: &Dialer, voters: &[&Described], own: &WalMetadata) -> Vec<u64> {
-    let mut whole = Vec::new();
-    for voter in voters.iter().filter(|voter| voter.id != own.node.0) {
+async fn healthy_peers(dialer: &Dialer, voters: &[&Described], local: &WalMetadata) -> Vec<u64> {
+    let mut healthy = Vec::new();
+    for voter in voters.iter().filter(|voter| voter.id != local.node.0) {
         for url in &voter.peer_urls {
-            if is_whole(dialer, url, own.cluster).await {
-                whole.push(voter.id);
+            if is_healthy(dialer, url, local.cluster).await {
+                healthy.push(voter.id);
                 break;
             }
         }
     }
-    whole
+    healthy
 }
 
 /// Returns whether the member at `url` belongs to `cluster`, has its data, can vote, and has a
 /// leader.
-async fn is_whole(dialer: &Dialer, url: &str, cluster: u64) -> bool {
+async fn is_healthy(dialer: &Dialer, url: &str, cluster: u64) -> bool {
     match ask::try_get(dialer, url, downgrade::PATH).await {
-        Ok(answer) => answer.has_id(&CLUSTER_ID, cluster),
+        Ok(response) => response.has_id(&CLUSTER_ID, cluster),
         // etcd 3.4 lacks this endpoint. Treat it as healthy if it responds with the right cluster
         // ID.
         Err(reason) if reason.contains(ask::UNKNOWN_PATH) => {
-            describe_by(dialer, url).await.is_ok_and(|existing| existing.id == cluster)
+            fetch_cluster(dialer, url).await.is_ok_and(|existing| existing.id == cluster)
         }
         Err(_) => false,
     }
 }
 
-fn check_listed(existing: &Existing, own: &WalMetadata) -> Result<(), String> {
-    if existing.id != own.cluster {
+fn check_listed(existing: &ExistingCluster, local: &WalMetadata) -> Result<(), String> {
+    if existing.id != local.cluster {
         return Err(format!(
             "the peers belong to cluster {:x}, not {:x}",
-            existing.id, own.cluster
+            existing.id, local.cluster
         ));
     }
-    let is_listed = existing.members.iter().any(|member| member.id == own.node.0);
+    let is_listed = existing.members.iter().any(|member| member.id == local.node.0);
     if is_listed { Ok(()) } else { Err("this member was removed from the cluster".to_owned()) }
 }
 
@@ -242,8 +242,8 @@ mod tests {
         for (status, body) in [(StatusCode::OK, "false"), (StatusCode::NOT_FOUND, "")] {
             let response = Response::builder().status(status).header(CLUSTER_ID, "1f");
             let url = serve(&response.body(body.to_owned()).unwrap(), 9).await;
-            let is_whole = async |cluster| is_whole(&Dialer::default(), &url, cluster).await;
-            assert_eq!((is_whole(0x1f).await, is_whole(7).await), (status.is_success(), false));
+            let is_healthy = async |cluster| is_healthy(&Dialer::default(), &url, cluster).await;
+            assert_eq!((is_healthy(0x1f).await, is_healthy(7).await), (status.is_success(), false));
         }
     }
 
@@ -251,22 +251,22 @@ mod tests {
     /// needs a snapshot waits forever.
     #[test]
     fn leadership_transfer_repeats_and_rotates_targets() {
-        let (mut transfers, mut now) = (Transfers::default(), Instant::now());
+        let (mut transfers, mut now) = (TransferBackoff::default(), Instant::now());
         for round in 0..100 {
             assert!(transfers.is_due(now));
             assert_eq!(transfers.next_target(&[0, 1], now), round % 2);
-            assert!(!transfers.is_due(now + PAUSE));
-            now += TRANSFER_PAUSE_MAX;
+            assert!(!transfers.is_due(now + CHECK_INTERVAL));
+            now += TRANSFER_BACKOFF_MAX;
         }
     }
 
     #[test]
     fn rebuild_requires_membership_in_same_cluster() {
         let members = vec![Described { id: 3, ..Described::default() }];
-        let existing = Existing { id: 7, members };
-        let own = |node, cluster| WalMetadata { node: NodeId(node), cluster };
-        assert_eq!(check_listed(&existing, &own(3, 7)), Ok(()));
-        assert!(check_listed(&existing, &own(3, 8)).is_err());
-        assert!(check_listed(&existing, &own(4, 7)).is_err());
+        let existing = ExistingCluster { id: 7, members };
+        let local = |node, cluster| WalMetadata { node: NodeId(node), cluster };
+        assert_eq!(check_listed(&existing, &local(3, 7)), Ok(()));
+        assert!(check_listed(&existing, &local(3, 8)).is_err());
+        assert!(check_listed(&existing, &local(4, 7)).is_err());
     }
 }

@@ -61,7 +61,7 @@ pub(super) async fn time_to_live(
 ) -> Reply<LeaseTimeToLiveResponse> {
     services.allow_user(&caller)?;
     let LeaseTimeToLiveRequest { id, keys } = request;
-    let answer = services.leases.ask(LeaseQuestion::Time { id, keys }).await?;
+    let answer = services.leases.call_leader(LeaseQuestion::Time { id, keys }).await?;
     let unknown = || LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
     let answer = answer.unwrap_or_else(unknown);
     let view = services.member.view();

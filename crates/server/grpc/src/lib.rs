@@ -62,7 +62,7 @@ use quoin_api::etcdserverpb::{
     LeaseGrantResponse, LeaseRevokeResponse, ResponseHeader,
 };
 use quoin_auth::Authenticator;
-use quoin_cluster::{Leases, MemberChanges};
+use quoin_cluster::{LeaseRouter, MemberChanges};
 use quoin_config::Config;
 use quoin_log as log;
 use quoin_runtime::Member;
@@ -95,7 +95,7 @@ pub struct Services {
     /// Verifies passwords, and issues and resolves tokens.
     pub auth: Arc<Authenticator>,
     /// Routes lease renewals and queries to the leader.
-    pub leases: Leases,
+    pub leases: LeaseRouter,
     /// Performs membership changes.
     pub changes: MemberChanges,
     /// The watch shard of the network thread that serves the caller.

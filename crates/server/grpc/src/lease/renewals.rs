@@ -164,7 +164,7 @@ impl Answers {
             }
             Err(RequestFailure::NotLeader | RequestFailure::LeaderChanged) => {
                 tokio::spawn(async move {
-                    let asked = answers.services.leases.ask(LeaseQuestion::Renew(id)).await;
+                    let asked = answers.services.leases.call_leader(LeaseQuestion::Renew(id)).await;
                     let answer = asked.map(|time| {
                         let ttl = time.map_or(0, |time| time.ttl);
                         LeaseKeepAliveResponse { ttl, ..response }

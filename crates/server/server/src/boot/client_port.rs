@@ -83,7 +83,7 @@ impl Running {
                 port.open()?;
             }
         }
-        publish::decided_version(member).await;
+        publish::wait_for_cluster_version(member).await;
         if config.feature_gates.enabled(Feature::InitialCorruptCheck) {
             self.comparison().initial_check(member.view()).await.map_err(|reason| {
                 log::error!("checkInitialHashKV failed", "error" => reason.clone());

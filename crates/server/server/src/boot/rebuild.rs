@@ -3,7 +3,7 @@
 //!
 //! See `quoin_node::recover::rebuild` for what happens to the files.
 
-use quoin_cluster::{join, rebuild::others_go_on};
+use quoin_cluster::{join, rebuild::wait_for_peer_quorum};
 use quoin_config::{Config, texts};
 use quoin_log as log;
 use quoin_node::recover::rebuild::{DIVERGED, Rebuild, SurvivingState, mark_corrupt};
@@ -75,7 +75,7 @@ pub(super) fn prepare(
     // The flags may list removed members, so use them only if no membership can be read from the
     // files.
     let contacts = if remains.members.is_empty() {
-        join::contacts(config)
+        join::seed_urls(config)
     } else {
         let own = remains.metadata.map_or(0, |metadata| metadata.node.0);
         let others = remains.members.iter().filter(|(id, _)| **id != own);
@@ -95,7 +95,7 @@ pub(super) fn prepare(
     }
     log::error!("this member's data files are corrupt", "error" => damage.to_string(),
         "local-member-id" => format!("{:x}", metadata.node.0));
-    let asked = others_go_on(&peer_listeners.tls.dialer, &contacts, &metadata);
+    let asked = wait_for_peer_quorum(&peer_listeners.tls.dialer, &contacts, &metadata);
     if let Err(reason) = runtime.block_on(while_answering(peer_listeners, asked))? {
         log::error!("cannot rebuild this member from its peers", "error" => reason);
         return Err(unrepaired(config, damage));

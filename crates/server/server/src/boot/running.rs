@@ -136,7 +136,7 @@ fn new_member(
 /// may be newer than the flags.
 fn contacts(config: &Config, rebuild: Option<Rebuild>) -> Vec<String> {
     let noted = rebuild.map(|rebuild| rebuild.contacts).filter(|contacts| !contacts.is_empty());
-    noted.unwrap_or_else(|| join::contacts(config))
+    noted.unwrap_or_else(|| join::seed_urls(config))
 }
 
 fn transport(

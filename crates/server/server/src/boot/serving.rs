@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quoin_backup::Shipper;
 use quoin_cli::process::Signal;
-use quoin_cluster::{Leases, PeerVersions};
+use quoin_cluster::{LeaseRouter, PeerVersions};
 use quoin_config::Config;
 use quoin_critical_task as vital;
 use quoin_grpc::Services;
@@ -118,7 +118,7 @@ impl Running {
     fn services(&self, quota: Arc<Quota>, stopped: watch::Receiver<bool>) -> Services {
         let (member, config) = (Arc::clone(&self.member), Arc::clone(&self.config));
         let transport = Arc::clone(&self.transport);
-        let leases = Leases::new(Arc::clone(&member), transport, request_timeout(&config));
+        let leases = LeaseRouter::new(Arc::clone(&member), transport, request_timeout(&config));
         let (auth, changes, room) = (Arc::clone(&self.auth), self.changes.clone(), Arc::default());
         let watch = Arc::new(Shard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));

@@ -53,8 +53,8 @@ impl Running {
         let mut tasks = vec![
             vital::spawn(publish::cluster_version(Arc::clone(peer_versions))),
             vital::spawn(self.changes.clone().admit_deferred_learners()),
-            vital::spawn(downgrade::watch(Arc::clone(peer_versions), period)),
-            vital::spawn(rebuilding::watch(
+            vital::spawn(downgrade::monitor(Arc::clone(peer_versions), period)),
+            vital::spawn(rebuilding::monitor(
                 Arc::clone(&self.peers),
                 comparison.dialer.clone(),
                 self.can_rebuild,
