@@ -203,7 +203,7 @@ impl PeerNetwork for Peers {
     }
 
     fn unknown_sender(&self, sender: NodeId) {
-        self.unknown_senders.ask(&self.member, sender.0);
+        self.unknown_senders.verify(&self.member, sender.0);
     }
 
     fn snapshots_settled(&self, count: usize) {
@@ -300,7 +300,7 @@ impl Inbound for Peers {
     }
 
     fn unknown_sender(&self, peer: u64) {
-        self.unknown_senders.ask(&self.member, peer);
+        self.unknown_senders.verify(&self.member, peer);
     }
 
     fn round_trip(&self, peer: u64, time: Duration) {
@@ -324,7 +324,7 @@ impl Inbound for Peers {
             match request.uri().path() {
                 downgrade::PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
-                path if states::is_path(path) => Some(states::answer(&member, request.method())),
+                path if states::is_path(path) => Some(states::reply(&member, request.method())),
                 _ => promotion::reply(changes, member.cluster_id, request).await,
             }
         })

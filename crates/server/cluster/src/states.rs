@@ -41,14 +41,14 @@ const PATH: &str = "/quoin/states/";
 
 /// Number of rounds for which a peer that responded with 404 is skipped. It may have been upgraded
 /// by then.
-const UNAWARE_ROUNDS: u32 = 60;
+const UNSUPPORTED_SKIP_ROUNDS: u32 = 60;
 
 /// The recent state hashes of each member, by member ID, oldest first.
 type States = BTreeMap<u64, Vec<StatePoint>>;
 
 /// The result of comparing the members' state hashes.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum StateComparison {
     /// No mismatch was found, or there was nothing to compare.
     Same,
     /// At this log index, the listed members differ from the majority.
@@ -57,14 +57,14 @@ enum Verdict {
     Split(u64),
     /// At this log index, the members differ, and voters whose hash is missing could still complete
     /// a majority.
-    Open(u64),
+    Undecided(u64),
 }
 
 /// Compares this member's state hashes with its peers' every `period`. Never returns.
-pub async fn watch(member: Arc<Member>, dialer: Dialer, period: Duration) {
-    let mut unaware: BTreeMap<u64, u32> = BTreeMap::new();
+pub async fn monitor(member: Arc<Member>, dialer: Dialer, period: Duration) {
+    let mut unsupported: BTreeMap<u64, u32> = BTreeMap::new();
     let mut compared = 0;
-    let mut has_told = false;
+    let mut has_logged = false;
     loop {
         sleep(period).await;
         if !member.is_whole() {
@@ -74,22 +74,22 @@ pub async fn watch(member: Arc<Member>, dialer: Dialer, period: Duration) {
         if newest == compared {
             continue;
         }
-        unaware.retain(|_, rounds| {
+        unsupported.retain(|_, rounds| {
             *rounds -= 1;
             *rounds > 0
         });
         let view = member.view();
         let others = view.membership().members();
         let others =
-            others.filter(|other| other.id != member.id && !unaware.contains_key(&other.id));
-        let answers =
-            join_all(others.map(|other| ask_states(&dialer, member.cluster_id, other))).await;
+            others.filter(|other| other.id != member.id && !unsupported.contains_key(&other.id));
+        let replies =
+            join_all(others.map(|other| fetch_states(&dialer, member.cluster_id, other))).await;
         let mut states = States::new();
-        for (id, answer) in answers {
-            match answer {
-                Answer::States(points) => drop(states.insert(id, points)),
-                Answer::Unaware => drop(unaware.insert(id, UNAWARE_ROUNDS)),
-                Answer::None => {}
+        for (id, reply) in replies {
+            match reply {
+                StatesReply::States(points) => drop(states.insert(id, points)),
+                StatesReply::Unsupported => drop(unsupported.insert(id, UNSUPPORTED_SKIP_ROUNDS)),
+                StatesReply::None => {}
             }
         }
         // Read the local hashes last, so that they are at least as recent as the peers' where
@@ -98,20 +98,20 @@ pub async fn watch(member: Arc<Member>, dialer: Dialer, period: Duration) {
         let voters = view.membership().members().filter(|other| !other.is_learner);
         let voters = voters.map(|voter| voter.id).collect();
         match compare(&states, &voters) {
-            Verdict::Same => (compared, has_told) = (newest, false),
-            Verdict::Open(entry) if !has_told => {
-                has_told = true;
+            StateComparison::Same => (compared, has_logged) = (newest, false),
+            StateComparison::Undecided(entry) if !has_logged => {
+                has_logged = true;
                 log::warn!("members have different states; waiting for an unresponsive voter to \
                     decide the majority", "applied-index" => entry);
             }
-            Verdict::Open(_) => {}
-            Verdict::Minority(entry, ids) => report(&member, entry, ids).await,
-            Verdict::Split(entry) if member.is_leader() && !has_alarm(&member, 0) => {
+            StateComparison::Undecided(_) => {}
+            StateComparison::Minority(entry, ids) => report(&member, entry, ids).await,
+            StateComparison::Split(entry) if member.is_leader() && !has_alarm(&member, 0) => {
                 log::error!("members have different states, and no majority agrees",
                     "applied-index" => entry);
                 raise_alarm(&member, 0).await;
             }
-            Verdict::Split(_) => {}
+            StateComparison::Split(_) => {}
         }
     }
 }
@@ -150,8 +150,8 @@ async fn report(member: &Member, entry: u64, members: Vec<u64>) {
 }
 
 /// Compares the members' hashes at the latest log index that the most members have recorded.
-fn compare(states: &States, voters: &BTreeSet<u64>) -> Verdict {
-    let Some(index) = newest_common(states) else { return Verdict::Same };
+fn compare(states: &States, voters: &BTreeSet<u64>) -> StateComparison {
+    let Some(index) = newest_common(states) else { return StateComparison::Same };
     let mut groups: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for (id, points) in states {
         if let Some(state) = find(points, index) {
@@ -159,22 +159,26 @@ fn compare(states: &States, voters: &BTreeSet<u64>) -> Verdict {
         }
     }
     if groups.len() < 2 {
-        return Verdict::Same;
+        return StateComparison::Same;
     }
     let votes = |ids: &Vec<u64>| ids.iter().filter(|id| voters.contains(id)).count();
-    let silent = voters.len() - groups.values().map(votes).sum::<usize>();
-    let Some((right, most)) =
+    let missing = voters.len() - groups.values().map(votes).sum::<usize>();
+    let Some((majority_state, most)) =
         groups.iter().map(|(state, ids)| (*state, votes(ids))).max_by_key(|(_, votes)| *votes)
     else {
-        return Verdict::Same;
+        return StateComparison::Same;
     };
     let majority = voters.len() / 2 + 1;
     if most < majority {
-        let is_open = most + silent >= majority;
-        return if is_open { Verdict::Open(index) } else { Verdict::Split(index) };
+        let is_undecided = most + missing >= majority;
+        return if is_undecided {
+            StateComparison::Undecided(index)
+        } else {
+            StateComparison::Split(index)
+        };
     }
-    groups.remove(&right);
-    Verdict::Minority(index, groups.into_values().flatten().collect())
+    groups.remove(&majority_state);
+    StateComparison::Minority(index, groups.into_values().flatten().collect())
 }
 
 /// Returns the log index for which the most members have a hash, preferring the latest.
@@ -192,32 +196,32 @@ fn find(points: &[StatePoint], index: u64) -> Option<u64> {
     found.ok().map(|position| points[position].state)
 }
 
-enum Answer {
+enum StatesReply {
     States(Vec<StatePoint>),
     /// The peer does not serve this endpoint.
-    Unaware,
+    Unsupported,
     None,
 }
 
-async fn ask_states(dialer: &Dialer, cluster: u64, other: &Described) -> (u64, Answer) {
+async fn fetch_states(dialer: &Dialer, cluster: u64, other: &Described) -> (u64, StatesReply) {
     let path = format!("{PATH}{STATE_HASH_VERSION}");
     for url in &other.peer_urls {
         match ask::try_get(dialer, url, &path).await {
-            Ok(answer)
-                if answer.has_id(&CLUSTER_ID, cluster) && answer.has_id(&SERVER_FROM, other.id) =>
+            Ok(reply)
+                if reply.has_id(&CLUSTER_ID, cluster) && reply.has_id(&SERVER_FROM, other.id) =>
             {
-                let points = read(&answer.body);
-                return (other.id, points.map_or(Answer::None, Answer::States));
+                let points = read(&reply.body);
+                return (other.id, points.map_or(StatesReply::None, StatesReply::States));
             }
             Err(reason) if reason.contains(ask::UNKNOWN_PATH) => {
-                return (other.id, Answer::Unaware);
+                return (other.id, StatesReply::Unsupported);
             }
             // Unreachable, or the URL belongs to another member or cluster, whose state may
             // legitimately differ.
             Ok(_) | Err(_) => {}
         }
     }
-    (other.id, Answer::None)
+    (other.id, StatesReply::None)
 }
 
 /// Returns whether `path` is the state hash endpoint for this release's hash version.
@@ -226,7 +230,7 @@ pub(crate) fn is_path(path: &str) -> bool {
 }
 
 /// Handles a peer's request for this member's recent state hashes.
-pub(crate) fn answer(member: &Member, method: &Method) -> Response<String> {
+pub(crate) fn reply(member: &Member, method: &Method) -> Response<String> {
     if method != Method::GET {
         return wrong_method(Method::GET);
     }
@@ -276,7 +280,7 @@ mod tests {
         range.map(|index| StatePoint { index, state: state ^ index }).collect()
     }
 
-    fn verdict(lists: &[Vec<StatePoint>]) -> Verdict {
+    fn verdict(lists: &[Vec<StatePoint>]) -> StateComparison {
         let states: States = (1..).zip(lists.iter().cloned()).collect();
         compare(&states, &(1..=lists.len() as u64).collect())
     }
@@ -284,46 +288,47 @@ mod tests {
     #[test]
     fn minority_is_found_at_latest_common_index() {
         let (same, other) = (points(1..9, 7), points(3..10, 7));
-        assert_eq!(verdict(&[same.clone(), other.clone()]), Verdict::Same);
+        assert_eq!(verdict(&[same.clone(), other.clone()]), StateComparison::Same);
         let wrong = points(2..12, 6);
-        let minority = Verdict::Minority(8, vec![3]);
+        let minority = StateComparison::Minority(8, vec![3]);
         assert_eq!(verdict(&[same.clone(), other.clone(), wrong.clone()]), minority);
-        assert_eq!(verdict(&[same.clone(), wrong]), Verdict::Split(8));
+        assert_eq!(verdict(&[same.clone(), wrong]), StateComparison::Split(8));
         // Members that are far behind or unreachable are ignored.
-        assert_eq!(verdict(&[same.clone(), other, points(0..2, 6)]), Verdict::Same);
-        assert_eq!(verdict(&[same, Vec::new(), Vec::new()]), Verdict::Same);
-        assert_eq!(verdict(&[]), Verdict::Same);
+        assert_eq!(verdict(&[same.clone(), other, points(0..2, 6)]), StateComparison::Same);
+        assert_eq!(verdict(&[same, Vec::new(), Vec::new()]), StateComparison::Same);
+        assert_eq!(verdict(&[]), StateComparison::Same);
     }
 
     /// During a rolling upgrade, the third member may be unreachable or have no hash yet. Two
     /// members that differ must wait for it, not raise the cluster-wide alarm.
     #[test]
     fn missing_voter_leaves_comparison_undecided() {
-        let (one, other, silent) = (points(1..9, 7), points(1..9, 6), Vec::new());
-        let open = Verdict::Open(8);
-        assert_eq!(verdict(&[one.clone(), other.clone(), silent.clone()]), open);
+        let (one, other, missing) = (points(1..9, 7), points(1..9, 6), Vec::new());
+        let open = StateComparison::Undecided(8);
+        assert_eq!(verdict(&[one.clone(), other.clone(), missing.clone()]), open);
         let third = points(1..9, 5);
-        let split = Verdict::Split(8);
+        let split = StateComparison::Split(8);
         assert_eq!(verdict(&[one.clone(), other.clone(), third.clone()]), split);
         // With five voters, three must agree.
-        let five = |fourth| [one.clone(), one.clone(), other.clone(), fourth, silent.clone()];
+        let five = |fourth| [one.clone(), one.clone(), other.clone(), fourth, missing.clone()];
         assert_eq!(verdict(&five(third)), open);
         assert_eq!(verdict(&five(other.clone())), open);
-        assert_eq!(verdict(&five(one.clone())), Verdict::Minority(8, vec![3]));
-        let spread = [one.clone(), other.clone(), points(1..9, 5), points(1..9, 4), silent];
+        assert_eq!(verdict(&five(one.clone())), StateComparison::Minority(8, vec![3]));
+        let spread = [one.clone(), other.clone(), points(1..9, 5), points(1..9, 4), missing];
         assert_eq!(verdict(&spread), split);
     }
 
     /// Scenario: another cluster, with a different state, has taken over a member's address.
     #[tokio::test]
     async fn response_from_wrong_member_or_cluster_is_ignored() {
-        for (cluster, member, is_heard) in [(0x7a, 0x2b, true), (8, 0x2b, false), (0x7a, 3, false)]
+        for (cluster, member, is_accepted) in
+            [(0x7a, 0x2b, true), (8, 0x2b, false), (0x7a, 3, false)]
         {
             let url = serve(&respond(cluster, member, &points(1..9, 7)), 1).await;
             let other = Described { id: 0x2b, peer_urls: vec![url], ..Described::default() };
-            let (id, answer) = ask_states(&Dialer::default(), 0x7a, &other).await;
-            assert_eq!((id, matches!(answer, Answer::States(_))), (0x2b, is_heard));
-            assert!(is_heard || matches!(answer, Answer::None));
+            let (id, reply) = fetch_states(&Dialer::default(), 0x7a, &other).await;
+            assert_eq!((id, matches!(reply, StatesReply::States(_))), (0x2b, is_accepted));
+            assert!(is_accepted || matches!(reply, StatesReply::None));
         }
         assert!(
             is_path("/quoin/states/2") && !is_path("/quoin/states") && !is_path("/quoin/states/1")

@@ -27,7 +27,7 @@ use crate::ask;
 use crate::listed::read_members;
 
 /// Minimum interval between lookups.
-const PAUSE: Duration = Duration::from_secs(1);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of confirmed senders. Matches the limit of the consensus thread.
 const CONFIRMED_MAX: usize = 32;
 
@@ -36,7 +36,7 @@ const CONFIRMED_MAX: usize = 32;
 pub(crate) struct UnknownSenders {
     state: Arc<Mutex<State>>,
     /// The peer URLs that the operator configured.
-    contacts: Arc<[String]>,
+    seed_urls: Arc<[String]>,
     dialer: Dialer,
     runtime: Handle,
 }
@@ -45,20 +45,20 @@ pub(crate) struct UnknownSenders {
 struct State {
     confirmed: BTreeSet<u64>,
     /// When the next lookup may start.
-    next: Next,
+    next: NextLookup,
 }
 
 #[derive(Debug, Default)]
-enum Next {
+enum NextLookup {
     #[default]
     Now,
-    UnderWay,
+    InFlight,
     NotBefore(Instant),
 }
 
 impl UnknownSenders {
-    pub(crate) fn new(contacts: Vec<String>, dialer: Dialer, runtime: Handle) -> Self {
-        Self { state: Arc::default(), contacts: contacts.into(), dialer, runtime }
+    pub(crate) fn new(seed_urls: Vec<String>, dialer: Dialer, runtime: Handle) -> Self {
+        Self { state: Arc::default(), seed_urls: seed_urls.into(), dialer, runtime }
     }
 
     /// Returns whether a peer has confirmed that `sender` is a member.
@@ -68,18 +68,18 @@ impl UnknownSenders {
 
     /// Starts a background lookup of `sender` in the peers' member lists, unless a lookup is
     /// running or finished recently.
-    pub(crate) fn ask(&self, member: &Arc<Member>, sender: u64) {
+    pub(crate) fn verify(&self, member: &Arc<Member>, sender: u64) {
         let mut state = locked(&self.state);
         match state.next {
-            Next::UnderWay => return,
-            Next::NotBefore(instant) if Instant::now() < instant => return,
-            Next::Now | Next::NotBefore(_) => state.next = Next::UnderWay,
+            NextLookup::InFlight => return,
+            NextLookup::NotBefore(instant) if Instant::now() < instant => return,
+            NextLookup::Now | NextLookup::NotBefore(_) => state.next = NextLookup::InFlight,
         }
         drop(state);
         let (state, member) = (Arc::clone(&self.state), Arc::clone(member));
-        let (contacts, dialer) = (Arc::clone(&self.contacts), self.dialer.clone());
+        let (seed_urls, dialer) = (Arc::clone(&self.seed_urls), self.dialer.clone());
         self.runtime.spawn(async move {
-            let is_listed = is_listed(&member, &dialer, &contacts, sender).await;
+            let is_listed = is_listed(&member, &dialer, &seed_urls, sender).await;
             let id = format!("{sender:x}");
             if is_listed {
                 log::info!("accepted a sender that a peer lists as a member", "sender-id" => id);
@@ -87,11 +87,11 @@ impl UnknownSenders {
                 log::warn!("ignored messages from a non-member sender", "sender-id" => id);
             }
             // If the input queue is full, the sender's next message triggers another lookup.
-            let is_heard =
+            let is_accepted =
                 is_listed && member.input(Input::SenderConfirmed(NodeId(sender))).is_ok();
             let mut state = locked(&state);
-            state.next = Next::NotBefore(Instant::now() + PAUSE);
-            if is_heard && state.confirmed.len() < CONFIRMED_MAX {
+            state.next = NextLookup::NotBefore(Instant::now() + LOOKUP_INTERVAL);
+            if is_accepted && state.confirmed.len() < CONFIRMED_MAX {
                 state.confirmed.insert(sender);
             }
         });
@@ -100,7 +100,7 @@ impl UnknownSenders {
 
 /// Returns whether any peer lists `sender` as a member, querying the peers sequentially. Returns
 /// false at once for a removed member.
-async fn is_listed(member: &Member, dialer: &Dialer, contacts: &[String], sender: u64) -> bool {
+async fn is_listed(member: &Member, dialer: &Dialer, seed_urls: &[String], sender: u64) -> bool {
     let view = member.view();
     let membership: &Membership = view.membership();
     if membership.is_removed(sender) {
@@ -108,10 +108,10 @@ async fn is_listed(member: &Member, dialer: &Dialer, contacts: &[String], sender
     }
     let others = membership.members().filter(|other| other.id != member.id);
     let is_joining = membership.member(member.id).is_none();
-    let contacts = contacts.iter().filter(|_| is_joining);
-    for url in others.flat_map(|other| &other.peer_urls).chain(contacts) {
-        let Some(answer) = ask::get(dialer, url, "/members").await else { continue };
-        let listed = read_members(&answer.body).unwrap_or_default();
+    let seed_urls = seed_urls.iter().filter(|_| is_joining);
+    for url in others.flat_map(|other| &other.peer_urls).chain(seed_urls) {
+        let Some(response) = ask::get(dialer, url, "/members").await else { continue };
+        let listed = read_members(&response.body).unwrap_or_default();
         if listed.iter().any(|listed| listed.id == sender) {
             return true;
         }

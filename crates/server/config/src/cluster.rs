@@ -65,7 +65,7 @@ impl InitialCluster {
         }
         let mut last = "there is no member".to_owned();
         for (name, known) in &self.0 {
-            match same_places(&urls, known, &mut resolve) {
+            match check_same_endpoints(&urls, known, &mut resolve) {
                 Ok(()) => return Ok(name),
                 Err(reason) => last = reason,
             }
@@ -154,7 +154,7 @@ impl Config {
     ) -> Result<(), String> {
         let mut advertised = self.initial_advertise_peer_urls.clone();
         advertised.sort();
-        let Err(reason) = same_places(&advertised, own, resolve) else { return Ok(()) };
+        let Err(reason) = check_same_endpoints(&advertised, own, resolve) else { return Ok(()) };
         let listed = texts(&advertised).join(",");
         let missing = own.iter().filter(|url| !advertised.contains(url));
         let missing: Vec<String> = missing.map(|url| format!("{}={url}", self.name)).collect();
@@ -194,7 +194,7 @@ impl Config {
     /// fails. Older etcd releases print these hints, but etcd 3.7 does not.
     pub fn bootstrap_hints(&self) -> Vec<Record> {
         let mut hints = Vec::new();
-        if self.initial_cluster == self.cluster_of(&self.name) {
+        if self.initial_cluster == self.single_member_cluster(&self.name) {
             hints.push(record!(Warn, "forgot to set --initial-cluster?"));
         }
         let default = Self::default().initial_advertise_peer_urls;
@@ -205,7 +205,7 @@ impl Config {
     }
 
     /// Returns an `--initial-cluster` value that contains only this member, under `name`.
-    fn cluster_of(&self, name: &str) -> String {
+    fn single_member_cluster(&self, name: &str) -> String {
         let urls = self.initial_advertise_peer_urls.iter();
         let pairs: Vec<String> = urls.map(|url| format!("{name}={url}")).collect();
         pairs.join(",")
@@ -213,7 +213,7 @@ impl Config {
 
     /// Returns true if the initial members come from a v3 discovery service. Until discovery
     /// completes, `--initial-cluster` contains only this member.
-    pub fn asks_discovery(&self) -> bool {
+    pub fn uses_v3_discovery(&self) -> bool {
         !self.discovery_endpoints.is_empty()
     }
 
@@ -222,28 +222,37 @@ impl Config {
     /// - An advertised URL left at its default uses `default_host` if the listener binds `0.0.0.0`.
     /// - A member with a name but no `--initial-cluster` forms a single-member cluster.
     /// - An empty data directory defaults to `<name>.etcd`.
-    pub fn settle(&mut self, default_host: Result<String, String>) -> Vec<Record> {
+    pub fn apply_derived_defaults(&mut self, default_host: Result<String, String>) -> Vec<Record> {
         let mut notes = Vec::new();
         let default = Self::default();
-        let is_alone = self.name != default.name && self.initial_cluster == default.initial_cluster;
+        let is_single_member =
+            self.name != default.name && self.initial_cluster == default.initial_cluster;
         let host = default_host.as_deref().ok().filter(|host| !host.is_empty());
         let mut used = false;
         if let Some(host) = host
             && self.initial_advertise_peer_urls == default.initial_advertise_peer_urls
         {
-            used |= adopt(&mut self.initial_advertise_peer_urls, &self.listen_peer_urls, host);
+            used |= advertise_default_host(
+                &mut self.initial_advertise_peer_urls,
+                &self.listen_peer_urls,
+                host,
+            );
         }
-        if is_alone || self.asks_discovery() {
-            self.initial_cluster = self.cluster_of(&self.name);
+        if is_single_member || self.uses_v3_discovery() {
+            self.initial_cluster = self.single_member_cluster(&self.name);
         }
-        if self.asks_discovery() {
+        if self.uses_v3_discovery() {
             // Member IDs are derived from the cluster token, so all members must use the same one.
             self.initial_cluster_token.clone_from(&self.discovery_token);
         }
         if let Some(host) = host
             && self.advertise_client_urls == default.advertise_client_urls
         {
-            used |= adopt(&mut self.advertise_client_urls, &self.listen_client_urls, host);
+            used |= advertise_default_host(
+                &mut self.advertise_client_urls,
+                &self.listen_client_urls,
+                host,
+            );
         }
         if let Some(host) = host.filter(|_| used) {
             let host = host.to_owned();
@@ -319,7 +328,7 @@ impl Config {
 
 /// If the first listener binds `0.0.0.0`, rewrites the first advertised URL to `host` and that
 /// listener's port. Returns whether the URL was rewritten.
-fn adopt(advertised: &mut [Url], listening: &[Url], host: &str) -> bool {
+fn advertise_default_host(advertised: &mut [Url], listening: &[Url], host: &str) -> bool {
     match (advertised.first_mut(), listening.first()) {
         (Some(first), Some(listener)) if listener.host() == "0.0.0.0" => {
             *first = first.with_authority(format!("{host}:{}", listener.port_text()));
@@ -330,7 +339,7 @@ fn adopt(advertised: &mut [Url], listening: &[Url], host: &str) -> bool {
 }
 
 /// Checks that two sorted URL lists refer to the same endpoints, resolving host names if needed.
-fn same_places(
+fn check_same_endpoints(
     left: &[Url],
     right: &[Url],
     mut resolve: impl FnMut(&Url) -> Result<String, String>,
@@ -342,7 +351,7 @@ fn same_places(
         };
         return Err(format!("len([{}]) != len([{}])", quoted(left), quoted(right)));
     }
-    let differs = |(a, b): &(&Url, &Url)| place(a) != place(b);
+    let differs = |(a, b): &(&Url, &Url)| endpoint_key(a) != endpoint_key(b);
     if !left.iter().zip(right).any(|pair| differs(&pair)) {
         return Ok(());
     }
@@ -375,7 +384,7 @@ fn same_places(
 }
 
 /// Returns a comparison key for a URL: scheme, canonical host and port, and socket path.
-fn place(url: &Url) -> (Scheme, String, String) {
+fn endpoint_key(url: &Url) -> (Scheme, String, String) {
     let host = match url.host().parse::<IpAddr>() {
         Ok(address) => address.to_canonical().to_string(),
         Err(_) => url.host().to_owned(),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use quoin_gocompat::quote;
 use quoin_log::{Record, record};
 
-use super::flags::{Draft, names};
+use super::flags::{PartialConfig, names};
 
 const PREFIX: &str = "ETCD_";
 
@@ -34,7 +34,7 @@ pub(super) fn lookup<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a 
 /// Sets every flag that is not on the command line from its environment variable. Appends log
 /// records to `notes`.
 pub(super) fn apply(
-    draft: &mut Draft,
+    draft: &mut PartialConfig,
     env: &[(String, String)],
     notes: &mut Vec<Record>,
 ) -> Result<(), EnvError> {

@@ -55,7 +55,7 @@ pub(super) fn load(
     // Apply legacy names first, so that current names override them.
     for (path, node) in &leaves {
         if let Some(old) = legacy::find(path) {
-            notes.push(old.load(config, node).map_err(|refusal| refused_old(path, refusal))?);
+            notes.push(old.load(config, node).map_err(|error| legacy_load_error(path, error))?);
         }
     }
     for (path, node) in leaves {
@@ -66,7 +66,7 @@ pub(super) fn load(
             {
                 (row.set)(config, &text).map_err(invalid)?;
             } else {
-                (row.load)(config, &node).map_err(|refusal| refused(row, refusal))?;
+                (row.load)(config, &node).map_err(|error| load_error(row, error))?;
             }
         } else if path == "v2-deprecation" {
             let Node::Text(stage) = &node else { return Err(invalid("not a string".to_owned())) };
@@ -122,14 +122,14 @@ fn flatten(
     Ok(())
 }
 
-fn refused(row: &Row, refusal: Refusal) -> FileError {
+fn load_error(row: &Row, error: Refusal) -> FileError {
     let field = go_field(row.key, row.is_indirect || is_security(row.key));
     let wrong_type = |found: &str, go_type: &str| {
         mismatch(&format!(
             "cannot unmarshal {found} into Go struct field {field} of type {go_type}"
         ))
     };
-    match refusal {
+    match error {
         Refusal::Type(found) => wrong_type(&found, row.go_type),
         Refusal::Element(found) => wrong_type(&found, "string"),
         Refusal::Value(reason) => FileError::Logged(reason),
@@ -140,8 +140,8 @@ fn refused(row: &Row, refusal: Refusal) -> FileError {
     }
 }
 
-fn refused_old(path: &str, refusal: Refusal) -> FileError {
-    match refusal {
+fn legacy_load_error(path: &str, error: Refusal) -> FileError {
+    match error {
         Refusal::Type(found) | Refusal::Element(found) => {
             let field = go_field(path, false);
             mismatch(&format!("cannot unmarshal {found} into Go struct field {field}"))

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use quoin_gocompat::{parse_bool, quote, split_flag};
 use quoin_log::{Record, record};
 
-use super::legacy::{self, Legacy};
+use super::legacy::{self, LegacyFlag};
 use super::settings::{Config, ROWS, Row, row};
 
 /// Obsolete etcd flags that are accepted and silently ignored.
@@ -34,9 +34,9 @@ const DEPRECATED: [(&str, &str); 1] =
     [("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.")];
 
 /// The category of a known flag.
-enum Flag {
+enum FlagCategory {
     Setting(&'static Row),
-    Legacy(&'static Legacy),
+    Legacy(&'static LegacyFlag),
     ConfigFile,
     DiscoveryFallback,
     V2Deprecation,
@@ -44,7 +44,7 @@ enum Flag {
     Ignored,
 }
 
-impl Flag {
+impl FlagCategory {
     fn find(name: &str) -> Option<Self> {
         if let Some(row) = row(name) {
             return Some(Self::Setting(row));
@@ -79,7 +79,7 @@ pub(super) fn names() -> BTreeSet<&'static str> {
 }
 
 /// The configuration accumulated from the command line and the environment, before validation.
-pub(super) struct Draft {
+pub(super) struct PartialConfig {
     pub(super) config: Config,
     /// The flags that were set explicitly.
     pub(super) given: BTreeSet<&'static str>,
@@ -92,14 +92,14 @@ pub(super) struct Draft {
 
 /// A reason to stop parsing the command line and exit.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Stop {
+pub(super) enum ScanError {
     /// The user requested help.
     Help,
     /// The command line is malformed.
     Malformed(String),
 }
 
-impl Draft {
+impl PartialConfig {
     pub(super) fn new() -> Self {
         Self {
             config: Config::default(),
@@ -113,7 +113,7 @@ impl Draft {
 
     /// Parses the arguments after the program name. Stops at the first argument that is not a flag
     /// and returns it.
-    pub(super) fn scan(&mut self, args: &[String]) -> Result<Option<String>, Stop> {
+    pub(super) fn scan(&mut self, args: &[String]) -> Result<Option<String>, ScanError> {
         let mut rest = args.iter();
         while let Some(argument) = rest.next() {
             if argument == "--" {
@@ -122,24 +122,24 @@ impl Draft {
             if argument == "-" || !argument.starts_with('-') {
                 return Ok(Some(argument.clone()));
             }
-            let (name, value) = split_flag(argument).map_err(Stop::Malformed)?;
-            let Some(found) = Flag::find(name) else {
+            let (name, value) = split_flag(argument).map_err(ScanError::Malformed)?;
+            let Some(found) = FlagCategory::find(name) else {
                 if name == "help" || name == "h" {
-                    return Err(Stop::Help);
+                    return Err(ScanError::Help);
                 }
                 let text = format!("flag provided but not defined: -{name}");
-                return Err(Stop::Malformed(text));
+                return Err(ScanError::Malformed(text));
             };
             let value = match value {
                 Some(value) => value,
                 None if found.is_bool() => "true",
-                None => rest
-                    .next()
-                    .ok_or_else(|| Stop::Malformed(format!("flag needs an argument: -{name}")))?,
+                None => rest.next().ok_or_else(|| {
+                    ScanError::Malformed(format!("flag needs an argument: -{name}"))
+                })?,
             };
             self.assign(name, value).map_err(|reason| {
                 let value = quote(value);
-                Stop::Malformed(if found.is_bool() {
+                ScanError::Malformed(if found.is_bool() {
                     format!("invalid boolean value {value} for -{name}: {reason}")
                 } else {
                     format!("invalid value {value} for flag -{name}: {reason}")
@@ -152,11 +152,11 @@ impl Draft {
     /// Sets a flag to the value `text`. `name` must be one of [`names`].
     pub(super) fn assign(&mut self, name: &str, text: &str) -> Result<(), String> {
         let invalid = || "invalid value".to_owned();
-        match Flag::find(name).ok_or_else(|| format!("no such flag -{name}"))? {
-            Flag::Setting(row) => (row.set)(&mut self.config, text).or_else(|reason| {
+        match FlagCategory::find(name).ok_or_else(|| format!("no such flag -{name}"))? {
+            FlagCategory::Setting(row) => (row.set)(&mut self.config, text).or_else(|reason| {
                 (row.set)(&mut self.config, &row.with_unit(text).ok_or(reason)?)
             })?,
-            Flag::Legacy(legacy) => {
+            FlagCategory::Legacy(legacy) => {
                 let taken = legacy.target().is_some_and(|target| self.given.contains(target));
                 let note = if taken {
                     // The current flag is already set and takes precedence, but the legacy value
@@ -167,19 +167,19 @@ impl Draft {
                 };
                 self.renamed.push(note);
             }
-            Flag::ConfigFile => text.clone_into(&mut self.config_file),
-            Flag::DiscoveryFallback => {
+            FlagCategory::ConfigFile => text.clone_into(&mut self.config_file),
+            FlagCategory::DiscoveryFallback => {
                 self.fallback_is_proxy = match text {
                     "exit" => false,
                     "proxy" => true,
                     _ => return Err(invalid()),
                 };
             }
-            Flag::V2Deprecation => self.config.set_v2_deprecation(text)?,
-            Flag::Version => {
+            FlagCategory::V2Deprecation => self.config.set_v2_deprecation(text)?,
+            FlagCategory::Version => {
                 self.version = parse_bool(text).map_err(|error| error.flag_text())?;
             }
-            Flag::Ignored => {}
+            FlagCategory::Ignored => {}
         }
         if let Some(name) = names().get(name) {
             self.given.insert(name);

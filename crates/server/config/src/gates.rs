@@ -99,29 +99,29 @@ impl Feature {
 /// The feature gates that were set explicitly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeatureGates {
-    switched: BTreeMap<Feature, bool>,
+    overrides: BTreeMap<Feature, bool>,
 }
 
 impl FeatureGates {
     /// Returns whether a feature is enabled.
     pub fn enabled(&self, feature: Feature) -> bool {
-        self.switched.get(&feature).copied().unwrap_or_else(|| feature.default())
+        self.overrides.get(&feature).copied().unwrap_or_else(|| feature.default())
     }
 
     /// Returns the gate's value if it was set explicitly, either by name or through `AllAlpha` or
     /// `AllBeta`.
-    pub fn named(&self, feature: Feature) -> Option<bool> {
-        self.switched.get(&feature).copied()
+    pub fn explicit_value(&self, feature: Feature) -> Option<bool> {
+        self.overrides.get(&feature).copied()
     }
 
     /// Returns the gates whose values differ from their defaults.
     pub fn changed(&self) -> impl Iterator<Item = Feature> + '_ {
-        self.switched.iter().filter(|(gate, on)| gate.default() != **on).map(|(gate, _)| *gate)
+        self.overrides.iter().filter(|(gate, on)| gate.default() != **on).map(|(gate, _)| *gate)
     }
 
     /// Enables or disables one gate.
-    pub(super) fn switch(&mut self, feature: Feature, on: bool) {
-        self.switched.insert(feature, on);
+    pub(super) fn set_gate(&mut self, feature: Feature, on: bool) {
+        self.overrides.insert(feature, on);
     }
 
     /// Returns one line of help text for each gate.
@@ -137,7 +137,7 @@ impl FeatureGates {
     }
 
     fn parse(text: &str) -> Result<BTreeMap<Feature, bool>, String> {
-        let mut asked = BTreeMap::new();
+        let mut requested = BTreeMap::new();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
             let Some((name, value)) = pair.split_once('=') else {
                 return Err(format!("missing bool value for {}", pair.trim()));
@@ -145,10 +145,10 @@ impl FeatureGates {
             let (name, value) = (name.trim(), value.trim());
             let on = parse_bool(value)
                 .map_err(|reason| format!("invalid value of {name}={value}, err: {reason}"))?;
-            asked.insert(name, on);
+            requested.insert(name, on);
         }
         let mut gates = BTreeMap::new();
-        for (name, on) in asked {
+        for (name, on) in requested {
             let known = Feature::ALL.into_iter().find(|feature| feature.name() == name);
             let feature = known.ok_or_else(|| format!("unrecognized feature gate: {name}"))?;
             gates.insert(feature, on);
@@ -160,7 +160,7 @@ impl FeatureGates {
 impl fmt::Display for FeatureGates {
     /// Formats the explicitly set gates as `A=true,B=false`, sorted by name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (position, (feature, on)) in self.switched.iter().enumerate() {
+        for (position, (feature, on)) in self.overrides.iter().enumerate() {
             let comma = if position == 0 { "" } else { "," };
             write!(f, "{comma}{}={on}", feature.name())?;
         }
@@ -174,14 +174,14 @@ impl Setting for FeatureGates {
 
     /// Merges into the gates that are already set, so the flag can be repeated.
     fn set(&mut self, text: &str) -> Result<(), String> {
-        let asked = Self::parse(text)?;
+        let requested = Self::parse(text)?;
         for (all, stage) in [(Feature::AllAlpha, Stage::Alpha), (Feature::AllBeta, Stage::Beta)] {
-            let Some(on) = asked.get(&all) else { continue };
+            let Some(on) = requested.get(&all) else { continue };
             for feature in Feature::ALL.into_iter().filter(|feature| feature.stage() == stage) {
-                self.switched.entry(feature).or_insert(*on);
+                self.overrides.entry(feature).or_insert(*on);
             }
         }
-        self.switched.extend(asked);
+        self.overrides.extend(requested);
         Ok(())
     }
 

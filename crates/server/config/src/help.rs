@@ -39,7 +39,7 @@ const WIDTH: usize = 96;
 
 /// The description of a flag, for help output.
 #[derive(Clone, Debug)]
-pub struct Described {
+pub struct FlagDescription {
     /// The heading under which the flag is listed.
     pub group: &'static str,
     /// The flag name without leading dashes.
@@ -54,9 +54,9 @@ pub struct Described {
 
 /// Returns descriptions of all flags in the settings table, in help order. Flags of one group are
 /// adjacent.
-pub fn described() -> impl Iterator<Item = Described> {
+pub fn flag_descriptions() -> impl Iterator<Item = FlagDescription> {
     let defaults = Config::default();
-    ROWS.iter().filter(|row| !row.flag.is_empty()).map(move |row| Described {
+    ROWS.iter().filter(|row| !row.flag.is_empty()).map(move |row| FlagDescription {
         group: row.group,
         flag: row.flag,
         default: (row.show)(&defaults),
@@ -69,7 +69,7 @@ pub fn described() -> impl Iterator<Item = Described> {
 pub(super) fn flags() -> String {
     let mut text = String::new();
     let mut group = "";
-    for row in described() {
+    for row in flag_descriptions() {
         if row.group != group {
             group = row.group;
             put(&mut text, format_args!("\n{group}:\n"));

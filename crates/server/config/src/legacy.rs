@@ -12,28 +12,28 @@ use super::settings::{Config, row};
 use super::value::Refusal;
 
 /// A flag that etcd 3.7 has removed.
-pub(super) struct Legacy {
+pub(super) struct LegacyFlag {
     name: &'static str,
-    fate: Fate,
+    action: LegacyAction,
 }
 
 /// How a legacy flag is handled.
-enum Fate {
+enum LegacyAction {
     /// The flag is an alias for this current flag.
     Renamed(&'static str),
     /// The flag is an alias for this feature gate.
     Gate(Feature),
     /// The feature was removed, and any value is ignored.
-    Nothing { is_bool: bool },
+    Ignored { is_bool: bool },
     /// The feature was removed. These values are ignored, and any other is an error.
-    NothingIf(&'static [&'static str]),
+    IgnoredIf(&'static [&'static str]),
     /// The flag sets the log level to debug.
     Debug,
 }
 
-use Fate::{Debug, Gate, Nothing, NothingIf, Renamed};
+use LegacyAction::{Debug, Gate, Ignored, IgnoredIf, Renamed};
 
-const TABLE: &[Legacy] = &[
+const TABLE: &[LegacyFlag] = &[
     old("debug", Debug),
     old("experimental-backend-bbolt-freelist-type", Renamed("backend-bbolt-freelist-type")),
     old(
@@ -59,7 +59,7 @@ const TABLE: &[Legacy] = &[
     old("experimental-enable-distributed-tracing", Renamed("enable-distributed-tracing")),
     old("experimental-enable-lease-checkpoint", Gate(Feature::LeaseCheckpoint)),
     old("experimental-enable-lease-checkpoint-persist", Gate(Feature::LeaseCheckpointPersist)),
-    old("experimental-enable-v2v3", NothingIf(&[""])),
+    old("experimental-enable-v2v3", IgnoredIf(&[""])),
     old("experimental-initial-corrupt-check", Gate(Feature::InitialCorruptCheck)),
     old("experimental-max-learners", Renamed("max-learners")),
     old("experimental-memory-mlock", Renamed("memory-mlock")),
@@ -79,21 +79,21 @@ const TABLE: &[Legacy] = &[
     old("experimental-warning-unary-request-duration", Renamed("warning-unary-request-duration")),
     old("experimental-watch-progress-notify-interval", Renamed("watch-progress-notify-interval")),
     old("log-output", Renamed("log-outputs")),
-    old("log-package-levels", Nothing { is_bool: false }),
-    old("proxy", NothingIf(&["off"])),
-    old("proxy-dial-timeout", Nothing { is_bool: false }),
-    old("proxy-failure-wait", Nothing { is_bool: false }),
-    old("proxy-read-timeout", Nothing { is_bool: false }),
-    old("proxy-refresh-interval", Nothing { is_bool: false }),
-    old("proxy-write-timeout", Nothing { is_bool: false }),
+    old("log-package-levels", Ignored { is_bool: false }),
+    old("proxy", IgnoredIf(&["off"])),
+    old("proxy-dial-timeout", Ignored { is_bool: false }),
+    old("proxy-failure-wait", Ignored { is_bool: false }),
+    old("proxy-read-timeout", Ignored { is_bool: false }),
+    old("proxy-refresh-interval", Ignored { is_bool: false }),
+    old("proxy-write-timeout", Ignored { is_bool: false }),
 ];
 
-const fn old(name: &'static str, fate: Fate) -> Legacy {
-    Legacy { name, fate }
+const fn old(name: &'static str, action: LegacyAction) -> LegacyFlag {
+    LegacyFlag { name, action }
 }
 
 /// Looks up a legacy flag by name.
-pub(super) fn find(name: &str) -> Option<&'static Legacy> {
+pub(super) fn find(name: &str) -> Option<&'static LegacyFlag> {
     TABLE.iter().find(|legacy| legacy.name == name)
 }
 
@@ -102,30 +102,30 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     TABLE.iter().map(|legacy| legacy.name)
 }
 
-impl Legacy {
+impl LegacyFlag {
     /// Returns whether the flag is boolean and can be given without a value.
     pub(super) fn is_bool(&self) -> bool {
-        match self.fate {
+        match self.action {
             Renamed(target) => row(target).is_some_and(|row| row.is_bool),
             Gate(_) | Debug => true,
-            Nothing { is_bool } => is_bool,
-            NothingIf(_) => false,
+            Ignored { is_bool } => is_bool,
+            IgnoredIf(_) => false,
         }
     }
 
     /// Returns the current flag that replaces this one and takes precedence over it.
     pub(super) fn target(&self) -> Option<&'static str> {
-        match self.fate {
+        match self.action {
             Renamed(target) => Some(target),
             Gate(_) => Some("feature-gates"),
             Debug => Some("log-level"),
-            Nothing { .. } | NothingIf(_) => None,
+            Ignored { .. } | IgnoredIf(_) => None,
         }
     }
 
     /// Applies a command-line value to the flag's replacement. Returns the warning to log.
     pub(super) fn set(&self, config: &mut Config, text: &str) -> Result<Record, String> {
-        match self.fate {
+        match self.action {
             Renamed(target) => {
                 if let Some(row) = row(target) {
                     (row.set)(config, text)?;
@@ -135,15 +135,15 @@ impl Legacy {
                 let on = parse_bool(text).map_err(|error| error.flag_text())?;
                 self.switch(config, on);
             }
-            Nothing { .. } => {}
-            NothingIf(accepted) => check_nothing(accepted, text)?,
+            Ignored { .. } => {}
+            IgnoredIf(accepted) => check_ignored_value(accepted, text)?,
         }
         Ok(self.note())
     }
 
     /// Applies a configuration file value to the flag's replacement. Returns the warning to log.
     pub(super) fn load(&self, config: &mut Config, node: &Node) -> Result<Record, Refusal> {
-        match self.fate {
+        match self.action {
             Renamed(target) => {
                 let Some(row) = row(target) else { return Ok(self.note()) };
                 match node {
@@ -159,9 +159,9 @@ impl Legacy {
                 Node::Bool(on) => self.switch(config, *on),
                 other => return Err(Refusal::Type(other.type_name().to_owned())),
             },
-            Nothing { .. } => {}
-            NothingIf(accepted) => match node {
-                Node::Text(text) => check_nothing(accepted, text).map_err(Refusal::Value)?,
+            Ignored { .. } => {}
+            IgnoredIf(accepted) => match node {
+                Node::Text(text) => check_ignored_value(accepted, text).map_err(Refusal::Value)?,
                 // etcd's YAML parser reads an unquoted `off` as a boolean.
                 Node::Bool(false) if accepted.contains(&"off") => {}
                 other => return Err(Refusal::Type(other.type_name().to_owned())),
@@ -171,16 +171,16 @@ impl Legacy {
     }
 
     fn switch(&self, config: &mut Config, on: bool) {
-        match self.fate {
-            Gate(feature) => config.feature_gates.switch(feature, on),
+        match self.action {
+            Gate(feature) => config.feature_gates.set_gate(feature, on),
             Debug if on => "debug".clone_into(&mut config.log_level),
-            Debug | Renamed(_) | Nothing { .. } | NothingIf(_) => {}
+            Debug | Renamed(_) | Ignored { .. } | IgnoredIf(_) => {}
         }
     }
 
     fn note(&self) -> Record {
         let name = self.name;
-        match self.fate {
+        match self.action {
             Renamed(target) => {
                 record!(Warn, "flag has been renamed", "flag" => name, "use" => target)
             }
@@ -191,14 +191,14 @@ impl Legacy {
             Debug => {
                 record!(Warn, "flag has been renamed", "flag" => name, "use" => "log-level")
             }
-            Nothing { .. } | NothingIf(_) => {
+            Ignored { .. } | IgnoredIf(_) => {
                 record!(Warn, "flag is no longer supported - ignoring", "flag" => name)
             }
         }
     }
 }
 
-fn check_nothing(accepted: &[&str], text: &str) -> Result<(), String> {
+fn check_ignored_value(accepted: &[&str], text: &str) -> Result<(), String> {
     if accepted.contains(&text) {
         return Ok(());
     }

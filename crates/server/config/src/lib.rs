@@ -32,7 +32,7 @@ pub mod version;
 
 pub use cluster::{AutoCompaction, InitialCluster};
 pub use gates::{Feature, FeatureGates};
-pub use help::{Described, USAGE, described};
+pub use help::{FlagDescription, USAGE, flag_descriptions};
 pub use quoin_gocompat::{Scheme, Url};
 pub use settings::Config;
 pub use validate::texts;
@@ -46,11 +46,11 @@ use quoin_log::{LogSettings, Record, record};
 
 use self::env::EnvError;
 use self::file::FileError;
-use self::flags::{Draft, Stop};
+use self::flags::{PartialConfig, ScanError};
 
 /// Log records produced while parsing the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Notes {
+pub struct ConfigLogRecords {
     /// Records that are written to standard error as JSON, regardless of the logging configuration.
     pub early: Vec<Record>,
     /// Records that are written to the configured log outputs.
@@ -59,18 +59,18 @@ pub struct Notes {
 
 /// A complete and validated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parsed {
+pub struct ParsedConfig {
     /// The server configuration.
     pub config: Config,
     /// The logging settings to install.
     pub log: LogSettings,
     /// The log records produced during parsing.
-    pub notes: Notes,
+    pub notes: ConfigLogRecords,
 }
 
 /// The exit code and output for a process that exits instead of starting the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exit {
+pub struct EarlyExit {
     /// The exit code of the process.
     pub code: u8,
     /// Text to print to standard output.
@@ -78,20 +78,20 @@ pub struct Exit {
     /// Text to print to standard error, before any log records.
     pub stderr: String,
     /// The records to log.
-    pub notes: Notes,
+    pub notes: ConfigLogRecords,
     /// The logging settings for the configured records. Boxed because they are rarely present.
     pub log: Option<Box<LogSettings>>,
 }
 
-impl Exit {
+impl EarlyExit {
     fn new(code: u8, stdout: &str, stderr: &str) -> Box<Self> {
         let (stdout, stderr) = (stdout.to_owned(), stderr.to_owned());
-        Box::new(Self { code, stdout, stderr, notes: Notes::default(), log: None })
+        Box::new(Self { code, stdout, stderr, notes: ConfigLogRecords::default(), log: None })
     }
 
     /// Creates the exit for invalid log outputs, which are detected only when they are opened.
-    pub fn wrong_outputs(args: &[String], reason: &str) -> Box<Self> {
-        refuse(args, Notes::default(), None, reason)
+    pub fn invalid_log_outputs(args: &[String], reason: &str) -> Box<Self> {
+        invalid_config(args, ConfigLogRecords::default(), None, reason)
     }
 }
 
@@ -107,19 +107,19 @@ impl Config {
         args: &[String],
         env: &[(String, String)],
         read_file: impl Fn(&Path) -> io::Result<Vec<u8>>,
-    ) -> Result<Parsed, Box<Exit>> {
-        let mut draft = Draft::new();
+    ) -> Result<ParsedConfig, Box<EarlyExit>> {
+        let mut draft = PartialConfig::new();
         let stray = draft.scan(args.get(1..).unwrap_or_default()).map_err(|stop| match stop {
-            Stop::Help => Exit::new(0, &help::flags(), USAGE),
-            Stop::Malformed(reason) => Exit::new(2, "", &format!("{reason}\n{USAGE}")),
+            ScanError::Help => EarlyExit::new(0, &help::flags(), USAGE),
+            ScanError::Malformed(reason) => EarlyExit::new(2, "", &format!("{reason}\n{USAGE}")),
         })?;
-        let mut notes = Notes::default();
+        let mut notes = ConfigLogRecords::default();
         if let Some(stray) = stray {
             let reason = format!("{} is not a valid flag", quote(&stray));
-            return Err(refuse(args, notes, None, &reason));
+            return Err(invalid_config(args, notes, None, &reason));
         }
         if draft.version {
-            return Err(Exit::new(0, &version::text(), ""));
+            return Err(EarlyExit::new(0, &version::text(), ""));
         }
         let variable = env::lookup(env, &env::variable("config-file"));
         let path = match draft.config_file.as_str() {
@@ -140,8 +140,10 @@ impl Config {
                 notes.early.extend(unknown);
                 keys
             }
-            Err(FileError::Plain(text)) => return Err(Exit::new(1, "", &text)),
-            Err(FileError::Logged(reason)) => return Err(refuse(args, notes, None, &reason)),
+            Err(FileError::Plain(text)) => return Err(EarlyExit::new(1, "", &text)),
+            Err(FileError::Logged(reason)) => {
+                return Err(invalid_config(args, notes, None, &reason));
+            }
         };
         if config.uses_discovery() && config.initial_cluster == Self::default().initial_cluster {
             config.initial_cluster.clear();
@@ -150,7 +152,7 @@ impl Config {
             config.self_signed_cert_validity = 1;
         }
         let is_given = |name: &str| keys.iter().any(|key| key == name);
-        let source = Source { is_given: &is_given, path: Some(path) };
+        let source = ConfigSource { is_given: &is_given, path: Some(path) };
         finish(config, args, notes, &source)
     }
 
@@ -160,27 +162,27 @@ impl Config {
 }
 
 /// The origin of a configuration: flags and environment, or a file.
-struct Source<'a> {
+struct ConfigSource<'a> {
     is_given: &'a dyn Fn(&str) -> bool,
     /// The path of the configuration file, if one was used.
     path: Option<String>,
 }
 
 fn from_flags(
-    mut draft: Draft,
+    mut draft: PartialConfig,
     args: &[String],
     env: &[(String, String)],
-    mut notes: Notes,
-) -> Result<Parsed, Box<Exit>> {
+    mut notes: ConfigLogRecords,
+) -> Result<ParsedConfig, Box<EarlyExit>> {
     match env::apply(&mut draft, env, &mut notes.early) {
         Ok(()) => {}
-        Err(EnvError::Value(reason)) => return Err(refuse(args, notes, None, &reason)),
+        Err(EnvError::Value(reason)) => return Err(invalid_config(args, notes, None, &reason)),
         Err(EnvError::Conflict(last)) => {
             notes.early.push(last);
-            return Err(Box::new(Exit { notes, ..*Exit::new(1, "", "") }));
+            return Err(Box::new(EarlyExit { notes, ..*EarlyExit::new(1, "", "") }));
         }
     }
-    let Draft { mut config, given, fallback_is_proxy, renamed, .. } = draft;
+    let PartialConfig { mut config, given, fallback_is_proxy, renamed, .. } = draft;
     notes.early.extend(renamed);
     raise_peer_timeouts(&mut config, &mut notes.early);
     if given.contains("listen-client-urls") && !given.contains("advertise-client-urls") {
@@ -193,23 +195,23 @@ fn from_flags(
     if fallback_is_proxy {
         let reason = "v2 proxy is deprecated, and --discovery-fallback can't be configured as \
                       \"proxy\"";
-        return Err(refuse(args, notes, None, reason));
+        return Err(invalid_config(args, notes, None, reason));
     }
     let is_given = |name: &str| given.contains(name);
-    finish(config, args, notes, &Source { is_given: &is_given, path: None })
+    finish(config, args, notes, &ConfigSource { is_given: &is_given, path: None })
 }
 
 /// Validates the configuration and adds the remaining log records.
 fn finish(
     mut config: Config,
     args: &[String],
-    mut notes: Notes,
-    source: &Source<'_>,
-) -> Result<Parsed, Box<Exit>> {
+    mut notes: ConfigLogRecords,
+    source: &ConfigSource<'_>,
+) -> Result<ParsedConfig, Box<EarlyExit>> {
     config.v2_is_explicit = config.enable_v2 && (source.is_given)("enable-v2");
     let log = match config.log_settings() {
         Ok(log) => log,
-        Err(reason) => return Err(refuse(args, notes, None, &reason)),
+        Err(reason) => return Err(invalid_config(args, notes, None, &reason)),
     };
     let checked = config.validate(&mut notes.configured).and(config.apply_v2_deprecation());
     if let (Some(path), Ok(())) = (&source.path, &checked) {
@@ -224,21 +226,26 @@ fn finish(
     if let Err(reason) = checked {
         // Like etcd, discard an invalid file entirely, including its logging settings.
         let log = source.path.is_none().then_some(log);
-        return Err(refuse(args, notes, log, &reason));
+        return Err(invalid_config(args, notes, log, &reason));
     }
     notes.configured.push(running(args));
-    Ok(Parsed { config, log, notes })
+    Ok(ParsedConfig { config, log, notes })
 }
 
 /// Builds the exit (code 1) for an invalid configuration.
-fn refuse(args: &[String], mut notes: Notes, log: Option<LogSettings>, reason: &str) -> Box<Exit> {
+fn invalid_config(
+    args: &[String],
+    mut notes: ConfigLogRecords,
+    log: Option<LogSettings>,
+    reason: &str,
+) -> Box<EarlyExit> {
     notes.configured.push(running(args));
     notes.configured.push(failed(reason));
     if reason == validate::UNSET_ADVERTISE_CLIENT_URLS {
         let message = "advertise client URLs are not set";
         notes.configured.push(record!(Warn, message, "error" => reason.to_owned()));
     }
-    Box::new(Exit { notes, log: log.map(Box::new), ..*Exit::new(1, "", "") })
+    Box::new(EarlyExit { notes, log: log.map(Box::new), ..*EarlyExit::new(1, "", "") })
 }
 
 /// Returns the log record that reports an invalid configuration.

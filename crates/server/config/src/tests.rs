@@ -17,7 +17,7 @@ fn strings(texts: &[&str]) -> Vec<String> {
 
 /// Parses a configuration from arguments, environment variables (`NAME=value`) and the content of
 /// the file `c.yml`.
-fn parse(args: &[&str], env: &[&str], file: Option<&str>) -> Result<Parsed, Box<Exit>> {
+fn parse(args: &[&str], env: &[&str], file: Option<&str>) -> Result<ParsedConfig, Box<EarlyExit>> {
     let args: Vec<String> =
         std::iter::once("etcd").chain(args.iter().copied()).map(str::to_owned).collect();
     let pair = |text: &&str| {
@@ -52,7 +52,7 @@ fn urls(config: &[Url]) -> Vec<&str> {
 }
 
 /// Formats each record as `level message key=value`, early records first.
-fn lines(notes: &Notes) -> Vec<String> {
+fn lines(notes: &ConfigLogRecords) -> Vec<String> {
     let line = |record: &Record| {
         let mut text = format!("{} {}", record.level.name(), record.message);
         for (key, value) in &record.fields {
@@ -66,7 +66,7 @@ fn lines(notes: &Notes) -> Vec<String> {
     notes.early.iter().chain(&notes.configured).map(line).collect()
 }
 
-fn error_of(exit: &Exit) -> Option<String> {
+fn error_of(exit: &EarlyExit) -> Option<String> {
     let fields = exit.notes.configured.iter().rev().flat_map(|record| &record.fields);
     let mut errors = fields.filter(|(key, _)| *key == "error");
     match errors.next() {
@@ -81,19 +81,19 @@ fn malformed(args: &[&str], reason: &str) {
     let exit = parse(args, &[], None).expect_err("the command line is malformed");
     assert_eq!((exit.code, exit.stdout.as_str()), (2, ""), "{args:?}");
     assert_eq!(exit.stderr, format!("{reason}\n{USAGE}"), "{args:?}");
-    assert_eq!(exit.notes, Notes::default());
+    assert_eq!(exit.notes, ConfigLogRecords::default());
 }
 
 /// Asserts an invalid configuration: exit code 1, with the reason in the log.
 #[track_caller]
-fn wrong(args: &[&str], reason: &str) {
+fn assert_invalid(args: &[&str], reason: &str) {
     let exit = parse(args, &[], None).expect_err("the configuration is wrong");
     assert_eq!((exit.code, error_of(&exit).as_deref()), (1, Some(reason)), "{args:?}");
     assert_eq!((exit.stdout.as_str(), exit.stderr.as_str()), ("", ""), "{args:?}");
 }
 
 #[track_caller]
-fn wrong_file(text: &str, reason: &str) {
+fn assert_invalid_file(text: &str, reason: &str) {
     let exit = parse(&["--config-file=c.yml"], &[], Some(text)).expect_err("the file is wrong");
     assert_eq!((exit.code, error_of(&exit).as_deref()), (1, Some(reason)), "{text:?}");
     assert_eq!(exit.stderr, "", "{text:?}");
@@ -230,7 +230,7 @@ fn positional_argument_exits_with_code_1() {
         (&["--snapshot", "5"], "5"),
         (&["--pre-vote", "true"], "true"),
     ] {
-        wrong(args, &format!("\"{stray}\" is not a valid flag"));
+        assert_invalid(args, &format!("\"{stray}\" is not a valid flag"));
     }
 }
 
@@ -297,11 +297,11 @@ fn every_etcd_flag_is_known() {
         peer-heartbeat-interval peer-election-timeout retry-interval snapshot v vv \
         test.coverprofile test.outputdir";
     let etcd: BTreeSet<&str> = FLAGS.split_whitespace().collect();
-    let ours = flags::names();
-    let missing: Vec<_> = etcd.difference(&ours).collect();
+    let known = flags::names();
+    let missing: Vec<_> = etcd.difference(&known).collect();
     assert_eq!(missing, Vec::<&&str>::new());
     let old: BTreeSet<&str> = legacy::names().collect();
-    let extra: Vec<_> = ours.difference(&etcd).filter(|name| !old.contains(*name)).collect();
+    let extra: Vec<_> = known.difference(&etcd).filter(|name| !old.contains(*name)).collect();
     let own = [
         &"audit-log",
         &"audit-log-rotation-config-json",
@@ -357,72 +357,78 @@ fn url_lists_are_sorted_and_empty_list_keeps_default() {
 #[test]
 fn invalid_configuration_exits_with_code_1_and_reason() {
     let unset = validate::UNSET_ADVERTISE_CLIENT_URLS;
-    wrong(&["--listen-client-urls=http://127.0.0.9:1"], unset);
-    wrong(&["--listen-client-urls="], unset);
-    wrong(
+    assert_invalid(&["--listen-client-urls=http://127.0.0.9:1"], unset);
+    assert_invalid(&["--listen-client-urls="], unset);
+    assert_invalid(
         &["--listen-peer-urls=http://foo.bar:1"],
         "expected IP in URL for binding (http://foo.bar:1)",
     );
-    wrong(&["--listen-metrics-urls=http://:1"], "expected IP in URL for binding (http://:1)");
-    wrong(
+    assert_invalid(
+        &["--listen-metrics-urls=http://:1"],
+        "expected IP in URL for binding (http://:1)",
+    );
+    assert_invalid(
         &["--initial-advertise-peer-urls=http://:1"],
         "--initial-advertise-peer-urls \"http://:1\" must be \"host:port\" (unexpected empty host (http://:1))",
     );
-    wrong(
+    assert_invalid(
         &["--advertise-client-urls=http://:1,http://:2"],
         "--advertise-client-urls \"http://:1,http://:2\" must be in the format \"host:port\", \
          \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" (unexpected empty host (http://:1))",
     );
-    wrong(
+    assert_invalid(
         &["--discovery-srv=foo", "--initial-cluster=a=b"],
         "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
          \"discovery-endpoints\" or \"discovery-srv\"",
     );
     let both = "both --discovery-token and --discovery-endpoints must be set";
-    wrong(&["--discovery-token=foo"], both);
-    wrong(&["--discovery-endpoints=foo"], both);
-    wrong(
+    assert_invalid(&["--discovery-token=foo"], both);
+    assert_invalid(&["--discovery-endpoints=foo"], both);
+    assert_invalid(
         &["--discovery-endpoints=,", "--discovery-token=x"],
         "--discovery-endpoints must not contain empty endpoints",
     );
-    wrong(
+    assert_invalid(
         &["--discovery-fallback=proxy"],
         "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
     );
-    wrong(&["--heartbeat-interval=0"], "--heartbeat-interval must be >0 (set to 0ms)");
-    wrong(&["--election-timeout=0"], "--election-timeout must be >0 (set to 0ms)");
-    wrong(
+    assert_invalid(&["--heartbeat-interval=0"], "--heartbeat-interval must be >0 (set to 0ms)");
+    assert_invalid(&["--election-timeout=0"], "--election-timeout must be >0 (set to 0ms)");
+    assert_invalid(
         &["--election-timeout=300"],
         "--election-timeout[300ms] should be at least as 5 times as --heartbeat-interval[100ms]",
     );
-    wrong(
+    assert_invalid(
         &["--heartbeat-interval=18446744073709551615"],
         "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[18446744073709551615ms]",
     );
-    wrong(
+    assert_invalid(
         &["--election-timeout=60000"],
         "--election-timeout[60000ms] is too long, and should be set less than 50000ms",
     );
-    wrong(&["--auto-compaction-mode="], "undefined auto-compaction-mode");
-    wrong(&["--auto-compaction-mode=foo"], "unknown auto-compaction-mode \"foo\"");
-    wrong(&["--compact-hash-check-time=0"], "--compact-hash-check-time must be >0 (set to 0s)");
-    wrong(
+    assert_invalid(&["--auto-compaction-mode="], "undefined auto-compaction-mode");
+    assert_invalid(&["--auto-compaction-mode=foo"], "unknown auto-compaction-mode \"foo\"");
+    assert_invalid(
+        &["--compact-hash-check-time=0"],
+        "--compact-hash-check-time must be >0 (set to 0s)",
+    );
+    assert_invalid(
         &["--tls-min-version=TLS1.0"],
         "unexpected TLS version \"TLS1.0\" (must be one of: TLS1.2, TLS1.3)",
     );
-    wrong(
+    assert_invalid(
         &["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
         "min version (TLS1.3) is greater than max version (TLS1.2)",
     );
-    wrong(
+    assert_invalid(
         &["--tls-min-version=TLS1.3", "--cipher-suites=a"],
         "cipher suites cannot be configured when only TLS1.3 is enabled",
     );
-    wrong(
+    assert_invalid(
         &["--enable-distributed-tracing", "--distributed-tracing-sampling-rate=-1"],
         "distributed tracing configurition is not valid: (tracing sampling rate must be positive)",
     );
-    wrong(
+    assert_invalid(
         &["--feature-gates=LeaseCheckpointPersist=true"],
         "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint",
     );
@@ -458,22 +464,25 @@ fn legacy_logging_keys_are_accepted_in_the_file() {
 
 #[test]
 fn invalid_logging_configuration_exits_with_code_1() {
-    wrong(&["--logger=foo"], "unknown logger option \"foo\"");
-    wrong(&["--log-level=foo"], "unrecognized level: \"foo\"");
-    wrong(&["--log-format=foo"], "unknown log format: foo, supported values json, console");
-    wrong(
+    assert_invalid(&["--logger=foo"], "unknown logger option \"foo\"");
+    assert_invalid(&["--log-level=foo"], "unrecognized level: \"foo\"");
+    assert_invalid(
+        &["--log-format=foo"],
+        "unknown log format: foo, supported values json, console",
+    );
+    assert_invalid(
         &["--log-outputs=default,stdout"],
         "multi logoutput for \"default\" is not supported yet",
     );
-    wrong(
+    assert_invalid(
         &["--enable-log-rotation"],
         "--log-outputs requires a single file path when --log-rotate-config-json is defined",
     );
-    wrong(
+    assert_invalid(
         &["--enable-log-rotation", "--log-outputs=a", "--log-rotation-config-json={"],
         "improperly formatted log rotation config: unexpected end of JSON input",
     );
-    wrong(
+    assert_invalid(
         &["--log-outputs=systemd/journal,a"],
         "running with systemd/journal but other '--log-outputs' values ([\"a\" \"systemd/journal\"]) are \
          configured with 'default'; override 'default' value with something else",
@@ -650,7 +659,7 @@ fn every_type_is_read_from_the_file() {
     };
     expected.cors = Origins(BTreeSet::from(["http://a:1".to_owned()]));
     expected.host_whitelist = Hosts(BTreeSet::from(["a".to_owned(), "b".to_owned()]));
-    expected.feature_gates.switch(Feature::CompactHashCheck, true);
+    expected.feature_gates.set_gate(Feature::CompactHashCheck, true);
     assert_eq!(given, expected);
 }
 
@@ -739,7 +748,7 @@ fn type_mismatch_in_file_exits_with_code_1_and_names_the_field() {
             "embed.securityConfig",
         ),
     ] {
-        wrong_file(
+        assert_invalid_file(
             text,
             &format!("{json}{found} into Go struct field configYAML.{field} of type {go_type}"),
         );
@@ -764,21 +773,21 @@ fn type_mismatch_in_file_exits_with_code_1_and_names_the_field() {
         ("hello", "string into Go value of type embed.configYAML"),
         ("- a", "array into Go value of type embed.configYAML"),
     ] {
-        wrong_file(text, &format!("{json}{rest}"));
+        assert_invalid_file(text, &format!("{json}{rest}"));
     }
 }
 
 #[test]
 fn invalid_file_value_exits_with_code_1() {
-    wrong_file("peer-transport-security:\n", "invalid peer-transport-security");
-    wrong_file("initial-cluster-state: foo", "unexpected clusterState \"foo\"");
-    wrong_file("feature-gates: foo=true", "unrecognized feature gate: foo");
-    wrong_file("logger: foo", "unknown logger option \"foo\"");
-    wrong_file(
+    assert_invalid_file("peer-transport-security:\n", "invalid peer-transport-security");
+    assert_invalid_file("initial-cluster-state: foo", "unexpected clusterState \"foo\"");
+    assert_invalid_file("feature-gates: foo=true", "unrecognized feature gate: foo");
+    assert_invalid_file("logger: foo", "unknown logger option \"foo\"");
+    assert_invalid_file(
         "discovery-config: {token: t}",
         "both --discovery-token and --discovery-endpoints must be set",
     );
-    wrong_file(
+    assert_invalid_file(
         "name: a\n  b: c\n",
         "error converting YAML to JSON: yaml: line 2: mapping values are not allowed in this context",
     );
@@ -787,7 +796,10 @@ fn invalid_file_value_exits_with_code_1() {
     let exit = parse(&["--config-file=c.yml"], &[], Some("listen-peer-urls: foo"))
         .expect_err("foo is not a URL");
     let text = "unexpected error setting up listen-peer-urls: URL scheme must be http, https, unix, or unixs: foo\n";
-    assert_eq!((exit.code, exit.stderr.as_str(), &exit.notes), (1, text, &Notes::default()));
+    assert_eq!(
+        (exit.code, exit.stderr.as_str(), &exit.notes),
+        (1, text, &ConfigLogRecords::default())
+    );
 }
 
 #[test]
@@ -839,7 +851,7 @@ fn file_uses_etcd_yaml_dialect() {
             "number -0 into Go struct field configYAML.Config.snapshot-count of type uint64",
         ),
     ] {
-        wrong_file(text, &format!("{json}{rest}"));
+        assert_invalid_file(text, &format!("{json}{rest}"));
     }
 }
 
@@ -904,8 +916,8 @@ fn legacy_flags_keep_their_meaning() {
         log_outputs: BTreeSet::from(["stdout".to_owned()]),
         ..Config::default()
     };
-    expected.feature_gates.switch(Feature::InitialCorruptCheck, true);
-    expected.feature_gates.switch(Feature::CompactHashCheck, true);
+    expected.feature_gates.set_gate(Feature::InitialCorruptCheck, true);
+    expected.feature_gates.set_gate(Feature::CompactHashCheck, true);
     assert_eq!(given, expected);
     let old = from_file(
         "experimental-max-learners: 3\nexperimental-initial-corrupt-check: true\n\
@@ -963,10 +975,10 @@ fn peer_timeouts_have_a_minimum() {
 #[test]
 fn name_alone_bootstraps_a_single_member_cluster() {
     let mut given = config(&["--name=s1", "--initial-advertise-peer-urls=http://h:2,http://h:1"]);
-    let notes = given.settle(Err("could not find default route".to_owned()));
+    let notes = given.apply_derived_defaults(Err("could not find default route".to_owned()));
     assert_eq!(given.initial_cluster, "s1=http://h:1,s1=http://h:2");
     assert_eq!(given.data_dir, "s1.etcd");
-    let notes = Notes { early: notes, configured: Vec::new() };
+    let notes = ConfigLogRecords { early: notes, configured: Vec::new() };
     assert_eq!(
         lines(&notes),
         [
@@ -975,7 +987,7 @@ fn name_alone_bootstraps_a_single_member_cluster() {
         ]
     );
     let mut given = config(&["--name=s1", "--initial-cluster=a=http://a:1", "--data-dir=d"]);
-    assert_eq!(given.settle(Ok(String::new())), []);
+    assert_eq!(given.apply_derived_defaults(Ok(String::new())), []);
     assert_eq!((given.initial_cluster.as_str(), given.data_dir.as_str()), ("a=http://a:1", "d"));
 }
 
@@ -983,8 +995,8 @@ fn name_alone_bootstraps_a_single_member_cluster() {
 fn discovery_starts_with_only_this_member() {
     let service = ["--name=s1", "--discovery-endpoints=http://d:1", "--discovery-token=t"];
     let mut given = config(&[&service[..], &["--discovery-user=a:secret"]].concat());
-    assert!(given.asks_discovery() && given.initial_cluster.is_empty());
-    given.settle(Ok(String::new()));
+    assert!(given.uses_v3_discovery() && given.initial_cluster.is_empty());
+    given.apply_derived_defaults(Ok(String::new()));
     assert_eq!(given.initial_cluster, "s1=http://localhost:2380");
     assert_eq!(given.initial_cluster_token, "t");
     let fields = given.starting_record(false).fields;
@@ -995,14 +1007,14 @@ fn discovery_starts_with_only_this_member() {
 fn wildcard_listener_advertises_the_default_host() {
     let open = "--listen-peer-urls=http://0.0.0.0:7";
     let mut given = config(&["--name=s1", open]);
-    let notes = given.settle(Ok("10.1.2.3".to_owned()));
+    let notes = given.apply_derived_defaults(Ok("10.1.2.3".to_owned()));
     assert_eq!(urls(&given.initial_advertise_peer_urls), ["http://10.1.2.3:7"]);
     assert_eq!(given.initial_cluster, "s1=http://10.1.2.3:7");
     assert_eq!(urls(&given.advertise_client_urls), ["http://localhost:2379"]);
     assert_eq!(notes[0].message, "detected default host for advertise");
 
     let mut given = config(&[open, "--initial-advertise-peer-urls=http://127.0.0.1:7"]);
-    given.settle(Ok("10.1.2.3".to_owned()));
+    given.apply_derived_defaults(Ok("10.1.2.3".to_owned()));
     assert_eq!(urls(&given.initial_advertise_peer_urls), ["http://127.0.0.1:7"]);
 }
 
@@ -1013,8 +1025,8 @@ fn initial_cluster_is_parsed_and_validated() {
         "--initial-cluster=b=http://h:2,a=http://h:1,,b=http://h:0",
         "--initial-advertise-peer-urls=http://h:0,http://h:2",
     ]);
-    let nobody = |_: &Url| Err("nobody".to_owned());
-    let cluster = two.check_bootstrap(nobody).expect("it matches");
+    let no_resolver = |_: &Url| Err("nobody".to_owned());
+    let cluster = two.check_bootstrap(no_resolver).expect("it matches");
     assert_eq!(cluster.to_string(), "a=http://h:1,b=http://h:0,b=http://h:2");
     assert_eq!(urls(&cluster.0["b"]), ["http://h:0", "http://h:2"]);
 
@@ -1138,7 +1150,7 @@ fn startup_record_has_etcd_fields() {
         discovery-insecure-skip-tls-verify discovery-cert discovery-key discovery-cacert \
         discovery-user downgrade-check-interval max-learners v2-deprecation";
     let mut given = config(&["--snapshot-catchup-entries=1000", "--discovery-password=secret"]);
-    given.settle(Ok(String::new()));
+    given.apply_derived_defaults(Ok(String::new()));
     let record = given.starting_record(false);
     let keys: Vec<&str> = record.fields.iter().map(|(key, _)| *key).collect();
     assert_eq!(keys, KEYS.split_whitespace().collect::<Vec<_>>());

@@ -48,7 +48,7 @@ fn page() -> String {
     page.paragraphs(config::USAGE.trim_start_matches("Usage:"));
     page.heading("OPTIONS");
     let mut group = "";
-    for setting in config::described() {
+    for setting in config::flag_descriptions() {
         if setting.group != group {
             group = setting.group;
             page.group(group);
@@ -70,11 +70,11 @@ fn page() -> String {
 }
 
 fn completions(shell: &[u8]) -> Option<String> {
-    let flag = |setting: config::Described| {
+    let flag = |setting: config::FlagDescription| {
         let new = if setting.is_bool { Flag::bool } else { Flag::text };
         new(setting.flag, setting.help)
     };
-    let settings: Vec<Flag> = config::described().map(flag).chain(OTHERS).collect();
+    let settings: Vec<Flag> = config::flag_descriptions().map(flag).chain(OTHERS).collect();
     // Each proxy has its own root row for `etcd`. Keep only the subcommands of those rows.
     let mut below = completion::rows(&quoin_proxy::tcp::ROOT);
     below.extend(completion::rows(&quoin_proxy::grpc::ROOT));

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quoin_config::{self as config, Config, Exit, Parsed, Url};
+use quoin_config::{self as config, Config, EarlyExit, ParsedConfig, Url};
 use quoin_gocompat::{read_file, system_error};
 use quoin_log::{self as log, Format, Logger};
 
@@ -31,7 +31,7 @@ pub fn load() -> Result<Config, ExitCode> {
         std::env::vars_os().map(|(key, value)| (text(key), text(value))).collect();
 
     let parsed = Config::parse(&args, &env, read_bounded).map_err(|exit| report(&exit))?;
-    let Parsed { mut config, log, notes } = parsed;
+    let ParsedConfig { mut config, log, notes } = parsed;
     // As in etcd, lines logged before the logger is configured are JSON, except in the legacy
     // capnslog format.
     let is_old = log.format == Format::Capnslog;
@@ -40,12 +40,12 @@ pub fn load() -> Result<Config, ExitCode> {
     }
     match Logger::open(&log) {
         Ok(logger) => log::install(logger),
-        Err(reason) => return Err(report(&Exit::wrong_outputs(&args, &reason))),
+        Err(reason) => return Err(report(&EarlyExit::invalid_log_outputs(&args, &reason))),
     };
     if is_old {
         notes.early.iter().for_each(log::write);
     }
-    let settled = config.settle(default_host());
+    let settled = config.apply_derived_defaults(default_host());
     for note in notes.configured.iter().chain(&settled) {
         log::write(note);
     }
@@ -66,7 +66,7 @@ fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Writes the output and log records of an early exit, and returns its exit code.
-fn report(exit: &Exit) -> ExitCode {
+fn report(exit: &EarlyExit) -> ExitCode {
     // Ignore write errors, because there is nowhere to report them.
     drop(io::stdout().write_all(exit.stdout.as_bytes()));
     drop(io::stderr().write_all(exit.stderr.as_bytes()));

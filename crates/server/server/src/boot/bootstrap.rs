@@ -53,7 +53,7 @@ pub(super) fn bootstrap(
     if initialized {
         let metadata = WalMetadata { node: NodeId::NONE, cluster: 0 };
         let mut founds = config.initial_cluster_state == ClusterState::New;
-        if config.asks_discovery() {
+        if config.uses_v3_discovery() {
             log::warn!("discovery token is ignored since cluster already initialized; valid logs \
                         are found", "wal-dir" => config.wal_path().display().to_string());
             // The discovered members are unknown now, and bootstrapping alone would create a
@@ -88,7 +88,7 @@ pub(super) fn bootstrap(
         let reason = format!("member {id:x} has already been bootstrapped");
         return Err(BootError::Bootstrap(reason));
     }
-    if config.asks_discovery() {
+    if config.uses_v3_discovery() {
         log::info!("Bootstrapping cluster using v3 discovery.");
         let joined = discovery::join(config, id, &founders);
         let found = runtime.block_on(while_answering(peer_listeners, joined))?;

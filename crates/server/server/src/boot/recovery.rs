@@ -56,7 +56,10 @@ pub(super) fn recover_member(
         lease_checkpoint_ticks: ticks_of(config, LEASE_CHECKPOINT),
         // Lease checkpoints are on by default, unlike in etcd. An explicit feature gate overrides
         // that.
-        lease_checkpoints: config.feature_gates.named(Feature::LeaseCheckpoint).unwrap_or(true),
+        lease_checkpoints: config
+            .feature_gates
+            .explicit_value(Feature::LeaseCheckpoint)
+            .unwrap_or(true),
         tick_ms: u64::try_from(config.heartbeat().as_millis()).unwrap_or(u64::MAX),
         request_timeout_ticks: request_timeout_ticks(config),
         read_retry_ticks: ticks_of(config, READ_RETRY),

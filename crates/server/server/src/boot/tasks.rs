@@ -66,7 +66,7 @@ impl Running {
         let period = config.state_check_interval.std();
         if !period.is_zero() {
             let dialer = comparison.dialer.clone();
-            tasks.push(vital::spawn(states::watch(Arc::clone(member), dialer, period)));
+            tasks.push(vital::spawn(states::monitor(Arc::clone(member), dialer, period)));
         }
         let period = config.corrupt_check_time.std();
         if !period.is_zero() {
