@@ -150,7 +150,7 @@ pub fn allow_origins(config: &Config, origin: Option<&HeaderValue>, headers: &mu
     const ORIGINS: HeaderName = HeaderName::from_static("access-control-allow-origin");
     const HEADERS: HeaderName = HeaderName::from_static("access-control-allow-headers");
     let allowed = match origin {
-        _ if config.cors.admits_all() => HeaderValue::from_static("*"),
+        _ if config.cors.allows_all() => HeaderValue::from_static("*"),
         Some(origin) if origin.to_str().is_ok_and(|it| config.cors.0.contains(it)) => {
             origin.clone()
         }

@@ -7,7 +7,7 @@
 //! See `unknown_senders` for how it accepts Raft messages in the meantime.
 
 use quoin_api::error::Error;
-use quoin_config::{Config, InitialCluster, Url, texts, version};
+use quoin_config::{Config, InitialCluster, Url, url_strings, version};
 use quoin_log::{self as log, record};
 use quoin_node::raft::NodeId;
 use quoin_node::wal::WalMetadata;
@@ -64,7 +64,7 @@ pub async fn identify(
 pub fn seed_urls(config: &Config) -> Vec<String> {
     let cluster = config.initial_cluster().unwrap_or_default().0;
     let others = cluster.iter().filter(|(name, _)| **name != config.name);
-    let mut urls: Vec<String> = others.flat_map(|(_, urls)| texts(urls)).collect();
+    let mut urls: Vec<String> = others.flat_map(|(_, urls)| url_strings(urls)).collect();
     urls.sort_unstable();
     urls
 }

@@ -9,7 +9,7 @@ use quoin_gocompat::{GoDuration, Scheme, Url, quote};
 use quoin_log::{Record, record};
 
 use super::settings::Config;
-use super::validate::texts;
+use super::validate::url_strings;
 
 /// The retention policy for automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,7 +155,7 @@ impl Config {
         let mut advertised = self.initial_advertise_peer_urls.clone();
         advertised.sort();
         let Err(reason) = check_same_endpoints(&advertised, own, resolve) else { return Ok(()) };
-        let listed = texts(&advertised).join(",");
+        let listed = url_strings(&advertised).join(",");
         let missing = own.iter().filter(|url| !advertised.contains(url));
         let missing: Vec<String> = missing.map(|url| format!("{}={url}", self.name)).collect();
         if !missing.is_empty() {

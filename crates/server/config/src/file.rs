@@ -14,7 +14,7 @@ use quoin_log::{Record, record};
 
 use super::legacy;
 use super::settings::{Config, ROWS, Row};
-use super::value::Refusal;
+use super::value::LoadValueError;
 
 /// An error in the configuration file that prevents startup.
 #[derive(Debug, PartialEq, Eq)]
@@ -122,7 +122,7 @@ fn flatten(
     Ok(())
 }
 
-fn load_error(row: &Row, error: Refusal) -> FileError {
+fn load_error(row: &Row, error: LoadValueError) -> FileError {
     let field = go_field(row.key, row.is_indirect || is_security(row.key));
     let wrong_type = |found: &str, go_type: &str| {
         mismatch(&format!(
@@ -130,23 +130,23 @@ fn load_error(row: &Row, error: Refusal) -> FileError {
         ))
     };
     match error {
-        Refusal::Type(found) => wrong_type(&found, row.go_type),
-        Refusal::Element(found) => wrong_type(&found, "string"),
-        Refusal::Value(reason) => FileError::Logged(reason),
-        Refusal::Urls(reason) => {
+        LoadValueError::Type(found) => wrong_type(&found, row.go_type),
+        LoadValueError::Element(found) => wrong_type(&found, "string"),
+        LoadValueError::Value(reason) => FileError::Logged(reason),
+        LoadValueError::Urls(reason) => {
             let name = row.flag;
             FileError::Plain(format!("unexpected error setting up {name}: {reason}\n"))
         }
     }
 }
 
-fn legacy_load_error(path: &str, error: Refusal) -> FileError {
+fn legacy_load_error(path: &str, error: LoadValueError) -> FileError {
     match error {
-        Refusal::Type(found) | Refusal::Element(found) => {
+        LoadValueError::Type(found) | LoadValueError::Element(found) => {
             let field = go_field(path, false);
             mismatch(&format!("cannot unmarshal {found} into Go struct field {field}"))
         }
-        Refusal::Value(reason) | Refusal::Urls(reason) => {
+        LoadValueError::Value(reason) | LoadValueError::Urls(reason) => {
             FileError::Logged(format!("invalid value for {path}: {reason}"))
         }
     }

@@ -6,7 +6,7 @@ use std::fmt;
 use quoin_gocompat::parse_bool;
 use quoin_gocompat::yaml::Node;
 
-use super::value::{Refusal, Setting};
+use super::value::{LoadValueError, Setting};
 
 /// The maturity of a gated feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,10 +185,10 @@ impl Setting for FeatureGates {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         match node {
-            Node::Text(text) => self.set(text).map_err(Refusal::Value),
-            other => Err(Refusal::Type(other.type_name().to_owned())),
+            Node::Text(text) => self.set(text).map_err(LoadValueError::Value),
+            other => Err(LoadValueError::Type(other.type_name().to_owned())),
         }
     }
 

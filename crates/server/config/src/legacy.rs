@@ -9,7 +9,7 @@ use quoin_log::{Record, record};
 
 use super::gates::Feature;
 use super::settings::{Config, row};
-use super::value::Refusal;
+use super::value::LoadValueError;
 
 /// A flag that etcd 3.7 has removed.
 pub(super) struct LegacyFlag {
@@ -142,7 +142,7 @@ impl LegacyFlag {
     }
 
     /// Applies a configuration file value to the flag's replacement. Returns the warning to log.
-    pub(super) fn load(&self, config: &mut Config, node: &Node) -> Result<Record, Refusal> {
+    pub(super) fn load(&self, config: &mut Config, node: &Node) -> Result<Record, LoadValueError> {
         match self.action {
             Renamed(target) => {
                 let Some(row) = row(target) else { return Ok(self.note()) };
@@ -150,21 +150,23 @@ impl LegacyFlag {
                     // In old configuration files, `log-output` is a single string rather than a
                     // list.
                     Node::Text(text) if self.name == "log-output" => {
-                        (row.set)(config, text).map_err(Refusal::Value)?;
+                        (row.set)(config, text).map_err(LoadValueError::Value)?;
                     }
                     _ => (row.load)(config, node)?,
                 }
             }
             Gate(_) | Debug => match node {
                 Node::Bool(on) => self.switch(config, *on),
-                other => return Err(Refusal::Type(other.type_name().to_owned())),
+                other => return Err(LoadValueError::Type(other.type_name().to_owned())),
             },
             Ignored { .. } => {}
             IgnoredIf(accepted) => match node {
-                Node::Text(text) => check_ignored_value(accepted, text).map_err(Refusal::Value)?,
+                Node::Text(text) => {
+                    check_ignored_value(accepted, text).map_err(LoadValueError::Value)?
+                }
                 // etcd's YAML parser reads an unquoted `off` as a boolean.
                 Node::Bool(false) if accepted.contains(&"off") => {}
-                other => return Err(Refusal::Type(other.type_name().to_owned())),
+                other => return Err(LoadValueError::Type(other.type_name().to_owned())),
             },
         }
         Ok(self.note())

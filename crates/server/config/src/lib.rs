@@ -35,7 +35,7 @@ pub use gates::{Feature, FeatureGates};
 pub use help::{FlagDescription, USAGE, flag_descriptions};
 pub use quoin_gocompat::{Scheme, Url};
 pub use settings::Config;
-pub use validate::texts;
+pub use validate::url_strings;
 pub use value::{ClusterState, Hosts, Origins};
 
 use std::io;

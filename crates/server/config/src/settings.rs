@@ -18,7 +18,7 @@ use quoin_gocompat::yaml::Node;
 use quoin_gocompat::{GoDuration, Url, parse_size};
 
 use super::gates::FeatureGates;
-use super::value::{ClusterState, Hosts, Origins, Refusal, Setting};
+use super::value::{ClusterState, Hosts, LoadValueError, Origins, Setting};
 
 /// One setting in the table, with type-erased accessors.
 pub(super) struct Row {
@@ -31,7 +31,7 @@ pub(super) struct Row {
     pub(super) is_indirect: bool,
     pub(super) go_type: &'static str,
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
-    pub(super) load: fn(&mut Config, &Node) -> Result<(), Refusal>,
+    pub(super) load: fn(&mut Config, &Node) -> Result<(), LoadValueError>,
     pub(super) show: fn(&Config) -> String,
 }
 

@@ -5,7 +5,7 @@ use quoin_log::{Record, Value, record};
 
 use super::gates::Feature;
 use super::settings::{Config, ROWS};
-use super::validate::texts;
+use super::validate::url_strings;
 use crate::version;
 
 /// The quota used when `--quota-backend-bytes` is 0.
@@ -17,13 +17,13 @@ const V2_DEPRECATION: &str = "write-only";
 impl Config {
     /// Returns the record to log before binding the peer listeners.
     pub fn peer_listeners_record(&self) -> Record {
-        let urls = texts(&self.listen_peer_urls);
+        let urls = url_strings(&self.listen_peer_urls);
         record!(Info, "configuring peer listeners", "listen-peer-urls" => urls)
     }
 
     /// Returns the record to log before binding the client listeners.
     pub fn client_listeners_record(&self) -> Record {
-        let urls = texts(&self.listen_client_urls);
+        let urls = url_strings(&self.listen_client_urls);
         record!(Info, "configuring client listeners", "listen-client-urls" => urls)
     }
 
@@ -33,11 +33,11 @@ impl Config {
             Info,
             "now serving peer/client/metrics",
             "local-member-id" => format!("{member_id:x}"),
-            "initial-advertise-peer-urls" => texts(&self.initial_advertise_peer_urls),
-            "listen-peer-urls" => texts(&self.listen_peer_urls),
-            "advertise-client-urls" => texts(&self.advertise_client_urls),
-            "listen-client-urls" => texts(&self.listen_client_urls),
-            "listen-metrics-urls" => texts(&self.listen_metrics_urls),
+            "initial-advertise-peer-urls" => url_strings(&self.initial_advertise_peer_urls),
+            "listen-peer-urls" => url_strings(&self.listen_peer_urls),
+            "advertise-client-urls" => url_strings(&self.advertise_client_urls),
+            "listen-client-urls" => url_strings(&self.listen_client_urls),
+            "listen-metrics-urls" => url_strings(&self.listen_metrics_urls),
         )
     }
 
@@ -49,8 +49,8 @@ impl Config {
                 message,
                 "name" => &self.name,
                 "data-dir" => &self.data_dir,
-                "advertise-peer-urls" => texts(&self.initial_advertise_peer_urls),
-                "advertise-client-urls" => texts(&self.advertise_client_urls),
+                "advertise-peer-urls" => url_strings(&self.initial_advertise_peer_urls),
+                "advertise-client-urls" => url_strings(&self.advertise_client_urls),
             )
         };
         [closing("closing etcd server"), closing("closed etcd server")]
@@ -110,11 +110,11 @@ impl Config {
             ("max-wals", Value::from(self.max_wals)),
             ("max-snapshots", Value::from(self.max_snapshots)),
             ("snapshot-catchup-entries", Value::from(self.snapshot_catchup_entries)),
-            ("initial-advertise-peer-urls", texts(&self.initial_advertise_peer_urls).into()),
-            ("listen-peer-urls", texts(&self.listen_peer_urls).into()),
-            ("advertise-client-urls", texts(&self.advertise_client_urls).into()),
-            ("listen-client-urls", texts(&self.listen_client_urls).into()),
-            ("listen-metrics-urls", texts(&self.listen_metrics_urls).into()),
+            ("initial-advertise-peer-urls", url_strings(&self.initial_advertise_peer_urls).into()),
+            ("listen-peer-urls", url_strings(&self.listen_peer_urls).into()),
+            ("advertise-client-urls", url_strings(&self.advertise_client_urls).into()),
+            ("listen-client-urls", url_strings(&self.listen_client_urls).into()),
+            ("listen-metrics-urls", url_strings(&self.listen_metrics_urls).into()),
             ("local-address", Value::from(local_address)),
             ("cors", Value::Texts(self.cors.0.iter().cloned().collect())),
             ("host-whitelist", Value::Texts(self.host_whitelist.0.iter().cloned().collect())),

@@ -168,11 +168,11 @@ impl Config {
         self.listen_metrics_urls.iter().try_for_each(Url::check_bindable)?;
         let reachable = |urls: &[Url]| urls.iter().try_for_each(Url::check_reachable);
         reachable(&self.initial_advertise_peer_urls).map_err(|reason| {
-            let urls = quote(texts(&self.initial_advertise_peer_urls).join(","));
+            let urls = quote(url_strings(&self.initial_advertise_peer_urls).join(","));
             format!("--initial-advertise-peer-urls {urls} must be \"host:port\" ({reason})")
         })?;
         reachable(&self.advertise_client_urls).map_err(|reason| {
-            let urls = quote(texts(&self.advertise_client_urls).join(","));
+            let urls = quote(url_strings(&self.advertise_client_urls).join(","));
             format!(
                 "--advertise-client-urls {urls} must be in the format \"host:port\", \
                  \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" ({reason})"
@@ -182,9 +182,9 @@ impl Config {
 
     fn validate_bootstrap(&self) -> Result<(), String> {
         let has_endpoints = !self.discovery_endpoints.is_empty();
-        let ways =
+        let methods =
             [!self.initial_cluster.is_empty(), !self.discovery_srv.is_empty(), has_endpoints];
-        if ways.iter().filter(|way| **way).count() > 1 {
+        if methods.iter().filter(|way| **way).count() > 1 {
             return Err("multiple discovery or bootstrap flags are set. Choose one of \
                         \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\""
                 .to_owned());
@@ -272,7 +272,7 @@ impl Config {
 }
 
 /// Converts URLs to strings.
-pub fn texts(urls: &[Url]) -> Vec<String> {
+pub fn url_strings(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
 }
 

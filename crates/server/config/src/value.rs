@@ -10,7 +10,7 @@ use quoin_gocompat::{Base, GoDuration, Url, parse_bool, parse_int, parse_uint, q
 
 /// An error from loading a value from the configuration file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum LoadValueError {
     /// The value has the wrong type. Holds the name of the actual type.
     Type(String),
     /// An element of a string list has the wrong type. Holds the name of the actual type.
@@ -37,41 +37,41 @@ pub(super) trait Setting {
     fn set(&mut self, text: &str) -> Result<(), String>;
 
     /// Loads a value from the configuration file. Never called with null, which keeps the default.
-    fn load(&mut self, node: &Node) -> Result<(), Refusal>;
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError>;
 
     /// Formats the value in flag syntax.
     fn show(&self) -> String;
 }
 
-fn load_text(node: &Node) -> Result<&str, Refusal> {
+fn load_text(node: &Node) -> Result<&str, LoadValueError> {
     match node {
         Node::Text(text) => Ok(text),
-        other => Err(Refusal::Type(other.type_name().to_owned())),
+        other => Err(LoadValueError::Type(other.type_name().to_owned())),
     }
 }
 
 /// Loads a list of strings. As in Go, a null element keeps the previous value at that position in
 /// `before`, or becomes an empty string.
-fn load_texts(node: &Node, before: &[&String]) -> Result<Vec<String>, Refusal> {
+fn load_texts(node: &Node, before: &[&String]) -> Result<Vec<String>, LoadValueError> {
     let Node::List(nodes) = node else {
-        return Err(Refusal::Type(node.type_name().to_owned()));
+        return Err(LoadValueError::Type(node.type_name().to_owned()));
     };
-    let text = |(place, node): (usize, &Node)| match node {
+    let text = |(position, node): (usize, &Node)| match node {
         Node::Text(text) => Ok(text.clone()),
-        Node::Null => Ok(before.get(place).map(|text| (*text).clone()).unwrap_or_default()),
-        other => Err(Refusal::Element(other.type_name().to_owned())),
+        Node::Null => Ok(before.get(position).map(|text| (*text).clone()).unwrap_or_default()),
+        other => Err(LoadValueError::Element(other.type_name().to_owned())),
     };
     nodes.iter().enumerate().map(text).collect()
 }
 
 /// Loads an integer from its JSON text, as Go does. A float without a fractional part is therefore
 /// accepted, unless its JSON form has an exponent.
-fn load_number<T: FromStr>(node: &Node) -> Result<T, Refusal> {
+fn load_number<T: FromStr>(node: &Node) -> Result<T, LoadValueError> {
     let fits = match node {
         Node::Number(digits) => digits.parse().ok(),
         _ => None,
     };
-    fits.ok_or_else(|| Refusal::Type(node.number_name()))
+    fits.ok_or_else(|| LoadValueError::Type(node.number_name()))
 }
 
 impl Setting for String {
@@ -82,7 +82,7 @@ impl Setting for String {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         load_text(node)?.clone_into(self);
         Ok(())
     }
@@ -101,10 +101,10 @@ impl Setting for bool {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         *self = match node {
             Node::Bool(value) => *value,
-            other => return Err(Refusal::Type(other.type_name().to_owned())),
+            other => return Err(LoadValueError::Type(other.type_name().to_owned())),
         };
         Ok(())
     }
@@ -123,7 +123,7 @@ impl Setting for usize {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Setting for isize {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -160,7 +160,7 @@ impl Setting for u64 {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -178,7 +178,7 @@ impl Setting for i64 {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Setting for u32 {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -215,7 +215,7 @@ impl Setting for GoDuration {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         *self = Self::from_nanos(load_number(node)?);
         Ok(())
     }
@@ -234,7 +234,7 @@ impl Setting for Vec<String> {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         *self = load_texts(node, &self.iter().collect::<Vec<_>>())?;
         Ok(())
     }
@@ -253,7 +253,7 @@ impl Setting for BTreeSet<String> {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         *self = load_texts(node, &self.iter().collect::<Vec<_>>())?.into_iter().collect();
         Ok(())
     }
@@ -277,10 +277,10 @@ impl Setting for Vec<Url> {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         let text = load_text(node)?;
         if !text.is_empty() {
-            *self = Url::parse_list(text).map_err(Refusal::Urls)?;
+            *self = Url::parse_list(text).map_err(LoadValueError::Urls)?;
         }
         Ok(())
     }
@@ -302,7 +302,7 @@ impl Hosts {
     }
 
     /// Returns whether requests with this `Host` are allowed. An empty set allows every host.
-    pub fn admits(&self, host: &str) -> bool {
+    pub fn allows(&self, host: &str) -> bool {
         self.0.is_empty() || self.0.contains("*") || self.0.contains(host)
     }
 }
@@ -315,10 +315,10 @@ impl Setting for Hosts {
         self.0.set(text)
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         match load_text(node)? {
             "" => Ok(()),
-            text => self.0.set(text).map_err(Refusal::Value),
+            text => self.0.set(text).map_err(LoadValueError::Value),
         }
     }
 
@@ -338,7 +338,7 @@ impl Origins {
     }
 
     /// Returns whether every origin is allowed, that is, the set is empty or contains `*`.
-    pub fn admits_all(&self) -> bool {
+    pub fn allows_all(&self) -> bool {
         self.0.is_empty() || self.0.contains("*")
     }
 }
@@ -355,10 +355,10 @@ impl Setting for Origins {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         match load_text(node)? {
             "" => Ok(()),
-            text => self.set(text).map_err(Refusal::Value),
+            text => self.set(text).map_err(LoadValueError::Value),
         }
     }
 
@@ -403,10 +403,11 @@ impl Setting for ClusterState {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), Refusal> {
+    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
         let text = load_text(node)?;
         if !text.is_empty() {
-            let wrong = || Refusal::Value(format!("unexpected clusterState {}", quote(text)));
+            let wrong =
+                || LoadValueError::Value(format!("unexpected clusterState {}", quote(text)));
             *self = Self::parse(text).ok_or_else(wrong)?;
         }
         Ok(())

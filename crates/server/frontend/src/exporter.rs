@@ -36,11 +36,11 @@ pub struct Exporter {
     /// The limits per user and prefix.
     pub limiter: Arc<Limiter>,
     /// The memory budget of large responses.
-    pub room: Arc<ResponseBudget>,
+    pub response_budget: Arc<ResponseBudget>,
     /// The peer connections.
     pub transport: Arc<Transport>,
     /// The state of the client port, which registers itself once it is created.
-    pub serving: Arc<Serving>,
+    pub client_port_sources: Arc<ClientPortSources>,
     /// Whether requests are checked against `--host-whitelist`.
     pub checks_host: bool,
     /// The freshness of `member/snap/db`.
@@ -51,20 +51,20 @@ pub struct Exporter {
 
 /// Metric sources owned by the client port. They are registered when its router is built.
 #[derive(Default)]
-pub struct Serving {
+pub struct ClientPortSources {
     watch: OnceLock<Arc<Shard>>,
-    unfinished: OnceLock<Arc<Unfinished>>,
+    partial_requests: OnceLock<Arc<Unfinished>>,
 }
 
-impl Serving {
+impl ClientPortSources {
     /// Registers `shard`, so that the metrics cover the watch streams of all its siblings.
-    pub(crate) fn show_watches(&self, shard: &Arc<Shard>) {
+    pub(crate) fn register_watches(&self, shard: &Arc<Shard>) {
         self.watch.get_or_init(|| Arc::clone(shard));
     }
 
     /// Registers the budget for partially received requests.
-    pub(crate) fn show_unfinished(&self, unfinished: &Arc<Unfinished>) {
-        self.unfinished.get_or_init(|| Arc::clone(unfinished));
+    pub(crate) fn register_partial_requests(&self, partial_requests: &Arc<Unfinished>) {
+        self.partial_requests.get_or_init(|| Arc::clone(partial_requests));
     }
 
     fn shards(&self) -> Vec<Arc<Shard>> {
@@ -73,7 +73,7 @@ impl Serving {
 }
 
 /// State sampled once per scrape, so that related metrics are consistent.
-struct Moment {
+struct ScrapeSample {
     view: Arc<View>,
     watch: WatchStats,
 }
@@ -83,16 +83,16 @@ impl Exporter {
     /// not run on a network thread.
     pub(crate) fn page(&self) -> String {
         let http = &self.member.metrics.http;
-        let _present = http.pages_now.enter();
-        let moment = Moment { view: self.member.view(), watch: self.watch() };
+        let _in_flight = http.pages_now.enter();
+        let sample = ScrapeSample { view: self.member.view(), watch: self.watch() };
         let mut page = Page::default();
-        self.write_server(&mut page, &moment);
-        self.write_store(&mut page, &moment);
-        self.write_watch(&mut page, &moment.watch);
+        self.write_server(&mut page, &sample);
+        self.write_store(&mut page, &sample);
+        self.write_watch(&mut page, &sample.watch);
         self.write_leases(&mut page);
         self.write_disk(&mut page);
-        self.write_network(&mut page, &moment);
-        self.write_own(&mut page, &moment);
+        self.write_network(&mut page, &sample);
+        self.write_quoin(&mut page, &sample);
         if let Some(backup) = &self.backup {
             backup.write(&mut page);
         }
@@ -107,7 +107,7 @@ impl Exporter {
 
     fn watch(&self) -> WatchStats {
         let mut all = WatchStats::default();
-        for shard in self.serving.shards() {
+        for shard in self.client_port_sources.shards() {
             let one = shard.stats();
             all.streams += one.streams;
             all.watchers += one.watchers;

@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use self::requests::{Requests, only_request};
+use self::requests::{JsonRequestStream, read_single_request};
 
 /// The prefix of HTTP headers that are forwarded as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
@@ -44,88 +44,94 @@ const RESERVED: [&str; 3] = ["content-type", "te", "user-agent"];
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// A boxed future that resolves to an HTTP response.
-pub(crate) type Answer = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// The gRPC server that the gateway forwards its calls to.
-pub(crate) trait Calls: Send + Sync + 'static {
+pub(crate) trait GrpcBackend: Send + Sync + 'static {
     /// Serves a gRPC request.
-    fn call(self: &Arc<Self>, request: Request<Body>) -> Answer;
+    fn call(self: &Arc<Self>, request: Request<Body>) -> ResponseFuture;
     /// Returns the maximum size of a request message.
     fn message_bytes_max(&self) -> usize;
     /// Returns the semaphore that limits concurrent gateway calls. etcd's gateway uses a single
     /// gRPC connection, so calls beyond `--max-concurrent-streams` wait.
-    fn places(&self) -> &Arc<Semaphore>;
+    fn permits(&self) -> &Arc<Semaphore>;
 }
 
 /// Serves a gateway request. `path` must already be decoded and normalized.
-pub(crate) async fn handle<B, C>(path: &[u8], request: Request<B>, calls: &Arc<C>) -> Response<Body>
+pub(crate) async fn handle<B, C>(
+    path: &[u8],
+    request: Request<B>,
+    backend: &Arc<C>,
+) -> Response<Body>
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    C: Calls,
+    C: GrpcBackend,
 {
     let Some(method) = Method::at(path) else {
-        return refuse(&Status::not_found("Not Found"));
+        return error_response(&Status::not_found("Not Found"));
     };
     if *request.method() != HttpMethod::POST {
-        return refuse(&Status::unimplemented("Method Not Allowed"));
+        return error_response(&Status::unimplemented("Method Not Allowed"));
     }
-    match begin(method, request, calls).await {
-        Ok((mut call, held)) => match enter(calls.places(), call.headers_mut(), held).await {
-            Ok(place) => responses::convert(method, calls.call(call).await, place).await,
-            Err(status) => refuse(&status),
-        },
-        Err(status) => refuse(&status),
+    match to_grpc_request(method, request, backend).await {
+        Ok((mut call, charge)) => {
+            match acquire_permit(backend.permits(), call.headers_mut(), charge).await {
+                Ok(permit) => responses::convert(method, backend.call(call).await, permit).await,
+                Err(status) => error_response(&status),
+            }
+        }
+        Err(status) => error_response(&status),
     }
 }
 
 /// Waits for a concurrency permit until the request's deadline, then reduces the `grpc-timeout`
 /// header by the time spent waiting.
-async fn enter(
-    places: &Arc<Semaphore>,
+async fn acquire_permit(
+    permits: &Arc<Semaphore>,
     headers: &mut HeaderMap,
-    mut held: Option<Charge>,
+    mut charge: Option<Charge>,
 ) -> Result<Option<OwnedSemaphorePermit>, Status> {
-    if let Ok(place) = Arc::clone(places).try_acquire_owned() {
-        return Ok(Some(place));
+    if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
+        return Ok(Some(permit));
     }
     // Charge the fixed overhead too, because any number of small requests may be waiting.
-    held.as_mut().map_or(Ok(()), Charge::add_call)?;
-    let (deadline, began) = (call::deadline(headers).unwrap_or_default(), Instant::now());
-    let place = call::within(deadline, Arc::clone(places).acquire_owned()).await?;
-    if let Some(left) = deadline.map(|deadline| deadline.saturating_sub(began.elapsed())) {
+    charge.as_mut().map_or(Ok(()), Charge::add_call)?;
+    let (deadline, started) = (call::deadline(headers).unwrap_or_default(), Instant::now());
+    let permit = call::within(deadline, Arc::clone(permits).acquire_owned()).await?;
+    if let Some(left) = deadline.map(|deadline| deadline.saturating_sub(started.elapsed())) {
         // The header allows at most eight digits, which is more than a day in milliseconds.
         let text = format!("{}m", left.as_nanos().div_ceil(1_000_000).min(99_999_999));
         headers.insert(TIMEOUT, HeaderValue::try_from(text).expect("digits and a unit are valid"));
     }
     // The semaphore is never closed, so this is always `Some`.
-    Ok(place.ok())
+    Ok(permit.ok())
 }
 
 /// Converts a JSON request to a gRPC request. The returned charge keeps the request's bytes counted
 /// until it is dropped.
-async fn begin<B, C>(
+async fn to_grpc_request<B, C>(
     method: &'static Method,
     request: Request<B>,
-    calls: &Arc<C>,
+    backend: &Arc<C>,
 ) -> Result<(Request<Body>, Option<Charge>), Status>
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    C: Calls,
+    C: GrpcBackend,
 {
     let (head, body) = request.into_parts();
     let headers = metadata(&head.headers)?;
     let connection = head.extensions.get::<Arc<OnConnection>>().cloned();
-    let bytes_max = calls.message_bytes_max();
+    let bytes_max = backend.message_bytes_max();
     let (body, held) = match method.streaming() {
         Streaming::Bidi => {
-            let body = Requests::new(method, body, bytes_max, connection.as_ref());
+            let body = JsonRequestStream::new(method, body, bytes_max, connection.as_ref());
             (Body::new(body), connection.as_ref().map(OnConnection::charge))
         }
         Streaming::Unary | Streaming::Server => {
             let mut body = Charged::new(body, connection.as_ref());
-            let request = only_request(method, &mut body, bytes_max).await?;
+            let request = read_single_request(method, &mut body, bytes_max).await?;
             (Body::new(Full::new(request)), body.into_charge())
         }
     };
@@ -152,8 +158,8 @@ fn metadata(given: &HeaderMap) -> Result<HeaderMap, Status> {
             headers.append(AUTHORIZATION, value.clone());
         }
         let name = name.as_str().strip_prefix(METADATA);
-        let is_free = |name: &&str| !RESERVED.contains(name) && !name.starts_with("grpc-");
-        if let Some(name) = name.filter(is_free)
+        let is_allowed = |name: &&str| !RESERVED.contains(name) && !name.starts_with("grpc-");
+        if let Some(name) = name.filter(is_allowed)
             && let Ok(name) = HeaderName::from_bytes(name.as_bytes())
         {
             headers.append(name, value.clone());
@@ -170,7 +176,7 @@ fn metadata(given: &HeaderMap) -> Result<HeaderMap, Status> {
 }
 
 /// Builds the JSON error response for a call that failed before any output was sent.
-fn refuse(status: &Status) -> Response<Body> {
+fn error_response(status: &Status) -> Response<Body> {
     let mut response = json(status.code(), status_json(status.code().into(), status.message()));
     if status.code() == Code::Unauthenticated
         && let Ok(message) = HeaderValue::from_str(status.message())

@@ -40,7 +40,7 @@ use tonic::body::Body;
 use self::responses::{failure, json, method_not_allowed, text};
 use self::v2_guards::V2Guards;
 use crate::exporter::Exporter;
-use crate::gateway::{self, Calls};
+use crate::gateway::{self, GrpcBackend};
 use quoin_api_v2::{self as v2, FastPathResponse, V2Service};
 
 /// The JSON body of a `/health` response.
@@ -55,25 +55,25 @@ pub(crate) async fn handle<B, C>(
     exporter: &Arc<Exporter>,
     services: &Services,
     v2: &Arc<V2Service>,
-    calls: &Arc<C>,
+    backend: &Arc<C>,
     request: Request<B>,
 ) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    C: Calls,
+    C: GrpcBackend,
 {
     let config = &exporter.config;
-    if let Some(refused) = refuse_foreign_page(exporter, &request) {
-        return refused.map(Body::new);
+    if let Some(rejection) = reject_cross_site(exporter, &request) {
+        return rejection.map(Body::new);
     }
     let origin = request.headers().get(ORIGIN).cloned();
     let Some(path) = v2::decode_path(request.uri().path()) else { return v2::bad_request() };
     let path = without_beta(path);
     if path.starts_with(b"/v3/")
-        && let Some(refused) = refuse_name(exporter, request.extensions().get())
+        && let Some(rejection) = reject_common_name(exporter, request.extensions().get())
     {
-        return refused.map(Body::new);
+        return rejection.map(Body::new);
     }
     let method = request.method();
     let mut response = if *method == Method::OPTIONS {
@@ -93,7 +93,7 @@ where
             if is_v2 { StatusCode::MOVED_PERMANENTLY } else { StatusCode::TEMPORARY_REDIRECT };
         v2::redirect(status, request.method(), &location)
     } else if config.enable_grpc_gateway && path.starts_with(b"/v3/") {
-        gateway::handle(&path, request, calls).await
+        gateway::handle(&path, request, backend).await
     } else {
         let connection = request.extensions().get::<Arc<OnConnection>>().cloned();
         let request = request.map(|body| Charged::new(body, connection.as_ref()));
@@ -115,7 +115,7 @@ where
                 handle_metrics(Arc::clone(exporter), request).await.map(Body::new)
             }
             _ => match checks::handle(&exporter.member, &request).await {
-                Some(answer) => answer.map(Body::new),
+                Some(result) => result.map(Body::new),
                 None => {
                     let remote = request.extensions().get().and_then(|it: &Caller| it.remote);
                     v2.handle(&V2Guards(services), &path, remote, request).await
@@ -148,7 +148,7 @@ pub(crate) fn without_beta(path: Vec<u8>) -> Vec<u8> {
 
 /// Serves a v2 key request on the fast path; see [`Usual`]. Returns `None`, with no side effects,
 /// if the request does not qualify.
-pub(crate) async fn answer_usual(
+pub(crate) async fn try_v2_fast_path(
     v2: &V2Service,
     services: &Services,
     caller: &Caller,
@@ -158,17 +158,18 @@ pub(crate) async fn answer_usual(
     body: &[u8],
 ) -> Option<FastPathResponse> {
     let config = &services.config;
-    let is_usual = config.cors.admits_all() && config.host_whitelist.admits(host(target, headers));
-    if !is_usual {
+    let is_eligible =
+        config.cors.allows_all() && config.host_whitelist.allows(host(target, headers));
+    if !is_eligible {
         return None;
     }
     let guards = V2Guards(services);
-    let mut answer =
+    let mut result =
         v2.try_fast_path(&guards, caller.remote, method, target, headers, body).await?;
-    if let FastPathResponse::Response(response) = &mut answer {
+    if let FastPathResponse::Response(response) = &mut result {
         v2::allow_origins(config, None, response.headers_mut());
     }
-    Some(answer)
+    Some(result)
 }
 
 /// Serves a request on a metrics listener.
@@ -182,12 +183,12 @@ pub(crate) async fn handle_metrics<B>(
             health(&exporter.member, request.method(), &query).await
         }
         "/metrics" => {
-            let takes_gzip = takes_gzip(request.headers());
-            metrics(exporter, takes_gzip).await
+            let accepts_gzip = accepts_gzip(request.headers());
+            metrics(exporter, accepts_gzip).await
         }
         _ => {
-            let answer = checks::handle(&exporter.member, &request).await;
-            answer.unwrap_or_else(|| failure(StatusCode::NOT_FOUND, "404 page not found\n"))
+            let result = checks::handle(&exporter.member, &request).await;
+            result.unwrap_or_else(|| failure(StatusCode::NOT_FOUND, "404 page not found\n"))
         }
     }
 }
@@ -216,27 +217,27 @@ pub(crate) fn plain_error(status: StatusCode) -> Response<Full<Bytes>> {
 }
 
 /// Rejects a request that a browser may have sent on behalf of another site.
-fn refuse_foreign_page<B>(
+fn reject_cross_site<B>(
     exporter: &Exporter,
     request: &Request<B>,
 ) -> Option<Response<Full<Bytes>>> {
     let (target, headers) = (request.uri(), request.headers());
-    let refused = refuse_host(exporter, target, headers);
+    let rejection = reject_host(exporter, target, headers);
     if request.method().is_safe() {
-        return refused;
+        return rejection;
     }
-    refused.or_else(|| refuse_origin(&exporter.config, target, headers))
+    rejection.or_else(|| reject_origin(&exporter.config, target, headers))
 }
 
 /// Rejects a request whose host is not in `--host-whitelist`. This prevents DNS rebinding, in which
 /// another site resolves its own name to this member's address.
-pub(crate) fn refuse_host(
+pub(crate) fn reject_host(
     exporter: &Exporter,
     target: &Uri,
     headers: &HeaderMap,
 ) -> Option<Response<Full<Bytes>>> {
     let host = host(target, headers);
-    if !exporter.checks_host || exporter.config.host_whitelist.admits(host) {
+    if !exporter.checks_host || exporter.config.host_whitelist.allows(host) {
         return None;
     }
     let host = host.to_owned();
@@ -247,7 +248,7 @@ pub(crate) fn refuse_host(
 
 /// Rejects a request whose origin is not allowed by `--cors`. Browsers post forms and open
 /// WebSockets without a preflight request, so hiding the response is not enough.
-pub(crate) fn refuse_origin(
+pub(crate) fn reject_origin(
     config: &Config,
     target: &Uri,
     headers: &HeaderMap,
@@ -255,9 +256,10 @@ pub(crate) fn refuse_origin(
     let origin = headers.get(ORIGIN)?.to_str().unwrap_or_default();
     // Behind a proxy that rewrites the host, only `Sec-Fetch-Site` identifies a same-origin
     // request.
-    let is_own = origin.split_once("://").is_some_and(|(_, it)| it == authority(target, headers))
-        || headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
-    if is_own || config.cors.admits_all() || config.cors.0.contains(origin) {
+    let is_same_origin =
+        origin.split_once("://").is_some_and(|(_, it)| it == authority(target, headers))
+            || headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
+    if is_same_origin || config.cors.allows_all() || config.cors.0.contains(origin) {
         return None;
     }
     let body = format!("etcd: the Origin {origin:?} of this request is not in --cors\n");
@@ -266,42 +268,42 @@ pub(crate) fn refuse_origin(
 
 /// Rejects a gateway request with a client certificate that has a common name, while authentication
 /// is enabled. The client expects to act as that user, but the gateway would treat it as anonymous.
-pub(crate) fn refuse_name(
+pub(crate) fn reject_common_name(
     exporter: &Exporter,
     caller: Option<&Caller>,
 ) -> Option<Response<Full<Bytes>>> {
-    const REFUSAL: &str = "CommonName of client sending a request against gateway will be ignored \
+    const MESSAGE: &str = "CommonName of client sending a request against gateway will be ignored \
                            and not used as expected\n";
     let is_named = caller?.common_name.as_ref().is_some_and(|name| !name.is_empty());
-    let is_refused = exporter.config.enable_grpc_gateway
+    let is_rejected = exporter.config.enable_grpc_gateway
         && is_named
         && exporter.member.peek().auth().is_enabled();
-    is_refused.then(|| failure(StatusCode::BAD_REQUEST, REFUSAL))
+    is_rejected.then(|| failure(StatusCode::BAD_REQUEST, MESSAGE))
 }
 
 /// Returns whether the client accepts a gzip-compressed response.
-fn takes_gzip(headers: &HeaderMap) -> bool {
+fn accepts_gzip(headers: &HeaderMap) -> bool {
     let values = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|coding| {
         let (name, quality) = coding.split_once(';').unwrap_or((coding, ""));
-        let is_refused = matches!(quality.trim(), "q=0" | "q=0.0" | "q=0.00" | "q=0.000");
-        name.trim().eq_ignore_ascii_case("gzip") && !is_refused
+        let is_rejected = matches!(quality.trim(), "q=0" | "q=0.0" | "q=0.00" | "q=0.000");
+        name.trim().eq_ignore_ascii_case("gzip") && !is_rejected
     })
 }
 
 /// The maximum number of metrics pages rendered concurrently in this process.
-const PAGES_AT_ONCE: usize = 2;
+const CONCURRENT_SCRAPES_MAX: usize = 2;
 
-static PAGES: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
+static SCRAPES: Semaphore = Semaphore::const_new(CONCURRENT_SCRAPES_MAX);
 
 /// Serves the metrics page for any HTTP method, as etcd does.
-async fn metrics(exporter: Arc<Exporter>, takes_gzip: bool) -> Response<Full<Bytes>> {
+async fn metrics(exporter: Arc<Exporter>, accepts_gzip: bool) -> Response<Full<Bytes>> {
     // Limit concurrency, because each scrape occupies a blocking thread.
-    let turn = PAGES.acquire().await;
+    let permit = SCRAPES.acquire().await;
     let page = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _permit = permit;
         let page = exporter.page().into_bytes();
-        if takes_gzip { gzip(&page) } else { Ok(page) }
+        if accepts_gzip { gzip(&page) } else { Ok(page) }
     });
     let page = match page.await {
         Ok(Ok(page)) => page,
@@ -311,7 +313,7 @@ async fn metrics(exporter: Arc<Exporter>, takes_gzip: bool) -> Response<Full<Byt
     let mut response = Response::new(Full::new(Bytes::from(page)));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(METRICS_TYPE));
-    if takes_gzip {
+    if accepts_gzip {
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     response
@@ -389,11 +391,14 @@ mod tests {
     #[test]
     fn accept_encoding_selects_gzip() {
         let takes = |value: &'static str| {
-            takes_gzip(&HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(value))]))
+            accepts_gzip(&HeaderMap::from_iter([(
+                ACCEPT_ENCODING,
+                HeaderValue::from_static(value),
+            )]))
         };
         assert!(takes("gzip") && takes("deflate, GZIP;q=0.5") && takes("br,gzip"));
         assert!(!takes("gzip;q=0") && !takes("identity") && !takes("x-gzip") && !takes(""));
-        assert!(!takes_gzip(&HeaderMap::new()));
+        assert!(!accepts_gzip(&HeaderMap::new()));
     }
 
     #[test]

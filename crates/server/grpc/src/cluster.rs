@@ -9,7 +9,7 @@ use quoin_api::etcdserverpb::{
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
 use quoin_api::rpc::Privilege;
-use quoin_config::{Url, texts};
+use quoin_config::{Url, url_strings};
 use quoin_store::Member;
 
 use super::{Caller, Reply, Services};
@@ -33,7 +33,7 @@ pub(super) async fn add(
     caller: Caller,
 ) -> Reply<MemberAddResponse> {
     // Report invalid URLs before checking permissions, as etcd does.
-    let urls = texts(&peer_urls(&request.peer_ur_ls)?);
+    let urls = url_strings(&peer_urls(&request.peer_ur_ls)?);
     services.admit(&caller, Privilege::Root).await?;
     let (member, members) = services.changes.add(urls, request.is_learner).await?;
     let (member, members) = (Some(described(&member)), members.iter().map(described).collect());

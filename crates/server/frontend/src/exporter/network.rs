@@ -3,14 +3,14 @@
 use quoin_metrics::{Kind, Page};
 use quoin_peer::PeerReport;
 
-use super::{Exporter, Moment, flag, id_text};
+use super::{Exporter, ScrapeSample, flag, id_text};
 
 impl Exporter {
-    pub(super) fn write_network(&self, page: &mut Page, moment: &Moment) {
+    pub(super) fn write_network(&self, page: &mut Page, sample: &ScrapeSample) {
         let local = id_text(self.member.id);
         let help = "The known cluster members, including this one.";
         let mut family = page.family(Kind::Gauge, "etcd_network_known_peers", help);
-        for member in moment.view.membership().members() {
+        for member in sample.view.membership().members() {
             let remote = id_text(member.id);
             family.sample(&[("Local", &local), ("Remote", &remote)], 1.0);
         }
@@ -38,10 +38,10 @@ impl Exporter {
 }
 
 /// A per-peer counter: its name, label, help text and getter.
-type Traffic = (&'static str, &'static str, &'static str, fn(&PeerReport) -> u64);
+type PeerCounter = (&'static str, &'static str, &'static str, fn(&PeerReport) -> u64);
 
 fn write_traffic(page: &mut Page, reports: &[PeerReport]) {
-    let families: [Traffic; 4] = [
+    let families: [PeerCounter; 4] = [
         ("etcd_network_peer_sent_bytes_total", "To", "Bytes sent to the peer.", |it| it.sent_bytes),
         ("etcd_network_peer_received_bytes_total", "From", "Bytes received from the peer.", |it| {
             it.received_bytes

@@ -6,14 +6,14 @@ use quoin_config::version;
 use quoin_grpc::watch::Shard;
 use quoin_metrics::{Kind, Page};
 
-use super::{Exporter, Moment, flag};
+use super::{Exporter, ScrapeSample, flag};
 
 impl Exporter {
-    pub(super) fn write_own(&self, page: &mut Page, moment: &Moment) {
+    pub(super) fn write_quoin(&self, page: &mut Page, sample: &ScrapeSample) {
         let help = "The version of quoin, and the commit it was built from.";
         page.family(Kind::Gauge, "quoin_build_info", help)
             .sample(&[("revision", version::GIT_SHA), ("version", version::QUOIN_VERSION)], 1.0);
-        self.write_quota(page, moment);
+        self.write_quota(page, sample);
         let audit = quoin_audit::counts();
         page.counter(
             "quoin_audit_records_total",
@@ -24,19 +24,19 @@ impl Exporter {
         page.counter("quoin_audit_records_lost_total", audit.lost, help);
         self.write_disk_space(page);
         let help = "Seconds for which member/snap/db has been stale; 0 if it is current.";
-        page.gauge("quoin_snap_db_age_seconds", self.db.age(&moment.view).as_secs_f64(), help);
+        page.gauge("quoin_snap_db_age_seconds", self.db.age(&sample.view).as_secs_f64(), help);
         let help = "Whether member/snap/db is a marker instead of a database.";
         page.gauge("quoin_snap_db_is_marker", flag(self.db.is_marker()), help);
         self.write_bounds(page);
-        self.write_front(page);
-        self.write_watch_bounds(page, moment);
-        self.write_values(page, moment);
+        self.write_client_port(page);
+        self.write_watch_bounds(page, sample);
+        self.write_values(page, sample);
     }
 
-    fn write_quota(&self, page: &mut Page, moment: &Moment) {
+    fn write_quota(&self, page: &mut Page, sample: &ScrapeSample) {
         let help = "Whether the database size has reached this percentage of the quota.";
         let mut family = page.family(Kind::Gauge, "quoin_quota_warning", help);
-        for (percent, reached) in self.quota.warnings(moment.view.size()) {
+        for (percent, reached) in self.quota.warnings(sample.view.size()) {
             family.sample(&[("percent", &percent.to_string())], flag(reached));
         }
     }
@@ -94,12 +94,12 @@ impl Exporter {
             ),
             (
                 "quoin_large_answers_bytes",
-                self.room.used_bytes(),
+                self.response_budget.used_bytes(),
                 "The bytes reserved by large responses that have not been sent yet.",
             ),
             (
                 "quoin_large_answers_max_bytes",
-                self.room.max_bytes(),
+                self.response_budget.max_bytes(),
                 "The memory budget for large responses, above which new reads wait.",
             ),
         ] {
@@ -107,10 +107,10 @@ impl Exporter {
         }
     }
 
-    fn write_front(&self, page: &mut Page) {
+    fn write_client_port(&self, page: &mut Page) {
         let metrics = &self.member.metrics;
         let client_port = &metrics.client_port;
-        let unfinished = self.serving.unfinished.get();
+        let partial_requests = self.client_port_sources.partial_requests.get();
         for (name, value, help) in [
             (
                 "quoin_client_connections",
@@ -134,12 +134,12 @@ impl Exporter {
             ),
             (
                 "quoin_unfinished_requests_bytes",
-                unfinished.map_or(0, |it| it.bytes() as u64),
+                partial_requests.map_or(0, |it| it.bytes() as u64),
                 "The bytes held by partially received requests.",
             ),
             (
                 "quoin_unfinished_requests_max_bytes",
-                unfinished.map_or(0, |it| it.max_bytes() as u64),
+                partial_requests.map_or(0, |it| it.max_bytes() as u64),
                 "The memory budget for partially received requests.",
             ),
         ] {
@@ -163,7 +163,7 @@ impl Exporter {
             ),
             (
                 "quoin_unfinished_requests_refused_total",
-                unfinished.map_or(0, |it| it.refused()),
+                partial_requests.map_or(0, |it| it.refused()),
                 "The total number of requests rejected by the partial-request budget.",
             ),
         ] {
@@ -171,13 +171,13 @@ impl Exporter {
         }
     }
 
-    fn write_watch_bounds(&self, page: &mut Page, moment: &Moment) {
-        let shards = self.serving.shards().len();
+    fn write_watch_bounds(&self, page: &mut Page, sample: &ScrapeSample) {
+        let shards = self.client_port_sources.shards().len();
         let max = Shard::limits();
         for (name, value, help) in [
             (
                 "quoin_watch_queued_bytes",
-                moment.watch.queued_bytes,
+                sample.watch.queued_bytes,
                 "The size of the watch events queued for clients.",
             ),
             (
@@ -195,14 +195,14 @@ impl Exporter {
         }
     }
 
-    fn write_values(&self, page: &mut Page, moment: &Moment) {
+    fn write_values(&self, page: &mut Page, sample: &ScrapeSample) {
         let (metrics, disk) = (&self.member.metrics.store, &self.member.metrics.disk);
         let bytes = metrics.segment_bytes.load(Ordering::Relaxed);
         let live = metrics.segment_live_bytes.load(Ordering::Relaxed);
         for (name, value, help) in [
             (
                 "quoin_cached_values_bytes",
-                moment.view.cached_bytes() as u64,
+                sample.view.cached_bytes() as u64,
                 "The size of the on-disk records that are cached in memory.",
             ),
             (

@@ -6,7 +6,7 @@ use quoin_config::version;
 use quoin_metrics::{Kind, Page};
 use quoin_store::RequestKind;
 
-use super::{Exporter, Moment, flag, id_text};
+use super::{Exporter, ScrapeSample, flag, id_text};
 
 /// The values of the `success` label, indexed by a boolean.
 const SUCCESS: [&str; 2] = ["false", "true"];
@@ -14,36 +14,36 @@ const SUCCESS: [&str; 2] = ["false", "true"];
 const ALARMS: [AlarmType; 2] = [AlarmType::Nospace, AlarmType::Corrupt];
 
 impl Exporter {
-    pub(super) fn write_server(&self, page: &mut Page, moment: &Moment) {
-        self.write_identity(page, moment);
+    pub(super) fn write_server(&self, page: &mut Page, sample: &ScrapeSample) {
+        self.write_identity(page, sample);
         self.write_consensus(page);
         self.write_requests(page);
         self.write_apply(page);
         self.member.metrics.clients.write(page);
         let help = "The backend quota in bytes; negative if it is disabled.";
         page.gauge("etcd_server_quota_backend_bytes", self.config.quota_bytes() as f64, help);
-        let auth_revision = moment.view.auth().revision() as f64;
+        let auth_revision = sample.view.auth().revision() as f64;
         let help = "The current auth revision.";
         page.gauge("etcd_debugging_auth_revision", auth_revision, help);
-        self.write_alarms(page, moment);
+        self.write_alarms(page, sample);
     }
 
-    fn write_identity(&self, page: &mut Page, moment: &Moment) {
-        let mut labelled = |name, help, label: &str, value: &str| {
+    fn write_identity(&self, page: &mut Page, sample: &ScrapeSample) {
+        let mut labeled = |name, help, label: &str, value: &str| {
             page.family(Kind::Gauge, name, help).sample(&[(label, value)], 1.0);
         };
         let version = version::ETCD_VERSION;
         let help = "The etcd version that this member implements.";
-        labelled("etcd_server_version", help, "server_version", version);
+        labeled("etcd_server_version", help, "server_version", version);
         let help = "A placeholder for the Go version; quoin is not built with Go.";
-        labelled("etcd_server_go_version", help, "server_go_version", version::GO_VERSION);
+        labeled("etcd_server_go_version", help, "server_go_version", version::GO_VERSION);
         let help = "The ID of this member.";
-        labelled("etcd_server_id", help, "server_id", &id_text(self.member.id));
-        let cluster = moment.view.membership().version();
+        labeled("etcd_server_id", help, "server_id", &id_text(self.member.id));
+        let cluster = sample.view.membership().version();
         if let Some(cluster) = cluster {
             let text = format!("{}.{}", cluster.major, cluster.minor);
             let help = "The cluster version, which all members support.";
-            labelled("etcd_cluster_version", help, "cluster_version", &text);
+            labeled("etcd_cluster_version", help, "cluster_version", &text);
         }
     }
 
@@ -51,10 +51,10 @@ impl Exporter {
         let (member, metrics) = (&self.member, &self.member.metrics.consensus);
         let has_leader = flag(member.leader() != 0);
         page.gauge("etcd_server_has_leader", has_leader, "Whether this member has a leader.");
-        let leads = flag(member.is_leader());
-        page.gauge("etcd_server_is_leader", leads, "Whether this member is the leader.");
-        let learns = flag(member.is_learner());
-        page.gauge("etcd_server_is_learner", learns, "Whether this member is a learner.");
+        let is_leader = flag(member.is_leader());
+        page.gauge("etcd_server_is_leader", is_leader, "Whether this member is the leader.");
+        let is_learner = flag(member.is_learner());
+        page.gauge("etcd_server_is_learner", is_learner, "Whether this member is a learner.");
         let (committed, applied) = member.indexes();
         let help = "The index of the last entry known to be committed.";
         page.gauge("etcd_server_proposals_committed_total", committed as f64, help);
@@ -159,11 +159,11 @@ impl Exporter {
         }
     }
 
-    fn write_alarms(&self, page: &mut Page, moment: &Moment) {
-        let raised = moment.view.alarms(AlarmType::None);
+    fn write_alarms(&self, page: &mut Page, sample: &ScrapeSample) {
+        let raised = sample.view.alarms(AlarmType::None);
         let help = "Whether an alarm is active, by member and type.";
         let mut family = page.family(Kind::Gauge, "etcd_debugging_server_alarms", help);
-        for member in moment.view.membership().members() {
+        for member in sample.view.membership().members() {
             for kind in ALARMS {
                 let is_raised = raised
                     .iter()
@@ -186,14 +186,14 @@ impl Exporter {
         if !checks.is_empty() {
             let help = "Whether each health check passed on its last run.";
             let mut family = page.family(Kind::Gauge, "etcd_server_healthcheck", help);
-            for ((question, name), checked) in &checks {
-                family.sample(&[("name", *name), ("type", *question)], flag(checked.is_well));
+            for ((probe, name), checked) in &checks {
+                family.sample(&[("name", *name), ("type", *probe)], flag(checked.is_well));
             }
             let help = "The total number of health checks, by result.";
             let mut family = page.family(Kind::Counter, "etcd_server_healthchecks_total", help);
-            for ((question, name), checked) in &checks {
+            for ((probe, name), checked) in &checks {
                 for (status, count) in [("error", checked.failed), ("success", checked.succeeded)] {
-                    let labels = [("name", *name), ("status", status), ("type", *question)];
+                    let labels = [("name", *name), ("status", status), ("type", *probe)];
                     if count > 0 {
                         family.sample(&labels, count as f64);
                     }

@@ -6,11 +6,11 @@ use quoin_metrics::Page;
 use quoin_runtime::store_bytes;
 use quoin_store::WatchStats;
 
-use super::{Exporter, Moment};
+use super::{Exporter, ScrapeSample};
 
 impl Exporter {
-    pub(super) fn write_store(&self, page: &mut Page, moment: &Moment) {
-        let (view, metrics) = (&moment.view, &self.member.metrics.store);
+    pub(super) fn write_store(&self, page: &mut Page, sample: &ScrapeSample) {
+        let (view, metrics) = (&sample.view, &self.member.metrics.store);
         let bytes = store_bytes(view) as f64;
         let help = "The database size, as reported in this member's status.";
         page.gauge("etcd_mvcc_db_total_size_in_bytes", bytes, help);

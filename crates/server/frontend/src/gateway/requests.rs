@@ -13,11 +13,11 @@ use tonic::Status;
 
 /// How many times larger than the message size limit a JSON request may be, to allow for base64 and
 /// whitespace.
-const INFLATION_MAX: usize = 2;
+const JSON_EXPANSION_MAX: usize = 2;
 
 /// Reads the single request of a unary or server-streaming call. As in etcd, trailing data is
 /// ignored and an empty body is an empty message.
-pub(super) async fn only_request<B>(
+pub(super) async fn read_single_request<B>(
     method: &'static Method,
     mut body: B,
     message_bytes_max: usize,
@@ -48,17 +48,17 @@ where
 
 /// A body adapter that converts a stream of JSON requests to gRPC messages.
 #[derive(Debug)]
-pub(super) struct Requests<B> {
+pub(super) struct JsonRequestStream<B> {
     /// `None` once the body has finished or failed.
     body: Option<B>,
     reader: RequestReader,
     message_bytes_max: usize,
     /// Charges a partially received request to the connection's budget.
     charge: Option<Charge>,
-    rest_time: RestTime,
+    receive_timeout: RestTime,
 }
 
-impl<B> Requests<B> {
+impl<B> JsonRequestStream<B> {
     pub(super) fn new(
         method: &'static Method,
         body: B,
@@ -70,7 +70,7 @@ impl<B> Requests<B> {
             reader: RequestReader::new(method),
             message_bytes_max,
             charge: connection.map(OnConnection::charge),
-            rest_time: RestTime::default(),
+            receive_timeout: RestTime::default(),
         }
     }
 
@@ -83,7 +83,7 @@ impl<B> Requests<B> {
         loop {
             let Some(body) = &mut self.body else { return Poll::Ready(None) };
             if let Some(request) = self.reader.next_request().map_err(invalid).transpose() {
-                self.rest_time.clear();
+                self.receive_timeout.clear();
                 return Poll::Ready(Some(request));
             }
             match Pin::new(body).poll_frame(context) {
@@ -100,30 +100,33 @@ impl<B> Requests<B> {
                     return Poll::Ready(self.reader.last_request().map_err(invalid).transpose());
                 }
                 Poll::Pending => {
-                    self.count_held()?;
+                    self.charge_buffered()?;
                     if self.reader.held_bytes() == 0 {
-                        self.rest_time.clear();
+                        self.receive_timeout.clear();
                         return Poll::Pending;
                     }
-                    return self.rest_time.poll(context).map(|late| Some(Err(late)));
+                    return self
+                        .receive_timeout
+                        .poll(context)
+                        .map(|timed_out| Some(Err(timed_out)));
                 }
             }
-            self.count_held()?;
+            self.charge_buffered()?;
         }
     }
 
     /// Updates the charge to the bytes currently buffered, and enforces the size limit.
-    fn count_held(&mut self) -> Result<(), Status> {
-        let held = self.reader.held_bytes();
+    fn charge_buffered(&mut self) -> Result<(), Status> {
+        let buffered = self.reader.held_bytes();
         if let Some(charge) = &mut self.charge {
             charge.clear();
-            charge.add(held)?;
+            charge.add(buffered)?;
         }
         check_length(&self.reader, self.message_bytes_max)
     }
 }
 
-impl<B> HttpBody for Requests<B>
+impl<B> HttpBody for JsonRequestStream<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -144,11 +147,12 @@ where
 }
 
 fn check_length(reader: &RequestReader, message_bytes_max: usize) -> Result<(), Status> {
-    let held = reader.held_bytes();
-    if held <= message_bytes_max.saturating_mul(INFLATION_MAX) {
+    let buffered = reader.held_bytes();
+    if buffered <= message_bytes_max.saturating_mul(JSON_EXPANSION_MAX) {
         return Ok(());
     }
-    let text = format!("grpc: received message larger than max ({held} vs. {message_bytes_max})");
+    let text =
+        format!("grpc: received message larger than max ({buffered} vs. {message_bytes_max})");
     Err(Status::resource_exhausted(text))
 }
 

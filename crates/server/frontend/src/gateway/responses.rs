@@ -13,14 +13,14 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::{json, refuse};
+use super::{error_response, json};
 
 /// The amount of JSON buffered before a unary response starts. A response that fits is sent with a
 /// `Content-Length`, and with the correct HTTP status if the call fails midway.
-const WHOLE_BYTES_MAX: usize = 64 << 10;
+const UNARY_BUFFER_BYTES: usize = 64 << 10;
 /// The amount of JSON buffered so that a stream message is sent as one chunk. It fits a watch event
 /// with a value and a previous value of the default maximum size.
-const STREAMED_BYTES_MAX: usize = 5 << 20;
+const STREAM_BUFFER_BYTES: usize = 5 << 20;
 /// The header in which etcd's gateway forwards the gRPC content type.
 const CONTENT: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
@@ -28,45 +28,47 @@ const CONTENT: HeaderName = HeaderName::from_static("grpc-metadata-content-type"
 pub(super) async fn convert(
     method: &Method,
     response: Response<Body>,
-    place: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 ) -> Response<Body> {
     let is_stream = method.streaming() != Streaming::Unary;
     if let Some(status) = Status::from_header_map(response.headers())
         && status.code() != Code::Ok
     {
-        return if is_stream { refuse_stream(&status) } else { refuse(&status) };
+        return if is_stream { stream_error_response(&status) } else { error_response(&status) };
     }
-    let mut rest = Responses {
+    let mut rest = JsonResponseBody {
         body: response.into_body(),
         writer: ResponseWriter::new(method),
-        begun: Vec::new(),
+        buffered: Vec::new(),
         ready: Bytes::new(),
         is_stream,
-        is_over: false,
-        _place: place,
+        is_finished: false,
+        _permit: permit,
     };
     // Do not buffer a stream, because it may be idle for a long time after its first message.
-    let bytes_max = if is_stream { 0 } else { WHOLE_BYTES_MAX };
-    let mut begun = Vec::new();
-    while !rest.is_over && begun.len() <= bytes_max {
-        match rest.next(&mut begun).await {
+    let bytes_max = if is_stream { 0 } else { UNARY_BUFFER_BYTES };
+    let mut buffered = Vec::new();
+    while !rest.is_finished && buffered.len() <= bytes_max {
+        match rest.next(&mut buffered).await {
             Ok(()) => {}
-            Err(status) if is_stream && begun.is_empty() => return refuse_stream(&status),
-            Err(status) if is_stream => {
-                begun.extend_from_slice(end_of_stream(&status).as_bytes());
-                rest.is_over = true;
+            Err(status) if is_stream && buffered.is_empty() => {
+                return stream_error_response(&status);
             }
-            Err(status) => return refuse(&status),
+            Err(status) if is_stream => {
+                buffered.extend_from_slice(end_of_stream(&status).as_bytes());
+                rest.is_finished = true;
+            }
+            Err(status) => return error_response(&status),
         }
     }
-    if is_stream && begun.is_empty() {
+    if is_stream && buffered.is_empty() {
         return Response::new(Body::new(rest));
     }
-    let is_counted = rest.is_over && !is_stream;
-    let mut converted = if is_counted {
-        json(Code::Ok, begun)
+    let has_length = rest.is_finished && !is_stream;
+    let mut converted = if has_length {
+        json(Code::Ok, buffered)
     } else {
-        rest.keep(begun);
+        rest.enqueue(buffered);
         json(Code::Ok, Bytes::new()).map(|_| Body::new(rest))
     };
     let grpc = HeaderValue::from_static("application/grpc");
@@ -75,7 +77,7 @@ pub(super) async fn convert(
 }
 
 /// Builds the error response for a stream that failed before its first message.
-fn refuse_stream(status: &Status) -> Response<Body> {
+fn stream_error_response(status: &Status) -> Response<Body> {
     json(status.code(), end_of_stream(status))
 }
 
@@ -84,19 +86,19 @@ fn end_of_stream(status: &Status) -> String {
 }
 
 /// A body adapter that converts the rest of a gRPC response to JSON.
-struct Responses {
+struct JsonResponseBody {
     body: Body,
     writer: ResponseWriter,
     /// The JSON of an incomplete stream message.
-    begun: Vec<u8>,
+    buffered: Vec<u8>,
     /// JSON that is ready to send.
     ready: Bytes,
     is_stream: bool,
-    is_over: bool,
-    _place: Option<OwnedSemaphorePermit>,
+    is_finished: bool,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Responses {
+impl JsonResponseBody {
     /// Reads the next gRPC frame and appends its JSON, if any, to `out`.
     async fn next(&mut self, out: &mut Vec<u8>) -> Result<(), Status> {
         let frame = self.body.frame().await;
@@ -105,15 +107,15 @@ impl Responses {
 
     /// Queues converted JSON for sending. An incomplete stream message is held back until it is
     /// complete or too large.
-    fn keep(&mut self, written: Vec<u8>) {
-        let may_leave = !self.is_stream
-            || self.is_over
+    fn enqueue(&mut self, written: Vec<u8>) {
+        let can_send = !self.is_stream
+            || self.is_finished
             || written.ends_with(b"\n")
-            || written.len() > STREAMED_BYTES_MAX;
-        if may_leave {
+            || written.len() > STREAM_BUFFER_BYTES;
+        if can_send {
             self.ready = written.into();
         } else {
-            self.begun = written;
+            self.buffered = written;
         }
     }
 
@@ -132,9 +134,9 @@ impl Responses {
         out: &mut Vec<u8>,
     ) -> Result<(), Status> {
         let Some(frame) = frame.transpose()? else {
-            self.is_over = true;
-            let is_whole = self.writer.is_whole();
-            return is_whole.then_some(()).ok_or_else(|| malformed(MalformedResponse));
+            self.is_finished = true;
+            let is_complete = self.writer.is_whole();
+            return is_complete.then_some(()).ok_or_else(|| malformed(MalformedResponse));
         };
         match frame.into_data() {
             Ok(data) => self.writer.write(&data, out).map_err(malformed),
@@ -153,7 +155,7 @@ fn malformed(error: MalformedResponse) -> Status {
     Status::internal(error.to_string())
 }
 
-impl HttpBody for Responses {
+impl HttpBody for JsonResponseBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -163,20 +165,20 @@ impl HttpBody for Responses {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         while this.ready.is_empty() {
-            if this.is_over {
+            if this.is_finished {
                 return Poll::Ready(None);
             }
             let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
-            let mut out = std::mem::take(&mut this.begun);
+            let mut out = std::mem::take(&mut this.buffered);
             if let Err(status) = this.write(frame, &mut out) {
-                this.is_over = true;
+                this.is_finished = true;
                 if !this.is_stream {
                     // The status was already sent, so abort the body to show that it is truncated.
                     return Poll::Ready(Some(Err(status)));
                 }
                 out.extend_from_slice(end_of_stream(&status).as_bytes());
             }
-            this.keep(out);
+            this.enqueue(out);
         }
         Poll::Ready(Some(Ok(Frame::data(this.take_ready()))))
     }

@@ -15,26 +15,26 @@ use super::*;
 const LIMIT: usize = 100;
 
 /// A mock gRPC server that returns fixed frames and records the request.
-struct Canned {
-    places: Arc<Semaphore>,
+struct MockBackend {
+    permits: Arc<Semaphore>,
     parts: Mutex<Vec<Result<Frame<Bytes>, Status>>>,
-    asked: Mutex<Option<(http::request::Parts, Result<Bytes, Status>)>>,
+    received: Mutex<Option<(http::request::Parts, Result<Bytes, Status>)>>,
 }
 
-impl Canned {
+impl MockBackend {
     fn new(parts: Vec<Result<Frame<Bytes>, Status>>) -> Arc<Self> {
-        let places = Arc::new(Semaphore::new(1));
-        Arc::new(Self { places, parts: Mutex::new(parts), asked: Mutex::default() })
+        let permits = Arc::new(Semaphore::new(1));
+        Arc::new(Self { permits, parts: Mutex::new(parts), received: Mutex::default() })
     }
 }
 
-impl Calls for Canned {
-    fn call(self: &Arc<Self>, request: Request<Body>) -> Answer {
+impl GrpcBackend for MockBackend {
+    fn call(self: &Arc<Self>, request: Request<Body>) -> ResponseFuture {
         let this = Arc::clone(self);
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let body = body.collect().await.map(|body| body.to_bytes());
-            *this.asked.lock().expect("the lock is not poisoned") = Some((head, body));
+            *this.received.lock().expect("the lock is not poisoned") = Some((head, body));
             let parts = std::mem::take(&mut *this.parts.lock().expect("the lock is not poisoned"));
             Response::new(Body::new(StreamBody::new(tokio_stream::iter(parts))))
         })
@@ -44,8 +44,8 @@ impl Calls for Canned {
         LIMIT
     }
 
-    fn places(&self) -> &Arc<Semaphore> {
-        &self.places
+    fn permits(&self) -> &Arc<Semaphore> {
+        &self.permits
     }
 }
 
@@ -65,9 +65,9 @@ fn post(path: &str, json: &str) -> Request<Full<Bytes>> {
     Request::post(path).body(json).expect("a request")
 }
 
-async fn answer(calls: &Arc<Canned>, request: Request<Full<Bytes>>) -> (u16, String) {
+async fn send(backend: &Arc<MockBackend>, request: Request<Full<Bytes>>) -> (u16, String) {
     let path = request.uri().path().to_owned();
-    let response = handle(path.as_bytes(), request, calls).await;
+    let response = handle(path.as_bytes(), request, backend).await;
     let status = response.status().as_u16();
     let body = response.into_body().collect().await;
     let body = body.map_or_else(|error| error.to_string().into(), |body| body.to_bytes());
@@ -77,7 +77,7 @@ async fn answer(calls: &Arc<Canned>, request: Request<Full<Bytes>>) -> (u16, Str
 #[tokio::test]
 async fn json_request_becomes_a_grpc_call() {
     let range = RangeResponse { count: 5, ..RangeResponse::default() };
-    let calls = Canned::new(vec![message(&range), end(&Status::ok(""))]);
+    let backend = MockBackend::new(vec![message(&range), end(&Status::ok(""))]);
     let mut request = post("/v3/kv/range", "{\"key\":\"YQ==\"} and more");
     for (name, value) in [
         ("authorization", "t"),
@@ -89,8 +89,9 @@ async fn json_request_becomes_a_grpc_call() {
     ] {
         request.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    assert_eq!(answer(&calls, request).await, (200, "{\"count\":\"5\"}".to_owned()));
-    let (head, body) = calls.asked.lock().expect("not poisoned").take().expect("a call was made");
+    assert_eq!(send(&backend, request).await, (200, "{\"count\":\"5\"}".to_owned()));
+    let (head, body) =
+        backend.received.lock().expect("not poisoned").take().expect("a call was made");
     assert_eq!(head.uri, "/etcdserverpb.KV/Range");
     let headers = head
         .headers
@@ -105,32 +106,34 @@ async fn json_request_becomes_a_grpc_call() {
         "hasleader: true",
     ];
     assert_eq!(headers, expected);
-    let asked = RangeRequest::decode(body.expect("a complete body").slice(5..)).expect("a request");
-    assert_eq!(asked, RangeRequest { key: "a".into(), ..RangeRequest::default() });
+    let received =
+        RangeRequest::decode(body.expect("a complete body").slice(5..)).expect("a request");
+    assert_eq!(received, RangeRequest { key: "a".into(), ..RangeRequest::default() });
 }
 
 #[tokio::test]
 async fn error_sets_the_http_status_until_output_is_sent() {
     let denied = || end(&Status::permission_denied("no"));
-    let calls = Canned::new(vec![denied()]);
-    let refused = answer(&calls, post("/v3/kv/range", "")).await;
-    assert_eq!(refused, (403, "{\"code\":7,\"message\":\"no\"}".to_owned()));
+    let backend = MockBackend::new(vec![denied()]);
+    let rejected = send(&backend, post("/v3/kv/range", "")).await;
+    assert_eq!(rejected, (403, "{\"code\":7,\"message\":\"no\"}".to_owned()));
 
     let path = "/v3/lease/keepalive";
-    let calls = Canned::new(vec![denied()]);
-    let refused = answer(&calls, post(path, "")).await;
-    assert_eq!(refused, (403, "{\"error\":{\"code\":7,\"message\":\"no\"}}\n".to_owned()));
+    let backend = MockBackend::new(vec![denied()]);
+    let rejected = send(&backend, post(path, "")).await;
+    assert_eq!(rejected, (403, "{\"error\":{\"code\":7,\"message\":\"no\"}}\n".to_owned()));
 
     let renewed = LeaseKeepAliveResponse { id: 5, ..LeaseKeepAliveResponse::default() };
-    let calls = Canned::new(vec![message(&renewed), message(&renewed), denied()]);
+    let backend = MockBackend::new(vec![message(&renewed), message(&renewed), denied()]);
     let line = "{\"result\":{\"ID\":\"5\"}}\n";
     let cut = format!("{line}{line}{{\"error\":{{\"code\":7,\"message\":\"no\"}}}}\n");
-    assert_eq!(answer(&calls, post(path, "")).await, (200, cut));
+    assert_eq!(send(&backend, post(path, "")).await, (200, cut));
 
     // A truncated response must not look complete.
     let large = RangeResponse { kvs: vec![Default::default(); 30_000], ..Default::default() };
-    let calls = Canned::new(vec![message(&large), Err(Status::resource_exhausted("stalled"))]);
-    let (status, text) = answer(&calls, post("/v3/kv/range", "")).await;
+    let backend =
+        MockBackend::new(vec![message(&large), Err(Status::resource_exhausted("stalled"))]);
+    let (status, text) = send(&backend, post("/v3/kv/range", "")).await;
     assert!(status == 200 && text.contains("stalled"), "{status} {text}");
 }
 
@@ -153,9 +156,9 @@ async fn each_stream_message_is_one_chunk() {
     for cut in [sent.len(), first_bytes + 5_000, first_bytes + 2] {
         let (begin, rest) = sent.split_at(cut);
         let parts = [begin, rest].map(|part| Ok(Frame::data(Bytes::copy_from_slice(part))));
-        let calls = Canned::new(parts.into());
+        let backend = MockBackend::new(parts.into());
         let request = post("/v3/watch", "{\"create_request\":{\"key\":\"aw==\"}}");
-        let mut body = handle(b"/v3/watch", request, &calls).await.into_body();
+        let mut body = handle(b"/v3/watch", request, &backend).await.into_body();
         let mut lines = Vec::new();
         while let Some(part) = body.frame().await {
             let part = part.expect("the call succeeds").into_data().expect("a data frame");
@@ -178,20 +181,21 @@ async fn invalid_and_oversized_requests_are_rejected() {
             "{\"code\":8,\"message\":\"grpc: received message larger than max (201 vs. 100)\"}",
         ),
     ] {
-        let calls = Canned::new(Vec::new());
-        assert_eq!(answer(&calls, post(path, &json)).await, (status, text.to_owned()));
-        assert!(calls.asked.lock().expect("not poisoned").is_none());
+        let backend = MockBackend::new(Vec::new());
+        assert_eq!(send(&backend, post(path, &json)).await, (status, text.to_owned()));
+        assert!(backend.received.lock().expect("not poisoned").is_none());
     }
     // A stream's requests are read only after its call has started.
     for (json, reason) in [
         ("{\"ID\":5}{\"ID\":[]}".to_owned(), "invalid value for int64 field ID: ["),
         (format!("[{}", " ".repeat(2 * LIMIT)), "larger than max (201 vs. 100)"),
     ] {
-        let calls = Canned::new(Vec::new());
-        answer(&calls, post("/v3/lease/keepalive", &json)).await;
-        let (_, body) = calls.asked.lock().expect("not poisoned").take().expect("a call was made");
-        let refused = body.expect_err("the body is invalid");
-        assert!(refused.message().contains(reason), "{refused:?}");
+        let backend = MockBackend::new(Vec::new());
+        send(&backend, post("/v3/lease/keepalive", &json)).await;
+        let (_, body) =
+            backend.received.lock().expect("not poisoned").take().expect("a call was made");
+        let rejected = body.expect_err("the body is invalid");
+        assert!(rejected.message().contains(reason), "{rejected:?}");
     }
 }
 
@@ -199,26 +203,26 @@ async fn invalid_and_oversized_requests_are_rejected() {
 /// request each would hold 10 GB.
 #[tokio::test(start_paused = true)]
 async fn request_is_charged_while_it_waits_for_a_permit() {
-    let calls = Canned::new(vec![message(&RangeResponse::default()), end(&Status::ok(""))]);
+    let backend = MockBackend::new(vec![message(&RangeResponse::default()), end(&Status::ok(""))]);
     let all = Arc::new(Unfinished::new(LIMIT));
     let json = format!("{{\"key\":\"{}\"}}", "YWFh".repeat(10));
     let mut request = post("/v3/kv/range", &json);
     request.extensions_mut().insert(all.connection());
     request.headers_mut().insert(TIMEOUT, HeaderValue::from_static("5S"));
 
-    let taken = Arc::clone(calls.places()).acquire_owned().await.expect("the semaphore is open");
-    let began = Instant::now();
+    let taken = Arc::clone(backend.permits()).acquire_owned().await.expect("the semaphore is open");
+    let started = Instant::now();
     let late = tokio::spawn({
-        let (calls, request) = (Arc::clone(&calls), request.clone());
-        async move { answer(&calls, request).await }
+        let (backend, request) = (Arc::clone(&backend), request.clone());
+        async move { send(&backend, request).await }
     });
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(all.bytes() > json.len(), "{} bytes are charged", all.bytes());
     let text = "{\"code\":4,\"message\":\"context deadline exceeded\"}";
     assert_eq!(late.await.expect("no panic"), (504, text.to_owned()));
-    assert_eq!((began.elapsed().as_secs(), all.bytes()), (5, 0));
+    assert_eq!((started.elapsed().as_secs(), all.bytes()), (5, 0));
 
     drop(taken);
-    assert_eq!(answer(&calls, request).await, (200, "{}".to_owned()));
+    assert_eq!(send(&backend, request).await, (200, "{}".to_owned()));
     assert_eq!(all.bytes(), 0);
 }

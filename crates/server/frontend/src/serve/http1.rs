@@ -216,7 +216,7 @@ impl Connection {
         let is_whole = decoder.is_end() && !is_asked_for;
         if is_whole && keeps_alive && version == http::Version::HTTP_11 && self.router.is_ready() {
             let Router { v2, services, .. } = &*self.router;
-            let usual = endpoints::answer_usual(
+            let usual = endpoints::try_v2_fast_path(
                 v2,
                 services,
                 &self.caller,

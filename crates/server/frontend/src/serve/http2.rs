@@ -48,7 +48,7 @@ use self::kv_fast_path::{KeysCall, KeysHead, KnownHeads, only_message};
 use super::opened::{LINGER, Opened, READ_BYTES, READ_PAUSE, with_read};
 use super::places::{UNTAKEN_MAX, Untaken};
 use super::router::Router;
-use crate::gateway::Answer;
+use crate::gateway::ResponseFuture;
 
 /// The flow-control receive window of each stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -500,7 +500,7 @@ impl Drop for Http2Connection {
 ///
 /// A response that completes earlier is followed by `RST_STREAM`. RFC 9113 allows this, but curl
 /// 7.88 then reports a stream error and drops the response.
-async fn after_request(answer: Answer, mut request: Arrives) -> Response<Body> {
+async fn after_request(answer: ResponseFuture, mut request: Arrives) -> Response<Body> {
     let response = answer.await;
     if response.body().size_hint().exact().is_some() {
         let discarded = async { while let Some(Ok(_)) = request.frame().await {} };

@@ -26,7 +26,7 @@ use super::places::CallPlaces;
 use super::traced;
 use crate::clock::request_timeout;
 use crate::exporter::Exporter;
-use crate::gateway::{Answer, Calls};
+use crate::gateway::{GrpcBackend, ResponseFuture};
 use crate::http as endpoints;
 use crate::tls::Traffic;
 
@@ -70,8 +70,8 @@ impl Router {
     ) -> Self {
         let bytes = services.member.limits.request_bytes + MESSAGE_OVERHEAD_BYTES;
         let unfinished = Arc::new(Unfinished::new(bytes));
-        exporter.serving.show_watches(&services.watch);
-        exporter.serving.show_unfinished(&unfinished);
+        exporter.client_port_sources.register_watches(&services.watch);
+        exporter.client_port_sources.register_partial_requests(&unfinished);
         let call_places = Arc::new(CallPlaces::new(&services.member.metrics));
         let streams_max = config.max_concurrent_streams.min(STREAMS_MAX);
         Self {
@@ -117,7 +117,7 @@ impl Router {
 
 impl Router {
     /// Dispatches a gRPC or plain HTTP request.
-    pub(super) fn answer<B>(self: &Arc<Self>, request: Request<B>) -> Answer
+    pub(super) fn answer<B>(self: &Arc<Self>, request: Request<B>) -> ResponseFuture
     where
         B: HttpBody<Data = Bytes> + Send + Sync + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + std::fmt::Display,
@@ -153,7 +153,7 @@ impl Router {
     }
 
     /// Serves a gRPC request once the member is ready, inside a span if the request is sampled.
-    fn answer_call<B>(self: &Arc<Self>, request: Request<B>) -> Answer
+    fn answer_call<B>(self: &Arc<Self>, request: Request<B>) -> ResponseFuture
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -185,8 +185,8 @@ fn refuse_type(headers: &HeaderMap) -> Response<Body> {
     refused
 }
 
-impl Calls for Router {
-    fn call(self: &Arc<Self>, request: Request<Body>) -> Answer {
+impl GrpcBackend for Router {
+    fn call(self: &Arc<Self>, request: Request<Body>) -> ResponseFuture {
         self.answer_call(request)
     }
 
@@ -194,7 +194,7 @@ impl Calls for Router {
         self.message_bytes
     }
 
-    fn places(&self) -> &Arc<Semaphore> {
+    fn permits(&self) -> &Arc<Semaphore> {
         &self.gateway_places
     }
 }

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_config::{Config, Feature, Url, texts};
+use quoin_config::{Config, Feature, Url, url_strings};
 use quoin_log as log;
 use quoin_peer::Dialer;
 use quoin_tls::{
@@ -130,7 +130,7 @@ fn local_address(config: &Config) -> Option<std::net::IpAddr> {
     if !config.feature_gates.enabled(Feature::SetMemberLocalAddr) {
         return None;
     }
-    let urls = texts(&config.initial_advertise_peer_urls);
+    let urls = url_strings(&config.initial_advertise_peer_urls);
     log::info!("searching for a suitable member local address in AdvertisePeerURLs",
         "advertise-peer-urls" => urls.as_slice());
     let found = config.local_address();

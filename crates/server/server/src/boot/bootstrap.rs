@@ -5,7 +5,7 @@ use std::io;
 
 use futures_util::future::join_all;
 use quoin_cluster::{ask, join, read_members};
-use quoin_config::{ClusterState, Config, InitialCluster, Url, texts};
+use quoin_config::{ClusterState, Config, InitialCluster, Url, url_strings};
 use quoin_log as log;
 use quoin_node::raft::NodeId;
 use quoin_node::recover::Bootstrap;
@@ -78,7 +78,7 @@ pub(super) fn bootstrap(
     })?;
     let mut members = members(&founders, &config.initial_cluster_token);
     let own = founders.0.get(&config.name).map(Vec::as_slice).unwrap_or_default();
-    let id = member_id(&texts(own), &config.initial_cluster_token, None);
+    let id = member_id(&url_strings(own), &config.initial_cluster_token, None);
     let others = members.iter().filter(|member| member.id != id);
     let urls: Vec<&String> = others.flat_map(|member| &member.peer_urls).collect();
     // Query all peers concurrently.
@@ -117,7 +117,7 @@ fn discovered(config: &Config, id: u64, found: &InitialCluster) -> Result<Vec<Me
 
 fn members(founders: &InitialCluster, token: &str) -> Vec<Member> {
     let member = |(name, urls): (&String, &Vec<Url>)| {
-        let peer_urls = texts(urls);
+        let peer_urls = url_strings(urls);
         Member {
             id: member_id(&peer_urls, token, None),
             peer_urls,

@@ -4,7 +4,7 @@
 //! See `quoin_node::recover::rebuild` for what happens to the files.
 
 use quoin_cluster::{join, rebuild::wait_for_peer_quorum};
-use quoin_config::{Config, texts};
+use quoin_config::{Config, url_strings};
 use quoin_log as log;
 use quoin_node::recover::rebuild::{DIVERGED, Rebuild, SurvivingState, mark_corrupt};
 use quoin_node::recover::{MismatchError, forced_path, kept_directories};
@@ -84,7 +84,7 @@ pub(super) fn prepare(
     let Some(metadata) = remains.metadata.filter(|_| !contacts.is_empty()) else {
         return Err(unrepaired(config, damage));
     };
-    if is_another_member(&remains, &texts(&config.initial_advertise_peer_urls)) {
+    if is_another_member(&remains, &url_strings(&config.initial_advertise_peer_urls)) {
         log::error!("cannot rebuild this member from its peers",
             "error" => "its WAL belongs to a member with different peer URLs");
         return Err(damage.into());

@@ -7,7 +7,7 @@
 //! See `quoin-client` for the DNS lookup.
 
 use quoin_client::{Target, look_up_service};
-use quoin_config::{Config, Url, texts};
+use quoin_config::{Config, Url, url_strings};
 use quoin_gocompat::quote;
 use quoin_log::{self as log, record};
 
@@ -40,7 +40,7 @@ pub(super) async fn initial_cluster(
             "service-name" => service,
             "server-name" => &config.name,
             "discovery-srv" => &config.discovery_srv,
-            "advertise-peer-urls" => texts(&config.initial_advertise_peer_urls),
+            "advertise-peer-urls" => url_strings(&config.initial_advertise_peer_urls),
             "found-cluster" => found.clone().unwrap_or_default(),
         );
         match found {

@@ -44,8 +44,8 @@ use tonic::body::Body;
 
 use self::arriving::{Arriving, next_message};
 use super::Connection;
-use crate::gateway::Answer;
-use crate::http::{plain_error, refuse_host, refuse_name, refuse_origin, without_beta};
+use crate::gateway::ResponseFuture;
+use crate::http::{plain_error, reject_common_name, reject_host, reject_origin, without_beta};
 use crate::serve::opened::{Opened, with_read};
 
 /// The size of each connection's read buffer.
@@ -106,9 +106,9 @@ impl Connection {
     /// because the connection cannot be reused.
     pub(super) async fn serve_websocket(&mut self, head: RequestHead) -> io::Result<bool> {
         let exporter = &self.router.exporter;
-        let refused = refuse_host(exporter, &head.target, &head.headers)
-            .or_else(|| refuse_origin(&exporter.config, &head.target, &head.headers))
-            .or_else(|| refuse_name(exporter, Some(&self.caller)));
+        let refused = reject_host(exporter, &head.target, &head.headers)
+            .or_else(|| reject_origin(&exporter.config, &head.target, &head.headers))
+            .or_else(|| reject_common_name(exporter, Some(&self.caller)));
         if let Some(refused) = refused {
             return self.respond(refused.map(Body::new), &head.method, head.version, false).await;
         }
@@ -223,7 +223,7 @@ async fn relay(
 /// Splits a gateway response into lines.
 struct Lines {
     /// The pending response; `None` once it has resolved.
-    answer: Option<Answer>,
+    answer: Option<ResponseFuture>,
     /// The response body; `None` before the response resolves and after the body finishes.
     body: Option<Body>,
     text: BytesMut,
@@ -232,7 +232,7 @@ struct Lines {
 }
 
 impl Lines {
-    fn new(answer: Answer) -> Self {
+    fn new(answer: ResponseFuture) -> Self {
         Self { answer: Some(answer), body: None, text: BytesMut::new(), searched: 0 }
     }
 

@@ -25,7 +25,7 @@ use quoin_metrics::Call;
 use tonic::body::Body;
 use tonic::{Code as GrpcCode, Status};
 
-use crate::gateway::Answer;
+use crate::gateway::ResponseFuture;
 use crate::serve::router::Router;
 
 /// The headers and trailers of every successful unary response.
@@ -400,7 +400,7 @@ pub(super) struct Running {
 enum Phase {
     /// A KV step that waits for send capacity; `None` once it has been taken.
     Step(Option<(Step, Call)>),
-    Answering(Answer),
+    Answering(ResponseFuture),
     Sending {
         /// The response headers, until they are sent together with the first frame.
         head: Option<Box<response::Parts>>,
@@ -415,7 +415,7 @@ impl std::fmt::Debug for Running {
 }
 
 impl Running {
-    pub(super) fn new(place: Place, answer: Answer) -> Self {
+    pub(super) fn new(place: Place, answer: ResponseFuture) -> Self {
         Self { place, phase: Phase::Answering(answer) }
     }
 
