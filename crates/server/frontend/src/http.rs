@@ -13,7 +13,7 @@ mod responses;
 mod v2_guards;
 mod vars;
 
-pub use listen::Listening;
+pub use listen::MetricsServer;
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ where
         let request = request.map(|body| Charged::new(body, connection.as_ref()));
         match path.as_slice() {
             b"/version" => version(&exporter.member, request.method()).map(Body::new),
-            path if path.starts_with(profiles::PREFIX) && profiles::are_served(config) => {
+            path if path.starts_with(profiles::PREFIX) && profiles::is_enabled(config) => {
                 let name = String::from_utf8_lossy(&path[profiles::PREFIX.len()..]).into_owned();
                 let query = request.uri().query().unwrap_or_default().to_owned();
                 profiles::handle(name, query).await.map(Body::new)
@@ -129,7 +129,7 @@ where
 
 /// Returns the redirect target for a path that is not canonical.
 fn location(config: &Config, path: &[u8], query: Option<&str>) -> Option<String> {
-    if path == b"/debug/pprof" && profiles::are_served(config) {
+    if path == b"/debug/pprof" && profiles::is_enabled(config) {
         return Some("/debug/pprof/".to_owned());
     }
     if config.enable_grpc_gateway && path == b"/v3" {
@@ -374,7 +374,7 @@ async fn unhealthy(member: &Member, excluded: &[String], serializable: bool) -> 
         }
     }
     if serializable {
-        let read = checks::own_read(member);
+        let read = checks::serializable_read(member);
         return read.err().map(|error| format!("RANGE ERROR:{error}")).unwrap_or_default();
     }
     if member.leader() == 0 {

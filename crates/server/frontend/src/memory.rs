@@ -17,10 +17,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PAGE_BYTES: usize = 4 << 20;
 
 /// Periodically allocates and frees a page to trigger the allocator's purge. Never returns.
-pub async fn give_back() {
-    let mut reminders = tokio::time::interval(INTERVAL);
+pub async fn purge_periodically() {
+    let mut ticker = tokio::time::interval(INTERVAL);
     loop {
-        reminders.tick().await;
+        ticker.tick().await;
         // The buffer is never written, so it uses no physical memory.
         drop(black_box(Vec::<u8>::with_capacity(PAGE_BYTES)));
     }

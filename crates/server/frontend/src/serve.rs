@@ -39,19 +39,19 @@ use crate::exporter::Exporter;
 use crate::tls::{Listener, Traffic};
 
 /// The capacity of each network thread's queue of accepted connections.
-const DEALT_MAX: usize = 1024;
+const ACCEPT_QUEUE_MAX: usize = 1024;
 /// The initial and maximum backoff after a failed accept.
-const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(5);
-const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
+const ACCEPT_BACKOFF_MIN: Duration = Duration::from_millis(5);
+const ACCEPT_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The threads that serve the client port.
 #[derive(Debug)]
-pub struct Network {
+pub struct NetworkThreads {
     threads: Vec<thread::JoinHandle<()>>,
     stop: watch::Sender<bool>,
 }
 
-impl Network {
+impl NetworkThreads {
     /// Starts `threads` network threads and an accept thread, which serve `router` on the listeners
     /// until `stop` is set to true.
     pub fn start(
@@ -61,17 +61,17 @@ impl Network {
         stop: watch::Sender<bool>,
     ) -> io::Result<Self> {
         let stopped = stop.subscribe();
-        let places = Places::new(&router.member.metrics, router.config.quota_bytes());
+        let limits = Places::new(&router.member.metrics, router.config.quota_bytes());
         let mut queues = Vec::new();
         let mut handles = Vec::new();
         for number in 0..threads.max(1) {
-            let (sender, dealt) = mpsc::channel(DEALT_MAX);
+            let (sender, assigned) = mpsc::channel(ACCEPT_QUEUE_MAX);
             queues.push(sender);
             let (router, stopped) = (router.for_thread(), stopped.clone());
-            handles.push(spawn(number, move || serve_dealt(dealt, router, stopped))?);
+            handles.push(spawn(number, move || run_network_thread(assigned, router, stopped))?);
         }
         let (next, stopped) = (queues, stopped);
-        handles.push(spawn(threads, move || accept_all(listeners, next, places, stopped))?);
+        handles.push(spawn(threads, move || accept_all(listeners, next, limits, stopped))?);
         Ok(Self { threads: handles, stop })
     }
 
@@ -104,17 +104,17 @@ where
 /// Accepts connections on all listeners until shutdown, and distributes them round-robin.
 async fn accept_all(
     listeners: Vec<Listener>,
-    queues: Vec<mpsc::Sender<Dealt>>,
-    places: Places,
+    queues: Vec<mpsc::Sender<AcceptedConnection>>,
+    limits: Places,
     stopped: watch::Receiver<bool>,
 ) {
     let mut accepting = tokio::task::JoinSet::new();
     for listener in listeners {
-        let (queues, places, stopped) = (queues.clone(), places.clone(), stopped.clone());
+        let (queues, limits, stopped) = (queues.clone(), limits.clone(), stopped.clone());
         accepting.spawn(async move {
             let _abort = AbortOnPanic;
             let address = listener.socket.address();
-            if let Err(error) = accept(listener, queues, places, stopped).await {
+            if let Err(error) = accept(listener, queues, limits, stopped).await {
                 log::error!("stopped accepting client connections",
                     "address" => address, "error" => error.to_string());
             }
@@ -125,14 +125,14 @@ async fn accept_all(
 
 async fn accept(
     listener: Listener,
-    queues: Vec<mpsc::Sender<Dealt>>,
-    places: Places,
+    queues: Vec<mpsc::Sender<AcceptedConnection>>,
+    limits: Places,
     mut stopped: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let Listener { socket, tls, takes_plain, traffic } = listener;
+    let Listener { socket, tls, takes_plain: accepts_plaintext, traffic } = listener;
     let listener = socket.attach()?;
-    let mut turn = 0;
-    let mut pause = ACCEPT_PAUSE_MIN;
+    let mut next_thread = 0;
+    let mut backoff = ACCEPT_BACKOFF_MIN;
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -140,21 +140,22 @@ async fn accept(
         };
         match accepted {
             Ok(stream) => {
-                pause = ACCEPT_PAUSE_MIN;
+                backoff = ACCEPT_BACKOFF_MIN;
                 // At the limit, accept and close the connection so that the client fails over
                 // immediately. In the listen backlog it would just wait.
-                let Some(place) = places.take(stream.as_fd().as_raw_fd()) else { continue };
-                turn = (turn + 1) % queues.len();
+                let Some(permit) = limits.take(stream.as_fd().as_raw_fd()) else { continue };
+                next_thread = (next_thread + 1) % queues.len();
                 // The send fails only during shutdown, and dropping the connection is then correct.
                 let (stream, tls) = (stream.detach()?, tls.clone());
-                let dealt = Dealt { stream, tls, takes_plain, traffic, place };
-                drop(queues[turn].send(dealt).await);
+                let assigned =
+                    AcceptedConnection { stream, tls, accepts_plaintext, traffic, permit };
+                drop(queues[next_thread].send(assigned).await);
             }
             Err(error) if is_transient(&error) => {
                 log::warn!("failed to accept a client connection", "error" => error.to_string());
                 // Probably out of file descriptors. Back off until some connections have closed.
-                tokio::time::sleep(pause).await;
-                pause = ACCEPT_PAUSE_MAX.min(pause * 2);
+                tokio::time::sleep(backoff).await;
+                backoff = ACCEPT_BACKOFF_MAX.min(backoff * 2);
             }
             Err(error) => return Err(error),
         }
@@ -168,14 +169,14 @@ fn is_transient(error: &io::Error) -> bool {
 }
 
 /// An accepted connection on its way to a network thread.
-struct Dealt {
+struct AcceptedConnection {
     stream: DetachedSocket,
     /// The TLS acceptor, if the listener serves TLS.
     tls: Option<Arc<Acceptor>>,
     /// Whether the listener also accepts plaintext connections.
-    takes_plain: bool,
+    accepts_plaintext: bool,
     traffic: Traffic,
-    place: Place,
+    permit: Place,
 }
 
 /// Returns the router for one kind of connection.
@@ -195,8 +196,8 @@ fn router_of(router: &Router, is_tls: bool, traffic: Traffic) -> Router {
 
 /// Runs a network thread: serves its assigned connections until shutdown, then waits for them to
 /// drain.
-async fn serve_dealt(
-    mut dealt: mpsc::Receiver<Dealt>,
+async fn run_network_thread(
+    mut assigned: mpsc::Receiver<AcceptedConnection>,
     router: Router,
     stopped: watch::Receiver<bool>,
 ) {
@@ -209,10 +210,13 @@ async fn serve_dealt(
     vital::spawn(ResponseQueue::of_this_thread().run());
     loop {
         let next = tokio::select! {
-            next = dealt.recv() => next,
+            next = assigned.recv() => next,
             _ = stop.changed() => None,
         };
-        let Some(Dealt { stream, tls, takes_plain, traffic, place }) = next else { break };
+        let Some(AcceptedConnection { stream, tls, accepts_plaintext, traffic, permit }) = next
+        else {
+            break;
+        };
         let attached = stream.attach().and_then(|stream| stream.set_nodelay().map(|()| stream));
         match attached {
             Ok(stream) => {
@@ -224,13 +228,13 @@ async fn serve_dealt(
                 match tls {
                     None => {
                         let (stream, router) = (MaybeTlsStream::Plain(stream), router_for(false));
-                        connections.spawn(connection::serve(stream, place, router, stopped))
+                        connections.spawn(connection::serve(stream, permit, router, stopped))
                     }
                     Some(tls) => {
-                        let plain = takes_plain.then(|| router_for(false));
+                        let plain = accepts_plaintext.then(|| router_for(false));
                         let router = router_for(true);
                         let served =
-                            connection::serve_over_tls(stream, tls, place, router, plain, stopped);
+                            connection::serve_over_tls(stream, tls, permit, router, plain, stopped);
                         connections.spawn(served)
                     }
                 };

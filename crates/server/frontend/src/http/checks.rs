@@ -18,7 +18,7 @@ use super::responses::{failure, method_not_allowed, text};
 
 /// One health check of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Check {
+pub(crate) enum ProbeCheck {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
@@ -27,12 +27,12 @@ pub(crate) enum Check {
 
 /// A health endpoint, which runs a list of checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum HealthProbe {
     Livez,
     Readyz,
 }
 
-impl Question {
+impl HealthProbe {
     /// All probes.
     pub(crate) const ALL: [Self; 2] = [Self::Livez, Self::Readyz];
 
@@ -45,20 +45,20 @@ impl Question {
     }
 
     /// Returns the probe's checks, in the order in which they are reported.
-    pub(crate) fn checks(self) -> &'static [Check] {
+    pub(crate) fn checks(self) -> &'static [ProbeCheck] {
         match self {
-            Self::Livez => &[Check::SerializableRead],
+            Self::Livez => &[ProbeCheck::SerializableRead],
             Self::Readyz => &[
-                Check::DataCorruption,
-                Check::SerializableRead,
-                Check::LinearizableRead,
-                Check::NonLearner,
+                ProbeCheck::DataCorruption,
+                ProbeCheck::SerializableRead,
+                ProbeCheck::LinearizableRead,
+                ProbeCheck::NonLearner,
             ],
         }
     }
 }
 
-impl Check {
+impl ProbeCheck {
     /// Returns the check's name in URL paths, responses and metric labels.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -76,7 +76,7 @@ impl Check {
                 let is_corrupt = !member.view().alarms(AlarmType::Corrupt).is_empty();
                 if is_corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
             }
-            Self::SerializableRead => own_read(member),
+            Self::SerializableRead => serializable_read(member),
             Self::LinearizableRead => member.linearize().await.map_err(|error| error.to_string()),
             Self::NonLearner if member.is_learner() => Err("not supported for learner".to_owned()),
             Self::NonLearner => Ok(()),
@@ -85,7 +85,7 @@ impl Check {
 }
 
 /// Performs a serializable read of at most one key.
-pub(super) fn own_read(member: &Member) -> Result<(), String> {
+pub(super) fn serializable_read(member: &Member) -> Result<(), String> {
     let key = Bytes::from_static(b"\0");
     let range = RangeRequest {
         range_end: key.clone(),
@@ -107,8 +107,8 @@ pub(super) async fn handle<B>(
         Some((name, check)) => (name, Some(check)),
         None => (path.strip_prefix('/')?, None),
     };
-    let question = Question::ALL.into_iter().find(|question| question.name() == name)?;
-    let mut checks = question.checks().to_vec();
+    let probe = HealthProbe::ALL.into_iter().find(|probe| probe.name() == name)?;
+    let mut checks = probe.checks().to_vec();
     if let Some(wanted) = check {
         checks.retain(|check| check.name() == wanted);
         if checks.is_empty() {
@@ -121,16 +121,16 @@ pub(super) async fn handle<B>(
     }
     let query = request.uri().query().unwrap_or_default();
     if check.is_none() {
-        leave_out(&mut checks, parameters(query, "exclude"));
+        exclude_checks(&mut checks, parameters(query, "exclude"));
     }
-    Some(answer(member, question, &checks, path, query).await)
+    Some(run_probe(member, probe, &checks, path, query).await)
 }
 
 /// Removes the checks named in `excluded`. An unknown name only logs a warning, because it may
 /// belong to another release.
-fn leave_out(checks: &mut Vec<Check>, mut excluded: Vec<String>) {
+fn exclude_checks(checks: &mut Vec<ProbeCheck>, mut excluded: Vec<String>) {
     checks.retain(|check| !excluded.iter().any(|name| name == check.name()));
-    let names = Question::Readyz.checks().iter().map(|check| check.name());
+    let names = HealthProbe::Readyz.checks().iter().map(|check| check.name());
     let known: Vec<&str> = names.collect();
     excluded.retain(|name| !name.is_empty() && !known.contains(&name.as_str()));
     if !excluded.is_empty() {
@@ -139,27 +139,27 @@ fn leave_out(checks: &mut Vec<Check>, mut excluded: Vec<String>) {
     }
 }
 
-async fn answer(
+async fn run_probe(
     member: &Member,
-    question: Question,
-    checks: &[Check],
+    probe: HealthProbe,
+    checks: &[ProbeCheck],
     path: &str,
     query: &str,
 ) -> Response<Full<Bytes>> {
     let mut reason = String::new();
-    let mut is_well = true;
+    let mut is_healthy = true;
     for check in checks {
         let run = check.run(member).await;
-        member.metrics.http.checked(question.name(), check.name(), run.is_ok());
+        member.metrics.http.checked(probe.name(), check.name(), run.is_ok());
         match run {
             Ok(()) => reason.push_str(&format!("[+]{} ok\n", check.name())),
             Err(error) => {
-                is_well = false;
+                is_healthy = false;
                 reason.push_str(&format!("[-]{} failed: {error}\n", check.name()));
             }
         }
     }
-    if !is_well {
+    if !is_healthy {
         log::error!("Health check error",
             "path" => path.to_owned(), "reason" => reason.clone(), "status-code" => 503);
         return failure(StatusCode::SERVICE_UNAVAILABLE, &format!("{reason}\n"));

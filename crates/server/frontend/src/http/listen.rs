@@ -24,16 +24,16 @@ const CONNECTIONS_MAX: usize = 128;
 /// The timeout for reading a request's headers, which also limits how long a connection may idle.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay after a failed accept, for example when file descriptors are exhausted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The handle of the thread that serves the metrics listeners.
 #[derive(Debug)]
-pub struct Listening {
+pub struct MetricsServer {
     thread: JoinHandle<()>,
     stop: watch::Sender<bool>,
 }
 
-impl Listening {
+impl MetricsServer {
     /// Starts serving the listeners, each paired with its configured URL. Returns `None` if there
     /// are none.
     pub fn start(
@@ -109,7 +109,7 @@ async fn serve(listener: Listener, exporter: Arc<Exporter>) -> io::Result<()> {
             Ok(_) => log::warn!("too many connections to a metrics listener"),
             Err(error) => {
                 log::warn!("failed to accept a connection", "error" => error.to_string());
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }

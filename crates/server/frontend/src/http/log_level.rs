@@ -15,7 +15,7 @@ use super::responses::{failure, method_not_allowed, text};
 const BODY_BYTES_MAX: usize = 1 << 10;
 
 #[derive(Deserialize)]
-struct Change {
+struct LogLevelRequest {
     #[serde(alias = "Level")]
     level: String,
 }
@@ -67,7 +67,7 @@ where
 
 /// Parses the level in a request body. Accepts the names of `--log-level` and those of etcd 3.4.
 fn level_of(body: &[u8]) -> Option<Level> {
-    let Change { level } = serde_json::from_slice(body).ok()?;
+    let LogLevelRequest { level } = serde_json::from_slice(body).ok()?;
     match level.to_ascii_lowercase().as_str() {
         "trace" => Some(Level::Debug),
         "notice" => Some(Level::Info),

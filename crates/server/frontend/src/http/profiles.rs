@@ -12,26 +12,26 @@ use tokio::sync::Semaphore;
 pub(super) const PREFIX: &[u8] = b"/debug/pprof/";
 /// The maximum number of concurrent profile requests. Each may block a thread for 30 seconds while
 /// it collects samples.
-const PAGES_AT_ONCE: usize = 4;
+const CONCURRENT_PROFILES_MAX: usize = 4;
 
-static PAGES: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
+static PROFILES: Semaphore = Semaphore::const_new(CONCURRENT_PROFILES_MAX);
 
 /// Returns whether the profiling endpoints are enabled.
-pub(super) fn are_served(config: &Config) -> bool {
+pub(super) fn is_enabled(config: &Config) -> bool {
     config.enable_pprof || config.log_level.eq_ignore_ascii_case("debug")
 }
 
 /// Serves the profiling endpoint `name`.
 pub(super) async fn handle(name: String, query: String) -> Response<Full<Bytes>> {
-    let Ok(place) = PAGES.try_acquire() else {
-        return refused(StatusCode::TOO_MANY_REQUESTS);
+    let Ok(permit) = PROFILES.try_acquire() else {
+        return empty_response(StatusCode::TOO_MANY_REQUESTS);
     };
-    let made = tokio::task::spawn_blocking(move || {
-        let _place = place;
+    let rendered = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
         quoin_telemetry::profile::page(&name, &query)
     });
-    let Ok(Page { status, content_type, body }) = made.await else {
-        return refused(StatusCode::INTERNAL_SERVER_ERROR);
+    let Ok(Page { status, content_type, body }) = rendered.await else {
+        return empty_response(StatusCode::INTERNAL_SERVER_ERROR);
     };
     let mut response = Response::new(Full::new(Bytes::from(body)));
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
@@ -41,7 +41,7 @@ pub(super) async fn handle(name: String, query: String) -> Response<Full<Bytes>>
     response
 }
 
-fn refused(status: StatusCode) -> Response<Full<Bytes>> {
+fn empty_response(status: StatusCode) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::default());
     *response.status_mut() = status;
     response

@@ -23,35 +23,36 @@ const STOP_GRACE: Duration = Duration::from_secs(1);
 /// How often shutdown checks for in-flight writes after the grace period.
 const DRAIN_POLL: Duration = Duration::from_millis(50);
 /// How long a client may take to send the bytes that identify its protocol.
-const OPENING_TIME_MAX: Duration = Duration::from_secs(30);
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The first byte of a TLS handshake record. No HTTP request starts with it.
-pub(super) const HANDSHAKE: u8 = 22;
+pub(super) const TLS_HANDSHAKE_BYTE: u8 = 22;
 
-pub(super) type Stopped = watch::Receiver<bool>;
+pub(super) type StopSignal = watch::Receiver<bool>;
 
 /// Performs the TLS handshake and then calls [`serve`]. If `plain` is set, a connection that does
 /// not start with a handshake is served as plaintext by that router.
 pub(super) async fn serve_over_tls(
     socket: Socket,
     acceptor: Arc<Acceptor>,
-    place: Place,
+    permit: Place,
     router: Arc<Router>,
     plain: Option<Arc<Router>>,
-    mut stopped: Stopped,
+    mut stopped: StopSignal,
 ) {
     if let Some(plain) = plain {
         let mut first = [0];
         let peeked = tokio::select! {
-            peeked = tokio::time::timeout(OPENING_TIME_MAX, peek(&socket, &mut first)) => peeked,
+            peeked = tokio::time::timeout(FIRST_BYTES_TIMEOUT, peek(&socket, &mut first)) => peeked,
             _ = stopped.changed() => return,
         };
         match peeked {
-            Ok(Ok(1..)) if first == [HANDSHAKE] => {}
+            Ok(Ok(1..)) if first == [TLS_HANDSHAKE_BYTE] => {}
             Ok(Ok(1..)) => {
-                return Box::pin(serve(MaybeTlsStream::Plain(socket), place, plain, stopped)).await;
+                return Box::pin(serve(MaybeTlsStream::Plain(socket), permit, plain, stopped))
+                    .await;
             }
-            Ok(Ok(0) | Err(_)) | Err(_) => return ended("the client sent no data"),
+            Ok(Ok(0) | Err(_)) | Err(_) => return log_closed("the client sent no data"),
         }
     }
     // Box the handshake so that its state is freed as soon as it completes.
@@ -61,7 +62,7 @@ pub(super) async fn serve_over_tls(
         _ = stopped.changed() => return,
     };
     if let Some(stream) = stream {
-        serve(stream, place, router, stopped).await;
+        serve(stream, permit, router, stopped).await;
     }
 }
 
@@ -70,9 +71,9 @@ async fn peek(socket: &Socket, first: &mut [u8; 1]) -> io::Result<usize> {
     match socket {
         Socket::Tcp(stream) => stream.peek(first).await,
         Socket::Unix(stream) => {
-            let look =
+            let try_peek =
                 || -> io::Result<usize> { Ok(recv(stream, &mut *first, RecvFlags::PEEK)?.0) };
-            stream.async_io(Interest::READABLE, look).await
+            stream.async_io(Interest::READABLE, try_peek).await
         }
     }
 }
@@ -80,39 +81,39 @@ async fn peek(socket: &Socket, first: &mut [u8; 1]) -> io::Result<usize> {
 /// Serves a connection until it closes or is drained at shutdown, then releases its permit.
 pub(super) async fn serve(
     stream: MaybeTlsStream,
-    _place: Place,
+    _permit: Place,
     router: Arc<Router>,
-    mut stopped: Stopped,
+    mut stopped: StopSignal,
 ) {
-    let begun = tokio::select! {
-        begun = tokio::time::timeout(OPENING_TIME_MAX, Opened::begin(stream)) => begun,
+    let detected = tokio::select! {
+        detected = tokio::time::timeout(FIRST_BYTES_TIMEOUT, Opened::begin(stream)) => detected,
         _ = stopped.changed() => return,
     };
-    let Ok(begun) = begun else { return ended("the client sent no data") };
-    match begun {
+    let Ok(detected) = detected else { return log_closed("the client sent no data") };
+    match detected {
         // Close the connection, as etcd's gRPC-only server does for another protocol.
         Ok(Some((_, Protocol::Http1))) if router.traffic == Traffic::Grpc => {
-            ended("HTTP/1 is not served on a gRPC-only listener");
+            log_closed("HTTP/1 is not served on a gRPC-only listener");
         }
         // Box each protocol's state so that it is allocated only once the protocol is known.
         Ok(Some((opened, Protocol::Http1))) => Box::pin(serve_http1(opened, router, stopped)).await,
         Ok(Some((opened, Protocol::Http2))) => Box::pin(serve_http2(opened, router, stopped)).await,
         Ok(None) => {}
-        Err(error) => ended(&error.to_string()),
+        Err(error) => log_closed(&error.to_string()),
     }
 }
 
-fn ended(error: &str) {
+fn log_closed(error: &str) {
     log::debug!("client connection closed", "error" => error.to_owned());
 }
 
-async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: Stopped) {
+async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: StopSignal) {
     let mut connection = http2::Http2Connection::new(opened, Arc::clone(&router));
     let served = async {
         if router.is_ready() {
             connection.run().await
         } else {
-            Box::pin(connection.hold_greeting()).await
+            Box::pin(connection.run_withholding_settings()).await
         }
     };
     let end = tokio::select! {
@@ -134,22 +135,22 @@ async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: Stopped) 
         }
     };
     if let Err(error) = end {
-        ended(&error.to_string());
+        log_closed(&error.to_string());
     }
 }
 
-async fn serve_http1(opened: Opened, router: Arc<Router>, mut stopped: Stopped) {
-    let served = http1::Connection::new(opened, Arc::clone(&router)).run(stopped.clone());
+async fn serve_http1(opened: Opened, router: Arc<Router>, mut stopped: StopSignal) {
+    let served = http1::Http1Connection::new(opened, Arc::clone(&router)).run(stopped.clone());
     let end = tokio::select! {
         end = served => end,
-        () = past_stop(&mut stopped, &router) => return log::debug!("force-closed a connection"),
+        () = shutdown_drained(&mut stopped, &router) => return log::debug!("force-closed a connection"),
     };
     if let Err(error) = end {
-        ended(&error.to_string());
+        log_closed(&error.to_string());
     }
 }
 
-async fn past_stop(stopped: &mut Stopped, router: &Router) {
+async fn shutdown_drained(stopped: &mut StopSignal, router: &Router) {
     stopped.wait_for(|stopped| *stopped).await.ok();
     Box::pin(drained(router)).await;
 }

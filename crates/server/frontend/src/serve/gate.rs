@@ -14,12 +14,12 @@ const STATUS_PATHS: [&str; 4] = ["/health", "/metrics", "/v3/maintenance/status"
 
 /// A one-shot latch that opens when the member is ready.
 #[derive(Debug, Default)]
-pub struct Gate {
+pub struct ReadinessGate {
     is_open: AtomicBool,
     opened: Notify,
 }
 
-impl Gate {
+impl ReadinessGate {
     pub fn open(&self) {
         self.is_open.store(true, Ordering::Release);
         self.opened.notify_waiters();

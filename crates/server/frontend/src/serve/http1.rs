@@ -32,29 +32,29 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 use tonic::body::Body;
 
-use self::request::{Arriving, RequestBody};
-use super::connection::{HANDSHAKE, Stopped};
+use self::request::{Http1RequestBody, IncomingBody};
+use super::connection::{StopSignal, TLS_HANDSHAKE_BYTE};
 use super::opened::{Opened, with_read};
 use super::router::Router;
 use crate::http as endpoints;
 
 /// How long a request head may take to arrive, from its first byte.
-const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum amount of pipelined input buffered while a response is pending. Reading then pauses
 /// until the response has been sent.
-const KEPT_BYTES_MAX: usize = 16 << 10;
+const PIPELINED_BYTES_MAX: usize = 16 << 10;
 /// The output buffer is flushed at this size. Larger body chunks are written without being copied.
 const OUTPUT_BYTES: usize = 32 << 10;
 /// The maximum amount of unread request body that is discarded to keep the connection reusable, as
 /// in Go.
-const UNWANTED_BYTES_MAX: usize = 256 << 10;
+const DISCARD_BYTES_MAX: usize = 256 << 10;
 /// The time limit for discarding an unread request body.
-const UNWANTED_TIME_MAX: Duration = Duration::from_millis(50);
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(50);
 /// The number of CR and LF bytes skipped after a POST, because old clients append them, as in Go.
 const STRAY_LINE_ENDS_MAX: usize = 4;
 
 /// The state of an HTTP/1 connection that persists across requests.
-pub(super) struct Connection {
+pub(super) struct Http1Connection {
     socket: Opened,
     router: Arc<Router>,
     /// Received bytes that have not been consumed yet.
@@ -63,42 +63,42 @@ pub(super) struct Connection {
     output: Vec<u8>,
     caller: Caller,
     /// This connection's budget for partially received requests.
-    on_connection: Arc<OnConnection>,
+    request_budget: Arc<OnConnection>,
 }
 
 /// The result of handling a request.
-enum Handled {
+enum HandlerOutput {
     /// A response, and whether the request body was read completely.
     Response(Response<Body>, bool),
     /// A v2 key response from the fast path. The request body was read completely.
     Key(V2KeyResponse),
 }
 
-impl Connection {
+impl Http1Connection {
     /// Wraps a socket on which HTTP/1 was detected.
     pub(super) fn new(socket: Opened, router: Arc<Router>) -> Self {
-        let on_connection = router.unfinished.connection();
+        let request_budget = router.unfinished.connection();
         let caller = socket.caller(router.config.client_cert_auth);
-        Self { socket, router, input: Vec::new(), output: Vec::new(), caller, on_connection }
+        Self { socket, router, input: Vec::new(), output: Vec::new(), caller, request_budget }
     }
 
     /// Serves requests until either side closes the connection, or until shutdown finds it idle.
-    pub(super) async fn run(mut self, mut stopped: Stopped) -> io::Result<()> {
+    pub(super) async fn run(mut self, mut stopped: StopSignal) -> io::Result<()> {
         let mut skippable = 0;
         loop {
-            let goes_on = match self.next_head(&mut stopped, skippable).await? {
+            let is_reusable = match self.next_head(&mut stopped, skippable).await? {
                 None => return Ok(()),
                 Some(Ok(head)) => {
                     skippable = if head.method == Method::POST { STRAY_LINE_ENDS_MAX } else { 0 };
                     self.serve_request(head).await?
                 }
-                Some(Err(refusal)) => {
-                    self.output.extend_from_slice(&refusal.response());
+                Some(Err(rejection)) => {
+                    self.output.extend_from_slice(&rejection.response());
                     self.flush().await?;
                     false
                 }
             };
-            if !goes_on {
+            if !is_reusable {
                 return self.socket.end().await;
             }
         }
@@ -108,10 +108,10 @@ impl Connection {
     /// response.
     async fn next_head(
         &mut self,
-        stopped: &mut Stopped,
+        stopped: &mut StopSignal,
         mut skippable: usize,
     ) -> io::Result<Option<Result<RequestHead, HeadError>>> {
-        let mut charge = self.on_connection.charge();
+        let mut charge = self.request_budget.charge();
         let mut searched = 0;
         let mut deadline = None;
         loop {
@@ -121,7 +121,7 @@ impl Connection {
             skippable -= stray;
             // Reject a TLS handshake at once. Otherwise the client would wait for a ServerHello
             // while the server waits for the end of the head.
-            if self.input.first() == Some(&HANDSHAKE) {
+            if self.input.first() == Some(&TLS_HANDSHAKE_BYTE) {
                 return Ok(Some(Err(http1::MALFORMED)));
             }
             let length = http1::head_length(&self.input, searched);
@@ -149,7 +149,7 @@ impl Connection {
                     _ = stopped.changed() => return Ok(None),
                 }
             } else {
-                let deadline = *deadline.get_or_insert_with(|| Instant::now() + HEAD_TIME_MAX);
+                let deadline = *deadline.get_or_insert_with(|| Instant::now() + HEAD_TIMEOUT);
                 match tokio::time::timeout_at(deadline, self.read()).await {
                     Ok(count) => count?,
                     Err(_) => return Ok(None),
@@ -176,10 +176,10 @@ impl Connection {
         let lifetime = quoin_grpc::call::lifetime(head.target.path(), &head.headers);
         let cutoff = lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));
         let (response, is_body_read) = match self.handle(head).await? {
-            Handled::Response(response, is_body_read) => (response, is_body_read),
-            Handled::Key(answer) => {
+            HandlerOutput::Response(response, is_body_read) => (response, is_body_read),
+            HandlerOutput::Key(reply) => {
                 with_date(|date| {
-                    key_answer::write(&answer, self.cluster_id(), date, &mut self.output)
+                    key_answer::write(&reply, self.cluster_id(), date, &mut self.output)
                 });
                 self.flush().await?;
                 return Ok(true);
@@ -197,7 +197,7 @@ impl Connection {
         self.router.member.cluster_id
     }
 
-    async fn handle(&mut self, head: RequestHead) -> io::Result<Handled> {
+    async fn handle(&mut self, head: RequestHead) -> io::Result<HandlerOutput> {
         let RequestHead {
             method,
             target,
@@ -209,14 +209,15 @@ impl Connection {
         } = head;
         // With `Expect: 100-continue`, send the interim response when the handler first reads the
         // body, even if the body has already arrived.
-        let is_asked_for = expectation == Expectation::Continue && !decoder.is_end();
+        let expects_continue = expectation == Expectation::Continue && !decoder.is_end();
         let mut first = Vec::new();
         let decoded = decoder.decode(&self.input, &mut first);
         self.input.drain(..*decoded.as_ref().unwrap_or(&0));
-        let is_whole = decoder.is_end() && !is_asked_for;
-        if is_whole && keeps_alive && version == http::Version::HTTP_11 && self.router.is_ready() {
+        let is_complete = decoder.is_end() && !expects_continue;
+        if is_complete && keeps_alive && version == http::Version::HTTP_11 && self.router.is_ready()
+        {
             let Router { v2, services, .. } = &*self.router;
-            let usual = endpoints::try_v2_fast_path(
+            let fast_path = endpoints::try_v2_fast_path(
                 v2,
                 services,
                 &self.caller,
@@ -225,23 +226,23 @@ impl Connection {
                 &headers,
                 &first,
             );
-            match usual.await {
-                Some(FastPathResponse::Key(answer)) => return Ok(Handled::Key(answer)),
+            match fast_path.await {
+                Some(FastPathResponse::Key(reply)) => return Ok(HandlerOutput::Key(reply)),
                 Some(FastPathResponse::Response(response)) => {
-                    return Ok(Handled::Response(*response, true));
+                    return Ok(HandlerOutput::Response(*response, true));
                 }
                 None => {}
             }
         }
-        let (body, arriving) = if is_whole {
-            (RequestBody::whole(first), None)
+        let (body, incoming) = if is_complete {
+            (Http1RequestBody::complete(first), None)
         } else {
-            let arriving = Arriving::new(decoder, first, decoded.err(), is_asked_for);
-            (RequestBody::arriving(&arriving), Some(arriving))
+            let incoming = IncomingBody::new(decoder, first, decoded.err(), expects_continue);
+            (Http1RequestBody::incoming(&incoming), Some(incoming))
         };
         // Cancel a gateway call if its client disconnects, because a call such as Lock can block
         // indefinitely.
-        let ends_with_client = target.path().starts_with("/v3");
+        let cancels_on_disconnect = target.path().starts_with("/v3");
         let mut request = Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() = target;
@@ -250,72 +251,72 @@ impl Connection {
         request.extensions_mut().insert(self.caller.clone());
         // A gateway call needs the budget even for a complete body, because it may wait for a
         // permit.
-        if !is_whole || ends_with_client {
-            request.extensions_mut().insert(Arc::clone(&self.on_connection));
+        if !is_complete || cancels_on_disconnect {
+            request.extensions_mut().insert(Arc::clone(&self.request_budget));
         }
-        let mut answer = self.router.answer(request);
+        let mut reply = self.router.answer(request);
         // The handler and the socket share this task. Poll the handler first, and read from the
         // socket only when the handler is waiting for its body or a disconnect must be detected.
         let response = poll_fn(|context| {
             loop {
-                if let Poll::Ready(response) = answer.as_mut().poll(context) {
+                if let Poll::Ready(response) = reply.as_mut().poll(context) {
                     return Poll::Ready(io::Result::Ok(response));
                 }
-                let Some(arriving) = arriving.as_ref().filter(|it| it.is_wanted()) else {
-                    let is_read = arriving.as_ref().is_none_or(Arriving::is_over);
-                    let watches = ends_with_client && is_read;
-                    return if watches { self.poll_gone(context) } else { Poll::Pending };
+                let Some(incoming) = incoming.as_ref().filter(|it| it.has_waiting_reader()) else {
+                    let is_read = incoming.as_ref().is_none_or(IncomingBody::is_finished);
+                    let watches = cancels_on_disconnect && is_read;
+                    return if watches { self.poll_disconnect(context) } else { Poll::Pending };
                 };
-                ready!(self.poll_body(context, arriving))?;
+                ready!(self.poll_body(context, incoming))?;
             }
         });
         let response = response.await?;
-        let is_read = match &arriving {
-            Some(arriving) => self.drain(arriving).await?,
+        let is_read = match &incoming {
+            Some(incoming) => self.drain(incoming).await?,
             None => true,
         };
-        Ok(Handled::Response(response, is_read))
+        Ok(HandlerOutput::Response(response, is_read))
     }
 
     /// Reads more of a request body for the handler, sending `100 Continue` first if needed.
     fn poll_body(
         &mut self,
         context: &mut Context<'_>,
-        arriving: &Arriving,
+        incoming: &IncomingBody,
     ) -> Poll<io::Result<()>> {
-        if arriving.take_continue() {
+        if incoming.take_continue() {
             self.output.extend_from_slice(http1::CONTINUE);
         }
         ready!(self.poll_flush(context))?;
-        if arriving.wake_if_ready() {
+        if incoming.wake_if_ready() {
             return Poll::Ready(Ok(()));
         }
         let count = ready!(self.poll_read(context))?;
-        let used = arriving.arrive(&self.input, count == 0);
+        let used = incoming.feed(&self.input, count == 0);
         self.input.drain(..used);
         Poll::Ready(Ok(()))
     }
 
     /// Discards the part of the body that the handler did not read. Returns false if the rest is
     /// too large or too slow, or if the client is still waiting for `100 Continue`.
-    async fn drain(&mut self, arriving: &Arriving) -> io::Result<bool> {
-        let mut left = UNWANTED_BYTES_MAX;
+    async fn drain(&mut self, incoming: &IncomingBody) -> io::Result<bool> {
+        let mut left = DISCARD_BYTES_MAX;
         let drained = poll_fn(|context| {
             loop {
-                let Some(next) = left.checked_sub(arriving.discard()) else {
+                let Some(next) = left.checked_sub(incoming.discard()) else {
                     return Poll::Ready(io::Result::Ok(false));
                 };
                 left = next;
-                if arriving.waits_for_continue() {
+                if incoming.waits_for_continue() {
                     return Poll::Ready(Ok(false));
                 }
-                if arriving.is_over() {
-                    return Poll::Ready(Ok(arriving.is_whole()));
+                if incoming.is_finished() {
+                    return Poll::Ready(Ok(incoming.is_complete()));
                 }
-                ready!(self.poll_body(context, arriving))?;
+                ready!(self.poll_body(context, incoming))?;
             }
         });
-        tokio::time::timeout(UNWANTED_TIME_MAX, drained).await.unwrap_or(Ok(false))
+        tokio::time::timeout(DISCARD_TIMEOUT, drained).await.unwrap_or(Ok(false))
     }
 
     /// Writes a response. Returns whether the connection can be reused.
@@ -349,8 +350,8 @@ impl Connection {
         drop(head);
         if has_body && *method != Method::HEAD {
             let is_chunked = framing == BodyFraming::Chunked;
-            while let Some(part) = poll_fn(|context| self.poll_part(context, &mut body)).await? {
-                self.send_part(&part, is_chunked).await?;
+            while let Some(chunk) = poll_fn(|context| self.poll_chunk(context, &mut body)).await? {
+                self.send_chunk(&chunk, is_chunked).await?;
             }
             if is_chunked {
                 self.output.extend_from_slice(b"0\r\n\r\n");
@@ -362,7 +363,7 @@ impl Connection {
 
     /// Polls for the next chunk of a response body. While the body is pending, flushes the output
     /// and fails if the client disconnects.
-    fn poll_part(
+    fn poll_chunk(
         &mut self,
         context: &mut Context<'_>,
         body: &mut Body,
@@ -382,13 +383,13 @@ impl Connection {
             }
             ready!(self.poll_flush(context))?;
             self.output = Vec::new();
-            return self.poll_gone(context);
+            return self.poll_disconnect(context);
         }
     }
 
     /// Resolves to an error when the client disconnects. Buffers any input that arrives meanwhile.
-    fn poll_gone<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
-        while self.input.len() < KEPT_BYTES_MAX {
+    fn poll_disconnect<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+        while self.input.len() < PIPELINED_BYTES_MAX {
             if ready!(self.poll_read(context))? == 0 {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
@@ -396,15 +397,15 @@ impl Connection {
         Poll::Pending
     }
 
-    async fn send_part(&mut self, part: &[u8], is_chunked: bool) -> io::Result<()> {
+    async fn send_chunk(&mut self, chunk: &[u8], is_chunked: bool) -> io::Result<()> {
         if is_chunked {
-            self.output.extend_from_slice(format!("{:x}\r\n", part.len()).as_bytes());
+            self.output.extend_from_slice(format!("{:x}\r\n", chunk.len()).as_bytes());
         }
-        if part.len() < OUTPUT_BYTES {
-            self.output.extend_from_slice(part);
+        if chunk.len() < OUTPUT_BYTES {
+            self.output.extend_from_slice(chunk);
         } else {
             self.flush().await?;
-            let mut rest = part;
+            let mut rest = chunk;
             while !rest.is_empty() {
                 let write = |context: &mut Context<'_>| {
                     Pin::new(&mut self.socket).poll_write(context, rest)

@@ -59,9 +59,9 @@ const HEADER_LIST_BYTES: usize = 64 << 10;
 /// The size of the output buffer, above which RPCs wait before producing more output.
 const OUTPUT_BYTES: usize = 256 << 10;
 /// How long the rest of a preface, a frame or a header block may take to arrive.
-const REST_TIME_MAX_MS: u64 = 30_000;
+const RECEIVE_TIMEOUT_MS: u64 = 30_000;
 /// The memory overhead of a stream whose response is queued.
-const STREAM_BYTES: usize = 1 << 10;
+const STREAM_OVERHEAD_BYTES: usize = 1 << 10;
 /// How long a non-gRPC response is delayed until its request body finishes.
 const REQUEST_END_WAIT: Duration = Duration::from_millis(250);
 /// The maximum number of turns before a connection yields to the others on its thread.
@@ -69,7 +69,7 @@ const TURNS_MAX: usize = 8;
 
 /// An error that closes an HTTP/2 connection.
 #[derive(Debug, Error)]
-pub(super) enum Ended {
+pub(super) enum Http2Error {
     #[error(transparent)]
     Socket(#[from] io::Error),
     #[error(transparent)]
@@ -83,32 +83,32 @@ pub(super) struct Http2Connection {
     router: Arc<Router>,
     calls: FuturesUnordered<Running>,
     /// Unprocessed input: a partial frame, or complete frames that wait for the output to drain.
-    left: Vec<u8>,
-    has_whole_frames: bool,
+    unprocessed: Vec<u8>,
+    has_complete_frames: bool,
     /// The bytes read since a frame last produced an event for an RPC. Used to throttle floods.
     idle_bytes: usize,
     /// The throttling delay. Nothing is read until it elapses.
-    pause: Option<Pin<Box<Sleep>>>,
+    throttle: Option<Pin<Box<Sleep>>>,
     /// The cache of parsed KV request headers.
     heads: KnownHeads,
     /// A KV fast-path RPC whose headers have arrived but whose body is incomplete.
-    begun: Option<Begun>,
+    pending_kv: Option<PendingKvRpc>,
     /// The timer for keepalives, timeouts and RPC deadlines. It is postponed only when it fires,
     /// because the keepalive deadline moves with every frame received.
-    alarm: Pin<Box<Sleep>>,
-    alarm_ms: u64,
+    timer: Pin<Box<Sleep>>,
+    timer_ms: u64,
     /// This connection's share of the budget for unsent responses.
-    untaken: Untaken,
+    unsent: Untaken,
     /// This connection's budget for partially received requests.
-    on_connection: Arc<OnConnection>,
-    began: Instant,
+    request_budget: Arc<OnConnection>,
+    started: Instant,
     /// Whether output is being withheld; see [`Self::hold_greeting`].
     is_muted: bool,
 }
 
 /// A KV fast-path RPC that is waiting for the end of its request.
-struct Begun {
-    place: Place,
+struct PendingKvRpc {
+    slot: Place,
     head: Arc<Http2Head>,
     keys: KeysHead,
     /// The body received so far, if it is one complete message. Some clients send `END_STREAM` in a
@@ -117,7 +117,7 @@ struct Begun {
 }
 
 /// The outcome of one attempt to read from the socket.
-enum Read {
+enum ReadProgress {
     /// Some input was processed.
     Some,
     /// The read filled the buffer, so more input is probably waiting.
@@ -139,38 +139,38 @@ impl Http2Connection {
             header_list_bytes: HEADER_LIST_BYTES,
             output_bytes: OUTPUT_BYTES,
             waiting_bytes: UNTAKEN_MAX,
-            partial_input_timeout_ms: REST_TIME_MAX_MS,
+            partial_input_timeout_ms: RECEIVE_TIMEOUT_MS,
         };
-        let began = Instant::now();
+        let started = Instant::now();
         let connection = Connection::new(limits, router.keep_alive, 0);
-        let alarm = Box::pin(tokio::time::sleep_until(began));
-        let untaken = Untaken::new(&router.call_places);
-        let on_connection = router.unfinished.connection();
+        let timer = Box::pin(tokio::time::sleep_until(started));
+        let unsent = Untaken::new(&router.call_places);
+        let request_budget = router.unfinished.connection();
         let caller = socket.caller(router.config.client_cert_auth);
         Self {
             socket,
             shared: Arc::new(Shared::new(connection, Arc::clone(&router), caller)),
             router,
             calls: FuturesUnordered::new(),
-            left: Vec::new(),
-            has_whole_frames: false,
+            unprocessed: Vec::new(),
+            has_complete_frames: false,
             idle_bytes: 0,
-            pause: None,
+            throttle: None,
             heads: KnownHeads::default(),
-            begun: None,
-            alarm,
-            alarm_ms: 0,
-            untaken,
-            on_connection,
-            began,
+            pending_kv: None,
+            timer,
+            timer_ms: 0,
+            unsent,
+            request_budget,
+            started,
             is_muted: false,
         }
     }
 
     /// Serves the connection until it closes.
-    pub(super) async fn run(&mut self) -> Result<(), Ended> {
+    pub(super) async fn run(&mut self) -> Result<(), Http2Error> {
         let served = poll_fn(|context| self.poll(context)).await;
-        if let Err(Ended::Protocol(error)) = &served {
+        if let Err(Http2Error::Protocol(error)) = &served {
             if error.reason == TOO_MANY_PINGS {
                 self.router.member.metrics.client_port.too_many_pings.add(1);
             }
@@ -184,7 +184,7 @@ impl Http2Connection {
     /// gRPC clients use a connection only after receiving the server's SETTINGS frame. Until then
     /// they keep using other endpoints, as they do with an etcd that is not accepting connections
     /// yet.
-    pub(super) async fn hold_greeting(&mut self) -> Result<(), Ended> {
+    pub(super) async fn run_withholding_settings(&mut self) -> Result<(), Http2Error> {
         let router = Arc::clone(&self.router);
         self.is_muted = true;
         tokio::select! {
@@ -216,33 +216,33 @@ impl Http2Connection {
 
     /// Polls the connection. Between `begin_turn` and `end_turn`, RPCs do not wake this task,
     /// because it flushes the output and takes over new RPCs before it sleeps.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Ended>> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Http2Error>> {
         self.shared.begin_turn(context);
         // Refresh the limit first: other connections may have used up the shared budget since the
         // last poll.
-        self.count_untaken();
+        self.update_unsent();
         let polled = self.poll_turns(context);
         self.shared.end_turn();
-        self.count_untaken();
+        self.update_unsent();
         polled
     }
 
     /// Reports this connection's unsent response bytes to the shared budget, and applies the
     /// resulting limit.
-    fn count_untaken(&mut self) {
+    fn update_unsent(&mut self) {
         let connection = &mut self.shared.lock().connection;
         // An RPC completes once its response is queued, but its stream uses memory until that is
         // sent.
         let streams = connection.open_streams().saturating_sub(self.calls.len());
-        let untaken = connection.waiting_bytes() + streams * STREAM_BYTES;
-        connection.set_waiting_max(self.untaken.count(untaken));
+        let unsent = connection.waiting_bytes() + streams * STREAM_OVERHEAD_BYTES;
+        connection.set_waiting_max(self.unsent.count(unsent));
     }
 
     /// Runs read, poll and write turns until the connection is idle, closes, or has to yield.
-    fn poll_turns(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Ended>> {
+    fn poll_turns(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Http2Error>> {
         for _ in 0..TURNS_MAX {
             let read = self.poll_read(context)?;
-            if matches!(read, Read::End) {
+            if matches!(read, ReadProgress::End) {
                 return Poll::Ready(Ok(()));
             }
             // Take these after reading, because the read may have moved RPCs off the fast path.
@@ -250,21 +250,21 @@ impl Http2Connection {
             // Poll the woken RPCs until all of them are pending.
             while let Poll::Ready(Some(())) = self.calls.poll_next_unpin(context) {}
             let wrote = self.poll_write(context)?;
-            let (is_over, has_output) = {
+            let (is_closed, has_output) = {
                 let state = self.shared.lock();
                 (state.connection.is_closed(), !state.connection.output().is_empty())
             };
-            if is_over && !has_output {
+            if is_closed && !has_output {
                 // Flush before closing, because the TLS layer may still hold buffered data.
-                return Pin::new(&mut self.socket).poll_flush(context).map_err(Ended::Socket);
+                return Pin::new(&mut self.socket).poll_flush(context).map_err(Http2Error::Socket);
             }
             // Sleep only after a turn with no I/O: a write can wake RPCs, and a read can be
             // followed by more.
-            if !wrote && matches!(read, Read::Nothing) {
-                return self.poll_alarm(context);
+            if !wrote && matches!(read, ReadProgress::Nothing) {
+                return self.poll_timer(context);
             }
             // Yield after a full read, which may have held thousands of frames.
-            if matches!(read, Read::Full) {
+            if matches!(read, ReadProgress::Full) {
                 break;
             }
         }
@@ -272,7 +272,7 @@ impl Http2Connection {
     }
 
     /// Handles expired timeouts and deadlines, and arms the timer for the next one.
-    fn poll_alarm(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Ended>> {
+    fn poll_timer(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Http2Error>> {
         let mut state = self.shared.lock();
         let due = |state: &call::State| {
             state.connection.deadline_ms().into_iter().chain(state.deadline_ms()).min()
@@ -280,12 +280,12 @@ impl Http2Connection {
         let Some(due_ms) = due(&state) else { return Poll::Pending };
         // Reset the timer now only if it would fire too late. If it fires too early, the loop below
         // rearms it.
-        if due_ms < self.alarm_ms || self.alarm_ms == 0 {
-            self.alarm_ms = due_ms;
-            self.alarm.as_mut().reset(at(self.began, due_ms));
+        if due_ms < self.timer_ms || self.timer_ms == 0 {
+            self.timer_ms = due_ms;
+            self.timer.as_mut().reset(at(self.started, due_ms));
         }
-        while self.alarm.as_mut().poll(context).is_ready() {
-            let now_ms = now_ms(self.began);
+        while self.timer.as_mut().poll(context).is_ready() {
+            let now_ms = now_ms(self.started);
             state.connection.tick(now_ms)?;
             state.expire(now_ms);
             if !state.connection.output().is_empty() {
@@ -293,61 +293,64 @@ impl Http2Connection {
                 context.waker().wake_by_ref();
             }
             let Some(due_ms) = due(&state) else { break };
-            self.alarm_ms = due_ms;
-            self.alarm.as_mut().reset(at(self.began, due_ms));
+            self.timer_ms = due_ms;
+            self.timer.as_mut().reset(at(self.started, due_ms));
         }
         Poll::Pending
     }
 
     /// Reads from the socket once and processes the frames, unless backpressure or throttling
     /// prevents it.
-    fn poll_read(&mut self, context: &mut Context<'_>) -> Result<Read, Ended> {
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Result<ReadProgress, Http2Error> {
         if self.shared.lock().connection.is_output_full() {
-            return Ok(Read::Nothing);
+            return Ok(ReadProgress::Nothing);
         }
-        if self.has_whole_frames {
-            let input = std::mem::take(&mut self.left);
-            self.left = self.take(&input)?.to_vec();
-            return Ok(Read::Some);
+        if self.has_complete_frames {
+            let input = std::mem::take(&mut self.unprocessed);
+            self.unprocessed = self.process_frames(&input)?.to_vec();
+            return Ok(ReadProgress::Some);
         }
         // Throttle input that produces no events. The codec cannot limit window updates, because
         // any number of them is valid.
         if self.idle_bytes >= READ_BYTES {
-            let pause = self.pause.get_or_insert_with(|| Box::pin(tokio::time::sleep(READ_PAUSE)));
-            if pause.as_mut().poll(context).is_pending() {
-                return Ok(Read::Nothing);
+            let throttle =
+                self.throttle.get_or_insert_with(|| Box::pin(tokio::time::sleep(READ_PAUSE)));
+            if throttle.as_mut().poll(context).is_pending() {
+                return Ok(ReadProgress::Nothing);
             }
-            (self.idle_bytes, self.pause) = (0, None);
+            (self.idle_bytes, self.throttle) = (0, None);
         }
-        let Poll::Ready(read) = self.socket.poll_read(context) else { return Ok(Read::Nothing) };
+        let Poll::Ready(read) = self.socket.poll_read(context) else {
+            return Ok(ReadProgress::Nothing);
+        };
         let length = read?;
         if length == 0 {
-            return Ok(Read::End);
+            return Ok(ReadProgress::End);
         }
         self.idle_bytes += length;
         with_read(length, |bytes| {
-            if self.left.is_empty() {
-                let left = self.take(bytes)?;
-                self.left.extend_from_slice(left);
+            if self.unprocessed.is_empty() {
+                let unprocessed = self.process_frames(bytes)?;
+                self.unprocessed.extend_from_slice(unprocessed);
             } else {
-                let mut input = std::mem::take(&mut self.left);
+                let mut input = std::mem::take(&mut self.unprocessed);
                 input.extend_from_slice(bytes);
-                self.left = self.take(&input)?.to_vec();
+                self.unprocessed = self.process_frames(&input)?.to_vec();
             }
-            Ok(if length == READ_BYTES { Read::Full } else { Read::Some })
+            Ok(if length == READ_BYTES { ReadProgress::Full } else { ReadProgress::Some })
         })
     }
 
     /// Processes the complete frames in `input`, stopping early if the output fills up. Returns the
     /// unprocessed rest.
-    fn take<'a>(&mut self, input: &'a [u8]) -> Result<&'a [u8], ConnectionError> {
-        let now_ms = now_ms(self.began);
+    fn process_frames<'a>(&mut self, input: &'a [u8]) -> Result<&'a [u8], ConnectionError> {
+        let now_ms = now_ms(self.started);
         let mut rest = input;
-        self.has_whole_frames = false;
+        self.has_complete_frames = false;
         loop {
             let mut state = self.shared.lock();
             if state.connection.is_output_full() && !rest.is_empty() {
-                self.has_whole_frames = true;
+                self.has_complete_frames = true;
                 break;
             }
             let Some(event) = state.connection.next(&mut rest, now_ms)? else { break };
@@ -363,13 +366,17 @@ impl Http2Connection {
                     drop(state);
                     // Only one fast-path RPC can be pending, so move the previous one to the slow
                     // path.
-                    self.begin_waiting();
-                    self.begin_call(stream, head, is_end);
+                    self.demote_pending_kv();
+                    self.start_rpc(stream, head, is_end);
                 }
                 Event::Data { stream, bytes, is_end } => {
-                    if self.begun.as_ref().is_some_and(|begun| begun.place.stream == stream) {
+                    if self
+                        .pending_kv
+                        .as_ref()
+                        .is_some_and(|pending_kv| pending_kv.slot.stream == stream)
+                    {
                         drop(state);
-                        self.take_body(bytes, is_end, now_ms);
+                        self.on_kv_data(bytes, is_end, now_ms);
                     } else {
                         state.arrived(stream, bytes, is_end);
                     }
@@ -377,35 +384,37 @@ impl Http2Connection {
                 Event::Reset { stream, .. } => {
                     state.gone(stream);
                     drop(state);
-                    self.begun.take_if(|begun| begun.place.stream == stream);
+                    self.pending_kv.take_if(|pending_kv| pending_kv.slot.stream == stream);
                 }
             }
         }
         // The rest of a pending KV request will come in a later read, so move it to the slow path.
-        self.begin_waiting();
+        self.demote_pending_kv();
         Ok(rest)
     }
 
     /// Starts an RPC whose headers have arrived, on the KV fast path if it qualifies.
-    fn begin_call(&mut self, stream: u32, head: Arc<Http2Head>, is_end: bool) {
+    fn start_rpc(&mut self, stream: u32, head: Arc<Http2Head>, is_end: bool) {
         if *debug::SHOWS_HEADS {
             debug::show(&head);
         }
-        let place = Place::new(&self.shared, stream);
+        let slot = Place::new(&self.shared, stream);
         let keys = self.heads.read(&head, &self.router, &self.shared.caller);
         let keys = keys.filter(|keys| keys.is_admitted(&self.router));
         match keys.filter(|_| !is_end) {
-            Some(keys) => self.begun = Some(Begun { place, head, keys, body: Vec::new() }),
-            None => self.begin_usual(place, &head, is_end),
+            Some(keys) => {
+                self.pending_kv = Some(PendingKvRpc { slot, head, keys, body: Vec::new() })
+            }
+            None => self.start_slow_path(slot, &head, is_end),
         }
     }
 
     /// Handles a DATA frame of the pending KV fast-path RPC.
-    fn take_body(&mut self, bytes: &[u8], is_end: bool, now_ms: u64) {
-        let Some(mut begun) = self.begun.take() else { return };
-        let stream = begun.place.stream;
-        let has_body = !begun.body.is_empty();
-        let body = if has_body { &begun.body[..] } else { bytes };
+    fn on_kv_data(&mut self, bytes: &[u8], is_end: bool, now_ms: u64) {
+        let Some(mut pending_kv) = self.pending_kv.take() else { return };
+        let stream = pending_kv.slot.stream;
+        let has_body = !pending_kv.body.is_empty();
+        let body = if has_body { &pending_kv.body[..] } else { bytes };
         // After a complete message, only an empty frame keeps the RPC on the fast path.
         let message = only_message(body, self.router.message_bytes);
         match message.filter(|_| !has_body || bytes.is_empty()) {
@@ -413,19 +422,19 @@ impl Http2Connection {
                 let count = u32::try_from(body.len()).expect("a frame's length fits in u32");
                 // The message is consumed here, so return its bytes to the flow-control window.
                 self.shared.lock().connection.release(stream, count);
-                let due_ms = begun.keys.deadline.map(|timeout| due_ms(now_ms, timeout));
-                let place = begun.place.until(due_ms, begun.keys.deadline_error());
-                KeysCall::begin(place, &begun.keys, message);
+                let due_ms = pending_kv.keys.deadline.map(|timeout| due_ms(now_ms, timeout));
+                let slot = pending_kv.slot.until(due_ms, pending_kv.keys.deadline_error());
+                KeysCall::begin(slot, &pending_kv.keys, message);
             }
             Some(_) => {
                 if !has_body {
-                    begun.body = bytes.to_vec();
+                    pending_kv.body = bytes.to_vec();
                 }
-                self.begun = Some(begun);
+                self.pending_kv = Some(pending_kv);
             }
             None => {
-                self.begun = Some(begun);
-                self.begin_waiting();
+                self.pending_kv = Some(pending_kv);
+                self.demote_pending_kv();
                 self.shared.lock().arrived(stream, bytes, is_end);
             }
         }
@@ -433,34 +442,35 @@ impl Http2Connection {
 
     /// Moves the pending KV RPC, if any, to the slow path, because its complete message did not
     /// directly follow its headers.
-    fn begin_waiting(&mut self) {
-        if let Some(Begun { place, head, body, .. }) = self.begun.take() {
-            let stream = place.stream;
-            self.begin_usual(place, &head, false);
+    fn demote_pending_kv(&mut self) {
+        if let Some(PendingKvRpc { slot, head, body, .. }) = self.pending_kv.take() {
+            let stream = slot.stream;
+            self.start_slow_path(slot, &head, false);
             self.shared.lock().arrived(stream, &body, false);
         }
     }
 
     /// Starts an RPC on the slow path, as a future polled by this connection's task.
-    fn begin_usual(&mut self, mut place: Place, head: &Http2Head, is_end: bool) {
+    fn start_slow_path(&mut self, mut slot: Place, head: &Http2Head, is_end: bool) {
         if let Some(lifetime) = quoin_grpc::call::lifetime(head.path.path(), &head.headers) {
-            place.cut_off_at(due_ms(now_ms(self.began), lifetime));
+            slot.cut_off_at(due_ms(now_ms(self.started), lifetime));
         }
         let mut state = self.shared.lock();
-        state.arriving.insert(place.stream, call::Arriving::new(is_end));
+        state.arriving.insert(slot.stream, call::Arriving::new(is_end));
         // Watch events are encoded once, and all streams share the buffer.
         if head.path.path() == Rpc::Watch.path() {
-            state.connection.set_shared(place.stream);
+            state.connection.set_shared(slot.stream);
         }
         drop(state);
-        let mut request = call::request(Arrives::new(&self.shared, place.stream), head);
-        request.extensions_mut().insert(Arc::clone(&self.on_connection));
+        let mut request = call::request(Arrives::new(&self.shared, slot.stream), head);
+        request.extensions_mut().insert(Arc::clone(&self.request_budget));
         request.extensions_mut().insert(self.shared.caller.clone());
-        let mut answer = self.router.answer(request);
+        let mut response_future = self.router.answer(request);
         if !is_end && !is_grpc_type(&head.headers) {
-            answer = Box::pin(after_request(answer, Arrives::new(&self.shared, place.stream)));
+            response_future =
+                Box::pin(after_request(response_future, Arrives::new(&self.shared, slot.stream)));
         }
-        self.calls.push(Running::new(place, answer));
+        self.calls.push(Running::new(slot, response_future));
     }
 
     /// Writes as much output as the socket accepts. Returns whether any bytes were written.
@@ -500,8 +510,8 @@ impl Drop for Http2Connection {
 ///
 /// A response that completes earlier is followed by `RST_STREAM`. RFC 9113 allows this, but curl
 /// 7.88 then reports a stream error and drops the response.
-async fn after_request(answer: ResponseFuture, mut request: Arrives) -> Response<Body> {
-    let response = answer.await;
+async fn after_request(response_future: ResponseFuture, mut request: Arrives) -> Response<Body> {
+    let response = response_future.await;
     if response.body().size_hint().exact().is_some() {
         let discarded = async { while let Some(Ok(_)) = request.frame().await {} };
         tokio::time::timeout(REQUEST_END_WAIT, discarded).await.ok();
@@ -509,8 +519,8 @@ async fn after_request(answer: ResponseFuture, mut request: Arrives) -> Response
     response
 }
 
-fn now_ms(began: Instant) -> u64 {
-    millis(began.elapsed())
+fn now_ms(started: Instant) -> u64 {
+    millis(started.elapsed())
 }
 
 /// Returns the time at which an RPC expires. Both terms are rounded up (`now_ms` was truncated), so
@@ -524,9 +534,9 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn at(began: Instant, at_ms: u64) -> Instant {
+fn at(started: Instant, at_ms: u64) -> Instant {
     // Cap the offset at about 35 years to avoid overflowing `Instant`.
-    began + Duration::from_millis(at_ms.min(1 << 40))
+    started + Duration::from_millis(at_ms.min(1 << 40))
 }
 
 #[cfg(test)]

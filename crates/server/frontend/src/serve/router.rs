@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::gate::{self, Gate};
+use super::gate::{self, ReadinessGate};
 use super::places::CallPlaces;
 use super::traced;
 use crate::clock::request_timeout;
@@ -56,7 +56,7 @@ pub struct Router {
     pub(super) gateway_places: Arc<Semaphore>,
     /// Creates RPC spans; `None` if distributed tracing is disabled.
     pub(super) tracing: Option<Arc<Tracing>>,
-    pub(super) gate: Arc<Gate>,
+    pub(super) gate: Arc<ReadinessGate>,
 }
 
 impl Router {
@@ -93,7 +93,7 @@ impl Router {
     }
 
     /// Returns the gate that holds requests until the member is ready.
-    pub fn gate(&self) -> &Gate {
+    pub fn gate(&self) -> &ReadinessGate {
         &self.gate
     }
 

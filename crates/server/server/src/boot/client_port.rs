@@ -18,7 +18,7 @@ use super::error::BootError;
 use super::listeners::client_urls;
 use super::running::Running;
 use quoin_frontend::clock::request_timeout;
-use quoin_frontend::serve::{Network, Router};
+use quoin_frontend::serve::{NetworkThreads, Router};
 use quoin_frontend::tls::Listener;
 
 /// How long a starting member waits for a leader before it opens the client port anyway. A normal
@@ -32,7 +32,7 @@ const NETWORK_THREADS_MAX: usize = 16;
 pub(super) struct ClientPort {
     unopened: Option<(Vec<Listener>, watch::Sender<bool>)>,
     router: Router,
-    network: Option<Network>,
+    network: Option<NetworkThreads>,
 }
 
 impl ClientPort {
@@ -41,7 +41,7 @@ impl ClientPort {
     }
 
     /// Returns the network threads, if they were started.
-    pub(super) fn into_network(self) -> Option<Network> {
+    pub(super) fn into_network(self) -> Option<NetworkThreads> {
         self.network
     }
 
@@ -52,7 +52,7 @@ impl ClientPort {
             // leave processors idle.
             let processors = std::thread::available_parallelism().map_or(1, usize::from);
             let threads = processors.min(NETWORK_THREADS_MAX);
-            self.network = Some(Network::start(listeners, &self.router, threads, stop)?);
+            self.network = Some(NetworkThreads::start(listeners, &self.router, threads, stop)?);
         }
         Ok(())
     }

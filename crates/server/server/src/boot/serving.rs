@@ -29,7 +29,7 @@ use crate::notify::ServiceManager;
 use quoin_api_v2::V2Service;
 use quoin_frontend::clock::request_timeout;
 use quoin_frontend::exporter::Exporter;
-use quoin_frontend::http::Listening;
+use quoin_frontend::http::MetricsServer;
 use quoin_frontend::serve::Router;
 
 impl Running {
@@ -55,7 +55,7 @@ impl Running {
         let services = self.services(quota, stopped);
         tasks.push(vital::spawn(Arc::clone(&services.limiter).run()));
         let exporter = self.exporter(&services);
-        let metrics = Listening::start(listeners.metrics, &exporter)?;
+        let metrics = MetricsServer::start(listeners.metrics, &exporter)?;
         let v2 = Arc::new(V2Service::new(
             Arc::clone(&peer_versions),
             Arc::clone(&self.config),

@@ -9,8 +9,8 @@ use quoin_runtime::{Input, Queued};
 use tokio::sync::watch;
 
 use super::running::Running;
-use quoin_frontend::http::Listening;
-use quoin_frontend::serve::Network;
+use quoin_frontend::http::MetricsServer;
+use quoin_frontend::serve::NetworkThreads;
 
 /// How often a stopping leader checks whether a new leader has been elected.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
@@ -23,8 +23,8 @@ impl Running {
     /// the threads and the peer transport, and writes the final database file.
     pub(super) async fn stop(
         self,
-        network: Option<Network>,
-        metrics: Option<Listening>,
+        network: Option<NetworkThreads>,
+        metrics: Option<MetricsServer>,
         stop_peers: &watch::Sender<bool>,
     ) {
         let [closing, closed] = self.config.closing_records();

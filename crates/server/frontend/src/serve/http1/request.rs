@@ -10,22 +10,22 @@ use hyper::body::{Body as HttpBody, Frame};
 use quoin_http_codec::http1::{BodyDecoder, BodyError};
 
 /// The error for a connection that closes in the middle of a body.
-const CUT_OFF: BodyError = BodyError("unexpected EOF");
+const TRUNCATED: BodyError = BodyError("unexpected EOF");
 
 /// The handler's side of a request body.
 #[derive(Debug)]
-pub(super) struct RequestBody {
+pub(super) struct Http1RequestBody {
     /// The complete body, if it arrived together with the head.
-    whole: Bytes,
-    rest: Option<Arriving>,
+    complete: Bytes,
+    rest: Option<IncomingBody>,
 }
 
 /// The connection's side of a request body that is still arriving.
 #[derive(Clone, Debug)]
-pub(super) struct Arriving(Arc<Mutex<State>>);
+pub(super) struct IncomingBody(Arc<Mutex<IncomingBodyState>>);
 
 #[derive(Debug)]
-struct State {
+struct IncomingBodyState {
     decoder: BodyDecoder,
     /// Decoded bytes that the handler has not consumed yet.
     ready: Vec<u8>,
@@ -36,17 +36,17 @@ struct State {
     reader: Option<Waker>,
 }
 
-impl RequestBody {
-    pub(super) fn whole(bytes: Vec<u8>) -> Self {
-        Self { whole: Bytes::from(bytes), rest: None }
+impl Http1RequestBody {
+    pub(super) fn complete(bytes: Vec<u8>) -> Self {
+        Self { complete: Bytes::from(bytes), rest: None }
     }
 
-    pub(super) fn arriving(arriving: &Arriving) -> Self {
-        Self { whole: Bytes::new(), rest: Some(arriving.clone()) }
+    pub(super) fn incoming(incoming: &IncomingBody) -> Self {
+        Self { complete: Bytes::new(), rest: Some(incoming.clone()) }
     }
 }
 
-impl HttpBody for RequestBody {
+impl HttpBody for Http1RequestBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -54,8 +54,8 @@ impl HttpBody for RequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if !self.whole.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.whole)))));
+        if !self.complete.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.complete)))));
         }
         let Some(rest) = &self.rest else { return Poll::Ready(None) };
         let mut state = rest.lock();
@@ -78,13 +78,14 @@ impl HttpBody for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        let is_taken =
-            |state: MutexGuard<'_, State>| state.decoder.is_end() && state.ready.is_empty();
-        self.whole.is_empty() && self.rest.as_ref().is_none_or(|rest| is_taken(rest.lock()))
+        let is_taken = |state: MutexGuard<'_, IncomingBodyState>| {
+            state.decoder.is_end() && state.ready.is_empty()
+        };
+        self.complete.is_empty() && self.rest.as_ref().is_none_or(|rest| is_taken(rest.lock()))
     }
 }
 
-impl Arriving {
+impl IncomingBody {
     /// Creates a body whose first bytes, `ready`, arrived together with the head.
     pub(super) fn new(
         decoder: BodyDecoder,
@@ -92,12 +93,12 @@ impl Arriving {
         error: Option<BodyError>,
         waits_for_continue: bool,
     ) -> Self {
-        let state = State { decoder, ready, error, waits_for_continue, reader: None };
+        let state = IncomingBodyState { decoder, ready, error, waits_for_continue, reader: None };
         Self(Arc::new(Mutex::new(state)))
     }
 
     /// Returns whether the handler is waiting for more data.
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(super) fn has_waiting_reader(&self) -> bool {
         self.lock().reader.is_some()
     }
 
@@ -123,18 +124,18 @@ impl Arriving {
     }
 
     /// Decodes `input` and wakes the handler. Returns the number of bytes that belong to this body.
-    pub(super) fn arrive(&self, input: &[u8], is_end: bool) -> usize {
+    pub(super) fn feed(&self, input: &[u8], is_end: bool) -> usize {
         let mut state = self.lock();
-        let State { decoder, ready, error, .. } = &mut *state;
+        let IncomingBodyState { decoder, ready, error, .. } = &mut *state;
         let used = match decoder.decode(input, ready) {
             Ok(used) => used,
-            Err(broken) => {
-                *error = Some(broken);
+            Err(decode_error) => {
+                *error = Some(decode_error);
                 input.len()
             }
         };
         if is_end && !decoder.is_end() {
-            error.get_or_insert(CUT_OFF);
+            error.get_or_insert(TRUNCATED);
         }
         if let Some(reader) = state.reader.take() {
             reader.wake();
@@ -148,18 +149,18 @@ impl Arriving {
     }
 
     /// Returns whether the body has finished or failed.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         let state = self.lock();
         state.decoder.is_end() || state.error.is_some()
     }
 
     /// Returns whether the body arrived completely, so that the start of the next request is known.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.lock().decoder.is_end()
     }
 
     /// Locks the state. Poisoning is ignored, because a panic cannot leave the state inconsistent.
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, IncomingBodyState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

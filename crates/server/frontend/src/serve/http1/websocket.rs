@@ -42,8 +42,8 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use tonic::body::Body;
 
-use self::arriving::{Arriving, next_message};
-use super::Connection;
+use self::arriving::{ChargedStream, next_message};
+use super::Http1Connection;
 use crate::gateway::ResponseFuture;
 use crate::http::{plain_error, reject_common_name, reject_host, reject_origin, without_beta};
 use crate::serve::opened::{Opened, with_read};
@@ -51,16 +51,16 @@ use crate::serve::opened::{Opened, with_read};
 /// The size of each connection's read buffer.
 const READ_BYTES: usize = 16 << 10;
 /// The number of received messages that may be queued for the RPC.
-const PARTS_MAX: usize = 16;
+const QUEUED_MESSAGES_MAX: usize = 16;
 /// The maximum length of a response line. Longer responses need plain HTTP, which streams them.
 const LINE_BYTES_MAX: usize = 64 << 20;
 /// The GUID that RFC 6455 appends to the client's key to compute `Sec-WebSocket-Accept`.
-const ACCEPTED_BY: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const WEBSOCKET_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// The subprotocol name that precedes the auth token in `Sec-WebSocket-Protocol`.
 const BEARER: &str = "Bearer";
 
 /// Returns whether the headers request a WebSocket upgrade.
-fn is_asked_for(headers: &HeaderMap) -> bool {
+fn is_upgrade(headers: &HeaderMap) -> bool {
     let has = |name: &HeaderName, token: &str| {
         let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
         values.flat_map(|value| value.split(',')).any(|it| it.trim().eq_ignore_ascii_case(token))
@@ -79,7 +79,7 @@ fn accept(method: &HttpMethod, headers: &HeaderMap) -> Result<String, StatusCode
     if !is_key || !has_version {
         return Err(StatusCode::BAD_REQUEST);
     }
-    let hash = Sha1::new().chain_update(key).chain_update(ACCEPTED_BY).finalize();
+    let hash = Sha1::new().chain_update(key).chain_update(WEBSOCKET_GUID).finalize();
     Ok(BASE64_STANDARD.encode(hash))
 }
 
@@ -94,31 +94,31 @@ fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("{BEARER} {token}")).ok()
 }
 
-impl Connection {
+impl Http1Connection {
     /// Returns whether a request is a WebSocket upgrade for the gateway.
     pub(super) fn is_for_websocket(&self, head: &RequestHead) -> bool {
         let path = head.target.path();
         let is_call = path.starts_with("/v3/") || path.starts_with("/v3beta/");
-        is_call && self.router.config.enable_grpc_gateway && is_asked_for(&head.headers)
+        is_call && self.router.config.enable_grpc_gateway && is_upgrade(&head.headers)
     }
 
     /// Upgrades the connection and serves the WebSocket until either side closes it. Returns false,
     /// because the connection cannot be reused.
     pub(super) async fn serve_websocket(&mut self, head: RequestHead) -> io::Result<bool> {
         let exporter = &self.router.exporter;
-        let refused = reject_host(exporter, &head.target, &head.headers)
+        let rejection = reject_host(exporter, &head.target, &head.headers)
             .or_else(|| reject_origin(&exporter.config, &head.target, &head.headers))
             .or_else(|| reject_common_name(exporter, Some(&self.caller)));
-        if let Some(refused) = refused {
-            return self.respond(refused.map(Body::new), &head.method, head.version, false).await;
+        if let Some(rejection) = rejection {
+            return self.respond(rejection.map(Body::new), &head.method, head.version, false).await;
         }
         let accepted = match accept(&head.method, &head.headers) {
             Ok(accepted) => accepted,
             Err(status) => {
-                let mut refused = plain_error(status).map(Body::new);
+                let mut rejection = plain_error(status).map(Body::new);
                 let version = HeaderValue::from_static("13");
-                refused.headers_mut().insert(SEC_WEBSOCKET_VERSION, version);
-                return self.respond(refused, &head.method, head.version, false).await;
+                rejection.headers_mut().insert(SEC_WEBSOCKET_VERSION, version);
+                return self.respond(rejection, &head.method, head.version, false).await;
             }
         };
         let protocols = head.headers.get(SEC_WEBSOCKET_PROTOCOL);
@@ -133,19 +133,19 @@ impl Connection {
         );
         self.flush().await?;
 
-        let (parts, received) = mpsc::channel(PARTS_MAX);
+        let (chunks, received) = mpsc::channel(QUEUED_MESSAGES_MAX);
         let request = self.websocket_request(&head, received);
-        let answer = self.router.answer(request);
+        let response = self.router.answer(request);
         let bytes_max = self.router.message_bytes * 2;
         let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
         let config = config.max_message_size(Some(bytes_max)).max_frame_size(Some(bytes_max));
-        let stream = Raw { socket: &mut self.socket, input: &mut self.input };
-        let stream = Arriving::new(stream, &self.on_connection);
+        let stream = UpgradedStream { socket: &mut self.socket, input: &mut self.input };
+        let stream = ChargedStream::new(stream, &self.request_budget);
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
         let method = Method::at(&without_beta(head.target.path().as_bytes().to_vec()));
-        let has_more = method.is_some_and(|method| method.streaming() == Streaming::Bidi);
+        let is_bidirectional = method.is_some_and(|method| method.streaming() == Streaming::Bidi);
         // A disconnect or protocol error drops the response future, which cancels the RPC.
-        relay(socket, parts, has_more, Lines::new(answer)).await?;
+        relay(socket, chunks, is_bidirectional, ResponseLines::new(response)).await?;
         Ok(false)
     }
 
@@ -153,11 +153,11 @@ impl Connection {
     fn websocket_request(
         &self,
         head: &RequestHead,
-        parts: mpsc::Receiver<Part>,
+        chunks: mpsc::Receiver<ChargedChunk>,
     ) -> Request<impl HttpBody<Data = Bytes, Error = Infallible> + Send + Sync + Unpin + use<>>
     {
-        let frame = |(part, _): Part| Ok::<_, Infallible>(Frame::data(part));
-        let mut request = Request::new(StreamBody::new(ReceiverStream::new(parts).map(frame)));
+        let frame = |(part, _): ChargedChunk| Ok::<_, Infallible>(Frame::data(part));
+        let mut request = Request::new(StreamBody::new(ReceiverStream::new(chunks).map(frame)));
         *request.method_mut() = HttpMethod::POST;
         *request.uri_mut() = head.target.clone();
         let kept = [HOST, ORIGIN].into_iter().filter_map(|name| {
@@ -168,47 +168,47 @@ impl Connection {
         request.headers_mut().extend(kept.chain(token));
         request.extensions_mut().insert(self.caller.clone());
         // Charge partial requests to the connection's budget, as for plain HTTP.
-        request.extensions_mut().insert(Arc::clone(&self.on_connection));
+        request.extensions_mut().insert(Arc::clone(&self.request_budget));
         request
     }
 }
 
 /// A chunk of the request body, with the charge that it holds until the RPC consumes it.
-type Part = (Bytes, Charge);
+type ChargedChunk = (Bytes, Charge);
 
 /// Relays messages in both directions until either side closes. Unless `has_more` is set, the
 /// request body is closed after the first message.
 async fn relay(
-    mut socket: WebSocketStream<Arriving<Raw<'_>>>,
-    parts: mpsc::Sender<Part>,
-    has_more: bool,
-    mut lines: Lines,
+    mut socket: WebSocketStream<ChargedStream<UpgradedStream<'_>>>,
+    chunks: mpsc::Sender<ChargedChunk>,
+    is_bidirectional: bool,
+    mut lines: ResponseLines,
 ) -> io::Result<()> {
-    let mut parts = Some(parts);
-    let mut is_asked = false;
+    let mut chunks = Some(chunks);
+    let mut has_request = false;
     loop {
-        if is_asked && !has_more {
-            parts = None;
+        if has_request && !is_bidirectional {
+            chunks = None;
         }
         let next = async {
             // Reserve queue space before reading, so that a slow RPC applies backpressure.
-            let room = match &parts {
-                Some(parts) => parts.reserve().await.ok(),
+            let slot = match &chunks {
+                Some(chunks) => chunks.reserve().await.ok(),
                 None => None,
             };
-            (room, next_message(&mut socket).await)
+            (slot, next_message(&mut socket).await)
         };
         tokio::select! {
             line = poll_fn(|context| lines.poll(context)) => match line? {
                 Some(line) => socket.send(Message::Text(line)).await.map_err(io::Error::other)?,
                 None => return socket.close(None).await.map_err(io::Error::other),
             },
-            (room, message) = next => match message? {
+            (slot, message) = next => match message? {
                 Some((message @ (Message::Text(_) | Message::Binary(_)), charge)) => {
-                    if let Some(room) = room {
-                        room.send((message.into_data(), charge));
+                    if let Some(slot) = slot {
+                        slot.send((message.into_data(), charge));
                     }
-                    is_asked = true;
+                    has_request = true;
                 }
                 // Flush the pong before reading on. Otherwise a client that never reads could fill
                 // memory.
@@ -221,9 +221,9 @@ async fn relay(
 }
 
 /// Splits a gateway response into lines.
-struct Lines {
+struct ResponseLines {
     /// The pending response; `None` once it has resolved.
-    answer: Option<ResponseFuture>,
+    response: Option<ResponseFuture>,
     /// The response body; `None` before the response resolves and after the body finishes.
     body: Option<Body>,
     text: BytesMut,
@@ -231,17 +231,17 @@ struct Lines {
     searched: usize,
 }
 
-impl Lines {
-    fn new(answer: ResponseFuture) -> Self {
-        Self { answer: Some(answer), body: None, text: BytesMut::new(), searched: 0 }
+impl ResponseLines {
+    fn new(response: ResponseFuture) -> Self {
+        Self { response: Some(response), body: None, text: BytesMut::new(), searched: 0 }
     }
 
     /// Polls for the next line, without its newline. Returns `None` after the last line.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Utf8Bytes>>> {
         loop {
-            if let Some(answer) = &mut self.answer {
-                self.body = Some(ready!(answer.as_mut().poll(context)).into_body());
-                self.answer = None;
+            if let Some(response) = &mut self.response {
+                self.body = Some(ready!(response.as_mut().poll(context)).into_body());
+                self.response = None;
             }
             if let Some(length) = memchr::memchr(b'\n', &self.text[self.searched..]) {
                 let line = self.text.split_to(self.searched + length);
@@ -276,13 +276,13 @@ fn message(line: BytesMut) -> io::Result<Utf8Bytes> {
 }
 
 /// The byte stream of a connection after the HTTP upgrade.
-struct Raw<'a> {
+struct UpgradedStream<'a> {
     socket: &'a mut Opened,
     /// Bytes that were read from the socket but not consumed yet.
     input: &'a mut Vec<u8>,
 }
 
-impl AsyncRead for Raw<'_> {
+impl AsyncRead for UpgradedStream<'_> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -300,7 +300,7 @@ impl AsyncRead for Raw<'_> {
     }
 }
 
-impl AsyncWrite for Raw<'_> {
+impl AsyncWrite for UpgradedStream<'_> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -21,21 +21,21 @@ use tokio_tungstenite::tungstenite::Message;
 const CONTROL_BYTES: usize = 6;
 
 /// A stream adapter that charges the bytes read until their message is complete.
-pub(super) struct Arriving<S> {
+pub(super) struct ChargedStream<S> {
     stream: S,
     charge: Charge,
-    rest_time: RestTime,
+    receive_timeout: RestTime,
 }
 
-impl<S> Arriving<S> {
+impl<S> ChargedStream<S> {
     pub(super) fn new(stream: S, connection: &Arc<OnConnection>) -> Self {
-        Self { stream, charge: connection.charge(), rest_time: RestTime::default() }
+        Self { stream, charge: connection.charge(), receive_timeout: RestTime::default() }
     }
 }
 
 /// Returns the next message with the charge for its bytes, or `None` at the end of the stream.
 pub(super) async fn next_message<S>(
-    socket: &mut WebSocketStream<Arriving<S>>,
+    socket: &mut WebSocketStream<ChargedStream<S>>,
 ) -> io::Result<Option<(Message, Charge)>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -51,15 +51,15 @@ where
         Message::Ping(content) | Message::Pong(content) => CONTROL_BYTES + content.len(),
         Message::Close(_) | Message::Frame(_) => 0,
     };
-    let arriving = socket.get_mut();
-    let charge = arriving.charge.split(bytes);
-    if arriving.charge.is_empty() {
-        arriving.rest_time.clear();
+    let charged = socket.get_mut();
+    let charge = charged.charge.split(bytes);
+    if charged.charge.is_empty() {
+        charged.receive_timeout.clear();
     }
     Ok(Some((message, charge)))
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Arriving<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ChargedStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -75,12 +75,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for Arriving<S> {
         if this.charge.is_empty() {
             return Poll::Pending;
         }
-        let late = ready!(this.rest_time.poll(context));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, late)))
+        let timed_out = ready!(this.receive_timeout.poll(context));
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, timed_out)))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Arriving<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ChargedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -120,9 +120,9 @@ mod tests {
 
     async fn connect(
         all: &Arc<Unfinished>,
-    ) -> (DuplexStream, WebSocketStream<Arriving<DuplexStream>>) {
+    ) -> (DuplexStream, WebSocketStream<ChargedStream<DuplexStream>>) {
         let (client, server) = tokio::io::duplex(1 << 20);
-        let server = Arriving::new(server, &all.connection());
+        let server = ChargedStream::new(server, &all.connection());
         (client, WebSocketStream::from_raw_socket(server, Role::Server, None).await)
     }
 
@@ -138,7 +138,7 @@ mod tests {
         drop(charge);
         assert_eq!(all.bytes(), 0);
 
-        let began = Instant::now();
+        let started = Instant::now();
         let unfinished = frame(TEXT & 0x7f, &[b'a'; 100]);
         client.write_all(&unfinished).await.expect("the pipe has capacity");
         let pings = tokio::spawn(async move {
@@ -146,15 +146,15 @@ mod tests {
                 sleep(Duration::from_secs(10)).await;
             }
         });
-        let late = loop {
+        let timed_out = loop {
             match next_message(&mut server).await {
                 Ok(message) => assert!(matches!(message, Some((Message::Ping(_), _)))),
-                Err(late) => break late,
+                Err(timed_out) => break timed_out,
             }
             assert_eq!(all.bytes(), unfinished.len());
         };
-        assert!(late.to_string().contains("timed out waiting for the rest"), "{late}");
-        assert_eq!(began.elapsed().as_secs(), 120);
+        assert!(timed_out.to_string().contains("timed out waiting for the rest"), "{timed_out}");
+        assert_eq!(started.elapsed().as_secs(), 120);
         drop(server);
         pings.await.expect("no panic");
         assert_eq!(all.bytes(), 0);
