@@ -32,7 +32,7 @@ use quoin_runtime::ResponseQueue;
 use quoin_tls::{Acceptor, DetachedSocket, MaybeTlsStream};
 use tokio::sync::{mpsc, watch};
 
-use places::{Place, Places};
+use places::{ConnectionLimiter, ConnectionPermit};
 pub use router::Router;
 
 use crate::exporter::Exporter;
@@ -61,7 +61,7 @@ impl NetworkThreads {
         stop: watch::Sender<bool>,
     ) -> io::Result<Self> {
         let stopped = stop.subscribe();
-        let limits = Places::new(&router.member.metrics, router.config.quota_bytes());
+        let limits = ConnectionLimiter::new(&router.member.metrics, router.config.quota_bytes());
         let mut queues = Vec::new();
         let mut handles = Vec::new();
         for number in 0..threads.max(1) {
@@ -105,7 +105,7 @@ where
 async fn accept_all(
     listeners: Vec<Listener>,
     queues: Vec<mpsc::Sender<AcceptedConnection>>,
-    limits: Places,
+    limits: ConnectionLimiter,
     stopped: watch::Receiver<bool>,
 ) {
     let mut accepting = tokio::task::JoinSet::new();
@@ -126,7 +126,7 @@ async fn accept_all(
 async fn accept(
     listener: Listener,
     queues: Vec<mpsc::Sender<AcceptedConnection>>,
-    limits: Places,
+    limits: ConnectionLimiter,
     mut stopped: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let Listener { socket, tls, takes_plain: accepts_plaintext, traffic } = listener;
@@ -143,7 +143,7 @@ async fn accept(
                 backoff = ACCEPT_BACKOFF_MIN;
                 // At the limit, accept and close the connection so that the client fails over
                 // immediately. In the listen backlog it would just wait.
-                let Some(permit) = limits.take(stream.as_fd().as_raw_fd()) else { continue };
+                let Some(permit) = limits.try_acquire(stream.as_fd().as_raw_fd()) else { continue };
                 next_thread = (next_thread + 1) % queues.len();
                 // The send fails only during shutdown, and dropping the connection is then correct.
                 let (stream, tls) = (stream.detach()?, tls.clone());
@@ -176,7 +176,7 @@ struct AcceptedConnection {
     /// Whether the listener also accepts plaintext connections.
     accepts_plaintext: bool,
     traffic: Traffic,
-    permit: Place,
+    permit: ConnectionPermit,
 }
 
 /// Returns the router for one kind of connection.

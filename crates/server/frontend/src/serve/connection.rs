@@ -11,8 +11,8 @@ use tokio::io::Interest;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::opened::{Opened, Protocol};
-use super::places::Place;
+use super::opened::{ClientSocket, HttpVersion};
+use super::places::ConnectionPermit;
 use super::router::Router;
 use super::{http1, http2};
 use crate::clock::request_timeout;
@@ -35,7 +35,7 @@ pub(super) type StopSignal = watch::Receiver<bool>;
 pub(super) async fn serve_over_tls(
     socket: Socket,
     acceptor: Arc<Acceptor>,
-    permit: Place,
+    permit: ConnectionPermit,
     router: Arc<Router>,
     plain: Option<Arc<Router>>,
     mut stopped: StopSignal,
@@ -81,23 +81,27 @@ async fn peek(socket: &Socket, first: &mut [u8; 1]) -> io::Result<usize> {
 /// Serves a connection until it closes or is drained at shutdown, then releases its permit.
 pub(super) async fn serve(
     stream: MaybeTlsStream,
-    _permit: Place,
+    _permit: ConnectionPermit,
     router: Arc<Router>,
     mut stopped: StopSignal,
 ) {
     let detected = tokio::select! {
-        detected = tokio::time::timeout(FIRST_BYTES_TIMEOUT, Opened::begin(stream)) => detected,
+        detected = tokio::time::timeout(FIRST_BYTES_TIMEOUT, ClientSocket::detect(stream)) => detected,
         _ = stopped.changed() => return,
     };
     let Ok(detected) = detected else { return log_closed("the client sent no data") };
     match detected {
         // Close the connection, as etcd's gRPC-only server does for another protocol.
-        Ok(Some((_, Protocol::Http1))) if router.traffic == Traffic::Grpc => {
+        Ok(Some((_, HttpVersion::Http1))) if router.traffic == Traffic::Grpc => {
             log_closed("HTTP/1 is not served on a gRPC-only listener");
         }
         // Box each protocol's state so that it is allocated only once the protocol is known.
-        Ok(Some((opened, Protocol::Http1))) => Box::pin(serve_http1(opened, router, stopped)).await,
-        Ok(Some((opened, Protocol::Http2))) => Box::pin(serve_http2(opened, router, stopped)).await,
+        Ok(Some((opened, HttpVersion::Http1))) => {
+            Box::pin(serve_http1(opened, router, stopped)).await
+        }
+        Ok(Some((opened, HttpVersion::Http2))) => {
+            Box::pin(serve_http2(opened, router, stopped)).await
+        }
         Ok(None) => {}
         Err(error) => log_closed(&error.to_string()),
     }
@@ -107,7 +111,7 @@ fn log_closed(error: &str) {
     log::debug!("client connection closed", "error" => error.to_owned());
 }
 
-async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: StopSignal) {
+async fn serve_http2(opened: ClientSocket, router: Arc<Router>, mut stopped: StopSignal) {
     let mut connection = http2::Http2Connection::new(opened, Arc::clone(&router));
     let served = async {
         if router.is_ready() {
@@ -139,7 +143,7 @@ async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: StopSigna
     }
 }
 
-async fn serve_http1(opened: Opened, router: Arc<Router>, mut stopped: StopSignal) {
+async fn serve_http1(opened: ClientSocket, router: Arc<Router>, mut stopped: StopSignal) {
     let served = http1::Http1Connection::new(opened, Arc::clone(&router)).run(stopped.clone());
     let end = tokio::select! {
         end = served => end,

@@ -34,7 +34,7 @@ use tonic::body::Body;
 
 use self::request::{Http1RequestBody, IncomingBody};
 use super::connection::{StopSignal, TLS_HANDSHAKE_BYTE};
-use super::opened::{Opened, with_read};
+use super::opened::{ClientSocket, with_read};
 use super::router::Router;
 use crate::http as endpoints;
 
@@ -55,7 +55,7 @@ const STRAY_LINE_ENDS_MAX: usize = 4;
 
 /// The state of an HTTP/1 connection that persists across requests.
 pub(super) struct Http1Connection {
-    socket: Opened,
+    socket: ClientSocket,
     router: Arc<Router>,
     /// Received bytes that have not been consumed yet.
     input: Vec<u8>,
@@ -76,8 +76,8 @@ enum HandlerOutput {
 
 impl Http1Connection {
     /// Wraps a socket on which HTTP/1 was detected.
-    pub(super) fn new(socket: Opened, router: Arc<Router>) -> Self {
-        let request_budget = router.unfinished.connection();
+    pub(super) fn new(socket: ClientSocket, router: Arc<Router>) -> Self {
+        let request_budget = router.partial_requests.connection();
         let caller = socket.caller(router.config.client_cert_auth);
         Self { socket, router, input: Vec::new(), output: Vec::new(), caller, request_budget }
     }
@@ -99,7 +99,7 @@ impl Http1Connection {
                 }
             };
             if !is_reusable {
-                return self.socket.end().await;
+                return self.socket.close().await;
             }
         }
     }
@@ -254,7 +254,7 @@ impl Http1Connection {
         if !is_complete || cancels_on_disconnect {
             request.extensions_mut().insert(Arc::clone(&self.request_budget));
         }
-        let mut reply = self.router.answer(request);
+        let mut reply = self.router.dispatch(request);
         // The handler and the socket share this task. Poll the handler first, and read from the
         // socket only when the handler is waiting for its body or a disconnect must be detected.
         let response = poll_fn(|context| {

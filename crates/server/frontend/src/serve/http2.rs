@@ -43,10 +43,10 @@ use tokio::io::AsyncWrite;
 use tokio::time::{Instant, Sleep};
 use tonic::body::Body;
 
-use self::call::{Arrives, Place, Running, Shared};
-use self::kv_fast_path::{KeysCall, KeysHead, KnownHeads, only_message};
-use super::opened::{LINGER, Opened, READ_BYTES, READ_PAUSE, with_read};
-use super::places::{UNTAKEN_MAX, Untaken};
+use self::call::{Http2RequestBody, RpcSlot, RunningRpc, SharedConnection};
+use self::kv_fast_path::{FastPathRpc, KvHeaderCache, KvHeaders, single_message};
+use super::opened::{ClientSocket, LINGER, READ_BYTES, THROTTLE_DELAY, with_read};
+use super::places::{UNSENT_BYTES_MAX, UnsentBytes};
 use super::router::Router;
 use crate::gateway::ResponseFuture;
 
@@ -78,10 +78,10 @@ pub(super) enum Http2Error {
 
 /// An HTTP/2 connection and its in-flight RPCs.
 pub(super) struct Http2Connection {
-    socket: Opened,
-    shared: Arc<Shared>,
+    socket: ClientSocket,
+    shared: Arc<SharedConnection>,
     router: Arc<Router>,
-    calls: FuturesUnordered<Running>,
+    calls: FuturesUnordered<RunningRpc>,
     /// Unprocessed input: a partial frame, or complete frames that wait for the output to drain.
     unprocessed: Vec<u8>,
     has_complete_frames: bool,
@@ -90,7 +90,7 @@ pub(super) struct Http2Connection {
     /// The throttling delay. Nothing is read until it elapses.
     throttle: Option<Pin<Box<Sleep>>>,
     /// The cache of parsed KV request headers.
-    heads: KnownHeads,
+    heads: KvHeaderCache,
     /// A KV fast-path RPC whose headers have arrived but whose body is incomplete.
     pending_kv: Option<PendingKvRpc>,
     /// The timer for keepalives, timeouts and RPC deadlines. It is postponed only when it fires,
@@ -98,7 +98,7 @@ pub(super) struct Http2Connection {
     timer: Pin<Box<Sleep>>,
     timer_ms: u64,
     /// This connection's share of the budget for unsent responses.
-    unsent: Untaken,
+    unsent: UnsentBytes,
     /// This connection's budget for partially received requests.
     request_budget: Arc<OnConnection>,
     started: Instant,
@@ -108,9 +108,9 @@ pub(super) struct Http2Connection {
 
 /// A KV fast-path RPC that is waiting for the end of its request.
 struct PendingKvRpc {
-    slot: Place,
+    slot: RpcSlot,
     head: Arc<Http2Head>,
-    keys: KeysHead,
+    keys: KvHeaders,
     /// The body received so far, if it is one complete message. Some clients send `END_STREAM` in a
     /// separate frame.
     body: Vec<u8>,
@@ -130,7 +130,7 @@ enum ReadProgress {
 
 impl Http2Connection {
     /// Wraps a socket on which HTTP/2 was detected.
-    pub(super) fn new(socket: Opened, router: Arc<Router>) -> Self {
+    pub(super) fn new(socket: ClientSocket, router: Arc<Router>) -> Self {
         let limits = Http2Limits {
             streams_max: router.streams_max,
             stream_window: STREAM_WINDOW_BYTES,
@@ -138,25 +138,25 @@ impl Http2Connection {
             header_block_bytes: HEADER_LIST_BYTES,
             header_list_bytes: HEADER_LIST_BYTES,
             output_bytes: OUTPUT_BYTES,
-            waiting_bytes: UNTAKEN_MAX,
+            waiting_bytes: UNSENT_BYTES_MAX,
             partial_input_timeout_ms: RECEIVE_TIMEOUT_MS,
         };
         let started = Instant::now();
         let connection = Connection::new(limits, router.keep_alive, 0);
         let timer = Box::pin(tokio::time::sleep_until(started));
-        let unsent = Untaken::new(&router.call_places);
-        let request_budget = router.unfinished.connection();
+        let unsent = UnsentBytes::new(&router.rpc_limiter);
+        let request_budget = router.partial_requests.connection();
         let caller = socket.caller(router.config.client_cert_auth);
         Self {
             socket,
-            shared: Arc::new(Shared::new(connection, Arc::clone(&router), caller)),
+            shared: Arc::new(SharedConnection::new(connection, Arc::clone(&router), caller)),
             router,
             calls: FuturesUnordered::new(),
             unprocessed: Vec::new(),
             has_complete_frames: false,
             idle_bytes: 0,
             throttle: None,
-            heads: KnownHeads::default(),
+            heads: KvHeaderCache::default(),
             pending_kv: None,
             timer,
             timer_ms: 0,
@@ -210,7 +210,7 @@ impl Http2Connection {
         });
         // Best effort: the connection closes whether or not the client reads the output.
         if let Ok(Ok(())) = tokio::time::timeout(LINGER, written).await {
-            self.socket.end().await.ok();
+            self.socket.close().await.ok();
         }
     }
 
@@ -246,7 +246,7 @@ impl Http2Connection {
                 return Poll::Ready(Ok(()));
             }
             // Take these after reading, because the read may have moved RPCs off the fast path.
-            self.calls.extend(self.shared.take_joining());
+            self.calls.extend(self.shared.take_deferred());
             // Poll the woken RPCs until all of them are pending.
             while let Poll::Ready(Some(())) = self.calls.poll_next_unpin(context) {}
             let wrote = self.poll_write(context)?;
@@ -274,7 +274,7 @@ impl Http2Connection {
     /// Handles expired timeouts and deadlines, and arms the timer for the next one.
     fn poll_timer(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Http2Error>> {
         let mut state = self.shared.lock();
-        let due = |state: &call::State| {
+        let due = |state: &call::Http2State| {
             state.connection.deadline_ms().into_iter().chain(state.deadline_ms()).min()
         };
         let Some(due_ms) = due(&state) else { return Poll::Pending };
@@ -314,7 +314,7 @@ impl Http2Connection {
         // any number of them is valid.
         if self.idle_bytes >= READ_BYTES {
             let throttle =
-                self.throttle.get_or_insert_with(|| Box::pin(tokio::time::sleep(READ_PAUSE)));
+                self.throttle.get_or_insert_with(|| Box::pin(tokio::time::sleep(THROTTLE_DELAY)));
             if throttle.as_mut().poll(context).is_pending() {
                 return Ok(ReadProgress::Nothing);
             }
@@ -358,7 +358,7 @@ impl Http2Connection {
             match event {
                 Event::Request { stream, head, is_end } => {
                     self.is_muted = false;
-                    if !self.router.call_places.enter(state.connection.open_streams()) {
+                    if !self.router.rpc_limiter.try_acquire(state.connection.open_streams()) {
                         state.connection.reset(stream, Http2ErrorCode::RefusedStream);
                         continue;
                     }
@@ -378,11 +378,11 @@ impl Http2Connection {
                         drop(state);
                         self.on_kv_data(bytes, is_end, now_ms);
                     } else {
-                        state.arrived(stream, bytes, is_end);
+                        state.push_data(stream, bytes, is_end);
                     }
                 }
                 Event::Reset { stream, .. } => {
-                    state.gone(stream);
+                    state.cancel(stream);
                     drop(state);
                     self.pending_kv.take_if(|pending_kv| pending_kv.slot.stream == stream);
                 }
@@ -395,10 +395,10 @@ impl Http2Connection {
 
     /// Starts an RPC whose headers have arrived, on the KV fast path if it qualifies.
     fn start_rpc(&mut self, stream: u32, head: Arc<Http2Head>, is_end: bool) {
-        if *debug::SHOWS_HEADS {
-            debug::show(&head);
+        if *debug::LOGS_HEADERS {
+            debug::log_headers(&head);
         }
-        let slot = Place::new(&self.shared, stream);
+        let slot = RpcSlot::new(&self.shared, stream);
         let keys = self.heads.read(&head, &self.router, &self.shared.caller);
         let keys = keys.filter(|keys| keys.is_admitted(&self.router));
         match keys.filter(|_| !is_end) {
@@ -416,15 +416,15 @@ impl Http2Connection {
         let has_body = !pending_kv.body.is_empty();
         let body = if has_body { &pending_kv.body[..] } else { bytes };
         // After a complete message, only an empty frame keeps the RPC on the fast path.
-        let message = only_message(body, self.router.message_bytes);
+        let message = single_message(body, self.router.message_bytes);
         match message.filter(|_| !has_body || bytes.is_empty()) {
             Some(message) if is_end => {
                 let count = u32::try_from(body.len()).expect("a frame's length fits in u32");
                 // The message is consumed here, so return its bytes to the flow-control window.
                 self.shared.lock().connection.release(stream, count);
                 let due_ms = pending_kv.keys.deadline.map(|timeout| due_ms(now_ms, timeout));
-                let slot = pending_kv.slot.until(due_ms, pending_kv.keys.deadline_error());
-                KeysCall::begin(slot, &pending_kv.keys, message);
+                let slot = pending_kv.slot.with_deadline(due_ms, pending_kv.keys.deadline_error());
+                FastPathRpc::begin(slot, &pending_kv.keys, message);
             }
             Some(_) => {
                 if !has_body {
@@ -435,7 +435,7 @@ impl Http2Connection {
             None => {
                 self.pending_kv = Some(pending_kv);
                 self.demote_pending_kv();
-                self.shared.lock().arrived(stream, bytes, is_end);
+                self.shared.lock().push_data(stream, bytes, is_end);
             }
         }
     }
@@ -446,31 +446,33 @@ impl Http2Connection {
         if let Some(PendingKvRpc { slot, head, body, .. }) = self.pending_kv.take() {
             let stream = slot.stream;
             self.start_slow_path(slot, &head, false);
-            self.shared.lock().arrived(stream, &body, false);
+            self.shared.lock().push_data(stream, &body, false);
         }
     }
 
     /// Starts an RPC on the slow path, as a future polled by this connection's task.
-    fn start_slow_path(&mut self, mut slot: Place, head: &Http2Head, is_end: bool) {
+    fn start_slow_path(&mut self, mut slot: RpcSlot, head: &Http2Head, is_end: bool) {
         if let Some(lifetime) = quoin_grpc::call::lifetime(head.path.path(), &head.headers) {
             slot.cut_off_at(due_ms(now_ms(self.started), lifetime));
         }
         let mut state = self.shared.lock();
-        state.arriving.insert(slot.stream, call::Arriving::new(is_end));
+        state.inbound.insert(slot.stream, call::InboundStream::new(is_end));
         // Watch events are encoded once, and all streams share the buffer.
         if head.path.path() == Rpc::Watch.path() {
             state.connection.set_shared(slot.stream);
         }
         drop(state);
-        let mut request = call::request(Arrives::new(&self.shared, slot.stream), head);
+        let mut request = call::request(Http2RequestBody::new(&self.shared, slot.stream), head);
         request.extensions_mut().insert(Arc::clone(&self.request_budget));
         request.extensions_mut().insert(self.shared.caller.clone());
-        let mut response_future = self.router.answer(request);
+        let mut response_future = self.router.dispatch(request);
         if !is_end && !is_grpc_type(&head.headers) {
-            response_future =
-                Box::pin(after_request(response_future, Arrives::new(&self.shared, slot.stream)));
+            response_future = Box::pin(after_request(
+                response_future,
+                Http2RequestBody::new(&self.shared, slot.stream),
+            ));
         }
-        self.calls.push(Running::new(slot, response_future));
+        self.calls.push(RunningRpc::new(slot, response_future));
     }
 
     /// Writes as much output as the socket accepts. Returns whether any bytes were written.
@@ -510,7 +512,10 @@ impl Drop for Http2Connection {
 ///
 /// A response that completes earlier is followed by `RST_STREAM`. RFC 9113 allows this, but curl
 /// 7.88 then reports a stream error and drops the response.
-async fn after_request(response_future: ResponseFuture, mut request: Arrives) -> Response<Body> {
+async fn after_request(
+    response_future: ResponseFuture,
+    mut request: Http2RequestBody,
+) -> Response<Body> {
     let response = response_future.await;
     if response.body().size_hint().exact().is_some() {
         let discarded = async { while let Some(Ok(_)) = request.frame().await {} };

@@ -16,7 +16,7 @@ use quoin_tls::MaybeTlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// The start of the HTTP/2 connection preface. No HTTP/1 method starts this way.
-const HTTP2_OPENING: &[u8] = b"PRI ";
+const HTTP2_PREFACE_START: &[u8] = b"PRI ";
 
 /// The size of the read buffer that all connections of a thread share.
 pub(super) const READ_BYTES: usize = 64 << 10;
@@ -24,7 +24,7 @@ pub(super) const READ_BYTES: usize = 64 << 10;
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 /// The delay after reading input that did no useful work. A flooding client is then throttled by
 /// TCP backpressure instead of occupying a core.
-pub(super) const READ_PAUSE: Duration = Duration::from_millis(2);
+pub(super) const THROTTLE_DELAY: Duration = Duration::from_millis(2);
 
 thread_local! {
     /// The read buffer shared by this thread's connections. A connection copies out only the bytes
@@ -34,36 +34,38 @@ thread_local! {
 
 /// A connection whose first bytes have been read to detect its protocol.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct ClientSocket {
     stream: MaybeTlsStream,
     /// The bytes consumed by protocol detection, which the first read returns again.
-    read: [u8; HTTP2_OPENING.len()],
+    read: [u8; HTTP2_PREFACE_START.len()],
     read_length: usize,
 }
 
 /// The HTTP version of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum HttpVersion {
     Http1,
     Http2,
 }
 
-impl Opened {
+impl ClientSocket {
     /// Reads until the protocol is known. Returns `None` if the client disconnects first.
-    pub(super) async fn begin(mut stream: MaybeTlsStream) -> io::Result<Option<(Self, Protocol)>> {
-        let mut opening = [0; HTTP2_OPENING.len()];
+    pub(super) async fn detect(
+        mut stream: MaybeTlsStream,
+    ) -> io::Result<Option<(Self, HttpVersion)>> {
+        let mut first_bytes = [0; HTTP2_PREFACE_START.len()];
         let mut length = 0;
-        let agreed = agreed(&stream);
+        let negotiated = negotiated(&stream);
         loop {
-            let protocol = match agreed {
+            let protocol = match negotiated {
                 Some(protocol) => (length > 0).then_some(protocol),
-                None => protocol(&opening[..length]),
+                None => protocol(&first_bytes[..length]),
             };
             if let Some(protocol) = protocol {
-                let opened = Self { stream, read: opening, read_length: length };
+                let opened = Self { stream, read: first_bytes, read_length: length };
                 return Ok(Some((opened, protocol)));
             }
-            match stream.read(&mut opening[length..]).await? {
+            match stream.read(&mut first_bytes[length..]).await? {
                 0 => return Ok(None),
                 count => length += count,
             }
@@ -72,8 +74,8 @@ impl Opened {
 
     /// Returns the connection's caller. If `names_users` is set, the common name of the client
     /// certificate identifies the user.
-    pub(super) fn caller(&self, names_users: bool) -> Caller {
-        let name = names_users.then(|| self.stream.client_name()).flatten();
+    pub(super) fn caller(&self, uses_cert_auth: bool) -> Caller {
+        let name = uses_cert_auth.then(|| self.stream.client_name()).flatten();
         let remote = self.stream.peer_addr().ok();
         Caller { remote, common_name: name.map(Arc::from), ..Caller::default() }
     }
@@ -97,11 +99,11 @@ impl Opened {
 
     /// Shuts down the write side and briefly discards input until the client closes too. Closing a
     /// socket with unread input would discard its unsent output.
-    pub(super) async fn end(&mut self) -> io::Result<()> {
+    pub(super) async fn close(&mut self) -> io::Result<()> {
         let drained = async {
             poll_fn(|context| Pin::new(&mut self.stream).poll_shutdown(context)).await?;
             while poll_fn(|context| self.poll_read(context)).await? > 0 {
-                tokio::time::sleep(READ_PAUSE).await;
+                tokio::time::sleep(THROTTLE_DELAY).await;
             }
             Ok(())
         };
@@ -118,22 +120,22 @@ pub(super) fn with_read<T>(length: usize, take: impl FnOnce(&[u8]) -> T) -> T {
 
 /// Returns the protocol negotiated by ALPN. As in etcd, a client that then uses another protocol
 /// gets a protocol error.
-fn agreed(stream: &MaybeTlsStream) -> Option<Protocol> {
+fn negotiated(stream: &MaybeTlsStream) -> Option<HttpVersion> {
     let name = stream.alpn_protocol()?;
-    Some(if name == b"h2" { Protocol::Http2 } else { Protocol::Http1 })
+    Some(if name == b"h2" { HttpVersion::Http2 } else { HttpVersion::Http1 })
 }
 
-fn protocol(opening: &[u8]) -> Option<Protocol> {
-    if opening == HTTP2_OPENING {
-        Some(Protocol::Http2)
-    } else if HTTP2_OPENING.starts_with(opening) {
+fn protocol(first_bytes: &[u8]) -> Option<HttpVersion> {
+    if first_bytes == HTTP2_PREFACE_START {
+        Some(HttpVersion::Http2)
+    } else if HTTP2_PREFACE_START.starts_with(first_bytes) {
         None
     } else {
-        Some(Protocol::Http1)
+        Some(HttpVersion::Http1)
     }
 }
 
-impl AsyncWrite for Opened {
+impl AsyncWrite for ClientSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -168,9 +170,9 @@ mod tests {
         assert_eq!(protocol(b""), None);
         assert_eq!(protocol(b"P"), None);
         assert_eq!(protocol(b"PRI"), None);
-        assert_eq!(protocol(b"PRI "), Some(Protocol::Http2));
+        assert_eq!(protocol(b"PRI "), Some(HttpVersion::Http2));
         for text in [&b"G"[..], b"PU", b"PO", b"PA", b"PRO", b"\r\n"] {
-            assert_eq!(protocol(text), Some(Protocol::Http1), "{text:?}");
+            assert_eq!(protocol(text), Some(HttpVersion::Http1), "{text:?}");
         }
     }
 }

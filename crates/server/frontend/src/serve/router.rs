@@ -22,7 +22,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::gate::{self, ReadinessGate};
-use super::places::CallPlaces;
+use super::places::RpcLimiter;
 use super::traced;
 use crate::clock::request_timeout;
 use crate::exporter::Exporter;
@@ -49,11 +49,11 @@ pub struct Router {
     pub(super) message_bytes: usize,
     pub(super) streams_max: u32,
     pub(super) keep_alive: KeepAliveTimes,
-    pub(super) unfinished: Arc<Unfinished>,
-    pub(super) call_places: Arc<CallPlaces>,
+    pub(super) partial_requests: Arc<Unfinished>,
+    pub(super) rpc_limiter: Arc<RpcLimiter>,
     pub(super) traffic: Traffic,
     /// Limits the number of concurrent JSON gateway calls.
-    pub(super) gateway_places: Arc<Semaphore>,
+    pub(super) gateway_permits: Arc<Semaphore>,
     /// Creates RPC spans; `None` if distributed tracing is disabled.
     pub(super) tracing: Option<Arc<Tracing>>,
     pub(super) gate: Arc<ReadinessGate>,
@@ -69,10 +69,10 @@ impl Router {
         tracing: Option<Arc<Tracing>>,
     ) -> Self {
         let bytes = services.member.limits.request_bytes + MESSAGE_OVERHEAD_BYTES;
-        let unfinished = Arc::new(Unfinished::new(bytes));
+        let partial_requests = Arc::new(Unfinished::new(bytes));
         exporter.client_port_sources.register_watches(&services.watch);
-        exporter.client_port_sources.register_partial_requests(&unfinished);
-        let call_places = Arc::new(CallPlaces::new(&services.member.metrics));
+        exporter.client_port_sources.register_partial_requests(&partial_requests);
+        let rpc_limiter = Arc::new(RpcLimiter::new(&services.member.metrics));
         let streams_max = config.max_concurrent_streams.min(STREAMS_MAX);
         Self {
             exporter: Arc::new(exporter),
@@ -82,11 +82,11 @@ impl Router {
             services: Arc::new(services),
             message_bytes: bytes,
             streams_max,
-            keep_alive: times(config),
-            unfinished,
-            call_places,
+            keep_alive: keep_alive_times(config),
+            partial_requests,
+            rpc_limiter,
             traffic: Traffic::All,
-            gateway_places: Arc::new(Semaphore::new(streams_max as usize)),
+            gateway_permits: Arc::new(Semaphore::new(streams_max as usize)),
             tracing,
             gate: Arc::default(),
         }
@@ -117,13 +117,13 @@ impl Router {
 
 impl Router {
     /// Dispatches a gRPC or plain HTTP request.
-    pub(super) fn answer<B>(self: &Arc<Self>, request: Request<B>) -> ResponseFuture
+    pub(super) fn dispatch<B>(self: &Arc<Self>, request: Request<B>) -> ResponseFuture
     where
         B: HttpBody<Data = Bytes> + Send + Sync + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + std::fmt::Display,
     {
         if call::is_grpc(&request) && self.traffic != Traffic::Http {
-            return self.answer_call(request);
+            return self.serve_grpc(request);
         }
         if self.must_wait(&request) {
             let router = Arc::clone(self);
@@ -133,7 +133,7 @@ impl Router {
                 let is_probe = request.uri().path().starts_with("/readyz");
                 let limit = if is_probe { Duration::ZERO } else { request_timeout(&router.config) };
                 match tokio::time::timeout(limit, router.gate.wait()).await {
-                    Ok(()) => router.answer(request).await,
+                    Ok(()) => router.dispatch(request).await,
                     Err(_) => {
                         endpoints::plain_error(StatusCode::SERVICE_UNAVAILABLE).map(Body::new)
                     }
@@ -141,8 +141,8 @@ impl Router {
             });
         }
         if self.traffic == Traffic::Grpc {
-            let refused = refuse_type(request.headers());
-            return Box::pin(async move { refused });
+            let rejection = reject_content_type(request.headers());
+            return Box::pin(async move { rejection });
         }
         // Each thread has its own router, so this reference count is not contended.
         let router = Arc::clone(self);
@@ -153,7 +153,7 @@ impl Router {
     }
 
     /// Serves a gRPC request once the member is ready, inside a span if the request is sampled.
-    fn answer_call<B>(self: &Arc<Self>, request: Request<B>) -> ResponseFuture
+    fn serve_grpc<B>(self: &Arc<Self>, request: Request<B>) -> ResponseFuture
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -165,29 +165,29 @@ impl Router {
             let router = Arc::clone(self);
             return Box::pin(async move {
                 router.gate.wait().await;
-                router.answer_call(request).await
+                router.serve_grpc(request).await
             });
         }
         let spans = self.tracing.as_ref().and_then(|tracing| traced::begin(tracing, &request));
         let (services, limit) = (&self.services, self.message_bytes);
         let Some(spans) = spans else { return call::serve(services, request, limit) };
-        let answer = call::serve(services, traced::of_request(request, &spans), limit);
-        Box::pin(async move { traced::of_response(answer.await, spans) })
+        let dispatch = call::serve(services, traced::of_request(request, &spans), limit);
+        Box::pin(async move { traced::of_response(dispatch.await, spans) })
     }
 }
 
 /// Builds the response that rejects a non-gRPC request on a gRPC-only listener.
-fn refuse_type(headers: &HeaderMap) -> Response<Body> {
+fn reject_content_type(headers: &HeaderMap) -> Response<Body> {
     let given = headers.get(CONTENT_TYPE).map_or(&[][..], |value| value.as_bytes());
     let text = format!("invalid gRPC request content-type {}", quote(given));
-    let mut refused = Status::invalid_argument(text).into_http();
-    *refused.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-    refused
+    let mut rejection = Status::invalid_argument(text).into_http();
+    *rejection.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+    rejection
 }
 
 impl GrpcBackend for Router {
     fn call(self: &Arc<Self>, request: Request<Body>) -> ResponseFuture {
-        self.answer_call(request)
+        self.serve_grpc(request)
     }
 
     fn message_bytes_max(&self) -> usize {
@@ -195,20 +195,20 @@ impl GrpcBackend for Router {
     }
 
     fn permits(&self) -> &Arc<Semaphore> {
-        &self.gateway_places
+        &self.gateway_permits
     }
 }
 
 /// Converts the `--grpc-keepalive-*` settings. A zero interval or timeout disables server pings.
-fn times(config: &Config) -> KeepAliveTimes {
+fn keep_alive_times(config: &Config) -> KeepAliveTimes {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let interval = config.grpc_keepalive_interval.std();
     let timeout = config.grpc_keepalive_timeout.std();
-    let asks = !interval.is_zero() && !timeout.is_zero();
+    let sends_pings = !interval.is_zero() && !timeout.is_zero();
     let min_time = config.grpc_keepalive_min_time.std();
     let min_time = if min_time.is_zero() { PING_TIME_MIN_DEFAULT } else { min_time };
     KeepAliveTimes {
-        interval_ms: asks.then(|| millis(interval)),
+        interval_ms: sends_pings.then(|| millis(interval)),
         timeout_ms: millis(timeout),
         min_time_ms: millis(min_time),
     }

@@ -46,7 +46,7 @@ use self::arriving::{ChargedStream, next_message};
 use super::Http1Connection;
 use crate::gateway::ResponseFuture;
 use crate::http::{plain_error, reject_common_name, reject_host, reject_origin, without_beta};
-use crate::serve::opened::{Opened, with_read};
+use crate::serve::opened::{ClientSocket, with_read};
 
 /// The size of each connection's read buffer.
 const READ_BYTES: usize = 16 << 10;
@@ -135,7 +135,7 @@ impl Http1Connection {
 
         let (chunks, received) = mpsc::channel(QUEUED_MESSAGES_MAX);
         let request = self.websocket_request(&head, received);
-        let response = self.router.answer(request);
+        let response = self.router.dispatch(request);
         let bytes_max = self.router.message_bytes * 2;
         let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
         let config = config.max_message_size(Some(bytes_max)).max_frame_size(Some(bytes_max));
@@ -277,7 +277,7 @@ fn message(line: BytesMut) -> io::Result<Utf8Bytes> {
 
 /// The byte stream of a connection after the HTTP upgrade.
 struct UpgradedStream<'a> {
-    socket: &'a mut Opened,
+    socket: &'a mut ClientSocket,
     /// Bytes that were read from the socket but not consumed yet.
     input: &'a mut Vec<u8>,
 }

@@ -40,17 +40,17 @@ pub(super) static SUCCESS: LazyLock<ResponseEnvelope> = LazyLock::new(|| {
 });
 
 /// The state shared by a connection's task and its RPCs. The lock is never held across a wait.
-pub(in crate::serve) struct Shared {
-    state: Mutex<State>,
+pub(in crate::serve) struct SharedConnection {
+    state: Mutex<Http2State>,
     pub(super) router: Arc<Router>,
     pub(super) caller: Caller,
 }
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct Http2State {
     pub(super) connection: Connection,
     /// The request state of each in-flight RPC by stream ID, except RPCs on the KV fast path.
-    pub(super) arriving: BTreeMap<u32, Arriving>,
+    pub(super) inbound: BTreeMap<u32, InboundStream>,
     /// The wakers of the RPCs that are waiting for send capacity, by stream ID.
     waiting: BTreeMap<u32, Waker>,
     /// The error with which each fast-path RPC expires, keyed by deadline and stream ID.
@@ -60,48 +60,48 @@ pub(super) struct State {
     cutoffs: BTreeSet<(u64, u32)>,
     /// RPCs that have left the fast path and that the connection's task has not started polling
     /// yet.
-    joining: Vec<Running>,
+    deferred: Vec<RunningRpc>,
     /// The waker of the connection's task.
     task: Option<Waker>,
     /// Whether the connection's task is being polled. It then flushes the output without being
     /// woken.
     is_in_turn: bool,
     /// Whether the connection has closed.
-    is_over: bool,
+    is_closed: bool,
 }
 
 /// The buffered request body and cancellation state of one RPC.
 #[derive(Debug)]
-pub(super) struct Arriving {
+pub(super) struct InboundStream {
     /// Received bytes that the handler has not consumed. They are kept in one buffer, because a
     /// client may send one byte per frame.
     bytes: Vec<u8>,
     is_end: bool,
     /// Whether the stream was reset by the client or has expired.
-    is_gone: bool,
+    is_canceled: bool,
     /// The waker of the code that is waiting for more of the body.
     reader: Option<Waker>,
     /// The waker of the RPC's future, used to cancel it.
     call: Option<Waker>,
 }
 
-impl Shared {
+impl SharedConnection {
     pub(super) fn new(connection: Connection, router: Arc<Router>, caller: Caller) -> Self {
-        let state = State {
+        let state = Http2State {
             connection,
-            arriving: BTreeMap::new(),
+            inbound: BTreeMap::new(),
             waiting: BTreeMap::new(),
             deadlines: BTreeMap::new(),
             cutoffs: BTreeSet::new(),
-            joining: Vec::new(),
+            deferred: Vec::new(),
             task: None,
             is_in_turn: false,
-            is_over: false,
+            is_closed: false,
         };
         Self { state: Mutex::new(state), router, caller }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Http2State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -121,37 +121,37 @@ impl Shared {
     }
 
     /// Takes the RPCs that have left the fast path, for the connection's task to poll.
-    pub(super) fn take_joining(&self) -> Vec<Running> {
-        std::mem::take(&mut self.lock().joining)
+    pub(super) fn take_deferred(&self) -> Vec<RunningRpc> {
+        std::mem::take(&mut self.lock().deferred)
     }
 
     /// Marks the connection as closed, and drops the RPCs that its task has not taken.
     pub(super) fn end(&self) {
         let mut state = self.lock();
-        state.is_over = true;
-        let joining = std::mem::take(&mut state.joining);
+        state.is_closed = true;
+        let deferred = std::mem::take(&mut state.deferred);
         // Unlock first, because dropping an RPC takes the lock.
         drop(state);
-        drop(joining);
+        drop(deferred);
     }
 }
 
-impl State {
+impl Http2State {
     /// Appends received bytes to a stream's request body and wakes its reader.
-    pub(super) fn arrived(&mut self, stream: u32, bytes: &[u8], is_end: bool) {
-        let Some(arriving) = self.arriving.get_mut(&stream) else { return };
-        arriving.bytes.extend_from_slice(bytes);
-        arriving.is_end |= is_end;
-        if let Some(reader) = arriving.reader.take() {
+    pub(super) fn push_data(&mut self, stream: u32, bytes: &[u8], is_end: bool) {
+        let Some(inbound) = self.inbound.get_mut(&stream) else { return };
+        inbound.bytes.extend_from_slice(bytes);
+        inbound.is_end |= is_end;
+        if let Some(reader) = inbound.reader.take() {
             reader.wake();
         }
     }
 
     /// Marks a stream's RPC as canceled and wakes it, so that it is dropped.
-    pub(super) fn gone(&mut self, stream: u32) {
-        let Some(arriving) = self.arriving.get_mut(&stream) else { return };
-        arriving.is_gone = true;
-        let (reader, call) = (arriving.reader.take(), arriving.call.take());
+    pub(super) fn cancel(&mut self, stream: u32) {
+        let Some(inbound) = self.inbound.get_mut(&stream) else { return };
+        inbound.is_canceled = true;
+        let (reader, call) = (inbound.reader.take(), inbound.call.take());
         reader.into_iter().chain(call).for_each(Waker::wake);
     }
 
@@ -166,7 +166,7 @@ impl State {
 
     /// Wakes the connection's task if output or RPCs were queued from outside that task.
     pub(super) fn wake_task(&mut self) {
-        let has_work = !self.connection.output().is_empty() || !self.joining.is_empty();
+        let has_work = !self.connection.output().is_empty() || !self.deferred.is_empty();
         if !self.is_in_turn
             && has_work
             && let Some(task) = self.task.take()
@@ -193,30 +193,30 @@ impl State {
             if self.connection.awaits_response(stream) {
                 let exceeded = Status::from(error);
                 self.connection.send_head(stream, 200, exceeded.into_http::<()>().headers(), true);
-                self.gone(stream);
+                self.cancel(stream);
             }
         }
         while let Some(&(due_ms, stream)) = self.cutoffs.first()
             && due_ms <= now_ms
         {
             self.cutoffs.pop_first();
-            if self.arriving.get(&stream).is_some_and(|it| !it.is_gone) {
+            if self.inbound.get(&stream).is_some_and(|it| !it.is_canceled) {
                 // Do not use `CANCEL`, because clientv3 may retry a write after it.
                 self.connection.reset(stream, Http2ErrorCode::Internal);
-                self.gone(stream);
+                self.cancel(stream);
             }
         }
     }
 }
 
-impl Arriving {
+impl InboundStream {
     pub(super) fn new(is_end: bool) -> Self {
-        Self { bytes: Vec::new(), is_end, is_gone: false, reader: None, call: None }
+        Self { bytes: Vec::new(), is_end, is_canceled: false, reader: None, call: None }
     }
 }
 
 /// Builds an HTTP request from a stream's headers and body.
-pub(super) fn request(body: Arrives, head: &Http2Head) -> Request<Arrives> {
+pub(super) fn request(body: Http2RequestBody, head: &Http2Head) -> Request<Http2RequestBody> {
     let mut request = Request::new(body);
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = Uri::from(head.path.clone());
@@ -226,18 +226,18 @@ pub(super) fn request(body: Arrives, head: &Http2Head) -> Request<Arrives> {
 }
 
 /// The body of an HTTP/2 request, read from the connection's shared state.
-pub(in crate::serve) struct Arrives {
-    shared: Arc<Shared>,
+pub(in crate::serve) struct Http2RequestBody {
+    shared: Arc<SharedConnection>,
     stream: u32,
 }
 
-impl Arrives {
-    pub(super) fn new(shared: &Arc<Shared>, stream: u32) -> Self {
+impl Http2RequestBody {
+    pub(super) fn new(shared: &Arc<SharedConnection>, stream: u32) -> Self {
         Self { shared: Arc::clone(shared), stream }
     }
 }
 
-impl HttpBody for Arrives {
+impl HttpBody for Http2RequestBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -246,11 +246,11 @@ impl HttpBody for Arrives {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let mut state = self.shared.lock();
-        let Some(arriving) = state.arriving.get_mut(&self.stream) else {
+        let Some(inbound) = state.inbound.get_mut(&self.stream) else {
             return Poll::Ready(Some(Err(Status::cancelled("context canceled"))));
         };
-        if !arriving.bytes.is_empty() {
-            let bytes = Bytes::from(std::mem::take(&mut arriving.bytes));
+        if !inbound.bytes.is_empty() {
+            let bytes = Bytes::from(std::mem::take(&mut inbound.bytes));
             // Return the consumed bytes to the flow-control window, so that the client can send
             // more.
             let count = u32::try_from(bytes.len()).expect("the flow-control window fits in u32");
@@ -258,19 +258,19 @@ impl HttpBody for Arrives {
             state.wake_task();
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
-        if arriving.is_gone {
+        if inbound.is_canceled {
             return Poll::Ready(Some(Err(Status::cancelled("context canceled"))));
         }
-        if arriving.is_end {
+        if inbound.is_end {
             return Poll::Ready(None);
         }
-        note(&mut arriving.reader, context);
+        store_waker(&mut inbound.reader, context);
         Poll::Pending
     }
 
     fn is_end_stream(&self) -> bool {
         let state = self.shared.lock();
-        state.arriving.get(&self.stream).is_some_and(|it| it.is_end && it.bytes.is_empty())
+        state.inbound.get(&self.stream).is_some_and(|it| it.is_end && it.bytes.is_empty())
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -278,17 +278,17 @@ impl HttpBody for Arrives {
     }
 }
 
-fn note(place: &mut Option<Waker>, context: &Context<'_>) {
-    match place {
+fn store_waker(slot: &mut Option<Waker>, context: &Context<'_>) {
+    match slot {
         Some(waker) => waker.clone_from(context.waker()),
-        None => *place = Some(context.waker().clone()),
+        None => *slot = Some(context.waker().clone()),
     }
 }
 
 /// An RPC's slot in the process-wide RPC limit, and its handle to its stream. Dropping it frees the
 /// slot and removes the RPC's deadlines.
-pub(super) struct Place {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct RpcSlot {
+    pub(super) shared: Arc<SharedConnection>,
     pub(super) stream: u32,
     /// The RPC's deadline, if the connection enforces it (fast path only).
     due_ms: Option<u64>,
@@ -296,16 +296,16 @@ pub(super) struct Place {
 }
 
 /// A deferred step of the KV pipeline.
-pub(super) type Step = Box<dyn FnOnce(&Arc<Services>) -> Next + Send>;
+pub(super) type DeferredStep = Box<dyn FnOnce(&Arc<Services>) -> Next + Send>;
 
-impl Place {
+impl RpcSlot {
     /// Takes ownership of a slot that the caller has already acquired with `CallPlaces::enter`.
-    pub(super) fn new(shared: &Arc<Shared>, stream: u32) -> Self {
+    pub(super) fn new(shared: &Arc<SharedConnection>, stream: u32) -> Self {
         Self { shared: Arc::clone(shared), stream, due_ms: None, cutoff_ms: None }
     }
 
     /// Registers a deadline, at which the connection fails the RPC with `error`.
-    pub(super) fn until(mut self, due_ms: Option<u64>, error: Error) -> Self {
+    pub(super) fn with_deadline(mut self, due_ms: Option<u64>, error: Error) -> Self {
         self.due_ms = due_ms;
         if let Some(due_ms) = due_ms {
             self.shared.lock().deadlines.insert((due_ms, self.stream), error);
@@ -325,27 +325,27 @@ impl Place {
     }
 
     /// Returns whether the output buffer has capacity for a response.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         !self.shared.lock().connection.is_output_full()
     }
 
     /// Sends a trailers-only error response. Returns the status code to record in the metrics.
-    pub(super) fn refuse(&self, status: Status) -> GrpcCode {
+    pub(super) fn reject(&self, status: Status) -> GrpcCode {
         let code = status.code();
-        let refusal = status.into_http::<()>();
+        let rejection = status.into_http::<()>();
         let mut state = self.shared.lock();
         if !state.connection.awaits_response(self.stream) {
             drop(state);
-            return self.given_up();
+            return self.abort_code();
         }
-        state.connection.send_head(self.stream, 200, refusal.headers(), true);
+        state.connection.send_head(self.stream, 200, rejection.headers(), true);
         state.wake_task();
         code
     }
 
     /// Returns the status code of an RPC whose stream is already closed: `DeadlineExceeded` if the
     /// connection expired it, and `Cancelled` otherwise.
-    pub(super) fn given_up(&self) -> GrpcCode {
+    pub(super) fn abort_code(&self) -> GrpcCode {
         // Only `expire` removes the deadline of a live RPC, so a missing entry means that it fired.
         let is_due = |due_ms| !self.shared.lock().deadlines.contains_key(&(due_ms, self.stream));
         if self.due_ms.is_some_and(is_due) {
@@ -357,29 +357,29 @@ impl Place {
 
     /// Moves a fast-path RPC to the connection's task, which runs `step` once the stream has send
     /// capacity.
-    pub(super) fn wait(self, step: Step, rpc: Call) {
+    pub(super) fn defer(self, step: DeferredStep, rpc: Call) {
         let (shared, stream) = (Arc::clone(&self.shared), self.stream);
-        let running = Running { place: self, phase: Phase::Step(Some((step, rpc))) };
+        let running = RunningRpc { slot: self, phase: RpcPhase::DeferredStep(Some((step, rpc))) };
         let mut state = shared.lock();
         // Drop the RPC if its stream is already closed, because nothing would ever wake it.
-        if state.is_over || !state.connection.awaits_response(stream) {
+        if state.is_closed || !state.connection.awaits_response(stream) {
             drop(state);
             return drop(running);
         }
         // The body is already consumed, but this entry lets a reset cancel the RPC.
-        state.arriving.insert(stream, Arriving::new(true));
-        state.joining.push(running);
+        state.inbound.insert(stream, InboundStream::new(true));
+        state.deferred.push(running);
         state.wake_task();
     }
 }
 
-impl std::fmt::Debug for Place {
+impl std::fmt::Debug for RpcSlot {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Place").field("stream", &self.stream).finish_non_exhaustive()
     }
 }
 
-impl Drop for Place {
+impl Drop for RpcSlot {
     fn drop(&mut self) {
         if let Some(due_ms) = self.due_ms {
             self.shared.lock().deadlines.remove(&(due_ms, self.stream));
@@ -387,20 +387,20 @@ impl Drop for Place {
         if let Some(cutoff_ms) = self.cutoff_ms {
             self.shared.lock().cutoffs.remove(&(cutoff_ms, self.stream));
         }
-        self.shared.router.call_places.leave();
+        self.shared.router.rpc_limiter.release();
     }
 }
 
 /// The future of a slow-path RPC, polled by the connection's task.
-pub(super) struct Running {
-    place: Place,
-    phase: Phase,
+pub(super) struct RunningRpc {
+    slot: RpcSlot,
+    phase: RpcPhase,
 }
 
-enum Phase {
+enum RpcPhase {
     /// A KV step that waits for send capacity; `None` once it has been taken.
-    Step(Option<(Step, Call)>),
-    Answering(ResponseFuture),
+    DeferredStep(Option<(DeferredStep, Call)>),
+    Handling(ResponseFuture),
     Sending {
         /// The response headers, until they are sent together with the first frame.
         head: Option<Box<response::Parts>>,
@@ -408,26 +408,26 @@ enum Phase {
     },
 }
 
-impl std::fmt::Debug for Running {
+impl std::fmt::Debug for RunningRpc {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Running").field("place", &self.place).finish_non_exhaustive()
+        formatter.debug_struct("Running").field("place", &self.slot).finish_non_exhaustive()
     }
 }
 
-impl Running {
-    pub(super) fn new(place: Place, answer: ResponseFuture) -> Self {
-        Self { place, phase: Phase::Answering(answer) }
+impl RunningRpc {
+    pub(super) fn new(slot: RpcSlot, response_future: ResponseFuture) -> Self {
+        Self { slot, phase: RpcPhase::Handling(response_future) }
     }
 
     /// Waits until the stream has send capacity.
-    fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
-        let mut state = self.place.shared.lock();
-        if state.connection.is_writable(self.place.stream) {
+    fn poll_capacity(&self, context: &Context<'_>) -> Poll<()> {
+        let mut state = self.slot.shared.lock();
+        if state.connection.is_writable(self.slot.stream) {
             return Poll::Ready(());
         }
         // The failed check made the codec track this stream, and `wake_waiting` wakes it after a
         // write.
-        state.waiting.insert(self.place.stream, context.waker().clone());
+        state.waiting.insert(self.slot.stream, context.waker().clone());
         Poll::Pending
     }
 
@@ -442,7 +442,7 @@ impl Running {
         let waits = !is_end && head.headers.get(CONTENT_TYPE) == SUCCESS.head.get(CONTENT_TYPE);
         let head = Some(Box::new(head));
         let head = if waits { head } else { self.send_head(head, None, is_end) };
-        self.phase = Phase::Sending { head, body };
+        self.phase = RpcPhase::Sending { head, body };
         is_end
     }
 
@@ -456,37 +456,37 @@ impl Running {
     ) -> Option<Box<response::Parts>> {
         if let Some(mut head) = head {
             head.headers.extend(trailers.into_iter().flatten());
-            let (status, stream) = (head.status.as_u16(), self.place.stream);
-            self.place.shared.lock().connection.send_head(stream, status, &head.headers, is_end);
+            let (status, stream) = (head.status.as_u16(), self.slot.stream);
+            self.slot.shared.lock().connection.send_head(stream, status, &head.headers, is_end);
         }
         None
     }
 
     /// Advances the RPC through its phases. Resolves once the whole response is queued.
-    fn poll_on(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_phases(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
             // Backpressure applies to building and sending output. A running handler is always
             // polled, so that it makes progress while the client is not reading.
-            if !matches!(self.phase, Phase::Answering(_)) {
-                ready!(self.poll_room(context));
+            if !matches!(self.phase, RpcPhase::Handling(_)) {
+                ready!(self.poll_capacity(context));
             }
             match &mut self.phase {
-                Phase::Step(step) => {
+                RpcPhase::DeferredStep(step) => {
                     let Some((step, rpc)) = step.take() else { return Poll::Ready(()) };
-                    let services = Arc::clone(&self.place.shared.router.services);
+                    let services = Arc::clone(&self.slot.shared.router.services);
                     let next = step(&services);
-                    self.phase = Phase::Answering(Box::pin(call::finish(services, next, rpc)));
+                    self.phase = RpcPhase::Handling(Box::pin(call::finish(services, next, rpc)));
                 }
-                Phase::Answering(answer) => {
-                    let response = ready!(answer.as_mut().poll(context));
+                RpcPhase::Handling(response_future) => {
+                    let response = ready!(response_future.as_mut().poll(context));
                     if self.begin(response) {
                         return Poll::Ready(());
                     }
                 }
-                Phase::Sending { body, .. } => {
-                    let part = ready!(Pin::new(&mut *body).poll_frame(context));
+                RpcPhase::Sending { body, .. } => {
+                    let next_frame = ready!(Pin::new(&mut *body).poll_frame(context));
                     let is_end = body.is_end_stream();
-                    if self.send(part, is_end) {
+                    if self.send(next_frame, is_end) {
                         return Poll::Ready(());
                     }
                 }
@@ -495,13 +495,13 @@ impl Running {
     }
 
     /// Queues one body frame, or the end of the stream. Returns true if the response is complete.
-    fn send(&mut self, part: Option<Result<Frame<Bytes>, Status>>, is_end: bool) -> bool {
+    fn send(&mut self, next_frame: Option<Result<Frame<Bytes>, Status>>, is_end: bool) -> bool {
         let head = match &mut self.phase {
-            Phase::Sending { head, .. } => head.take(),
-            Phase::Step(_) | Phase::Answering(_) => None,
+            RpcPhase::Sending { head, .. } => head.take(),
+            RpcPhase::DeferredStep(_) | RpcPhase::Handling(_) => None,
         };
-        let part = part.map(|part| part.map(Frame::into_data));
-        match part {
+        let next_frame = next_frame.map(|next_frame| next_frame.map(Frame::into_data));
+        match next_frame {
             // No data was sent, so this becomes a trailers-only response.
             Some(Ok(Err(frame))) if head.is_some() => {
                 self.send_head(head, frame.into_trailers().ok(), true);
@@ -513,57 +513,58 @@ impl Running {
             }
             _ => self.send_head(head, None, false),
         };
-        let mut state = self.place.shared.lock();
+        let mut state = self.slot.shared.lock();
         let connection = &mut state.connection;
-        match part {
-            None => connection.send_end(self.place.stream, None),
-            Some(Err(status)) => connection.reset(self.place.stream, code_of(&status)),
+        match next_frame {
+            None => connection.send_end(self.slot.stream, None),
+            Some(Err(status)) => connection.reset(self.slot.stream, reset_code(&status)),
             Some(Ok(Ok(bytes))) => {
-                if !connection.send_data(self.place.stream, bytes) {
+                if !connection.send_data(self.slot.stream, bytes) {
                     return true;
                 }
                 if !is_end {
                     return false;
                 }
-                connection.send_end(self.place.stream, None);
+                connection.send_end(self.slot.stream, None);
             }
-            Some(Ok(Err(frame))) => connection.send_end(self.place.stream, frame.trailers_ref()),
+            Some(Ok(Err(frame))) => connection.send_end(self.slot.stream, frame.trailers_ref()),
         }
         true
     }
 }
 
-impl Future for Running {
+impl Future for RunningRpc {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let stream = self.place.stream;
-        let is_gone = |state: &State| state.arriving.get(&stream).is_none_or(|it| it.is_gone);
-        if is_gone(&self.place.shared.lock()) {
+        let stream = self.slot.stream;
+        let is_canceled =
+            |state: &Http2State| state.inbound.get(&stream).is_none_or(|it| it.is_canceled);
+        if is_canceled(&self.slot.shared.lock()) {
             return Poll::Ready(());
         }
-        if self.poll_on(context).is_ready() {
+        if self.poll_phases(context).is_ready() {
             return Poll::Ready(());
         }
         // Register for cancellation, so that a reset wakes the RPC whatever it is waiting for.
-        let mut state = self.place.shared.lock();
-        if let Some(arriving) = state.arriving.get_mut(&stream) {
-            note(&mut arriving.call, context);
+        let mut state = self.slot.shared.lock();
+        if let Some(inbound) = state.inbound.get_mut(&stream) {
+            store_waker(&mut inbound.call, context);
         }
         Poll::Pending
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningRpc {
     fn drop(&mut self) {
-        let mut state = self.place.shared.lock();
-        state.arriving.remove(&self.place.stream);
-        state.waiting.remove(&self.place.stream);
+        let mut state = self.slot.shared.lock();
+        state.inbound.remove(&self.slot.stream);
+        state.waiting.remove(&self.slot.stream);
     }
 }
 
 /// Returns the HTTP/2 error code with which to reset a stream whose body failed with `status`.
-fn code_of(status: &Status) -> Http2ErrorCode {
+fn reset_code(status: &Status) -> Http2ErrorCode {
     let source = std::error::Error::source(status);
     let reset = source.and_then(|source| source.downcast_ref::<h2::Error>());
     match reset.and_then(h2::Error::reason) {

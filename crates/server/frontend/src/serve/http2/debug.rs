@@ -10,13 +10,13 @@ use quoin_gocompat::quote;
 use quoin_http_codec::Http2Head;
 
 /// Whether header logging is enabled. The environment is read only once.
-pub(super) static SHOWS_HEADS: LazyLock<bool> = LazyLock::new(|| {
+pub(super) static LOGS_HEADERS: LazyLock<bool> = LazyLock::new(|| {
     let settings = std::env::var("GODEBUG").unwrap_or_default();
     settings.split(',').any(|setting| setting == "http2debug=2")
 });
 
 /// Writes a request's header fields to stderr.
-pub(super) fn show(head: &Http2Head) {
+pub(super) fn log_headers(head: &Http2Head) {
     let method = (":method", head.method.as_str().as_bytes());
     let path = (":path", head.path.as_str().as_bytes());
     let fields = head.headers.iter().map(|(name, value)| {

@@ -24,17 +24,17 @@ use quoin_grpc::{Caller, Services};
 use quoin_http_codec::Http2Head;
 use quoin_metrics::{Call, Version, WholeCall};
 
-use super::call::{Place, SUCCESS, Step};
+use super::call::{DeferredStep, RpcSlot, SUCCESS};
 use crate::serve::router::Router;
 use crate::tls::Traffic;
 
 /// The number of parsed header blocks cached per connection.
-const KNOWN_HEADS: usize = 16;
+const CACHED_HEADERS_MAX: usize = 16;
 
 /// The parsed headers of a fast-path request. They are cached, because a client repeats the same
 /// few header blocks.
 #[derive(Clone, Debug)]
-pub(super) struct KeysHead {
+pub(super) struct KvHeaders {
     rpc: Rpc,
     decode: KvDecoder,
     version: Arc<Version>,
@@ -46,24 +46,24 @@ pub(super) struct KeysHead {
 
 /// A per-connection cache of parsed header blocks, keyed by pointer identity.
 #[derive(Debug, Default)]
-pub(super) struct KnownHeads(Vec<(Arc<Http2Head>, Option<KeysHead>)>);
+pub(super) struct KvHeaderCache(Vec<(Arc<Http2Head>, Option<KvHeaders>)>);
 
-impl KnownHeads {
+impl KvHeaderCache {
     /// Returns the parsed headers, or `None` if the request does not qualify for the fast path.
     pub(super) fn read(
         &mut self,
         head: &Arc<Http2Head>,
         router: &Router,
         caller: &Caller,
-    ) -> Option<KeysHead> {
-        if let Some((_, known)) = self.0.iter().find(|(known, _)| Arc::ptr_eq(known, head)) {
-            return known.clone();
+    ) -> Option<KvHeaders> {
+        if let Some((_, cached)) = self.0.iter().find(|(cached, _)| Arc::ptr_eq(cached, head)) {
+            return cached.clone();
         }
-        let read = KeysHead::read(head, router, caller);
+        let read = KvHeaders::read(head, router, caller);
         // Cache only header blocks that the HPACK decoder also caches. Any other pointer never
         // recurs.
         if Arc::strong_count(head) > 1 {
-            if self.0.len() == KNOWN_HEADS {
+            if self.0.len() == CACHED_HEADERS_MAX {
                 self.0.remove(0);
             }
             self.0.push((Arc::clone(head), read.clone()));
@@ -72,7 +72,7 @@ impl KnownHeads {
     }
 }
 
-impl KeysHead {
+impl KvHeaders {
     fn read(head: &Http2Head, router: &Router, caller: &Caller) -> Option<Self> {
         let rpc = Rpc::from_path(head.path.as_str())?;
         let decode = call::kv_decoder(rpc)?;
@@ -109,79 +109,79 @@ impl KeysHead {
 
 /// Returns the message in `body` if that is exactly one uncompressed message of at most `bytes_max`
 /// bytes.
-pub(super) fn only_message(body: &[u8], bytes_max: usize) -> Option<&[u8]> {
+pub(super) fn single_message(body: &[u8], bytes_max: usize) -> Option<&[u8]> {
     let is_plain = body.first() == Some(&0);
-    let is_whole = message_bytes(body) == Some(body.len());
+    let is_complete = message_bytes(body) == Some(body.len());
     let message = body.get(PREFIX_BYTES..)?;
-    (is_plain && is_whole && message.len() <= bytes_max).then_some(message)
+    (is_plain && is_complete && message.len() <= bytes_max).then_some(message)
 }
 
 /// An RPC in flight on the KV fast path.
 #[derive(Debug)]
-pub(super) struct KeysCall {
-    place: Place,
+pub(super) struct FastPathRpc {
+    slot: RpcSlot,
     counted: WholeCall,
 }
 
-impl KeysCall {
+impl FastPathRpc {
     /// Decodes `message` and starts the KV pipeline.
-    pub(super) fn begin(place: Place, head: &KeysHead, message: &[u8]) {
-        let router = Arc::clone(&place.shared.router);
+    pub(super) fn begin(slot: RpcSlot, head: &KvHeaders, message: &[u8]) {
+        let router = Arc::clone(&slot.shared.router);
         head.version.count(false);
         let counted = router.member.metrics.rpcs.begin(head.rpc, message.len());
         let next = match (head.decode)(Bytes::copy_from_slice(message)) {
             Ok(request) => pipeline::start(&router.services, request, head.caller.clone()),
             Err(status) => Next::Done(Err(status)),
         };
-        Self { place, counted }.go_on(next);
+        Self { slot, counted }.advance(next);
     }
 
     /// Performs the action that the pipeline requested, registering a callback if it must wait.
-    fn go_on(self, next: Next) {
+    fn advance(self, next: Next) {
         match next {
             Next::Submit(submission) => {
                 // The connection's lock must not be held here: if the node rejects the request, the
                 // callback runs synchronously and takes that lock.
-                let shared = Arc::clone(&self.place.shared);
+                let shared = Arc::clone(&self.slot.shared);
                 submission.submit(&shared.router.member, self);
             }
-            next @ Next::Wait(_) => self.wait(Box::new(move |_| next)),
-            Next::Done(answered) => self.end(answered),
+            next @ Next::Wait(_) => self.defer(Box::new(move |_| next)),
+            Next::Done(result) => self.end(result),
         }
     }
 
     /// Leaves the fast path: hands the RPC and its next step to the connection's task.
-    fn wait(self, step: Step) {
-        let Self { place, counted } = self;
-        let counted = Call::of_whole(&place.shared.router.member.metrics, counted);
-        place.wait(step, counted);
+    fn defer(self, step: DeferredStep) {
+        let Self { slot, counted } = self;
+        let counted = Call::of_whole(&slot.shared.router.member.metrics, counted);
+        slot.defer(step, counted);
     }
 
-    fn end(self, answered: Answered) {
-        match answered {
-            Ok(answer) if answer.is_small() => self.send(&answer),
-            Ok(answer) => self.wait(Box::new(move |_| Next::Done(Ok(answer)))),
+    fn end(self, result: Answered) {
+        match result {
+            Ok(response) if response.is_small() => self.send(&response),
+            Ok(response) => self.defer(Box::new(move |_| Next::Done(Ok(response)))),
             Err(status) => {
-                let code = self.place.refuse(status);
-                self.place.shared.router.member.metrics.rpcs.fail(self.counted, code as usize);
+                let code = self.slot.reject(status);
+                self.slot.shared.router.member.metrics.rpcs.fail(self.counted, code as usize);
             }
         }
     }
 
     /// Encodes a small response directly into the connection's output buffer.
-    fn send(self, answer: &Answer) {
-        let Self { place, counted } = self;
-        let rpcs = &place.shared.router.member.metrics.rpcs;
-        let length = answer.encoded_len();
-        let mut state = place.shared.lock();
+    fn send(self, response: &Answer) {
+        let Self { slot, counted } = self;
+        let rpcs = &slot.shared.router.member.metrics.rpcs;
+        let length = response.encoded_len();
+        let mut state = slot.shared.lock();
         // The stream may have been reset or expired while the RPC waited for consensus.
-        if !state.connection.awaits_response(place.stream) {
+        if !state.connection.awaits_response(slot.stream) {
             drop(state);
-            return rpcs.fail(counted, place.given_up() as usize);
+            return rpcs.fail(counted, slot.abort_code() as usize);
         }
-        state.connection.send_unary(place.stream, &SUCCESS, PREFIX_BYTES + length, |out| {
+        state.connection.send_unary(slot.stream, &SUCCESS, PREFIX_BYTES + length, |out| {
             write_prefix(length, out).expect("a small response fits the length prefix");
-            answer.write(out);
+            response.write(out);
         });
         state.wake_task();
         drop(state);
@@ -189,21 +189,21 @@ impl KeysCall {
     }
 }
 
-impl Responder for KeysCall {
+impl Responder for FastPathRpc {
     fn services(&self) -> &Arc<Services> {
-        &self.place.shared.router.services
+        &self.slot.shared.router.services
     }
 
     fn is_awaited(&self) -> bool {
-        self.place.is_awaited()
+        self.slot.is_awaited()
     }
 
     fn resume(self, stage: impl FnOnce(&Arc<Services>) -> Next + Send + 'static) {
-        if self.place.has_room() {
+        if self.slot.has_capacity() {
             let next = stage(self.services());
-            self.go_on(next);
+            self.advance(next);
         } else {
-            self.wait(Box::new(stage));
+            self.defer(Box::new(stage));
         }
     }
 }
