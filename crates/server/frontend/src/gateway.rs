@@ -98,7 +98,7 @@ async fn acquire_permit(
     // Charge the fixed overhead too, because any number of small requests may be waiting.
     charge.as_mut().map_or(Ok(()), Charge::add_call)?;
     let (deadline, started) = (call::deadline(headers).unwrap_or_default(), Instant::now());
-    let permit = call::within(deadline, Arc::clone(permits).acquire_owned()).await?;
+    let permit = call::with_timeout(deadline, Arc::clone(permits).acquire_owned()).await?;
     if let Some(left) = deadline.map(|deadline| deadline.saturating_sub(started.elapsed())) {
         // The header allows at most eight digits, which is more than a day in milliseconds.
         let text = format!("{}m", left.as_nanos().div_ceil(1_000_000).min(99_999_999));

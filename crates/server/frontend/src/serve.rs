@@ -36,7 +36,7 @@ use places::{ConnectionLimiter, ConnectionPermit};
 pub use router::Router;
 
 use crate::exporter::Exporter;
-use crate::tls::{Listener, Traffic};
+use crate::tls::{ClientListener, Traffic};
 
 /// The capacity of each network thread's queue of accepted connections.
 const ACCEPT_QUEUE_MAX: usize = 1024;
@@ -55,7 +55,7 @@ impl NetworkThreads {
     /// Starts `threads` network threads and an accept thread, which serve `router` on the listeners
     /// until `stop` is set to true.
     pub fn start(
-        listeners: Vec<Listener>,
+        listeners: Vec<ClientListener>,
         router: &Router,
         threads: usize,
         stop: watch::Sender<bool>,
@@ -103,7 +103,7 @@ where
 
 /// Accepts connections on all listeners until shutdown, and distributes them round-robin.
 async fn accept_all(
-    listeners: Vec<Listener>,
+    listeners: Vec<ClientListener>,
     queues: Vec<mpsc::Sender<AcceptedConnection>>,
     limits: ConnectionLimiter,
     stopped: watch::Receiver<bool>,
@@ -124,12 +124,12 @@ async fn accept_all(
 }
 
 async fn accept(
-    listener: Listener,
+    listener: ClientListener,
     queues: Vec<mpsc::Sender<AcceptedConnection>>,
     limits: ConnectionLimiter,
     mut stopped: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let Listener { socket, tls, takes_plain: accepts_plaintext, traffic } = listener;
+    let ClientListener { socket, tls, accepts_plaintext, traffic } = listener;
     let listener = socket.attach()?;
     let mut next_thread = 0;
     let mut backoff = ACCEPT_BACKOFF_MIN;

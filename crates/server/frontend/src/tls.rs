@@ -22,13 +22,13 @@ const SELF_SIGNED: &str = "fixtures/client";
 
 /// A bound socket that accepts client connections.
 #[derive(Debug)]
-pub struct Listener {
+pub struct ClientListener {
     /// The socket, bound but not yet accepting.
     pub socket: BoundSocket,
     /// The TLS acceptor, if this listener serves TLS.
     pub tls: Option<Arc<Acceptor>>,
     /// Whether a TLS listener also accepts plaintext connections.
-    pub takes_plain: bool,
+    pub accepts_plaintext: bool,
     /// The kinds of requests to serve.
     pub traffic: Traffic,
 }
@@ -119,8 +119,8 @@ fn pair(config: &Config) -> Result<CertKeyPaths, String> {
     let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
     let hosts: Vec<&str> = urls.map(Url::host).collect();
     let dir = Path::new(&config.data_dir).join(SELF_SIGNED);
-    let made = self_signed(&dir, &hosts, config.self_signed_cert_validity);
-    made.map_err(|error| format!("failed to get client self-signed certs: {error}"))
+    let generated = self_signed(&dir, &hosts, config.self_signed_cert_validity);
+    generated.map_err(|error| format!("failed to get client self-signed certs: {error}"))
 }
 
 /// Rejects a TLS URL that has no certificate, and warns about TLS settings that a plaintext URL

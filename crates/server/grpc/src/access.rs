@@ -17,7 +17,7 @@ use quoin_log as log;
 use quoin_store::{Auth, RequestUser, View};
 use tonic::metadata::MetadataMap;
 
-use super::audit::Audit;
+use super::audit::RpcAudit;
 use super::{Caller, Reply, Services};
 
 /// How long a request waits for this member to recognize its auth token. A log entry creates the
@@ -35,7 +35,7 @@ impl Services {
         self.await_token(caller).await;
         match privilege {
             Privilege::Anyone | Privilege::PerRequest => Ok(()),
-            Privilege::User => self.check_somebody(caller),
+            Privilege::User => self.require_user(caller),
             Privilege::Root => {
                 let view = self.member.peek();
                 view.access(&self.user_of(caller, view.auth())?).check_root()
@@ -65,7 +65,7 @@ impl Services {
                 "user" => name.clone(), "error" => error.to_string());
             error.into()
         });
-        Audit::of_password(&caller, &name).end(&checked);
+        RpcAudit::for_password(&caller, &name).end(&checked);
         checked.map(|_| Caller { token: None, password_user: Some(name.into()), ..caller })
     }
 
@@ -96,11 +96,11 @@ impl Services {
     }
 
     /// Rejects an anonymous caller if authentication is enabled.
-    pub(super) fn check_somebody(&self, caller: &Caller) -> Result<(), Error> {
+    pub(super) fn require_user(&self, caller: &Caller) -> Result<(), Error> {
         let view = self.member.peek();
         let user = self.user_of(caller, view.auth())?;
-        let is_nobody = view.auth().is_enabled() && user == RequestUser::default();
-        if is_nobody { Err(Error::UserEmpty) } else { Ok(()) }
+        let is_anonymous = view.auth().is_enabled() && user == RequestUser::default();
+        if is_anonymous { Err(Error::UserEmpty) } else { Ok(()) }
     }
 
     /// Returns the caller's user, or the anonymous user if authentication is disabled.
@@ -141,7 +141,7 @@ impl Services {
     }
 
     /// Adds a header with the caller's user name and auth revision to a Raft request.
-    pub(super) fn signed(
+    pub(super) fn with_auth_header(
         &self,
         caller: &Caller,
         request: InternalRaftRequest,
@@ -162,9 +162,9 @@ impl Services {
     pub(super) async fn await_token(&self, caller: &Caller) {
         let Some(token) = &caller.token else { return };
         let Some(entry) = self.auth.issuing_index(token) else { return };
-        let began = Instant::now();
+        let started = Instant::now();
         let mut was_applied = false;
-        while !self.auth.can_validate(token) && !was_applied && began.elapsed() < TOKEN_WAIT_MAX {
+        while !self.auth.can_validate(token) && !was_applied && started.elapsed() < TOKEN_WAIT_MAX {
             // The authenticator learns of a token slightly after the applied index advances, so
             // sleep once more after the entry is applied.
             was_applied = self.member.indexes().1 >= entry;

@@ -23,24 +23,24 @@ use quoin_runtime::{Outcome, Proposal, audit};
 use quoin_store::PendingReply;
 use tonic::{Code, Status};
 
-use super::encoded::{Answered, Encoded};
+use super::encoded::{EncodedResponse, KvResult};
 use super::{Caller, Reply, Services};
 
 mod operations;
 
 use operations::describe_executed;
-pub(super) use operations::describe_keys;
+pub(super) use operations::describe_kv;
 
 /// The status codes of requests rejected as invalid, forbidden or over a limit.
-const REFUSALS: [Code; 4] =
+const REJECTION_CODES: [Code; 4] =
     [Code::InvalidArgument, Code::Unauthenticated, Code::PermissionDenied, Code::ResourceExhausted];
 
 /// The audit record of an RPC; empty if auditing is disabled. The first call to `end` writes the
 /// record, and later calls do nothing.
 #[derive(Debug, Default)]
-pub(super) struct Audit(Option<AuditRecord>);
+pub(super) struct RpcAudit(Option<AuditRecord>);
 
-impl Audit {
+impl RpcAudit {
     fn begin(name: &str, caller: &Caller, describe: impl FnOnce(&mut AuditRecord)) -> Self {
         Self(quoin_audit::begin(name, caller.remote).map(|mut record| {
             record.text("cert", caller.common_name.as_deref().unwrap_or_default());
@@ -69,19 +69,19 @@ impl Audit {
     }
 
     /// Starts the record of a password check made outside a login. It is logged as `Authenticate`.
-    pub(super) fn of_password(caller: &Caller, name: &str) -> Self {
+    pub(super) fn for_password(caller: &Caller, name: &str) -> Self {
         Self::begin("Authenticate", caller, |record| {
             record.text("name", name);
         })
     }
 
     /// Starts the record of a KV request. The user is added later, once it is known.
-    pub(super) fn of_keys(caller: &Caller, request: &Request) -> Self {
-        Self::begin(Rpc::of_kv(request).name(), caller, |record| describe_keys(record, request))
+    pub(super) fn for_kv(caller: &Caller, request: &Request) -> Self {
+        Self::begin(Rpc::of_kv(request).name(), caller, |record| describe_kv(record, request))
     }
 
     /// Starts the record of a lease operation performed on behalf of another RPC.
-    pub(super) fn of_lease(services: &Services, caller: &Caller, name: &str, id: i64) -> Self {
+    pub(super) fn for_lease(services: &Services, caller: &Caller, name: &str, id: i64) -> Self {
         let mut audit = Self::begin(name, caller, |record| {
             lease(record, id);
         });
@@ -90,7 +90,7 @@ impl Audit {
     }
 
     /// Starts the record of a watch request. Only create requests are audited.
-    pub(super) fn of_watch(services: &Services, caller: &Caller, request: &WatchRequest) -> Self {
+    pub(super) fn for_watch(services: &Services, caller: &Caller, request: &WatchRequest) -> Self {
         let Some(RequestUnion::CreateRequest(create)) = &request.request_union else {
             return Self::default();
         };
@@ -146,7 +146,7 @@ impl Audit {
     }
 
     /// Closes the record of a unary RPC, adding the revision and any ID that the RPC assigned.
-    pub(super) fn end_unary(&mut self, rpc: Rpc, result: &Reply<Encoded>) {
+    pub(super) fn end_unary(&mut self, rpc: Rpc, result: &Reply<EncodedResponse>) {
         if let (Some(record), Ok(encoded)) = (&mut self.0, result) {
             let response = encoded.only_message().unwrap_or_default();
             if rpc == Rpc::LeaseGrant {
@@ -183,9 +183,9 @@ impl Audit {
     }
 
     /// Finishes the record of a read or of a rejected write.
-    pub(super) fn end_keys(&mut self, answered: &Answered) {
-        if let (Some(record), Ok(answer)) = (&mut self.0, answered) {
-            match &answer.response {
+    pub(super) fn end_kv(&mut self, result: &KvResult) {
+        if let (Some(record), Ok(kv_response)) = (&mut self.0, result) {
+            match &kv_response.response {
                 Response::ResponseRange(range) => {
                     revision(record, range.header).number("count", range.count)
                 }
@@ -195,7 +195,7 @@ impl Audit {
                 Response::ResponsePut(_) | Response::ResponseDeleteRange(_) => record,
             };
         }
-        self.end(answered);
+        self.end(result);
     }
 
     /// Finishes the record with `error`, or with status OK if there is none.
@@ -206,14 +206,14 @@ impl Audit {
     }
 
     /// Finishes the record with the RPC's status and writes it.
-    pub(super) fn end<T>(&mut self, answered: &Reply<T>) {
+    pub(super) fn end<T>(&mut self, result: &Reply<T>) {
         let Some(mut record) = self.0.take() else { return };
-        let Err(status) = answered else { return record.end("OK") };
+        let Err(status) = result else { return record.end("OK") };
         // Record only messages from the error table, because other messages may quote the request.
         if let Some(error) = Error::from_message(status.message()) {
             record.text("error", error.message());
         }
-        if REFUSALS.contains(&status.code()) {
+        if REJECTION_CODES.contains(&status.code()) {
             record.drop_long_lists();
         }
         record.end(STATUS_NAMES[status.code() as usize]);

@@ -20,7 +20,7 @@ macro_rules! changes {
             caller: Caller,
         ) -> Reply<$response> {
             let entry = InternalRaftRequest { $field: Some(request), ..Default::default() };
-            let (header, _) = ask(services, &caller, entry).await?;
+            let (header, _) = propose_as(services, &caller, entry).await?;
             Ok($response { header })
         }
     )+};
@@ -46,7 +46,7 @@ pub(super) async fn status(
     caller: Caller,
 ) -> Reply<AuthStatusResponse> {
     let entry = InternalRaftRequest { auth_status: Some(request), ..Default::default() };
-    let (header, reply) = ask(services, &caller, entry).await?;
+    let (header, reply) = propose_as(services, &caller, entry).await?;
     let (enabled, auth_revision) = match reply {
         AuthReply::Status { is_enabled, revision } => (is_enabled, revision),
         _ => Default::default(),
@@ -98,12 +98,12 @@ pub(super) async fn add_user(
     caller: Caller,
 ) -> Reply<AuthUserAddResponse> {
     let has_password = request.options.is_none_or(|options| !options.no_password);
-    if has_password && takes_hashes(services) {
+    if has_password && supports_hashed_passwords(services) {
         let password = std::mem::take(&mut request.password);
         request.hashed_password = hash(services, &caller, &password).await?;
     }
     let entry = InternalRaftRequest { auth_user_add: Some(request), ..Default::default() };
-    let (header, _) = ask(services, &caller, entry).await?;
+    let (header, _) = propose_as(services, &caller, entry).await?;
     Ok(AuthUserAddResponse { header })
 }
 
@@ -112,13 +112,13 @@ pub(super) async fn change_password(
     mut request: AuthUserChangePasswordRequest,
     caller: Caller,
 ) -> Reply<AuthUserChangePasswordResponse> {
-    if !request.password.is_empty() && takes_hashes(services) {
+    if !request.password.is_empty() && supports_hashed_passwords(services) {
         let password = std::mem::take(&mut request.password);
         request.hashed_password = hash(services, &caller, &password).await?;
     }
     let auth_user_change_password = Some(request);
     let entry = InternalRaftRequest { auth_user_change_password, ..Default::default() };
-    let (header, _) = ask(services, &caller, entry).await?;
+    let (header, _) = propose_as(services, &caller, entry).await?;
     Ok(AuthUserChangePasswordResponse { header })
 }
 
@@ -148,7 +148,7 @@ pub(super) async fn role(
     caller: Caller,
 ) -> Reply<AuthRoleGetResponse> {
     let entry = InternalRaftRequest { auth_role_get: Some(request), ..Default::default() };
-    let (header, reply) = ask(services, &caller, entry).await?;
+    let (header, reply) = propose_as(services, &caller, entry).await?;
     let perm = match reply {
         AuthReply::Permissions(permissions) => permissions,
         _ => Vec::new(),
@@ -170,7 +170,7 @@ pub(super) async fn roles(
 ///
 /// etcd 3.4 does not, and would let the user log in without a password. While the cluster has such
 /// a member, entries carry the plaintext password, as 3.4's own entries do.
-fn takes_hashes(services: &Services) -> bool {
+fn supports_hashed_passwords(services: &Services) -> bool {
     let version = services.member.peek().membership().version();
     version.is_none_or(|version| !(version.major == 3 && (1..5).contains(&version.minor)))
 }
@@ -196,7 +196,7 @@ async fn names(
     caller: &Caller,
     entry: InternalRaftRequest,
 ) -> Reply<(Option<ResponseHeader>, Vec<String>)> {
-    let (header, reply) = ask(services, caller, entry).await?;
+    let (header, reply) = propose_as(services, caller, entry).await?;
     match reply {
         AuthReply::Names(names) => Ok((header, names)),
         _ => Ok((header, Vec::new())),
@@ -204,13 +204,13 @@ async fn names(
 }
 
 /// Checks the caller's rate limit, then proposes an auth request on the caller's behalf.
-async fn ask(
+async fn propose_as(
     services: &Arc<Services>,
     caller: &Caller,
     entry: InternalRaftRequest,
 ) -> Reply<(Option<ResponseHeader>, AuthReply)> {
     services.allow_auth(caller, &entry)?;
-    propose(services, services.signed(caller, entry)?).await
+    propose(services, services.with_auth_header(caller, entry)?).await
 }
 
 async fn propose(

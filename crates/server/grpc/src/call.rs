@@ -25,8 +25,8 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::audit::Audit;
-use super::encoded::{self, Encode as _, Encoded, StreamTerms};
+use super::audit::RpcAudit;
+use super::encoded::{self, Encode as _, EncodedResponse, StreamTerms};
 use super::encoding::{self, Encoding, Inflated};
 use super::framing::{PREFIX_BYTES, message_bytes};
 use super::kv::pipeline::{self, Next};
@@ -82,11 +82,11 @@ pub fn is_grpc_type(headers: &HeaderMap) -> bool {
 /// Returns the RPC's optional timeout if its headers qualify for the fast path.
 ///
 /// Returns `None` for a compressed, non-POST or non-gRPC request, or a malformed `grpc-timeout`.
-pub fn usual_deadline(method: &HttpMethod, headers: &HeaderMap) -> Option<Option<Duration>> {
-    let is_usual = *method == HttpMethod::POST
+pub fn fast_path_timeout(method: &HttpMethod, headers: &HeaderMap) -> Option<Option<Duration>> {
+    let is_eligible = *method == HttpMethod::POST
         && is_grpc_type(headers)
         && matches!(Encoding::of(headers), Ok(Encoding::Identity));
-    deadline(headers).ok().filter(|_| is_usual)
+    deadline(headers).ok().filter(|_| is_eligible)
 }
 
 /// Returns the request decoder of an RPC that the KV pipeline serves.
@@ -118,7 +118,7 @@ where
     };
     let preflight = Preflight::new(rpc, request.headers()).check(&services.member);
     let preflight = preflight.map_err(|error| (StatusCode::OK, Status::from(error)));
-    let Terms { deadline, encoding } = match preflight.and_then(|()| check(&request)) {
+    let RpcOptions { deadline, encoding } = match preflight.and_then(|()| check(&request)) {
         Ok(terms) => terms,
         Err((code, status)) => {
             let mut response = status.into_http();
@@ -130,7 +130,7 @@ where
     let received = counted.as_ref().map(Call::received);
     if rpc == Rpc::Watch {
         let response =
-            watch::open(services, request, limit, Terms { deadline, encoding }, received);
+            watch::open(services, request, limit, RpcOptions { deadline, encoding }, received);
         return ready(counted, response);
     }
     let expires_at = deadline.and_then(|deadline| Instant::now().checked_add(deadline));
@@ -139,7 +139,8 @@ where
     Box::pin(async move {
         let handled = dispatch(services, rpc, request, limit, encoding, received, expires_at);
         let timeout = deadline.map(|deadline| time_limit(deadline, may_commit));
-        let handled = within(timeout, handled).await.map_err(|_| deadline_error(may_commit).into());
+        let handled =
+            with_timeout(timeout, handled).await.map_err(|_| deadline_error(may_commit).into());
         let response = handled.flatten().unwrap_or_else(Status::into_http);
         large::pace(encoding::deflate(encoding, counted::count(counted, response)))
     })
@@ -176,14 +177,16 @@ where
     }
     let messages = Messages::new(body, limit).encoded(encoding).counted_by(received.clone());
     let messages = messages.charged_to(connection).unary();
-    let message = only_message(&mut Inflated::new(messages, encoding, limit, received)).await?;
+    let message =
+        read_single_message(&mut Inflated::new(messages, encoding, limit, received)).await?;
     match handler {
         Handler::Kv(decode) => {
             let response = pipeline::execute(&services, decode(message)?, caller).await?;
             Ok(response.encode().await?.into_http())
         }
         Handler::Unary(handler, fields) => {
-            let mut audit = Audit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
+            let mut audit =
+                RpcAudit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
             let stats = Stats::begin(&caller);
             let handled = audit.track(async {
                 services.admit(&caller, rpc.privilege()).await?;
@@ -192,10 +195,11 @@ where
             let result = handled.await;
             audit.end_unary(rpc, &result);
             stats.end_unknown(&services.config, rpc.path());
-            result.map(Encoded::into_http)
+            result.map(EncodedResponse::into_http)
         }
         Handler::ServerStream(handler, fields) => {
-            let mut audit = Audit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
+            let mut audit =
+                RpcAudit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
             let opened = audit.track(async {
                 services.admit(&caller, rpc.privilege()).await?;
                 handler(Arc::clone(&services), message, caller, terms).await
@@ -214,34 +218,34 @@ where
 /// metrics in `rpc`.
 pub async fn finish(services: Arc<Services>, next: Next, rpc: Call) -> Response<Body> {
     let encoded = async { pipeline::finish(&services, next).await?.encode().await };
-    let response = encoded.await.map_or_else(Status::into_http, Encoded::into_http);
+    let response = encoded.await.map_or_else(Status::into_http, EncodedResponse::into_http);
     large::pace(counted::count(Some(rpc), response))
 }
 
 /// Reads the body to its end and returns the first message, without its prefix. Discards any
 /// further messages.
-async fn only_message<M>(messages: &mut M) -> Result<Bytes, Status>
+async fn read_single_message<M>(messages: &mut M) -> Result<Bytes, Status>
 where
     M: HttpBody<Data = Bytes, Error = Box<dyn std::error::Error + Send + Sync>> + Unpin,
 {
-    let mut whole: Option<Bytes> = None;
+    let mut complete: Option<Bytes> = None;
     // `messages` yields only complete messages, but each may be split across several frames.
-    let mut pieces = BytesMut::new();
+    let mut chunks = BytesMut::new();
     while let Some(frame) = messages.frame().await {
         let Ok(data) = frame.map_err(Status::from_error)?.into_data() else { break };
-        if whole.is_some() {
+        if complete.is_some() {
             continue;
         }
-        if pieces.is_empty() && message_bytes(&data).is_some_and(|bytes| bytes <= data.len()) {
-            whole = Some(data);
+        if chunks.is_empty() && message_bytes(&data).is_some_and(|bytes| bytes <= data.len()) {
+            complete = Some(data);
         } else {
-            pieces.extend_from_slice(&data);
-            if message_bytes(&pieces).is_some_and(|bytes| bytes <= pieces.len()) {
-                whole = Some(std::mem::take(&mut pieces).freeze());
+            chunks.extend_from_slice(&data);
+            if message_bytes(&chunks).is_some_and(|bytes| bytes <= chunks.len()) {
+                complete = Some(std::mem::take(&mut chunks).freeze());
             }
         }
     }
-    let mut message = whole.ok_or_else(|| Status::internal("Missing request message."))?;
+    let mut message = complete.ok_or_else(|| Status::internal("Missing request message."))?;
     let end = message_bytes(&message).unwrap_or_default();
     message.truncate(end);
     message.advance(PREFIX_BYTES);
@@ -251,18 +255,18 @@ where
 /// Awaits a future until the optional deadline.
 ///
 /// The future is dropped on timeout, but a proposal that it has already made may still be applied.
-pub async fn within<T>(
+pub async fn with_timeout<T>(
     deadline: Option<Duration>,
-    answered: impl Future<Output = T>,
+    result: impl Future<Output = T>,
 ) -> Result<T, Status> {
-    let Some(deadline) = deadline else { return Ok(answered.await) };
-    let answered = tokio::time::timeout(deadline, answered).await;
-    answered.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
+    let Some(deadline) = deadline else { return Ok(result.await) };
+    let result = tokio::time::timeout(deadline, result).await;
+    result.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
 }
 
 /// The per-RPC options parsed from the request headers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Terms {
+pub(super) struct RpcOptions {
     /// The timeout from the `grpc-timeout` header.
     pub(super) deadline: Option<Duration>,
     pub(super) encoding: Encoding,
@@ -270,7 +274,7 @@ pub(super) struct Terms {
 
 /// Validates the request headers and returns the RPC's options, or the HTTP and gRPC status with
 /// which to reject it.
-pub(super) fn check<B>(request: &Request<B>) -> Result<Terms, (StatusCode, Status)> {
+pub(super) fn check<B>(request: &Request<B>) -> Result<RpcOptions, (StatusCode, Status)> {
     if request.method() != HttpMethod::POST {
         let method = request.method().as_str();
         let text = format!("Received a HEADERS frame with :method {method:?} which should be POST");
@@ -281,7 +285,7 @@ pub(super) fn check<B>(request: &Request<B>) -> Result<Terms, (StatusCode, Statu
         (StatusCode::BAD_REQUEST, Status::internal(text))
     })?;
     let encoding = Encoding::of(request.headers()).map_err(|status| (StatusCode::OK, status))?;
-    Ok(Terms { deadline, encoding })
+    Ok(RpcOptions { deadline, encoding })
 }
 
 /// Parses the `grpc-timeout` header: up to eight digits followed by a unit.

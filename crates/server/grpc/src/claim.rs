@@ -34,8 +34,8 @@ use super::watch::Followed;
 /// The TTL of the lease granted to a client that supplies none.
 const LEASE_TTL_S: i64 = 60;
 /// The maximum number of attempts to release a claim, and the pause between attempts.
-const RELEASES_MAX: u32 = 10;
-const RELEASE_PAUSE: Duration = Duration::from_secs(1);
+const RELEASE_ATTEMPTS_MAX: u32 = 10;
+const RELEASE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A contender's key. Dropping the claim deletes the key unless `keep` was called.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub(super) struct Claim {
 
 /// A new claim and the state observed by the transaction that created it.
 #[derive(Debug)]
-pub(super) struct Entered {
+pub(super) struct NewClaim {
     pub(super) claim: Claim,
     pub(super) header: Option<ResponseHeader>,
     /// The key's existing value, if this lease had already claimed the name.
@@ -63,12 +63,12 @@ pub(super) struct Entered {
 }
 
 /// Creates a claim on `name` for `lease`. If the lease already has one, its key is left unchanged.
-pub(super) async fn enter(
+pub(super) async fn acquire(
     client: OwnClient,
     name: Bytes,
     lease: i64,
     value: Bytes,
-) -> Reply<Entered> {
+) -> Reply<NewClaim> {
     let (sender, receiver) = oneshot::channel();
     // Use a separate task, because the RPC may be canceled while the transaction is in flight. The
     // task still receives the claim, and dropping it releases the key.
@@ -76,9 +76,9 @@ pub(super) async fn enter(
     receiver.await.map_err(|_| Status::from(Error::Stopped))?
 }
 
-async fn claim(client: OwnClient, name: &[u8], lease: i64, value: Bytes) -> Reply<Entered> {
+async fn claim(client: OwnClient, name: &[u8], lease: i64, value: Bytes) -> Reply<NewClaim> {
     let has_own_lease = lease == 0;
-    let lease = lease_of(&client, lease).await?;
+    let lease = lease_or_grant(&client, lease).await?;
     let prefix = prefix_of(name);
     let key = Bytes::from([&prefix, hexadecimal(lease).as_bytes()].concat());
     let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
@@ -102,10 +102,10 @@ async fn claim(client: OwnClient, name: &[u8], lease: i64, value: Bytes) -> Repl
     let is_kept = is_first && before.is_some();
     let value = before.map(|pair| pair.value);
     let claim = Claim { client, prefix, key, created, lease, has_own_lease, is_kept };
-    Ok(Entered { claim, header, value, is_first })
+    Ok(NewClaim { claim, header, value, is_first })
 }
 
-impl Entered {
+impl NewClaim {
     /// Waits until the claim is the oldest, and returns the header of the read that confirmed it.
     ///
     /// Fails with the message of `lost` if the claim's key is deleted first, as when its lease
@@ -116,17 +116,18 @@ impl Entered {
         }
         let claim = &self.claim;
         loop {
-            let before = claim.right_before().await?;
+            let before = claim.predecessor().await?;
             let revision = before.header.map_or(0, |header| header.revision);
             let Some(pair) = before.kvs.first() else { break };
-            if !claim.wait_for_the_end_of(&pair.key, revision).await? {
+            if !claim.wait_for_deletion(&pair.key, revision).await? {
                 break;
             }
         }
         let own = RangeRequest { key: claim.key.clone(), ..RangeRequest::default() };
         let own = claim.client.range(own).await?;
-        let is_there = own.kvs.first().is_some_and(|pair| pair.create_revision == claim.created);
-        if is_there { Ok(own.header) } else { Err(Status::unknown(lost.message())) }
+        let still_exists =
+            own.kvs.first().is_some_and(|pair| pair.create_revision == claim.created);
+        if still_exists { Ok(own.header) } else { Err(Status::unknown(lost.message())) }
     }
 }
 
@@ -137,7 +138,7 @@ impl Claim {
     }
 
     /// Reads this claim's predecessor: the newest key that was created before it.
-    async fn right_before(&self) -> Reply<RangeResponse> {
+    async fn predecessor(&self) -> Reply<RangeResponse> {
         let request = RangeRequest {
             max_create_revision: self.created - 1,
             sort_order: SortOrder::Descend.into(),
@@ -148,7 +149,7 @@ impl Claim {
 
     /// Waits for `other` to be deleted after `revision`. Returns false if this claim's own key is
     /// deleted.
-    async fn wait_for_the_end_of(&self, other: &[u8], revision: i64) -> Reply<bool> {
+    async fn wait_for_deletion(&self, other: &[u8], revision: i64) -> Reply<bool> {
         let end = |key| Followed { key, end: &[], from: revision + 1, deletions: true };
         let mut changes = self.client.follow(&[end(other), end(&self.key)], false)?;
         loop {
@@ -186,7 +187,7 @@ impl Drop for Claim {
 /// Retries on failure, such as a missing leader: the lease may stay alive, and the key would then
 /// block all other contenders.
 async fn clean_up(client: OwnClient, key: Bytes, created: i64, own_lease: Option<i64>) {
-    for _ in 0..RELEASES_MAX {
+    for _ in 0..RELEASE_ATTEMPTS_MAX {
         let released = match own_lease {
             Some(lease) => client.revoke(lease).await,
             None => release(&client, key.clone(), created).await.map(drop),
@@ -194,12 +195,12 @@ async fn clean_up(client: OwnClient, key: Bytes, created: i64, own_lease: Option
         if released.is_ok() {
             return;
         }
-        tokio::time::sleep(RELEASE_PAUSE).await;
+        tokio::time::sleep(RELEASE_RETRY_DELAY).await;
     }
 }
 
 /// Returns `lease`, or grants a new lease if it is 0.
-pub(super) async fn lease_of(client: &OwnClient, lease: i64) -> Reply<i64> {
+pub(super) async fn lease_or_grant(client: &OwnClient, lease: i64) -> Reply<i64> {
     if lease == 0 { client.grant(LEASE_TTL_S).await } else { Ok(lease) }
 }
 
@@ -216,7 +217,7 @@ pub(super) async fn release(
 }
 
 /// Updates the value of a leader's key, provided that its create revision is still `created`.
-pub(super) async fn announce(
+pub(super) async fn proclaim(
     client: &OwnClient,
     put: PutRequest,
     created: i64,
@@ -233,7 +234,7 @@ pub(super) fn prefix_of(name: &[u8]) -> Bytes {
 }
 
 /// Returns the range end for a prefix returned by [`prefix_of`].
-pub(super) fn end_of(prefix: &[u8]) -> Bytes {
+pub(super) fn range_end_of(prefix: &[u8]) -> Bytes {
     let name = prefix.strip_suffix(b"/").unwrap_or(prefix);
     [name, b"0"].concat().into()
 }
@@ -242,7 +243,7 @@ pub(super) fn end_of(prefix: &[u8]) -> Bytes {
 pub(super) fn oldest(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
-        range_end: end_of(prefix),
+        range_end: range_end_of(prefix),
         limit: 1,
         sort_order: SortOrder::Ascend.into(),
         sort_target: SortTarget::Create.into(),

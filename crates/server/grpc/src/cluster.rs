@@ -23,7 +23,7 @@ pub(super) async fn list(
         services.member.linearize().await?;
     }
     let view = services.member.view();
-    let members = view.membership().members().map(described).collect();
+    let members = view.membership().members().map(to_proto).collect();
     Ok(MemberListResponse { header: header(services), members })
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn add(
     let urls = url_strings(&peer_urls(&request.peer_ur_ls)?);
     services.admit(&caller, Privilege::Root).await?;
     let (member, members) = services.changes.add(urls, request.is_learner).await?;
-    let (member, members) = (Some(described(&member)), members.iter().map(described).collect());
+    let (member, members) = (Some(to_proto(&member)), members.iter().map(to_proto).collect());
     Ok(MemberAddResponse { header: header(services), member, members })
 }
 
@@ -46,7 +46,7 @@ pub(super) async fn remove(
     _: Caller,
 ) -> Reply<MemberRemoveResponse> {
     let members = services.changes.remove(request.id).await?;
-    let members = members.iter().map(described).collect();
+    let members = members.iter().map(to_proto).collect();
     Ok(MemberRemoveResponse { header: header(services), members })
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn update(
     // Validate the URLs: an etcd member exits if it cannot parse a peer's URL.
     peer_urls(&request.peer_ur_ls)?;
     let members = services.changes.update(request.id, request.peer_ur_ls).await?;
-    let members = members.iter().map(described).collect();
+    let members = members.iter().map(to_proto).collect();
     Ok(MemberUpdateResponse { header: header(services), members })
 }
 
@@ -68,7 +68,7 @@ pub(super) async fn promote(
     caller: Caller,
 ) -> Reply<MemberPromoteResponse> {
     let members = services.changes.promote(request.id, caller.token.as_deref()).await?;
-    let members = members.iter().map(described).collect();
+    let members = members.iter().map(to_proto).collect();
     Ok(MemberPromoteResponse { header: header(services), members })
 }
 
@@ -88,7 +88,7 @@ fn header(services: &Services) -> Option<ResponseHeader> {
     Some(services.member.header(0))
 }
 
-fn described(member: &Member) -> etcdserverpb::Member {
+fn to_proto(member: &Member) -> etcdserverpb::Member {
     etcdserverpb::Member {
         id: member.id,
         name: member.name.clone(),

@@ -26,17 +26,19 @@ pub fn count(call: Option<Call>, response: Response<Body>) -> Response<Body> {
         call.end(Some(code.as_bytes()));
         return response;
     }
-    response.map(|body| Body::new(Counted { body, call: Some(call), messages: Walk::default() }))
+    response.map(|body| {
+        Body::new(MeteredBody { body, call: Some(call), messages: MessageCounter::default() })
+    })
 }
 
-struct Counted {
+struct MeteredBody {
     body: Body,
     /// `None` once the RPC's status has been recorded.
     call: Option<Call>,
-    messages: Walk,
+    messages: MessageCounter,
 }
 
-impl HttpBody for Counted {
+impl HttpBody for MeteredBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -49,7 +51,7 @@ impl HttpBody for Counted {
         match &next {
             Some(Ok(frame)) => {
                 if let (Some(data), Some(call)) = (frame.data_ref(), &this.call) {
-                    let (messages, bytes) = this.messages.pass(data);
+                    let (messages, bytes) = this.messages.feed(data);
                     call.sent(messages, bytes);
                 }
                 if let Some(trailers) = frame.trailers_ref()
@@ -78,27 +80,27 @@ impl HttpBody for Counted {
 
 /// Counts length-prefixed messages in a byte stream that is split at arbitrary points.
 #[derive(Debug, Default)]
-struct Walk {
+struct MessageCounter {
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
     /// The bytes of the current message that have not been seen yet.
-    missing: usize,
+    remaining: usize,
 }
 
-impl Walk {
+impl MessageCounter {
     /// Returns the number and total length of the messages whose prefix completes in `data`.
-    fn pass(&mut self, mut data: &[u8]) -> (u64, u64) {
+    fn feed(&mut self, mut data: &[u8]) -> (u64, u64) {
         let (mut messages, mut bytes) = (0, 0);
         while !data.is_empty() {
-            let skipped = self.missing.min(data.len());
-            self.missing -= skipped;
+            let skipped = self.remaining.min(data.len());
+            self.remaining -= skipped;
             data = &data[skipped..];
             // Fast path for an unsplit prefix. A watch on all keys can send millions of messages.
             if self.prefix_bytes == 0
                 && let Some(([_, length @ ..], rest)) = data.split_first_chunk::<PREFIX_BYTES>()
             {
                 let length = u32::from_be_bytes(*length);
-                (self.missing, data) = (length as usize, rest);
+                (self.remaining, data) = (length as usize, rest);
                 messages += 1;
                 bytes += u64::from(length);
                 continue;
@@ -111,7 +113,7 @@ impl Walk {
             if self.prefix_bytes == PREFIX_BYTES {
                 let [_, length @ ..] = self.prefix;
                 let length = u32::from_be_bytes(length);
-                (self.prefix_bytes, self.missing) = (0, length as usize);
+                (self.prefix_bytes, self.remaining) = (0, length as usize);
                 messages += 1;
                 bytes += u64::from(length);
             }
@@ -136,8 +138,8 @@ mod tests {
         let message = |bytes: u8| [&[0, 0, 0, 0, bytes][..], &vec![7; usize::from(bytes)]].concat();
         let all = [message(0), message(3), message(200), message(0)].concat();
         for piece in 1..=all.len() {
-            let mut walk = Walk::default();
-            let passed = all.chunks(piece).map(|data| walk.pass(data));
+            let mut counter = MessageCounter::default();
+            let passed = all.chunks(piece).map(|data| counter.feed(data));
             let sum = passed.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
             assert_eq!(sum, (4, 203), "in chunks of {piece} bytes");
         }
@@ -158,9 +160,9 @@ mod tests {
 
     #[tokio::test]
     async fn status_is_recorded_from_headers_trailers_or_drop() {
-        let refused = || Status::resource_exhausted("full").into_http();
-        assert_eq!(handled(refused(), true).await, "ResourceExhausted=1");
-        assert_eq!(handled(refused(), false).await, "ResourceExhausted=1");
+        let rejected = || Status::resource_exhausted("full").into_http();
+        assert_eq!(handled(rejected(), true).await, "ResourceExhausted=1");
+        assert_eq!(handled(rejected(), false).await, "ResourceExhausted=1");
         let mut trailers = http::HeaderMap::new();
         trailers.insert(STATUS, http::HeaderValue::from_static("0"));
         let body = || {

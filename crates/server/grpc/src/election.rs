@@ -26,16 +26,16 @@ pub(super) async fn campaign(
 ) -> Reply<CampaignResponse> {
     let CampaignRequest { name, lease, value } = request;
     let client = OwnClient::new(services, caller);
-    let entered = claim::enter(client.clone(), name.clone(), lease, value.clone()).await?;
-    let (header, claim) = (entered.header, &entered.claim);
+    let acquired = claim::acquire(client.clone(), name.clone(), lease, value.clone()).await?;
+    let (header, claim) = (acquired.header, &acquired.claim);
     let (key, rev, lease) = (claim.key.clone(), claim.created, claim.lease);
-    if entered.value.as_ref().is_some_and(|before| *before != value) {
+    if acquired.value.as_ref().is_some_and(|before| *before != value) {
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        claim::announce(&client, put, rev).await?;
+        claim::proclaim(&client, put, rev).await?;
     }
     // If the lease expires during the wait, report the same error as for an already expired lease.
-    entered.wait(Error::LeaseNotFound).await?;
-    entered.claim.keep();
+    acquired.wait(Error::LeaseNotFound).await?;
+    acquired.claim.keep();
     Ok(CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) })
 }
 
@@ -46,9 +46,9 @@ pub(super) async fn proclaim(
 ) -> Reply<ProclaimResponse> {
     let LeaderKey { key, rev, lease, .. } = leader_of(request.leader)?;
     let client = OwnClient::new(services, caller);
-    let lease = claim::lease_of(&client, lease).await?;
+    let lease = claim::lease_or_grant(&client, lease).await?;
     let put = PutRequest { key, value: request.value, lease, ..PutRequest::default() };
-    Ok(ProclaimResponse { header: claim::announce(&client, put, rev).await? })
+    Ok(ProclaimResponse { header: claim::proclaim(&client, put, rev).await? })
 }
 
 pub(super) async fn leader(

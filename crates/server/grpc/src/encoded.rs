@@ -31,36 +31,36 @@ mod parts;
 
 /// An encoded response, ready to send.
 #[derive(Debug)]
-pub(crate) struct Encoded {
+pub(crate) struct EncodedResponse {
     /// The length prefix and the message, in one or more chunks.
-    pieces: Vec<Bytes>,
+    chunks: Vec<Bytes>,
     /// The response's share of the large-response budget.
-    room: Option<Reservation>,
+    reservation: Option<Reservation>,
 }
 
 /// The response to a KV request, with its budget reservation if it is large.
 #[derive(Debug)]
-pub struct Answer {
+pub struct KvResponse {
     /// The response, not yet encoded. For a large range, the key-value pairs are in `pairs`
     /// instead; use [`Self::into_response`] to get the complete message.
     pub(crate) response: Keys,
     /// The pre-encoded key-value pairs of a large range.
     pub(crate) pairs: EncodedPairs,
     /// The response's share of the large-response budget; `None` for a small response.
-    pub(crate) room: Option<Reservation>,
+    pub(crate) reservation: Option<Reservation>,
 }
 
 /// Key-value pairs that are already encoded as the `kvs` field of a `RangeResponse`.
 #[derive(Debug, Default)]
 pub(crate) struct EncodedPairs {
     /// The encoded bytes, split at pair boundaries.
-    pub(crate) pieces: Vec<Bytes>,
+    pub(crate) chunks: Vec<Bytes>,
     /// The number of pairs.
     pub(crate) count: usize,
 }
 
 /// The result of a KV request.
-pub type Answered = Result<Answer, Status>;
+pub type KvResult = Result<KvResponse, Status>;
 
 /// The conditions under which a response stream terminates early.
 #[derive(Clone, Copy, Debug)]
@@ -72,48 +72,53 @@ pub(super) struct StreamTerms {
 /// A handler's return value, which can be encoded as a gRPC message.
 pub(crate) trait Encode {
     /// Encodes the response, including its length prefix.
-    fn encode(self) -> impl Future<Output = Result<Encoded, Status>> + Send;
+    fn encode(self) -> impl Future<Output = Result<EncodedResponse, Status>> + Send;
 }
 
 impl<T: Message> Encode for T {
-    fn encode(self) -> impl Future<Output = Result<Encoded, Status>> + Send {
-        std::future::ready(message(&self).map(|bytes| Encoded { pieces: vec![bytes], room: None }))
+    fn encode(self) -> impl Future<Output = Result<EncodedResponse, Status>> + Send {
+        std::future::ready(
+            message(&self).map(|bytes| EncodedResponse { chunks: vec![bytes], reservation: None }),
+        )
     }
 }
 
-impl Encode for Answer {
-    async fn encode(self) -> Result<Encoded, Status> {
+impl Encode for KvResponse {
+    async fn encode(self) -> Result<EncodedResponse, Status> {
         let length = self.encoded_len();
         if self.is_small() {
-            let mut bytes = begin(length)?;
+            let mut bytes = prefixed_buffer(length)?;
             self.write(&mut bytes);
-            return Ok(Encoded { pieces: vec![bytes.into()], room: None });
+            return Ok(EncodedResponse { chunks: vec![bytes.into()], reservation: None });
         }
-        let Self { response, pairs, room } = self;
+        let Self { response, pairs, reservation } = self;
         if pairs.count > 0 {
-            return Ok(Encoded { pieces: around(&response, pairs, length)?, room });
+            return Ok(EncodedResponse {
+                chunks: splice_pairs(&response, pairs, length)?,
+                reservation,
+            });
         }
         let work = move || {
-            let mut bytes = begin(length)?;
+            let mut bytes = prefixed_buffer(length)?;
             parts::write(response, &mut bytes);
             // The closure owns the reservation, because it keeps running if the RPC is canceled.
-            Ok(Encoded { pieces: vec![bytes.into()], room })
+            Ok(EncodedResponse { chunks: vec![bytes.into()], reservation })
         };
-        let made = tokio::task::spawn_blocking(work).await;
-        made.map_err(|_| Status::from(Error::Stopped))?
+        let joined = tokio::task::spawn_blocking(work).await;
+        joined.map_err(|_| Status::from(Error::Stopped))?
     }
 }
 
-impl From<Keys> for Answer {
+impl From<Keys> for KvResponse {
     fn from(response: Keys) -> Self {
-        Self { response, pairs: EncodedPairs::default(), room: None }
+        Self { response, pairs: EncodedPairs::default(), reservation: None }
     }
 }
 
-impl Answer {
+impl KvResponse {
     /// Creates a response that holds a reservation in the large-response budget.
-    pub(crate) fn large(response: Keys, room: Reservation) -> Self {
-        Self { room: Some(room), ..Self::from(response) }
+    pub(crate) fn large(response: Keys, reservation: Reservation) -> Self {
+        Self { reservation: Some(reservation), ..Self::from(response) }
     }
 
     /// Adds the cluster ID, member ID and term to the response header.
@@ -129,7 +134,7 @@ impl Answer {
 
     /// Returns whether the response is small enough to encode on a network thread.
     pub fn is_small(&self) -> bool {
-        self.room.is_none()
+        self.reservation.is_none()
     }
 
     /// Appends the encoded message to `out`, without a length prefix.
@@ -139,7 +144,7 @@ impl Answer {
         };
         let [before, after] = parts::around_pairs(range).map(Keys::ResponseRange);
         write_response(&before, out);
-        self.pairs.pieces.iter().for_each(|piece| out.extend_from_slice(piece));
+        self.pairs.chunks.iter().for_each(|piece| out.extend_from_slice(piece));
         write_response(&after, out);
     }
 
@@ -147,7 +152,7 @@ impl Answer {
     pub(crate) fn into_response(self) -> Result<Keys, Status> {
         let Self { mut response, pairs, .. } = self;
         if let Keys::ResponseRange(range) = &mut response {
-            for piece in pairs.pieces {
+            for piece in pairs.chunks {
                 range.merge(piece).map_err(|error| Status::internal(error.to_string()))?;
             }
         }
@@ -156,7 +161,7 @@ impl Answer {
 
     /// Returns the encoded length of the message, without its prefix.
     pub fn encoded_len(&self) -> usize {
-        let pairs: usize = self.pairs.pieces.iter().map(Bytes::len).sum();
+        let pairs: usize = self.pairs.chunks.iter().map(Bytes::len).sum();
         response_len(&self.response) + pairs
     }
 
@@ -170,26 +175,26 @@ impl Answer {
 }
 
 /// Assembles a range response from its pre-encoded pairs and its other fields, in field order.
-fn around(response: &Keys, pairs: EncodedPairs, length: usize) -> Result<Vec<Bytes>, Status> {
+fn splice_pairs(response: &Keys, pairs: EncodedPairs, length: usize) -> Result<Vec<Bytes>, Status> {
     let Keys::ResponseRange(range) = response else {
         return Err(Status::internal("only a range response can have pre-encoded pairs"));
     };
     let [before, after] = parts::around_pairs(range).map(|part| part.encode_to_vec());
-    let mut begun = Vec::new();
-    write_prefix(length, &mut begun)?;
-    begun.extend(before);
-    Ok(std::iter::once(begun.into()).chain(pairs.pieces).chain([after.into()]).collect())
+    let mut head = Vec::new();
+    write_prefix(length, &mut head)?;
+    head.extend(before);
+    Ok(std::iter::once(head.into()).chain(pairs.chunks).chain([after.into()]).collect())
 }
 
 /// Encodes a message with its length prefix into one exactly sized buffer.
 pub(super) fn message(message: &impl Message) -> Result<Bytes, Status> {
-    let mut bytes = begin(message.encoded_len())?;
+    let mut bytes = prefixed_buffer(message.encoded_len())?;
     message.encode(&mut bytes).map_err(|error| Status::internal(error.to_string()))?;
     Ok(bytes.into())
 }
 
 /// Allocates a buffer for a message of `length` bytes and writes the prefix.
-fn begin(length: usize) -> Result<Vec<u8>, Status> {
+fn prefixed_buffer(length: usize) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     write_prefix(length, &mut bytes)?;
     Ok(bytes)
@@ -227,10 +232,10 @@ fn write_response(response: &Keys, out: &mut Vec<u8>) {
     .expect("encoding into a Vec cannot fail");
 }
 
-impl Encoded {
+impl EncodedResponse {
     /// Returns the message without its prefix, or `None` if it spans several chunks.
     pub(crate) fn only_message(&self) -> Option<Bytes> {
-        let [piece] = &self.pieces[..] else { return None };
+        let [piece] = &self.chunks[..] else { return None };
         Some(piece.slice(PREFIX_BYTES..))
     }
 
@@ -238,12 +243,12 @@ impl Encoded {
     pub(super) fn into_http(self) -> Response<Body> {
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", HeaderValue::from_static("0"));
-        let pieces = self.pieces.into_iter().filter(|piece| !piece.is_empty()).map(Frame::data);
-        let frames = pieces.chain([Frame::trailers(trailers)]).map(Ok::<_, Status>);
+        let chunks = self.chunks.into_iter().filter(|piece| !piece.is_empty()).map(Frame::data);
+        let frames = chunks.chain([Frame::trailers(trailers)]).map(Ok::<_, Status>);
         let mut response = Response::new(Body::new(StreamBody::new(stream::iter(frames))));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        if let Some(room) = self.room {
-            response.extensions_mut().insert(room);
+        if let Some(reservation) = self.reservation {
+            response.extensions_mut().insert(reservation);
         }
         response
     }
@@ -260,8 +265,8 @@ pub(super) fn stream<T: Message + 'static>(
     let frames = stream::poll_fn(move |context| {
         let Some(stream) = &mut responses else { return Poll::Ready(None) };
         // Check the deadline first, so that a stream that is always ready also times out.
-        let is_late = deadline.as_mut().is_some_and(|it| it.as_mut().poll(context).is_ready());
-        let next = if is_late {
+        let is_expired = deadline.as_mut().is_some_and(|it| it.as_mut().poll(context).is_ready());
+        let next = if is_expired {
             Some(Err(Error::ContextDeadlineExceeded.into()))
         } else {
             ready!(stream.as_mut().poll_next(context))
@@ -298,21 +303,21 @@ mod tests {
     /// The deadline applies both to an idle stream and to one that is always ready.
     #[tokio::test(start_paused = true)]
     async fn stream_fails_at_the_client_deadline() {
-        let began = Instant::now();
+        let started = Instant::now();
         let silent = stream::pending::<Result<RangeResponse, Status>>();
         let busy = stream::repeat_with(|| Ok(RangeResponse::default()));
-        let late = began + Duration::from_secs(5);
+        let late = started + Duration::from_secs(5);
         let body = stream(silent, Some(late)).into_body().collect().await.expect("a body");
         let status = body.trailers().and_then(Status::from_header_map).expect("a status");
         assert_eq!(status.message(), "context deadline exceeded");
-        assert_eq!((status.code(), began.elapsed().as_secs()), (Code::DeadlineExceeded, 5));
+        assert_eq!((status.code(), started.elapsed().as_secs()), (Code::DeadlineExceeded, 5));
         let body = stream(busy, Some(late)).into_body().collect().await.expect("a body");
         assert!(body.trailers().is_some() && body.to_bytes().is_empty());
     }
 
-    struct Read;
+    struct MockLargeRead;
 
-    impl LargeRead for Read {
+    impl LargeRead for MockLargeRead {
         type Answer = RangeResponse;
 
         fn bytes(&self) -> Result<usize, Error> {
@@ -332,15 +337,17 @@ mod tests {
     #[tokio::test]
     async fn large_and_small_responses_encode_identically() {
         let (response, held) =
-            ResponseBudget::default().read(Read).await.expect("the budget is unused");
+            ResponseBudget::default().read(MockLargeRead).await.expect("the budget is unused");
         let expected = message(&response).expect("encoding succeeds");
-        for room in [None, Some(held)] {
-            let is_large = room.is_some();
+        for reservation in [None, Some(held)] {
+            let is_large = reservation.is_some();
             let response = Keys::ResponseRange(response.clone());
             let pairs = EncodedPairs::default();
-            let encoded =
-                Answer { response, pairs, room }.encode().await.expect("encoding succeeds");
-            assert_eq!(encoded.room.is_some(), is_large);
+            let encoded = KvResponse { response, pairs, reservation }
+                .encode()
+                .await
+                .expect("encoding succeeds");
+            assert_eq!(encoded.reservation.is_some(), is_large);
             let body = encoded.into_http().into_body().collect().await.expect("a body");
             let status = body.trailers().and_then(|it| it.get("grpc-status").cloned());
             assert_eq!(status, Some(HeaderValue::from_static("0")));
@@ -361,11 +368,12 @@ mod tests {
             let part = RangeResponse { kvs: kvs.to_vec(), ..RangeResponse::default() };
             Bytes::from(part.encode_to_vec())
         };
-        let pieces = vec![field(&whole.kvs[..2]), field(&whole.kvs[2..])];
+        let chunks = vec![field(&whole.kvs[..2]), field(&whole.kvs[2..])];
         let rest = RangeResponse { kvs: Vec::new(), ..whole.clone() };
-        let pairs = EncodedPairs { pieces, count: 3 };
-        let answer = |pairs| Answer { pairs, ..Answer::from(Keys::ResponseRange(rest.clone())) };
-        let copy = EncodedPairs { pieces: pairs.pieces.clone(), count: 3 };
+        let pairs = EncodedPairs { chunks, count: 3 };
+        let answer =
+            |pairs| KvResponse { pairs, ..KvResponse::from(Keys::ResponseRange(rest.clone())) };
+        let copy = EncodedPairs { chunks: pairs.chunks.clone(), count: 3 };
         assert_eq!(answer(copy).into_response().unwrap(), Keys::ResponseRange(whole));
         let answer = answer(pairs);
         assert_eq!((answer.pairs(), answer.encoded_len()), (3, expected.len() - PREFIX_BYTES));

@@ -34,7 +34,7 @@ pub(super) async fn grant(
     let _charge = services.charge(LEASE_COST).await?;
     let lease_grant = Some(request);
     let request = InternalRaftRequest { lease_grant, ..Default::default() };
-    services.propose(services.signed(&caller, request)?).await
+    services.propose(services.with_auth_header(&caller, request)?).await
 }
 
 pub(super) async fn revoke(
@@ -44,7 +44,7 @@ pub(super) async fn revoke(
 ) -> Reply<LeaseRevokeResponse> {
     let (id, lease_revoke) = (request.id, Some(request));
     let request = InternalRaftRequest { lease_revoke, ..Default::default() };
-    let request = services.signed(&caller, request)?;
+    let request = services.with_auth_header(&caller, request)?;
     let is_exempt = services.allow_revoke(&caller, id)?;
     let response = services.propose(request).await;
     // This is not a drop guard, because the entry stays in flight if the RPC is canceled.

@@ -72,7 +72,7 @@ impl Services {
         }
         // Reject anonymous callers: a transaction without keys needs no permission and would bypass
         // every limit.
-        self.check_somebody(caller)?;
+        self.require_user(caller)?;
         if permit.is_unlimited() && !changes_rules {
             return Ok(Allowance::default());
         }

@@ -19,7 +19,7 @@ pub(super) async fn lock(
 ) -> Reply<LockResponse> {
     let LockRequest { name, lease } = request;
     let client = OwnClient::new(services, caller);
-    let entered = claim::enter(client, name, lease, Bytes::new()).await?;
+    let entered = claim::acquire(client, name, lease, Bytes::new()).await?;
     let header = entered.wait(Error::SessionExpired).await?;
     let key = entered.claim.key.clone();
     entered.claim.keep();

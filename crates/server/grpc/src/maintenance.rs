@@ -42,7 +42,7 @@ pub(super) async fn alarm(
     // alarm yet.
     let alarm = Some(request);
     let request = InternalRaftRequest { alarm, ..Default::default() };
-    services.propose(services.signed(&caller, request)?).await
+    services.propose(services.with_auth_header(&caller, request)?).await
 }
 
 pub(super) async fn status(

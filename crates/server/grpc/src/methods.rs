@@ -23,7 +23,7 @@ use quoin_audit::AuditRecord;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::encoded::{self, Encode as _, Encoded, StreamTerms};
+use crate::encoded::{self, Encode as _, EncodedResponse, StreamTerms};
 use crate::{
     Caller, Reply, Services, audit, auth, cluster, election, health, inspect, kv, lease, lock,
     maintenance, snapshot,
@@ -46,7 +46,7 @@ pub type KvDecoder = fn(Bytes) -> Result<Request, Status>;
 pub(super) enum Handler {
     /// The KV pipeline, which writes its own audit record. The function decodes the request.
     Kv(KvDecoder),
-    Unary(HandlerFn<Encoded>, AuditFields),
+    Unary(HandlerFn<EncodedResponse>, AuditFields),
     ServerStream(HandlerFn<Response<Body>>, AuditFields),
     LeaseKeepAlive,
     Watch,
@@ -181,7 +181,7 @@ handlers! {
     }
     server_stream {
         RangeStream => kv::range_stream, fields(RangeRequest, |record, it|
-            audit::describe_keys(record, &Request::RequestRange(it)));
+            audit::describe_kv(record, &Request::RequestRange(it)));
         Snapshot => open_snapshot, name_only;
         HealthWatch => open_health_watch, name_only;
         Observe => open_observe, fields(LeaderRequest, |record, it| record.text("name", it.name));

@@ -13,8 +13,8 @@ use quoin_api::etcdserverpb::{
 };
 use tonic::Status;
 
-use super::audit::Audit;
-use super::encoded::Answer;
+use super::audit::RpcAudit;
+use super::encoded::KvResponse;
 use super::kv::pipeline;
 use super::watch::{Changes, Followed};
 use super::{Caller, Reply, Services, lease};
@@ -59,15 +59,15 @@ impl OwnClient {
 
     async fn keys(&self, request: Request) -> Reply<Response> {
         let answered = pipeline::execute(&self.services, request, self.caller()).await;
-        answered.and_then(Answer::into_response).map_err(as_unknown)
+        answered.and_then(KvResponse::into_response).map_err(as_unknown)
     }
 
     /// Grants a lease and returns its ID.
     pub(super) async fn grant(&self, ttl: i64) -> Reply<i64> {
         // Require a user, as the `LeaseGrant` RPC does, because apply does not check for one.
-        self.services.check_somebody(&self.caller).map_err(|error| as_unknown(error.into()))?;
+        self.services.require_user(&self.caller).map_err(|error| as_unknown(error.into()))?;
         let request = LeaseGrantRequest { ttl, id: 0 };
-        let mut audit = Audit::of_lease(&self.services, &self.caller, "LeaseGrant", 0);
+        let mut audit = RpcAudit::for_lease(&self.services, &self.caller, "LeaseGrant", 0);
         let granted = audit.track(lease::grant(&self.services, request, self.caller())).await;
         audit.end_grant(&granted);
         Ok(granted.map_err(as_unknown)?.id)
@@ -76,7 +76,7 @@ impl OwnClient {
     /// Revokes a lease.
     pub(super) async fn revoke(&self, id: i64) -> Reply<()> {
         let request = LeaseRevokeRequest { id };
-        let mut audit = Audit::of_lease(&self.services, &self.caller, "LeaseRevoke", id);
+        let mut audit = RpcAudit::for_lease(&self.services, &self.caller, "LeaseRevoke", id);
         let revoked = audit.track(lease::revoke(&self.services, request, self.caller())).await;
         audit.end(&revoked);
         revoked.map(drop).map_err(as_unknown)

@@ -10,7 +10,7 @@ use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, TxnRequest};
 use quoin_log::{self as log, Record, record};
 
-use super::encoded::{Answer, response_len};
+use super::encoded::{KvResponse, response_len};
 
 /// The maximum number of key bytes in a log line. A key can be as long as a whole request.
 const KEY_BYTES_SHOWN: usize = 256;
@@ -26,7 +26,7 @@ pub(super) struct Slow {
 
 impl Slow {
     /// Logs a slow range, with a summary of its response or its error.
-    pub(super) fn log_range(self, request: &RangeRequest, answer: Result<&Answer, &str>) {
+    pub(super) fn log_range(self, request: &RangeRequest, answer: Result<&KvResponse, &str>) {
         let mut text = String::new();
         range_text(&mut text, request);
         let response = answer.map(|answer| {

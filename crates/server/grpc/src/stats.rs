@@ -21,8 +21,8 @@ use time::OffsetDateTime;
 use time::macros::format_description;
 use tonic::Status;
 
-use super::audit::Audit;
-use super::encoded::Answered;
+use super::audit::RpcAudit;
+use super::encoded::KvResult;
 use super::limits::Allowance;
 use super::slow::{OPERATIONS_SHOWN, bytes_text, range_text};
 use super::{Caller, Services};
@@ -63,7 +63,7 @@ pub(super) struct Stats {
     began: Instant,
     remote: Option<SocketAddr>,
     /// The audit record of a KV RPC. [`Stats::end_keys`] finishes it if it is still open.
-    pub(super) audit: Audit,
+    pub(super) audit: RpcAudit,
     /// The limits that the response is charged to.
     pub(super) allowance: Allowance,
 }
@@ -91,7 +91,7 @@ impl Stats {
 
     /// Starts the timer and the audit record of a KV RPC.
     pub(super) fn begin_keys(caller: &Caller, request: &Operation) -> Self {
-        Self { audit: Audit::of_keys(caller, request), ..Self::begin(caller) }
+        Self { audit: RpcAudit::for_kv(caller, request), ..Self::begin(caller) }
     }
 
     /// Finishes a KV RPC that is rejected before anything is read or proposed.
@@ -100,7 +100,7 @@ impl Stats {
         services: &Services,
         request: Operation,
         error: impl Into<Status>,
-    ) -> Answered {
+    ) -> KvResult {
         let took = self.took();
         self.end_keys(services, took, || Some(request), Err(error.into()))
     }
@@ -126,9 +126,9 @@ impl Stats {
         services: &Services,
         took: Duration,
         request: impl FnOnce() -> Option<Operation>,
-        answered: Answered,
-    ) -> Answered {
-        self.audit.end_keys(&answered);
+        answered: KvResult,
+    ) -> KvResult {
+        self.audit.end_kv(&answered);
         self.allowance.charge_response(|| answered.as_ref().map_or(0, |it| it.encoded_len()));
         if let Some(level) = level(&services.config, took)
             && let Some(request) = request()

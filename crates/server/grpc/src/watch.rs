@@ -26,8 +26,8 @@ use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::audit::Audit;
-use super::call::Terms;
+use super::audit::RpcAudit;
+use super::call::RpcOptions;
 use super::preflight::requires_leader;
 use super::requests::Requests;
 use super::turn::yield_to_sockets;
@@ -49,7 +49,7 @@ pub(super) fn open<B>(
     services: &Arc<Services>,
     request: Request<B>,
     limit: usize,
-    terms: Terms,
+    terms: RpcOptions,
     received: Option<Received>,
 ) -> Response<Body>
 where
@@ -57,7 +57,7 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let shard = &services.watch;
-    let Terms { deadline, encoding } = terms;
+    let RpcOptions { deadline, encoding } = terms;
     let requires_leader = requires_leader(request.headers());
     let id = match shard.open(requires_leader) {
         Ok(id) => id,
@@ -146,7 +146,7 @@ where
             match requests.poll(context) {
                 Poll::Ready(Some(Ok(request))) => {
                     let refusal = refusal(&self.services, &self.caller, &request);
-                    Audit::of_watch(&self.services, &self.caller, &request).end_with(refusal);
+                    RpcAudit::for_watch(&self.services, &self.caller, &request).end_with(refusal);
                     match refusal {
                         Some(error) => self.shard.refuse(self.id, &go_text(error)),
                         None => self.shard.request(self.id, request),

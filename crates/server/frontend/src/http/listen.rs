@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 use super::handle_metrics;
 use crate::exporter::Exporter;
-use crate::tls::{self, Listener};
+use crate::tls::{self, ClientListener};
 
 /// The maximum number of connections per listener. Further connections are closed immediately.
 const CONNECTIONS_MAX: usize = 128;
@@ -37,7 +37,7 @@ impl MetricsServer {
     /// Starts serving the listeners, each paired with its configured URL. Returns `None` if there
     /// are none.
     pub fn start(
-        listeners: Vec<(String, Listener)>,
+        listeners: Vec<(String, ClientListener)>,
         exporter: &Exporter,
     ) -> io::Result<Option<Self>> {
         if listeners.is_empty() {
@@ -61,7 +61,7 @@ impl MetricsServer {
 }
 
 async fn serve_all(
-    listeners: Vec<(String, Listener)>,
+    listeners: Vec<(String, ClientListener)>,
     exporter: Arc<Exporter>,
     mut stopped: watch::Receiver<bool>,
 ) {
@@ -80,8 +80,8 @@ async fn serve_all(
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
-async fn serve(listener: Listener, exporter: Arc<Exporter>) -> io::Result<()> {
-    let Listener { socket, tls, .. } = listener;
+async fn serve(listener: ClientListener, exporter: Arc<Exporter>) -> io::Result<()> {
+    let ClientListener { socket, tls, .. } = listener;
     let listener = socket.attach()?;
     let mut connections = JoinSet::new();
     loop {

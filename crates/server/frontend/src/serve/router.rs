@@ -171,8 +171,8 @@ impl Router {
         let spans = self.tracing.as_ref().and_then(|tracing| traced::begin(tracing, &request));
         let (services, limit) = (&self.services, self.message_bytes);
         let Some(spans) = spans else { return call::serve(services, request, limit) };
-        let dispatch = call::serve(services, traced::of_request(request, &spans), limit);
-        Box::pin(async move { traced::of_response(dispatch.await, spans) })
+        let dispatch = call::serve(services, traced::wrap_request(request, &spans), limit);
+        Box::pin(async move { traced::wrap_response(dispatch.await, spans) })
     }
 }
 

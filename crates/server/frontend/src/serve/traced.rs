@@ -26,26 +26,26 @@ const REQUESTS_MAX: usize = 128;
 
 /// The open spans of one RPC.
 #[derive(Debug)]
-pub(super) struct Spans {
+pub(super) struct RpcSpans {
     call: Option<CallSpan>,
     requests: Vec<RequestSpan>,
 }
 
 /// An RPC's spans, shared between its request body and its response body.
-pub(super) type Shared = Arc<Mutex<Spans>>;
+pub(super) type SharedSpans = Arc<Mutex<RpcSpans>>;
 
 /// Starts the span of an RPC, or returns `None` if the RPC is not sampled.
-pub(super) fn begin<B>(tracing: &Tracing, request: &Request<B>) -> Option<Shared> {
+pub(super) fn begin<B>(tracing: &Tracing, request: &Request<B>) -> Option<SharedSpans> {
     let call = tracing.call(request.uri().path(), request.headers())?;
-    Some(Arc::new(Mutex::new(Spans { call: Some(call), requests: Vec::new() })))
+    Some(Arc::new(Mutex::new(RpcSpans { call: Some(call), requests: Vec::new() })))
 }
 
-fn with<T>(spans: &Shared, work: impl FnOnce(&mut Spans) -> T) -> T {
+fn with<T>(spans: &SharedSpans, work: impl FnOnce(&mut RpcSpans) -> T) -> T {
     work(&mut spans.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
 /// Finishes all spans with the gRPC status in `headers`.
-fn end(spans: &Shared, headers: &HeaderMap) {
+fn end(spans: &SharedSpans, headers: &HeaderMap) {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let code = text(CODE).and_then(|code| code.parse().ok()).unwrap_or(0);
     let call = with(spans, |spans| {
@@ -58,32 +58,35 @@ fn end(spans: &Shared, headers: &HeaderMap) {
 }
 
 /// Wraps a request so that each of its messages starts a span.
-pub(super) fn of_request<B>(request: Request<B>, spans: &Shared) -> Request<Read<B>> {
+pub(super) fn wrap_request<B>(
+    request: Request<B>,
+    spans: &SharedSpans,
+) -> Request<TracedRequestBody<B>> {
     let path = request.uri().path().to_owned();
     let spans = Arc::clone(spans);
-    request.map(|body| Read { body, path, spans, pending: BytesMut::new() })
+    request.map(|body| TracedRequestBody { body, path, spans, pending: BytesMut::new() })
 }
 
 /// Wraps a response so that its status finishes the spans.
-pub(super) fn of_response(response: Response<Body>, spans: Shared) -> Response<Body> {
+pub(super) fn wrap_response(response: Response<Body>, spans: SharedSpans) -> Response<Body> {
     if response.headers().contains_key(CODE) {
         end(&spans, response.headers());
         return response;
     }
-    response.map(|body| Body::new(Written { body, spans }))
+    response.map(|body| Body::new(TracedResponseBody { body, spans }))
 }
 
 /// A request body adapter that starts a span for each message.
-pub(super) struct Read<B> {
+pub(super) struct TracedRequestBody<B> {
     body: B,
     path: String,
-    spans: Shared,
+    spans: SharedSpans,
     /// The buffered start of an incomplete message.
     pending: BytesMut,
 }
 
-impl<B> Read<B> {
-    fn pass(&mut self, data: &[u8]) {
+impl<B> TracedRequestBody<B> {
+    fn feed(&mut self, data: &[u8]) {
         self.pending.extend_from_slice(data);
         while let Some(end) = message_bytes(&self.pending).filter(|end| *end <= self.pending.len())
         {
@@ -100,7 +103,7 @@ impl<B> Read<B> {
     }
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for Read<B> {
+impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for TracedRequestBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -110,7 +113,7 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for Read<B> {
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let next = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(data) = next.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
-            self.pass(data);
+            self.feed(data);
         }
         Poll::Ready(next)
     }
@@ -125,12 +128,12 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for Read<B> {
 }
 
 /// A response body adapter that finishes the spans when the trailers are sent.
-struct Written {
+struct TracedResponseBody {
     body: Body,
-    spans: Shared,
+    spans: SharedSpans,
 }
 
-impl HttpBody for Written {
+impl HttpBody for TracedResponseBody {
     type Data = Bytes;
     type Error = Status;
 

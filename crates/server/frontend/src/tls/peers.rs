@@ -60,10 +60,10 @@ pub fn peers(config: &Config) -> Result<PeerTls, String> {
     }
     let listens = config.listen_peer_urls.iter().any(Url::is_tls);
     let acceptor = listens.then(|| Acceptor::new(settings.clone())).transpose()?.map(Arc::new);
-    let speaks_tls = has_pair || !settings.trusted_ca_file.is_empty();
+    let uses_tls = has_pair || !settings.trusted_ca_file.is_empty();
     let CertKeyPaths { cert_file, key_file } = client;
     let settings = TlsOptions { cert_file, key_file, ..settings };
-    let connector = speaks_tls.then(|| Connector::new(settings)).transpose()?;
+    let connector = uses_tls.then(|| Connector::new(settings)).transpose()?;
     Ok(PeerTls { dialer: Dialer::new(connector, local_address(config)), acceptor })
 }
 
@@ -86,9 +86,10 @@ fn pair(config: &Config) -> Result<(CertKeyPaths, bool), String> {
     }
     let hosts: Vec<&str> = config.listen_peer_urls.iter().map(Url::host).collect();
     let dir = Path::new(&config.data_dir).join(SELF_SIGNED);
-    let made = self_signed(&dir, &hosts, config.self_signed_cert_validity);
-    let made = made.map_err(|error| format!("failed to get peer self-signed certs: {error}"))?;
-    Ok((made, true))
+    let generated = self_signed(&dir, &hosts, config.self_signed_cert_validity);
+    let generated =
+        generated.map_err(|error| format!("failed to get peer self-signed certs: {error}"))?;
+    Ok((generated, true))
 }
 
 /// Returns the client certificate and key that this member presents when it dials a peer.

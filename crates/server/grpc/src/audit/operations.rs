@@ -15,18 +15,18 @@ const LISTED_READS_BYTES_MAX: usize = 64 << 10;
 /// The estimated size of a listed operation, excluding its keys.
 const ITEM_BYTES: usize = 32;
 /// The `range_end` of a range with no upper bound.
-const NO_END: &[u8] = &[0];
+const UNBOUNDED_END: &[u8] = &[0];
 
 /// Selects which operations of a transaction appear in the audit record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Listed {
+enum ListedOps {
     All,
     Writes,
 }
 
 /// A summary of the comparisons and reads of a transaction, including nested transactions.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Reads<'a> {
+struct ReadSummary<'a> {
     count: i64,
     bytes: usize,
     first: &'a [u8],
@@ -35,18 +35,18 @@ struct Reads<'a> {
     is_unbounded: bool,
 }
 
-pub(crate) fn describe_keys(record: &mut AuditRecord, request: &Request) {
-    let mut reads = Reads::default();
+pub(crate) fn describe_kv(record: &mut AuditRecord, request: &Request) {
+    let mut reads = ReadSummary::default();
     if let Request::RequestTxn(txn) = request {
         reads.add_txn(txn);
     }
     if reads.bytes <= LISTED_READS_BYTES_MAX {
-        return describe(record, request, Listed::All);
+        return describe(record, request, ListedOps::All);
     }
     record.list("reads", &[reads], |record, reads| {
         keys(record, reads.first, &reads.range_end()).number("omitted", reads.count);
     });
-    describe(record, request, Listed::Writes);
+    describe(record, request, ListedOps::Writes);
 }
 
 /// Lists the writes that were executed, given the branch taken by each nested transaction.
@@ -56,7 +56,8 @@ pub(super) fn describe_executed(record: &mut AuditRecord, txn: &TxnRequest, bran
     if writes.is_empty() {
         record.empty_list("executed");
     }
-    record.list("executed", &writes, |record, write| describe_item(record, write, Listed::Writes));
+    record
+        .list("executed", &writes, |record, write| describe_item(record, write, ListedOps::Writes));
 }
 
 fn collect_executed<'a>(
@@ -74,7 +75,7 @@ fn collect_executed<'a>(
     }
 }
 
-fn describe(record: &mut AuditRecord, request: &Request, listed: Listed) {
+fn describe(record: &mut AuditRecord, request: &Request, listed: ListedOps) {
     let compare = |record: &mut AuditRecord, compare: &Compare| {
         keys(record, &compare.key, &compare.range_end);
     };
@@ -87,13 +88,13 @@ fn describe(record: &mut AuditRecord, request: &Request, listed: Listed) {
         Request::RequestPut(put) => lease(record.text("key", &put.key), put.lease),
         Request::RequestDeleteRange(delete) => keys(record, &delete.key, &delete.range_end),
         Request::RequestTxn(txn) => record
-            .list("compare", if listed == Listed::All { &txn.compare } else { &[] }, compare)
+            .list("compare", if listed == ListedOps::All { &txn.compare } else { &[] }, compare)
             .list("success", &listed.select(&txn.success), item)
             .list("failure", &listed.select(&txn.failure), item),
     };
 }
 
-fn describe_item(record: &mut AuditRecord, request: &Request, listed: Listed) {
+fn describe_item(record: &mut AuditRecord, request: &Request, listed: ListedOps) {
     describe(record.text("op", Rpc::of_kv(request).name()), request, listed);
 }
 
@@ -101,7 +102,7 @@ fn requests(operations: &[RequestOp]) -> impl Iterator<Item = &Request> {
     operations.iter().filter_map(|operation| operation.request.as_ref())
 }
 
-impl Listed {
+impl ListedOps {
     fn select(self, operations: &[RequestOp]) -> Vec<&Request> {
         requests(operations).filter(|request| self.includes(request)).collect()
     }
@@ -120,7 +121,7 @@ impl Listed {
     }
 }
 
-impl<'a> Reads<'a> {
+impl<'a> ReadSummary<'a> {
     fn add_txn(&mut self, txn: &'a TxnRequest) {
         txn.compare.iter().for_each(|compare| self.add(&compare.key, &compare.range_end));
         for request in requests(&txn.success).chain(requests(&txn.failure)) {
@@ -135,13 +136,13 @@ impl<'a> Reads<'a> {
     fn add(&mut self, key: &'a [u8], range_end: &'a [u8]) {
         self.first = if self.count == 0 { key } else { self.first.min(key) };
         self.last = self.last.max(key).max(range_end);
-        self.is_unbounded |= range_end == NO_END;
+        self.is_unbounded |= range_end == UNBOUNDED_END;
         self.count += 1;
         self.bytes += ITEM_BYTES + key.len() + range_end.len();
     }
 
     fn range_end(&self) -> Vec<u8> {
-        if self.is_unbounded { NO_END.to_vec() } else { [self.last, &[0]].concat() }
+        if self.is_unbounded { UNBOUNDED_END.to_vec() } else { [self.last, &[0]].concat() }
     }
 }
 
@@ -178,8 +179,8 @@ mod tests {
         let empty = nested(Vec::new(), vec![nested(Vec::new(), Vec::new()); 3]);
         let writes = nested(Vec::new(), vec![empty.clone(), put("a")]);
         let branch = [empty, writes, nested(vec![get("b", "")], Vec::new())];
-        assert!(requests(&branch[1..]).eq(Listed::All.select(&branch)));
-        assert!(requests(&branch[1..2]).eq(Listed::Writes.select(&branch)));
+        assert!(requests(&branch[1..]).eq(ListedOps::All.select(&branch)));
+        assert!(requests(&branch[1..2]).eq(ListedOps::Writes.select(&branch)));
     }
 
     #[test]
@@ -187,7 +188,7 @@ mod tests {
         for (end, expected) in [("", &b"x\0"[..]), ("y", b"y\0"), ("\0", b"\0")] {
             let inner = nested(vec![get("b", end)], vec![put("a")]);
             let txn = txn(vec![get("m", "n"), inner], vec![get("x", "")]);
-            let mut reads = Reads::default();
+            let mut reads = ReadSummary::default();
             reads.add_txn(&txn);
             assert_eq!((reads.count, reads.first), (3, &b"b"[..]));
             assert_eq!(reads.range_end(), expected);

@@ -30,9 +30,9 @@ pub(crate) fn observe(
         client: OwnClient::new(services, caller),
         requires_leader,
         name: request.name,
-        following: Following::Nobody,
+        state: ObserverState::Idle,
         sent: 0,
-        waiting: VecDeque::new(),
+        queued: VecDeque::new(),
     };
     stream::unfold(Some(observer), |observer| async {
         let mut observer = observer?;
@@ -46,17 +46,17 @@ struct Observer {
     client: OwnClient,
     requires_leader: bool,
     name: Bytes,
-    following: Following,
+    state: ObserverState,
     /// The mod revision of the last value sent.
     sent: i64,
     /// Responses waiting to be sent. One watch response can produce several.
-    waiting: VecDeque<LeaderResponse>,
+    queued: VecDeque<LeaderResponse>,
 }
 
 /// The watch that the observer currently has open.
-enum Following {
+enum ObserverState {
     /// No watch is open. The observer must first read the current leader.
-    Nobody,
+    Idle,
     /// The election has no leader. Watches the prefix for the first key.
     Election(Changes),
     /// Watches the current leader's key.
@@ -66,18 +66,18 @@ enum Following {
 impl Observer {
     async fn next(&mut self) -> Reply<LeaderResponse> {
         loop {
-            if let Some(next) = self.waiting.pop_front() {
+            if let Some(next) = self.queued.pop_front() {
                 return Ok(next);
             }
-            match &mut self.following {
-                Following::Nobody => self.look().await?,
-                Following::Election(changes) => {
+            match &mut self.state {
+                ObserverState::Idle => self.find_leader().await?,
+                ObserverState::Election(changes) => {
                     let response = changes.next().await?;
-                    self.elected(response)?;
+                    self.on_election_events(response)?;
                 }
-                Following::Leader(changes) => {
+                ObserverState::Leader(changes) => {
                     let response = changes.next().await?;
-                    self.announced(response)?;
+                    self.on_leader_events(response)?;
                 }
             }
         }
@@ -85,21 +85,26 @@ impl Observer {
 
     /// Reads the current leader and watches its key, or watches for a candidate if there is no
     /// leader.
-    async fn look(&mut self) -> Reply<()> {
+    async fn find_leader(&mut self) -> Reply<()> {
         let prefix = claim::prefix_of(&self.name);
         let found = self.client.range(claim::oldest(&prefix)).await?;
         let revision = found.header.map_or(0, |header| header.revision);
         if let Some(kv) = found.kvs.into_iter().next() {
-            return self.lead(found.header, kv, revision);
+            return self.follow_leader(found.header, kv, revision);
         }
-        let changes = self.changes(&prefix, &claim::end_of(&prefix), revision)?;
-        self.following = Following::Election(changes);
+        let changes = self.changes(&prefix, &claim::range_end_of(&prefix), revision)?;
+        self.state = ObserverState::Election(changes);
         Ok(())
     }
 
     /// Queues the leader's value and watches its key for changes after `revision`.
-    fn lead(&mut self, header: Option<ResponseHeader>, kv: KeyValue, revision: i64) -> Reply<()> {
-        self.following = Following::Leader(self.changes(&kv.key, &[], revision)?);
+    fn follow_leader(
+        &mut self,
+        header: Option<ResponseHeader>,
+        kv: KeyValue,
+        revision: i64,
+    ) -> Reply<()> {
+        self.state = ObserverState::Leader(self.changes(&kv.key, &[], revision)?);
         self.send(header, kv);
         Ok(())
     }
@@ -109,7 +114,7 @@ impl Observer {
         // next leader's value may have a lower revision.
         if kv.mod_revision != self.sent {
             self.sent = kv.mod_revision;
-            self.waiting.push_back(LeaderResponse { header, kv: Some(kv) });
+            self.queued.push_back(LeaderResponse { header, kv: Some(kv) });
         }
     }
 
@@ -119,8 +124,8 @@ impl Observer {
     }
 
     /// Handles events on an election without a leader. The first key created becomes the leader.
-    fn elected(&mut self, response: WatchResponse) -> Reply<()> {
-        if self.has_ended(&response)? {
+    fn on_election_events(&mut self, response: WatchResponse) -> Reply<()> {
+        if self.handle_cancellation(&response)? {
             return Ok(());
         }
         let puts = response.events.into_iter().filter(|event| event.r#type() == EventType::Put);
@@ -128,14 +133,14 @@ impl Observer {
         if let Some(kv) = puts.filter_map(|event| event.kv).next() {
             let revision = kv.mod_revision;
             let header = response.header.map(|header| ResponseHeader { revision, ..header });
-            self.lead(header, kv, revision)?;
+            self.follow_leader(header, kv, revision)?;
         }
         Ok(())
     }
 
     /// Handles events on the leader's key: a new value, or the key's deletion.
-    fn announced(&mut self, response: WatchResponse) -> Reply<()> {
-        if self.has_ended(&response)? {
+    fn on_leader_events(&mut self, response: WatchResponse) -> Reply<()> {
+        if self.handle_cancellation(&response)? {
             return Ok(());
         }
         for event in response.events {
@@ -144,7 +149,7 @@ impl Observer {
                     event.kv.into_iter().for_each(|kv| self.send(response.header, kv))
                 }
                 EventType::Delete => {
-                    self.following = Following::Nobody;
+                    self.state = ObserverState::Idle;
                     break;
                 }
             }
@@ -154,9 +159,9 @@ impl Observer {
 
     /// Returns whether a compaction canceled the watch, and if so resets the observer to read the
     /// leader again. Fails on any other cancellation.
-    fn has_ended(&mut self, response: &WatchResponse) -> Reply<bool> {
+    fn handle_cancellation(&mut self, response: &WatchResponse) -> Reply<bool> {
         if response.compact_revision != 0 {
-            self.following = Following::Nobody;
+            self.state = ObserverState::Idle;
             return Ok(true);
         }
         if response.canceled {

@@ -11,13 +11,13 @@ use quoin_response_budget::LargeRead;
 use quoin_runtime::Member;
 use quoin_store::{EntryReply, PendingReply, ReadBudget, SelectedRange, View};
 
-use crate::encoded::{Answered, EncodedPairs};
+use crate::encoded::{EncodedPairs, KvResult};
 
 /// The result of building a response on the network thread.
 pub(super) enum Progress {
-    Done(Answered),
+    Done(KvResult),
     /// The response is too large to build inline. The future builds it on a worker thread.
-    Deferred(Pin<Box<dyn Future<Output = Answered> + Send>>),
+    Deferred(Pin<Box<dyn Future<Output = KvResult> + Send>>),
 }
 
 /// Runs a range read and records its metrics, unless it stopped at its budget and returned `None`.
@@ -38,7 +38,7 @@ pub(super) fn read_chosen(member: &Member, chosen: &SelectedRange) -> Result<Enc
     let began = Instant::now();
     let pieces = chosen.encoded_pairs();
     note_range(member, began, pieces.is_ok());
-    Ok(EncodedPairs { pieces: pieces?, count: chosen.pairs() })
+    Ok(EncodedPairs { chunks: pieces?, count: chosen.pairs() })
 }
 
 fn note_range(member: &Member, began: Instant, is_ok: bool) {

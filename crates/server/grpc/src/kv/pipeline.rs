@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 use super::large::Progress;
 use super::read::{Read, ReadRequest};
 use super::write::Write;
-use crate::encoded::Answered;
+use crate::encoded::KvResult;
 use crate::limits::Allowance;
 use crate::quota::{StoreSize, put_cost, txn_cost};
 use crate::stats::Stats;
@@ -40,9 +40,9 @@ pub enum Next {
     /// A read index or a committed entry.
     Submit(Submission),
     /// A task, because it must wait or is too large for the network thread.
-    Wait(Pin<Box<dyn Future<Output = Answered> + Send>>),
+    Wait(Pin<Box<dyn Future<Output = KvResult> + Send>>),
     /// Nothing: this is its result.
-    Done(Answered),
+    Done(KvResult),
 }
 
 /// A request that is ready for the consensus thread.
@@ -119,12 +119,12 @@ pub(crate) async fn execute(
     services: &Arc<Services>,
     request: Request,
     caller: Caller,
-) -> Answered {
+) -> KvResult {
     finish(services, start(services, request, caller)).await
 }
 
 /// Runs a request through its remaining stages.
-pub(crate) async fn finish(services: &Arc<Services>, mut next: Next) -> Answered {
+pub(crate) async fn finish(services: &Arc<Services>, mut next: Next) -> KvResult {
     loop {
         next = match next {
             Next::Submit(submission) => {

@@ -19,7 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use super::large::{LargeRange, LargeTxn, Progress, look, read_chosen};
-use crate::encoded::{Answer, Answered};
+use crate::encoded::{KvResponse, KvResult};
 use crate::slow::Slow;
 use crate::stats::Stats;
 use crate::{Caller, Services};
@@ -103,7 +103,8 @@ impl Read {
                 if let Some(chosen) = chosen.take_if(|chosen| chosen.bytes() <= bound.bytes) {
                     let response = Response::ResponseRange(chosen.response().clone());
                     let read = read_chosen(member, &chosen).map_err(Status::from);
-                    let answer = read.map(|pairs| Answer { response, pairs, room: None });
+                    let answer =
+                        read.map(|pairs| KvResponse { response, pairs, reservation: None });
                     return Progress::Done(self.end(services, answer));
                 }
                 let services = Arc::clone(services);
@@ -130,22 +131,22 @@ impl Read {
         services: Arc<Services>,
         chosen: SelectedRange,
         permit: OwnedSemaphorePermit,
-    ) -> Answered {
+    ) -> KvResult {
         let member = Arc::clone(&services.member);
         // The closure owns the permit, because it keeps running if the RPC is canceled.
         let work = move || (read_chosen(&member, &chosen), chosen.response().clone(), permit);
         let read = services.room.off_thread(work).await.and_then(|(pairs, response, permit)| {
             let pairs = pairs?;
-            let bytes = pairs.pieces.iter().map(Bytes::len).sum();
+            let bytes = pairs.chunks.iter().map(Bytes::len).sum();
             let room = Some(services.room.settle(permit, bytes));
-            Ok(Answer { response: Response::ResponseRange(response), pairs, room })
+            Ok(KvResponse { response: Response::ResponseRange(response), pairs, reservation: room })
         });
         self.end(&services, read.map_err(Status::from))
     }
 
     /// Repeats a read that exceeded the inline budget on a worker thread, once response budget is
     /// available.
-    async fn read_large(self, services: Arc<Services>) -> Answered {
+    async fn read_large(self, services: Arc<Services>) -> KvResult {
         let (member, view) = (Arc::clone(&services.member), services.member.view());
         // This view is newer, so permissions may have been revoked since the first attempt.
         if let Err(error) = self.request.authorize(&services, &self.caller, &view) {
@@ -155,13 +156,15 @@ impl Read {
             ReadRequest::Range(range) => {
                 let read = LargeRange { member, view, request: range.clone() };
                 let read = services.room.read(read).await;
-                read.map(|(response, held)| Answer::large(Response::ResponseRange(response), held))
+                read.map(|(response, held)| {
+                    KvResponse::large(Response::ResponseRange(response), held)
+                })
             }
             ReadRequest::Txn(txn) => {
                 let read = services.room.read(LargeTxn { view, request: txn.clone() }).await;
                 read.map(|((response, ranges), held)| {
                     count_txn(&member, ranges);
-                    Answer::large(Response::ResponseTxn(response), held)
+                    KvResponse::large(Response::ResponseTxn(response), held)
                 })
             }
         };
@@ -169,7 +172,7 @@ impl Read {
     }
 
     /// Records the read's metrics, logs it if it was slow, and fills in the response header.
-    fn end(self, services: &Services, read: Answered) -> Answered {
+    fn end(self, services: &Services, read: KvResult) -> KvResult {
         let Self { stats, request, .. } = self;
         let took = stats.took();
         let requests = &services.member.metrics.requests;

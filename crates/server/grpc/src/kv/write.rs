@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::large::{LargeReply, Progress};
 use crate::Services;
-use crate::encoded::{Answer, Answered};
+use crate::encoded::{KvResponse, KvResult};
 use crate::stats::Stats;
 
 /// A write that holds a quota reservation.
@@ -55,7 +55,7 @@ impl Write {
         CompletedWrite { write: self, reply }
     }
 
-    fn end(self, services: &Services, made: Answered) -> Answered {
+    fn end(self, services: &Services, made: KvResult) -> KvResult {
         let Self { stats, proposal, .. } = self;
         let answered = made.map(|answer| answer.with_header(&services.member));
         let took = stats.took();
@@ -74,7 +74,7 @@ impl CompletedWrite {
         let mut bound = INLINE;
         match pending.build_within(&mut bound) {
             Ok(Some(reply)) => {
-                let response = response_of(reply).map(Answer::from);
+                let response = response_of(reply).map(KvResponse::from);
                 Progress::Done(write.end(services, response))
             }
             Ok(None) => {
@@ -82,7 +82,9 @@ impl CompletedWrite {
                 Progress::Deferred(Box::pin(async move {
                     let read = services.room.read(LargeReply(pending)).await;
                     let response = match read {
-                        Ok((reply, held)) => response_of(reply).map(|it| Answer::large(it, held)),
+                        Ok((reply, held)) => {
+                            response_of(reply).map(|it| KvResponse::large(it, held))
+                        }
                         // The write was applied, but `TooManyRequests` would imply that it was not.
                         Err(Unanswered::Failed(Error::TooManyRequests)) => {
                             Err(Error::Timeout.into())

@@ -20,7 +20,7 @@ use quoin_peer::LeaseQuestion;
 use quoin_runtime::{Member, error_of};
 use tonic::{Code, Status};
 
-use crate::audit::Audit;
+use crate::audit::RpcAudit;
 use crate::preflight::LEADERLESS_MAX;
 use crate::requests::Requests;
 use crate::{Caller, Reply, Services};
@@ -146,7 +146,7 @@ impl Answers {
         drop(state);
         let member = &self.services.member;
         let refusal = self.authorize(id).err();
-        Audit::of_lease(&self.services, &self.caller, "LeaseKeepAlive", id).end_with(refusal);
+        RpcAudit::for_lease(&self.services, &self.caller, "LeaseKeepAlive", id).end_with(refusal);
         if let Some(error) = refusal {
             return self.settle(number, Err(error.into()));
         }
@@ -183,7 +183,7 @@ impl Answers {
         if !view.auth().is_enabled() {
             return Ok(());
         }
-        self.services.check_somebody(&self.caller)?;
+        self.services.require_user(&self.caller)?;
         self.services.check_read(&self.caller, &view, |access| match view.lease(id) {
             Some(lease) => access.check_lease_write(&lease),
             None => Ok(()),

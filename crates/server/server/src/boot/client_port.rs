@@ -19,7 +19,7 @@ use super::listeners::client_urls;
 use super::running::Running;
 use quoin_frontend::clock::request_timeout;
 use quoin_frontend::serve::{NetworkThreads, Router};
-use quoin_frontend::tls::Listener;
+use quoin_frontend::tls::ClientListener;
 
 /// How long a starting member waits for a leader before it opens the client port anyway. A normal
 /// restart finds the leader sooner, so clients keep using other endpoints until it is ready.
@@ -30,13 +30,17 @@ const NETWORK_THREADS_MAX: usize = 16;
 
 /// The bound client listeners and, once the port is open, the network threads that serve them.
 pub(super) struct ClientPort {
-    unopened: Option<(Vec<Listener>, watch::Sender<bool>)>,
+    unopened: Option<(Vec<ClientListener>, watch::Sender<bool>)>,
     router: Router,
     network: Option<NetworkThreads>,
 }
 
 impl ClientPort {
-    pub(super) fn new(listeners: Vec<Listener>, router: Router, stop: watch::Sender<bool>) -> Self {
+    pub(super) fn new(
+        listeners: Vec<ClientListener>,
+        router: Router,
+        stop: watch::Sender<bool>,
+    ) -> Self {
         Self { unopened: Some((listeners, stop)), router, network: None }
     }
 

@@ -11,7 +11,7 @@ use quoin_tls::{AlpnProtocols, BoundSocket, TlsOptions};
 
 use super::error::BootError;
 use super::sockets::{self, Unbound, has_descriptors};
-use quoin_frontend::tls::{self, Listener, PeerTls, Traffic};
+use quoin_frontend::tls::{self, ClientListener, PeerTls, Traffic};
 
 /// etcd's error message for an HTTPS metrics URL without a certificate.
 const METRICS_WITHOUT_TLS: &str =
@@ -19,10 +19,10 @@ const METRICS_WITHOUT_TLS: &str =
 
 /// All listeners of a member. They are bound before the data directory is opened.
 pub(super) struct Listeners {
-    pub(super) client: Vec<Listener>,
+    pub(super) client: Vec<ClientListener>,
     pub(super) peer: PeerListeners,
     /// The metrics listeners, each with its configured URL.
-    pub(super) metrics: Vec<(String, Listener)>,
+    pub(super) metrics: Vec<(String, ClientListener)>,
 }
 
 /// The sockets that accept peer connections.
@@ -101,13 +101,18 @@ fn listen(
     protocols: AlpnProtocols,
     traffic: Traffic,
     shares_port: bool,
-) -> Result<Vec<Listener>, BootError> {
+) -> Result<Vec<ClientListener>, BootError> {
     let tls = tls::acceptor(settings, urls, protocols).map_err(BootError::Tls)?;
     let is_same = |a: &Url, b: &Url| a.is_unix() == b.is_unix() && a.address() == b.address();
     let bind = |url: &Url| {
         let has = |is_tls| urls.iter().any(|it| is_same(it, url) && it.is_tls() == is_tls);
         let (tls, takes_plain) = (tls.clone().filter(|_| has(true)), has(false));
-        bind_one(url, shares_port).map(|socket| Listener { socket, tls, takes_plain, traffic })
+        bind_one(url, shares_port).map(|socket| ClientListener {
+            socket,
+            tls,
+            accepts_plaintext: takes_plain,
+            traffic,
+        })
     };
     // URLs with the same address share one socket, which can then serve both plaintext and TLS.
     let is_first = |at: usize, url: &Url| !urls[..at].iter().any(|it| is_same(it, url));

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::rpc::Rpc;
 use quoin_grpc::call::{self, KvDecoder};
-use quoin_grpc::encoded::{Answer, Answered, write_prefix};
+use quoin_grpc::encoded::{KvResponse, KvResult, write_prefix};
 use quoin_grpc::framing::{PREFIX_BYTES, message_bytes};
 use quoin_grpc::kv::pipeline::{self, Next, Responder};
 use quoin_grpc::preflight::Preflight;
@@ -90,7 +90,7 @@ impl KvHeaders {
             version: router.member.metrics.clients.version(&head.headers),
             preflight,
             caller: caller.with_token_of(&head.headers),
-            deadline: call::usual_deadline(&head.method, &head.headers)?
+            deadline: call::fast_path_timeout(&head.method, &head.headers)?
                 .map(|deadline| call::time_limit(deadline, rpc.must_not_repeat())),
         })
     }
@@ -157,7 +157,7 @@ impl FastPathRpc {
         slot.defer(step, counted);
     }
 
-    fn end(self, result: Answered) {
+    fn end(self, result: KvResult) {
         match result {
             Ok(response) if response.is_small() => self.send(&response),
             Ok(response) => self.defer(Box::new(move |_| Next::Done(Ok(response)))),
@@ -169,7 +169,7 @@ impl FastPathRpc {
     }
 
     /// Encodes a small response directly into the connection's output buffer.
-    fn send(self, response: &Answer) {
+    fn send(self, response: &KvResponse) {
         let Self { slot, counted } = self;
         let rpcs = &slot.shared.router.member.metrics.rpcs;
         let length = response.encoded_len();
