@@ -29,9 +29,9 @@ use super::audit::RpcAudit;
 use super::encoded::{self, Encode as _, EncodedResponse, StreamTerms};
 use super::encoding::{self, Encoding, Inflated};
 use super::framing::{PREFIX_BYTES, message_bytes};
-use super::kv::pipeline::{self, Next};
+use super::kv::pipeline::{self, KvStep};
 use super::lease::Renewals;
-use super::messages::Messages;
+use super::messages::MessageFramer;
 pub use super::methods::KvDecoder;
 use super::methods::{Handler, unknown_path};
 use super::preflight::{Preflight, requires_leader};
@@ -175,7 +175,7 @@ where
         let renewals = Renewals::new(&services, requests, terms.requires_leader, caller);
         return Ok(encoded::stream(renewals, deadline));
     }
-    let messages = Messages::new(body, limit).encoded(encoding).counted_by(received.clone());
+    let messages = MessageFramer::new(body, limit).encoded(encoding).counted_by(received.clone());
     let messages = messages.charged_to(connection).unary();
     let message =
         read_single_message(&mut Inflated::new(messages, encoding, limit, received)).await?;
@@ -216,7 +216,7 @@ where
 
 /// Completes a KV RPC that started on the connection's fast path and now has to wait. Records its
 /// metrics in `rpc`.
-pub async fn finish(services: Arc<Services>, next: Next, rpc: Call) -> Response<Body> {
+pub async fn finish(services: Arc<Services>, next: KvStep, rpc: Call) -> Response<Body> {
     let encoded = async { pipeline::finish(&services, next).await?.encode().await };
     let response = encoded.await.map_or_else(Status::into_http, EncodedResponse::into_http);
     large::pace(counted::count(Some(rpc), response))

@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::Reply;
-use super::own_client::OwnClient;
+use super::own_client::LocalClient;
 use super::watch::Followed;
 
 /// The TTL of the lease granted to a client that supplies none.
@@ -40,7 +40,7 @@ const RELEASE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A contender's key. Dropping the claim deletes the key unless `keep` was called.
 #[derive(Debug)]
 pub(super) struct Claim {
-    client: OwnClient,
+    client: LocalClient,
     prefix: Bytes,
     pub(super) key: Bytes,
     /// The key's create revision, which distinguishes this claim from a later one with the same
@@ -64,7 +64,7 @@ pub(super) struct NewClaim {
 
 /// Creates a claim on `name` for `lease`. If the lease already has one, its key is left unchanged.
 pub(super) async fn acquire(
-    client: OwnClient,
+    client: LocalClient,
     name: Bytes,
     lease: i64,
     value: Bytes,
@@ -76,7 +76,7 @@ pub(super) async fn acquire(
     receiver.await.map_err(|_| Status::from(Error::Stopped))?
 }
 
-async fn claim(client: OwnClient, name: &[u8], lease: i64, value: Bytes) -> Reply<NewClaim> {
+async fn claim(client: LocalClient, name: &[u8], lease: i64, value: Bytes) -> Reply<NewClaim> {
     let has_own_lease = lease == 0;
     let lease = lease_or_grant(&client, lease).await?;
     let prefix = prefix_of(name);
@@ -151,7 +151,7 @@ impl Claim {
     /// deleted.
     async fn wait_for_deletion(&self, other: &[u8], revision: i64) -> Reply<bool> {
         let end = |key| Followed { key, end: &[], from: revision + 1, deletions: true };
-        let mut changes = self.client.follow(&[end(other), end(&self.key)], false)?;
+        let mut changes = self.client.watch(&[end(other), end(&self.key)], false)?;
         loop {
             let response = changes.next().await?;
             let mut deleted = response.events.iter().filter_map(|event| event.kv.as_ref());
@@ -186,7 +186,7 @@ impl Drop for Claim {
 ///
 /// Retries on failure, such as a missing leader: the lease may stay alive, and the key would then
 /// block all other contenders.
-async fn clean_up(client: OwnClient, key: Bytes, created: i64, own_lease: Option<i64>) {
+async fn clean_up(client: LocalClient, key: Bytes, created: i64, own_lease: Option<i64>) {
     for _ in 0..RELEASE_ATTEMPTS_MAX {
         let released = match own_lease {
             Some(lease) => client.revoke(lease).await,
@@ -200,13 +200,13 @@ async fn clean_up(client: OwnClient, key: Bytes, created: i64, own_lease: Option
 }
 
 /// Returns `lease`, or grants a new lease if it is 0.
-pub(super) async fn lease_or_grant(client: &OwnClient, lease: i64) -> Reply<i64> {
+pub(super) async fn lease_or_grant(client: &LocalClient, lease: i64) -> Reply<i64> {
     if lease == 0 { client.grant(LEASE_TTL_S).await } else { Ok(lease) }
 }
 
 /// Deletes `key` if its create revision is `created`. Succeeds if there is no such key.
 pub(super) async fn release(
-    client: &OwnClient,
+    client: &LocalClient,
     key: Bytes,
     created: i64,
 ) -> Reply<Option<ResponseHeader>> {
@@ -218,7 +218,7 @@ pub(super) async fn release(
 
 /// Updates the value of a leader's key, provided that its create revision is still `created`.
 pub(super) async fn proclaim(
-    client: &OwnClient,
+    client: &LocalClient,
     put: PutRequest,
     created: i64,
 ) -> Reply<Option<ResponseHeader>> {

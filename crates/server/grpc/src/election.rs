@@ -12,7 +12,7 @@ use quoin_api::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 
-use super::own_client::OwnClient;
+use super::own_client::LocalClient;
 use super::{Caller, Reply, Services, claim};
 
 mod observe;
@@ -25,7 +25,7 @@ pub(super) async fn campaign(
     caller: Caller,
 ) -> Reply<CampaignResponse> {
     let CampaignRequest { name, lease, value } = request;
-    let client = OwnClient::new(services, caller);
+    let client = LocalClient::new(services, caller);
     let acquired = claim::acquire(client.clone(), name.clone(), lease, value.clone()).await?;
     let (header, claim) = (acquired.header, &acquired.claim);
     let (key, rev, lease) = (claim.key.clone(), claim.created, claim.lease);
@@ -45,7 +45,7 @@ pub(super) async fn proclaim(
     caller: Caller,
 ) -> Reply<ProclaimResponse> {
     let LeaderKey { key, rev, lease, .. } = leader_of(request.leader)?;
-    let client = OwnClient::new(services, caller);
+    let client = LocalClient::new(services, caller);
     let lease = claim::lease_or_grant(&client, lease).await?;
     let put = PutRequest { key, value: request.value, lease, ..PutRequest::default() };
     Ok(ProclaimResponse { header: claim::proclaim(&client, put, rev).await? })
@@ -57,7 +57,7 @@ pub(super) async fn leader(
     caller: Caller,
 ) -> Reply<LeaderResponse> {
     let oldest = claim::oldest(&claim::prefix_of(&request.name));
-    let found = OwnClient::new(services, caller).range(oldest).await?;
+    let found = LocalClient::new(services, caller).range(oldest).await?;
     let kv = found.kvs.into_iter().next().ok_or(Error::ElectionNoLeader)?;
     Ok(LeaderResponse { header: found.header, kv: Some(kv) })
 }
@@ -69,7 +69,7 @@ pub(super) async fn resign(
     caller: Caller,
 ) -> Reply<ResignResponse> {
     let LeaderKey { key, rev, .. } = leader_of(request.leader)?;
-    let client = OwnClient::new(services, caller);
+    let client = LocalClient::new(services, caller);
     Ok(ResignResponse { header: claim::release(&client, key, rev).await? })
 }
 

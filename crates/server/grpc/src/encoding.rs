@@ -36,9 +36,9 @@ pub(super) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding")
 /// The maximum number of bytes compressed per poll.
 const SLICE_BYTES: usize = 64 << 10;
 /// The first bytes of every gzip stream: the magic number and the deflate method.
-const GZIP_OPENING: [u8; 3] = [0x1f, 0x8b, 8];
+const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 /// The minimum length of a gzip header.
-const GZIP_HEAD_BYTES: usize = 10;
+const GZIP_HEADER_BYTES: usize = 10;
 
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -72,7 +72,7 @@ pub(crate) struct Inflated<M> {
     encoding: Encoding,
     limit: usize,
     /// Received bytes that have not been yielded yet.
-    held: BytesMut,
+    buffered: BytesMut,
     received: Option<Received>,
 }
 
@@ -85,17 +85,17 @@ impl<M> Inflated<M> {
         limit: usize,
         received: Option<Received>,
     ) -> Self {
-        Self { messages, encoding, limit, held: BytesMut::new(), received }
+        Self { messages, encoding, limit, buffered: BytesMut::new(), received }
     }
 
     /// Removes the next message, including its prefix, from the buffer if it is complete.
-    fn next_held(&mut self) -> Option<BytesMut> {
-        let whole = message_bytes(&self.held)?;
-        (self.held.len() >= whole).then(|| self.held.split_to(whole))
+    fn next_buffered(&mut self) -> Option<BytesMut> {
+        let whole = message_bytes(&self.buffered)?;
+        (self.buffered.len() >= whole).then(|| self.buffered.split_to(whole))
     }
 
     /// Decompresses a prefixed message if it is compressed, and returns it with a matching prefix.
-    fn plain(&self, message: BytesMut) -> Result<Bytes, Status> {
+    fn decompress(&self, message: BytesMut) -> Result<Bytes, Status> {
         if message.first() != Some(&COMPRESSED) {
             return Ok(message.freeze());
         }
@@ -111,22 +111,22 @@ impl<M> Inflated<M> {
 /// Decompresses a gzip stream of at most `limit` output bytes. The result starts with
 /// `PREFIX_BYTES` zeros, reserved for the length prefix.
 fn inflate(compressed: &[u8], limit: usize) -> Result<Vec<u8>, Status> {
-    let refused = |reason: &str| {
+    let decompress_error = |reason: &str| {
         Status::internal(format!("grpc: failed to decompress the message: {reason}"))
     };
     if compressed.is_empty() {
-        return Err(refused("EOF"));
+        return Err(decompress_error("EOF"));
     }
-    if compressed.len() < GZIP_HEAD_BYTES {
-        return Err(refused("unexpected EOF"));
+    if compressed.len() < GZIP_HEADER_BYTES {
+        return Err(decompress_error("unexpected EOF"));
     }
-    if !compressed.starts_with(&GZIP_OPENING) {
-        return Err(refused("gzip: invalid header"));
+    if !compressed.starts_with(&GZIP_MAGIC) {
+        return Err(decompress_error("gzip: invalid header"));
     }
     let mut message = vec![0; PREFIX_BYTES];
     // Read one extra byte to distinguish an oversized message from one that fits exactly.
-    let most = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
-    let read = MultiGzDecoder::new(compressed).take(most).read_to_end(&mut message);
+    let read_limit = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
+    let read = MultiGzDecoder::new(compressed).take(read_limit).read_to_end(&mut message);
     let bytes = read.map_err(|error| {
         let reason = reason(&error);
         Status::internal(format!("grpc: failed to read decompressed data: {reason}"))
@@ -178,13 +178,14 @@ where
             return Pin::new(&mut this.messages).poll_frame(context);
         }
         loop {
-            if let Some(message) = this.next_held() {
-                let plain = this.plain(message).map(Frame::data).map_err(BoxedError::from);
-                return Poll::Ready(Some(plain));
+            if let Some(message) = this.next_buffered() {
+                let decompress =
+                    this.decompress(message).map(Frame::data).map_err(BoxedError::from);
+                return Poll::Ready(Some(decompress));
             }
             match ready!(Pin::new(&mut this.messages).poll_frame(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => this.held.extend_from_slice(&data),
+                    Ok(data) => this.buffered.extend_from_slice(&data),
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 end => return Poll::Ready(end),
@@ -200,43 +201,44 @@ pub(super) fn deflate(encoding: Encoding, mut response: Response<Body>) -> Respo
         return response;
     }
     response.headers_mut().insert(ENCODING, HeaderValue::from_static("gzip"));
-    response
-        .map(|body| Body::new(Deflated { body, arrived: Bytes::new(), state: State::default() }))
+    response.map(|body| {
+        Body::new(Deflated { body, input: Bytes::new(), state: DeflateState::default() })
+    })
 }
 
 /// A body adapter that compresses each message of a response.
 struct Deflated {
     body: Body,
     /// Bytes taken from `body` that have not been compressed yet.
-    arrived: Bytes,
-    state: State,
+    input: Bytes,
+    state: DeflateState,
 }
 
 /// The compression state of the current message.
-struct State {
+struct DeflateState {
     prefix: BytesMut,
     /// The bytes of the message that remain to be compressed.
-    missing: usize,
+    remaining: usize,
     encoder: GzEncoder<Vec<u8>>,
 }
 
-impl Default for State {
+impl Default for DeflateState {
     fn default() -> Self {
         let prefix = BytesMut::with_capacity(PREFIX_BYTES);
         // Prefer speed over ratio, because this thread serves many connections.
         let encoder = GzEncoder::new(vec![0; PREFIX_BYTES], Compression::fast());
-        Self { prefix, missing: 0, encoder }
+        Self { prefix, remaining: 0, encoder }
     }
 }
 
-impl State {
+impl DeflateState {
     /// Moves prefix bytes out of `arrived`. Returns whether the prefix is complete.
-    fn take_prefix(&mut self, arrived: &mut Bytes) -> bool {
-        let wanted = (PREFIX_BYTES - self.prefix.len()).min(arrived.len());
+    fn take_prefix(&mut self, input: &mut Bytes) -> bool {
+        let wanted = (PREFIX_BYTES - self.prefix.len()).min(input.len());
         if wanted > 0 {
-            self.prefix.put(arrived.split_to(wanted));
+            self.prefix.put(input.split_to(wanted));
             if let Some([_, length @ ..]) = self.prefix.first_chunk::<PREFIX_BYTES>() {
-                self.missing = u32::from_be_bytes(*length) as usize;
+                self.remaining = u32::from_be_bytes(*length) as usize;
             }
         }
         self.prefix.len() == PREFIX_BYTES
@@ -244,12 +246,12 @@ impl State {
 
     /// Compresses up to `SLICE_BYTES` of `arrived`. Returns the compressed message once it is
     /// complete.
-    fn step(&mut self, arrived: &mut Bytes) -> Result<Option<Bytes>, Status> {
-        let length = self.missing.min(arrived.len()).min(SLICE_BYTES);
+    fn step(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, Status> {
+        let length = self.remaining.min(input.len()).min(SLICE_BYTES);
         let failed = |error: std::io::Error| Status::internal(format!("grpc: gzip: {error}"));
-        self.encoder.write_all(&arrived.split_to(length)).map_err(failed)?;
-        self.missing -= length;
-        if self.missing > 0 {
+        self.encoder.write_all(&input.split_to(length)).map_err(failed)?;
+        self.remaining -= length;
+        if self.remaining > 0 {
             return Ok(None);
         }
         let mut message = std::mem::take(self).encoder.finish().map_err(failed)?;
@@ -268,10 +270,10 @@ impl HttpBody for Deflated {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         loop {
-            let has_prefix = this.state.take_prefix(&mut this.arrived);
+            let has_prefix = this.state.take_prefix(&mut this.input);
             // An empty message is complete as soon as its prefix has been read.
-            if has_prefix && (this.state.missing == 0 || !this.arrived.is_empty()) {
-                return match this.state.step(&mut this.arrived) {
+            if has_prefix && (this.state.remaining == 0 || !this.input.is_empty()) {
+                return match this.state.step(&mut this.input) {
                     Ok(Some(message)) => Poll::Ready(Some(Ok(Frame::data(message)))),
                     Ok(None) => yield_to_sockets(context),
                     Err(status) => Poll::Ready(Some(Err(status))),
@@ -279,7 +281,7 @@ impl HttpBody for Deflated {
             }
             match ready!(Pin::new(&mut this.body).poll_frame(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => this.arrived = data,
+                    Ok(data) => this.input = data,
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 end => return Poll::Ready(end),

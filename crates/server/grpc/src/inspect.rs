@@ -54,7 +54,8 @@ pub(super) async fn usage(
     services.member.linearize().await?;
     let view = services.member.view();
     services.check_read(&caller, &view, |access| access.check_read(&key, &range_end))?;
-    let mut response = services.room.off_thread(move || usage_page(&view, &request)).await?;
+    let mut response =
+        services.response_budget.off_thread(move || usage_page(&view, &request)).await?;
     services.member.fill(&mut response.header);
     allowance.charge_response(|| response.encoded_len());
     Ok(response)
@@ -104,7 +105,7 @@ pub(super) async fn watched(
 ) -> Reply<WatchedResponse> {
     let shards = services.watch.siblings();
     let count = move || most_watched(&shards, &request.prefix);
-    let mut response = services.room.off_thread(count).await?;
+    let mut response = services.response_budget.off_thread(count).await?;
     response.header = Some(services.member.header(services.member.view().revision()));
     Ok(response)
 }

@@ -16,7 +16,7 @@ use quoin_api::etcdserverpb::{
 };
 use tonic::Status;
 
-use self::range_stream::Chunks;
+use self::range_stream::RangeChunks;
 use crate::encoded::StreamTerms;
 use crate::{Caller, Reply, Services};
 
@@ -30,8 +30,8 @@ pub(super) async fn range_stream(
     _: StreamTerms,
 ) -> Reply<impl Stream<Item = Reply<RangeStreamResponse>> + Send + use<>> {
     let (view, allowance) = pipeline::open_view(services, &request, &caller).await?;
-    let chunks = Chunks::new(Arc::clone(&services.member), view, request);
-    let chunks = chunks.stream(Arc::clone(&services.room));
+    let chunks = RangeChunks::new(Arc::clone(&services.member), view, request);
+    let chunks = chunks.stream(Arc::clone(&services.response_budget));
     Ok(chunks.inspect_ok(move |chunk| allowance.charge_response(|| chunk.encoded_len())))
 }
 

@@ -61,17 +61,17 @@ pub(super) async fn time_to_live(
 ) -> Reply<LeaseTimeToLiveResponse> {
     services.allow_user(&caller)?;
     let LeaseTimeToLiveRequest { id, keys } = request;
-    let answer = services.leases.call_leader(LeaseQuestion::Time { id, keys }).await?;
+    let time = services.leases.call_leader(LeaseQuestion::Time { id, keys }).await?;
     let unknown = || LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
-    let answer = answer.unwrap_or_else(unknown);
+    let time = time.unwrap_or_else(unknown);
     let view = services.member.view();
     // Authorize the keys returned by the leader, because those are the keys in the response.
     services.check_read(&caller, &view, |access| match access.check_root() {
         Ok(()) => Ok(()),
-        Err(_) => answer.keys.iter().try_for_each(|key| access.check_read(key, &[])),
+        Err(_) => time.keys.iter().try_for_each(|key| access.check_read(key, &[])),
     })?;
     let header = Some(services.member.header(view.revision()));
-    Ok(LeaseTimeToLiveResponse { header, ..answer })
+    Ok(LeaseTimeToLiveResponse { header, ..time })
 }
 
 pub(super) async fn list(

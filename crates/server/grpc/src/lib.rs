@@ -91,7 +91,7 @@ pub struct Services {
     /// The per-user and per-prefix limits.
     pub limiter: Arc<limits::Limiter>,
     /// The memory budget for large responses.
-    pub room: Arc<quoin_response_budget::ResponseBudget>,
+    pub response_budget: Arc<quoin_response_budget::ResponseBudget>,
     /// Verifies passwords, and issues and resolves tokens.
     pub auth: Arc<Authenticator>,
     /// Routes lease renewals and queries to the leader.
@@ -138,7 +138,7 @@ impl Caller {
 type Reply<T> = Result<T, Status>;
 
 /// A response type that is produced by applying a log entry.
-trait OfEntry: Sized {
+trait FromEntryReply: Sized {
     /// Extracts the response from the entry's reply. Fails if the reply has another type.
     fn of(reply: EntryReply) -> Reply<Self>;
     fn header(&mut self) -> &mut Option<ResponseHeader>;
@@ -146,7 +146,7 @@ trait OfEntry: Sized {
 
 macro_rules! of_entry {
     ($($kind:ident $response:ty),+) => {
-        $(impl OfEntry for $response {
+        $(impl FromEntryReply for $response {
             fn of(reply: EntryReply) -> Reply<Self> {
                 match reply {
                     EntryReply::$kind(response) => Ok(response),
@@ -170,7 +170,7 @@ of_entry!(
 
 impl Services {
     /// Proposes a request and returns its response once this member has applied the entry.
-    async fn propose<T: OfEntry>(&self, request: InternalRaftRequest) -> Reply<T> {
+    async fn propose<T: FromEntryReply>(&self, request: InternalRaftRequest) -> Reply<T> {
         let reply = self.member.propose(request).await?.result?.build()?;
         let mut response = T::of(reply)?;
         self.member.fill(response.header());

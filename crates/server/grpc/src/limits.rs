@@ -29,10 +29,10 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Proof that a request passed its rate limits. Most requests match no limit, and then this is just
 /// a null pointer.
 #[derive(Debug, Default)]
-pub(super) struct Allowance(Option<Box<Limited>>);
+pub(super) struct Allowance(Option<Box<AllowanceState>>);
 
 #[derive(Debug)]
-struct Limited {
+struct AllowanceState {
     permit: Permit,
     user: String,
     changes_rules: bool,
@@ -77,7 +77,7 @@ impl Services {
             return Ok(Allowance::default());
         }
         permit.charge(now)?;
-        Ok(Allowance(Some(Box::new(Limited { permit, user: user.name, changes_rules }))))
+        Ok(Allowance(Some(Box::new(AllowanceState { permit, user: user.name, changes_rules }))))
     }
 
     /// Checks a non-KV request against its user's rate limits.
@@ -122,7 +122,7 @@ impl Services {
             return Ok(());
         }
         self.allow_user(caller)?;
-        Ok(access.check_auth_entry(entry).map_err(|error| refusal(&view, &user, error))?)
+        Ok(access.check_auth_entry(entry).map_err(|error| permission_error(&view, &user, error))?)
     }
 
     fn changes_rules(&self, request: &Request) -> bool {
@@ -191,11 +191,11 @@ impl Allowance {
 
 /// Runs in advance the permission check that the read or apply would make.
 fn check_permission(view: &View, user: &RequestUser, request: &Request) -> Result<(), Error> {
-    view.access(user).check_operation(request).map_err(|error| refusal(view, user, error))
+    view.access(user).check_operation(request).map_err(|error| permission_error(view, user, error))
 }
 
 /// Returns the error to report to a user who lacks a permission in `view`.
-fn refusal(view: &View, user: &RequestUser, error: Error) -> Error {
+fn permission_error(view: &View, user: &RequestUser, error: Error) -> Error {
     // A signed token may be newer than this member's state. Clients retry on `AuthOldRevision`.
     if user.auth_revision > view.auth().revision() { Error::AuthOldRevision } else { error }
 }
@@ -224,14 +224,14 @@ fn is_for_rules(request: &Request) -> bool {
 /// Rejects writes of rules that would be ignored (invalid or too many) or that have a lease.
 fn check_rules(view: &View, request: &Request) -> Reply<()> {
     let mut rules = count(view, RULES_PREFIX, RULES_END);
-    let mut fault = None;
+    let mut problem = None;
     any_operation(request, &mut |operation| {
         if let Request::RequestPut(put) = operation
             && put.key.starts_with(RULES_PREFIX)
         {
             let is_new = view.value_bytes(&put.key).is_none();
             rules += i64::from(is_new);
-            fault = if put.lease != 0 {
+            problem = if put.lease != 0 {
                 Some("a limit cannot be attached to a lease".to_owned())
             } else if is_new && rules > i64::from(RULES_MAX) {
                 Some(format!("the maximum of {RULES_MAX} limits is reached; remove one first"))
@@ -239,10 +239,10 @@ fn check_rules(view: &View, request: &Request) -> Reply<()> {
                 Rule::parse(&put.key, &put.value).err()
             };
         }
-        fault.is_some()
+        problem.is_some()
     });
-    let Some(fault) = fault else { return Ok(()) };
-    Err(Status::invalid_argument(format!("etcdserver: invalid limit: {fault}")))
+    let Some(problem) = problem else { return Ok(()) };
+    Err(Status::invalid_argument(format!("etcdserver: invalid limit: {problem}")))
 }
 
 /// Returns whether `test` holds for the request or for any operation nested in either branch.

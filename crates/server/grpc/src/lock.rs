@@ -9,7 +9,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::DeleteRangeRequest;
 use quoin_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-use super::own_client::OwnClient;
+use super::own_client::LocalClient;
 use super::{Caller, Reply, Services, claim};
 
 pub(super) async fn lock(
@@ -18,11 +18,11 @@ pub(super) async fn lock(
     caller: Caller,
 ) -> Reply<LockResponse> {
     let LockRequest { name, lease } = request;
-    let client = OwnClient::new(services, caller);
-    let entered = claim::acquire(client, name, lease, Bytes::new()).await?;
-    let header = entered.wait(Error::SessionExpired).await?;
-    let key = entered.claim.key.clone();
-    entered.claim.keep();
+    let client = LocalClient::new(services, caller);
+    let acquired = claim::acquire(client, name, lease, Bytes::new()).await?;
+    let header = acquired.wait(Error::SessionExpired).await?;
+    let key = acquired.claim.key.clone();
+    acquired.claim.keep();
     Ok(LockResponse { header, key })
 }
 
@@ -33,6 +33,6 @@ pub(super) async fn unlock(
     caller: Caller,
 ) -> Reply<UnlockResponse> {
     let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
-    let deleted = OwnClient::new(services, caller).delete(delete).await?;
+    let deleted = LocalClient::new(services, caller).delete(delete).await?;
     Ok(UnlockResponse { header: deleted.header })
 }

@@ -33,8 +33,8 @@ pub(super) async fn alarm(
     request: AlarmRequest,
     caller: Caller,
 ) -> Reply<AlarmResponse> {
-    let is_look = request.action == i32::from(AlarmAction::Get);
-    services.admit(&caller, if is_look { Privilege::User } else { Privilege::Root }).await?;
+    let is_get = request.action == i32::from(AlarmAction::Get);
+    services.admit(&caller, if is_get { Privilege::User } else { Privilege::Root }).await?;
     if AlarmAction::try_from(request.action).is_err() {
         return Err(Status::invalid_argument("etcdserver: unknown alarm action"));
     }
@@ -120,9 +120,9 @@ pub(super) async fn defragment(
     _: Caller,
 ) -> Reply<DefragmentResponse> {
     // Space is reclaimed in the background, so this only updates the metrics.
-    let (disk, began) = (&services.member.metrics.disk, Instant::now());
-    let _present = disk.defragmenting.enter();
-    disk.defragment.observe(began.elapsed());
+    let (disk, started) = (&services.member.metrics.disk, Instant::now());
+    let _in_flight = disk.defragmenting.enter();
+    disk.defragment.observe(started.elapsed());
     Ok(DefragmentResponse { header: None })
 }
 

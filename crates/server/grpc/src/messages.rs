@@ -20,45 +20,45 @@ use super::framing::{COMPRESSED, PREFIX_BYTES};
 use super::unfinished::{Charge, OnConnection, RestTime};
 
 /// A body adapter that yields a message's bytes only once the message is complete.
-pub(crate) struct Messages<B> {
+pub(crate) struct MessageFramer<B> {
     body: B,
     limit: usize,
     encoding: Encoding,
     /// Received chunks that have not been yielded yet.
-    held: VecDeque<Bytes>,
+    buffered: VecDeque<Bytes>,
     /// The number of leading chunks in `held` that belong to complete messages.
     complete: usize,
     /// The part of the next message's prefix that has arrived.
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
     /// The bytes of the current message that have not arrived yet.
-    missing: usize,
+    remaining: usize,
     is_empty: bool,
     received: Option<Received>,
     /// Charges the buffered bytes of an incomplete message to the connection's budget.
     charge: Option<Charge>,
-    rest_time: RestTime,
+    receive_timeout: RestTime,
     /// Whether the RPC takes a single request. If so, nothing is yielded and the request counts as
     /// incomplete until the end of the body, even if the message is complete or has not started.
     is_unary: bool,
     has_ended: bool,
 }
 
-impl<B> Messages<B> {
+impl<B> MessageFramer<B> {
     pub(crate) fn new(body: B, limit: usize) -> Self {
         Self {
             body,
             limit,
             encoding: Encoding::Identity,
-            held: VecDeque::new(),
+            buffered: VecDeque::new(),
             complete: 0,
             prefix: [0; PREFIX_BYTES],
             prefix_bytes: 0,
-            missing: 0,
+            remaining: 0,
             is_empty: true,
             received: None,
             charge: None,
-            rest_time: RestTime::default(),
+            receive_timeout: RestTime::default(),
             is_unary: false,
             has_ended: false,
         }
@@ -92,31 +92,31 @@ impl<B> Messages<B> {
     /// Waits for the rest of an incomplete request. Resolves to an error if the request times out
     /// or exceeds the budget.
     fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<Status> {
-        if !self.is_unary && self.held.is_empty() {
+        if !self.is_unary && self.buffered.is_empty() {
             return Poll::Pending;
         }
-        if !self.rest_time.has_begun()
+        if !self.receive_timeout.has_begun()
             && let Some(charge) = &mut self.charge
-            && let Err(refused) = charge.add_call()
+            && let Err(rejected) = charge.add_call()
         {
-            return Poll::Ready(refused);
+            return Poll::Ready(rejected);
         }
-        self.rest_time.poll(context)
+        self.receive_timeout.poll(context)
     }
 
     /// Stops the timeout and releases the budget, because no incomplete message is buffered.
     fn finished(&mut self) {
-        self.rest_time.clear();
+        self.receive_timeout.clear();
         self.charge.iter_mut().for_each(Charge::clear);
     }
 
     /// Buffers a received chunk, which may start and end anywhere within a message.
-    fn take(&mut self, mut data: Bytes) -> Result<(), Status> {
+    fn push_chunk(&mut self, mut data: Bytes) -> Result<(), Status> {
         self.is_empty &= data.is_empty();
-        let whole = self.measure(&data)?;
-        if whole > 0 {
-            self.held.push_back(data.split_to(whole));
-            self.complete = self.held.len();
+        let complete_bytes = self.scan(&data)?;
+        if complete_bytes > 0 {
+            self.buffered.push_back(data.split_to(complete_bytes));
+            self.complete = self.buffered.len();
             if !self.is_unary {
                 self.finished();
             }
@@ -125,19 +125,19 @@ impl<B> Messages<B> {
             if !self.is_unary {
                 self.charge(data.len())?;
             }
-            self.held.push_back(data);
+            self.buffered.push_back(data);
         }
         Ok(())
     }
 
     /// Advances the parser over `data`. Returns the end offset of the last message that it
     /// completes, or 0 if it completes none.
-    fn measure(&mut self, data: &[u8]) -> Result<usize, Status> {
-        let (mut at, mut whole) = (0, 0);
+    fn scan(&mut self, data: &[u8]) -> Result<usize, Status> {
+        let (mut at, mut complete_bytes) = (0, 0);
         while at < data.len() {
-            if self.missing > 0 {
-                let arrived = self.missing.min(data.len() - at);
-                self.missing -= arrived;
+            if self.remaining > 0 {
+                let arrived = self.remaining.min(data.len() - at);
+                self.remaining -= arrived;
                 at += arrived;
             } else {
                 self.prefix[self.prefix_bytes] = data[at];
@@ -147,22 +147,22 @@ impl<B> Messages<B> {
                     continue;
                 }
                 self.prefix_bytes = 0;
-                self.missing = self.announced()?;
+                self.remaining = self.declared_length()?;
                 if let Some(received) = &self.received
                     && self.prefix[0] != COMPRESSED
                 {
-                    received.message(self.missing);
+                    received.message(self.remaining);
                 }
             }
-            if self.missing == 0 && self.prefix_bytes == 0 {
-                whole = at;
+            if self.remaining == 0 && self.prefix_bytes == 0 {
+                complete_bytes = at;
             }
         }
-        Ok(whole)
+        Ok(complete_bytes)
     }
 
     /// Validates a complete prefix and returns the message length that it declares.
-    fn announced(&self) -> Result<usize, Status> {
+    fn declared_length(&self) -> Result<usize, Status> {
         let [flag, length @ ..] = self.prefix;
         if flag > COMPRESSED {
             let text = format!("grpc: received unexpected payload format {flag}");
@@ -186,12 +186,12 @@ impl<B> Messages<B> {
         if self.is_empty {
             return Err(Status::unknown("EOF"));
         }
-        let is_whole = self.missing == 0 && self.prefix_bytes == 0;
-        if is_whole { Ok(()) } else { Err(Status::unknown("unexpected EOF")) }
+        let is_complete = self.remaining == 0 && self.prefix_bytes == 0;
+        if is_complete { Ok(()) } else { Err(Status::unknown("unexpected EOF")) }
     }
 }
 
-impl<B> HttpBody for Messages<B>
+impl<B> HttpBody for MessageFramer<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -207,7 +207,7 @@ where
         loop {
             if this.complete > 0 && (this.has_ended || !this.is_unary) {
                 this.complete -= 1;
-                return Poll::Ready(this.held.pop_front().map(|data| Ok(Frame::data(data))));
+                return Poll::Ready(this.buffered.pop_front().map(|data| Ok(Frame::data(data))));
             }
             if this.has_ended {
                 return Poll::Ready(this.at_end().err().map(|status| Err(status.into())));
@@ -228,7 +228,7 @@ where
                 Ok(data) => {
                     let waits_for_end = this.is_unary && !this.body.is_end_stream();
                     let charged = if waits_for_end { this.charge(data.len()) } else { Ok(()) };
-                    if let Err(status) = charged.and_then(|()| this.take(data)) {
+                    if let Err(status) = charged.and_then(|()| this.push_chunk(data)) {
                         return Poll::Ready(Some(Err(status.into())));
                     }
                 }

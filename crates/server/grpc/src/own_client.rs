@@ -21,12 +21,12 @@ use super::{Caller, Reply, Services, lease};
 
 /// Issues requests to this member on behalf of a caller.
 #[derive(Clone, Debug)]
-pub(super) struct OwnClient {
+pub(super) struct LocalClient {
     services: Arc<Services>,
     caller: Caller,
 }
 
-impl OwnClient {
+impl LocalClient {
     pub(super) fn new(services: &Arc<Services>, caller: Caller) -> Self {
         Self { services: Arc::clone(services), caller }
     }
@@ -58,8 +58,8 @@ impl OwnClient {
     }
 
     async fn keys(&self, request: Request) -> Reply<Response> {
-        let answered = pipeline::execute(&self.services, request, self.caller()).await;
-        answered.and_then(KvResponse::into_response).map_err(as_unknown)
+        let result = pipeline::execute(&self.services, request, self.caller()).await;
+        result.and_then(KvResponse::into_response).map_err(as_unknown)
     }
 
     /// Grants a lease and returns its ID.
@@ -84,12 +84,8 @@ impl OwnClient {
 
     /// Watches keys without a permission check. The caller must already have read them
     /// successfully.
-    pub(super) fn follow(
-        &self,
-        followed: &[Followed<'_>],
-        requires_leader: bool,
-    ) -> Reply<Changes> {
-        Changes::of(&self.services.watch, followed, requires_leader)
+    pub(super) fn watch(&self, targets: &[Followed<'_>], requires_leader: bool) -> Reply<Changes> {
+        Changes::of(&self.services.watch, targets, requires_leader)
     }
 
     fn caller(&self) -> Caller {

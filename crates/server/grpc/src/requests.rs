@@ -14,12 +14,12 @@ use tonic::Status;
 
 use super::encoding::{Encoding, Inflated};
 use super::framing::PREFIX_BYTES;
-use super::messages::Messages;
+use super::messages::MessageFramer;
 use super::unfinished::OnConnection;
 
 /// Reads and decodes messages of type `T` from a request body.
 pub(super) struct Requests<B, T> {
-    messages: Inflated<Messages<B>>,
+    messages: Inflated<MessageFramer<B>>,
     /// Buffered bytes that have not been decoded yet.
     held: BytesMut,
     requests: PhantomData<fn() -> T>,
@@ -38,7 +38,8 @@ where
         received: Option<Received>,
         connection: Option<Arc<OnConnection>>,
     ) -> Self {
-        let messages = Messages::new(body, limit).encoded(encoding).counted_by(received.clone());
+        let messages =
+            MessageFramer::new(body, limit).encoded(encoding).counted_by(received.clone());
         let messages = messages.charged_to(connection);
         let messages = Inflated::new(messages, encoding, limit, received);
         Self { messages, held: BytesMut::new(), requests: PhantomData }

@@ -14,7 +14,7 @@ use quoin_api::mvccpb::event::EventType;
 use quoin_api::v3electionpb::{LeaderRequest, LeaderResponse};
 use tonic::Status;
 
-use crate::own_client::OwnClient;
+use crate::own_client::LocalClient;
 use crate::watch::{Changes, Followed};
 use crate::{Caller, Reply, Services, claim};
 
@@ -27,7 +27,7 @@ pub(crate) fn observe(
     requires_leader: bool,
 ) -> impl Stream<Item = Reply<LeaderResponse>> + Send + use<> {
     let observer = Observer {
-        client: OwnClient::new(services, caller),
+        client: LocalClient::new(services, caller),
         requires_leader,
         name: request.name,
         state: ObserverState::Idle,
@@ -43,7 +43,7 @@ pub(crate) fn observe(
 }
 
 struct Observer {
-    client: OwnClient,
+    client: LocalClient,
     requires_leader: bool,
     name: Bytes,
     state: ObserverState,
@@ -120,7 +120,7 @@ impl Observer {
 
     fn changes(&self, key: &[u8], end: &[u8], after: i64) -> Reply<Changes> {
         let followed = Followed { key, end, from: after + 1, deletions: false };
-        self.client.follow(&[followed], self.requires_leader)
+        self.client.watch(&[followed], self.requires_leader)
     }
 
     /// Handles events on an election without a leader. The first key created becomes the leader.

@@ -27,7 +27,7 @@ pub(super) fn write(response: Response, out: &mut Vec<u8>) {
 }
 
 /// A response that can be encoded incrementally.
-trait Parts: Message {
+trait EncodeIncrementally: Message {
     /// Appends the encoded response to `out`, freeing each part once it is written.
     fn encode_parts(self, out: &mut Vec<u8>);
 }
@@ -38,12 +38,12 @@ fn encode(message: &impl Message, out: &mut Vec<u8>) {
 }
 
 /// Appends the tag and length that precede an embedded message.
-fn begin_field(tag: u32, message: &impl Message, out: &mut Vec<u8>) {
+fn write_field_header(tag: u32, message: &impl Message, out: &mut Vec<u8>) {
     encode_key(tag, WireType::LengthDelimited, out);
     encode_varint(message.encoded_len() as u64, out);
 }
 
-impl Parts for RangeResponse {
+impl EncodeIncrementally for RangeResponse {
     fn encode_parts(self, out: &mut Vec<u8>) {
         let [before, after] = around_pairs(&self);
         encode(&before, out);
@@ -61,7 +61,7 @@ pub(super) fn around_pairs(response: &RangeResponse) -> [RangeResponse; 2] {
     [before, RangeResponse { more, count, ..RangeResponse::default() }]
 }
 
-impl Parts for DeleteRangeResponse {
+impl EncodeIncrementally for DeleteRangeResponse {
     fn encode_parts(mut self, out: &mut Vec<u8>) {
         let pairs = mem::take(&mut self.prev_kvs);
         encode(&self, out);
@@ -71,23 +71,23 @@ impl Parts for DeleteRangeResponse {
     }
 }
 
-impl Parts for TxnResponse {
+impl EncodeIncrementally for TxnResponse {
     fn encode_parts(mut self, out: &mut Vec<u8>) {
         let operations = mem::take(&mut self.responses);
         encode(&self, out);
         for operation in operations {
-            begin_field(RESPONSES, &operation, out);
+            write_field_header(RESPONSES, &operation, out);
             match operation.response {
                 Some(Response::ResponseRange(range)) => {
-                    begin_field(RANGE, &range, out);
+                    write_field_header(RANGE, &range, out);
                     range.encode_parts(out);
                 }
                 Some(Response::ResponseDeleteRange(deleted)) => {
-                    begin_field(DELETE_RANGE, &deleted, out);
+                    write_field_header(DELETE_RANGE, &deleted, out);
                     deleted.encode_parts(out);
                 }
                 Some(Response::ResponseTxn(txn)) => {
-                    begin_field(TXN, &txn, out);
+                    write_field_header(TXN, &txn, out);
                     txn.encode_parts(out);
                 }
                 other @ (Some(Response::ResponsePut(_)) | None) => {
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(response: impl Parts + Clone) {
+    fn check(response: impl EncodeIncrementally + Clone) {
         let expected = response.encode_to_vec();
         let mut encoded = vec![7];
         response.encode_parts(&mut encoded);

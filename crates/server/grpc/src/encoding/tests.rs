@@ -4,7 +4,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use tonic::Code;
 
 use super::*;
-use crate::messages::Messages;
+use crate::messages::MessageFramer;
 
 const LIMIT: usize = 300_000;
 
@@ -29,7 +29,7 @@ fn noise(bytes: usize) -> Vec<u8> {
 async fn receive(body: &[u8], piece: usize, encoding: Encoding) -> Result<Vec<u8>, Status> {
     let pieces: Vec<_> = body.chunks(piece).map(Bytes::copy_from_slice).collect();
     let frames = pieces.into_iter().map(|data| Ok::<_, Status>(Frame::data(data)));
-    let messages = Messages::new(StreamBody::new(tokio_stream::iter(frames)), LIMIT);
+    let messages = MessageFramer::new(StreamBody::new(tokio_stream::iter(frames)), LIMIT);
     let mut body = Inflated::new(messages.encoded(encoding), encoding, LIMIT, None);
     let mut out = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -138,12 +138,12 @@ async fn responses_are_compressed_per_message() {
 async fn message_is_decompressed_in_one_poll() {
     let sent = Bytes::from(message(1, &gzip(&vec![0; LIMIT])));
     let arrived = tokio_stream::iter([Ok::<_, Status>(Frame::data(sent))]);
-    let messages = Messages::new(StreamBody::new(arrived), LIMIT).encoded(Encoding::Gzip);
+    let messages = MessageFramer::new(StreamBody::new(arrived), LIMIT).encoded(Encoding::Gzip);
     let mut body = Inflated::new(messages, Encoding::Gzip, LIMIT, None);
     let mut context = Context::from_waker(std::task::Waker::noop());
     let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut body).poll_frame(&mut context) else {
         panic!("decompression did not finish in one poll");
     };
     assert_eq!(frame.into_data().unwrap().len(), PREFIX_BYTES + LIMIT);
-    assert!(body.held.is_empty());
+    assert!(body.buffered.is_empty());
 }

@@ -21,29 +21,32 @@ pub(super) enum Progress {
 }
 
 /// Runs a range read and records its metrics, unless it stopped at its budget and returned `None`.
-pub(super) fn look(
+pub(super) fn timed_range(
     member: &Member,
     range: impl FnOnce() -> Result<Option<RangeResponse>, Error>,
 ) -> Result<Option<RangeResponse>, Error> {
-    let began = Instant::now();
+    let started = Instant::now();
     let response = range();
     if !matches!(response, Ok(None)) {
-        note_range(member, began, response.is_ok());
+        record_range(member, started, response.is_ok());
     }
     response
 }
 
 /// Reads and encodes the pairs of a range whose keys are already selected, and records its metrics.
-pub(super) fn read_chosen(member: &Member, chosen: &SelectedRange) -> Result<EncodedPairs, Error> {
-    let began = Instant::now();
+pub(super) fn read_selected_pairs(
+    member: &Member,
+    chosen: &SelectedRange,
+) -> Result<EncodedPairs, Error> {
+    let started = Instant::now();
     let pieces = chosen.encoded_pairs();
-    note_range(member, began, pieces.is_ok());
+    record_range(member, started, pieces.is_ok());
     Ok(EncodedPairs { chunks: pieces?, count: chosen.pairs() })
 }
 
-fn note_range(member: &Member, began: Instant, is_ok: bool) {
+fn record_range(member: &Member, started: Instant, is_ok: bool) {
     member.metrics.store.ranges.add(1);
-    member.metrics.requests.range_alone[usize::from(is_ok)].observe(began.elapsed());
+    member.metrics.requests.range_alone[usize::from(is_ok)].observe(started.elapsed());
 }
 
 /// A range request to run on a worker thread.
@@ -61,7 +64,7 @@ impl LargeRead for LargeRange {
     }
 
     fn make(&self) -> Result<(RangeResponse, usize), Error> {
-        let response = look(&self.member, || self.view.range(&self.request).map(Some))?;
+        let response = timed_range(&self.member, || self.view.range(&self.request).map(Some))?;
         let response = response.unwrap_or_default();
         let bytes = response.encoded_len();
         Ok((response, bytes))

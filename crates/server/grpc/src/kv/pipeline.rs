@@ -27,8 +27,8 @@ use quoin_store::{
 use tokio::sync::oneshot;
 
 use super::large::Progress;
-use super::read::{Read, ReadRequest};
-use super::write::Write;
+use super::read::{KvRead, ReadRequest};
+use super::write::KvWrite;
 use crate::encoded::KvResult;
 use crate::limits::Allowance;
 use crate::quota::{StoreSize, put_cost, txn_cost};
@@ -36,7 +36,7 @@ use crate::stats::Stats;
 use crate::{Caller, Reply, Services};
 
 /// What a request needs in order to make progress.
-pub enum Next {
+pub enum KvStep {
     /// A read index or a committed entry.
     Submit(Submission),
     /// A task, because it must wait or is too large for the network thread.
@@ -49,8 +49,8 @@ pub enum Next {
 pub struct Submission(Submitted);
 
 enum Submitted {
-    Read(Read),
-    Write(Write),
+    KvRead(KvRead),
+    KvWrite(KvWrite),
 }
 
 /// The receiver of a submitted request's result.
@@ -62,17 +62,17 @@ pub trait Responder: Send + 'static {
     fn is_awaited(&self) -> bool;
 
     /// Runs the stage that builds the response. The responder may defer it for backpressure.
-    fn resume(self, stage: impl FnOnce(&Arc<Services>) -> Next + Send + 'static);
+    fn resume(self, stage: impl FnOnce(&Arc<Services>) -> KvStep + Send + 'static);
 }
 
 impl Submission {
     /// Hands the request to the consensus thread, which resumes `responder` exactly once.
     pub fn submit(self, member: &Member, responder: impl Responder) {
         match self.0 {
-            Submitted::Read(read) => member.linearize_then(move |confirmed| {
+            Submitted::KvRead(read) => member.linearize_then(move |confirmed| {
                 responder.resume(move |services| read.execute(services, confirmed).into());
             }),
-            Submitted::Write(write) => {
+            Submitted::KvWrite(write) => {
                 let proposal = write.proposal.clone();
                 member.propose_then(&proposal, move |outcome| {
                     // Quota and audit must not wait for a client that never reads its response.
@@ -85,7 +85,7 @@ impl Submission {
     }
 }
 
-impl From<Progress> for Next {
+impl From<Progress> for KvStep {
     fn from(progress: Progress) -> Self {
         match progress {
             Progress::Done(result) => Self::Done(result),
@@ -97,7 +97,7 @@ impl From<Progress> for Next {
 /// Resumes a request that a task awaits.
 struct TaskResponder {
     services: Arc<Services>,
-    sender: oneshot::Sender<Next>,
+    sender: oneshot::Sender<KvStep>,
 }
 
 impl Responder for TaskResponder {
@@ -109,7 +109,7 @@ impl Responder for TaskResponder {
         !self.sender.is_closed()
     }
 
-    fn resume(self, stage: impl FnOnce(&Arc<Services>) -> Next + Send + 'static) {
+    fn resume(self, stage: impl FnOnce(&Arc<Services>) -> KvStep + Send + 'static) {
         drop(self.sender.send(stage(&self.services)));
     }
 }
@@ -124,31 +124,31 @@ pub(crate) async fn execute(
 }
 
 /// Runs a request through its remaining stages.
-pub(crate) async fn finish(services: &Arc<Services>, mut next: Next) -> KvResult {
+pub(crate) async fn finish(services: &Arc<Services>, mut next: KvStep) -> KvResult {
     loop {
         next = match next {
-            Next::Submit(submission) => {
+            KvStep::Submit(submission) => {
                 let (sender, receiver) = oneshot::channel();
                 let responder = TaskResponder { services: Arc::clone(services), sender };
                 submission.submit(&services.member, responder);
                 receiver.await.map_err(|_| Error::Stopped)?
             }
-            Next::Wait(work) => return work.await,
-            Next::Done(result) => return result,
+            KvStep::Wait(work) => return work.await,
+            KvStep::Done(result) => return result,
         }
     }
 }
 
 /// Stage 1: validates the request as etcd does, and waits until this member knows its token.
-pub fn start(services: &Arc<Services>, request: Request, caller: Caller) -> Next {
+pub fn start(services: &Arc<Services>, request: Request, caller: Caller) -> KvStep {
     let mut stats = Stats::begin_keys(&caller, &request);
     if let Err(error) = validate(&services.member, &request) {
         stats.audit.identify(services, &caller);
-        return Next::Done(stats.refuse(services, request, error));
+        return KvStep::Done(stats.refuse(services, request, error));
     }
     if services.waits_for_token(&caller) {
         let services = Arc::clone(services);
-        return Next::Wait(Box::pin(async move {
+        return KvStep::Wait(Box::pin(async move {
             services.await_token(&caller).await;
             finish(&services, enforce_limits(&services, stats, request, caller)).await
         }));
@@ -174,19 +174,19 @@ fn enforce_limits(
     mut stats: Stats,
     request: Request,
     caller: Caller,
-) -> Next {
+) -> KvStep {
     stats.allowance = match services.allow(&caller, &request) {
         Ok(allowance) => allowance,
         Err(status) => {
             stats.audit.identify(services, &caller);
-            return Next::Done(stats.refuse(services, request, status));
+            return KvStep::Done(stats.refuse(services, request, status));
         }
     };
     if stats.allowance.reserve() {
         return route(services, stats, request, caller);
     }
     let services = Arc::clone(services);
-    Next::Wait(Box::pin(async move {
+    KvStep::Wait(Box::pin(async move {
         if stats.allowance.reserve_later(&services, &request).await {
             return finish(&services, route(&services, stats, request, caller)).await;
         }
@@ -196,18 +196,18 @@ fn enforce_limits(
 }
 
 /// Stage 3: separates reads from writes. A serializable read needs no read index.
-fn route(services: &Arc<Services>, mut stats: Stats, request: Request, caller: Caller) -> Next {
+fn route(services: &Arc<Services>, mut stats: Stats, request: Request, caller: Caller) -> KvStep {
     let request = match request {
         Request::RequestRange(range) => ReadRequest::Range(range),
         Request::RequestTxn(txn) if is_txn_readonly(&txn) => ReadRequest::Txn(txn),
         write => return charge_quota(services, stats, write, caller),
     };
     stats.audit.identify(services, &caller);
-    let read = Read { stats, caller, request };
+    let read = KvRead { stats, caller, request };
     if read.request.is_serializable() {
         return read.execute(services, Ok(())).into();
     }
-    Next::Submit(Submission(Submitted::Read(read)))
+    KvStep::Submit(Submission(Submitted::KvRead(read)))
 }
 
 /// Stage 4 of a write: identifies the user and reserves space in the quota.
@@ -216,11 +216,11 @@ fn charge_quota(
     mut stats: Stats,
     request: Request,
     caller: Caller,
-) -> Next {
+) -> KvStep {
     let view = services.member.peek();
     let user = match services.user_of(&caller, view.auth()) {
         Ok(user) => user,
-        Err(error) => return Next::Done(stats.refuse(services, request, error)),
+        Err(error) => return KvStep::Done(stats.refuse(services, request, error)),
     };
     stats.audit.set_user(&user.name);
     let cost = match &request {
@@ -236,7 +236,7 @@ fn charge_quota(
         return propose(services, stats, request, user, &caller, cost);
     }
     let services = Arc::clone(services);
-    Next::Wait(Box::pin(async move {
+    KvStep::Wait(Box::pin(async move {
         if let Err(error) = services.await_space(cost, request.encoded_len()).await {
             return stats.refuse(&services, request, error);
         }
@@ -252,12 +252,12 @@ fn propose(
     user: RequestUser,
     caller: &Caller,
     cost: i64,
-) -> Next {
+) -> KvStep {
     let mut proposal = services.member.keys_proposal(request, user, caller.remote);
     proposal.is_audited = stats.audit.is_open();
-    let write = Write { stats, proposal, cost };
+    let write = KvWrite { stats, proposal, cost };
     match services.member.check_size(&write.proposal) {
-        Ok(()) => Next::Submit(Submission(Submitted::Write(write))),
+        Ok(()) => KvStep::Submit(Submission(Submitted::KvWrite(write))),
         Err(error) => write.complete_with(services, Err(error)).respond(services).into(),
     }
 }

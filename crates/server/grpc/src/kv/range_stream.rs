@@ -16,21 +16,21 @@ use quoin_runtime::Member;
 use quoin_store::{ReadBudget, View};
 use tonic::Status;
 
-use super::large::look;
+use super::large::timed_range;
 use quoin_response_budget::{INLINE, ResponseBudget};
 
 /// The maximum number of keys in the first chunk.
 const FIRST_CHUNK_KEYS: i64 = 10;
 
 /// Produces the chunks of one range. Only the last chunk carries the header, `count` and `more`.
-pub(super) struct Chunks {
+pub(super) struct RangeChunks {
     member: Arc<Member>,
     /// The view is fixed, so a request for the latest revision reads the same revision in every
     /// chunk.
     view: Arc<View>,
     request: RangeRequest,
     /// The number of keys that remain before the request's limit is reached.
-    wanted: i64,
+    remaining: i64,
     chunk_keys: i64,
     sent: i64,
     done: bool,
@@ -38,23 +38,31 @@ pub(super) struct Chunks {
 
 type Item = Result<RangeStreamResponse, Status>;
 
-impl Chunks {
+impl RangeChunks {
     /// Prepares to read a validated range request from `view`.
     pub(super) fn new(member: Arc<Member>, view: Arc<View>, request: RangeRequest) -> Self {
-        let wanted = if request.limit > 0 { request.limit } else { i64::MAX };
-        Self { member, view, request, wanted, chunk_keys: FIRST_CHUNK_KEYS, sent: 0, done: false }
+        let remaining = if request.limit > 0 { request.limit } else { i64::MAX };
+        Self {
+            member,
+            view,
+            request,
+            remaining,
+            chunk_keys: FIRST_CHUNK_KEYS,
+            sent: 0,
+            done: false,
+        }
     }
 
     /// Returns a stream that reads each chunk only when the client is ready for it.
-    pub(super) fn stream(self, room: Arc<ResponseBudget>) -> impl Stream<Item = Item> + Send {
+    pub(super) fn stream(self, budget: Arc<ResponseBudget>) -> impl Stream<Item = Item> + Send {
         stream::unfold(Some(self), move |chunks| {
-            let room = Arc::clone(&room);
-            async move { chunks?.next(&room).await }
+            let budget = Arc::clone(&budget);
+            async move { chunks?.next(&budget).await }
         })
     }
 
     /// Returns the next chunk and the state to continue from. The state is `None` after an error.
-    async fn next(mut self, room: &ResponseBudget) -> Option<(Item, Option<Self>)> {
+    async fn next(mut self, budget: &ResponseBudget) -> Option<(Item, Option<Self>)> {
         if self.done {
             return None;
         }
@@ -62,13 +70,13 @@ impl Chunks {
         let mut bound = ReadBudget { bytes: usize::MAX, ..INLINE };
         let mut chunk = self.chunk(&mut bound);
         if matches!(chunk, Ok(None)) {
-            let made = room.off_thread(move || {
+            let built = budget.off_thread(move || {
                 let mut bound = ReadBudget::UNLIMITED;
                 let chunk = self.chunk(&mut bound);
                 (self, chunk)
             });
-            match made.await {
-                Ok((chunks, made)) => (self, chunk) = (chunks, made),
+            match built.await {
+                Ok((chunks, built)) => (self, chunk) = (chunks, built),
                 Err(error) => return Some((Err(error.into()), None)),
             }
         }
@@ -85,15 +93,15 @@ impl Chunks {
     fn chunk(&mut self, bound: &mut ReadBudget) -> Result<Option<RangeResponse>, Error> {
         let Self { view, request, .. } = self;
         if request.count_only {
-            let counted = look(&self.member, || view.range_within(request, bound))?;
+            let counted = timed_range(&self.member, || view.range_within(request, bound))?;
             return Ok(counted.map(|counted| self.last(counted)));
         }
-        request.limit = self.chunk_keys.min(self.wanted);
+        request.limit = self.chunk_keys.min(self.remaining);
         let bytes_max = self.member.limits.request_bytes.saturating_mul(2);
-        let page = look(&self.member, || view.range_page_within(request, bytes_max, bound))?;
+        let page = timed_range(&self.member, || view.range_page_within(request, bytes_max, bound))?;
         let Some(mut page) = page else { return Ok(None) };
         let keys = keys_of(&page);
-        if page.more && keys < self.wanted {
+        if page.more && keys < self.remaining {
             return Ok(Some(RangeResponse { kvs: page.kvs, ..RangeResponse::default() }));
         }
         // `count` includes the keys beyond the request's limit.
@@ -120,7 +128,7 @@ impl Chunks {
         self.done = response.header.is_some();
         let Some(last) = response.kvs.last() else { return };
         self.sent += keys_of(response);
-        self.wanted -= keys_of(response);
+        self.remaining -= keys_of(response);
         let mut start = last.key.to_vec();
         start.push(0);
         self.request.key = Bytes::from(start);

@@ -18,14 +18,14 @@ use quoin_store::{RangeRead, SelectedRange, View, is_txn_serializable};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
-use super::large::{LargeRange, LargeTxn, Progress, look, read_chosen};
+use super::large::{LargeRange, LargeTxn, Progress, read_selected_pairs, timed_range};
 use crate::encoded::{KvResponse, KvResult};
 use crate::slow::Slow;
 use crate::stats::Stats;
 use crate::{Caller, Services};
 
 /// A validated read that is within its limits.
-pub(super) struct Read {
+pub(super) struct KvRead {
     pub(super) stats: Stats,
     pub(super) caller: Caller,
     pub(super) request: ReadRequest,
@@ -59,7 +59,7 @@ impl ReadRequest {
     }
 }
 
-impl Read {
+impl KvRead {
     /// Authorizes the read and executes it on the latest view, unless its read index failed.
     pub(super) fn execute(
         mut self,
@@ -75,7 +75,7 @@ impl Read {
             self.request.authorize(services, &self.caller, &view)?;
             match &self.request {
                 ReadRequest::Range(range) => {
-                    let response = look(member, || {
+                    let response = timed_range(member, || {
                         Ok(match view.range_or_selected(range, &mut bound)? {
                             Some(RangeRead::Response(response)) => Some(response),
                             Some(RangeRead::Selected(range)) => {
@@ -102,18 +102,21 @@ impl Read {
             Ok(None) => {
                 if let Some(chosen) = chosen.take_if(|chosen| chosen.bytes() <= bound.bytes) {
                     let response = Response::ResponseRange(chosen.response().clone());
-                    let read = read_chosen(member, &chosen).map_err(Status::from);
-                    let answer =
+                    let read = read_selected_pairs(member, &chosen).map_err(Status::from);
+                    let kv_response =
                         read.map(|pairs| KvResponse { response, pairs, reservation: None });
-                    return Progress::Done(self.end(services, answer));
+                    return Progress::Done(self.end(services, kv_response));
                 }
                 let services = Arc::clone(services);
                 // Keep the selected keys only if their response budget is available now, which
                 // bounds the number of selections in memory. Otherwise select them again later.
-                let entered = chosen.and_then(|chosen| {
-                    services.room.try_enter(chosen.bytes()).map(|permit| (chosen, permit))
+                let reserved = chosen.and_then(|chosen| {
+                    services
+                        .response_budget
+                        .try_enter(chosen.bytes())
+                        .map(|permit| (chosen, permit))
                 });
-                Progress::Deferred(match entered {
+                Progress::Deferred(match reserved {
                     Some((chosen, permit)) => {
                         Box::pin(self.read_selected(services, chosen, permit))
                     }
@@ -134,13 +137,20 @@ impl Read {
     ) -> KvResult {
         let member = Arc::clone(&services.member);
         // The closure owns the permit, because it keeps running if the RPC is canceled.
-        let work = move || (read_chosen(&member, &chosen), chosen.response().clone(), permit);
-        let read = services.room.off_thread(work).await.and_then(|(pairs, response, permit)| {
-            let pairs = pairs?;
-            let bytes = pairs.chunks.iter().map(Bytes::len).sum();
-            let room = Some(services.room.settle(permit, bytes));
-            Ok(KvResponse { response: Response::ResponseRange(response), pairs, reservation: room })
-        });
+        let work =
+            move || (read_selected_pairs(&member, &chosen), chosen.response().clone(), permit);
+        let read = services.response_budget.off_thread(work).await.and_then(
+            |(pairs, response, permit)| {
+                let pairs = pairs?;
+                let bytes = pairs.chunks.iter().map(Bytes::len).sum();
+                let room = Some(services.response_budget.settle(permit, bytes));
+                Ok(KvResponse {
+                    response: Response::ResponseRange(response),
+                    pairs,
+                    reservation: room,
+                })
+            },
+        );
         self.end(&services, read.map_err(Status::from))
     }
 
@@ -155,16 +165,17 @@ impl Read {
         let read = match &self.request {
             ReadRequest::Range(range) => {
                 let read = LargeRange { member, view, request: range.clone() };
-                let read = services.room.read(read).await;
-                read.map(|(response, held)| {
-                    KvResponse::large(Response::ResponseRange(response), held)
+                let read = services.response_budget.read(read).await;
+                read.map(|(response, reservation)| {
+                    KvResponse::large(Response::ResponseRange(response), reservation)
                 })
             }
             ReadRequest::Txn(txn) => {
-                let read = services.room.read(LargeTxn { view, request: txn.clone() }).await;
-                read.map(|((response, ranges), held)| {
+                let read =
+                    services.response_budget.read(LargeTxn { view, request: txn.clone() }).await;
+                read.map(|((response, ranges), reservation)| {
                     count_txn(&member, ranges);
-                    KvResponse::large(Response::ResponseTxn(response), held)
+                    KvResponse::large(Response::ResponseTxn(response), reservation)
                 })
             }
         };
@@ -180,21 +191,23 @@ impl Read {
             ReadRequest::Range(_) => &requests.range,
             ReadRequest::Txn(_) => &requests.readonly_txn,
         };
-        if let Some(slow) = note_read(services, histograms, took, read.is_ok()) {
-            let answer = read.as_ref().map_err(Status::message);
+        if let Some(slow) = record_read(services, histograms, took, read.is_ok()) {
+            let kv_response = read.as_ref().map_err(Status::message);
             match &request {
-                ReadRequest::Range(range) => slow.log_range(range, answer),
-                ReadRequest::Txn(txn) => slow.log_txn(txn, answer.map(|answer| &answer.response)),
+                ReadRequest::Range(range) => slow.log_range(range, kv_response),
+                ReadRequest::Txn(txn) => {
+                    slow.log_txn(txn, kv_response.map(|kv_response| &kv_response.response))
+                }
             }
         }
-        let answered = read.map(|answer| answer.with_header(&services.member));
+        let result = read.map(|kv_response| kv_response.with_header(&services.member));
         let request = || {
             Some(match request {
                 ReadRequest::Range(range) => Request::RequestRange(range),
                 ReadRequest::Txn(txn) => Request::RequestTxn(txn),
             })
         };
-        stats.end_keys(services, took, request, answered)
+        stats.end_keys(services, took, request, result)
     }
 }
 
@@ -205,7 +218,7 @@ fn count_txn(member: &Member, ranges: u64) {
 }
 
 /// Records a read's latency, whether or not it succeeded. Returns the timing to log if it was slow.
-fn note_read(
+fn record_read(
     services: &Services,
     histograms: &[Histogram; 2],
     took: Duration,

@@ -15,7 +15,7 @@ use crate::encoded::{KvResponse, KvResult};
 use crate::stats::Stats;
 
 /// A write that holds a quota reservation.
-pub(super) struct Write {
+pub(super) struct KvWrite {
     pub(super) stats: Stats,
     pub(super) proposal: Proposal,
     /// The reserved bytes, which are released when the outcome is known.
@@ -24,11 +24,11 @@ pub(super) struct Write {
 
 /// A write whose outcome is known and audited, but whose response is not built yet.
 pub(super) struct CompletedWrite {
-    write: Write,
+    write: KvWrite,
     reply: Result<PendingReply, Error>,
 }
 
-impl Write {
+impl KvWrite {
     /// Records the proposal's outcome and releases the write's quota charge. `is_awaited` is false
     /// if the client has canceled the RPC.
     ///
@@ -55,11 +55,11 @@ impl Write {
         CompletedWrite { write: self, reply }
     }
 
-    fn end(self, services: &Services, made: KvResult) -> KvResult {
+    fn end(self, services: &Services, built: KvResult) -> KvResult {
         let Self { stats, proposal, .. } = self;
-        let answered = made.map(|answer| answer.with_header(&services.member));
+        let result = built.map(|kv_response| kv_response.with_header(&services.member));
         let took = stats.took();
-        stats.end_keys(services, took, || proposal.keys_request(), answered)
+        stats.end_keys(services, took, || proposal.keys_request(), result)
     }
 }
 
@@ -80,16 +80,16 @@ impl CompletedWrite {
             Ok(None) => {
                 let services = Arc::clone(services);
                 Progress::Deferred(Box::pin(async move {
-                    let read = services.room.read(LargeReply(pending)).await;
+                    let read = services.response_budget.read(LargeReply(pending)).await;
                     let response = match read {
-                        Ok((reply, held)) => {
-                            response_of(reply).map(|it| KvResponse::large(it, held))
+                        Ok((reply, reservation)) => {
+                            response_of(reply).map(|it| KvResponse::large(it, reservation))
                         }
                         // The write was applied, but `TooManyRequests` would imply that it was not.
                         Err(Unanswered::Failed(Error::TooManyRequests)) => {
                             Err(Error::Timeout.into())
                         }
-                        Err(unanswered) => Err(unanswered.into()),
+                        Err(read_error) => Err(read_error.into()),
                     };
                     write.end(&services, response)
                 }))

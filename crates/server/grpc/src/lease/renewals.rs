@@ -32,25 +32,25 @@ const RENEWALS_PER_STREAM: usize = 64;
 pub(crate) struct Renewals<B> {
     /// `None` once the client has closed its side of the stream or the request body has failed.
     requests: Option<Requests<B, LeaseKeepAliveRequest>>,
-    answers: Arc<Answers>,
+    queue: Arc<RenewalQueue>,
     /// Completes when the member has had no leader for too long. Set only if the client requires a
     /// leader.
     leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 /// The state shared between a stream and the callbacks of its in-flight renewals.
-struct Answers {
+struct RenewalQueue {
     services: Arc<Services>,
     caller: Caller,
-    state: Mutex<State>,
+    state: Mutex<RenewalSlots>,
 }
 
 #[derive(Default)]
-struct State {
+struct RenewalSlots {
     /// The sequence number of the renewal at the front of `waiting`.
     first: u64,
     /// One slot per renewal, in request order; `None` while the renewal is in flight.
-    waiting: VecDeque<Option<Reply<LeaseKeepAliveResponse>>>,
+    slots: VecDeque<Option<Reply<LeaseKeepAliveResponse>>>,
     /// The waker of the stream, while it waits for a response.
     stream: Option<Waker>,
 }
@@ -72,7 +72,7 @@ where
         let (services, state) = (Arc::clone(services), Mutex::default());
         Self {
             requests: Some(requests),
-            answers: Arc::new(Answers { services, caller, state }),
+            queue: Arc::new(RenewalQueue { services, caller, state }),
             leader_lost,
         }
     }
@@ -80,18 +80,18 @@ where
     /// Reads requests and starts their renewals, up to `RENEWALS_PER_STREAM` in flight.
     fn take_requests(&mut self, context: &mut Context<'_>) {
         while let Some(requests) = &mut self.requests
-            && self.answers.lock().waiting.len() < RENEWALS_PER_STREAM
+            && self.queue.lock().slots.len() < RENEWALS_PER_STREAM
         {
             match requests.poll(context) {
-                Poll::Ready(Some(Ok(request))) => self.answers.renew(request.id),
+                Poll::Ready(Some(Ok(request))) => self.queue.renew(request.id),
                 Poll::Ready(Some(Err(status))) => {
                     // A cancellation by the client does not count as a stream failure.
                     if status.code() != Code::Cancelled {
-                        let metrics = &self.answers.services.member.metrics;
+                        let metrics = &self.queue.services.member.metrics;
                         metrics.requests.lease_stream_failures.add(1);
                     }
                     self.requests = None;
-                    self.answers.lock().waiting.push_back(Some(Err(status)));
+                    self.queue.lock().slots.push_back(Some(Err(status)));
                 }
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => return,
@@ -114,14 +114,14 @@ where
             return Poll::Ready(Some(Err(Error::NoLeader.into())));
         }
         self.take_requests(context);
-        let mut state = self.answers.lock();
+        let mut state = self.queue.lock();
         // Only the front slot can be sent. The waker is stored under the same lock that `settle`
         // takes, so no wakeup is lost.
-        match state.waiting.front_mut().map(Option::take) {
-            Some(Some(answer)) => {
-                state.waiting.pop_front();
+        match state.slots.front_mut().map(Option::take) {
+            Some(Some(result)) => {
+                state.slots.pop_front();
                 state.first += 1;
-                Poll::Ready(Some(answer))
+                Poll::Ready(Some(result))
             }
             None if self.requests.is_none() => Poll::Ready(None),
             Some(None) | None => {
@@ -132,47 +132,48 @@ where
     }
 }
 
-impl Answers {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl RenewalQueue {
+    fn lock(&self) -> MutexGuard<'_, RenewalSlots> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reserves a response slot and starts renewing lease `id`.
     fn renew(self: &Arc<Self>, id: i64) {
         let mut state = self.lock();
-        let number = state.first + state.waiting.len() as u64;
-        state.waiting.push_back(None);
+        let sequence = state.first + state.slots.len() as u64;
+        state.slots.push_back(None);
         // Unlock first, because a rejected renewal calls `settle` synchronously.
         drop(state);
         let member = &self.services.member;
-        let refusal = self.authorize(id).err();
-        RpcAudit::for_lease(&self.services, &self.caller, "LeaseKeepAlive", id).end_with(refusal);
-        if let Some(error) = refusal {
-            return self.settle(number, Err(error.into()));
+        let rejection = self.authorize(id).err();
+        RpcAudit::for_lease(&self.services, &self.caller, "LeaseKeepAlive", id).end_with(rejection);
+        if let Some(error) = rejection {
+            return self.complete(sequence, Err(error.into()));
         }
         // Build the header first, so that its revision is never newer than the renewal. Otherwise a
         // lease could appear to be renewed after the revision that revoked it.
         let header = Some(member.header(member.peek().revision()));
         let response = LeaseKeepAliveResponse { header, id, ttl: 0 };
-        let answers = Arc::clone(self);
+        let queue = Arc::clone(self);
         member.lease_then(LeaseCall::Renew(id), move |renewed| match renewed {
             Ok(time) => {
-                let metrics = &answers.services.member.metrics;
+                let metrics = &queue.services.member.metrics;
                 metrics.store.leases_renewed.add(u64::from(time.is_some()));
                 let ttl = time.map_or(0, |time| time.granted_s);
-                answers.settle(number, Ok(LeaseKeepAliveResponse { ttl, ..response }));
+                queue.complete(sequence, Ok(LeaseKeepAliveResponse { ttl, ..response }));
             }
             Err(RequestFailure::NotLeader | RequestFailure::LeaderChanged) => {
                 tokio::spawn(async move {
-                    let asked = answers.services.leases.call_leader(LeaseQuestion::Renew(id)).await;
-                    let answer = asked.map(|time| {
+                    let forwarded =
+                        queue.services.leases.call_leader(LeaseQuestion::Renew(id)).await;
+                    let result = forwarded.map(|time| {
                         let ttl = time.map_or(0, |time| time.ttl);
                         LeaseKeepAliveResponse { ttl, ..response }
                     });
-                    answers.settle(number, answer.map_err(Status::from));
+                    queue.complete(sequence, result.map_err(Status::from));
                 });
             }
-            Err(failure) => answers.settle(number, Err(error_of(failure).into())),
+            Err(failure) => queue.complete(sequence, Err(error_of(failure).into())),
         });
     }
 
@@ -191,11 +192,11 @@ impl Answers {
     }
 
     /// Stores the response in the slot with sequence number `number`, and wakes the stream.
-    fn settle(&self, number: u64, answer: Reply<LeaseKeepAliveResponse>) {
+    fn complete(&self, sequence: u64, result: Reply<LeaseKeepAliveResponse>) {
         let mut state = self.lock();
-        let at = usize::try_from(number.saturating_sub(state.first)).unwrap_or(usize::MAX);
-        if let Some(place) = state.waiting.get_mut(at) {
-            *place = Some(answer);
+        let at = usize::try_from(sequence.saturating_sub(state.first)).unwrap_or(usize::MAX);
+        if let Some(slot) = state.slots.get_mut(at) {
+            *slot = Some(result);
         }
         if let Some(stream) = state.stream.take() {
             stream.wake();
@@ -205,9 +206,9 @@ impl Answers {
 
 /// Completes once this member has had no leader for `LEADERLESS_MAX` consecutive election timeouts.
 async fn leader_lost(member: Arc<Member>, election: Duration) {
-    let mut without = 0;
-    while without < LEADERLESS_MAX {
+    let mut leaderless = 0;
+    while leaderless < LEADERLESS_MAX {
         tokio::time::sleep(election).await;
-        without = if member.leader() == 0 { without + 1 } else { 0 };
+        leaderless = if member.leader() == 0 { leaderless + 1 } else { 0 };
     }
 }

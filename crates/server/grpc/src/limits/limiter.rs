@@ -21,14 +21,14 @@ use quoin_store::View;
 use tokio::sync::{Semaphore, watch};
 
 /// How often the rules and sizes are refreshed.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After a size measurement, the limiter pauses for this multiple of the time that it took.
 const PAUSE_FACTOR: u32 = 19;
 /// The maximum total size of the writes waiting for a measurement. Further writes are rejected
 /// immediately.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// The memory overhead of a waiting RPC, in addition to its request.
-const CALL_BYTES: usize = 2 << 10;
+const RPC_OVERHEAD_BYTES: usize = 2 << 10;
 /// How long a revoke stays marked as in flight if its RPC is canceled.
 const REVOKE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of deleted limits listed in one log line.
@@ -86,8 +86,8 @@ impl Limiter {
     pub async fn run(self: Arc<Self>) {
         let (mut measured_entry, mut pause_end) = (None, Instant::now());
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            let began = Instant::now();
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let started = Instant::now();
             self.revoking().retain(|_, since| since.elapsed() < REVOKE_TIME_MAX);
             self.load_rules();
             let (table, entry) = (self.table.load_full(), Some(self.member.peek().applied()));
@@ -95,7 +95,7 @@ impl Limiter {
             // A new size limit rejects all growth until it is measured, so it skips the pause.
             let mut reports = accounts.iter().map(|account| account.report());
             let has_new = reports.any(|it| it.limit.has_size() && it.measured.is_none());
-            if began < pause_end && !has_new {
+            if started < pause_end && !has_new {
                 continue;
             }
             if accounts.iter().any(|account| entry != measured_entry || account.is_stale()) {
@@ -106,7 +106,7 @@ impl Limiter {
             }
             // Publish the start time, because changes made during the measurement may be missing
             // from it.
-            self.measured.send_replace(began);
+            self.measured.send_replace(started);
         }
     }
 
@@ -138,10 +138,10 @@ impl Limiter {
     /// Waits for a size measurement that starts after this call. Returns false if the deadline
     /// passes or too many request bytes are already waiting.
     pub(super) async fn await_measurement(&self, request_bytes: usize, deadline: Instant) -> bool {
-        let bytes = u32::try_from(request_bytes + CALL_BYTES).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(request_bytes + RPC_OVERHEAD_BYTES).unwrap_or(u32::MAX);
         let Ok(_waiting) = self.waiting.try_acquire_many(bytes) else { return false };
-        let (asked, mut measured) = (Instant::now(), self.measured.subscribe());
-        let next = measured.wait_for(|began| *began >= asked);
+        let (requested_at, mut measured) = (Instant::now(), self.measured.subscribe());
+        let next = measured.wait_for(|started| *started >= requested_at);
         matches!(tokio::time::timeout_at(deadline.into(), next).await, Ok(Ok(_)))
     }
 
@@ -184,8 +184,8 @@ impl Limiter {
 /// Logs the limits that were deleted, because deleting all keys removes them as a side effect. Both
 /// lists must be sorted by key.
 fn warn_of_removed(before: &[(Bytes, i64)], now: &[(Bytes, i64)], revision: i64) {
-    let is_gone = |key: &&Bytes| now.binary_search_by_key(key, |(key, _)| key).is_err();
-    let removed: Vec<_> = before.iter().map(|(key, _)| key).filter(is_gone).collect();
+    let is_deleted = |key: &&Bytes| now.binary_search_by_key(key, |(key, _)| key).is_err();
+    let removed: Vec<_> = before.iter().map(|(key, _)| key).filter(is_deleted).collect();
     if !removed.is_empty() {
         let named = removed.iter().take(LOGGED_KEYS_MAX);
         let keys: Vec<_> = named.map(|key| String::from_utf8_lossy(key).into_owned()).collect();
@@ -204,11 +204,11 @@ fn read(view: &View, key: &[u8]) -> Option<Rule> {
 
 /// Measures the stored size of every limited user and prefix. Returns the elapsed time.
 fn measure(member: &Member, table: &Table) -> Duration {
-    let began = Instant::now();
+    let started = Instant::now();
     for account in table.accounts() {
         account.measure(|| stored(&member.view(), &account.subject));
     }
-    began.elapsed()
+    started.elapsed()
 }
 
 fn stored(view: &View, subject: &Subject) -> Size {

@@ -17,7 +17,7 @@ fn message(bytes: usize) -> Vec<u8> {
 async fn pass(body: &[u8], piece: usize) -> Result<Vec<Bytes>, Status> {
     let pieces: Vec<_> = body.chunks(piece).map(Bytes::copy_from_slice).collect();
     let frames = pieces.into_iter().map(|data| Ok::<_, Status>(Frame::data(data)));
-    let mut messages = Messages::new(StreamBody::new(tokio_stream::iter(frames)), LIMIT);
+    let mut messages = MessageFramer::new(StreamBody::new(tokio_stream::iter(frames)), LIMIT);
     let mut out = Vec::new();
     while let Some(frame) = messages.frame().await {
         let frame = frame.map_err(|error| *error.downcast::<Status>().unwrap())?;
@@ -47,7 +47,7 @@ async fn incomplete_message_is_not_yielded() {
         tokio_stream::iter(arrived),
         tokio_stream::pending::<Result<Frame<Bytes>, Status>>(),
     );
-    let mut messages = Messages::new(StreamBody::new(stalled), LIMIT);
+    let mut messages = MessageFramer::new(StreamBody::new(stalled), LIMIT);
     let first = messages.frame().await.unwrap().unwrap().into_data().unwrap();
     assert_eq!(first, message(3));
     let mut next = poll(&mut messages);
@@ -75,7 +75,7 @@ async fn incomplete_requests_are_charged_and_time_out() {
             arrived,
             tokio_stream::pending::<Result<Frame<Bytes>, Status>>(),
         );
-        let messages = Messages::new(StreamBody::new(stalled), LIMIT);
+        let messages = MessageFramer::new(StreamBody::new(stalled), LIMIT);
         let messages = messages.charged_to(Some(all.connection()));
         let mut messages = if is_unary { messages.unary() } else { messages };
         let mut polled = poll(&mut messages);
@@ -92,7 +92,7 @@ async fn incomplete_requests_are_charged_and_time_out() {
     // A stream may idle between messages, with no charge and no timeout.
     let whole = tokio_stream::iter([Ok::<_, Status>(Frame::data(Bytes::from(message(9))))]);
     let silent = tokio_stream::StreamExt::chain(whole, tokio_stream::pending());
-    let messages = Messages::new(StreamBody::new(silent), LIMIT);
+    let messages = MessageFramer::new(StreamBody::new(silent), LIMIT);
     let mut messages = messages.charged_to(Some(all.connection()));
     messages.frame().await.unwrap().unwrap();
     let waited = tokio::time::timeout(Duration::from_secs(10_000), messages.frame()).await;

@@ -59,7 +59,7 @@ fn headers(needs_leader: Option<&'static str>) -> HeaderMap {
 }
 
 /// Returns the methods that the member rejects, and asserts that all fail with the same error.
-fn refused(
+fn rejected(
     member: &Member,
     needs_leader: Option<&'static str>,
 ) -> (Vec<&'static str>, Option<Error>) {
@@ -82,7 +82,7 @@ fn refused(
 fn learner_serves_only_status_snapshot_and_range() {
     let learner = member(ConfChangeType::ConfChangeAddLearnerNode, 9);
     for needs_leader in [None, Some("true")] {
-        let (paths, error) = refused(&learner, needs_leader);
+        let (paths, error) = rejected(&learner, needs_leader);
         assert_eq!(error, Some(Error::NotSupportedForLearner));
         let served: Vec<&str> = STREAMS.into_iter().chain(CALLS).collect();
         let served: Vec<&str> = served.into_iter().filter(|path| !paths.contains(path)).collect();
@@ -90,17 +90,17 @@ fn learner_serves_only_status_snapshot_and_range() {
             .map(|method| format!("/etcdserverpb.{method}"));
         assert_eq!(served, expected);
     }
-    assert_eq!(refused(&member(ConfChangeType::ConfChangeAddNode, 9), None), (vec![], None));
+    assert_eq!(rejected(&member(ConfChangeType::ConfChangeAddNode, 9), None), (vec![], None));
 }
 
 /// etcd checks the header on every RPC, not only on watch and lease streams.
 #[test]
 fn require_leader_rejects_every_rpc_without_a_leader() {
-    let orphan = member(ConfChangeType::ConfChangeAddNode, 0);
-    let (paths, error) = refused(&orphan, Some("true"));
+    let leaderless = member(ConfChangeType::ConfChangeAddNode, 0);
+    let (paths, error) = rejected(&leaderless, Some("true"));
     assert_eq!((paths.len(), error), (STREAMS.len() + CALLS.len(), Some(Error::NoLeader)));
-    assert_eq!(refused(&orphan, None), (vec![], None));
-    assert_eq!(refused(&orphan, Some("false")), (vec![], None));
-    let led = member(ConfChangeType::ConfChangeAddNode, 9);
-    assert_eq!(refused(&led, Some("true")), (vec![], None));
+    assert_eq!(rejected(&leaderless, None), (vec![], None));
+    assert_eq!(rejected(&leaderless, Some("false")), (vec![], None));
+    let with_leader = member(ConfChangeType::ConfChangeAddNode, 9);
+    assert_eq!(rejected(&with_leader, Some("true")), (vec![], None));
 }

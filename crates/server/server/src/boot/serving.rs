@@ -62,7 +62,7 @@ impl Running {
             Arc::clone(&self.watchers),
             Arc::clone(&self.transport),
             self.changes.clone(),
-            Arc::clone(&services.room),
+            Arc::clone(&services.response_budget),
         ));
         let manager = ServiceManager::of_environment();
         // The watchdog task is not aborted with the others, because shutdown can be slow too.
@@ -122,7 +122,18 @@ impl Running {
         let (auth, changes, room) = (Arc::clone(&self.auth), self.changes.clone(), Arc::default());
         let watch = Arc::new(Shard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
-        Services { member, config, auth, leases, changes, watch, quota, limiter, room, stopped }
+        Services {
+            member,
+            config,
+            auth,
+            leases,
+            changes,
+            watch,
+            quota,
+            limiter,
+            response_budget: room,
+            stopped,
+        }
     }
 
     fn exporter(&self, services: &Services) -> Exporter {
@@ -131,7 +142,7 @@ impl Running {
             config: Arc::clone(&services.config),
             quota: Arc::clone(&services.quota),
             limiter: Arc::clone(&services.limiter),
-            response_budget: Arc::clone(&services.room),
+            response_budget: Arc::clone(&services.response_budget),
             transport: Arc::clone(&self.transport),
             client_port_sources: Arc::default(),
             checks_host: true,

@@ -18,7 +18,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, Version, response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quoin_api::error::Error;
-use quoin_grpc::kv::pipeline::Next;
+use quoin_grpc::kv::pipeline::KvStep;
 use quoin_grpc::{Caller, Services, call};
 use quoin_http_codec::{Connection, Http2ErrorCode, Http2Head, ResponseEnvelope};
 use quoin_metrics::Call;
@@ -296,7 +296,7 @@ pub(super) struct RpcSlot {
 }
 
 /// A deferred step of the KV pipeline.
-pub(super) type DeferredStep = Box<dyn FnOnce(&Arc<Services>) -> Next + Send>;
+pub(super) type DeferredStep = Box<dyn FnOnce(&Arc<Services>) -> KvStep + Send>;
 
 impl RpcSlot {
     /// Takes ownership of a slot that the caller has already acquired with `CallPlaces::enter`.

@@ -18,7 +18,7 @@ use quoin_api::rpc::Rpc;
 use quoin_grpc::call::{self, KvDecoder};
 use quoin_grpc::encoded::{KvResponse, KvResult, write_prefix};
 use quoin_grpc::framing::{PREFIX_BYTES, message_bytes};
-use quoin_grpc::kv::pipeline::{self, Next, Responder};
+use quoin_grpc::kv::pipeline::{self, KvStep, Responder};
 use quoin_grpc::preflight::Preflight;
 use quoin_grpc::{Caller, Services};
 use quoin_http_codec::Http2Head;
@@ -131,22 +131,22 @@ impl FastPathRpc {
         let counted = router.member.metrics.rpcs.begin(head.rpc, message.len());
         let next = match (head.decode)(Bytes::copy_from_slice(message)) {
             Ok(request) => pipeline::start(&router.services, request, head.caller.clone()),
-            Err(status) => Next::Done(Err(status)),
+            Err(status) => KvStep::Done(Err(status)),
         };
         Self { slot, counted }.advance(next);
     }
 
     /// Performs the action that the pipeline requested, registering a callback if it must wait.
-    fn advance(self, next: Next) {
+    fn advance(self, next: KvStep) {
         match next {
-            Next::Submit(submission) => {
+            KvStep::Submit(submission) => {
                 // The connection's lock must not be held here: if the node rejects the request, the
                 // callback runs synchronously and takes that lock.
                 let shared = Arc::clone(&self.slot.shared);
                 submission.submit(&shared.router.member, self);
             }
-            next @ Next::Wait(_) => self.defer(Box::new(move |_| next)),
-            Next::Done(result) => self.end(result),
+            next @ KvStep::Wait(_) => self.defer(Box::new(move |_| next)),
+            KvStep::Done(result) => self.end(result),
         }
     }
 
@@ -160,7 +160,7 @@ impl FastPathRpc {
     fn end(self, result: KvResult) {
         match result {
             Ok(response) if response.is_small() => self.send(&response),
-            Ok(response) => self.defer(Box::new(move |_| Next::Done(Ok(response)))),
+            Ok(response) => self.defer(Box::new(move |_| KvStep::Done(Ok(response)))),
             Err(status) => {
                 let code = self.slot.reject(status);
                 self.slot.shared.router.member.metrics.rpcs.fail(self.counted, code as usize);
@@ -198,7 +198,7 @@ impl Responder for FastPathRpc {
         self.slot.is_awaited()
     }
 
-    fn resume(self, stage: impl FnOnce(&Arc<Services>) -> Next + Send + 'static) {
+    fn resume(self, stage: impl FnOnce(&Arc<Services>) -> KvStep + Send + 'static) {
         if self.slot.has_capacity() {
             let next = stage(self.services());
             self.advance(next);
