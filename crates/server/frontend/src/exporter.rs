@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use quoin_config::Config;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::quota::Quota;
-use quoin_grpc::unfinished::Unfinished;
+use quoin_grpc::unfinished::PartialRequestBudget;
 use quoin_grpc::watch::Shard;
 use quoin_metrics::{Page, process, unused};
 use quoin_peer::Transport;
@@ -53,7 +53,7 @@ pub struct Exporter {
 #[derive(Default)]
 pub struct ClientPortSources {
     watch: OnceLock<Arc<Shard>>,
-    partial_requests: OnceLock<Arc<Unfinished>>,
+    partial_requests: OnceLock<Arc<PartialRequestBudget>>,
 }
 
 impl ClientPortSources {
@@ -63,7 +63,7 @@ impl ClientPortSources {
     }
 
     /// Registers the budget for partially received requests.
-    pub(crate) fn register_partial_requests(&self, partial_requests: &Arc<Unfinished>) {
+    pub(crate) fn register_partial_requests(&self, partial_requests: &Arc<PartialRequestBudget>) {
         self.partial_requests.get_or_init(|| Arc::clone(partial_requests));
     }
 

@@ -26,7 +26,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUT
 use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Uri, Version};
 use http_body_util::Full;
 use hyper::body::Body as HttpBody;
-use quoin_grpc::unfinished::{Charge, Charged, OnConnection};
+use quoin_grpc::unfinished::{ChargedBody, ConnectionBudget, RequestCharge};
 use quoin_grpc::{Caller, call};
 use quoin_json_gateway::{Method, Streaming, http_status, status_json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -90,13 +90,13 @@ where
 async fn acquire_permit(
     permits: &Arc<Semaphore>,
     headers: &mut HeaderMap,
-    mut charge: Option<Charge>,
+    mut charge: Option<RequestCharge>,
 ) -> Result<Option<OwnedSemaphorePermit>, Status> {
     if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
         return Ok(Some(permit));
     }
     // Charge the fixed overhead too, because any number of small requests may be waiting.
-    charge.as_mut().map_or(Ok(()), Charge::add_call)?;
+    charge.as_mut().map_or(Ok(()), RequestCharge::add_rpc_overhead)?;
     let (deadline, started) = (call::deadline(headers).unwrap_or_default(), Instant::now());
     let permit = call::with_timeout(deadline, Arc::clone(permits).acquire_owned()).await?;
     if let Some(left) = deadline.map(|deadline| deadline.saturating_sub(started.elapsed())) {
@@ -114,7 +114,7 @@ async fn to_grpc_request<B, C>(
     method: &'static Method,
     request: Request<B>,
     backend: &Arc<C>,
-) -> Result<(Request<Body>, Option<Charge>), Status>
+) -> Result<(Request<Body>, Option<RequestCharge>), Status>
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -122,15 +122,15 @@ where
 {
     let (head, body) = request.into_parts();
     let headers = metadata(&head.headers)?;
-    let connection = head.extensions.get::<Arc<OnConnection>>().cloned();
+    let connection = head.extensions.get::<Arc<ConnectionBudget>>().cloned();
     let bytes_max = backend.message_bytes_max();
     let (body, held) = match method.streaming() {
         Streaming::Bidi => {
             let body = JsonRequestStream::new(method, body, bytes_max, connection.as_ref());
-            (Body::new(body), connection.as_ref().map(OnConnection::charge))
+            (Body::new(body), connection.as_ref().map(ConnectionBudget::charge))
         }
         Streaming::Unary | Streaming::Server => {
-            let mut body = Charged::new(body, connection.as_ref());
+            let mut body = ChargedBody::new(body, connection.as_ref());
             let request = read_single_request(method, &mut body, bytes_max).await?;
             (Body::new(Full::new(request)), body.into_charge())
         }

@@ -27,7 +27,7 @@ use http_body_util::Full;
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_cluster::versions;
 use quoin_config::{Config, version};
-use quoin_grpc::unfinished::{Charged, OnConnection};
+use quoin_grpc::unfinished::{ChargedBody, ConnectionBudget};
 use quoin_grpc::{Caller, Services};
 use quoin_log as log;
 use quoin_metrics::CONTENT_TYPE as METRICS_TYPE;
@@ -95,8 +95,8 @@ where
     } else if config.enable_grpc_gateway && path.starts_with(b"/v3/") {
         gateway::handle(&path, request, backend).await
     } else {
-        let connection = request.extensions().get::<Arc<OnConnection>>().cloned();
-        let request = request.map(|body| Charged::new(body, connection.as_ref()));
+        let connection = request.extensions().get::<Arc<ConnectionBudget>>().cloned();
+        let request = request.map(|body| ChargedBody::new(body, connection.as_ref()));
         match path.as_slice() {
             b"/version" => version(&exporter.member, request.method()).map(Body::new),
             path if path.starts_with(profiles::PREFIX) && profiles::is_enabled(config) => {

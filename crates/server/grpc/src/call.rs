@@ -35,9 +35,9 @@ use super::messages::MessageFramer;
 pub use super::methods::KvDecoder;
 use super::methods::{Handler, unknown_path};
 use super::preflight::{Preflight, requires_leader};
-use super::requests::Requests;
-use super::stats::Stats;
-use super::unfinished::OnConnection;
+use super::requests::RequestStream;
+use super::stats::RpcStats;
+use super::unfinished::ConnectionBudget;
 use super::{Caller, Services, counted, watch};
 use quoin_api::rpc::Rpc;
 
@@ -161,7 +161,7 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let (head, body) = request.into_parts();
-    let connection = head.extensions.get::<Arc<OnConnection>>().cloned();
+    let connection = head.extensions.get::<Arc<ConnectionBudget>>().cloned();
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
     let mut caller = caller.with_token_of(&head.headers);
     if rpc.is_served_early() {
@@ -170,7 +170,7 @@ where
     let terms = StreamTerms { deadline, requires_leader: requires_leader(&head.headers) };
     let handler = Handler::of(rpc);
     if let Handler::LeaseKeepAlive = handler {
-        let requests = Requests::new(body, limit, encoding, received, connection);
+        let requests = RequestStream::new(body, limit, encoding, received, connection);
         services.admit(&caller, rpc.privilege()).await?;
         let renewals = Renewals::new(&services, requests, terms.requires_leader, caller);
         return Ok(encoded::stream(renewals, deadline));
@@ -187,14 +187,14 @@ where
         Handler::Unary(handler, fields) => {
             let mut audit =
                 RpcAudit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
-            let stats = Stats::begin(&caller);
+            let stats = RpcStats::begin(&caller);
             let handled = audit.track(async {
                 services.admit(&caller, rpc.privilege()).await?;
                 handler(Arc::clone(&services), message, caller, terms).await
             });
             let result = handled.await;
             audit.end_unary(rpc, &result);
-            stats.end_unknown(&services.config, rpc.path());
+            stats.end_non_kv(&services.config, rpc.path());
             result.map(EncodedResponse::into_http)
         }
         Handler::ServerStream(handler, fields) => {

@@ -70,7 +70,7 @@ use quoin_store::EntryReply;
 use tokio::sync::watch as watched;
 use tonic::Status;
 
-use crate::quota::{Charge, Quota, Shortage, StoreSize};
+use crate::quota::{Quota, QuotaGuard, QuotaShortage, StoreSize};
 
 /// The metadata key in which gRPC clients send their auth token.
 const TOKEN: &str = "token";
@@ -181,9 +181,9 @@ impl Services {
     ///
     /// # Errors
     /// Fails if the write does not fit. If the store is full, also raises the NOSPACE alarm.
-    pub async fn charge(&self, cost: i64) -> Result<Charge, Error> {
+    pub async fn charge(&self, cost: i64) -> Result<QuotaGuard, Error> {
         self.await_space(cost, usize::try_from(cost).unwrap_or(0)).await?;
-        Ok(Charge { quota: Arc::clone(&self.quota), cost })
+        Ok(QuotaGuard { quota: Arc::clone(&self.quota), cost })
     }
 
     /// Like [`Services::charge`], but the caller must call [`Quota::release`] itself.
@@ -195,9 +195,9 @@ impl Services {
         let mut charged = self.quota.charge(cost, request_bytes, size).await;
         // Catch up before raising the alarm: this member may not have applied a compaction that
         // freed space.
-        if charged == Err(Shortage::Full) && self.member.linearize().await.is_ok() {
+        if charged == Err(QuotaShortage::Full) && self.member.linearize().await.is_ok() {
             charged = self.quota.charge(cost, request_bytes, size).await;
-            if charged == Err(Shortage::Full) {
+            if charged == Err(QuotaShortage::Full) {
                 self.raise_no_space().await;
             }
         }

@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::encoding::Encoding;
 use super::framing::{COMPRESSED, PREFIX_BYTES};
-use super::unfinished::{Charge, OnConnection, RestTime};
+use super::unfinished::{ConnectionBudget, ReceiveTimeout, RequestCharge};
 
 /// A body adapter that yields a message's bytes only once the message is complete.
 pub(crate) struct MessageFramer<B> {
@@ -36,8 +36,8 @@ pub(crate) struct MessageFramer<B> {
     is_empty: bool,
     received: Option<Received>,
     /// Charges the buffered bytes of an incomplete message to the connection's budget.
-    charge: Option<Charge>,
-    receive_timeout: RestTime,
+    charge: Option<RequestCharge>,
+    receive_timeout: ReceiveTimeout,
     /// Whether the RPC takes a single request. If so, nothing is yielded and the request counts as
     /// incomplete until the end of the body, even if the message is complete or has not started.
     is_unary: bool,
@@ -58,7 +58,7 @@ impl<B> MessageFramer<B> {
             is_empty: true,
             received: None,
             charge: None,
-            receive_timeout: RestTime::default(),
+            receive_timeout: ReceiveTimeout::default(),
             is_unary: false,
             has_ended: false,
         }
@@ -75,7 +75,7 @@ impl<B> MessageFramer<B> {
     }
 
     /// Charges incomplete messages to the budget of `connection`.
-    pub(crate) fn charged_to(self, connection: Option<Arc<OnConnection>>) -> Self {
+    pub(crate) fn charged_to(self, connection: Option<Arc<ConnectionBudget>>) -> Self {
         Self { charge: connection.map(|connection| connection.charge()), ..self }
     }
 
@@ -95,9 +95,9 @@ impl<B> MessageFramer<B> {
         if !self.is_unary && self.buffered.is_empty() {
             return Poll::Pending;
         }
-        if !self.receive_timeout.has_begun()
+        if !self.receive_timeout.is_running()
             && let Some(charge) = &mut self.charge
-            && let Err(rejected) = charge.add_call()
+            && let Err(rejected) = charge.add_rpc_overhead()
         {
             return Poll::Ready(rejected);
         }
@@ -107,7 +107,7 @@ impl<B> MessageFramer<B> {
     /// Stops the timeout and releases the budget, because no incomplete message is buffered.
     fn finished(&mut self) {
         self.receive_timeout.clear();
-        self.charge.iter_mut().for_each(Charge::clear);
+        self.charge.iter_mut().for_each(RequestCharge::clear);
     }
 
     /// Buffers a received chunk, which may start and end anywhere within a message.

@@ -28,7 +28,7 @@ use tokio::time::MissedTickBehavior;
 mod tests;
 
 /// The largest quota that etcd accepts without a warning.
-const QUOTA_BYTES_USUAL_MAX: i64 = 8 << 30;
+const QUOTA_BYTES_RECOMMENDED_MAX: i64 = 8 << 30;
 /// The cost of a put in addition to its key and value bytes, as in etcd.
 const KEY_COST: i64 = 256;
 /// The cost of a lease, as in etcd.
@@ -39,7 +39,7 @@ const WARNINGS: [i64; 3] = [75, 85, 95];
 /// the next writes would raise it again.
 const DISARM_PERCENT: i64 = 90;
 /// How often the background task checks the store size.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a write waits for in-flight writes or a compaction to free space.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often the first waiting write retries. Polling keeps notifications off the fast path.
@@ -48,7 +48,7 @@ const WAIT_POLL: Duration = Duration::from_millis(2);
 /// immediately.
 const WAITING_BYTES_MAX: usize = 128 << 20;
 /// The memory overhead of a waiting RPC, in addition to its request.
-const CALL_BYTES: usize = 2 << 10;
+const RPC_OVERHEAD_BYTES: usize = 2 << 10;
 
 /// A member's storage quota and the charges of its in-flight writes.
 #[derive(Debug)]
@@ -67,12 +67,12 @@ pub struct Quota {
 
 /// A guard that keeps an admitted write charged to the quota until it is dropped.
 #[derive(Debug)]
-pub struct Charge {
+pub struct QuotaGuard {
     pub(crate) quota: Arc<Quota>,
     pub(crate) cost: i64,
 }
 
-impl Drop for Charge {
+impl Drop for QuotaGuard {
     fn drop(&mut self) {
         self.quota.release(self.cost);
     }
@@ -95,7 +95,7 @@ impl StoreSize {
 
 /// The reason that a write does not fit in the quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shortage {
+pub(crate) enum QuotaShortage {
     /// The write would fit if no other writes were in flight.
     InFlight,
     /// The store is too large, but a compaction is still freeing records.
@@ -104,11 +104,11 @@ pub(crate) enum Shortage {
     Full,
 }
 
-impl From<Shortage> for Error {
-    fn from(shortage: Shortage) -> Self {
+impl From<QuotaShortage> for Error {
+    fn from(shortage: QuotaShortage) -> Self {
         match shortage {
-            Shortage::InFlight => Self::TooManyRequests,
-            Shortage::Compacting | Shortage::Full => Self::NoSpace,
+            QuotaShortage::InFlight => Self::TooManyRequests,
+            QuotaShortage::Compacting | QuotaShortage::Full => Self::NoSpace,
         }
     }
 }
@@ -126,13 +126,13 @@ impl Quota {
     }
 
     /// Logs the quota at startup, with etcd's messages.
-    pub fn announce(&self) {
+    pub fn log_config(&self) {
         match self.limit {
             None => log::info!("disabled backend quota"),
             Some(limit) => {
-                if limit > QUOTA_BYTES_USUAL_MAX {
+                if limit > QUOTA_BYTES_RECOMMENDED_MAX {
                     log::warn!("quota exceeds the maximum value", "quota-size-bytes" => limit,
-                        "quota-maximum-size-bytes" => QUOTA_BYTES_USUAL_MAX);
+                        "quota-maximum-size-bytes" => QUOTA_BYTES_RECOMMENDED_MAX);
                 }
                 log::info!("enabled backend quota", "quota-size-bytes" => limit);
             }
@@ -145,7 +145,7 @@ impl Quota {
         &self,
         cost: i64,
         size: impl FnOnce() -> StoreSize,
-    ) -> Result<(), Shortage> {
+    ) -> Result<(), QuotaShortage> {
         // Add the cost before checking, so that concurrent writers see each other. `Acquire` pairs
         // with `release`: a write that is no longer pending is visible in the size below.
         let in_flight = self.pending.fetch_add(cost, Ordering::Acquire);
@@ -155,15 +155,15 @@ impl Quota {
         let StoreSize { bytes, is_shrinking } = size();
         let stored = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.warn(stored, limit);
-        let alone = stored.saturating_add(cost);
-        if alone.saturating_add(in_flight) < limit {
+        let size_after = stored.saturating_add(cost);
+        if size_after.saturating_add(in_flight) < limit {
             return Ok(());
         }
         self.release(cost);
-        Err(match (alone < limit, is_shrinking) {
-            (true, _) => Shortage::InFlight,
-            (false, true) => Shortage::Compacting,
-            (false, false) => Shortage::Full,
+        Err(match (size_after < limit, is_shrinking) {
+            (true, _) => QuotaShortage::InFlight,
+            (false, true) => QuotaShortage::Compacting,
+            (false, false) => QuotaShortage::Full,
         })
     }
 
@@ -173,14 +173,15 @@ impl Quota {
         cost: i64,
         request_bytes: usize,
         size: impl Fn() -> StoreSize,
-    ) -> Result<(), Shortage> {
+    ) -> Result<(), QuotaShortage> {
         let attempt = || self.try_charge(cost, &size);
-        let is_final = |result| !matches!(result, Err(Shortage::InFlight | Shortage::Compacting));
+        let is_final =
+            |result| !matches!(result, Err(QuotaShortage::InFlight | QuotaShortage::Compacting));
         let mut result = attempt();
         if is_final(result) {
             return result;
         }
-        let bytes = u32::try_from(request_bytes + CALL_BYTES).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(request_bytes + RPC_OVERHEAD_BYTES).unwrap_or(u32::MAX);
         let Ok(_permit) = self.waiting.try_acquire_many(bytes) else { return result };
         let retry = async {
             let _first = self.first_waiter.lock().await;
@@ -204,7 +205,7 @@ impl Quota {
 
     /// Logs a warning if `size` crosses a threshold. Called periodically, because the writes may
     /// all arrive through other members.
-    pub fn look(&self, size: usize) {
+    pub fn check_thresholds(&self, size: usize) {
         if let Some(limit) = self.limit {
             self.warn(i64::try_from(size).unwrap_or(i64::MAX), limit);
         }
@@ -219,7 +220,7 @@ impl Quota {
     }
 
     /// Returns whether a store of `size` bytes is far enough below the quota to disarm NOSPACE.
-    fn has_room(&self, size: usize) -> bool {
+    fn can_disarm(&self, size: usize) -> bool {
         let size = i64::try_from(size).unwrap_or(i64::MAX);
         self.limit.is_none_or(|limit| !has_reached(size, limit, DISARM_PERCENT))
     }
@@ -242,14 +243,14 @@ fn has_reached(size: i64, limit: i64, percent: i64) -> bool {
 
 /// Periodically checks the store size, logs warnings and, if `auto_disarm` is set, disarms NOSPACE.
 /// Never returns.
-pub async fn watch(member: Arc<Member>, quota: Arc<Quota>, auto_disarm: bool) {
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub async fn monitor(member: Arc<Member>, quota: Arc<Quota>, auto_disarm: bool) {
+    let mut ticker = tokio::time::interval(POLL_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
+        ticker.tick().await;
         let size = member.view().size();
-        quota.look(size);
-        if auto_disarm && quota.has_room(size) {
+        quota.check_thresholds(size);
+        if auto_disarm && quota.can_disarm(size) {
             disarm(&member).await;
         }
     }

@@ -15,17 +15,17 @@ use tonic::Status;
 use super::encoding::{Encoding, Inflated};
 use super::framing::PREFIX_BYTES;
 use super::messages::MessageFramer;
-use super::unfinished::OnConnection;
+use super::unfinished::ConnectionBudget;
 
 /// Reads and decodes messages of type `T` from a request body.
-pub(super) struct Requests<B, T> {
+pub(super) struct RequestStream<B, T> {
     messages: Inflated<MessageFramer<B>>,
     /// Buffered bytes that have not been decoded yet.
-    held: BytesMut,
+    buffered: BytesMut,
     requests: PhantomData<fn() -> T>,
 }
 
-impl<B, T> Requests<B, T>
+impl<B, T> RequestStream<B, T>
 where
     T: Message + Default,
     B: HttpBody<Data = Bytes> + Unpin,
@@ -36,13 +36,13 @@ where
         limit: usize,
         encoding: Encoding,
         received: Option<Received>,
-        connection: Option<Arc<OnConnection>>,
+        connection: Option<Arc<ConnectionBudget>>,
     ) -> Self {
         let messages =
             MessageFramer::new(body, limit).encoded(encoding).counted_by(received.clone());
         let messages = messages.charged_to(connection);
         let messages = Inflated::new(messages, encoding, limit, received);
-        Self { messages, held: BytesMut::new(), requests: PhantomData }
+        Self { messages, buffered: BytesMut::new(), requests: PhantomData }
     }
 
     /// Polls for the next request. Returns `None` once the client has closed its side of the
@@ -55,7 +55,7 @@ where
             match ready!(Pin::new(&mut self.messages).poll_frame(context)) {
                 Some(Ok(frame)) => {
                     if let Ok(bytes) = frame.into_data() {
-                        self.held.extend_from_slice(&bytes);
+                        self.buffered.extend_from_slice(&bytes);
                     }
                 }
                 Some(Err(error)) => return Poll::Ready(end(error)),
@@ -66,14 +66,14 @@ where
 
     /// Decodes the first buffered message, if it is complete.
     fn next(&mut self) -> Option<Result<T, Status>> {
-        let prefix = self.held.first_chunk::<PREFIX_BYTES>()?;
+        let prefix = self.buffered.first_chunk::<PREFIX_BYTES>()?;
         let [_, length @ ..] = *prefix;
         let length = usize::try_from(u32::from_be_bytes(length)).ok()?;
-        if self.held.len() - PREFIX_BYTES < length {
+        if self.buffered.len() - PREFIX_BYTES < length {
             return None;
         }
-        self.held.advance(PREFIX_BYTES);
-        let message = self.held.split_to(length);
+        self.buffered.advance(PREFIX_BYTES);
+        let message = self.buffered.split_to(length);
         Some(T::decode(message).map_err(|error| {
             Status::internal(format!("grpc: error unmarshalling request: {error}"))
         }))

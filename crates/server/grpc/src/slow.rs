@@ -19,18 +19,18 @@ pub(super) const OPERATIONS_SHOWN: usize = 16;
 
 /// The duration of a slow read and the threshold that it exceeded.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Slow {
+pub(super) struct SlowRead {
     pub(super) took: Duration,
     pub(super) expected: Duration,
 }
 
-impl Slow {
+impl SlowRead {
     /// Logs a slow range, with a summary of its response or its error.
-    pub(super) fn log_range(self, request: &RangeRequest, answer: Result<&KvResponse, &str>) {
+    pub(super) fn log_range(self, request: &RangeRequest, result: Result<&KvResponse, &str>) {
         let mut text = String::new();
         range_text(&mut text, request);
-        let response = answer.map(|answer| {
-            format!("range_response_count:{} size:{}", answer.pairs(), answer.encoded_len())
+        let response = result.map(|result| {
+            format!("range_response_count:{} size:{}", result.pairs(), result.encoded_len())
         });
         log::write(&self.record(text, response));
     }
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn failed_read_is_logged_with_etcd_fields() {
-        let slow = Slow { took: Duration::from_secs(1), expected: Duration::from_millis(100) };
+        let slow = SlowRead { took: Duration::from_secs(1), expected: Duration::from_millis(100) };
         let record = slow.record("key:\"a\" ".to_owned(), Err("no"));
         let keys: Vec<&str> = record.fields.iter().map(|(key, _)| *key).collect();
         let expected = ["took", "expected-duration", "prefix", "request", "response", "error"];

@@ -48,31 +48,32 @@ const BLOB_BYTES: usize = 32 * 1024;
 /// The number of messages encoded in one call to a worker thread.
 const MESSAGES_PER_BATCH: usize = 8;
 
-static UNDER_WAY: Places = Places::new(SNAPSHOTS_MAX);
+static TRANSFERS: TransferLimiter = TransferLimiter::new(SNAPSHOTS_MAX);
 
 /// Limits the number of concurrent snapshot transfers.
-struct Places {
+struct TransferLimiter {
     free: Semaphore,
     /// The number of requests waiting for a permit.
     waiting: AtomicUsize,
 }
 
 /// The response stream of one snapshot transfer.
-pub(crate) type Messages = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
+pub(crate) type SnapshotMessages =
+    Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
 /// Starts streaming a snapshot of the latest view.
-pub(super) async fn send(member: &Member) -> Result<Messages, Status> {
+pub(super) async fn send(member: &Member) -> Result<SnapshotMessages, Status> {
     let (view, metrics) = (|| View::clone(&member.view()), Arc::clone(&member.metrics));
-    send_within(&UNDER_WAY, view, metrics).await
+    send_within(&TRANSFERS, view, metrics).await
 }
 
 async fn send_within(
-    places: &'static Places,
+    limiter: &'static TransferLimiter,
     view: impl FnOnce() -> View,
     metrics: Arc<Metrics>,
-) -> Result<Messages, Status> {
-    let timer = Timer { metrics, began: Instant::now() };
-    let permit = places.enter().await?;
+) -> Result<SnapshotMessages, Status> {
+    let timer = TransferTimer { metrics, started: Instant::now() };
+    let permit = limiter.acquire().await?;
     // Take the view after the permit, so that a waiting request does not pin one.
     let view = view();
     let conf = view.conf();
@@ -80,100 +81,100 @@ async fn send_within(
     log::info!("sending database snapshot to client",
         "total-bytes" => export.file_bytes(),
         "storage-version" => export.storage_version().to_owned());
-    let sending = Box::new((Sending::new(export, timer), permit));
-    let offer = Arc::new(Mutex::new(Offer { sending: Some(sending), taken: Instant::now() }));
-    tokio::spawn(give_up_stalled(places, Arc::downgrade(&offer)));
-    let batches = stream::unfold(Some(offer), next_batch);
+    let encoder = Box::new((SnapshotEncoder::new(export, timer), permit));
+    let slot = Arc::new(Mutex::new(TransferSlot { encoder: Some(encoder), taken: Instant::now() }));
+    tokio::spawn(abort_if_stalled(limiter, Arc::downgrade(&slot)));
+    let batches = stream::unfold(Some(slot), next_batch);
     Ok(Box::pin(batches.map(stream::iter).flatten()))
 }
 
-impl Places {
-    const fn new(places: usize) -> Self {
-        Self { free: Semaphore::const_new(places), waiting: AtomicUsize::new(0) }
+impl TransferLimiter {
+    const fn new(limiter: usize) -> Self {
+        Self { free: Semaphore::const_new(limiter), waiting: AtomicUsize::new(0) }
     }
 
-    async fn enter(&'static self) -> Result<SemaphorePermit<'static>, Error> {
+    async fn acquire(&'static self) -> Result<SemaphorePermit<'static>, Error> {
         if let Ok(permit) = self.free.try_acquire() {
             return Ok(permit);
         }
-        let waits = Waits::begin(&self.waiting);
+        let guard = WaiterGuard::begin(&self.waiting);
         let permit = tokio::time::timeout(WAIT_MAX, self.free.acquire()).await;
-        drop(waits);
+        drop(guard);
         permit.map_err(|_| Error::TooManyRequests)?.map_err(|_| Error::Stopped)
     }
 }
 
 /// A guard that counts one waiting request until it is dropped.
-struct Waits<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Waits<'a> {
+impl<'a> WaiterGuard<'a> {
     fn begin(waiting: &'a AtomicUsize) -> Self {
         waiting.fetch_add(1, Ordering::Relaxed);
         Self(waiting)
     }
 }
 
-impl Drop for Waits<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-type Batch = Vec<Result<SnapshotResponse, Status>>;
-type Place = Box<(Sending, SemaphorePermit<'static>)>;
+type SnapshotBatch = Vec<Result<SnapshotResponse, Status>>;
+type ActiveTransfer = Box<(SnapshotEncoder, SemaphorePermit<'static>)>;
 
 /// The state of a transfer, shared between its stream and its watchdog task. The connection does
 /// not poll the stream while the client is stalled, so the watchdog must be able to free the state.
-struct Offer {
+struct TransferSlot {
     /// `None` while a worker thread encodes a batch, and after the transfer is aborted.
-    sending: Option<Place>,
+    encoder: Option<ActiveTransfer>,
     /// When the client last received a batch.
     taken: Instant,
 }
 
-fn lock(offer: &Mutex<Offer>) -> MutexGuard<'_, Offer> {
-    offer.lock().expect("no code panics while holding this lock")
+fn lock(slot: &Mutex<TransferSlot>) -> MutexGuard<'_, TransferSlot> {
+    slot.lock().expect("no code panics while holding this lock")
 }
 
 /// The watchdog task that aborts a transfer whose client has stalled. Exits when the stream is
 /// dropped.
-async fn give_up_stalled(places: &'static Places, offer: Weak<Mutex<Offer>>) {
+async fn abort_if_stalled(limiter: &'static TransferLimiter, slot: Weak<Mutex<TransferSlot>>) {
     loop {
         tokio::time::sleep(STALL_POLL).await;
-        let Some(offer) = offer.upgrade() else { return };
-        let is_wanted = places.waiting.load(Ordering::Relaxed) > 0;
-        let mut offer = lock(&offer);
-        let stalled_max = if is_wanted { STALL_MAX } else { IDLE_MAX };
-        if offer.taken.elapsed() >= stalled_max && offer.sending.take().is_some() {
+        let Some(slot) = slot.upgrade() else { return };
+        let has_waiters = limiter.waiting.load(Ordering::Relaxed) > 0;
+        let mut slot = lock(&slot);
+        let stalled_max = if has_waiters { STALL_MAX } else { IDLE_MAX };
+        if slot.taken.elapsed() >= stalled_max && slot.encoder.take().is_some() {
             log::warn!("aborted a database snapshot because the client stopped reading");
             return;
         }
     }
 }
 
-type State = Option<Arc<Mutex<Offer>>>;
+type TransferState = Option<Arc<Mutex<TransferSlot>>>;
 
-async fn next_batch(state: State) -> Option<(Batch, State)> {
-    let offer = state?;
+async fn next_batch(state: TransferState) -> Option<(SnapshotBatch, TransferState)> {
+    let slot = state?;
     // Take the state while encoding, so that the watchdog cannot abort a transfer that is making
     // progress. If the state is already gone, the watchdog has aborted the transfer.
-    let Some(mut place) = lock(&offer).sending.take() else {
+    let Some(mut transfer) = lock(&slot).encoder.take() else {
         let text = "etcdserver: snapshot aborted because the client stopped reading";
         return Some((vec![Err(Status::resource_exhausted(text))], None));
     };
-    let made = off_thread(move || {
-        let batch = place.0.batch();
-        (place, batch)
+    let encoded = off_thread(move || {
+        let batch = transfer.0.batch();
+        (transfer, batch)
     });
-    match made.await {
-        Ok((place, Ok(batch))) if batch.is_empty() => {
+    match encoded.await {
+        Ok((transfer, Ok(batch))) if batch.is_empty() => {
             log::info!("successfully sent database snapshot to client",
-                "total-bytes" => place.0.sent);
+                "total-bytes" => transfer.0.sent);
             None
         }
-        Ok((place, Ok(batch))) => {
-            *lock(&offer) = Offer { sending: Some(place), taken: Instant::now() };
-            Some((batch.into_iter().map(Ok).collect(), Some(offer)))
+        Ok((transfer, Ok(batch))) => {
+            *lock(&slot) = TransferSlot { encoder: Some(transfer), taken: Instant::now() };
+            Some((batch.into_iter().map(Ok).collect(), Some(slot)))
         }
         Ok((_, Err(status))) | Err(status) => {
             let error = status.message().to_owned();
@@ -198,7 +199,7 @@ fn status(error: ExportError) -> Status {
 }
 
 /// The encoder state of a snapshot transfer.
-struct Sending {
+struct SnapshotEncoder {
     export: DbExport,
     /// Exported bytes that have not been put into a message yet.
     waiting: BytesMut,
@@ -206,23 +207,23 @@ struct Sending {
     storage_version: String,
     hash: Sha256,
     is_finished: bool,
-    _timer: Timer,
+    _timer: TransferTimer,
 }
 
 /// Records the duration of a snapshot transfer on drop, so that canceled transfers count too.
-struct Timer {
+struct TransferTimer {
     metrics: Arc<Metrics>,
-    began: Instant,
+    started: Instant,
 }
 
-impl Drop for Timer {
+impl Drop for TransferTimer {
     fn drop(&mut self) {
-        self.metrics.disk.backup.observe(self.began.elapsed());
+        self.metrics.disk.backup.observe(self.started.elapsed());
     }
 }
 
-impl Sending {
-    fn new(export: DbExport, timer: Timer) -> Self {
+impl SnapshotEncoder {
+    fn new(export: DbExport, timer: TransferTimer) -> Self {
         let storage_version = export.storage_version().to_owned();
         let (waiting, hash) = (BytesMut::new(), Sha256::new());
         let is_finished = false;
@@ -302,7 +303,7 @@ mod tests {
         let view = view();
         let export = DbExport::new(view.clone(), &view.conf()).unwrap();
         let expected = export.map(Result::unwrap).collect::<Vec<_>>().concat();
-        let messages: Vec<_> = send_within(&UNDER_WAY, || view, metrics())
+        let messages: Vec<_> = send_within(&TRANSFERS, || view, metrics())
             .await
             .unwrap()
             .map(Result::unwrap)
@@ -331,10 +332,10 @@ mod tests {
     /// disconnect.
     #[test]
     fn stalled_snapshot_yields_its_permit_to_a_waiter() {
-        static PLACES: Places = Places::new(2);
+        static LIMITER: TransferLimiter = TransferLimiter::new(2);
         block_on(async {
-            let mut slow = send_within(&PLACES, view, metrics()).await.unwrap();
-            let mut stalled = send_within(&PLACES, view, metrics()).await.unwrap();
+            let mut slow = send_within(&LIMITER, view, metrics()).await.unwrap();
+            let mut stalled = send_within(&LIMITER, view, metrics()).await.unwrap();
             assert!(slow.next().await.unwrap().is_ok() && stalled.next().await.unwrap().is_ok());
             let reading = async {
                 // Reading an occasional batch is enough to keep the permit.
@@ -346,8 +347,8 @@ mod tests {
                 messages
             };
             let waiting = async {
-                let taken = send_within(&PLACES, view, metrics()).await.unwrap();
-                assert_eq!(PLACES.waiting.load(Ordering::Relaxed), 0);
+                let taken = send_within(&LIMITER, view, metrics()).await.unwrap();
+                assert_eq!(LIMITER.waiting.load(Ordering::Relaxed), 0);
                 taken.filter(|message| std::future::ready(message.is_ok())).count().await
             };
             let (read, taken) = tokio::join!(reading, waiting);
@@ -363,25 +364,25 @@ mod tests {
     /// no other snapshot is waiting.
     #[test]
     fn idle_snapshot_is_aborted() {
-        static PLACES: Places = Places::new(2);
+        static LIMITER: TransferLimiter = TransferLimiter::new(2);
         block_on(async {
-            let _stalled = send_within(&PLACES, view, metrics()).await.unwrap();
+            let _stalled = send_within(&LIMITER, view, metrics()).await.unwrap();
             tokio::time::sleep(IDLE_MAX - 2 * STALL_POLL).await;
-            assert_eq!(PLACES.free.available_permits(), 1);
+            assert_eq!(LIMITER.free.available_permits(), 1);
             tokio::time::sleep(4 * STALL_POLL).await;
-            assert_eq!(PLACES.free.available_permits(), 2);
+            assert_eq!(LIMITER.free.available_permits(), 2);
         });
     }
 
     /// Dropping a stream must release its permit, even if the stream was never polled.
     #[test]
     fn dropped_snapshot_releases_its_permit() {
-        static PLACES: Places = Places::new(2);
+        static LIMITER: TransferLimiter = TransferLimiter::new(2);
         block_on(async {
-            let first = send_within(&PLACES, view, metrics()).await.unwrap();
-            let second = send_within(&PLACES, view, metrics()).await.unwrap();
+            let first = send_within(&LIMITER, view, metrics()).await.unwrap();
+            let second = send_within(&LIMITER, view, metrics()).await.unwrap();
             drop((first, second));
-            assert_eq!(PLACES.free.available_permits(), 2);
+            assert_eq!(LIMITER.free.available_permits(), 2);
         });
     }
 }

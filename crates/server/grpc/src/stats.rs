@@ -37,18 +37,18 @@ const UNKNOWN: i64 = -1;
 const SAMPLING: u64 = 100;
 
 thread_local! {
-    static SAMPLER: RefCell<Sampler> = RefCell::new(Sampler { since: Instant::now(), calls: 0 });
+    static SAMPLER: RefCell<SlowRpcSampler> = RefCell::new(SlowRpcSampler { since: Instant::now(), calls: 0 });
 }
 
 /// Samples slow-RPC log lines, as etcd's logger does. Under overload every RPC is slow, and logging
 /// one would cost more than serving it.
-struct Sampler {
+struct SlowRpcSampler {
     since: Instant,
     calls: u64,
 }
 
-impl Sampler {
-    fn takes(&mut self, now: Instant) -> bool {
+impl SlowRpcSampler {
+    fn should_log(&mut self, now: Instant) -> bool {
         if now - self.since >= Duration::from_secs(1) {
             *self = Self { since: now, calls: 0 };
         }
@@ -59,8 +59,8 @@ impl Sampler {
 
 /// The bookkeeping of an RPC in progress: its start time, audit record and limits.
 #[derive(Debug)]
-pub(super) struct Stats {
-    began: Instant,
+pub(super) struct RpcStats {
+    started: Instant,
     remote: Option<SocketAddr>,
     /// The audit record of a KV RPC. [`Stats::end_keys`] finishes it if it is still open.
     pub(super) audit: RpcAudit,
@@ -70,7 +70,7 @@ pub(super) struct Stats {
 
 /// The request fields of a stats line.
 #[derive(Debug, PartialEq)]
-struct Described {
+struct RequestSummary {
     count: i64,
     bytes: i64,
     content: String,
@@ -78,73 +78,79 @@ struct Described {
 
 /// The response fields of a stats line.
 #[derive(Debug)]
-struct Answer {
+struct ResponseSummary {
     count: i64,
     bytes: i64,
 }
 
-impl Stats {
+impl RpcStats {
     pub(super) fn begin(caller: &Caller) -> Self {
         let (audit, allowance) = Default::default();
-        Self { began: Instant::now(), remote: caller.remote, audit, allowance }
+        Self { started: Instant::now(), remote: caller.remote, audit, allowance }
     }
 
     /// Starts the timer and the audit record of a KV RPC.
-    pub(super) fn begin_keys(caller: &Caller, request: &Operation) -> Self {
+    pub(super) fn begin_kv(caller: &Caller, request: &Operation) -> Self {
         Self { audit: RpcAudit::for_kv(caller, request), ..Self::begin(caller) }
     }
 
     /// Finishes a KV RPC that is rejected before anything is read or proposed.
-    pub(super) fn refuse(
+    pub(super) fn reject(
         self,
         services: &Services,
         request: Operation,
         error: impl Into<Status>,
     ) -> KvResult {
         let took = self.took();
-        self.end_keys(services, took, || Some(request), Err(error.into()))
+        self.end_kv(services, took, || Some(request), Err(error.into()))
     }
 
     /// Finishes a non-KV RPC. Its stats line has no request or response details.
-    pub(super) fn end_unknown(self, config: &Config, method: &str) {
+    pub(super) fn end_non_kv(self, config: &Config, method: &str) {
         let took = self.took();
         if let Some(level) = level(config, took) {
-            let described = Described { count: UNKNOWN, bytes: UNKNOWN, content: String::new() };
-            self.write(level, took, method, described, &Answer { count: UNKNOWN, bytes: UNKNOWN });
+            let summary = RequestSummary { count: UNKNOWN, bytes: UNKNOWN, content: String::new() };
+            self.write(
+                level,
+                took,
+                method,
+                summary,
+                &ResponseSummary { count: UNKNOWN, bytes: UNKNOWN },
+            );
         }
     }
 
     /// Returns the time elapsed since the RPC started.
     pub(super) fn took(&self) -> Duration {
-        self.began.elapsed()
+        self.started.elapsed()
     }
 
     /// Finishes a KV RPC: writes its audit record, charges its response to the limits and logs its
     /// stats. `request` is called only if a line is logged.
-    pub(super) fn end_keys(
+    pub(super) fn end_kv(
         mut self,
         services: &Services,
         took: Duration,
         request: impl FnOnce() -> Option<Operation>,
-        answered: KvResult,
+        result: KvResult,
     ) -> KvResult {
-        self.audit.end_kv(&answered);
-        self.allowance.charge_response(|| answered.as_ref().map_or(0, |it| it.encoded_len()));
+        self.audit.end_kv(&result);
+        self.allowance.charge_response(|| result.as_ref().map_or(0, |it| it.encoded_len()));
         if let Some(level) = level(&services.config, took)
             && let Some(request) = request()
         {
-            let response = answered.as_ref().ok().map(|answer| &answer.response);
-            let (method, described) = (Rpc::of_kv(&request).path(), describe(&request, response));
+            let response = result.as_ref().ok().map(|kv_response| &kv_response.response);
+            let (method, summary) = (Rpc::of_kv(&request).path(), describe(&request, response));
             // etcd logs 0 if the response has no count.
             let count = match response {
                 Some(Response::ResponseRange(response)) => response.count,
                 Some(Response::ResponseDeleteRange(response)) => response.deleted,
                 Some(Response::ResponsePut(_) | Response::ResponseTxn(_)) | None => 0,
             };
-            let bytes = answered.as_ref().map_or(0, |answer| number(answer.encoded_len()));
-            self.write(level, took, method, described, &Answer { count, bytes });
+            let bytes = result.as_ref().map_or(0, |kv_response| number(kv_response.encoded_len()));
+            self.write(level, took, method, summary, &ResponseSummary { count, bytes });
         }
-        answered
+        result
     }
 
     fn write(
@@ -152,17 +158,17 @@ impl Stats {
         level: Level,
         took: Duration,
         method: &str,
-        request: Described,
-        response: &Answer,
+        request: RequestSummary,
+        response: &ResponseSummary,
     ) {
-        let began = OffsetDateTime::from(SystemTime::now() - took);
+        let started = OffsetDateTime::from(SystemTime::now() - took);
         let format = format_description!(
             "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z"
         );
         let remote = self.remote.map(|remote| remote.to_string());
         let mut record = record!(
             Warn, "request stats",
-            "start time" => began.format(format).unwrap_or_default(),
+            "start time" => started.format(format).unwrap_or_default(),
             "time spent" => took,
             "remote" => remote.unwrap_or_else(|| "No remote client info.".to_owned()),
             "response type" => method.to_owned(),
@@ -181,7 +187,7 @@ impl Stats {
 /// line.
 fn level(config: &Config, took: Duration) -> Option<Level> {
     let is_slow = took > config.warning_unary_request_duration.std();
-    let warns = is_slow && SAMPLER.with_borrow_mut(|sampler| sampler.takes(Instant::now()));
+    let warns = is_slow && SAMPLER.with_borrow_mut(|sampler| sampler.should_log(Instant::now()));
     let level = if warns { Level::Warn } else { Level::Debug };
     log::logger().enabled(level).then_some(level)
 }
@@ -192,20 +198,20 @@ fn number(count: usize) -> i64 {
 
 /// Returns the gRPC path and the log summary of a KV request. For a transaction, the count and size
 /// cover only the branch that was taken.
-fn describe(request: &Operation, response: Option<&Response>) -> Described {
+fn describe(request: &Operation, response: Option<&Response>) -> RequestSummary {
     let mut content = String::new();
     match request {
         Operation::RequestRange(range) => {
             range_text(&mut content, range);
-            Described { count: 0, bytes: number(range.encoded_len()), content }
+            RequestSummary { count: 0, bytes: number(range.encoded_len()), content }
         }
         Operation::RequestPut(put) => {
             put_text(&mut content, put, Some(put.value.len()));
-            Described { count: 1, bytes: number(put.encoded_len()), content }
+            RequestSummary { count: 1, bytes: number(put.encoded_len()), content }
         }
         Operation::RequestDeleteRange(delete) => {
             delete_text(&mut content, delete);
-            Described { count: 0, bytes: number(delete.encoded_len()), content }
+            RequestSummary { count: 0, bytes: number(delete.encoded_len()), content }
         }
         Operation::RequestTxn(txn) => {
             let taken: &[RequestOp] = match response {
@@ -215,7 +221,7 @@ fn describe(request: &Operation, response: Option<&Response>) -> Described {
             };
             let bytes = taken.iter().map(Message::encoded_len).sum();
             txn_text(&mut content, txn);
-            Described { count: number(taken.len()), bytes: number(bytes), content }
+            RequestSummary { count: number(taken.len()), bytes: number(bytes), content }
         }
     }
 }

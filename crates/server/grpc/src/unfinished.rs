@@ -30,38 +30,38 @@ const CONNECTION_BYTES_MAX: usize = 64 << 20;
 /// The process-wide budget for partially received requests.
 const PROCESS_BYTES_MAX: usize = 256 << 20;
 /// The measured memory overhead of an RPC: its HTTP stream, task and timer.
-const CALL_BYTES: usize = 4 << 10;
+const RPC_OVERHEAD_BYTES: usize = 4 << 10;
 /// The number of maximum-size requests that must fit in the connection budget and in the process
 /// budget. The budgets grow if the request size limit is too large for that.
 const CONNECTION_REQUESTS_MIN: usize = 2;
 const PROCESS_REQUESTS_MIN: usize = 8;
 /// How long a request may take to arrive completely, from its first bytes.
-const REST_TIME_MAX: Duration = Duration::from_secs(120);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The process-wide budget for partially received requests.
 #[derive(Debug)]
-pub struct Unfinished {
+pub struct PartialRequestBudget {
     bytes: AtomicUsize,
     process_bytes_max: usize,
     connection_bytes_max: usize,
-    refused: Counter,
+    rejected: Counter,
 }
 
 /// One connection's budget for partially received requests.
 #[derive(Debug)]
-pub struct OnConnection {
-    all: Arc<Unfinished>,
+pub struct ConnectionBudget {
+    process: Arc<PartialRequestBudget>,
     bytes: AtomicUsize,
 }
 
 /// The bytes charged for one request. Dropping the charge releases them.
 #[derive(Debug)]
-pub struct Charge {
-    connection: Arc<OnConnection>,
+pub struct RequestCharge {
+    connection: Arc<ConnectionBudget>,
     bytes: usize,
 }
 
-impl Unfinished {
+impl PartialRequestBudget {
     /// Creates the budgets for a maximum request size of `request_bytes`.
     pub fn new(request_bytes: usize) -> Self {
         let at_least = |bytes: usize, requests| bytes.max(request_bytes.saturating_mul(requests));
@@ -69,13 +69,13 @@ impl Unfinished {
             bytes: AtomicUsize::new(0),
             process_bytes_max: at_least(PROCESS_BYTES_MAX, PROCESS_REQUESTS_MIN),
             connection_bytes_max: at_least(CONNECTION_BYTES_MAX, CONNECTION_REQUESTS_MIN),
-            refused: Counter::default(),
+            rejected: Counter::default(),
         }
     }
 
     /// Creates the budget of a new connection.
-    pub fn connection(self: &Arc<Self>) -> Arc<OnConnection> {
-        Arc::new(OnConnection { all: Arc::clone(self), bytes: AtomicUsize::new(0) })
+    pub fn connection(self: &Arc<Self>) -> Arc<ConnectionBudget> {
+        Arc::new(ConnectionBudget { process: Arc::clone(self), bytes: AtomicUsize::new(0) })
     }
 
     /// Returns the bytes currently charged across all connections.
@@ -89,36 +89,38 @@ impl Unfinished {
     }
 
     /// Returns the number of requests rejected for exceeding a budget.
-    pub fn refused(&self) -> u64 {
-        self.refused.load()
+    pub fn rejected(&self) -> u64 {
+        self.rejected.load()
     }
 }
 
-impl OnConnection {
+impl ConnectionBudget {
     /// Creates an empty charge for a new request.
-    pub fn charge(self: &Arc<Self>) -> Charge {
-        Charge { connection: Arc::clone(self), bytes: 0 }
+    pub fn charge(self: &Arc<Self>) -> RequestCharge {
+        RequestCharge { connection: Arc::clone(self), bytes: 0 }
     }
 }
 
-impl Charge {
+impl RequestCharge {
     /// Charges received bytes. Fails if a budget is exceeded; the bytes then stay charged until the
     /// charge is cleared or dropped.
     pub fn add(&mut self, bytes: usize) -> Result<(), Status> {
-        let OnConnection { all, bytes: on_connection } = &*self.connection;
+        let ConnectionBudget { process, bytes: connection_bytes } = &*self.connection;
         self.bytes += bytes;
-        let mine = on_connection.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let whole = all.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if mine <= all.connection_bytes_max && whole <= all.process_bytes_max {
+        let connection_total = connection_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let process_total = process.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if connection_total <= process.connection_bytes_max
+            && process_total <= process.process_bytes_max
+        {
             return Ok(());
         }
-        all.refused.add(1);
+        process.rejected.add(1);
         Err(Status::resource_exhausted(Error::TooManyRequests.message()))
     }
 
     /// Charges the fixed overhead of an RPC that is waiting for its client.
-    pub fn add_call(&mut self) -> Result<(), Status> {
-        self.add(CALL_BYTES)
+    pub fn add_rpc_overhead(&mut self) -> Result<(), Status> {
+        self.add(RPC_OVERHEAD_BYTES)
     }
 
     /// Returns whether no bytes are charged.
@@ -137,11 +139,11 @@ impl Charge {
     pub fn clear(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         self.connection.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.connection.all.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.connection.process.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 
-impl Drop for Charge {
+impl Drop for RequestCharge {
     fn drop(&mut self) {
         self.clear();
     }
@@ -149,22 +151,22 @@ impl Drop for Charge {
 
 /// The timeout for receiving the rest of a request. The timer starts on the first poll.
 #[derive(Debug, Default)]
-pub struct RestTime(Option<Pin<Box<Sleep>>>);
+pub struct ReceiveTimeout(Option<Pin<Box<Sleep>>>);
 
-impl RestTime {
+impl ReceiveTimeout {
     /// Stops the timer.
     pub fn clear(&mut self) {
         self.0 = None;
     }
 
     /// Returns whether the timer is running.
-    pub(super) fn has_begun(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.0.is_some()
     }
 
     /// Starts the timer if it is not running. Resolves to an error status when it expires.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Status> {
-        let begin = || Box::pin(tokio::time::sleep(REST_TIME_MAX));
+        let begin = || Box::pin(tokio::time::sleep(RECEIVE_TIMEOUT));
         let sleep = self.0.get_or_insert_with(begin);
         ready!(sleep.as_mut().poll(context));
         Poll::Ready(Status::cancelled("timed out waiting for the rest of the request"))
@@ -173,27 +175,27 @@ impl RestTime {
 
 /// A plain HTTP request body whose bytes stay charged to the budget until the body is dropped.
 #[derive(Debug)]
-pub struct Charged<B> {
+pub struct ChargedBody<B> {
     body: B,
     /// `None` if the whole request had already arrived when its handler started.
-    charge: Option<Charge>,
-    rest_time: RestTime,
+    charge: Option<RequestCharge>,
+    receive_timeout: ReceiveTimeout,
 }
 
-impl<B> Charged<B> {
+impl<B> ChargedBody<B> {
     /// Wraps `body` and charges it to `connection`. Pass `None` if the body has fully arrived.
-    pub fn new(body: B, connection: Option<&Arc<OnConnection>>) -> Self {
-        let charge = connection.map(OnConnection::charge);
-        Self { body, charge, rest_time: RestTime::default() }
+    pub fn new(body: B, connection: Option<&Arc<ConnectionBudget>>) -> Self {
+        let charge = connection.map(ConnectionBudget::charge);
+        Self { body, charge, receive_timeout: ReceiveTimeout::default() }
     }
 
     /// Returns the charge, for a caller that keeps the bytes after dropping the body.
-    pub fn into_charge(self) -> Option<Charge> {
+    pub fn into_charge(self) -> Option<RequestCharge> {
         self.charge
     }
 }
 
-impl<B> HttpBody for Charged<B>
+impl<B> HttpBody for ChargedBody<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -207,15 +209,15 @@ where
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = &mut *self;
         let Poll::Ready(next) = Pin::new(&mut this.body).poll_frame(context) else {
-            let late = ready!(this.rest_time.poll(context));
-            return Poll::Ready(Some(Err(late.message().into())));
+            let timed_out = ready!(this.receive_timeout.poll(context));
+            return Poll::Ready(Some(Err(timed_out.message().into())));
         };
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
             && let Some(charge) = &mut this.charge
-            && let Err(refused) = charge.add(data.len())
+            && let Err(rejected) = charge.add(data.len())
         {
-            return Poll::Ready(Some(Err(refused.message().into())));
+            return Poll::Ready(Some(Err(rejected.message().into())));
         }
         Poll::Ready(next.map(|frame| frame.map_err(Into::into)))
     }

@@ -29,9 +29,9 @@ use tonic::body::Body;
 use super::audit::RpcAudit;
 use super::call::RpcOptions;
 use super::preflight::requires_leader;
-use super::requests::Requests;
+use super::requests::RequestStream;
 use super::turn::yield_to_sockets;
-use super::unfinished::OnConnection;
+use super::unfinished::ConnectionBudget;
 use super::{Caller, Services, encoding};
 
 mod changes;
@@ -64,19 +64,19 @@ where
         Err(status) => return status.into_http(),
     };
     let period = shard.progress_period();
-    let connection = request.extensions().get::<Arc<OnConnection>>().cloned();
+    let connection = request.extensions().get::<Arc<ConnectionBudget>>().cloned();
     let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
     let caller = caller.with_token_of(request.headers());
-    let known = services.waits_for_token(&caller).then(|| {
+    let token_wait = services.waits_for_token(&caller).then(|| {
         let (services, caller) = (Arc::clone(services), caller.clone());
-        Box::pin(async move { services.await_token(&caller).await }) as TokenKnown
+        Box::pin(async move { services.await_token(&caller).await }) as TokenWait
     });
-    let requests = Requests::new(request.into_body(), limit, encoding, received, connection);
-    let body = Watching {
+    let requests = RequestStream::new(request.into_body(), limit, encoding, received, connection);
+    let body = WatchBody {
         id,
         services: Arc::clone(services),
         caller,
-        known,
+        token_wait,
         requests: Some(requests),
         deadline: deadline.map(|deadline| Box::pin(tokio::time::sleep(deadline))),
         period,
@@ -90,25 +90,25 @@ where
 }
 
 /// Completes when this member recognizes the client's auth token, or the wait times out.
-type TokenKnown = Pin<Box<dyn Future<Output = ()> + Send>>;
+type TokenWait = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The response body of one watch stream, which also reads the stream's requests.
-struct Watching<B> {
+struct WatchBody<B> {
     services: Arc<Services>,
     shard: Arc<Shard>,
     caller: Caller,
     /// If set, no requests are read until this wait for the auth token completes.
-    known: Option<TokenKnown>,
+    token_wait: Option<TokenWait>,
     id: StreamId,
     /// `None` once the client has half-closed the stream. Responses continue to be sent.
-    requests: Option<Requests<B, WatchRequest>>,
+    requests: Option<RequestStream<B, WatchRequest>>,
     deadline: Option<Pin<Box<Sleep>>>,
     period: Duration,
     progress_due: Pin<Box<Sleep>>,
     is_done: bool,
 }
 
-impl<B> Watching<B>
+impl<B> WatchBody<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -131,11 +131,11 @@ where
 
     /// Passes received requests to the hub, as long as the stream's queue can hold their responses.
     fn take_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
-        if let Some(known) = &mut self.known {
-            if known.as_mut().poll(context).is_pending() {
+        if let Some(token_wait) = &mut self.token_wait {
+            if token_wait.as_mut().poll(context).is_pending() {
                 return Ok(());
             }
-            self.known = None;
+            self.token_wait = None;
         }
         let Some(requests) = &mut self.requests else { return Ok(()) };
         for _ in 0..REQUESTS_PER_TURN {
@@ -145,10 +145,11 @@ where
             }
             match requests.poll(context) {
                 Poll::Ready(Some(Ok(request))) => {
-                    let refusal = refusal(&self.services, &self.caller, &request);
-                    RpcAudit::for_watch(&self.services, &self.caller, &request).end_with(refusal);
-                    match refusal {
-                        Some(error) => self.shard.refuse(self.id, &go_text(error)),
+                    let permission_error = permission_error(&self.services, &self.caller, &request);
+                    RpcAudit::for_watch(&self.services, &self.caller, &request)
+                        .end_with(permission_error);
+                    match permission_error {
+                        Some(error) => self.shard.refuse(self.id, &go_status_text(error)),
                         None => self.shard.request(self.id, request),
                     }
                 }
@@ -172,7 +173,7 @@ where
 
 /// Returns the error if the caller may not watch the range of a create request. The check uses
 /// `range_end` exactly as sent, because any other end would select different keys.
-fn refusal(services: &Services, caller: &Caller, request: &WatchRequest) -> Option<Error> {
+fn permission_error(services: &Services, caller: &Caller, request: &WatchRequest) -> Option<Error> {
     let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return None };
     // Let the hub reject a negative start revision first, as etcd does.
     if create.start_revision < 0 {
@@ -185,11 +186,11 @@ fn refusal(services: &Services, caller: &Caller, request: &WatchRequest) -> Opti
 }
 
 /// Formats an error as grpc-go prints a status, which is the cancel reason that etcd sends.
-fn go_text(error: Error) -> String {
+fn go_status_text(error: Error) -> String {
     format!("rpc error: code = {} desc = {error}", error.code())
 }
 
-impl<B> HttpBody for Watching<B>
+impl<B> HttpBody for WatchBody<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -215,7 +216,7 @@ where
     }
 }
 
-impl<B> Drop for Watching<B> {
+impl<B> Drop for WatchBody<B> {
     fn drop(&mut self) {
         self.shard.close(self.id);
     }

@@ -163,7 +163,7 @@ impl Exporter {
             ),
             (
                 "quoin_unfinished_requests_refused_total",
-                partial_requests.map_or(0, |it| it.refused()),
+                partial_requests.map_or(0, |it| it.rejected()),
                 "The total number of requests rejected by the partial-request budget.",
             ),
         ] {

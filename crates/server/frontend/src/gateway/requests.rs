@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_grpc::unfinished::{Charge, OnConnection, RestTime};
+use quoin_grpc::unfinished::{ConnectionBudget, ReceiveTimeout, RequestCharge};
 use quoin_json_gateway::{Method, Refused, RequestReader};
 use tonic::Status;
 
@@ -54,8 +54,8 @@ pub(super) struct JsonRequestStream<B> {
     reader: RequestReader,
     message_bytes_max: usize,
     /// Charges a partially received request to the connection's budget.
-    charge: Option<Charge>,
-    receive_timeout: RestTime,
+    charge: Option<RequestCharge>,
+    receive_timeout: ReceiveTimeout,
 }
 
 impl<B> JsonRequestStream<B> {
@@ -63,14 +63,14 @@ impl<B> JsonRequestStream<B> {
         method: &'static Method,
         body: B,
         message_bytes_max: usize,
-        connection: Option<&Arc<OnConnection>>,
+        connection: Option<&Arc<ConnectionBudget>>,
     ) -> Self {
         Self {
             body: Some(body),
             reader: RequestReader::new(method),
             message_bytes_max,
-            charge: connection.map(OnConnection::charge),
-            receive_timeout: RestTime::default(),
+            charge: connection.map(ConnectionBudget::charge),
+            receive_timeout: ReceiveTimeout::default(),
         }
     }
 

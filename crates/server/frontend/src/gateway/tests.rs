@@ -8,7 +8,7 @@ use hyper::body::Frame;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{LeaseKeepAliveResponse, RangeRequest, RangeResponse, WatchResponse};
 use quoin_api::mvccpb::{Event, KeyValue};
-use quoin_grpc::unfinished::Unfinished;
+use quoin_grpc::unfinished::PartialRequestBudget;
 
 use super::*;
 
@@ -204,7 +204,7 @@ async fn invalid_and_oversized_requests_are_rejected() {
 #[tokio::test(start_paused = true)]
 async fn request_is_charged_while_it_waits_for_a_permit() {
     let backend = MockBackend::new(vec![message(&RangeResponse::default()), end(&Status::ok(""))]);
-    let all = Arc::new(Unfinished::new(LIMIT));
+    let all = Arc::new(PartialRequestBudget::new(LIMIT));
     let json = format!("{{\"key\":\"{}\"}}", "YWFh".repeat(10));
     let mut request = post("/v3/kv/range", &json);
     request.extensions_mut().insert(all.connection());

@@ -24,7 +24,7 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as HttpBody;
 use quoin_api_v2::{FastPathResponse, V2KeyResponse};
 use quoin_grpc::Caller;
-use quoin_grpc::unfinished::OnConnection;
+use quoin_grpc::unfinished::ConnectionBudget;
 use quoin_http_codec::http1::{
     self, BodyFraming, Expectation, HeadError, RequestHead, ResponseHead,
 };
@@ -63,7 +63,7 @@ pub(super) struct Http1Connection {
     output: Vec<u8>,
     caller: Caller,
     /// This connection's budget for partially received requests.
-    request_budget: Arc<OnConnection>,
+    request_budget: Arc<ConnectionBudget>,
 }
 
 /// The result of handling a request.

@@ -34,7 +34,7 @@ use hyper::body::Body as _;
 use quoin_api::rpc::Rpc;
 use quoin_grpc::call::is_grpc_type;
 use quoin_grpc::turn::yield_to_sockets;
-use quoin_grpc::unfinished::OnConnection;
+use quoin_grpc::unfinished::ConnectionBudget;
 use quoin_http_codec::{
     Connection, ConnectionError, Event, Http2ErrorCode, Http2Head, Http2Limits, TOO_MANY_PINGS,
 };
@@ -100,7 +100,7 @@ pub(super) struct Http2Connection {
     /// This connection's share of the budget for unsent responses.
     unsent: UnsentBytes,
     /// This connection's budget for partially received requests.
-    request_budget: Arc<OnConnection>,
+    request_budget: Arc<ConnectionBudget>,
     started: Instant,
     /// Whether output is being withheld; see [`Self::hold_greeting`].
     is_muted: bool,

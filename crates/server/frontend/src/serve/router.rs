@@ -12,7 +12,7 @@ use quoin_api::error::Error;
 use quoin_api_v2::V2Service;
 use quoin_config::Config;
 use quoin_gocompat::quote;
-use quoin_grpc::unfinished::Unfinished;
+use quoin_grpc::unfinished::PartialRequestBudget;
 use quoin_grpc::{Services, call, preflight};
 use quoin_http_codec::KeepAliveTimes;
 use quoin_runtime::Member;
@@ -49,7 +49,7 @@ pub struct Router {
     pub(super) message_bytes: usize,
     pub(super) streams_max: u32,
     pub(super) keep_alive: KeepAliveTimes,
-    pub(super) partial_requests: Arc<Unfinished>,
+    pub(super) partial_requests: Arc<PartialRequestBudget>,
     pub(super) rpc_limiter: Arc<RpcLimiter>,
     pub(super) traffic: Traffic,
     /// Limits the number of concurrent JSON gateway calls.
@@ -69,7 +69,7 @@ impl Router {
         tracing: Option<Arc<Tracing>>,
     ) -> Self {
         let bytes = services.member.limits.request_bytes + MESSAGE_OVERHEAD_BYTES;
-        let partial_requests = Arc::new(Unfinished::new(bytes));
+        let partial_requests = Arc::new(PartialRequestBudget::new(bytes));
         exporter.client_port_sources.register_watches(&services.watch);
         exporter.client_port_sources.register_partial_requests(&partial_requests);
         let rpc_limiter = Arc::new(RpcLimiter::new(&services.member.metrics));

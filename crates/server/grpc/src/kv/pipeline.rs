@@ -32,7 +32,7 @@ use super::write::KvWrite;
 use crate::encoded::KvResult;
 use crate::limits::Allowance;
 use crate::quota::{StoreSize, put_cost, txn_cost};
-use crate::stats::Stats;
+use crate::stats::RpcStats;
 use crate::{Caller, Reply, Services};
 
 /// What a request needs in order to make progress.
@@ -141,10 +141,10 @@ pub(crate) async fn finish(services: &Arc<Services>, mut next: KvStep) -> KvResu
 
 /// Stage 1: validates the request as etcd does, and waits until this member knows its token.
 pub fn start(services: &Arc<Services>, request: Request, caller: Caller) -> KvStep {
-    let mut stats = Stats::begin_keys(&caller, &request);
+    let mut stats = RpcStats::begin_kv(&caller, &request);
     if let Err(error) = validate(&services.member, &request) {
         stats.audit.identify(services, &caller);
-        return KvStep::Done(stats.refuse(services, request, error));
+        return KvStep::Done(stats.reject(services, request, error));
     }
     if services.waits_for_token(&caller) {
         let services = Arc::clone(services);
@@ -171,7 +171,7 @@ fn validate(member: &Member, request: &Request) -> Result<(), Error> {
 /// Stage 2: enforces the rate and size limits of the user and the prefix.
 fn enforce_limits(
     services: &Arc<Services>,
-    mut stats: Stats,
+    mut stats: RpcStats,
     request: Request,
     caller: Caller,
 ) -> KvStep {
@@ -179,7 +179,7 @@ fn enforce_limits(
         Ok(allowance) => allowance,
         Err(status) => {
             stats.audit.identify(services, &caller);
-            return KvStep::Done(stats.refuse(services, request, status));
+            return KvStep::Done(stats.reject(services, request, status));
         }
     };
     if stats.allowance.reserve() {
@@ -191,12 +191,17 @@ fn enforce_limits(
             return finish(&services, route(&services, stats, request, caller)).await;
         }
         stats.audit.identify(&services, &caller);
-        stats.refuse(&services, request, Error::NoSpace)
+        stats.reject(&services, request, Error::NoSpace)
     }))
 }
 
 /// Stage 3: separates reads from writes. A serializable read needs no read index.
-fn route(services: &Arc<Services>, mut stats: Stats, request: Request, caller: Caller) -> KvStep {
+fn route(
+    services: &Arc<Services>,
+    mut stats: RpcStats,
+    request: Request,
+    caller: Caller,
+) -> KvStep {
     let request = match request {
         Request::RequestRange(range) => ReadRequest::Range(range),
         Request::RequestTxn(txn) if is_txn_readonly(&txn) => ReadRequest::Txn(txn),
@@ -213,14 +218,14 @@ fn route(services: &Arc<Services>, mut stats: Stats, request: Request, caller: C
 /// Stage 4 of a write: identifies the user and reserves space in the quota.
 fn charge_quota(
     services: &Arc<Services>,
-    mut stats: Stats,
+    mut stats: RpcStats,
     request: Request,
     caller: Caller,
 ) -> KvStep {
     let view = services.member.peek();
     let user = match services.user_of(&caller, view.auth()) {
         Ok(user) => user,
-        Err(error) => return KvStep::Done(stats.refuse(services, request, error)),
+        Err(error) => return KvStep::Done(stats.reject(services, request, error)),
     };
     stats.audit.set_user(&user.name);
     let cost = match &request {
@@ -238,7 +243,7 @@ fn charge_quota(
     let services = Arc::clone(services);
     KvStep::Wait(Box::pin(async move {
         if let Err(error) = services.await_space(cost, request.encoded_len()).await {
-            return stats.refuse(&services, request, error);
+            return stats.reject(&services, request, error);
         }
         finish(&services, propose(&services, stats, request, user, &caller, cost)).await
     }))
@@ -247,7 +252,7 @@ fn charge_quota(
 /// Stage 5 of a write: encodes the Raft entry.
 fn propose(
     services: &Arc<Services>,
-    stats: Stats,
+    stats: RpcStats,
     request: Request,
     user: RequestUser,
     caller: &Caller,

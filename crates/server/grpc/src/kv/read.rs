@@ -20,13 +20,13 @@ use tonic::Status;
 
 use super::large::{LargeRange, LargeTxn, Progress, read_selected_pairs, timed_range};
 use crate::encoded::{KvResponse, KvResult};
-use crate::slow::Slow;
-use crate::stats::Stats;
+use crate::slow::SlowRead;
+use crate::stats::RpcStats;
 use crate::{Caller, Services};
 
 /// A validated read that is within its limits.
 pub(super) struct KvRead {
-    pub(super) stats: Stats,
+    pub(super) stats: RpcStats,
     pub(super) caller: Caller,
     pub(super) request: ReadRequest,
 }
@@ -207,7 +207,7 @@ impl KvRead {
                 ReadRequest::Txn(txn) => Request::RequestTxn(txn),
             })
         };
-        stats.end_keys(services, took, request, result)
+        stats.end_kv(services, took, request, result)
     }
 }
 
@@ -223,10 +223,10 @@ fn record_read(
     histograms: &[Histogram; 2],
     took: Duration,
     success: bool,
-) -> Option<Slow> {
+) -> Option<SlowRead> {
     let expected = services.config.warning_apply_duration.std();
     histograms[usize::from(success)].observe(took);
     let is_slow = took > expected;
     services.member.metrics.consensus.slow_applies.add(u64::from(is_slow));
-    is_slow.then_some(Slow { took, expected })
+    is_slow.then_some(SlowRead { took, expected })
 }

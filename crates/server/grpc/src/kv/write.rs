@@ -12,11 +12,11 @@ use tonic::Status;
 use super::large::{LargeReply, Progress};
 use crate::Services;
 use crate::encoded::{KvResponse, KvResult};
-use crate::stats::Stats;
+use crate::stats::RpcStats;
 
 /// A write that holds a quota reservation.
 pub(super) struct KvWrite {
-    pub(super) stats: Stats,
+    pub(super) stats: RpcStats,
     pub(super) proposal: Proposal,
     /// The reserved bytes, which are released when the outcome is known.
     pub(super) cost: i64,
@@ -59,7 +59,7 @@ impl KvWrite {
         let Self { stats, proposal, .. } = self;
         let result = built.map(|kv_response| kv_response.with_header(&services.member));
         let took = stats.took();
-        stats.end_keys(services, took, || proposal.keys_request(), result)
+        stats.end_kv(services, took, || proposal.keys_request(), result)
     }
 }
 

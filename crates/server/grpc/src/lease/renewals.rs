@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 
 use crate::audit::RpcAudit;
 use crate::preflight::LEADERLESS_MAX;
-use crate::requests::Requests;
+use crate::requests::RequestStream;
 use crate::{Caller, Reply, Services};
 
 /// The maximum number of renewals in flight per stream. Further requests are left unread.
@@ -31,7 +31,7 @@ const RENEWALS_PER_STREAM: usize = 64;
 /// The response stream of one `LeaseKeepAlive` RPC.
 pub(crate) struct Renewals<B> {
     /// `None` once the client has closed its side of the stream or the request body has failed.
-    requests: Option<Requests<B, LeaseKeepAliveRequest>>,
+    requests: Option<RequestStream<B, LeaseKeepAliveRequest>>,
     queue: Arc<RenewalQueue>,
     /// Completes when the member has had no leader for too long. Set only if the client requires a
     /// leader.
@@ -62,7 +62,7 @@ where
 {
     pub(crate) fn new(
         services: &Arc<Services>,
-        requests: Requests<B, LeaseKeepAliveRequest>,
+        requests: RequestStream<B, LeaseKeepAliveRequest>,
         needs_leader: bool,
         caller: Caller,
     ) -> Self {

@@ -4,7 +4,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use tonic::Code;
 
 use super::*;
-use crate::unfinished::Unfinished;
+use crate::unfinished::PartialRequestBudget;
 
 const LIMIT: usize = 300;
 
@@ -60,7 +60,7 @@ async fn incomplete_message_is_not_yielded() {
 /// client sends the whole message but never closes the stream.
 #[tokio::test(start_paused = true)]
 async fn incomplete_requests_are_charged_and_time_out() {
-    let all = Arc::new(Unfinished::new(LIMIT));
+    let all = Arc::new(PartialRequestBudget::new(LIMIT));
     let part = message(LIMIT)[..100].to_vec();
     // A stream is charged for its incomplete message, a unary RPC for all bytes until end of
     // stream.

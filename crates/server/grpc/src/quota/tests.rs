@@ -36,7 +36,7 @@ fn stored(bytes: usize) -> impl Fn() -> StoreSize {
 #[test]
 fn write_must_leave_the_store_below_the_quota() {
     let quota = Quota::new(1000);
-    assert_eq!(quota.try_charge(100, stored(900)), Err(Shortage::Full));
+    assert_eq!(quota.try_charge(100, stored(900)), Err(QuotaShortage::Full));
     assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a rejected write is not charged");
     quota.release(99);
     assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a finished write is not charged");
@@ -46,10 +46,10 @@ fn write_must_leave_the_store_below_the_quota() {
 /// store.
 #[tokio::test(start_paused = true)]
 async fn write_waits_for_the_outcome_of_in_flight_writes() {
-    for (size_after, expected) in [(0, Ok(())), (600, Err(Shortage::Full))] {
+    for (size_after, expected) in [(0, Ok(())), (600, Err(QuotaShortage::Full))] {
         let (quota, size) = (Quota::new(1000), std::cell::Cell::new(0));
         assert_eq!(quota.try_charge(600, stored(0)), Ok(()));
-        assert_eq!(quota.try_charge(600, stored(0)), Err(Shortage::InFlight));
+        assert_eq!(quota.try_charge(600, stored(0)), Err(QuotaShortage::InFlight));
         let first = async {
             tokio::time::sleep(WAIT_MAX / 2).await;
             size.set(size_after);
@@ -64,11 +64,11 @@ async fn write_waits_for_the_outcome_of_in_flight_writes() {
 async fn waiting_is_bounded_and_never_reports_a_full_store() {
     let (quota, began) = (Quota::new(1000), tokio::time::Instant::now());
     assert_eq!(quota.try_charge(600, stored(0)), Ok(()));
-    assert_eq!(quota.charge(600, WAITING_BYTES_MAX, stored(0)).await, Err(Shortage::InFlight));
+    assert_eq!(quota.charge(600, WAITING_BYTES_MAX, stored(0)).await, Err(QuotaShortage::InFlight));
     assert_eq!(began.elapsed(), Duration::ZERO);
-    assert_eq!(quota.charge(600, 600, stored(0)).await, Err(Shortage::InFlight));
+    assert_eq!(quota.charge(600, 600, stored(0)).await, Err(QuotaShortage::InFlight));
     let compacting = || StoreSize { bytes: 2000, is_shrinking: true };
-    assert_eq!(quota.charge(1, 1, compacting).await, Err(Shortage::Compacting));
+    assert_eq!(quota.charge(1, 1, compacting).await, Err(QuotaShortage::Compacting));
     assert_eq!(quota.pending.load(Ordering::Relaxed), 600);
 }
 
@@ -102,6 +102,6 @@ fn warning_thresholds_follow_the_store_size() {
 
 #[test]
 fn auto_disarm_requires_usage_well_below_the_quota() {
-    assert_eq!([899, 900].map(|size| Quota::new(1000).has_room(size)), [true, false]);
-    assert!(Quota::new(-1).has_room(usize::MAX));
+    assert_eq!([899, 900].map(|size| Quota::new(1000).can_disarm(size)), [true, false]);
+    assert!(Quota::new(-1).can_disarm(usize::MAX));
 }

@@ -13,7 +13,10 @@ fn put_is_logged_without_its_value() {
     let request = put("k", "secret");
     let described = describe(&Operation::RequestPut(request.clone()), None);
     let content = "key:\"k\" value_size:6 lease:5 prev_kv:true ".to_owned();
-    assert_eq!(described, Described { count: 1, bytes: number(request.encoded_len()), content });
+    assert_eq!(
+        described,
+        RequestSummary { count: 1, bytes: number(request.encoded_len()), content }
+    );
 }
 
 #[test]
@@ -60,8 +63,8 @@ fn long_transaction_is_truncated() {
 #[test]
 fn slow_calls_are_sampled() {
     let since = Instant::now();
-    let mut sampler = Sampler { since, calls: 0 };
+    let mut sampler = SlowRpcSampler { since, calls: 0 };
     for now in [since, since + Duration::from_secs(1)] {
-        assert_eq!((0..10_000).filter(|_| sampler.takes(now)).count(), 199);
+        assert_eq!((0..10_000).filter(|_| sampler.should_log(now)).count(), 199);
     }
 }

@@ -9,13 +9,13 @@ const MIB: usize = 1 << 20;
 /// indefinitely.
 #[test]
 fn partial_requests_are_bounded_per_connection_and_process() {
-    let all = Arc::new(Unfinished::new(2 * MIB));
+    let all = Arc::new(PartialRequestBudget::new(2 * MIB));
     let connection = all.connection();
-    let mut charges: Vec<Charge> = (0..300).map(|_| connection.charge()).collect();
+    let mut charges: Vec<RequestCharge> = (0..300).map(|_| connection.charge()).collect();
     let refused = charges.iter_mut().filter_map(|charge| charge.add(MIB).err());
     let codes: Vec<Code> = refused.map(|status| status.code()).collect();
     assert_eq!(codes, vec![Code::ResourceExhausted; 300 - CONNECTION_BYTES_MAX / MIB]);
-    assert_eq!(all.refused(), codes.len() as u64);
+    assert_eq!(all.rejected(), codes.len() as u64);
 
     // Dropping the rejected requests frees their bytes. Other connections use the remaining budget.
     charges.truncate(CONNECTION_BYTES_MAX / MIB);
@@ -42,23 +42,24 @@ fn partial_requests_are_bounded_per_connection_and_process() {
 
 #[test]
 fn largest_request_always_fits() {
-    let all = Arc::new(Unfinished::new(500 * MIB));
+    let all = Arc::new(PartialRequestBudget::new(500 * MIB));
     assert!(all.connection().charge().add(500 * MIB).is_ok());
 }
 
 /// Plain HTTP bodies, such as the v2 API's 1 MB requests, also need a budget and a timeout.
 #[tokio::test(start_paused = true)]
 async fn http_body_is_charged_until_dropped_and_times_out() {
-    let all = Arc::new(Unfinished::new(2 * MIB));
+    let all = Arc::new(PartialRequestBudget::new(2 * MIB));
     let connection = all.connection();
     let part = || Ok::<_, Status>(Frame::data(Bytes::from(vec![7; 40 * MIB])));
     let stalled = tokio_stream::StreamExt::chain(
         tokio_stream::iter([part()]),
         tokio_stream::pending::<Result<Frame<Bytes>, Status>>(),
     );
-    let mut first = Charged::new(StreamBody::new(stalled), Some(&connection));
+    let mut first = ChargedBody::new(StreamBody::new(stalled), Some(&connection));
     first.frame().await.unwrap().unwrap();
-    let mut second = Charged::new(StreamBody::new(tokio_stream::iter([part()])), Some(&connection));
+    let mut second =
+        ChargedBody::new(StreamBody::new(tokio_stream::iter([part()])), Some(&connection));
     let refused = second.frame().await.unwrap().unwrap_err();
     assert_eq!(refused.to_string(), "etcdserver: too many requests");
     drop(second);

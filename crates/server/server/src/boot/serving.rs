@@ -49,7 +49,7 @@ impl Running {
         let peer_versions =
             Arc::new(PeerVersions::new(Arc::clone(&self.member), self.transport.dialer().clone()));
         let quota = Arc::new(Quota::new(self.config.quota_bytes()));
-        quota.announce();
+        quota.log_config();
         let mut tasks = self.start_tasks(&peer_versions, &quota)?;
         let (stop, stopped) = watch::channel(false);
         let services = self.services(quota, stopped);

@@ -33,7 +33,7 @@ impl Running {
             vital::spawn(Arc::clone(&self.watchers).run()),
             vital::spawn(v2::sync::run(Arc::clone(peer_versions))),
             vital::spawn(compactor::run(Arc::clone(&self.member), retention)),
-            vital::spawn(quota::watch(Arc::clone(&self.member), Arc::clone(quota), auto_disarm)),
+            vital::spawn(quota::monitor(Arc::clone(&self.member), Arc::clone(quota), auto_disarm)),
             vital::spawn(memory::purge_periodically()),
         ]);
         Ok(tasks)

@@ -30,7 +30,7 @@ use http::header::{
 use http::{HeaderMap, Method as HttpMethod, Request, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_grpc::unfinished::Charge;
+use quoin_grpc::unfinished::RequestCharge;
 use quoin_http_codec::http1::RequestHead;
 use quoin_json_gateway::{Method, Streaming};
 use sha1::{Digest as _, Sha1};
@@ -174,7 +174,7 @@ impl Http1Connection {
 }
 
 /// A chunk of the request body, with the charge that it holds until the RPC consumes it.
-type ChargedChunk = (Bytes, Charge);
+type ChargedChunk = (Bytes, RequestCharge);
 
 /// Relays messages in both directions until either side closes. Unless `has_more` is set, the
 /// request body is closed after the first message.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::StreamExt as _;
-use quoin_grpc::unfinished::{Charge, OnConnection, RestTime};
+use quoin_grpc::unfinished::{ConnectionBudget, ReceiveTimeout, RequestCharge};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -23,20 +23,20 @@ const CONTROL_BYTES: usize = 6;
 /// A stream adapter that charges the bytes read until their message is complete.
 pub(super) struct ChargedStream<S> {
     stream: S,
-    charge: Charge,
-    receive_timeout: RestTime,
+    charge: RequestCharge,
+    receive_timeout: ReceiveTimeout,
 }
 
 impl<S> ChargedStream<S> {
-    pub(super) fn new(stream: S, connection: &Arc<OnConnection>) -> Self {
-        Self { stream, charge: connection.charge(), receive_timeout: RestTime::default() }
+    pub(super) fn new(stream: S, connection: &Arc<ConnectionBudget>) -> Self {
+        Self { stream, charge: connection.charge(), receive_timeout: ReceiveTimeout::default() }
     }
 }
 
 /// Returns the next message with the charge for its bytes, or `None` at the end of the stream.
 pub(super) async fn next_message<S>(
     socket: &mut WebSocketStream<ChargedStream<S>>,
-) -> io::Result<Option<(Message, Charge)>>
+) -> io::Result<Option<(Message, RequestCharge)>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -102,7 +102,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ChargedStream<S> {
 mod tests {
     use std::time::Duration;
 
-    use quoin_grpc::unfinished::Unfinished;
+    use quoin_grpc::unfinished::PartialRequestBudget;
     use tokio::io::{AsyncWriteExt as _, DuplexStream};
     use tokio::time::{Instant, sleep};
     use tokio_tungstenite::tungstenite::protocol::Role;
@@ -119,7 +119,7 @@ mod tests {
     }
 
     async fn connect(
-        all: &Arc<Unfinished>,
+        all: &Arc<PartialRequestBudget>,
     ) -> (DuplexStream, WebSocketStream<ChargedStream<DuplexStream>>) {
         let (client, server) = tokio::io::duplex(1 << 20);
         let server = ChargedStream::new(server, &all.connection());
@@ -130,7 +130,7 @@ mod tests {
     /// connection.
     #[tokio::test(start_paused = true)]
     async fn partial_message_is_charged_and_times_out() {
-        let all = Arc::new(Unfinished::new(1 << 20));
+        let all = Arc::new(PartialRequestBudget::new(1 << 20));
         let (mut client, mut server) = connect(&all).await;
         client.write_all(&frame(TEXT, b"whole")).await.expect("the pipe has capacity");
         let (message, charge) = next_message(&mut server).await.expect("no error").expect("one");
@@ -162,7 +162,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn client_that_only_pings_stays_connected() {
-        let all = Arc::new(Unfinished::new(1 << 20));
+        let all = Arc::new(PartialRequestBudget::new(1 << 20));
         let (mut client, mut server) = connect(&all).await;
         for _ in 0..100 {
             client.write_all(&frame(PING, b"alive")).await.expect("the pipe has capacity");
