@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use quoin_api::SERVICES;
 use quoin_gocompat::{JsonEnd, JsonScanner};
-use quoin_json_gateway::{Method, Refused, RequestReader, ResponseWriter};
+use quoin_json_gateway::{GatewayMethod, InvalidJsonRequest, RequestReader, ResponseWriter};
 
 /// JSON nesting limit, greater than the depth of any response.
 const DEPTH_MAX: usize = 1000;
@@ -13,14 +13,14 @@ const DEPTH_MAX: usize = 1000;
 const PREFIX_BYTES: usize = 5;
 
 /// Every gateway method, with its request type.
-static CALLS: LazyLock<Vec<(&Method, MessageDescriptor)>> = LazyLock::new(|| {
+static CALLS: LazyLock<Vec<(&GatewayMethod, MessageDescriptor)>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(SERVICES).expect("the generated descriptors are valid");
-    let request_of = |method: &Method| {
+    let request_of = |method: &GatewayMethod| {
         let (service, name) = method.grpc_path()[1..].split_once('/')?;
         let found = pool.get_service_by_name(service)?.methods().find(|it| it.name() == name);
         Some(found?.input())
     };
-    Method::all()
+    GatewayMethod::all()
         .map(|(_, method)| (method, request_of(method).expect("the method has a descriptor")))
         .collect()
 });
@@ -42,7 +42,7 @@ pub fn gateway(data: &[u8]) {
         while let Some(request) = reader.next_request()? {
             is_message(request);
         }
-        Ok::<_, Refused>(())
+        Ok::<_, InvalidJsonRequest>(())
     });
     if read.is_ok()
         && let Ok(Some(request)) = reader.last_request()
@@ -52,7 +52,7 @@ pub fn gateway(data: &[u8]) {
 
     let (mut writer, mut json) = (ResponseWriter::new(method), Vec::new());
     let written = text.chunks(piece).try_for_each(|part| writer.write(part, &mut json));
-    if written.is_ok() && writer.is_whole() {
+    if written.is_ok() && writer.is_complete() {
         let mut rest = &json[..];
         while !rest.is_empty() {
             let mut scanner = JsonScanner::new(DEPTH_MAX);
@@ -69,7 +69,8 @@ pub fn gateway(data: &[u8]) {
 
 /// Returns the seed corpus.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let number = |path: &str| Method::all().position(|(it, _)| it == path).expect("a path") as u8;
+    let number =
+        |path: &str| GatewayMethod::all().position(|(it, _)| it == path).expect("a path") as u8;
     let requests = [
         (
             "/v3/kv/range",

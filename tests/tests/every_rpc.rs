@@ -68,7 +68,7 @@ fn grpc_path(method: &MethodDescriptor) -> String {
 }
 
 fn json_path(method: &MethodDescriptor) -> Option<String> {
-    let mut routes = quoin_json_gateway::Method::all();
+    let mut routes = quoin_json_gateway::GatewayMethod::all();
     routes.find(|(_, it)| it.grpc_path() == grpc_path(method)).map(|(path, _)| path)
 }
 

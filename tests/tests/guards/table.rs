@@ -47,7 +47,7 @@ impl Row {
     }
 
     pub(crate) fn gateway_path(&self) -> Option<String> {
-        let routes = quoin_json_gateway::Method::all();
+        let routes = quoin_json_gateway::GatewayMethod::all();
         let routes = routes.filter(|(_, it)| Some(it.grpc_path()) == self.grpc_path);
         // The longer paths of lease methods are aliases, which the console does not forward.
         routes.map(|(path, _)| path).min_by_key(String::len)

@@ -8,7 +8,7 @@ use quoin_config::Config;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::quota::Quota;
 use quoin_grpc::unfinished::PartialRequestBudget;
-use quoin_grpc::watch::Shard;
+use quoin_grpc::watch::WatchShard;
 use quoin_metrics::{Page, process, unused};
 use quoin_peer::Transport;
 use quoin_runtime::Member;
@@ -52,13 +52,13 @@ pub struct Exporter {
 /// Metric sources owned by the client port. They are registered when its router is built.
 #[derive(Default)]
 pub struct ClientPortSources {
-    watch: OnceLock<Arc<Shard>>,
+    watch: OnceLock<Arc<WatchShard>>,
     partial_requests: OnceLock<Arc<PartialRequestBudget>>,
 }
 
 impl ClientPortSources {
     /// Registers `shard`, so that the metrics cover the watch streams of all its siblings.
-    pub(crate) fn register_watches(&self, shard: &Arc<Shard>) {
+    pub(crate) fn register_watches(&self, shard: &Arc<WatchShard>) {
         self.watch.get_or_init(|| Arc::clone(shard));
     }
 
@@ -67,7 +67,7 @@ impl ClientPortSources {
         self.partial_requests.get_or_init(|| Arc::clone(partial_requests));
     }
 
-    fn shards(&self) -> Vec<Arc<Shard>> {
+    fn shards(&self) -> Vec<Arc<WatchShard>> {
         self.watch.get().map(|shard| shard.siblings()).unwrap_or_default()
     }
 }
@@ -83,7 +83,7 @@ impl Exporter {
     /// not run on a network thread.
     pub(crate) fn page(&self) -> String {
         let http = &self.member.metrics.http;
-        let _in_flight = http.pages_now.enter();
+        let _in_flight = http.scrapes_in_flight.enter();
         let sample = ScrapeSample { view: self.member.view(), watch: self.watch() };
         let mut page = Page::default();
         self.write_server(&mut page, &sample);
@@ -101,7 +101,7 @@ impl Exporter {
         process::write(&mut page);
         unused::write(&mut page);
         self.write_http(&mut page);
-        http.pages.add(1);
+        http.scrapes.add(1);
         page.finish()
     }
 

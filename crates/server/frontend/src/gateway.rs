@@ -28,7 +28,7 @@ use http_body_util::Full;
 use hyper::body::Body as HttpBody;
 use quoin_grpc::unfinished::{ChargedBody, ConnectionBudget, RequestCharge};
 use quoin_grpc::{Caller, call};
-use quoin_json_gateway::{Method, Streaming, http_status, status_json};
+use quoin_json_gateway::{GatewayMethod, Streaming, http_status, status_json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -68,7 +68,7 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     C: GrpcBackend,
 {
-    let Some(method) = Method::at(path) else {
+    let Some(method) = GatewayMethod::at(path) else {
         return error_response(&Status::not_found("Not Found"));
     };
     if *request.method() != HttpMethod::POST {
@@ -111,7 +111,7 @@ async fn acquire_permit(
 /// Converts a JSON request to a gRPC request. The returned charge keeps the request's bytes counted
 /// until it is dropped.
 async fn to_grpc_request<B, C>(
-    method: &'static Method,
+    method: &'static GatewayMethod,
     request: Request<B>,
     backend: &Arc<C>,
 ) -> Result<(Request<Body>, Option<RequestCharge>), Status>

@@ -29,7 +29,7 @@ use tonic::Status;
 
 use super::Reply;
 use super::own_client::LocalClient;
-use super::watch::Followed;
+use super::watch::WatchTarget;
 
 /// The TTL of the lease granted to a client that supplies none.
 const LEASE_TTL_S: i64 = 60;
@@ -150,7 +150,7 @@ impl Claim {
     /// Waits for `other` to be deleted after `revision`. Returns false if this claim's own key is
     /// deleted.
     async fn wait_for_deletion(&self, other: &[u8], revision: i64) -> Reply<bool> {
-        let end = |key| Followed { key, end: &[], from: revision + 1, deletions: true };
+        let end = |key| WatchTarget { key, end: &[], from: revision + 1, deletions_only: true };
         let mut changes = self.client.watch(&[end(other), end(&self.key)], false)?;
         loop {
             let response = changes.next().await?;

@@ -18,7 +18,7 @@ use quoin_api::quoinpb::{
 use quoin_store::{Usage, View};
 use tonic::Status;
 
-use super::watch::Shard;
+use super::watch::WatchShard;
 use super::{Caller, Reply, Services};
 
 /// Limits the separator's length, because it is compared at every position of a key.
@@ -110,7 +110,7 @@ pub(super) async fn watched(
     Ok(response)
 }
 
-fn most_watched(shards: &[Arc<Shard>], prefix: &[u8]) -> WatchedResponse {
+fn most_watched(shards: &[Arc<WatchShard>], prefix: &[u8]) -> WatchedResponse {
     let mut counts: BTreeMap<(Bytes, Bytes), u64> = BTreeMap::new();
     let mut partial = false;
     for shard in shards {

@@ -99,7 +99,7 @@ pub struct Services {
     /// Performs membership changes.
     pub changes: MemberChanges,
     /// The watch shard of the network thread that serves the caller.
-    pub watch: Arc<watch::Shard>,
+    pub watch: Arc<watch::WatchShard>,
     /// Becomes true when the member is shutting down.
     pub stopped: watched::Receiver<bool>,
 }

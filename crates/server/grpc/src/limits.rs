@@ -13,7 +13,7 @@ use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest};
-use quoin_limits::{Permit, RULES_END, RULES_MAX, RULES_PREFIX, Rule};
+use quoin_limits::{LimitPermit, RULES_END, RULES_MAX, RULES_PREFIX, Rule};
 use quoin_store::{RequestUser, View, is_txn_readonly};
 use tonic::Status;
 
@@ -33,7 +33,7 @@ pub(super) struct Allowance(Option<Box<AllowanceState>>);
 
 #[derive(Debug)]
 struct AllowanceState {
-    permit: Permit,
+    permit: LimitPermit,
     user: String,
     changes_rules: bool,
 }
@@ -55,7 +55,7 @@ impl Services {
         }
         let permit =
             if caller.is_unlimited || (is_for_rules(request) && access.check_root().is_ok()) {
-                Permit::default()
+                LimitPermit::default()
             } else {
                 table.permit(&user.name, request, &|key| view.value_bytes(key))
             };

@@ -16,7 +16,7 @@ use tonic::Status;
 use super::audit::RpcAudit;
 use super::encoded::KvResponse;
 use super::kv::pipeline;
-use super::watch::{Changes, Followed};
+use super::watch::{InternalWatch, WatchTarget};
 use super::{Caller, Reply, Services, lease};
 
 /// Issues requests to this member on behalf of a caller.
@@ -84,8 +84,12 @@ impl LocalClient {
 
     /// Watches keys without a permission check. The caller must already have read them
     /// successfully.
-    pub(super) fn watch(&self, targets: &[Followed<'_>], requires_leader: bool) -> Reply<Changes> {
-        Changes::of(&self.services.watch, targets, requires_leader)
+    pub(super) fn watch(
+        &self,
+        targets: &[WatchTarget<'_>],
+        requires_leader: bool,
+    ) -> Reply<InternalWatch> {
+        InternalWatch::open(&self.services.watch, targets, requires_leader)
     }
 
     fn caller(&self) -> Caller {

@@ -37,9 +37,9 @@ use super::{Caller, Services, encoding};
 mod changes;
 mod shard;
 
-pub(super) use changes::{Changes, Followed};
+pub(super) use changes::{InternalWatch, WatchTarget};
 use shard::StreamId;
-pub use shard::{PROGRESS_PERIOD_MIN, Shard};
+pub use shard::{PROGRESS_PERIOD_MIN, WatchShard};
 
 /// The maximum number of requests read from a stream before it is polled for responses.
 const REQUESTS_PER_TURN: usize = 64;
@@ -95,7 +95,7 @@ type TokenWait = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// The response body of one watch stream, which also reads the stream's requests.
 struct WatchBody<B> {
     services: Arc<Services>,
-    shard: Arc<Shard>,
+    shard: Arc<WatchShard>,
     caller: Caller,
     /// If set, no requests are read until this wait for the auth token completes.
     token_wait: Option<TokenWait>,
@@ -139,7 +139,7 @@ where
         }
         let Some(requests) = &mut self.requests else { return Ok(()) };
         for _ in 0..REQUESTS_PER_TURN {
-            if !self.shard.has_room(self.id) {
+            if !self.shard.has_capacity(self.id) {
                 // No waker is needed: sending queued bytes frees capacity and polls this again.
                 return Ok(());
             }
@@ -149,7 +149,7 @@ where
                     RpcAudit::for_watch(&self.services, &self.caller, &request)
                         .end_with(permission_error);
                     match permission_error {
-                        Some(error) => self.shard.refuse(self.id, &go_status_text(error)),
+                        Some(error) => self.shard.reject(self.id, &go_status_text(error)),
                         None => self.shard.request(self.id, request),
                     }
                 }

@@ -9,14 +9,14 @@ use quoin_gocompat::{quote, read_json_escape};
 
 /// A tokenizer for one JSON value. Skips commas and colons.
 #[derive(Debug)]
-pub(crate) struct Tokens<'a> {
+pub(crate) struct JsonTokens<'a> {
     text: &'a [u8],
     at: usize,
 }
 
 /// A bracket, string, number or literal (`true`, `false`, `null`).
 #[derive(Clone, Debug)]
-pub(crate) struct Token<'a> {
+pub(crate) struct JsonToken<'a> {
     start: usize,
     /// The token's source text; empty at the end of the input.
     pub(crate) raw: &'a str,
@@ -24,13 +24,13 @@ pub(crate) struct Token<'a> {
     pub(crate) text: Option<Cow<'a, str>>,
 }
 
-impl<'a> Tokens<'a> {
+impl<'a> JsonTokens<'a> {
     /// Creates a tokenizer. Positions count from the first non-whitespace byte.
     pub(crate) fn new(text: &'a [u8]) -> Self {
         Self { text: text.trim_ascii_start(), at: 0 }
     }
 
-    pub(crate) fn next(&mut self) -> Result<Token<'a>, String> {
+    pub(crate) fn next(&mut self) -> Result<JsonToken<'a>, String> {
         let between = |byte: &&u8| b" \t\r\n,:".contains(byte);
         self.at += self.rest().iter().take_while(between).count();
         let (start, rest) = (self.at, self.rest());
@@ -44,11 +44,11 @@ impl<'a> Tokens<'a> {
         };
         self.at += length;
         let raw = std::str::from_utf8(&rest[..length]).unwrap_or_default();
-        Ok(Token { start, raw, text })
+        Ok(JsonToken { start, raw, text })
     }
 
     /// Rewinds so that `token` is the next token again.
-    pub(crate) fn put_back(&mut self, token: &Token<'_>) {
+    pub(crate) fn put_back(&mut self, token: &JsonToken<'_>) {
         self.at = token.start;
     }
 
@@ -70,20 +70,20 @@ impl<'a> Tokens<'a> {
     }
 
     /// Formats the syntax error for an unexpected token.
-    pub(crate) fn unexpected(&self, token: &Token<'_>) -> String {
+    pub(crate) fn unexpected(&self, token: &JsonToken<'_>) -> String {
         self.syntax_error(token.start, &format!("unexpected token {}", token.raw))
     }
 
     /// Formats an error message with the line and column of `token`.
-    pub(crate) fn error(&self, token: &Token<'_>, text: &str) -> String {
-        format!("proto: ({}): {text}", self.place(token.start))
+    pub(crate) fn error(&self, token: &JsonToken<'_>, text: &str) -> String {
+        format!("proto: ({}): {text}", self.position(token.start))
     }
 
     fn syntax_error(&self, start: usize, text: &str) -> String {
-        format!("proto: syntax error ({}): {text}", self.place(start))
+        format!("proto: syntax error ({}): {text}", self.position(start))
     }
 
-    fn place(&self, start: usize) -> String {
+    fn position(&self, start: usize) -> String {
         let before = &self.text[..start];
         let line_start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let lines = before.iter().filter(|byte| **byte == b'\n').count();

@@ -18,9 +18,9 @@ mod request;
 mod response;
 mod status;
 
-pub use method::Method;
+pub use method::GatewayMethod;
 pub use quoin_api::rpc::Streaming;
-pub use request::{Refused, RequestReader};
+pub use request::{InvalidJsonRequest, RequestReader};
 pub use response::{MalformedResponse, ResponseWriter};
 pub use status::{http_status, status_json, stream_error_json};
 

@@ -9,13 +9,13 @@ use quoin_api::rpc::{Rpc, Streaming};
 
 /// A gRPC method that the gateway exposes.
 #[derive(Debug)]
-pub struct Method {
+pub struct GatewayMethod {
     rpc: Rpc,
     pub(crate) request: MessageDescriptor,
     pub(crate) response: MessageDescriptor,
 }
 
-static METHODS: LazyLock<BTreeMap<&'static str, Method>> = LazyLock::new(|| {
+static METHODS: LazyLock<BTreeMap<&'static str, GatewayMethod>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(SERVICES).expect("the generated descriptor set is valid");
     let mut methods = BTreeMap::new();
     for rpc in Rpc::ALL {
@@ -23,14 +23,16 @@ static METHODS: LazyLock<BTreeMap<&'static str, Method>> = LazyLock::new(|| {
             let service = pool.get_service_by_name(rpc.service());
             let method = service.and_then(|it| it.methods().find(|it| it.name() == rpc.name()));
             let method = method.expect("every routed RPC has a descriptor");
-            methods
-                .insert(*route, Method { rpc, request: method.input(), response: method.output() });
+            methods.insert(
+                *route,
+                GatewayMethod { rpc, request: method.input(), response: method.output() },
+            );
         }
     }
     methods
 });
 
-impl Method {
+impl GatewayMethod {
     /// Returns the method for `path`, which must be percent-decoded and normalized.
     pub fn at(path: &[u8]) -> Option<&'static Self> {
         METHODS.get(std::str::from_utf8(path).ok()?)

@@ -13,8 +13,8 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use quoin_gocompat::{JsonEnd, JsonScanner};
 use thiserror::Error;
 
-use crate::json::{Token, Tokens, is_in_word};
-use crate::{DEPTH_MAX, Method, PREFIX_BYTES};
+use crate::json::{JsonToken, JsonTokens, is_in_word};
+use crate::{DEPTH_MAX, GatewayMethod, PREFIX_BYTES};
 
 /// Maximum JSON nesting depth, as in Go.
 const JSON_DEPTH_MAX: usize = 10_000;
@@ -22,12 +22,12 @@ const JSON_DEPTH_MAX: usize = 10_000;
 /// An invalid JSON request. The message matches Go's `encoding/json` or `protojson`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{0}")]
-pub struct Refused(String);
+pub struct InvalidJsonRequest(String);
 
 /// Incrementally parses a sequence of JSON requests from input that arrives in chunks.
 #[derive(Debug)]
 pub struct RequestReader {
-    method: &'static Method,
+    method: &'static GatewayMethod,
     scanner: JsonScanner,
     /// Buffered input that has not yet been returned as a request.
     text: BytesMut,
@@ -37,7 +37,7 @@ pub struct RequestReader {
 
 impl RequestReader {
     /// Creates a reader for the requests of `method`.
-    pub fn new(method: &'static Method) -> Self {
+    pub fn new(method: &'static GatewayMethod) -> Self {
         let scanner = JsonScanner::new(JSON_DEPTH_MAX);
         Self { method, scanner, text: BytesMut::new(), scanned: 0 }
     }
@@ -48,7 +48,7 @@ impl RequestReader {
     }
 
     /// Returns the number of buffered bytes that have not yet been returned as a request.
-    pub fn held_bytes(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.text.len()
     }
 
@@ -57,8 +57,8 @@ impl RequestReader {
     ///
     /// # Errors
     /// Fails if the request is invalid. The rest of the input cannot be read after an error.
-    pub fn next_request(&mut self) -> Result<Option<Vec<u8>>, Refused> {
-        let length = self.scanner.scan(&self.text[self.scanned..]).map_err(Refused)?;
+    pub fn next_request(&mut self) -> Result<Option<Vec<u8>>, InvalidJsonRequest> {
+        let length = self.scanner.scan(&self.text[self.scanned..]).map_err(InvalidJsonRequest)?;
         match length {
             Some(length) => self.take(self.scanned + length).map(Some),
             None => {
@@ -78,24 +78,25 @@ impl RequestReader {
     ///
     /// # Errors
     /// Fails if the remaining input is truncated or invalid.
-    pub fn last_request(&mut self) -> Result<Option<Vec<u8>>, Refused> {
+    pub fn last_request(&mut self) -> Result<Option<Vec<u8>>, InvalidJsonRequest> {
         match self.scanner.end() {
             JsonEnd::Blank => Ok(None),
             JsonEnd::Whole => self.take(self.text.len()).map(Some),
-            JsonEnd::Cut => Err(Refused("unexpected EOF".to_owned())),
+            JsonEnd::Cut => Err(InvalidJsonRequest("unexpected EOF".to_owned())),
         }
     }
 
     /// Removes the first `length` buffered bytes and encodes them as a gRPC message.
-    fn take(&mut self, length: usize) -> Result<Vec<u8>, Refused> {
+    fn take(&mut self, length: usize) -> Result<Vec<u8>, InvalidJsonRequest> {
         let value = self.text.split_to(length);
         self.scanner = JsonScanner::new(JSON_DEPTH_MAX);
         self.scanned = 0;
         let mut out = vec![0; PREFIX_BYTES];
-        let mut tokens = Tokens::new(&value);
-        write_message(&mut tokens, &self.method.request, &mut out, 1).map_err(Refused)?;
+        let mut tokens = JsonTokens::new(&value);
+        write_message(&mut tokens, &self.method.request, &mut out, 1)
+            .map_err(InvalidJsonRequest)?;
         let length = u32::try_from(out.len() - PREFIX_BYTES)
-            .map_err(|_| Refused("the message is too long".to_owned()))?;
+            .map_err(|_| InvalidJsonRequest("the message is too long".to_owned()))?;
         out[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
         Ok(out)
     }
@@ -103,7 +104,7 @@ impl RequestReader {
 
 /// Encodes the next JSON value as `message` and appends it to `out`.
 fn write_message(
-    tokens: &mut Tokens<'_>,
+    tokens: &mut JsonTokens<'_>,
     message: &MessageDescriptor,
     out: &mut Vec<u8>,
     depth: usize,
@@ -150,8 +151,8 @@ fn write_message(
 }
 
 fn write_list(
-    tokens: &mut Tokens<'_>,
-    first: &Token<'_>,
+    tokens: &mut JsonTokens<'_>,
+    first: &JsonToken<'_>,
     field: &FieldDescriptor,
     out: &mut Vec<u8>,
     depth: usize,
@@ -170,8 +171,8 @@ fn write_list(
 
 /// Encodes one field value, with its protobuf key, and appends it to `out`.
 fn write_value(
-    tokens: &mut Tokens<'_>,
-    value: Token<'_>,
+    tokens: &mut JsonTokens<'_>,
+    value: JsonToken<'_>,
     field: &FieldDescriptor,
     out: &mut Vec<u8>,
     depth: usize,
@@ -188,18 +189,18 @@ fn write_value(
         return Ok(());
     }
     let written = match scalar(&value, field) {
-        Some(Scalar::Number(number)) => {
+        Some(RequestScalar::Number(number)) => {
             encode_key(field.number(), WireType::Varint, out);
             encode_varint(number, out);
             true
         }
-        Some(Scalar::Bytes(bytes)) => {
+        Some(RequestScalar::Bytes(bytes)) => {
             encode_key(field.number(), WireType::LengthDelimited, out);
             encode_varint(bytes.len() as u64, out);
             out.extend_from_slice(&bytes);
             true
         }
-        Some(Scalar::Nothing) => true,
+        Some(RequestScalar::UnknownEnumName) => true,
         None => false,
     };
     written.then_some(()).ok_or_else(|| {
@@ -210,14 +211,14 @@ fn write_value(
 }
 
 /// A non-message field value in its wire representation.
-enum Scalar {
+enum RequestScalar {
     Number(u64),
     Bytes(Vec<u8>),
     /// An unknown enum name, which is ignored.
-    Nothing,
+    UnknownEnumName,
 }
 
-fn scalar(value: &Token<'_>, field: &FieldDescriptor) -> Option<Scalar> {
+fn scalar(value: &JsonToken<'_>, field: &FieldDescriptor) -> Option<RequestScalar> {
     let text = value.text.as_deref();
     let number = || {
         let raw = match text {
@@ -227,26 +228,32 @@ fn scalar(value: &Token<'_>, field: &FieldDescriptor) -> Option<Scalar> {
         integer(raw)
     };
     // Protobuf sign-extends negative numbers to 64 bits, even for `int32`.
-    let signed = |number: i64| Scalar::Number(number.cast_unsigned());
+    let signed = |number: i64| RequestScalar::Number(number.cast_unsigned());
     match field.kind() {
         Kind::Bool => match value.raw {
-            "true" => Some(Scalar::Number(1)),
-            "false" => Some(Scalar::Number(0)),
+            "true" => Some(RequestScalar::Number(1)),
+            "false" => Some(RequestScalar::Number(0)),
             _ => None,
         },
         Kind::Int32 => i32::try_from(number()?).ok().map(|number| signed(number.into())),
         Kind::Int64 => i64::try_from(number()?).ok().map(signed),
-        Kind::Uint32 => u32::try_from(number()?).ok().map(|number| Scalar::Number(number.into())),
-        Kind::Uint64 => u64::try_from(number()?).ok().map(Scalar::Number),
-        Kind::Enum(values) => match text {
-            Some(name) => {
-                let value = values.get_value_by_name(name);
-                Some(value.map_or(Scalar::Nothing, |value| signed(value.number().into())))
+        Kind::Uint32 => {
+            u32::try_from(number()?).ok().map(|number| RequestScalar::Number(number.into()))
+        }
+        Kind::Uint64 => u64::try_from(number()?).ok().map(RequestScalar::Number),
+        Kind::Enum(values) => {
+            match text {
+                Some(name) => {
+                    let value = values.get_value_by_name(name);
+                    Some(value.map_or(RequestScalar::UnknownEnumName, |value| {
+                        signed(value.number().into())
+                    }))
+                }
+                None => i32::try_from(integer(value.raw)?).ok().map(|number| signed(number.into())),
             }
-            None => i32::try_from(integer(value.raw)?).ok().map(|number| signed(number.into())),
-        },
-        Kind::String => text.map(|text| Scalar::Bytes(text.as_bytes().to_vec())),
-        Kind::Bytes => decode_base64(text?).map(Scalar::Bytes),
+        }
+        Kind::String => text.map(|text| RequestScalar::Bytes(text.as_bytes().to_vec())),
+        Kind::Bytes => decode_base64(text?).map(RequestScalar::Bytes),
         // No request has scalar fields of these types.
         Kind::Double
         | Kind::Float

@@ -16,7 +16,7 @@ use quoin_api::varint;
 use quoin_gocompat::json_string;
 use thiserror::Error;
 
-use crate::{DEPTH_MAX, Method, PREFIX_BYTES, Streaming};
+use crate::{DEPTH_MAX, GatewayMethod, PREFIX_BYTES, Streaming};
 
 /// The input is not a valid response of the method.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
@@ -32,12 +32,12 @@ pub struct ResponseWriter {
     /// Input that has not been converted yet.
     input: BytesMut,
     /// The stack of open messages, outermost first.
-    levels: Vec<Level>,
+    levels: Vec<OpenMessage>,
 }
 
 /// A message whose JSON object is still open.
 #[derive(Debug)]
-struct Level {
+struct OpenMessage {
     message: MessageDescriptor,
     /// Bytes of the message that remain to be converted.
     left: usize,
@@ -48,7 +48,7 @@ struct Level {
 
 /// A protobuf field key and the size of the value after it.
 #[derive(Clone, Copy, Debug)]
-struct Key {
+struct FieldKey {
     field: u32,
     /// Size of the key plus the length prefix, if any.
     bytes: usize,
@@ -58,7 +58,7 @@ struct Key {
 
 impl ResponseWriter {
     /// Creates a writer for the responses of `method`.
-    pub fn new(method: &Method) -> Self {
+    pub fn new(method: &GatewayMethod) -> Self {
         Self {
             message: method.response.clone(),
             is_stream: method.streaming() != Streaming::Unary,
@@ -78,7 +78,7 @@ impl ResponseWriter {
     }
 
     /// Returns whether all input has been converted and no response is incomplete.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.levels.is_empty() && self.input.is_empty()
     }
 
@@ -91,10 +91,10 @@ impl ResponseWriter {
             self.end_message(out);
             return Ok(true);
         }
-        let here = &self.input[..self.input.len().min(level.left)];
-        let Some(key) = Key::read(here)? else {
-            let is_cut = here.len() == level.left;
-            return if is_cut { Err(MalformedResponse) } else { Ok(false) };
+        let available = &self.input[..self.input.len().min(level.left)];
+        let Some(key) = FieldKey::read(available)? else {
+            let is_truncated = available.len() == level.left;
+            return if is_truncated { Err(MalformedResponse) } else { Ok(false) };
         };
         let bytes = key.bytes.checked_add(key.value_bytes).ok_or(MalformedResponse)?;
         let left = level.left.checked_sub(bytes).ok_or(MalformedResponse)?;
@@ -116,7 +116,11 @@ impl ResponseWriter {
         }
         level.left = left;
         let value = self.input.split_to(bytes).freeze().slice(key.bytes..);
-        let value = if key.has_length { Scalar::Bytes(value) } else { Scalar::number(&value)? };
+        let value = if key.has_length {
+            ResponseScalar::Bytes(value)
+        } else {
+            ResponseScalar::number(&value)?
+        };
         // Skips default values and unknown fields, which a newer release may send.
         if let Some(field) = field.filter(|field| !value.is_default_of(field)) {
             level.begin_value(&field, out);
@@ -140,7 +144,7 @@ impl ResponseWriter {
 
     fn begin_message(&mut self, message: MessageDescriptor, left: usize, out: &mut Vec<u8>) {
         out.push(b'{');
-        self.levels.push(Level { message, left, has_fields: false, list: None });
+        self.levels.push(OpenMessage { message, left, has_fields: false, list: None });
     }
 
     fn end_message(&mut self, out: &mut Vec<u8>) {
@@ -154,7 +158,7 @@ impl ResponseWriter {
     }
 }
 
-impl Level {
+impl OpenMessage {
     /// Writes the punctuation and field name before a value. Omits the name if the field's array is
     /// already open.
     fn begin_value(&mut self, field: &FieldDescriptor, out: &mut Vec<u8>) {
@@ -178,7 +182,7 @@ impl Level {
     }
 }
 
-impl Key {
+impl FieldKey {
     /// Parses a field key. Returns `None` if more input is needed.
     fn read(bytes: &[u8]) -> Result<Option<Self>, MalformedResponse> {
         let Some((key, key_bytes)) = read_varint(bytes)? else { return Ok(None) };
@@ -220,12 +224,12 @@ fn read_varint(bytes: &[u8]) -> Result<Option<(u64, usize)>, MalformedResponse> 
 }
 
 /// A non-message field value.
-enum Scalar {
+enum ResponseScalar {
     Number(u64),
     Bytes(Bytes),
 }
 
-impl Scalar {
+impl ResponseScalar {
     /// Parses a varint value. Fixed-width numbers are not supported; no response contains them.
     fn number(bytes: &[u8]) -> Result<Self, MalformedResponse> {
         Ok(Self::Number(read_varint(bytes)?.map_or(0, |(number, _)| number)))

@@ -18,9 +18,9 @@ use quoin_api::mvccpb::{Event, KeyValue};
 
 use super::*;
 
-fn method(path: &str) -> &'static Method {
+fn method(path: &str) -> &'static GatewayMethod {
     let path = format!("/v3/{path}");
-    Method::at(path.as_bytes()).unwrap_or_else(|| panic!("{path} is not a gateway path"))
+    GatewayMethod::at(path.as_bytes()).unwrap_or_else(|| panic!("{path} is not a gateway path"))
 }
 
 /// Parses `text` in chunks of `piece` bytes and returns the requests without their gRPC prefixes.
@@ -78,8 +78,8 @@ fn every_method_uses_only_supported_field_types() {
             assert!(is_known, "{} has an unsupported type", field.full_name());
         }
     }
-    assert_eq!(Method::all().count(), 51);
-    for (_, method) in Method::all() {
+    assert_eq!(GatewayMethod::all().count(), 51);
+    for (_, method) in GatewayMethod::all() {
         check(&method.request, false, &mut BTreeSet::new());
         check(&method.response, true, &mut BTreeSet::new());
     }
@@ -87,7 +87,7 @@ fn every_method_uses_only_supported_field_types() {
     let flows = ["kv/put", "election/observe", "watch"].map(|path| method(path).streaming());
     assert_eq!(flows, [Streaming::Unary, Streaming::Server, Streaming::Bidi]);
     for path in ["/v3/kv/range/", "/v3/lock", "/v3/", "/v2/keys", "/v3/\u{e9}"] {
-        assert!(Method::at(path.as_bytes()).is_none(), "{path}");
+        assert!(GatewayMethod::at(path.as_bytes()).is_none(), "{path}");
     }
 }
 
@@ -247,9 +247,9 @@ fn whitespace_between_requests_is_not_buffered() {
     let mut reader = RequestReader::new(method("watch"));
     reader.push(b"{}\n");
     assert!(matches!(reader.next_request(), Ok(Some(_))));
-    assert_eq!((reader.next_request(), reader.held_bytes()), (Ok(None), 0));
+    assert_eq!((reader.next_request(), reader.buffered_bytes()), (Ok(None), 0));
     reader.push(b" {");
-    assert_eq!((reader.next_request(), reader.held_bytes()), (Ok(None), 2));
+    assert_eq!((reader.next_request(), reader.buffered_bytes()), (Ok(None), 2));
 }
 
 /// Converts `messages` to JSON, feeding the writer chunks of `piece` bytes.
@@ -263,7 +263,7 @@ fn write(path: &str, messages: &[Vec<u8>], piece: usize) -> String {
     for part in framed.collect::<Vec<u8>>().chunks(piece) {
         writer.write(part, &mut out).expect("the responses are valid");
     }
-    assert!(writer.is_whole());
+    assert!(writer.is_complete());
     String::from_utf8(out).expect("the JSON is UTF-8")
 }
 

@@ -19,7 +19,7 @@ const DEBT_MAX: Duration = Duration::from_secs(3600);
 
 /// An amount of stored data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
+pub struct StoredSize {
     /// Number of live keys.
     pub keys: u64,
     /// Total size of those keys and their values.
@@ -31,30 +31,30 @@ pub struct Size {
 pub struct Account {
     /// The user or prefix that the rule applies to.
     pub subject: Subject,
-    state: Mutex<State>,
+    state: Mutex<AccountState>,
 }
 
 /// A snapshot of an account's limit and counters, for operators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct AccountReport {
     /// The configured limit.
     pub limit: Limit,
     /// The last measured size; `None` if the size is unlimited or not yet measured.
-    pub measured: Option<Size>,
+    pub measured: Option<StoredSize>,
     /// Number of requests rejected by `rate` or `bandwidth`.
-    pub refused_for_rate: u64,
+    pub rejected_for_rate: u64,
     /// Number of writes rejected by `bytes` or `keys`.
-    pub refused_for_size: u64,
+    pub rejected_for_size: u64,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    report: Report,
-    operations: Bucket,
-    traffic: Bucket,
-    reserved: Size,
+struct AccountState {
+    report: AccountReport,
+    operations: TokenBucket,
+    traffic: TokenBucket,
+    reserved: StoredSize,
     /// The part of `reserved` whose writes have completed.
-    settled: Size,
+    settled: StoredSize,
 }
 
 impl Account {
@@ -64,18 +64,18 @@ impl Account {
         account
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, AccountState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the account's limit and counters.
-    pub fn report(&self) -> Report {
+    pub fn report(&self) -> AccountReport {
         self.lock().report
     }
 
     /// Updates the measured size, if the size is limited, and releases settled reservations.
     /// `measure` must read a state that is no older than this call.
-    pub fn measure(&self, measure: impl FnOnce() -> Size) {
+    pub fn measure(&self, measure: impl FnOnce() -> StoredSize) {
         let mut state = self.lock();
         // Take `settled` before measuring: only writes that have already completed are certain to
         // be in the measurement. `measure` runs without the lock.
@@ -90,8 +90,8 @@ impl Account {
 
     /// Returns whether the account needs a new measurement even if the store has not changed.
     pub fn is_stale(&self) -> bool {
-        let State { report, settled, .. } = &*self.lock();
-        report.limit.has_size() != report.measured.is_some() || *settled != Size::default()
+        let AccountState { report, settled, .. } = &*self.lock();
+        report.limit.has_size() != report.measured.is_some() || *settled != StoredSize::default()
     }
 
     pub(crate) fn set_limit(&self, limit: Limit) {
@@ -107,7 +107,7 @@ impl Account {
     pub(crate) fn check_rates(&self, now: Instant) -> bool {
         let mut state = self.lock();
         let is_allowed = state.operations.has_tokens(now) && state.traffic.has_tokens(now);
-        state.report.refused_for_rate += u64::from(!is_allowed);
+        state.report.rejected_for_rate += u64::from(!is_allowed);
         is_allowed
     }
 
@@ -120,7 +120,7 @@ impl Account {
 
     /// Reserves `growth` if it fits the size limit. No limited growth fits before the first
     /// measurement.
-    pub(crate) fn reserve(&self, growth: Size) -> bool {
+    pub(crate) fn reserve(&self, growth: StoredSize) -> bool {
         let mut state = self.lock();
         let fits = state.fits(growth, state.reserved);
         if fits {
@@ -131,34 +131,34 @@ impl Account {
 
     /// Returns whether `growth` could fit once pending writes are measured, assuming at best that
     /// all reserved growth overlaps with it.
-    pub(crate) fn may_fit_later(&self, growth: Size) -> bool {
+    pub(crate) fn may_fit_later(&self, growth: StoredSize) -> bool {
         let state = self.lock();
         let keys = growth.keys.saturating_sub(state.reserved.keys);
         let bytes = growth.bytes.saturating_sub(state.reserved.bytes);
-        state.fits(Size { keys, bytes }, Size::default())
+        state.fits(StoredSize { keys, bytes }, StoredSize::default())
     }
 
     /// Releases the reservation of a write that was not proposed.
-    pub(crate) fn cancel(&self, growth: Size) {
+    pub(crate) fn cancel(&self, growth: StoredSize) {
         self.lock().reserved -= growth;
     }
 
     /// Records that the write that reserved `growth` has completed.
-    pub(crate) fn settle(&self, growth: Size) {
+    pub(crate) fn settle(&self, growth: StoredSize) {
         self.lock().settled += growth;
     }
 
-    pub(crate) fn count_full(&self) {
-        self.lock().report.refused_for_size += 1;
+    pub(crate) fn count_size_rejection(&self) {
+        self.lock().report.rejected_for_size += 1;
     }
 }
 
-impl State {
-    fn fits(&self, growth: Size, beside: Size) -> bool {
-        let Report { limit, measured, .. } = self.report;
-        let fits = |limit: Option<NonZeroU64>, part: fn(Size) -> u64| {
+impl AccountState {
+    fn fits(&self, growth: StoredSize, pending: StoredSize) -> bool {
+        let AccountReport { limit, measured, .. } = self.report;
+        let fits = |limit: Option<NonZeroU64>, part: fn(StoredSize) -> u64| {
             let Some(limit) = limit.filter(|_| part(growth) > 0) else { return true };
-            measured.is_some_and(|it| part(it) + part(beside) + part(growth) <= limit.get())
+            measured.is_some_and(|it| part(it) + part(pending) + part(growth) <= limit.get())
         };
         fits(limit.keys, |size| size.keys) && fits(limit.bytes, |size| size.bytes)
     }
@@ -167,11 +167,11 @@ impl State {
 /// A token bucket, stored as the time at which it is full again. It can go into debt, because a
 /// response's size is known only afterward and a request larger than the bucket must still pass.
 #[derive(Debug, Default)]
-struct Bucket {
+struct TokenBucket {
     full_at: Option<Instant>,
 }
 
-impl Bucket {
+impl TokenBucket {
     fn has_tokens(&self, now: Instant) -> bool {
         self.full_at.is_none_or(|full_at| full_at < now + BURST)
     }
@@ -183,14 +183,14 @@ impl Bucket {
     }
 }
 
-impl AddAssign for Size {
+impl AddAssign for StoredSize {
     fn add_assign(&mut self, other: Self) {
         self.keys += other.keys;
         self.bytes += other.bytes;
     }
 }
 
-impl SubAssign for Size {
+impl SubAssign for StoredSize {
     fn sub_assign(&mut self, other: Self) {
         self.keys -= other.keys;
         self.bytes -= other.bytes;

@@ -12,6 +12,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use account::{Account, Report, Size};
+pub use account::{Account, AccountReport, StoredSize};
 pub use rule::{Limit, RULE_BYTES_MAX, RULES_END, RULES_MAX, RULES_PREFIX, Rule, Subject};
-pub use table::{Permit, Table};
+pub use table::{LimitPermit, LimitTable};

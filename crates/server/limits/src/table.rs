@@ -14,12 +14,12 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{PutRequest, RequestOp};
 
-use crate::account::{Account, Size};
+use crate::account::{Account, StoredSize};
 use crate::rule::{Rule, Subject};
 
 /// The active rules and their accounts.
 #[derive(Debug, Default)]
-pub struct Table {
+pub struct LimitTable {
     accounts: Vec<Arc<Account>>,
     /// Maps each user to an index into `accounts`, as `prefixes` does for prefixes.
     users: BTreeMap<String, usize>,
@@ -30,7 +30,7 @@ pub struct Table {
 /// One request's demands on its accounts. The caller calls [`Permit::charge`], then
 /// [`Permit::reserve`]. Dropping the permit settles it if the caller has not.
 #[derive(Debug, Default)]
-pub struct Permit {
+pub struct LimitPermit {
     demands: Vec<(Arc<Account>, Demand)>,
     reservation: Reservation,
 }
@@ -41,20 +41,20 @@ enum Reservation {
     None,
     Held,
     /// Rejected by the account at this index of `demands`.
-    Refused(usize),
+    Rejected(usize),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Demand {
     operations: u64,
     written_bytes: u64,
-    growth: Size,
+    growth: StoredSize,
 }
 
 /// Demands keyed by account index.
 type Demands = BTreeMap<usize, Demand>;
 
-impl Table {
+impl LimitTable {
     /// Returns a table for a new set of rules. A subject that is in both tables keeps its account.
     #[must_use]
     pub fn with_rules(&self, rules: impl IntoIterator<Item = Rule>) -> Self {
@@ -90,8 +90,9 @@ impl Table {
         user: &str,
         request: &Request,
         value_bytes: &dyn Fn(&[u8]) -> Option<usize>,
-    ) -> Permit {
-        let walk = Walk { table: self, user: self.users.get(user).copied(), value_bytes };
+    ) -> LimitPermit {
+        let walk =
+            DemandCollector { table: self, user: self.users.get(user).copied(), value_bytes };
         // Even an empty transaction counts against its user.
         let mut demands: Demands =
             walk.user.map(|at| (at, Demand::default())).into_iter().collect();
@@ -106,17 +107,17 @@ impl Table {
     }
 
     /// Returns a permit for a request that affects only its user's account.
-    pub fn user_permit(&self, user: &str) -> Permit {
+    pub fn user_permit(&self, user: &str) -> LimitPermit {
         self.permit_of(self.users.get(user).map(|at| (*at, Demand::default())))
     }
 
-    fn permit_of(&self, demands: impl IntoIterator<Item = (usize, Demand)>) -> Permit {
+    fn permit_of(&self, demands: impl IntoIterator<Item = (usize, Demand)>) -> LimitPermit {
         let demands = demands.into_iter().map(|(at, it)| (Arc::clone(&self.accounts[at]), it));
-        Permit { demands: demands.collect(), reservation: Reservation::None }
+        LimitPermit { demands: demands.collect(), reservation: Reservation::None }
     }
 }
 
-impl Permit {
+impl LimitPermit {
     /// Returns whether no limit applies to the request.
     pub fn is_unlimited(&self) -> bool {
         self.demands.is_empty()
@@ -156,14 +157,14 @@ impl Permit {
         for (account, demand) in &self.demands[..full.unwrap_or(0)] {
             account.cancel(demand.growth);
         }
-        self.reservation = full.map_or(Reservation::Held, Reservation::Refused);
+        self.reservation = full.map_or(Reservation::Held, Reservation::Rejected);
         full.is_none()
     }
 
     /// Returns whether the reservation failed only because of writes that are not yet measured.
     /// Those writes may fail, or may create the same key as this request.
     pub fn may_fit_later(&self) -> bool {
-        let Reservation::Refused(position) = self.reservation else { return false };
+        let Reservation::Rejected(position) = self.reservation else { return false };
         let (account, demand) = &self.demands[position];
         account.may_fit_later(demand.growth)
     }
@@ -186,25 +187,25 @@ impl Permit {
             Reservation::Held => {
                 self.demands.iter().for_each(|(account, it)| account.settle(it.growth))
             }
-            Reservation::Refused(position) => self.demands[position].0.count_full(),
+            Reservation::Rejected(position) => self.demands[position].0.count_size_rejection(),
         }
     }
 }
 
-impl Drop for Permit {
+impl Drop for LimitPermit {
     fn drop(&mut self) {
         self.settle();
     }
 }
 
 /// Traverses the operations of one request to sum its demands.
-struct Walk<'a> {
-    table: &'a Table,
+struct DemandCollector<'a> {
+    table: &'a LimitTable,
     user: Option<usize>,
     value_bytes: &'a dyn Fn(&[u8]) -> Option<usize>,
 }
 
-impl Walk<'_> {
+impl DemandCollector<'_> {
     fn add(&self, demands: &mut Demands, request: &Request) {
         // Keys and compare values use log bandwidth, just as put values do.
         let one = |bytes: usize| {
@@ -259,8 +260,10 @@ impl Walk<'_> {
         let value_bytes = if put.ignore_value { stored.unwrap_or(0) } else { put.value.len() };
         let written_bytes = (put.key.len() + value_bytes) as u64;
         let growth = match stored {
-            Some(stored) => Size { keys: 0, bytes: value_bytes.saturating_sub(stored) as u64 },
-            None => Size { keys: 1, bytes: written_bytes },
+            Some(stored) => {
+                StoredSize { keys: 0, bytes: value_bytes.saturating_sub(stored) as u64 }
+            }
+            None => StoredSize { keys: 1, bytes: written_bytes },
         };
         Demand { operations: 1, written_bytes, growth }
     }

@@ -11,14 +11,14 @@ fn rule(subject: &str, limit: &str) -> Result<Rule, String> {
 }
 
 /// Builds a table in which every subject has been measured as empty.
-fn table(rules: &[(&str, &str)]) -> Table {
-    let table = Table::default().with_rules(rules.iter().map(|it| rule(it.0, it.1).unwrap()));
-    table.accounts().iter().for_each(|account| account.measure(Size::default));
+fn table(rules: &[(&str, &str)]) -> LimitTable {
+    let table = LimitTable::default().with_rules(rules.iter().map(|it| rule(it.0, it.1).unwrap()));
+    table.accounts().iter().for_each(|account| account.measure(StoredSize::default));
     table
 }
 
 /// Returns a permit for a request by alice, given a store in which `a/old` has a 10-byte value.
-fn permit(table: &Table, request: &Request) -> Permit {
+fn permit(table: &LimitTable, request: &Request) -> LimitPermit {
     table.permit("alice", request, &|key| (key == b"a/old").then_some(10))
 }
 
@@ -37,7 +37,7 @@ fn txn(success: &[Request], failure: &[Request]) -> Request {
 }
 
 /// Returns how many of 1,000 simultaneous requests are allowed.
-fn allowed(table: &Table, request: &Request, now: Instant) -> usize {
+fn allowed(table: &LimitTable, request: &Request, now: Instant) -> usize {
     (0..1000).filter(|_| permit(table, request).charge(now).is_ok()).count()
 }
 
@@ -76,7 +76,7 @@ fn request_rejected_by_one_limit_is_not_charged_to_another() {
     let fits = ["a/1", "a/2", "b", "c"].map(|key| permit(&table, &put(key, 1)).reserve());
     assert_eq!(fits, [true, false, true, false]);
     let report = table.accounts()[1].report();
-    assert_eq!((report.refused_for_rate, report.refused_for_size), (990, 1));
+    assert_eq!((report.rejected_for_rate, report.rejected_for_size), (990, 1));
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn large_response_debt_lasts_until_repaid_or_the_limit_changes() {
 #[test]
 fn writes_without_growth_pass_an_exceeded_limit() {
     let table = table(&[("prefix/a/", r#"{"bytes":5,"keys":1}"#)]);
-    table.accounts()[0].measure(|| Size { keys: 9, bytes: 99 });
+    table.accounts()[0].measure(|| StoredSize { keys: 9, bytes: 99 });
     let delete = Request::RequestDeleteRange(DeleteRangeRequest {
         key: "a/old".into(),
         ..Default::default()
@@ -109,18 +109,18 @@ fn writes_without_growth_pass_an_exceeded_limit() {
 
 #[test]
 fn growth_stays_reserved_until_a_later_measurement() {
-    let table = Table::default().with_rules(rule("prefix/", r#"{"keys":1}"#));
+    let table = LimitTable::default().with_rules(rule("prefix/", r#"{"keys":1}"#));
     let (account, fits) = (&table.accounts()[0], || permit(&table, &put("b", 1)).reserve());
     assert!(!fits(), "nothing was measured");
-    account.measure(Size::default);
+    account.measure(StoredSize::default);
     let mut first = permit(&table, &put("a", 1));
     assert!(first.reserve());
     account.measure(|| {
         first.settle();
-        Size::default()
+        StoredSize::default()
     });
     assert!(!fits() && account.is_stale(), "the write completed after the measurement started");
-    account.measure(Size::default);
+    account.measure(StoredSize::default);
     assert!(fits(), "the write failed, or the key was deleted");
 }
 
@@ -155,6 +155,6 @@ fn only_writes_blocked_by_unmeasured_growth_may_fit_later() {
         permit.may_fit_later()
     };
     assert!(may_fit_later(60) && !may_fit_later(200));
-    table.accounts()[0].measure(|| Size { keys: 1, bytes: 63 });
+    table.accounts()[0].measure(|| StoredSize { keys: 1, bytes: 63 });
     assert!(!may_fit_later(60));
 }

@@ -10,20 +10,20 @@ use std::time::{Duration, Instant, SystemTime};
 /// The number of recent appends from which a rate is computed.
 const SAMPLES: usize = 200;
 /// No rate is reported if the last append is older than this.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// The append message statistics of one member.
 #[derive(Debug)]
-pub struct Appends(Mutex<Counted>);
+pub struct Appends(Mutex<AppendCounters>);
 
 #[derive(Debug)]
-struct Counted {
+struct AppendCounters {
     started: SystemTime,
     state: AppendState,
     leader: Option<u64>,
     leader_since: (SystemTime, Instant),
-    sent: Way,
-    received: Way,
+    sent: AppendWindow,
+    received: AppendWindow,
 }
 
 /// This member's Raft role, as inferred from the last append message.
@@ -37,7 +37,7 @@ pub enum AppendState {
 
 /// The append statistics for one direction (sent or received).
 #[derive(Debug, Default)]
-struct Way {
+struct AppendWindow {
     count: u64,
     /// The time and size of the most recent appends.
     last: VecDeque<(Instant, usize)>,
@@ -76,13 +76,13 @@ pub struct AppendRate {
 impl Default for Appends {
     fn default() -> Self {
         let now = (SystemTime::now(), Instant::now());
-        Self(Mutex::new(Counted {
+        Self(Mutex::new(AppendCounters {
             started: now.0,
             state: AppendState::Follower,
             leader: None,
             leader_since: now,
-            sent: Way::default(),
-            received: Way::default(),
+            sent: AppendWindow::default(),
+            received: AppendWindow::default(),
         }))
     }
 }
@@ -92,7 +92,7 @@ impl Appends {
     pub fn sent(&self, own_id: u64, bytes: usize) {
         let mut counted = self.lock();
         counted.lead(own_id);
-        counted.sent.pass(Instant::now(), bytes);
+        counted.sent.record(Instant::now(), bytes);
     }
 
     /// Records an append received from `leader`.
@@ -103,7 +103,7 @@ impl Appends {
             counted.leader = Some(leader);
             counted.leader_since = (SystemTime::now(), Instant::now());
         }
-        counted.received.pass(Instant::now(), bytes);
+        counted.received.record(Instant::now(), bytes);
     }
 
     /// Records that this member was elected leader.
@@ -127,12 +127,12 @@ impl Appends {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Counted> {
+    fn lock(&self) -> MutexGuard<'_, AppendCounters> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Counted {
+impl AppendCounters {
     fn lead(&mut self, own_id: u64) {
         if self.state != AppendState::Leader {
             self.state = AppendState::Leader;
@@ -142,8 +142,8 @@ impl Counted {
     }
 }
 
-impl Way {
-    fn pass(&mut self, now: Instant, bytes: usize) {
+impl AppendWindow {
+    fn record(&mut self, now: Instant, bytes: usize) {
         self.count += 1;
         if self.last.len() >= SAMPLES
             && let Some((_, oldest)) = self.last.pop_front()
@@ -159,7 +159,7 @@ impl Way {
         let Some((first, last)) = times.map(|((first, _), (last, _))| (*first, *last)) else {
             return AppendRate { count: self.count, per_s: None };
         };
-        if now.saturating_duration_since(last) > SILENCE_MAX {
+        if now.saturating_duration_since(last) > IDLE_MAX {
             self.last.clear();
             self.last_bytes = 0;
             return AppendRate { count: self.count, per_s: None };
@@ -180,14 +180,14 @@ mod tests {
     fn rate_resets_after_one_idle_second() {
         let begin = Instant::now();
         let at = |milliseconds| begin + Duration::from_millis(milliseconds);
-        let mut way = Way::default();
-        assert_eq!(way.rate(begin).per_s, None);
-        way.pass(at(0), 10);
-        assert_eq!(way.rate(at(1)).per_s, None);
-        way.pass(at(500), 20);
-        assert_eq!(way.rate(at(600)), AppendRate { count: 2, per_s: Some((4.0, 60.0)) });
-        assert_eq!(way.rate(at(1600)), AppendRate { count: 2, per_s: None });
-        assert_eq!(way.rate(at(1600)).per_s, None);
+        let mut window = AppendWindow::default();
+        assert_eq!(window.rate(begin).per_s, None);
+        window.record(at(0), 10);
+        assert_eq!(window.rate(at(1)).per_s, None);
+        window.record(at(500), 20);
+        assert_eq!(window.rate(at(600)), AppendRate { count: 2, per_s: Some((4.0, 60.0)) });
+        assert_eq!(window.rate(at(1600)), AppendRate { count: 2, per_s: None });
+        assert_eq!(window.rate(at(1600)).per_s, None);
     }
 
     #[test]

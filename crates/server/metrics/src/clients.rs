@@ -25,26 +25,26 @@ const VERSION_BYTES_MAX: usize = 32;
 
 /// Request counters by client API version.
 #[derive(Debug)]
-pub struct Clients {
-    known: ArcSwap<Vec<Arc<Version>>>,
-    others: Arc<Version>,
+pub struct ClientVersionMetrics {
+    known: ArcSwap<Vec<Arc<ClientVersionCounters>>>,
+    others: Arc<ClientVersionCounters>,
 }
 
 /// The request counters for one client API version, or for all overflow versions together.
 #[derive(Debug)]
-pub struct Version {
+pub struct ClientVersionCounters {
     name: String,
     unary: Counter,
     stream: Counter,
 }
 
-impl Default for Clients {
+impl Default for ClientVersionMetrics {
     fn default() -> Self {
-        Self { known: ArcSwap::default(), others: Arc::new(Version::new(OTHERS)) }
+        Self { known: ArcSwap::default(), others: Arc::new(ClientVersionCounters::new(OTHERS)) }
     }
 }
 
-impl Version {
+impl ClientVersionCounters {
     fn new(name: &str) -> Self {
         Self { name: name.to_owned(), unary: Counter::default(), stream: Counter::default() }
     }
@@ -55,14 +55,14 @@ impl Version {
     }
 }
 
-impl Clients {
+impl ClientVersionMetrics {
     /// Counts one request under the API version in its headers.
     pub fn count(&self, headers: &HeaderMap, is_stream: bool) {
         self.version(headers).count(is_stream);
     }
 
     /// Returns the counters for the API version in `headers`, registering the version if it is new.
-    pub fn version(&self, headers: &HeaderMap) -> Arc<Version> {
+    pub fn version(&self, headers: &HeaderMap) -> Arc<ClientVersionCounters> {
         let named = headers.get(VERSION_HEADER).map_or(Ok(UNKNOWN), |value| value.to_str());
         let Some(name) = named.ok().filter(|name| name.len() <= VERSION_BYTES_MAX) else {
             return Arc::clone(&self.others);
@@ -70,11 +70,11 @@ impl Clients {
         if let Some(version) = self.known.load().iter().find(|version| version.name == name) {
             return Arc::clone(version);
         }
-        let new = Arc::new(Version::new(name));
+        let new = Arc::new(ClientVersionCounters::new(name));
         self.known.rcu(|known| {
-            let has_room = known.len() < VERSIONS_MAX;
+            let has_capacity = known.len() < VERSIONS_MAX;
             let is_new = known.iter().all(|version| version.name != name);
-            let added = (has_room && is_new).then(|| Arc::clone(&new));
+            let added = (has_capacity && is_new).then(|| Arc::clone(&new));
             known.iter().cloned().chain(added).collect::<Vec<_>>()
         });
         let known = self.known.load();
@@ -103,7 +103,7 @@ impl Clients {
 mod tests {
     use super::*;
 
-    fn count(clients: &Clients, version: Option<&str>) {
+    fn count(clients: &ClientVersionMetrics, version: Option<&str>) {
         let mut headers = HeaderMap::new();
         if let Some(version) = version {
             headers.insert(VERSION_HEADER, version.parse().unwrap());
@@ -111,7 +111,7 @@ mod tests {
         clients.count(&headers, false);
     }
 
-    fn page(clients: &Clients) -> String {
+    fn page(clients: &ClientVersionMetrics) -> String {
         let mut page = Page::default();
         clients.write(&mut page);
         page.finish()
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn versions_are_counted_by_name() {
-        let clients = Clients::default();
+        let clients = ClientVersionMetrics::default();
         for version in [Some("3.7"), None, Some("3.7"), Some("3.5")] {
             count(&clients, version);
         }
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn version_label_cardinality_is_bounded() {
-        let clients = Clients::default();
+        let clients = ClientVersionMetrics::default();
         for number in 0..10 * VERSIONS_MAX {
             count(&clients, Some(&number.to_string()));
         }

@@ -32,7 +32,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 pub use appends::{AppendRate, AppendReport, AppendState, Appends};
-pub use clients::{Clients, Version};
+pub use clients::{ClientVersionCounters, ClientVersionMetrics};
 pub use peers::{Direction, PeerMetrics};
 pub use rpc::{Call, Received, Rpcs, WholeCall};
 pub use text::{CONTENT_TYPE, Family, Kind, Labels, Page};
@@ -47,7 +47,7 @@ pub struct Metrics {
     /// gRPC metrics, by method.
     pub rpcs: Rpcs,
     /// Request counts, by client API version.
-    pub clients: Clients,
+    pub clients: ClientVersionMetrics,
     /// Per-peer round-trip and snapshot metrics.
     pub peers: PeerMetrics,
     /// Raft proposal, read and apply metrics.
@@ -94,7 +94,7 @@ pub struct ConsensusMetrics {
     /// The number of read index requests that the leader did not confirm.
     pub failed_reads: Counter,
     /// 1 while a snapshot from the leader is being applied, and 0 otherwise.
-    pub snapshots_applied_now: Gauge,
+    pub snapshot_apply_in_progress: Gauge,
     /// Apply latency, indexed by request kind and then by outcome (0: failure, 1: success).
     pub apply: [[Histogram; 2]; APPLY_KINDS],
 }
@@ -123,7 +123,7 @@ pub struct RequestMetrics {
     /// The latency of read-only transactions.
     pub readonly_txn: [Histogram; 2],
     /// The latency of range requests, excluding the wait for the read index.
-    pub range_alone: [Histogram; 2],
+    pub range_execution: [Histogram; 2],
     /// The number of watch streams that failed.
     pub watch_stream_failures: Counter,
     /// The number of lease keep-alive streams that failed.
@@ -209,34 +209,34 @@ pub struct HttpMetrics {
     /// The number of health requests that reported unhealthy.
     pub unhealthy: Counter,
     /// The number of metrics scrapes served.
-    pub pages: Counter,
+    pub scrapes: Counter,
     /// The number of metrics scrapes in flight.
-    pub pages_now: Gauge,
-    checks: Mutex<BTreeMap<(&'static str, &'static str), Checked>>,
+    pub scrapes_in_flight: Gauge,
+    checks: Mutex<BTreeMap<(&'static str, &'static str), HealthCheckCounts>>,
 }
 
 /// The result counts and latest result of one health check.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Checked {
+pub struct HealthCheckCounts {
     /// The number of times the check passed.
     pub succeeded: u64,
     /// The number of times the check failed.
     pub failed: u64,
     /// Whether the check passed most recently.
-    pub is_well: bool,
+    pub is_healthy: bool,
 }
 
 impl HttpMetrics {
     /// Records the result of one `check` of the health endpoint `question`, such as `readyz`.
-    pub fn checked(&self, question: &'static str, check: &'static str, is_well: bool) {
+    pub fn checked(&self, endpoint: &'static str, check: &'static str, is_healthy: bool) {
         let mut checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
-        let checked = checks.entry((question, check)).or_default();
-        *if is_well { &mut checked.succeeded } else { &mut checked.failed } += 1;
-        checked.is_well = is_well;
+        let checked = checks.entry((endpoint, check)).or_default();
+        *if is_healthy { &mut checked.succeeded } else { &mut checked.failed } += 1;
+        checked.is_healthy = is_healthy;
     }
 
     /// Returns the health check results, keyed by endpoint name and check name.
-    pub fn checks(&self) -> BTreeMap<(&'static str, &'static str), Checked> {
+    pub fn checks(&self) -> BTreeMap<(&'static str, &'static str), HealthCheckCounts> {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -271,7 +271,7 @@ impl Metrics {
         let disk = || Histogram::seconds(Duration::from_millis(1), 14);
         Self {
             rpcs: Rpcs::new(measures_handlers),
-            clients: Clients::default(),
+            clients: ClientVersionMetrics::default(),
             peers: PeerMetrics::default(),
             consensus: ConsensusMetrics {
                 leader_changes: Counter::default(),
@@ -286,14 +286,14 @@ impl Metrics {
                 slow_applies: Counter::default(),
                 slow_reads: Counter::default(),
                 failed_reads: Counter::default(),
-                snapshots_applied_now: Gauge::default(),
+                snapshot_apply_in_progress: Gauge::default(),
                 apply: array::from_fn(|_| [applies(), applies()]),
             },
             requests: RequestMetrics {
                 proposed: array::from_fn(|_| [requests(), requests()]),
                 range: [requests(), requests()],
                 readonly_txn: [requests(), requests()],
-                range_alone: [applies(), applies()],
+                range_execution: [applies(), applies()],
                 watch_stream_failures: Counter::default(),
                 lease_stream_failures: Counter::default(),
             },

@@ -286,7 +286,7 @@ impl ConsensusThread {
 
     fn react(&mut self, input: Input) {
         if matches!(&input, Input::Snapshot(..)) {
-            self.parts.member.metrics.consensus.snapshots_applied_now.set(1);
+            self.parts.member.metrics.consensus.snapshot_apply_in_progress.set(1);
         }
         let Ok(()) = driver::handle_input(self, input);
     }
@@ -347,7 +347,7 @@ impl ConsensusThread {
     /// Runs turns until the node is idle.
     fn turns(&mut self) {
         while let Ok(false) = driver::turn(self) {}
-        self.parts.member.metrics.consensus.snapshots_applied_now.set(0);
+        self.parts.member.metrics.consensus.snapshot_apply_in_progress.set(0);
     }
 
     /// Records a turn's metrics and logs a warning if applying was slow.

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use quoin_config::version;
-use quoin_grpc::watch::Shard;
+use quoin_grpc::watch::WatchShard;
 use quoin_metrics::{Kind, Page};
 
 use super::{Exporter, ScrapeSample, flag};
@@ -173,7 +173,7 @@ impl Exporter {
 
     fn write_watch_bounds(&self, page: &mut Page, sample: &ScrapeSample) {
         let shards = self.client_port_sources.shards().len();
-        let max = Shard::limits();
+        let max = WatchShard::limits();
         for (name, value, help) in [
             (
                 "quoin_watch_queued_bytes",

@@ -64,7 +64,7 @@ impl Exporter {
         let pending = metrics.proposals_pending.load() as f64;
         page.gauge("etcd_server_proposals_pending", pending, help);
         let help = "The number of snapshots from the leader that are being installed.";
-        let installing = metrics.snapshots_applied_now.load() as f64;
+        let installing = metrics.snapshot_apply_in_progress.load() as f64;
         page.gauge("etcd_server_snapshot_apply_in_progress_total", installing, help);
         for (name, counter, help) in [
             (
@@ -133,7 +133,7 @@ impl Exporter {
         let help = "The latency of executing a range in the store.";
         let name = "etcd_server_range_duration_seconds";
         let mut family = page.family(Kind::Histogram, name, help);
-        for (success, histogram) in SUCCESS.into_iter().zip(&metrics.range_alone) {
+        for (success, histogram) in SUCCESS.into_iter().zip(&metrics.range_execution) {
             family.histogram_if_any(&[("success", success)], histogram);
         }
         let help = "The total number of client stream failures.";
@@ -187,7 +187,7 @@ impl Exporter {
             let help = "Whether each health check passed on its last run.";
             let mut family = page.family(Kind::Gauge, "etcd_server_healthcheck", help);
             for ((probe, name), checked) in &checks {
-                family.sample(&[("name", *name), ("type", *probe)], flag(checked.is_well));
+                family.sample(&[("name", *name), ("type", *probe)], flag(checked.is_healthy));
             }
             let help = "The total number of health checks, by result.";
             let mut family = page.family(Kind::Counter, "etcd_server_healthchecks_total", help);
@@ -201,11 +201,11 @@ impl Exporter {
             }
         }
         let help = "The number of scrapes in flight.";
-        let now = http.pages_now.load() as f64;
+        let now = http.scrapes_in_flight.load() as f64;
         page.gauge("promhttp_metric_handler_requests_in_flight", now, help);
         let name = "promhttp_metric_handler_requests_total";
         let mut family = page.family(Kind::Counter, name, "Total scrapes by HTTP status code.");
-        family.sample(&[("code", "200")], http.pages.load() as f64);
+        family.sample(&[("code", "200")], http.scrapes.load() as f64);
     }
 }
 

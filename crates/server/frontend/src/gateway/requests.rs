@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
 use quoin_grpc::unfinished::{ConnectionBudget, ReceiveTimeout, RequestCharge};
-use quoin_json_gateway::{Method, Refused, RequestReader};
+use quoin_json_gateway::{GatewayMethod, InvalidJsonRequest, RequestReader};
 use tonic::Status;
 
 /// How many times larger than the message size limit a JSON request may be, to allow for base64 and
@@ -18,7 +18,7 @@ const JSON_EXPANSION_MAX: usize = 2;
 /// Reads the single request of a unary or server-streaming call. As in etcd, trailing data is
 /// ignored and an empty body is an empty message.
 pub(super) async fn read_single_request<B>(
-    method: &'static Method,
+    method: &'static GatewayMethod,
     mut body: B,
     message_bytes_max: usize,
 ) -> Result<Bytes, Status>
@@ -60,7 +60,7 @@ pub(super) struct JsonRequestStream<B> {
 
 impl<B> JsonRequestStream<B> {
     pub(super) fn new(
-        method: &'static Method,
+        method: &'static GatewayMethod,
         body: B,
         message_bytes_max: usize,
         connection: Option<&Arc<ConnectionBudget>>,
@@ -101,7 +101,7 @@ impl<B> JsonRequestStream<B> {
                 }
                 Poll::Pending => {
                     self.charge_buffered()?;
-                    if self.reader.held_bytes() == 0 {
+                    if self.reader.buffered_bytes() == 0 {
                         self.receive_timeout.clear();
                         return Poll::Pending;
                     }
@@ -117,7 +117,7 @@ impl<B> JsonRequestStream<B> {
 
     /// Updates the charge to the bytes currently buffered, and enforces the size limit.
     fn charge_buffered(&mut self) -> Result<(), Status> {
-        let buffered = self.reader.held_bytes();
+        let buffered = self.reader.buffered_bytes();
         if let Some(charge) = &mut self.charge {
             charge.clear();
             charge.add(buffered)?;
@@ -147,7 +147,7 @@ where
 }
 
 fn check_length(reader: &RequestReader, message_bytes_max: usize) -> Result<(), Status> {
-    let buffered = reader.held_bytes();
+    let buffered = reader.buffered_bytes();
     if buffered <= message_bytes_max.saturating_mul(JSON_EXPANSION_MAX) {
         return Ok(());
     }
@@ -156,6 +156,6 @@ fn check_length(reader: &RequestReader, message_bytes_max: usize) -> Result<(), 
     Err(Status::resource_exhausted(text))
 }
 
-fn invalid(refused: Refused) -> Status {
+fn invalid(refused: InvalidJsonRequest) -> Status {
     Status::invalid_argument(refused.to_string())
 }

@@ -8,7 +8,9 @@ use http::Response;
 use http::header::{HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_json_gateway::{MalformedResponse, Method, ResponseWriter, Streaming, stream_error_json};
+use quoin_json_gateway::{
+    GatewayMethod, MalformedResponse, ResponseWriter, Streaming, stream_error_json,
+};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -26,7 +28,7 @@ const CONTENT: HeaderName = HeaderName::from_static("grpc-metadata-content-type"
 
 /// Converts a gRPC response to JSON. The permit is held until the response has been sent.
 pub(super) async fn convert(
-    method: &Method,
+    method: &GatewayMethod,
     response: Response<Body>,
     permit: Option<OwnedSemaphorePermit>,
 ) -> Response<Body> {
@@ -135,7 +137,7 @@ impl JsonResponseBody {
     ) -> Result<(), Status> {
         let Some(frame) = frame.transpose()? else {
             self.is_finished = true;
-            let is_complete = self.writer.is_whole();
+            let is_complete = self.writer.is_complete();
             return is_complete.then_some(()).ok_or_else(|| malformed(MalformedResponse));
         };
         match frame.into_data() {

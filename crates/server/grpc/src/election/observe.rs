@@ -15,7 +15,7 @@ use quoin_api::v3electionpb::{LeaderRequest, LeaderResponse};
 use tonic::Status;
 
 use crate::own_client::LocalClient;
-use crate::watch::{Changes, Followed};
+use crate::watch::{InternalWatch, WatchTarget};
 use crate::{Caller, Reply, Services, claim};
 
 /// Streams the leaders' values until the client cancels. If `requires_leader` is set, the stream
@@ -58,9 +58,9 @@ enum ObserverState {
     /// No watch is open. The observer must first read the current leader.
     Idle,
     /// The election has no leader. Watches the prefix for the first key.
-    Election(Changes),
+    Election(InternalWatch),
     /// Watches the current leader's key.
-    Leader(Changes),
+    Leader(InternalWatch),
 }
 
 impl Observer {
@@ -118,8 +118,8 @@ impl Observer {
         }
     }
 
-    fn changes(&self, key: &[u8], end: &[u8], after: i64) -> Reply<Changes> {
-        let followed = Followed { key, end, from: after + 1, deletions: false };
+    fn changes(&self, key: &[u8], end: &[u8], after: i64) -> Reply<InternalWatch> {
+        let followed = WatchTarget { key, end, from: after + 1, deletions_only: false };
         self.client.watch(&[followed], self.requires_leader)
     }
 

@@ -46,7 +46,7 @@ pub(super) fn read_selected_pairs(
 
 fn record_range(member: &Member, started: Instant, is_ok: bool) {
     member.metrics.store.ranges.add(1);
-    member.metrics.requests.range_alone[usize::from(is_ok)].observe(started.elapsed());
+    member.metrics.requests.range_execution[usize::from(is_ok)].observe(started.elapsed());
 }
 
 /// A range request to run on a worker thread.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::keys::prefix_end;
 use quoin_limits::{
-    RULE_BYTES_MAX, RULES_END, RULES_MAX, RULES_PREFIX, Rule, Size, Subject, Table,
+    LimitTable, RULE_BYTES_MAX, RULES_END, RULES_MAX, RULES_PREFIX, Rule, StoredSize, Subject,
 };
 use quoin_log as log;
 use quoin_metrics::{Kind, Page};
@@ -38,7 +38,7 @@ const LOGGED_KEYS_MAX: usize = 16;
 #[derive(Debug)]
 pub struct Limiter {
     member: Arc<Member>,
-    table: ArcSwap<Table>,
+    table: ArcSwap<LimitTable>,
     /// The rule keys that `table` was built from, each with its mod revision.
     loaded: Mutex<Vec<(Bytes, i64)>>,
     /// The start time of the last completed size measurement.
@@ -61,7 +61,7 @@ impl Limiter {
         }
     }
 
-    pub(super) fn table(&self) -> Guard<Arc<Table>> {
+    pub(super) fn table(&self) -> Guard<Arc<LimitTable>> {
         self.table.load()
     }
 
@@ -166,14 +166,14 @@ impl Limiter {
             "The bytes or keys stored by a user or prefix.",
         );
         for (subject, report) in &reports {
-            let Some(Size { keys, bytes }) = report.measured else { continue };
+            let Some(StoredSize { keys, bytes }) = report.measured else { continue };
             family.sample(&[("resource", "bytes"), ("subject", subject)], bytes as f64);
             family.sample(&[("resource", "keys"), ("subject", subject)], keys as f64);
         }
         let help = "The total number of requests rejected by a limit.";
         let mut family = page.family(Kind::Counter, "quoin_limit_refused_total", help);
         for (subject, report) in &reports {
-            let counts = [("rate", report.refused_for_rate), ("size", report.refused_for_size)];
+            let counts = [("rate", report.rejected_for_rate), ("size", report.rejected_for_size)];
             for (reason, count) in counts {
                 family.sample(&[("reason", reason), ("subject", subject)], count as f64);
             }
@@ -203,7 +203,7 @@ fn read(view: &View, key: &[u8]) -> Option<Rule> {
 }
 
 /// Measures the stored size of every limited user and prefix. Returns the elapsed time.
-fn measure(member: &Member, table: &Table) -> Duration {
+fn measure(member: &Member, table: &LimitTable) -> Duration {
     let started = Instant::now();
     for account in table.accounts() {
         account.measure(|| stored(&member.view(), &account.subject));
@@ -211,11 +211,11 @@ fn measure(member: &Member, table: &Table) -> Duration {
     started.elapsed()
 }
 
-fn stored(view: &View, subject: &Subject) -> Size {
-    let mut size = Size::default();
+fn stored(view: &View, subject: &Subject) -> StoredSize {
+    let mut size = StoredSize::default();
     let mut add = |key: &[u8], range_end: &[u8]| {
         let usage = view.usage(key, range_end);
-        size += Size { keys: usage.keys, bytes: usage.live_bytes() };
+        size += StoredSize { keys: usage.keys, bytes: usage.live_bytes() };
     };
     match subject {
         Subject::Prefix(prefix) => add(prefix, &prefix_end(prefix)),

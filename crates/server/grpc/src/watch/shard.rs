@@ -34,29 +34,29 @@ const PROGRESS_PERIOD_DEFAULT: Duration = Duration::from_secs(600);
 /// The minimum interval between progress notifications.
 pub const PROGRESS_PERIOD_MIN: Duration = Duration::from_millis(100);
 /// The error message for the streams of a hub that panicked.
-const HUB_BROKE: &str = "etcdserver: watch failed, retry";
+const HUB_FAILED: &str = "etcdserver: watch failed, retry";
 
 /// The watch hub and streams of one network thread.
 #[derive(Debug)]
-pub struct Shard {
+pub struct WatchShard {
     member: Arc<Member>,
     notifier: Arc<ViewNotifier>,
     progress_period: Duration,
     election_timeout: Duration,
     /// Notified when a stream is added to the catch-up queue.
     catch_up_wanted: Notify,
-    streams: Mutex<Streams>,
+    streams: Mutex<ShardState>,
     /// The shards of all network threads of the member.
     siblings: Arc<Mutex<Vec<Weak<Self>>>>,
 }
 
 #[derive(Debug)]
-struct Streams {
+struct ShardState {
     options: WatchOptions,
     hub: WatchHub,
     /// Incremented each time the hub is replaced after a panic.
     generation: u64,
-    served: BTreeMap<StreamId, Served>,
+    registered: BTreeMap<StreamId, ShardStream>,
     /// The streams waiting to run one slice of catch-up, in order and without duplicates.
     catch_up_queue: VecDeque<StreamId>,
     is_stopped: bool,
@@ -71,15 +71,15 @@ pub(super) struct StreamId {
 
 /// The shard's own state for a stream, which survives a replacement of the hub.
 #[derive(Debug)]
-struct Served {
+struct ShardStream {
     waker: Option<Waker>,
     requires_leader: bool,
     waits_to_catch_up: bool,
     /// The stream's final status, once the shard has terminated it.
-    ended: Option<Status>,
+    final_status: Option<Status>,
 }
 
-impl Shard {
+impl WatchShard {
     /// Creates a shard with no streams.
     pub fn new(member: &Arc<Member>, config: &Config) -> Self {
         let options = WatchOptions {
@@ -103,11 +103,11 @@ impl Shard {
             election_timeout: Duration::from_millis(config.election_timeout as u64),
             catch_up_wanted: Notify::new(),
             siblings: Arc::default(),
-            streams: Mutex::new(Streams {
+            streams: Mutex::new(ShardState {
                 options,
                 hub,
                 generation: 0,
-                served: BTreeMap::new(),
+                registered: BTreeMap::new(),
                 catch_up_queue: VecDeque::new(),
                 is_stopped: false,
             }),
@@ -178,7 +178,7 @@ impl Shard {
     async fn dispatch(&self) {
         loop {
             let more = self.with_hub(|streams| {
-                self.bring_view(streams);
+                self.publish_view(streams);
                 let more = streams.hub.dispatch();
                 streams.wake_ready();
                 more
@@ -198,7 +198,7 @@ impl Shard {
         let is_last = {
             let mut streams = self.lock();
             if let Some(stream) =
-                streams.catch_up_queue.pop_front().and_then(|id| streams.served.get_mut(&id))
+                streams.catch_up_queue.pop_front().and_then(|id| streams.registered.get_mut(&id))
             {
                 stream.waits_to_catch_up = false;
                 stream.waker.take().into_iter().for_each(Waker::wake);
@@ -221,22 +221,26 @@ impl Shard {
             self.notifier.set_active(true);
             let stream = streams.hub.open((*self.member.view()).clone());
             let id = StreamId { generation: streams.generation, stream };
-            let served =
-                Served { waker: None, requires_leader, waits_to_catch_up: false, ended: None };
-            streams.served.insert(id, served);
+            let registered = ShardStream {
+                waker: None,
+                requires_leader,
+                waits_to_catch_up: false,
+                final_status: None,
+            };
+            streams.registered.insert(id, registered);
             Ok(id)
         });
-        opened.unwrap_or_else(|| Err(Status::unavailable(HUB_BROKE)))
+        opened.unwrap_or_else(|| Err(Status::unavailable(HUB_FAILED)))
     }
 
     /// Closes a stream and removes its watchers.
     pub(super) fn close(&self, id: StreamId) {
         self.on_stream(id, |streams, stream| streams.hub.close(stream));
         let mut streams = self.lock();
-        if streams.served.remove(&id).is_some_and(|stream| stream.waits_to_catch_up) {
+        if streams.registered.remove(&id).is_some_and(|stream| stream.waits_to_catch_up) {
             streams.catch_up_queue.retain(|waiting| *waiting != id);
         }
-        if streams.served.is_empty() {
+        if streams.registered.is_empty() {
             self.notifier.set_active(false);
         }
     }
@@ -249,21 +253,21 @@ impl Shard {
     }
 
     /// Returns whether the stream's queue can hold the response to one more request.
-    pub(super) fn has_room(&self, id: StreamId) -> bool {
+    pub(super) fn has_capacity(&self, id: StreamId) -> bool {
         self.on_stream(id, |streams, stream| streams.hub.has_capacity(stream)).unwrap_or(false)
     }
 
     pub(super) fn request(&self, id: StreamId, request: WatchRequest) {
         self.on_stream(id, |streams, stream| {
-            self.bring_view(streams);
+            self.publish_view(streams);
             streams.hub.request(stream, request);
         });
     }
 
     /// Queues a response that rejects a create request with `reason`.
-    pub(super) fn refuse(&self, id: StreamId, reason: &str) {
+    pub(super) fn reject(&self, id: StreamId, reason: &str) {
         self.on_stream(id, |streams, stream| {
-            self.bring_view(streams);
+            self.publish_view(streams);
             streams.hub.reject_create(stream, reason);
         });
     }
@@ -286,9 +290,9 @@ impl Shard {
             (streams.hub.take(stream), more)
         });
         let mut streams = self.lock();
-        let Streams { served, catch_up_queue, .. } = &mut *streams;
-        let stream = served.get_mut(&id).expect("a stream stays registered until it is closed");
-        if let Some(status) = &stream.ended {
+        let ShardState { registered, catch_up_queue, .. } = &mut *streams;
+        let stream = registered.get_mut(&id).expect("a stream stays registered until it is closed");
+        if let Some(status) = &stream.final_status {
             return Poll::Ready(Err(status.clone()));
         }
         let (bytes, more) = taken.unwrap_or_default();
@@ -309,7 +313,7 @@ impl Shard {
     fn on_stream<T>(
         &self,
         id: StreamId,
-        work: impl FnOnce(&mut Streams, WatchStreamId) -> T,
+        work: impl FnOnce(&mut ShardState, WatchStreamId) -> T,
     ) -> Option<T> {
         self.with_hub(|streams| {
             (id.generation == streams.generation).then(|| work(streams, id.stream))
@@ -317,14 +321,14 @@ impl Shard {
     }
 
     /// Runs `work` with the hub locked. If it panics, replaces the hub and returns `None`.
-    fn with_hub<T>(&self, work: impl FnOnce(&mut Streams) -> T) -> Option<T> {
+    fn with_hub<T>(&self, work: impl FnOnce(&mut ShardState) -> T) -> Option<T> {
         let mut streams = self.lock();
         // This is unwind safe, because a hub that panicked is discarded without being read.
         match catch_unwind(AssertUnwindSafe(|| work(&mut streams))) {
             Ok(done) => Some(done),
             Err(_) => {
                 log::error!("a watch hub panicked; closing its streams so that clients reconnect",
-                    "streams" => streams.served.len());
+                    "streams" => streams.registered.len());
                 streams.replace_hub();
                 None
             }
@@ -333,45 +337,45 @@ impl Shard {
 
     /// Publishes the latest view to the hub, preceded by any pre-compaction views that it has not
     /// seen.
-    fn bring_view(&self, streams: &mut Streams) {
+    fn publish_view(&self, streams: &mut ShardState) {
         streams.hub.set_term(self.member.term());
         // Load the view first: all pre-compaction views older than it are then already queued in
         // the notifier, so none is skipped.
         let view = self.member.view();
-        for passed in self.notifier.take_pre_compaction_views() {
-            streams.hub.publish(passed);
+        for earlier in self.notifier.take_pre_compaction_views() {
+            streams.hub.publish(earlier);
         }
         streams.hub.publish((*view).clone());
     }
 
-    fn lock(&self) -> MutexGuard<'_, Streams> {
+    fn lock(&self) -> MutexGuard<'_, ShardState> {
         // Poisoning can be ignored, because a hub that panicked is replaced before the lock is
         // released.
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Streams {
+impl ShardState {
     /// Wakes the streams that the hub reports as ready.
     fn wake_ready(&mut self) {
         for stream in self.hub.take_ready() {
             let id = StreamId { generation: self.generation, stream };
-            let waker = self.served.get_mut(&id).and_then(|stream| stream.waker.take());
+            let waker = self.registered.get_mut(&id).and_then(|stream| stream.waker.take());
             waker.into_iter().for_each(Waker::wake);
         }
     }
 
     /// Terminates all streams and replaces the hub with an empty one.
     fn replace_hub(&mut self) {
-        self.end(&Status::unavailable(HUB_BROKE), |_| true);
+        self.end(&Status::unavailable(HUB_FAILED), |_| true);
         self.generation += 1;
         self.hub = WatchHub::new(self.options);
     }
 
     /// Terminates the streams selected by `which` with `status`, and wakes them.
-    fn end(&mut self, status: &Status, which: impl Fn(&Served) -> bool) {
-        for stream in self.served.values_mut().filter(|stream| which(stream)) {
-            stream.ended.get_or_insert_with(|| status.clone());
+    fn end(&mut self, status: &Status, which: impl Fn(&ShardStream) -> bool) {
+        for stream in self.registered.values_mut().filter(|stream| which(stream)) {
+            stream.final_status.get_or_insert_with(|| status.clone());
             stream.waker.take().into_iter().for_each(Waker::wake);
         }
     }

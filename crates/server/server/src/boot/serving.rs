@@ -12,7 +12,7 @@ use quoin_critical_task as vital;
 use quoin_grpc::Services;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::quota::Quota;
-use quoin_grpc::watch::Shard;
+use quoin_grpc::watch::WatchShard;
 use quoin_log::{self as log};
 use quoin_peer::{self as peer};
 use quoin_telemetry::trace::Tracing;
@@ -120,7 +120,7 @@ impl Running {
         let transport = Arc::clone(&self.transport);
         let leases = LeaseRouter::new(Arc::clone(&member), transport, request_timeout(&config));
         let (auth, changes, room) = (Arc::clone(&self.auth), self.changes.clone(), Arc::default());
-        let watch = Arc::new(Shard::new(&member, &config));
+        let watch = Arc::new(WatchShard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
         Services {
             member,

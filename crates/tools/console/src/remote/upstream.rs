@@ -17,7 +17,7 @@ use hyper::body::{Frame, Incoming};
 use quoin_client::v2::fetch_page;
 use quoin_client::{Client, Error, ForwardedCall, Options, Tls};
 use quoin_json_gateway::{
-    Method, PREFIX_BYTES, RequestReader, ResponseWriter, Streaming, stream_error_json,
+    GatewayMethod, PREFIX_BYTES, RequestReader, ResponseWriter, Streaming, stream_error_json,
 };
 use tokio::sync::OnceCell;
 use tonic::body::Body;
@@ -123,7 +123,7 @@ impl Upstream {
     /// token has expired.
     async fn forward_as_tool(
         &self,
-        method: &'static Method,
+        method: &'static GatewayMethod,
         mut call: ForwardedCall,
         message: Bytes,
     ) -> Result<Response<Body>, Status> {
@@ -146,7 +146,7 @@ impl Upstream {
 
     async fn forward(
         &self,
-        method: &'static Method,
+        method: &'static GatewayMethod,
         call: &ForwardedCall,
         message: Bytes,
     ) -> Result<Response<Body>, Status> {
@@ -172,17 +172,17 @@ impl Upstream {
 }
 
 /// Returns the RPC for `path`, or an error if the console does not allow it.
-fn admit(path: &str, writable: bool) -> Result<&'static Method, Status> {
+fn admit(path: &str, writable: bool) -> Result<&'static GatewayMethod, Status> {
     let is_write = WRITES.contains(&path);
     if is_write && !writable {
         let message = "this console is read-only; start it with --writable to make changes";
         return Err(Status::permission_denied(message));
     }
-    let method = Method::at(path.as_bytes()).filter(|_| is_write || READS.contains(&path));
+    let method = GatewayMethod::at(path.as_bytes()).filter(|_| is_write || READS.contains(&path));
     method.ok_or_else(|| Status::permission_denied("the console does not forward this call"))
 }
 
-fn from_json(method: &'static Method, json: &[u8]) -> Result<Bytes, Status> {
+fn from_json(method: &'static GatewayMethod, json: &[u8]) -> Result<Bytes, Status> {
     let mut reader = RequestReader::new(method);
     reader.push(json);
     match reader.next_request() {
@@ -192,7 +192,7 @@ fn from_json(method: &'static Method, json: &[u8]) -> Result<Bytes, Status> {
     }
 }
 
-fn to_json(method: &Method, message: &[u8]) -> Result<Bytes, Status> {
+fn to_json(method: &GatewayMethod, message: &[u8]) -> Result<Bytes, Status> {
     let length = u32::try_from(message.len()).expect("a gRPC message length fits in 32 bits");
     let (mut writer, mut json) = (ResponseWriter::new(method), Vec::new());
     for part in [&[0], length.to_be_bytes().as_slice(), message] {
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn only_reads_are_forwarded_unless_writable() {
         let admitted = |writable| {
-            let methods = Method::all().filter_map(|(path, _)| admit(&path, writable).ok());
+            let methods = GatewayMethod::all().filter_map(|(path, _)| admit(&path, writable).ok());
             let names = methods.filter_map(|method| method.grpc_path().rsplit('/').next());
             names.collect::<Vec<_>>()
         };

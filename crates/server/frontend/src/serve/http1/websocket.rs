@@ -32,7 +32,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Body as HttpBody, Frame};
 use quoin_grpc::unfinished::RequestCharge;
 use quoin_http_codec::http1::RequestHead;
-use quoin_json_gateway::{Method, Streaming};
+use quoin_json_gateway::{GatewayMethod, Streaming};
 use sha1::{Digest as _, Sha1};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
@@ -142,7 +142,7 @@ impl Http1Connection {
         let stream = UpgradedStream { socket: &mut self.socket, input: &mut self.input };
         let stream = ChargedStream::new(stream, &self.request_budget);
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
-        let method = Method::at(&without_beta(head.target.path().as_bytes().to_vec()));
+        let method = GatewayMethod::at(&without_beta(head.target.path().as_bytes().to_vec()));
         let is_bidirectional = method.is_some_and(|method| method.streaming() == Streaming::Bidi);
         // A disconnect or protocol error drops the response future, which cancels the RPC.
         relay(socket, chunks, is_bidirectional, ResponseLines::new(response)).await?;

@@ -22,7 +22,7 @@ use quoin_grpc::kv::pipeline::{self, KvStep, Responder};
 use quoin_grpc::preflight::Preflight;
 use quoin_grpc::{Caller, Services};
 use quoin_http_codec::Http2Head;
-use quoin_metrics::{Call, Version, WholeCall};
+use quoin_metrics::{Call, ClientVersionCounters, WholeCall};
 
 use super::call::{DeferredStep, RpcSlot, SUCCESS};
 use crate::serve::router::Router;
@@ -37,7 +37,7 @@ const CACHED_HEADERS_MAX: usize = 16;
 pub(super) struct KvHeaders {
     rpc: Rpc,
     decode: KvDecoder,
-    version: Arc<Version>,
+    version: Arc<ClientVersionCounters>,
     preflight: Preflight,
     caller: Caller,
     /// The server-side timeout of the RPC.

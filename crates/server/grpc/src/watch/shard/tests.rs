@@ -12,14 +12,14 @@ use quoin_store::Store;
 
 use super::*;
 
-fn shard() -> Shard {
+fn shard() -> WatchShard {
     let limits = Limits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
     let (inputs, _) = std::sync::mpsc::sync_channel(1);
     let metrics = Arc::new(Metrics::new(false));
     let ids = RequestIds::new(NodeId(7), 0);
     let view = Store::new().view();
     let member = Arc::new(Member::new(7, 1, limits, metrics, ids, inputs, view));
-    Shard::new(&member, &Config::default())
+    WatchShard::new(&member, &Config::default())
 }
 
 fn create() -> WatchRequest {
@@ -27,7 +27,7 @@ fn create() -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-fn poll(shard: &Shard, id: StreamId) -> Poll<Result<Bytes, Status>> {
+fn poll(shard: &WatchShard, id: StreamId) -> Poll<Result<Bytes, Status>> {
     shard.poll_responses(id, &mut Context::from_waker(Waker::noop()))
 }
 
@@ -50,10 +50,10 @@ fn hub_panic_fails_its_streams_and_allows_new_ones() {
     assert!(matches!(poll(&shard, new), Poll::Ready(Ok(_))));
     // Old streams must not affect the new hub, even if their IDs collide with new ones.
     shard.request(old[0], create());
-    assert!(!shard.has_room(old[0]));
+    assert!(!shard.has_capacity(old[0]));
     for id in old {
         let Poll::Ready(Err(status)) = poll(&shard, id) else { panic!("{id:?} did not fail") };
-        assert_eq!((status.code(), status.message()), (Code::Unavailable, HUB_BROKE));
+        assert_eq!((status.code(), status.message()), (Code::Unavailable, HUB_FAILED));
         shard.close(id);
     }
     assert_eq!((shard.stats().streams, shard.stats().watchers), (1, 1));
