@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use quoin_api::raftpb::{Entry, Message, MessageType};
-use quoin_peer::codec::{Decoder, Encoder, Frame, StreamKind, decode_body};
+use quoin_peer::codec::{StreamDecoder, StreamEncoder, StreamFrame, StreamKind, decode_body};
 
 use crate::input::Input;
 
@@ -32,11 +32,11 @@ pub fn peer_codec(data: &[u8]) {
     if !frames.iter().all(can_be_sent) {
         return;
     }
-    let (mut encoder, mut out) = (Encoder::new(kind), BytesMut::new());
+    let (mut encoder, mut out) = (StreamEncoder::new(kind), BytesMut::new());
     for frame in &frames {
         match frame {
-            Frame::Heartbeat => encoder.heartbeat(&mut out),
-            Frame::Message(message) => encoder.message(message, &mut out),
+            StreamFrame::Heartbeat => encoder.heartbeat(&mut out),
+            StreamFrame::Message(message) => encoder.message(message, &mut out),
         }
     }
     let (sent, failed) = decode(kind, &out, usize::MAX);
@@ -45,8 +45,8 @@ pub fn peer_codec(data: &[u8]) {
 }
 
 /// Decodes `bytes` in fragments of `piece` bytes. Returns the frames and whether decoding failed.
-fn decode(kind: StreamKind, bytes: &[u8], piece: usize) -> (Vec<Frame>, bool) {
-    let mut decoder = Decoder::new(kind, LOCAL, REMOTE);
+fn decode(kind: StreamKind, bytes: &[u8], piece: usize) -> (Vec<StreamFrame>, bool) {
+    let mut decoder = StreamDecoder::new(kind, LOCAL, REMOTE);
     let mut frames = Vec::new();
     for piece in bytes.chunks(piece) {
         decoder.push(piece);
@@ -63,8 +63,8 @@ fn decode(kind: StreamKind, bytes: &[u8], piece: usize) -> (Vec<Frame>, bool) {
 
 /// Returns whether a member could have sent `frame`. The compact append encoding omits fields, so
 /// they must have the values that the decoder fills in.
-fn can_be_sent(frame: &Frame) -> bool {
-    let Frame::Message(message) = frame else { return true };
+fn can_be_sent(frame: &StreamFrame) -> bool {
+    let StreamFrame::Message(message) = frame else { return true };
     if message.r#type != i32::from(MessageType::MsgApp) {
         return true;
     }
@@ -111,7 +111,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         message(MessageType::MsgProp, 0, vec![entry(0)]),
     ];
     let stream = |kind, messages: &[Message]| {
-        let (mut encoder, mut out) = (Encoder::new(kind), BytesMut::new());
+        let (mut encoder, mut out) = (StreamEncoder::new(kind), BytesMut::new());
         encoder.heartbeat(&mut out);
         messages.iter().for_each(|message| encoder.message(message, &mut out));
         out

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use quoin_metrics::Page;
+use quoin_metrics::MetricsPage;
 
 /// Backup progress metrics. Timestamps are 0 until the object store has been reached.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub struct BackupMetrics {
 
 impl BackupMetrics {
     /// Appends the metrics to a Prometheus page.
-    pub fn write(&self, page: &mut Page) {
+    pub fn write(&self, page: &mut MetricsPage) {
         let count = |value: &AtomicU64| value.load(Ordering::Relaxed);
         let seconds = |value: &AtomicU64| count(value) as f64 / 1000.0;
         page.gauge(
@@ -75,7 +75,7 @@ impl BackupMetrics {
 
     /// Renders the metrics as a standalone Prometheus page.
     pub fn page(&self) -> String {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         self.write(&mut page);
         page.finish()
     }

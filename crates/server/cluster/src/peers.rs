@@ -128,7 +128,7 @@ impl PeerNetwork for Peers {
     fn send_snapshot(&self, message: Message, checkpoint: Checkpoint) {
         let Some(transport) = self.transport() else { return };
         let to = message.to.0;
-        self.member.metrics.peers.snapshot_begins(to, Direction::Sent);
+        self.member.metrics.peers.snapshot_started(to, Direction::Sent);
         let (member, runtime) = (Arc::clone(&self.member), self.runtime.clone());
         let mut rate = self.snapshot_rate;
         self.runtime.spawn_blocking(move || {
@@ -262,11 +262,11 @@ impl Inbound for Peers {
             let announced = wire::announced(snapshot);
             let (peers, from) = (&member.metrics.peers, message.from.0);
             let started = Instant::now();
-            peers.snapshot_begins(from, Direction::Received);
+            peers.snapshot_started(from, Direction::Received);
             let id = ReceivedId { index: announced.index, term: announced.term };
             let store_dir = dir.store();
             let received = receive(Arc::clone(&fs), dir, body, announced, permit).await;
-            peers.snapshot_ends(from, Direction::Received, received.is_ok());
+            peers.snapshot_finished(from, Direction::Received, received.is_ok());
             let (store, permit) = received?;
             member.metrics.disk.received_save.observe(started.elapsed());
             let input = Input::Snapshot(message, Box::new(store));
@@ -345,7 +345,7 @@ impl Inbound for Peers {
 
 /// Reports the result of a snapshot transfer to Raft.
 fn report_snapshot(runtime: &Handle, member: Arc<Member>, peer: u64, ok: bool) {
-    member.metrics.peers.snapshot_ends(peer, Direction::Sent, ok);
+    member.metrics.peers.snapshot_finished(peer, Direction::Sent, ok);
     // Retry until the report is queued: Raft pauses replication to the peer until it arrives.
     runtime.spawn(async move {
         while let Err(Error::TooManyRequests) = member.input(Input::SnapshotSent(NodeId(peer), ok))

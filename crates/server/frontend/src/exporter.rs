@@ -9,7 +9,7 @@ use quoin_grpc::limits::Limiter;
 use quoin_grpc::quota::Quota;
 use quoin_grpc::unfinished::PartialRequestBudget;
 use quoin_grpc::watch::WatchShard;
-use quoin_metrics::{Page, process, unused};
+use quoin_metrics::{MetricsPage, process, unused};
 use quoin_peer::Transport;
 use quoin_runtime::Member;
 use quoin_store::{View, WatchStats};
@@ -85,7 +85,7 @@ impl Exporter {
         let http = &self.member.metrics.http;
         let _in_flight = http.scrapes_in_flight.enter();
         let sample = ScrapeSample { view: self.member.view(), watch: self.watch() };
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         self.write_server(&mut page, &sample);
         self.write_store(&mut page, &sample);
         self.write_watch(&mut page, &sample.watch);

@@ -19,7 +19,7 @@ use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Versi
 use http_body_util::BodyExt as _;
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
-use quoin_metrics::{Call, Received};
+use quoin_metrics::{CallMetrics, ReceivedCounter};
 use quoin_response_budget as large;
 use tokio::time::Instant;
 use tonic::Status;
@@ -109,7 +109,7 @@ where
 {
     let rpc = Rpc::from_path(request.uri().path());
     let metrics = &services.member.metrics;
-    let counted = rpc.and_then(|rpc| Call::begin(metrics, rpc));
+    let counted = rpc.and_then(|rpc| CallMetrics::begin(metrics, rpc));
     if let Some(counted) = &counted {
         metrics.clients.count(request.headers(), counted.is_stream());
     }
@@ -127,7 +127,7 @@ where
         }
     };
     let Some(rpc) = rpc else { return ready(None, unknown_path(request.uri().path()).into_http()) };
-    let received = counted.as_ref().map(Call::received);
+    let received = counted.as_ref().map(CallMetrics::received);
     if rpc == Rpc::Watch {
         let response =
             watch::open(services, request, limit, RpcOptions { deadline, encoding }, received);
@@ -153,7 +153,7 @@ async fn dispatch<B>(
     request: Request<B>,
     limit: usize,
     encoding: Encoding,
-    received: Option<Received>,
+    received: Option<ReceivedCounter>,
     deadline: Option<Instant>,
 ) -> Result<Response<Body>, Status>
 where
@@ -216,7 +216,7 @@ where
 
 /// Completes a KV RPC that started on the connection's fast path and now has to wait. Records its
 /// metrics in `rpc`.
-pub async fn finish(services: Arc<Services>, next: KvStep, rpc: Call) -> Response<Body> {
+pub async fn finish(services: Arc<Services>, next: KvStep, rpc: CallMetrics) -> Response<Body> {
     let encoded = async { pipeline::finish(&services, next).await?.encode().await };
     let response = encoded.await.map_or_else(Status::into_http, EncodedResponse::into_http);
     large::pace(counted::count(Some(rpc), response))

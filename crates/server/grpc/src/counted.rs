@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::Response;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use quoin_metrics::Call;
+use quoin_metrics::CallMetrics;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -20,7 +20,7 @@ use super::framing::PREFIX_BYTES;
 const STATUS: &str = "grpc-status";
 
 /// Wraps `response` so that sending it records the metrics of `call`.
-pub fn count(call: Option<Call>, response: Response<Body>) -> Response<Body> {
+pub fn count(call: Option<CallMetrics>, response: Response<Body>) -> Response<Body> {
     let Some(call) = call else { return response };
     if let Some(code) = response.headers().get(STATUS) {
         call.end(Some(code.as_bytes()));
@@ -34,7 +34,7 @@ pub fn count(call: Option<Call>, response: Response<Body>) -> Response<Body> {
 struct MeteredBody {
     body: Body,
     /// `None` once the RPC's status has been recorded.
-    call: Option<Call>,
+    call: Option<CallMetrics>,
     messages: MessageCounter,
 }
 
@@ -148,7 +148,7 @@ mod tests {
     /// Sends or drops a Put response, and returns the status codes recorded in the metrics.
     async fn handled(response: Response<Body>, is_read: bool) -> String {
         let metrics = Arc::new(Metrics::new(false));
-        let counted = count(Call::begin(&metrics, Rpc::Put), response);
+        let counted = count(CallMetrics::begin(&metrics, Rpc::Put), response);
         if is_read {
             drop(counted.into_body().collect().await);
         } else {

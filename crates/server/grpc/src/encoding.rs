@@ -21,7 +21,7 @@ use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_metrics::Received;
+use quoin_metrics::ReceivedCounter;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -73,7 +73,7 @@ pub(crate) struct Inflated<M> {
     limit: usize,
     /// Received bytes that have not been yielded yet.
     buffered: BytesMut,
-    received: Option<Received>,
+    received: Option<ReceivedCounter>,
 }
 
 impl<M> Inflated<M> {
@@ -83,7 +83,7 @@ impl<M> Inflated<M> {
         messages: M,
         encoding: Encoding,
         limit: usize,
-        received: Option<Received>,
+        received: Option<ReceivedCounter>,
     ) -> Self {
         Self { messages, encoding, limit, buffered: BytesMut::new(), received }
     }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_metrics::Received;
+use quoin_metrics::ReceivedCounter;
 use tonic::Status;
 
 use super::encoding::Encoding;
@@ -34,7 +34,7 @@ pub(crate) struct MessageFramer<B> {
     /// The bytes of the current message that have not arrived yet.
     remaining: usize,
     is_empty: bool,
-    received: Option<Received>,
+    received: Option<ReceivedCounter>,
     /// Charges the buffered bytes of an incomplete message to the connection's budget.
     charge: Option<RequestCharge>,
     receive_timeout: ReceiveTimeout,
@@ -70,7 +70,7 @@ impl<B> MessageFramer<B> {
     }
 
     /// Records uncompressed messages in the `received` metrics.
-    pub(crate) fn counted_by(self, received: Option<Received>) -> Self {
+    pub(crate) fn counted_by(self, received: Option<ReceivedCounter>) -> Self {
         Self { received, ..self }
     }
 

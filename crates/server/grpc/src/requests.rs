@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use hyper::body::Body as HttpBody;
 use prost::Message;
 use quoin_api::error::Error;
-use quoin_metrics::Received;
+use quoin_metrics::ReceivedCounter;
 use tonic::Status;
 
 use super::encoding::{Encoding, Inflated};
@@ -35,7 +35,7 @@ where
         body: B,
         limit: usize,
         encoding: Encoding,
-        received: Option<Received>,
+        received: Option<ReceivedCounter>,
         connection: Option<Arc<ConnectionBudget>>,
     ) -> Self {
         let messages =

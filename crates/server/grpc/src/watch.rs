@@ -20,7 +20,7 @@ use hyper::body::{Body as HttpBody, Frame};
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
-use quoin_metrics::Received;
+use quoin_metrics::ReceivedCounter;
 use quoin_store::Access;
 use tokio::time::Sleep;
 use tonic::Status;
@@ -50,7 +50,7 @@ pub(super) fn open<B>(
     request: Request<B>,
     limit: usize,
     terms: RpcOptions,
-    received: Option<Received>,
+    received: Option<ReceivedCounter>,
 ) -> Response<Body>
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use http::HeaderMap;
 
-use super::text::{Kind, Page};
+use super::text::{MetricKind, MetricsPage};
 use super::value::Counter;
 
 /// The request header in which a client reports its API version.
@@ -83,9 +83,10 @@ impl ClientVersionMetrics {
     }
 
     /// Writes `etcd_server_client_requests_total` to the page.
-    pub fn write(&self, page: &mut Page) {
+    pub fn write(&self, page: &mut MetricsPage) {
         let help = "Total number of client requests, by client API version.";
-        let mut family = page.family(Kind::Counter, "etcd_server_client_requests_total", help);
+        let mut family =
+            page.family(MetricKind::Counter, "etcd_server_client_requests_total", help);
         let known = self.known.load();
         let versions = known.iter().chain([&self.others]);
         for version in versions {
@@ -112,7 +113,7 @@ mod tests {
     }
 
     fn page(clients: &ClientVersionMetrics) -> String {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         clients.write(&mut page);
         page.finish()
     }

@@ -34,9 +34,9 @@ use std::time::Duration;
 pub use appends::{AppendRate, AppendReport, AppendState, Appends};
 pub use clients::{ClientVersionCounters, ClientVersionMetrics};
 pub use peers::{Direction, PeerMetrics};
-pub use rpc::{Call, Received, Rpcs, WholeCall};
-pub use text::{CONTENT_TYPE, Family, Kind, Labels, Page};
-pub use value::{Counter, Gauge, Histogram, Present};
+pub use rpc::{CallMetrics, ReceivedCounter, Rpcs, UnaryCallMetrics};
+pub use text::{CONTENT_TYPE, Family, Labels, MetricKind, MetricsPage};
+pub use value::{Counter, Gauge, GaugeGuard, Histogram};
 
 /// The number of request kinds that have an apply histogram.
 pub const APPLY_KINDS: usize = 12;

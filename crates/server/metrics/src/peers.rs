@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::text::{Kind, Page};
+use super::text::{MetricKind, MetricsPage};
 use super::value::Histogram;
 
 /// Round-trip and snapshot metrics, by peer ID.
@@ -19,15 +19,15 @@ pub struct PeerMetrics {
 #[derive(Debug)]
 struct Peer {
     round_trip: Histogram,
-    sent: Transfers,
-    received: Transfers,
+    sent: SnapshotTransferStats,
+    received: SnapshotTransferStats,
 }
 
 /// The snapshot transfer metrics for one peer and direction.
 #[derive(Debug)]
-struct Transfers {
+struct SnapshotTransferStats {
     /// The start times of the transfers in flight. There are few, and they complete in this order.
-    begun: Vec<Instant>,
+    started: Vec<Instant>,
     successes: u64,
     failures: u64,
     time: Histogram,
@@ -45,19 +45,23 @@ pub enum Direction {
 impl Default for Peer {
     fn default() -> Self {
         let round_trip = Histogram::seconds(Duration::from_micros(100), 16);
-        Self { round_trip, sent: Transfers::default(), received: Transfers::default() }
+        Self {
+            round_trip,
+            sent: SnapshotTransferStats::default(),
+            received: SnapshotTransferStats::default(),
+        }
     }
 }
 
-impl Default for Transfers {
+impl Default for SnapshotTransferStats {
     fn default() -> Self {
         let time = Histogram::seconds(Duration::from_millis(100), 10);
-        Self { begun: Vec::new(), successes: 0, failures: 0, time }
+        Self { started: Vec::new(), successes: 0, failures: 0, time }
     }
 }
 
 impl Peer {
-    fn transfers(&mut self, direction: Direction) -> &mut Transfers {
+    fn transfers(&mut self, direction: Direction) -> &mut SnapshotTransferStats {
         match direction {
             Direction::Sent => &mut self.sent,
             Direction::Received => &mut self.received,
@@ -72,22 +76,22 @@ impl PeerMetrics {
     }
 
     /// Records the start of a snapshot transfer.
-    pub fn snapshot_begins(&self, peer: u64, direction: Direction) {
-        self.lock().entry(peer).or_default().transfers(direction).begun.push(Instant::now());
+    pub fn snapshot_started(&self, peer: u64, direction: Direction) {
+        self.lock().entry(peer).or_default().transfers(direction).started.push(Instant::now());
     }
 
     /// Records the completion of the oldest snapshot transfer in flight. Does nothing if there is
     /// none, because the start notification may have been lost.
-    pub fn snapshot_ends(&self, peer: u64, direction: Direction, success: bool) {
+    pub fn snapshot_finished(&self, peer: u64, direction: Direction, success: bool) {
         let mut peers = self.lock();
         let transfers = peers.entry(peer).or_default().transfers(direction);
-        if transfers.begun.is_empty() {
+        if transfers.started.is_empty() {
             return;
         }
-        let begun = transfers.begun.remove(0);
+        let started = transfers.started.remove(0);
         if success {
             transfers.successes += 1;
-            transfers.time.observe(begun.elapsed());
+            transfers.time.observe(started.elapsed());
         } else {
             transfers.failures += 1;
         }
@@ -95,7 +99,7 @@ impl PeerMetrics {
 
     /// Writes the metrics of the `wanted` peers, each given as its ID and label text. Discards the
     /// metrics of all other peers, which have left the cluster.
-    pub fn write(&self, page: &mut Page, wanted: &[(u64, String)]) {
+    pub fn write(&self, page: &mut MetricsPage, wanted: &[(u64, String)]) {
         let mut peers = self.lock();
         peers.retain(|id, _| wanted.iter().any(|(wanted, _)| wanted == id));
         for (id, _) in wanted {
@@ -104,7 +108,7 @@ impl PeerMetrics {
         let of = |id: &u64| peers.get(id).expect("every peer has an entry by now");
         let help = "Smoothed round-trip time to the peer, in seconds.";
         let name = "etcd_network_peer_round_trip_time_seconds";
-        let mut family = page.family(Kind::Histogram, name, help);
+        let mut family = page.family(MetricKind::Histogram, name, help);
         for (id, text) in wanted {
             family.histogram(&[("To", text)], &of(id).round_trip);
         }
@@ -122,7 +126,7 @@ impl PeerMetrics {
                 }
             }
             let (name, help) = names[3];
-            let mut family = page.family(Kind::Histogram, name, help);
+            let mut family = page.family(MetricKind::Histogram, name, help);
             for (id, text) in wanted {
                 family.histogram(&[(label, text)], &transfers(id).time);
             }
@@ -136,11 +140,11 @@ impl PeerMetrics {
 
 /// A metric type and the accessor for its value. `COUNTS` is in the same order as `SENT` and
 /// `RECEIVED`.
-type Count = (Kind, fn(&Transfers) -> f64);
+type Count = (MetricKind, fn(&SnapshotTransferStats) -> f64);
 const COUNTS: [Count; 3] = [
-    (Kind::Counter, |it| it.successes as f64),
-    (Kind::Counter, |it| it.failures as f64),
-    (Kind::Gauge, |it| it.begun.len() as f64),
+    (MetricKind::Counter, |it| it.successes as f64),
+    (MetricKind::Counter, |it| it.failures as f64),
+    (MetricKind::Gauge, |it| it.started.len() as f64),
 ];
 
 const SENT: [(&str, &str); 4] = [
@@ -164,7 +168,7 @@ mod tests {
     use super::*;
 
     fn page(metrics: &PeerMetrics, wanted: &[u64]) -> String {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         let wanted: Vec<_> = wanted.iter().map(|id| (*id, id.to_string())).collect();
         metrics.write(&mut page, &wanted);
         page.finish()
@@ -173,12 +177,12 @@ mod tests {
     #[test]
     fn snapshot_is_in_flight_until_it_completes() {
         let metrics = PeerMetrics::default();
-        metrics.snapshot_begins(7, Direction::Sent);
+        metrics.snapshot_started(7, Direction::Sent);
         let inflight = "etcd_network_snapshot_send_inflights_total{To=\"7\"}";
         assert!(page(&metrics, &[7]).contains(&format!("{inflight} 1\n")));
-        metrics.snapshot_ends(7, Direction::Sent, true);
+        metrics.snapshot_finished(7, Direction::Sent, true);
         // A completion without a matching start is ignored.
-        metrics.snapshot_ends(7, Direction::Sent, false);
+        metrics.snapshot_finished(7, Direction::Sent, false);
         let page = page(&metrics, &[7]);
         assert!(page.contains(&format!("{inflight} 0\n")), "{page}");
         assert!(page.contains("etcd_network_snapshot_send_success{To=\"7\"} 1\n"), "{page}");

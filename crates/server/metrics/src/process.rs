@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use super::text::{Kind, Page};
+use super::text::{MetricKind, MetricsPage};
 
 /// Writes the process metrics to the page.
-pub fn write(page: &mut Page) {
+pub fn write(page: &mut MetricsPage) {
     if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse)
     {
         stat.write(page);
@@ -29,15 +29,16 @@ pub fn write(page: &mut Page) {
     let traffic = fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
     if let Some((received, sent)) = octets(&traffic) {
         let help = "Total bytes received over IP in the network namespace of the process.";
-        page.family(Kind::Counter, "process_network_receive_bytes_total", help)
+        page.family(MetricKind::Counter, "process_network_receive_bytes_total", help)
             .sample(&[], received);
         let help = "Total bytes sent over IP in the network namespace of the process.";
-        page.family(Kind::Counter, "process_network_transmit_bytes_total", help).sample(&[], sent);
+        page.family(MetricKind::Counter, "process_network_transmit_bytes_total", help)
+            .sample(&[], sent);
     }
 }
 
 /// Writes memory and thread counts under the `go_*` names that existing dashboards use.
-fn write_runtime(page: &mut Page, status: &str) {
+fn write_runtime(page: &mut MetricsPage, status: &str) {
     let field = |name: &str| -> Option<f64> {
         let value = status.lines().find_map(|line| line.strip_prefix(name))?;
         value.split_whitespace().next()?.parse().ok()
@@ -65,7 +66,7 @@ fn write_runtime(page: &mut Page, status: &str) {
         "Number of CPUs available to the process.",
     );
     let help = "Go version, which is always none because quoin is written in Rust.";
-    page.family(Kind::Gauge, "go_info", help).sample(&[("version", "none")], 1.0);
+    page.family(MetricKind::Gauge, "go_info", help).sample(&[("version", "none")], 1.0);
 }
 
 /// The exported fields of `/proc/self/stat`.
@@ -93,11 +94,11 @@ impl Stat {
         })
     }
 
-    fn write(&self, page: &mut Page) {
+    fn write(&self, page: &mut MetricsPage) {
         let help = "Total user and system CPU time, in seconds.";
         let ticks_per_second = rustix::param::clock_ticks_per_second() as f64;
         let seconds = self.cpu_ticks as f64 / ticks_per_second;
-        page.family(Kind::Counter, "process_cpu_seconds_total", help).sample(&[], seconds);
+        page.family(MetricKind::Counter, "process_cpu_seconds_total", help).sample(&[], seconds);
         let resident = self.resident_pages as f64 * rustix::param::page_size() as f64;
         page.gauge("process_resident_memory_bytes", resident, "Resident memory size, in bytes.");
         let help = "Virtual memory size, in bytes.";
@@ -154,7 +155,7 @@ mod tests {
 
     #[test]
     fn memory_is_reported_in_bytes() {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         write_runtime(&mut page, "VmRSS:\t 30 kB\nRssAnon:\t      20 kB\nThreads:\t7\n");
         let page = page.finish();
         for line in ["go_memstats_alloc_bytes 20480\n", "go_threads 7\n"] {

@@ -12,7 +12,7 @@ use quoin_api::error::STATUS_NAMES;
 use quoin_api::rpc::{Rpc, Streaming};
 
 use super::Metrics;
-use super::text::{Kind, Page};
+use super::text::{MetricKind, MetricsPage};
 use super::value::{Counter, Histogram};
 
 const CANCELED: usize = 1;
@@ -66,7 +66,7 @@ impl Rpcs {
     }
 
     /// Writes the gRPC metrics to the page.
-    pub fn write(&self, page: &mut Page) {
+    pub fn write(&self, page: &mut MetricsPage) {
         self.write_counter(page, "grpc_server_started_total", "Total RPCs started.", |rpc| {
             &rpc.started
         });
@@ -75,17 +75,18 @@ impl Rpcs {
         let help = "Total number of gRPC messages sent to clients.";
         self.write_counter(page, "grpc_server_msg_sent_total", help, |rpc| &rpc.sent);
         let help = "Total number of completed RPCs, by status code.";
-        let mut family = page.family(Kind::Counter, "grpc_server_handled_total", help);
+        let mut family = page.family(MetricKind::Counter, "grpc_server_handled_total", help);
         for (method, rpc) in self.exported() {
-            let [name, service, flow] = labels(method);
+            let [name, service, grpc_type] = labels(method);
             for (code, count) in STATUS_NAMES.iter().zip(&rpc.handled) {
-                let labels = [("grpc_code", *code), name, service, flow];
+                let labels = [("grpc_code", *code), name, service, grpc_type];
                 family.sample(&labels, count.load() as f64);
             }
         }
         if self.measures_handlers {
             let help = "Latency of RPCs from start to completion, in seconds.";
-            let mut family = page.family(Kind::Histogram, "grpc_server_handling_seconds", help);
+            let mut family =
+                page.family(MetricKind::Histogram, "grpc_server_handling_seconds", help);
             for (method, rpc) in self.exported() {
                 family.histogram(&labels(method), &rpc.handling);
             }
@@ -99,12 +100,12 @@ impl Rpcs {
 
     fn write_counter(
         &self,
-        page: &mut Page,
+        page: &mut MetricsPage,
         name: &'static str,
         help: &'static str,
         count: fn(&RpcCounters) -> &Counter,
     ) {
-        let mut family = page.family(Kind::Counter, name, help);
+        let mut family = page.family(MetricKind::Counter, name, help);
         for (method, rpc) in self.exported() {
             family.sample(&labels(method), count(rpc).load() as f64);
         }
@@ -131,23 +132,23 @@ fn labels(method: Rpc) -> [(&'static str, &'static str); 3] {
 /// `Arc`, because there may be hundreds of thousands of these calls per second.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
-pub struct WholeCall {
+pub struct UnaryCallMetrics {
     method: Rpc,
-    began: Option<Instant>,
+    started_at: Option<Instant>,
 }
 
 impl Rpcs {
     /// Records the start of a unary call and the size of its request.
-    pub fn begin(&self, method: Rpc, request_bytes: usize) -> WholeCall {
+    pub fn begin(&self, method: Rpc, request_bytes: usize) -> UnaryCallMetrics {
         let rpc = &self.methods[method as usize];
         rpc.started.add(1);
         rpc.received.add(1);
         self.received_bytes.add(request_bytes as u64);
-        WholeCall { method, began: self.measures_handlers.then(Instant::now) }
+        UnaryCallMetrics { method, started_at: self.measures_handlers.then(Instant::now) }
     }
 
     /// Records the successful completion of a unary call and the size of its response.
-    pub fn end(&self, call: WholeCall, response_bytes: usize) {
+    pub fn end(&self, call: UnaryCallMetrics, response_bytes: usize) {
         self.methods[call.method as usize].sent.add(1);
         self.sent_bytes.add(response_bytes as u64);
         self.fail(call, 0);
@@ -155,46 +156,46 @@ impl Rpcs {
 
     /// Records that a unary call completed with the gRPC status `code`, without counting a response
     /// message.
-    pub fn fail(&self, call: WholeCall, code: usize) {
+    pub fn fail(&self, call: UnaryCallMetrics, code: usize) {
         let rpc = &self.methods[call.method as usize];
         rpc.handled[if code < STATUS_NAMES.len() { code } else { UNKNOWN }].add(1);
-        if let Some(began) = call.began {
-            rpc.handling.observe(began.elapsed());
+        if let Some(started_at) = call.started_at {
+            rpc.handling.observe(started_at.elapsed());
         }
     }
 }
 
 /// Tracks a call in flight. Dropping it without calling `end` counts the call as `Canceled`.
 #[derive(Debug)]
-pub struct Call {
+pub struct CallMetrics {
     metrics: Arc<Metrics>,
     method: Rpc,
-    began: Option<Instant>,
-    has_ended: bool,
+    started_at: Option<Instant>,
+    is_finished: bool,
 }
 
 /// A handle for counting the messages that a client sends on a call.
 #[derive(Clone, Debug)]
-pub struct Received {
+pub struct ReceivedCounter {
     metrics: Arc<Metrics>,
     method: Rpc,
 }
 
-impl Call {
+impl CallMetrics {
     /// Counts the start of an RPC. Returns `None` if the method has no metrics.
     pub fn begin(metrics: &Arc<Metrics>, method: Rpc) -> Option<Self> {
         if !method.has_metrics() {
             return None;
         }
         metrics.rpcs.methods[method as usize].started.add(1);
-        let began = metrics.rpcs.measures_handlers.then(Instant::now);
-        Some(Self { metrics: Arc::clone(metrics), method, began, has_ended: false })
+        let started_at = metrics.rpcs.measures_handlers.then(Instant::now);
+        Some(Self { metrics: Arc::clone(metrics), method, started_at, is_finished: false })
     }
 
     /// Converts a `WholeCall` whose response turns out to be sent in several parts.
-    pub fn of_whole(metrics: &Arc<Metrics>, call: WholeCall) -> Self {
-        let WholeCall { method, began } = call;
-        Self { metrics: Arc::clone(metrics), method, began, has_ended: false }
+    pub fn from_unary(metrics: &Arc<Metrics>, call: UnaryCallMetrics) -> Self {
+        let UnaryCallMetrics { method, started_at } = call;
+        Self { metrics: Arc::clone(metrics), method, started_at, is_finished: false }
     }
 
     /// Returns whether the call is a streaming RPC.
@@ -203,8 +204,8 @@ impl Call {
     }
 
     /// Returns a handle for counting the client's messages.
-    pub fn received(&self) -> Received {
-        Received { metrics: Arc::clone(&self.metrics), method: self.method }
+    pub fn received(&self) -> ReceivedCounter {
+        ReceivedCounter { metrics: Arc::clone(&self.metrics), method: self.method }
     }
 
     /// Counts messages sent to the client.
@@ -221,24 +222,24 @@ impl Call {
     }
 
     fn handled(&mut self, code: usize) {
-        if std::mem::replace(&mut self.has_ended, true) {
+        if std::mem::replace(&mut self.is_finished, true) {
             return;
         }
         let rpc = &self.metrics.rpcs.methods[self.method as usize];
         rpc.handled[code].add(1);
-        if let Some(began) = self.began {
-            rpc.handling.observe(began.elapsed());
+        if let Some(started_at) = self.started_at {
+            rpc.handling.observe(started_at.elapsed());
         }
     }
 }
 
-impl Drop for Call {
+impl Drop for CallMetrics {
     fn drop(&mut self) {
         self.handled(CANCELED);
     }
 }
 
-impl Received {
+impl ReceivedCounter {
     /// Counts one message of `bytes` received from the client.
     pub fn message(&self, bytes: usize) {
         self.metrics.rpcs.methods[self.method as usize].received.add(1);
@@ -257,7 +258,7 @@ mod tests {
         let begin = || metrics.rpcs.begin(method, 7);
         metrics.rpcs.end(begin(), 9);
         metrics.rpcs.fail(begin(), 8);
-        Call::of_whole(&metrics, begin()).end(Some(b"0"));
+        CallMetrics::from_unary(&metrics, begin()).end(Some(b"0"));
         assert_eq!(metrics.rpcs.codes(method), ["OK=2", "ResourceExhausted=1"]);
         let rpc = &metrics.rpcs.methods[method as usize];
         assert_eq!((rpc.started.load(), rpc.received.load(), rpc.sent.load()), (3, 3, 1));
@@ -268,7 +269,7 @@ mod tests {
     #[test]
     fn call_is_handled_once_and_dropped_call_is_canceled() {
         let metrics = Arc::new(Metrics::new(false));
-        let begin = || Call::begin(&metrics, Rpc::Put).unwrap();
+        let begin = || CallMetrics::begin(&metrics, Rpc::Put).unwrap();
         begin().end(Some(b"0"));
         begin().end(Some(b"8"));
         begin().end(Some(b"99"));

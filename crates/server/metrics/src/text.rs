@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::value::{Histogram, Reading};
+use super::value::{Histogram, HistogramSnapshot};
 
 /// The `Content-Type` of the metrics page, the same as etcd's.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 /// The Prometheus type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     /// A value that only increases.
     Counter,
     /// A value that can increase and decrease.
@@ -29,7 +29,7 @@ pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
 /// A builder for the metrics page.
 #[derive(Debug, Default)]
-pub struct Page {
+pub struct MetricsPage {
     families: BTreeMap<&'static str, String>,
 }
 
@@ -39,17 +39,22 @@ pub struct Family<'a> {
     text: &'a mut String,
 }
 
-impl Page {
+impl MetricsPage {
     /// Starts a metric family and returns a writer for its samples.
     ///
     /// # Panics
     /// Panics if the page already has a family with this name.
-    pub fn family(&mut self, kind: Kind, name: &'static str, help: &'static str) -> Family<'_> {
+    pub fn family(
+        &mut self,
+        kind: MetricKind,
+        name: &'static str,
+        help: &'static str,
+    ) -> Family<'_> {
         let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
-            Kind::Summary => "summary",
+            MetricKind::Counter => "counter",
+            MetricKind::Gauge => "gauge",
+            MetricKind::Histogram => "histogram",
+            MetricKind::Summary => "summary",
         };
         let text = self.families.entry(name).or_default();
         assert!(text.is_empty(), "a family is written once");
@@ -60,17 +65,17 @@ impl Page {
 
     /// Writes a counter without labels.
     pub fn counter(&mut self, name: &'static str, value: u64, help: &'static str) {
-        self.family(Kind::Counter, name, help).sample(&[], value as f64);
+        self.family(MetricKind::Counter, name, help).sample(&[], value as f64);
     }
 
     /// Writes a gauge without labels.
     pub fn gauge(&mut self, name: &'static str, value: f64, help: &'static str) {
-        self.family(Kind::Gauge, name, help).sample(&[], value);
+        self.family(MetricKind::Gauge, name, help).sample(&[], value);
     }
 
     /// Writes a histogram without labels.
     pub fn histogram(&mut self, name: &'static str, value: &Histogram, help: &'static str) {
-        self.family(Kind::Histogram, name, help).histogram(&[], value);
+        self.family(MetricKind::Histogram, name, help).histogram(&[], value);
     }
 
     /// Returns the text of the page, with the families sorted by name.
@@ -87,7 +92,7 @@ impl Family<'_> {
 
     /// Writes the samples of a histogram.
     pub fn histogram(&mut self, labels: Labels<'_>, value: &Histogram) {
-        let Reading { buckets, sum, count } = value.read();
+        let HistogramSnapshot { buckets, sum, count } = value.read();
         for (bound, below) in buckets {
             self.line("_bucket", labels, Some(&number(bound)), below as f64);
         }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::text::{Kind, Page};
+use super::text::{MetricKind, MetricsPage};
 use super::value::Histogram;
 
 /// Latency histograms for etcd's internal steps in backend commits, snapshot saves and the watch
@@ -30,38 +30,38 @@ const SNAP: &str = "Always empty: quoin does not time this snapshot step. See \
     etcd_disk_wal_fsync_duration_seconds.";
 
 /// Gauges and counters that do not apply to quoin.
-const NUMBERS: &[(Kind, &str, &str)] = &[
-    (Kind::Counter, "etcd_debugging_store_watch_requests_total", V2_WATCHERS),
-    (Kind::Gauge, "etcd_debugging_store_watchers", V2_WATCHERS),
+const NUMBERS: &[(MetricKind, &str, &str)] = &[
+    (MetricKind::Counter, "etcd_debugging_store_watch_requests_total", V2_WATCHERS),
+    (MetricKind::Gauge, "etcd_debugging_store_watchers", V2_WATCHERS),
     (
-        Kind::Gauge,
+        MetricKind::Gauge,
         "etcd_mvcc_db_open_read_transactions",
         "Always 0: reads do not open transactions.",
     ),
-    (Kind::Gauge, "etcd_grpc_proxy_cache_hits_total", PROXY),
-    (Kind::Gauge, "etcd_grpc_proxy_cache_keys_total", PROXY),
-    (Kind::Gauge, "etcd_grpc_proxy_cache_misses_total", PROXY),
-    (Kind::Counter, "etcd_grpc_proxy_events_coalescing_total", PROXY),
-    (Kind::Gauge, "etcd_grpc_proxy_watchers_coalescing_total", PROXY),
-    (Kind::Gauge, "go_gc_gogc_percent", COLLECTOR),
-    (Kind::Gauge, "go_gc_gomemlimit_bytes", COLLECTOR),
-    (Kind::Counter, "go_memstats_alloc_bytes_total", NOT_COUNTED),
-    (Kind::Gauge, "go_memstats_buck_hash_sys_bytes", COLLECTOR),
-    (Kind::Counter, "go_memstats_frees_total", NOT_COUNTED),
-    (Kind::Gauge, "go_memstats_gc_sys_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_heap_idle_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_heap_objects", NOT_COUNTED),
-    (Kind::Gauge, "go_memstats_heap_released_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_last_gc_time_seconds", COLLECTOR),
-    (Kind::Counter, "go_memstats_mallocs_total", NOT_COUNTED),
-    (Kind::Gauge, "go_memstats_mcache_inuse_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_mcache_sys_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_mspan_inuse_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_mspan_sys_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_next_gc_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_other_sys_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_stack_inuse_bytes", COLLECTOR),
-    (Kind::Gauge, "go_memstats_stack_sys_bytes", COLLECTOR),
+    (MetricKind::Gauge, "etcd_grpc_proxy_cache_hits_total", PROXY),
+    (MetricKind::Gauge, "etcd_grpc_proxy_cache_keys_total", PROXY),
+    (MetricKind::Gauge, "etcd_grpc_proxy_cache_misses_total", PROXY),
+    (MetricKind::Counter, "etcd_grpc_proxy_events_coalescing_total", PROXY),
+    (MetricKind::Gauge, "etcd_grpc_proxy_watchers_coalescing_total", PROXY),
+    (MetricKind::Gauge, "go_gc_gogc_percent", COLLECTOR),
+    (MetricKind::Gauge, "go_gc_gomemlimit_bytes", COLLECTOR),
+    (MetricKind::Counter, "go_memstats_alloc_bytes_total", NOT_COUNTED),
+    (MetricKind::Gauge, "go_memstats_buck_hash_sys_bytes", COLLECTOR),
+    (MetricKind::Counter, "go_memstats_frees_total", NOT_COUNTED),
+    (MetricKind::Gauge, "go_memstats_gc_sys_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_heap_idle_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_heap_objects", NOT_COUNTED),
+    (MetricKind::Gauge, "go_memstats_heap_released_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_last_gc_time_seconds", COLLECTOR),
+    (MetricKind::Counter, "go_memstats_mallocs_total", NOT_COUNTED),
+    (MetricKind::Gauge, "go_memstats_mcache_inuse_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_mcache_sys_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_mspan_inuse_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_mspan_sys_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_next_gc_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_other_sys_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_stack_inuse_bytes", COLLECTOR),
+    (MetricKind::Gauge, "go_memstats_stack_sys_bytes", COLLECTOR),
 ];
 const V2_WATCHERS: &str = "Always 0: see /v2/stats/store for v2 watcher statistics.";
 const PROXY: &str = "Always 0: this process is not a gRPC proxy.";
@@ -69,7 +69,7 @@ const COLLECTOR: &str = "Always 0: quoin has no garbage collector.";
 const NOT_COUNTED: &str = "Always 0: quoin does not count allocations.";
 
 /// Writes the always-zero metrics to the page.
-pub fn write(page: &mut Page) {
+pub fn write(page: &mut MetricsPage) {
     for (name, help) in SECONDS {
         page.histogram(name, &Histogram::seconds(Duration::from_millis(1), 14), help);
     }
@@ -83,5 +83,5 @@ pub fn write(page: &mut Page) {
     for (kind, name, help) in NUMBERS {
         page.family(*kind, name, help).sample(&[], 0.0);
     }
-    page.family(Kind::Summary, "go_gc_duration_seconds", COLLECTOR).empty_summary();
+    page.family(MetricKind::Summary, "go_gc_duration_seconds", COLLECTOR).empty_summary();
 }

@@ -14,7 +14,7 @@ const CACHE_LINE: usize = 8;
 /// A value aligned to its own cache line, to prevent false sharing.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Alone<T>(T);
+struct CacheAligned<T>(T);
 
 /// Returns the shard index of the current thread.
 fn shard() -> usize {
@@ -27,7 +27,7 @@ fn shard() -> usize {
 
 /// A sharded counter that only increases.
 #[derive(Debug, Default)]
-pub struct Counter([Alone<AtomicU64>; SHARDS]);
+pub struct Counter([CacheAligned<AtomicU64>; SHARDS]);
 
 impl Counter {
     /// Increments the counter by `amount`.
@@ -45,17 +45,17 @@ impl Counter {
 
 /// A sharded value that can increase and decrease.
 #[derive(Debug, Default)]
-pub struct Gauge([Alone<AtomicI64>; SHARDS]);
+pub struct Gauge([CacheAligned<AtomicI64>; SHARDS]);
 
 /// A guard that decrements its gauge when dropped.
 #[derive(Debug)]
-pub struct Present<'a>(&'a Gauge);
+pub struct GaugeGuard<'a>(&'a Gauge);
 
 impl Gauge {
     /// Increments the gauge until the returned guard is dropped.
-    pub fn enter(&self) -> Present<'_> {
+    pub fn enter(&self) -> GaugeGuard<'_> {
         self.add(1);
-        Present(self)
+        GaugeGuard(self)
     }
 
     /// Adds `change`, which may be negative. Use this instead of `enter` when the increment and the
@@ -77,7 +77,7 @@ impl Gauge {
     }
 }
 
-impl Drop for Present<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.add(-1);
     }
@@ -98,7 +98,7 @@ pub struct Histogram {
 
 /// A point-in-time copy of a histogram.
 #[derive(Debug)]
-pub(crate) struct Reading {
+pub(crate) struct HistogramSnapshot {
     /// Each upper bound with the cumulative count of values at or below it.
     pub(crate) buckets: Vec<(f64, u64)>,
     /// The sum of all values.
@@ -171,7 +171,7 @@ impl Histogram {
 
     /// Reads the histogram. The total count is derived from the buckets, so the two agree even
     /// under concurrent updates.
-    pub(crate) fn read(&self) -> Reading {
+    pub(crate) fn read(&self) -> HistogramSnapshot {
         let sum: u64 = self.shards().map(|shard| shard[0].load(Ordering::Relaxed)).sum();
         let sum = sum as f64 / self.scale;
         let mut count = 0;
@@ -181,7 +181,7 @@ impl Histogram {
             buckets.push((*bound as f64 / self.scale, count));
         }
         count += self.counts(self.bounds.len());
-        Reading { buckets, sum, count }
+        HistogramSnapshot { buckets, sum, count }
     }
 }
 
@@ -209,7 +209,7 @@ mod tests {
         for micros in [0, 1000, 1001, 2000, 4000, 4001, 9_000_000] {
             histogram.observe(Duration::from_micros(micros));
         }
-        let Reading { buckets, sum, count } = histogram.read();
+        let HistogramSnapshot { buckets, sum, count } = histogram.read();
         assert_eq!(buckets, [(0.001, 2), (0.002, 4), (0.004, 5)]);
         assert_eq!(count, 7);
         assert!((sum - 9.012_002).abs() < 1e-9, "{sum}");
@@ -220,7 +220,7 @@ mod tests {
         let histogram = Histogram::plain(1, 2);
         histogram.observe_units(2, 3);
         histogram.observe_units(9, 0);
-        let Reading { buckets, sum, count } = histogram.read();
+        let HistogramSnapshot { buckets, sum, count } = histogram.read();
         assert_eq!((buckets, sum, count), (vec![(1.0, 0), (2.0, 3)], 6.0, 3));
     }
 
@@ -239,7 +239,7 @@ mod tests {
         });
         gauge.add(-4);
         assert_eq!((counter.load(), gauge.load()), (24, 4));
-        let Reading { buckets, sum, count } = histogram.read();
+        let HistogramSnapshot { buckets, sum, count } = histogram.read();
         assert_eq!((buckets, sum, count), (vec![(1.0, 0), (2.0, 8)], 16.0, 8));
     }
 

@@ -59,12 +59,12 @@ impl Body for PeerBody {
 }
 
 /// A rejected request: the HTTP status and error message to return.
-pub(super) struct Refusal {
+pub(super) struct HttpRejection {
     status: StatusCode,
     text: Cow<'static, str>,
 }
 
-impl Refusal {
+impl HttpRejection {
     pub(super) fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> Self {
         Self { status, text: text.into() }
     }

@@ -62,7 +62,7 @@ impl StreamKind {
 /// A decoded frame of a peer stream.
 #[expect(clippy::large_enum_variant, reason = "nearly every frame is a message")]
 #[derive(Clone, Debug, PartialEq)]
-pub enum Frame {
+pub enum StreamFrame {
     /// A link heartbeat. It keeps the connection alive and is not passed to Raft.
     Heartbeat,
     /// A Raft message.
@@ -99,14 +99,14 @@ pub enum FrameError {
 
 /// Encodes the frames of one stream.
 #[derive(Debug)]
-pub enum Encoder {
+pub enum StreamEncoder {
     /// The stateless encoder of the message stream.
     Message,
     /// The encoder of the msgapp stream.
     Append(AppendEncoder),
 }
 
-impl Encoder {
+impl StreamEncoder {
     /// Creates the encoder for a newly attached stream.
     pub fn new(kind: StreamKind) -> Self {
         match kind {
@@ -134,14 +134,14 @@ impl Encoder {
 
 /// Decodes the frames of one stream.
 #[derive(Debug)]
-pub enum Decoder {
+pub enum StreamDecoder {
     /// The decoder of the message stream.
     Message(MessageDecoder),
     /// The decoder of the msgapp stream.
     Append(AppendDecoder),
 }
 
-impl Decoder {
+impl StreamDecoder {
     /// Creates the decoder for a new stream from member `remote` to member `local`.
     pub fn new(kind: StreamKind, local: u64, remote: u64) -> Self {
         match kind {
@@ -160,7 +160,7 @@ impl Decoder {
 
     /// Returns the next complete frame, or `None` if more input is needed. After an error, the
     /// stream must be closed.
-    pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub fn next_frame(&mut self) -> Result<Option<StreamFrame>, FrameError> {
         match self {
             Self::Message(decoder) => decoder.next_frame(),
             Self::Append(decoder) => decoder.next_frame(),
@@ -196,15 +196,15 @@ pub(super) fn type_name(message: &Message) -> &'static str {
 
 /// Buffer of received bytes that have not been decoded yet.
 #[derive(Debug, Default)]
-struct Arrived(BytesMut);
+struct InputBuffer(BytesMut);
 
 /// Size of a length or count field on the wire.
 const LENGTH_BYTES: usize = 8;
 
 /// The buffer is freed, not reused, after a payload larger than this.
-const KEPT_BYTES: usize = 1024 * 1024;
+const RETAINED_BYTES_MAX: usize = 1024 * 1024;
 
-impl Arrived {
+impl InputBuffer {
     fn push(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
@@ -225,7 +225,7 @@ impl Arrived {
         let length = usize::try_from(length).expect("a buffered payload's length fits in usize");
         self.0.advance(at + length);
         // Streams are long-lived, so do not retain the memory of one large append.
-        if self.0.is_empty() && length > KEPT_BYTES {
+        if self.0.is_empty() && length > RETAINED_BYTES_MAX {
             self.0 = BytesMut::new();
         }
     }

@@ -14,7 +14,9 @@ use quoin_api::raftpb::Message;
 use quoin_log::{Record, record};
 use quoin_tls::PeerCertificate;
 
-use super::answer::{PeerBody, Refusal, json, method_not_allowed, no_content, not_found, probing};
+use super::answer::{
+    HttpRejection, PeerBody, json, method_not_allowed, no_content, not_found, probing,
+};
 use super::codec::{self, HEAD_BYTES, Head, StreamKind};
 use super::inbound::Rejected;
 use super::snapshot::{self, HeaderError, SnapshotBody};
@@ -52,7 +54,7 @@ impl Transport {
             return method_not_allowed(Method::GET);
         }
         let mut response =
-            self.stream_checked(request, shown).unwrap_or_else(Refusal::into_response);
+            self.stream_checked(request, shown).unwrap_or_else(HttpRejection::into_response);
         let headers = response.headers_mut();
         headers.insert(headers::SERVER_VERSION, self.shared.identity.version().clone());
         self.with_cluster_id(response)
@@ -62,9 +64,9 @@ impl Transport {
         &self,
         request: &Request<Incoming>,
         shown: &PeerCertificate,
-    ) -> Result<Response<PeerBody>, Refusal> {
+    ) -> Result<Response<PeerBody>, HttpRejection> {
         self.check(request.headers())?;
-        let refuse = |status, text| Err(Refusal::new(status, text));
+        let refuse = |status, text| Err(HttpRejection::new(status, text));
         let (directory, name) = request.uri().path().rsplit_once('/').unwrap_or_default();
         let kind = match directory {
             path if path == StreamKind::Append.path() => StreamKind::Append,
@@ -117,15 +119,15 @@ impl Transport {
             }
             Err(refusal) => Err(refusal),
         };
-        self.with_cluster_id(response.unwrap_or_else(Refusal::into_response))
+        self.with_cluster_id(response.unwrap_or_else(HttpRejection::into_response))
     }
 
     async fn message(
         &self,
         body: Incoming,
         shown: &PeerCertificate,
-    ) -> Result<Response<PeerBody>, Refusal> {
-        let bad = |text| Refusal::new(StatusCode::BAD_REQUEST, text);
+    ) -> Result<Response<PeerBody>, HttpRejection> {
+        let bad = |text| HttpRejection::new(StatusCode::BAD_REQUEST, text);
         let body = self.read_whole(body).await.map_err(|error| {
             self.log_failed("failed to read Raft message", error);
             bad("error reading raft message")
@@ -144,7 +146,7 @@ impl Transport {
             Err(rejected @ (Rejected::QueueFull | Rejected::Failed(_))) => {
                 self.log_failed("failed to process Raft message", rejected.to_string());
                 let text = "error processing raft message";
-                Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text))
+                Err(HttpRejection::new(StatusCode::INTERNAL_SERVER_ERROR, text))
             }
         }
     }
@@ -165,19 +167,19 @@ impl Transport {
             }
             Err(refusal) => Err(refusal),
         };
-        self.with_cluster_id(response.unwrap_or_else(Refusal::into_response))
+        self.with_cluster_id(response.unwrap_or_else(HttpRejection::into_response))
     }
 
     async fn database(
         &self,
         body: Incoming,
         shown: &PeerCertificate,
-    ) -> Result<Response<PeerBody>, Refusal> {
+    ) -> Result<Response<PeerBody>, HttpRejection> {
         // Limit concurrency, because each snapshot writes a full database to disk. The sender
         // retries.
         let Ok(_permit) = self.snapshots_received.try_acquire() else {
             let text = "too many snapshots are being received";
-            return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text));
+            return Err(HttpRejection::new(StatusCode::SERVICE_UNAVAILABLE, text));
         };
         let inbound = &self.shared.inbound;
         // Do not treat a removed member as unknown: it must get the 403 that reports its removal.
@@ -189,15 +191,15 @@ impl Transport {
                 // The local membership may be stale. Start a lookup, so that a retry can succeed.
                 self.shared.inbound.unknown_sender(from);
                 let text = "error processing raft message";
-                return Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text);
+                return HttpRejection::new(StatusCode::INTERNAL_SERVER_ERROR, text);
             }
             self.log_failed("failed to decode Raft message", error.to_string());
             let text = format!("failed to decode raft message ({error})");
-            Refusal::new(StatusCode::BAD_REQUEST, text)
+            HttpRejection::new(StatusCode::BAD_REQUEST, text)
         })?;
         if !codec::is_snapshot(&header) {
             self.log_failed("unexpected Raft message type", codec::type_name(&header).to_owned());
-            return Err(Refusal::new(StatusCode::BAD_REQUEST, "wrong raft message type"));
+            return Err(HttpRejection::new(StatusCode::BAD_REQUEST, "wrong raft message type"));
         }
         // Check before reading the database, which can take minutes.
         self.check_addresses(&header)?;
@@ -218,7 +220,7 @@ impl Transport {
             }
             Err(error) => {
                 self.log_failed("failed to save incoming database snapshot", error.clone());
-                Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error))
+                Err(HttpRejection::new(StatusCode::INTERNAL_SERVER_ERROR, error))
             }
         }
     }
@@ -242,7 +244,7 @@ impl Transport {
     }
 
     /// Rejects a sender from another cluster or with an incompatible version.
-    fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+    fn check(&self, headers: &HeaderMap) -> Result<(), HttpRejection> {
         self.shared.identity.check(headers).map_err(|mismatch| {
             let text = match mismatch {
                 headers::Mismatch::Version => "failed version compatibility check",
@@ -258,27 +260,27 @@ impl Transport {
                 "remote-peer-cluster-id" => stated(&headers::CLUSTER_ID),
                 "error" => mismatch.text(),
             ));
-            Refusal::new(StatusCode::PRECONDITION_FAILED, mismatch.text())
+            HttpRejection::new(StatusCode::PRECONDITION_FAILED, mismatch.text())
         })
     }
 
     /// Rejects a message that is from a removed member or addressed to another member.
-    fn check_addresses(&self, message: &Message) -> Result<(), Refusal> {
+    fn check_addresses(&self, message: &Message) -> Result<(), HttpRejection> {
         if self.shared.inbound.is_removed(message.from) {
             self.log_refused("rejected Raft message from removed member", message.from);
             let text = "cannot process message from removed member";
-            return Err(Refusal::new(StatusCode::FORBIDDEN, text));
+            return Err(HttpRejection::new(StatusCode::FORBIDDEN, text));
         }
         if message.to != self.shared.options.node_id {
             self.log_refused("rejected Raft message to mismatch member", message.from);
-            return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "to field mismatch"));
+            return Err(HttpRejection::new(StatusCode::PRECONDITION_FAILED, "to field mismatch"));
         }
         Ok(())
     }
 
     /// If sender verification is on, rejects a sender whose certificate is not valid for any host
     /// in the peer URLs of member `from`.
-    fn check_certificate(&self, from: u64, shown: &PeerCertificate) -> Result<(), Refusal> {
+    fn check_certificate(&self, from: u64, shown: &PeerCertificate) -> Result<(), HttpRejection> {
         if !self.shared.options.verifies_sender
             || self.link(from).is_some_and(|link| link.any_host(|host| shown.is_valid_for(host)))
         {
@@ -289,7 +291,10 @@ impl Transport {
             from,
         );
         // Not 403, which the sender would interpret as its removal from the cluster.
-        Err(Refusal::new(StatusCode::UNAUTHORIZED, "the certificate does not match the sender"))
+        Err(HttpRejection::new(
+            StatusCode::UNAUTHORIZED,
+            "the certificate does not match the sender",
+        ))
     }
 
     /// Records the peer URLs in the request headers of an unknown sender, so that Raft can respond

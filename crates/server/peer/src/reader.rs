@@ -13,7 +13,7 @@ use hyper::{Method, Response, StatusCode};
 use quoin_log::{Record, record};
 use tokio::time::{Instant, sleep_until};
 
-use super::codec::{Decoder, Frame, FrameError, StreamKind};
+use super::codec::{FrameError, StreamDecoder, StreamFrame, StreamKind};
 use super::dial::{self, Connection, DialError, Silence};
 use super::link::Link;
 use super::urls::PeerUrl;
@@ -171,7 +171,7 @@ impl Reader {
     /// Reads and delivers messages until the stream closes or fails, and returns the reason.
     async fn read(&self, connection: &mut Connection, mut body: Incoming) -> StreamEnd {
         let local = self.link.shared.options.node_id;
-        let mut decoder = Decoder::new(self.kind, local, self.link.id);
+        let mut decoder = StreamDecoder::new(self.kind, local, self.link.id);
         let work = async {
             while let Some(frame) = body.frame().await {
                 // Ignore trailers.
@@ -189,11 +189,11 @@ impl Reader {
     }
 
     /// Delivers all complete messages in `decoder` to the local member.
-    fn deliver_all(&self, decoder: &mut Decoder) -> Result<(), FrameError> {
+    fn deliver_all(&self, decoder: &mut StreamDecoder) -> Result<(), FrameError> {
         while let Some(frame) = decoder.next_frame()? {
             match frame {
-                Frame::Heartbeat => {}
-                Frame::Message(message) => self.link.deliver(message),
+                StreamFrame::Heartbeat => {}
+                StreamFrame::Message(message) => self.link.deliver(message),
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ use quoin_api::raftpb::Message;
 use quoin_log::{Record, record};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
-use super::codec::{Encoder, StreamKind};
+use super::codec::{StreamEncoder, StreamKind};
 use super::link::Link;
 use super::queue::{self, Offered, Receiver, Sender};
 use super::{codec, limits, locked};
@@ -121,7 +121,7 @@ pub(super) struct StreamBody {
     slot: Arc<StreamSlot>,
     generation: u64,
     queue: Receiver,
-    encoder: Encoder,
+    encoder: StreamEncoder,
     buffer: BytesMut,
     heartbeat: Interval,
     /// Whether messages were written since the last link heartbeat. They may be lost if the
@@ -135,7 +135,7 @@ impl StreamBody {
         let mut heartbeat = interval_at(first, limits::HEARTBEAT_INTERVAL);
         // After a stall, one heartbeat is enough; do not send the missed ones.
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let encoder = Encoder::new(slot.kind);
+        let encoder = StreamEncoder::new(slot.kind);
         let buffer = BytesMut::new();
         Self { slot, generation, queue, encoder, buffer, heartbeat, carried: false }
     }

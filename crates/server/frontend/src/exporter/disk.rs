@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
-use quoin_metrics::Page;
+use quoin_metrics::MetricsPage;
 
 use super::Exporter;
 
 impl Exporter {
-    pub(super) fn write_disk(&self, page: &mut Page) {
+    pub(super) fn write_disk(&self, page: &mut MetricsPage) {
         let disk = &self.member.metrics.disk;
         for (name, histogram, help) in [
             ("etcd_disk_wal_fsync_duration_seconds", &disk.log_sync, "The latency of WAL syncs."),

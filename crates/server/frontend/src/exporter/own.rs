@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 
 use quoin_config::version;
 use quoin_grpc::watch::WatchShard;
-use quoin_metrics::{Kind, Page};
+use quoin_metrics::{MetricKind, MetricsPage};
 
 use super::{Exporter, ScrapeSample, flag};
 
 impl Exporter {
-    pub(super) fn write_quoin(&self, page: &mut Page, sample: &ScrapeSample) {
+    pub(super) fn write_quoin(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let help = "The version of quoin, and the commit it was built from.";
-        page.family(Kind::Gauge, "quoin_build_info", help)
+        page.family(MetricKind::Gauge, "quoin_build_info", help)
             .sample(&[("revision", version::GIT_SHA), ("version", version::QUOIN_VERSION)], 1.0);
         self.write_quota(page, sample);
         let audit = quoin_audit::counts();
@@ -33,17 +33,17 @@ impl Exporter {
         self.write_values(page, sample);
     }
 
-    fn write_quota(&self, page: &mut Page, sample: &ScrapeSample) {
+    fn write_quota(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let help = "Whether the database size has reached this percentage of the quota.";
-        let mut family = page.family(Kind::Gauge, "quoin_quota_warning", help);
+        let mut family = page.family(MetricKind::Gauge, "quoin_quota_warning", help);
         for (percent, reached) in self.quota.warnings(sample.view.size()) {
             family.sample(&[("percent", &percent.to_string())], flag(reached));
         }
     }
 
-    fn write_disk_space(&self, page: &mut Page) {
+    fn write_disk_space(&self, page: &mut MetricsPage) {
         let help = "The free bytes on the file system of this directory.";
-        let mut family = page.family(Kind::Gauge, "quoin_disk_available_bytes", help);
+        let mut family = page.family(MetricKind::Gauge, "quoin_disk_available_bytes", help);
         let config = &self.config;
         for (dir, path) in [("data", config.data_dir.clone().into()), ("wal", config.wal_path())] {
             if let Ok(space) = rustix::fs::statvfs(&path) {
@@ -52,7 +52,7 @@ impl Exporter {
         }
     }
 
-    fn write_bounds(&self, page: &mut Page) {
+    fn write_bounds(&self, page: &mut MetricsPage) {
         let consensus = &self.member.metrics.consensus;
         let help = "The number of writes queued because of overload.";
         page.gauge("quoin_writes_queued", consensus.writes_queued.load() as f64, help);
@@ -107,7 +107,7 @@ impl Exporter {
         }
     }
 
-    fn write_client_port(&self, page: &mut Page) {
+    fn write_client_port(&self, page: &mut MetricsPage) {
         let metrics = &self.member.metrics;
         let client_port = &metrics.client_port;
         let partial_requests = self.client_port_sources.partial_requests.get();
@@ -171,7 +171,7 @@ impl Exporter {
         }
     }
 
-    fn write_watch_bounds(&self, page: &mut Page, sample: &ScrapeSample) {
+    fn write_watch_bounds(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let shards = self.client_port_sources.shards().len();
         let max = WatchShard::limits();
         for (name, value, help) in [
@@ -195,7 +195,7 @@ impl Exporter {
         }
     }
 
-    fn write_values(&self, page: &mut Page, sample: &ScrapeSample) {
+    fn write_values(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let (metrics, disk) = (&self.member.metrics.store, &self.member.metrics.disk);
         let bytes = metrics.segment_bytes.load(Ordering::Relaxed);
         let live = metrics.segment_live_bytes.load(Ordering::Relaxed);

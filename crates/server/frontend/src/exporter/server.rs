@@ -3,7 +3,7 @@
 
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_config::version;
-use quoin_metrics::{Kind, Page};
+use quoin_metrics::{MetricKind, MetricsPage};
 use quoin_store::RequestKind;
 
 use super::{Exporter, ScrapeSample, flag, id_text};
@@ -14,7 +14,7 @@ const SUCCESS: [&str; 2] = ["false", "true"];
 const ALARMS: [AlarmType; 2] = [AlarmType::Nospace, AlarmType::Corrupt];
 
 impl Exporter {
-    pub(super) fn write_server(&self, page: &mut Page, sample: &ScrapeSample) {
+    pub(super) fn write_server(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         self.write_identity(page, sample);
         self.write_consensus(page);
         self.write_requests(page);
@@ -28,9 +28,9 @@ impl Exporter {
         self.write_alarms(page, sample);
     }
 
-    fn write_identity(&self, page: &mut Page, sample: &ScrapeSample) {
+    fn write_identity(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let mut labeled = |name, help, label: &str, value: &str| {
-            page.family(Kind::Gauge, name, help).sample(&[(label, value)], 1.0);
+            page.family(MetricKind::Gauge, name, help).sample(&[(label, value)], 1.0);
         };
         let version = version::ETCD_VERSION;
         let help = "The etcd version that this member implements.";
@@ -47,7 +47,7 @@ impl Exporter {
         }
     }
 
-    fn write_consensus(&self, page: &mut Page) {
+    fn write_consensus(&self, page: &mut MetricsPage) {
         let (member, metrics) = (&self.member, &self.member.metrics.consensus);
         let has_leader = flag(member.leader() != 0);
         page.gauge("etcd_server_has_leader", has_leader, "Whether this member has a leader.");
@@ -110,18 +110,18 @@ impl Exporter {
             let help =
                 "The total number of failed learner promotions while this member was the leader.";
             let name = "etcd_server_learner_promote_failures";
-            let mut family = page.family(Kind::Counter, name, help);
+            let mut family = page.family(MetricKind::Counter, name, help);
             for (reason, count) in failed {
                 family.sample(&[("Reason", &reason)], count as f64);
             }
         }
     }
 
-    fn write_requests(&self, page: &mut Page) {
+    fn write_requests(&self, page: &mut MetricsPage) {
         let metrics = &self.member.metrics.requests;
         let help = "The latency of requests, by type and outcome.";
         let name = "etcd_server_request_duration_seconds";
-        let mut family = page.family(Kind::Histogram, name, help);
+        let mut family = page.family(MetricKind::Histogram, name, help);
         let proposed = RequestKind::ALL.into_iter().zip(&metrics.proposed);
         let proposed = proposed.map(|(kind, both)| (name_of(kind), both));
         let read = [("Range", &metrics.range), ("ReadonlyTxn", &metrics.readonly_txn)];
@@ -132,13 +132,13 @@ impl Exporter {
         }
         let help = "The latency of executing a range in the store.";
         let name = "etcd_server_range_duration_seconds";
-        let mut family = page.family(Kind::Histogram, name, help);
+        let mut family = page.family(MetricKind::Histogram, name, help);
         for (success, histogram) in SUCCESS.into_iter().zip(&metrics.range_execution) {
             family.histogram_if_any(&[("success", success)], histogram);
         }
         let help = "The total number of client stream failures.";
         let name = "etcd_network_server_stream_failures_total";
-        let mut family = page.family(Kind::Counter, name, help);
+        let mut family = page.family(MetricKind::Counter, name, help);
         for (api, counter) in [
             ("lease-keepalive", &metrics.lease_stream_failures),
             ("watch", &metrics.watch_stream_failures),
@@ -147,10 +147,10 @@ impl Exporter {
         }
     }
 
-    fn write_apply(&self, page: &mut Page) {
+    fn write_apply(&self, page: &mut MetricsPage) {
         let help = "The latency of applying an entry, as its share of its batch.";
         let name = "etcd_server_apply_duration_seconds";
-        let mut family = page.family(Kind::Histogram, name, help);
+        let mut family = page.family(MetricKind::Histogram, name, help);
         for (kind, both) in RequestKind::ALL.into_iter().zip(&self.member.metrics.consensus.apply) {
             for (success, histogram) in SUCCESS.into_iter().zip(both) {
                 let labels = [("op", name_of(kind)), ("success", success), ("version", "v3")];
@@ -159,10 +159,10 @@ impl Exporter {
         }
     }
 
-    fn write_alarms(&self, page: &mut Page, sample: &ScrapeSample) {
+    fn write_alarms(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let raised = sample.view.alarms(AlarmType::None);
         let help = "Whether an alarm is active, by member and type.";
-        let mut family = page.family(Kind::Gauge, "etcd_debugging_server_alarms", help);
+        let mut family = page.family(MetricKind::Gauge, "etcd_debugging_server_alarms", help);
         for member in sample.view.membership().members() {
             for kind in ALARMS {
                 let is_raised = raised
@@ -175,7 +175,7 @@ impl Exporter {
         }
     }
 
-    pub(super) fn write_http(&self, page: &mut Page) {
+    pub(super) fn write_http(&self, page: &mut MetricsPage) {
         let http = &self.member.metrics.http;
         let help = "The total number of successful /health checks.";
         page.counter("etcd_server_health_success", http.healthy.load(), help);
@@ -185,12 +185,13 @@ impl Exporter {
         // Omit checks that have never run, because a gauge of 0 would look like a failure.
         if !checks.is_empty() {
             let help = "Whether each health check passed on its last run.";
-            let mut family = page.family(Kind::Gauge, "etcd_server_healthcheck", help);
+            let mut family = page.family(MetricKind::Gauge, "etcd_server_healthcheck", help);
             for ((probe, name), checked) in &checks {
                 family.sample(&[("name", *name), ("type", *probe)], flag(checked.is_healthy));
             }
             let help = "The total number of health checks, by result.";
-            let mut family = page.family(Kind::Counter, "etcd_server_healthchecks_total", help);
+            let mut family =
+                page.family(MetricKind::Counter, "etcd_server_healthchecks_total", help);
             for ((probe, name), checked) in &checks {
                 for (status, count) in [("error", checked.failed), ("success", checked.succeeded)] {
                     let labels = [("name", *name), ("status", status), ("type", *probe)];
@@ -204,7 +205,8 @@ impl Exporter {
         let now = http.scrapes_in_flight.load() as f64;
         page.gauge("promhttp_metric_handler_requests_in_flight", now, help);
         let name = "promhttp_metric_handler_requests_total";
-        let mut family = page.family(Kind::Counter, name, "Total scrapes by HTTP status code.");
+        let mut family =
+            page.family(MetricKind::Counter, name, "Total scrapes by HTTP status code.");
         family.sample(&[("code", "200")], http.scrapes.load() as f64);
     }
 }

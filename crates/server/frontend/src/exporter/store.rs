@@ -2,14 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use quoin_metrics::Page;
+use quoin_metrics::MetricsPage;
 use quoin_runtime::store_bytes;
 use quoin_store::WatchStats;
 
 use super::{Exporter, ScrapeSample};
 
 impl Exporter {
-    pub(super) fn write_store(&self, page: &mut Page, sample: &ScrapeSample) {
+    pub(super) fn write_store(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let (view, metrics) = (&sample.view, &self.member.metrics.store);
         let bytes = store_bytes(view) as f64;
         let help = "The database size, as reported in this member's status.";
@@ -61,7 +61,7 @@ impl Exporter {
         page.histogram("etcd_mvcc_hash_rev_duration_seconds", &metrics.hash_revision, help);
     }
 
-    pub(super) fn write_watch(&self, page: &mut Page, watch: &WatchStats) {
+    pub(super) fn write_watch(&self, page: &mut MetricsPage, watch: &WatchStats) {
         let help = "The number of watch streams.";
         page.gauge("etcd_debugging_mvcc_watch_stream_total", watch.streams as f64, help);
         page.gauge("etcd_debugging_mvcc_watcher_total", watch.watchers as f64, "Watchers.");
@@ -73,7 +73,7 @@ impl Exporter {
         page.gauge("etcd_debugging_mvcc_pending_events_total", watch.queued_events as f64, help);
     }
 
-    pub(super) fn write_leases(&self, page: &mut Page) {
+    pub(super) fn write_leases(&self, page: &mut MetricsPage) {
         let metrics = &self.member.metrics.store;
         for (name, counter, help) in [
             (

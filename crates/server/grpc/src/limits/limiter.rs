@@ -15,7 +15,7 @@ use quoin_limits::{
     LimitTable, RULE_BYTES_MAX, RULES_END, RULES_MAX, RULES_PREFIX, Rule, StoredSize, Subject,
 };
 use quoin_log as log;
-use quoin_metrics::{Kind, Page};
+use quoin_metrics::{MetricKind, MetricsPage};
 use quoin_runtime::Member;
 use quoin_store::View;
 use tokio::sync::{Semaphore, watch};
@@ -146,22 +146,25 @@ impl Limiter {
     }
 
     /// Writes the metrics of all limits to `page`.
-    pub fn write(&self, page: &mut Page) {
+    pub fn write(&self, page: &mut MetricsPage) {
         let table = self.table();
         let reports: Vec<_> =
             table.accounts().iter().map(|it| (it.subject.to_string(), it.report())).collect();
         if reports.is_empty() {
             return;
         }
-        let mut family =
-            page.family(Kind::Gauge, "quoin_limit", "The configured limit of a user or prefix.");
+        let mut family = page.family(
+            MetricKind::Gauge,
+            "quoin_limit",
+            "The configured limit of a user or prefix.",
+        );
         for (subject, report) in &reports {
             for (resource, amount) in report.limit.amounts() {
                 family.sample(&[("resource", resource), ("subject", subject)], amount as f64);
             }
         }
         let mut family = page.family(
-            Kind::Gauge,
+            MetricKind::Gauge,
             "quoin_limit_used",
             "The bytes or keys stored by a user or prefix.",
         );
@@ -171,7 +174,7 @@ impl Limiter {
             family.sample(&[("resource", "keys"), ("subject", subject)], keys as f64);
         }
         let help = "The total number of requests rejected by a limit.";
-        let mut family = page.family(Kind::Counter, "quoin_limit_refused_total", help);
+        let mut family = page.family(MetricKind::Counter, "quoin_limit_refused_total", help);
         for (subject, report) in &reports {
             let counts = [("rate", report.rejected_for_rate), ("size", report.rejected_for_size)];
             for (reason, count) in counts {

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use super::{Kind, Page, number};
+use super::{MetricKind, MetricsPage, number};
 use crate::value::Histogram;
 
 #[track_caller]
@@ -25,8 +25,8 @@ fn numbers_are_formatted_like_go() {
 
 #[test]
 fn families_are_sorted_and_labels_are_escaped() {
-    let mut page = Page::default();
-    let mut family = page.family(Kind::Gauge, "zebra", "One \\ line\nonly.");
+    let mut page = MetricsPage::default();
+    let mut family = page.family(MetricKind::Gauge, "zebra", "One \\ line\nonly.");
     family.sample(&[("name", "a\"b\\c\nd"), ("other", "")], 1.0);
     page.counter("ant", 7, "Ants.");
     let expected = "# HELP ant Ants.\n# TYPE ant counter\nant 7\n\
@@ -41,8 +41,8 @@ fn buckets_are_cumulative_and_end_with_the_count() {
     for millis in [1, 2, 2, 5] {
         histogram.observe(Duration::from_millis(millis));
     }
-    let mut page = Page::default();
-    let mut family = page.family(Kind::Histogram, "h", "Help.");
+    let mut page = MetricsPage::default();
+    let mut family = page.family(MetricKind::Histogram, "h", "Help.");
     family.histogram(&[("To", "a")], &histogram);
     let expected = "# HELP h Help.\n# TYPE h histogram\n\
         h_bucket{To=\"a\",le=\"0.001\"} 1\nh_bucket{To=\"a\",le=\"0.002\"} 3\n\
@@ -53,7 +53,7 @@ fn buckets_are_cumulative_and_end_with_the_count() {
 #[test]
 #[should_panic(expected = "written once")]
 fn writing_a_family_twice_panics() {
-    let mut page = Page::default();
+    let mut page = MetricsPage::default();
     page.counter("twice", 1, "Help.");
     page.counter("twice", 1, "Help.");
 }

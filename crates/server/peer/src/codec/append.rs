@@ -10,8 +10,8 @@ use prost::Message as _;
 use quoin_api::raftpb::{Entry, Message, MessageType};
 
 use super::{
-    Arrived, Frame, FrameError, Head, LENGTH_BYTES, check_length, decode_message, is_append,
-    put_with_length,
+    FrameError, Head, InputBuffer, LENGTH_BYTES, StreamFrame, check_length, decode_message,
+    is_append, put_with_length,
 };
 use crate::limits;
 
@@ -86,7 +86,7 @@ pub struct AppendDecoder {
     local: u64,
     remote: u64,
     state: State,
-    arrived: Arrived,
+    arrived: InputBuffer,
     partial: Option<Partial>,
 }
 
@@ -101,7 +101,7 @@ struct Partial {
 impl AppendDecoder {
     /// Creates the decoder for a new stream from member `remote` to member `local`.
     pub fn new(local: u64, remote: u64) -> Self {
-        let (state, arrived) = (State::default(), Arrived::default());
+        let (state, arrived) = (State::default(), InputBuffer::default());
         Self { local, remote, state, arrived, partial: None }
     }
 
@@ -111,7 +111,7 @@ impl AppendDecoder {
     }
 
     /// Returns the next complete frame, or `None` if more input is needed.
-    pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub fn next_frame(&mut self) -> Result<Option<StreamFrame>, FrameError> {
         if let Some(partial) = self.partial.take() {
             return self.next_entries(partial);
         }
@@ -119,7 +119,7 @@ impl AppendDecoder {
         match kind {
             LINK_HEARTBEAT => {
                 self.arrived.0.advance(1);
-                Ok(Some(Frame::Heartbeat))
+                Ok(Some(StreamFrame::Heartbeat))
             }
             APPEND_ENTRIES => {
                 let Some(missing) = self.arrived.peek_u64(1) else { return Ok(None) };
@@ -135,7 +135,7 @@ impl AppendDecoder {
         }
     }
 
-    fn next_append(&mut self) -> Result<Option<Frame>, FrameError> {
+    fn next_append(&mut self) -> Result<Option<StreamFrame>, FrameError> {
         let Some(length) = self.arrived.peek_u64(1) else { return Ok(None) };
         check_length(length, limits::MESSAGE_BYTES)?;
         if let Some(first) = self.arrived.peek(HEAD_BYTES, length.min(super::HEAD_BYTES as u64)) {
@@ -145,10 +145,10 @@ impl AppendDecoder {
         let message = decode_message(payload)?;
         self.arrived.consume(HEAD_BYTES, length);
         self.state = State::after(&message);
-        Ok(Some(Frame::Message(message)))
+        Ok(Some(StreamFrame::Message(message)))
     }
 
-    fn next_entries(&mut self, mut partial: Partial) -> Result<Option<Frame>, FrameError> {
+    fn next_entries(&mut self, mut partial: Partial) -> Result<Option<StreamFrame>, FrameError> {
         while partial.missing > 0 {
             let Some(length) = self.arrived.peek_u64(0) else { break };
             // The entries form one message, so the limit applies to their total size.
@@ -175,12 +175,12 @@ impl AppendDecoder {
         }
     }
 
-    fn rebuild(&mut self, entries: Vec<Entry>, commit: u64) -> Result<Frame, FrameError> {
+    fn rebuild(&mut self, entries: Vec<Entry>, commit: u64) -> Result<StreamFrame, FrameError> {
         let State { term, index } = self.state;
         // A wrapped index would refer to entries that were committed long ago.
         let end = index.checked_add(entries.len() as u64);
         self.state.index = end.ok_or(FrameError::IndexOverflow)?;
-        Ok(Frame::Message(Message {
+        Ok(StreamFrame::Message(Message {
             r#type: MessageType::MsgApp.into(),
             to: self.local,
             from: self.remote,

@@ -6,8 +6,8 @@ use bytes::{Bytes, BytesMut};
 use quoin_api::raftpb::Message;
 
 use super::{
-    Arrived, Frame, FrameError, HEAD_BYTES, Head, LENGTH_BYTES, check_length, decode_message,
-    is_link_heartbeat, put_with_length,
+    FrameError, HEAD_BYTES, Head, InputBuffer, LENGTH_BYTES, StreamFrame, check_length,
+    decode_message, is_link_heartbeat, put_with_length,
 };
 use crate::limits;
 
@@ -26,7 +26,7 @@ pub fn decode_body(body: &[u8]) -> Result<Message, FrameError> {
 /// Decoder for length-prefixed messages.
 #[derive(Debug, Default)]
 pub struct MessageDecoder {
-    arrived: Arrived,
+    arrived: InputBuffer,
     /// A size limit for all message types. If `None`, the per-type limits apply.
     limit: Option<u64>,
 }
@@ -34,7 +34,7 @@ pub struct MessageDecoder {
 impl MessageDecoder {
     /// Creates a decoder that rejects messages larger than `limit` bytes, regardless of type.
     pub fn with_limit(limit: u64) -> Self {
-        Self { arrived: Arrived::default(), limit: Some(limit) }
+        Self { arrived: InputBuffer::default(), limit: Some(limit) }
     }
 
     /// Returns the next message's type and sender, once its first bytes have arrived.
@@ -63,11 +63,11 @@ impl MessageDecoder {
     }
 
     /// Returns the next complete frame, or `None` if more input is needed.
-    pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub fn next_frame(&mut self) -> Result<Option<StreamFrame>, FrameError> {
         let message = self.next_message()?;
         Ok(message.map(|message| match is_link_heartbeat(&message) {
-            true => Frame::Heartbeat,
-            false => Frame::Message(message),
+            true => StreamFrame::Heartbeat,
+            false => StreamFrame::Message(message),
         }))
     }
 

@@ -32,7 +32,7 @@ fn append(term: u64, log_term: u64, index: u64, entries: Vec<Entry>, commit: u64
 }
 
 fn encode(kind: StreamKind, messages: &[Message]) -> Vec<u8> {
-    let mut encoder = Encoder::new(kind);
+    let mut encoder = StreamEncoder::new(kind);
     let mut out = BytesMut::new();
     for message in messages {
         encoder.message(message, &mut out);
@@ -41,8 +41,8 @@ fn encode(kind: StreamKind, messages: &[Message]) -> Vec<u8> {
 }
 
 /// Decodes bytes that arrive in pieces of `piece` bytes.
-fn decode(kind: StreamKind, bytes: &[u8], piece: usize) -> Result<Vec<Frame>, FrameError> {
-    let mut decoder = Decoder::new(kind, LOCAL, REMOTE);
+fn decode(kind: StreamKind, bytes: &[u8], piece: usize) -> Result<Vec<StreamFrame>, FrameError> {
+    let mut decoder = StreamDecoder::new(kind, LOCAL, REMOTE);
     let mut frames = Vec::new();
     for piece in bytes.chunks(piece.max(1)) {
         decoder.push(piece);
@@ -53,10 +53,10 @@ fn decode(kind: StreamKind, bytes: &[u8], piece: usize) -> Result<Vec<Frame>, Fr
     Ok(frames)
 }
 
-fn capacity(decoder: &Decoder) -> usize {
+fn capacity(decoder: &StreamDecoder) -> usize {
     match decoder {
-        Decoder::Message(decoder) => decoder.capacity(),
-        Decoder::Append(decoder) => decoder.capacity(),
+        StreamDecoder::Message(decoder) => decoder.capacity(),
+        StreamDecoder::Append(decoder) => decoder.capacity(),
     }
 }
 
@@ -72,10 +72,10 @@ fn message_stream_encoding_matches_etcd() {
     let bytes = encode(StreamKind::Message, std::slice::from_ref(&vote));
     assert_eq!(bytes, [0, 0, 0, 0, 0, 0, 0, 8, 8, 5, 16, 2, 24, 1, 32, 5]);
     let mut heartbeat = BytesMut::new();
-    Encoder::new(StreamKind::Message).heartbeat(&mut heartbeat);
+    StreamEncoder::new(StreamKind::Message).heartbeat(&mut heartbeat);
     assert_eq!(heartbeat[..], [0, 0, 0, 0, 0, 0, 0, 2, 8, 8]);
     let frames = decode(StreamKind::Message, &heartbeat, 1).expect("a valid heartbeat");
-    assert_eq!(frames, [Frame::Heartbeat]);
+    assert_eq!(frames, [StreamFrame::Heartbeat]);
 }
 
 /// etcd 3.5 and 3.6 encode zero-valued scalars, and 3.5 also an empty snapshot.
@@ -85,7 +85,7 @@ fn link_heartbeat_with_explicit_zero_fields_is_recognized() {
     let mut bytes = vec![0, 0, 0, 0, 0, 0, 0, payload.len() as u8];
     bytes.extend(payload);
     let frames = decode(StreamKind::Message, &bytes, 7).expect("a valid etcd heartbeat");
-    assert_eq!(frames, [Frame::Heartbeat]);
+    assert_eq!(frames, [StreamFrame::Heartbeat]);
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn consecutive_appends_use_compact_form() {
     ];
     assert_eq!(bare, expected.concat());
     let frames = decode(StreamKind::Append, &all, 5).expect("valid frames");
-    assert_eq!(frames, [first, second, third].map(Frame::Message));
+    assert_eq!(frames, [first, second, third].map(StreamFrame::Message));
 }
 
 #[test]
@@ -139,14 +139,14 @@ fn stream_position_starts_at_zero() {
     let mut decoder = AppendDecoder::new(LOCAL, REMOTE);
     decoder.push(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9]);
     let frame = decoder.next_frame().expect("no entries, commit 9");
-    assert_eq!(frame, Some(Frame::Message(append(0, 0, 0, vec![], 9))));
+    assert_eq!(frame, Some(StreamFrame::Message(append(0, 0, 0, vec![], 9))));
 }
 
 #[test]
 fn declared_lengths_are_checked_and_not_allocated() {
     let announce = |kind: &[u8], length: u64| [kind, &length.to_be_bytes()].concat();
     let check = |kind: StreamKind, bytes: &[u8]| {
-        let mut decoder = Decoder::new(kind, LOCAL, REMOTE);
+        let mut decoder = StreamDecoder::new(kind, LOCAL, REMOTE);
         decoder.push(bytes);
         let frame = decoder.next_frame();
         assert!(capacity(&decoder) <= 64, "allocated {}", capacity(&decoder));
@@ -200,9 +200,9 @@ fn large_buffer_is_freed() {
     let large =
         append(1, 1, 1, vec![Entry { data: vec![7; 4 << 20].into(), ..entry(1, 2, "") }], 1);
     for kind in KINDS {
-        let mut decoder = Decoder::new(kind, LOCAL, REMOTE);
+        let mut decoder = StreamDecoder::new(kind, LOCAL, REMOTE);
         decoder.push(&encode(kind, std::slice::from_ref(&large)));
-        assert_eq!(decoder.next_frame().expect("whole"), Some(Frame::Message(large.clone())));
+        assert_eq!(decoder.next_frame().expect("whole"), Some(StreamFrame::Message(large.clone())));
         decoder.push(&[0]);
         assert!(capacity(&decoder) <= 64);
     }
@@ -269,8 +269,8 @@ proptest! {
         messages in vec(any_message(), 0..8), piece in 1_usize..64,
     ) {
         let frames = decode(StreamKind::Message, &encode(StreamKind::Message, &messages), piece);
-        let expected: Vec<Frame> = messages.into_iter().map(|message| {
-            if is_link_heartbeat(&message) { Frame::Heartbeat } else { Frame::Message(message) }
+        let expected: Vec<StreamFrame> = messages.into_iter().map(|message| {
+            if is_link_heartbeat(&message) { StreamFrame::Heartbeat } else { StreamFrame::Message(message) }
         }).collect();
         prop_assert_eq!(frames.expect("valid frames"), expected);
     }
@@ -285,7 +285,7 @@ proptest! {
             messages.insert(middle, other);
         }
         let frames = decode(StreamKind::Append, &encode(StreamKind::Append, &messages), piece);
-        let expected: Vec<Frame> = messages.into_iter().map(Frame::Message).collect();
+        let expected: Vec<StreamFrame> = messages.into_iter().map(StreamFrame::Message).collect();
         prop_assert_eq!(frames.expect("valid frames"), expected);
     }
 
@@ -300,7 +300,7 @@ proptest! {
         }
         if let Some(first) = bytes.first_mut() { *first = start; }
         for kind in KINDS {
-            let mut decoder = Decoder::new(kind, LOCAL, REMOTE);
+            let mut decoder = StreamDecoder::new(kind, LOCAL, REMOTE);
             for piece in bytes.chunks(piece) {
                 decoder.push(piece);
                 while let Ok(Some(_)) = decoder.next_frame() {}

@@ -19,7 +19,7 @@ use crate::{
     BoxFuture, Inbound, LeaseQuestion, LeaseRefusal, Listener, Options, Rejected, SnapshotBody,
     Transport, serve,
 };
-use crate::{codec::Decoder, codec::Frame, codec::StreamKind};
+use crate::{codec::StreamDecoder, codec::StreamFrame, codec::StreamKind};
 
 pub(super) const CLUSTER: u64 = 0xc1;
 const HANG: Duration = Duration::from_secs(30);
@@ -306,7 +306,7 @@ pub(super) async fn ask(
 pub(super) struct RawStream {
     stream: TcpStream,
     chunked: BytesMut,
-    decoder: Decoder,
+    decoder: StreamDecoder,
 }
 
 impl RawStream {
@@ -327,15 +327,15 @@ impl RawStream {
         let head = String::from_utf8(head).expect("text");
         assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
         let chunked = BytesMut::new();
-        Self { stream, chunked, decoder: Decoder::new(kind, from, to.id) }
+        Self { stream, chunked, decoder: StreamDecoder::new(kind, from, to.id) }
     }
 
     /// Returns the next message, or `None` when the stream closes.
     pub(super) async fn next(&mut self) -> Option<Message> {
         loop {
             match self.decoder.next_frame().expect("the frame is valid") {
-                Some(Frame::Message(message)) => return Some(message),
-                Some(Frame::Heartbeat) => continue,
+                Some(StreamFrame::Message(message)) => return Some(message),
+                Some(StreamFrame::Heartbeat) => continue,
                 None => {}
             }
             let chunk = tokio::time::timeout(HANG, self.chunk()).await.expect("a chunk or EOF");

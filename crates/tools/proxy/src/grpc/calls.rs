@@ -22,7 +22,7 @@ use quoin_api::BytesCodec;
 use quoin_api::error::Error as Known;
 use quoin_api::rpc::{self, Rpc, unknown_path_message};
 use quoin_client::{Error, ForwardedCall, Responses};
-use quoin_metrics::Call;
+use quoin_metrics::CallMetrics;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::server::Grpc;
@@ -49,7 +49,8 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Res
         requires_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
         is_read: false,
     };
-    let rpc = Rpc::from_path(call.path.path()).and_then(|rpc| Call::begin(&proxy.metrics, rpc));
+    let rpc =
+        Rpc::from_path(call.path.path()).and_then(|rpc| CallMetrics::begin(&proxy.metrics, rpc));
     let handler = Handler { proxy, call, rpc };
     let mut grpc = Grpc::new(BytesCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
     grpc.streaming(handler, request).await
@@ -75,7 +76,7 @@ fn timeout(headers: &HeaderMap) -> Option<Duration> {
 struct Handler {
     proxy: Arc<Proxy>,
     call: ForwardedCall,
-    rpc: Option<Call>,
+    rpc: Option<CallMetrics>,
 }
 
 type Answer = Pin<Box<dyn Future<Output = Result<tonic::Response<Responses>, Status>> + Send>>;
@@ -104,14 +105,14 @@ impl Service<tonic::Request<Streaming<Bytes>>> for Handler {
     }
 }
 
-fn end(rpc: Option<Call>, status: &Status) {
+fn end(rpc: Option<CallMetrics>, status: &Status) {
     if let Some(rpc) = rpc {
         rpc.end(Some(i32::from(status.code()).to_string().as_bytes()));
     }
 }
 
 /// Wraps `responses` to record the sent messages and the final status in the RPC metrics.
-fn counted(responses: Responses, rpc: Option<Call>) -> Responses {
+fn counted(responses: Responses, rpc: Option<CallMetrics>) -> Responses {
     Box::pin(stream::unfold((responses, rpc), |(mut responses, mut rpc)| async move {
         match responses.next().await {
             Some(Ok(response)) => {

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quoin_metrics::{Counter, Metrics, Page, process};
+use quoin_metrics::{Counter, Metrics, MetricsPage, process};
 
 use crate::grpc::broadcasts::Broadcasts;
 use crate::grpc::cache::Cache;
@@ -67,7 +67,7 @@ impl Proxy {
 
     /// Renders the proxy's own metrics in the Prometheus text format.
     pub(crate) fn page(&self) -> String {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         let counts = &self.counts;
         let keys = self.with_cache(|cache| cache.len());
         let mut gauge = |name, value: f64, help| page.gauge(name, value, help);

@@ -21,7 +21,7 @@ use quoin_api::error::Error;
 use quoin_grpc::kv::pipeline::KvStep;
 use quoin_grpc::{Caller, Services, call};
 use quoin_http_codec::{Connection, Http2ErrorCode, Http2Head, ResponseEnvelope};
-use quoin_metrics::Call;
+use quoin_metrics::CallMetrics;
 use tonic::body::Body;
 use tonic::{Code as GrpcCode, Status};
 
@@ -357,7 +357,7 @@ impl RpcSlot {
 
     /// Moves a fast-path RPC to the connection's task, which runs `step` once the stream has send
     /// capacity.
-    pub(super) fn defer(self, step: DeferredStep, rpc: Call) {
+    pub(super) fn defer(self, step: DeferredStep, rpc: CallMetrics) {
         let (shared, stream) = (Arc::clone(&self.shared), self.stream);
         let running = RunningRpc { slot: self, phase: RpcPhase::DeferredStep(Some((step, rpc))) };
         let mut state = shared.lock();
@@ -399,7 +399,7 @@ pub(super) struct RunningRpc {
 
 enum RpcPhase {
     /// A KV step that waits for send capacity; `None` once it has been taken.
-    DeferredStep(Option<(DeferredStep, Call)>),
+    DeferredStep(Option<(DeferredStep, CallMetrics)>),
     Handling(ResponseFuture),
     Sending {
         /// The response headers, until they are sent together with the first frame.

@@ -22,7 +22,7 @@ use quoin_grpc::kv::pipeline::{self, KvStep, Responder};
 use quoin_grpc::preflight::Preflight;
 use quoin_grpc::{Caller, Services};
 use quoin_http_codec::Http2Head;
-use quoin_metrics::{Call, ClientVersionCounters, WholeCall};
+use quoin_metrics::{CallMetrics, ClientVersionCounters, UnaryCallMetrics};
 
 use super::call::{DeferredStep, RpcSlot, SUCCESS};
 use crate::serve::router::Router;
@@ -120,7 +120,7 @@ pub(super) fn single_message(body: &[u8], bytes_max: usize) -> Option<&[u8]> {
 #[derive(Debug)]
 pub(super) struct FastPathRpc {
     slot: RpcSlot,
-    counted: WholeCall,
+    counted: UnaryCallMetrics,
 }
 
 impl FastPathRpc {
@@ -153,7 +153,7 @@ impl FastPathRpc {
     /// Leaves the fast path: hands the RPC and its next step to the connection's task.
     fn defer(self, step: DeferredStep) {
         let Self { slot, counted } = self;
-        let counted = Call::of_whole(&slot.shared.router.member.metrics, counted);
+        let counted = CallMetrics::from_unary(&slot.shared.router.member.metrics, counted);
         slot.defer(step, counted);
     }
 
