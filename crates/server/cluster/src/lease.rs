@@ -13,7 +13,7 @@ use std::time::Duration;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_node::{LeaseCall, RequestFailure};
-use quoin_peer::{LeaseQuestion, LeaseRefusal, Transport};
+use quoin_peer::{LeaseRejection, LeaseRequest, Transport};
 use quoin_runtime::{Member, error_of};
 use tokio::time::{Instant, sleep};
 
@@ -40,7 +40,7 @@ impl LeaseRouter {
     /// The response header is left unset.
     pub async fn call_leader(
         &self,
-        request: LeaseQuestion,
+        request: LeaseRequest,
     ) -> Result<Option<LeaseTimeToLiveResponse>, Error> {
         let deadline = Instant::now() + self.retry_timeout;
         loop {
@@ -89,19 +89,19 @@ impl std::fmt::Debug for LeaseRouter {
 /// Executes a lease request locally. Fails unless this member is the leader.
 async fn reply(
     member: &Member,
-    request: LeaseQuestion,
+    request: LeaseRequest,
 ) -> Result<Option<LeaseTimeToLiveResponse>, RequestFailure> {
     let (call, id, wants_keys) = match request {
-        LeaseQuestion::Renew(id) => (LeaseCall::Renew(id), id, false),
-        LeaseQuestion::Time { id, keys } => (LeaseCall::Time(id), id, keys),
+        LeaseRequest::Renew(id) => (LeaseCall::Renew(id), id, false),
+        LeaseRequest::Time { id, keys } => (LeaseCall::Time(id), id, keys),
     };
     let Some(time) = member.lease(call).await? else { return Ok(None) };
     let ttl = match request {
-        LeaseQuestion::Renew(_) => {
+        LeaseRequest::Renew(_) => {
             member.metrics.store.leases_renewed.add(1);
             time.granted_s
         }
-        LeaseQuestion::Time { .. } => time.remaining_s,
+        LeaseRequest::Time { .. } => time.remaining_s,
     };
     let keys = if wants_keys {
         // The view can be newer than the TTL lookup above, so the lease may have expired since.
@@ -116,16 +116,16 @@ async fn reply(
 /// Handles a lease request that a follower forwarded.
 pub(crate) async fn handle_forwarded(
     member: &Member,
-    request: LeaseQuestion,
-) -> Result<Option<LeaseTimeToLiveResponse>, LeaseRefusal> {
+    request: LeaseRequest,
+) -> Result<Option<LeaseTimeToLiveResponse>, LeaseRejection> {
     reply(member, request).await.map_err(|failure| match failure {
-        RequestFailure::NotLeader | RequestFailure::LeaderChanged => LeaseRefusal::NotPrimary,
+        RequestFailure::NotLeader | RequestFailure::LeaderChanged => LeaseRejection::NotPrimary,
         RequestFailure::Timeout | RequestFailure::LeaderFailed | RequestFailure::NeverProposed => {
-            LeaseRefusal::Timeout
+            LeaseRejection::Timeout
         }
         RequestFailure::ProposalDropped
         | RequestFailure::LearnerNotReady
         | RequestFailure::Overloaded
-        | RequestFailure::Stopped => LeaseRefusal::Failed(error_of(failure).to_string()),
+        | RequestFailure::Stopped => LeaseRejection::Failed(error_of(failure).to_string()),
     })
 }

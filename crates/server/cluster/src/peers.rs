@@ -19,8 +19,8 @@ use quoin_node::DataDir;
 use quoin_node::raft::{Body, Message, NodeId};
 use quoin_node::wire;
 use quoin_peer::{
-    BoxFuture, Dialer, Inbound, LeaseQuestion, LeaseRefusal, Rejected, SnapshotBody, Transport,
-    codec::is_append, entry_bytes,
+    BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
+    Transport, codec::is_append, entry_bytes,
 };
 use quoin_runtime::{Input, Member, PeerNetwork, Queued};
 use quoin_store::{
@@ -236,14 +236,15 @@ fn split(message: raftpb::Message) -> Vec<raftpb::Message> {
 }
 
 impl Inbound for Peers {
-    fn message(&self, message: raftpb::Message) -> Result<(), Rejected> {
+    fn message(&self, message: raftpb::Message) -> Result<(), MessageRejected> {
         if is_append(&message) {
             self.member.metrics.appends.received(message.from, message.encoded_len());
         }
         let bytes = entry_bytes(&message);
-        let message = wire::decode(message).map_err(|error| Rejected::Failed(error.to_string()))?;
-        let permit = self.member.peer_queue_permit(bytes).ok_or(Rejected::QueueFull)?;
-        self.member.input(Queued::Message(message, permit)).map_err(|_| Rejected::QueueFull)
+        let message =
+            wire::decode(message).map_err(|error| MessageRejected::Failed(error.to_string()))?;
+        let permit = self.member.peer_queue_permit(bytes).ok_or(MessageRejected::QueueFull)?;
+        self.member.input(Queued::Message(message, permit)).map_err(|_| MessageRejected::QueueFull)
     }
 
     fn snapshot(
@@ -332,8 +333,8 @@ impl Inbound for Peers {
 
     fn lease(
         &self,
-        request: LeaseQuestion,
-    ) -> BoxFuture<Result<Option<LeaseTimeToLiveResponse>, LeaseRefusal>> {
+        request: LeaseRequest,
+    ) -> BoxFuture<Result<Option<LeaseTimeToLiveResponse>, LeaseRejection>> {
         let member = Arc::clone(&self.member);
         Box::pin(async move { lease::handle_forwarded(&member, request).await })
     }

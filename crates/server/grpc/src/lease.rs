@@ -10,7 +10,7 @@ use quoin_api::etcdserverpb::{
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use quoin_peer::LeaseQuestion;
+use quoin_peer::LeaseRequest;
 
 use super::{Caller, Reply, Services};
 use crate::quota::LEASE_COST;
@@ -61,7 +61,7 @@ pub(super) async fn time_to_live(
 ) -> Reply<LeaseTimeToLiveResponse> {
     services.allow_user(&caller)?;
     let LeaseTimeToLiveRequest { id, keys } = request;
-    let time = services.leases.call_leader(LeaseQuestion::Time { id, keys }).await?;
+    let time = services.leases.call_leader(LeaseRequest::Time { id, keys }).await?;
     let unknown = || LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
     let time = time.unwrap_or_else(unknown);
     let view = services.member.view();

@@ -29,7 +29,7 @@ use quoin_api::raftpb::{Message, MessageType};
 
 use super::limits;
 pub use append::{AppendDecoder, AppendEncoder};
-pub use head::{HEAD_BYTES, Head};
+pub use head::{HEAD_BYTES, MessagePrefix};
 pub use message::{MessageDecoder, decode_body, encode_message};
 
 /// The type of a rafthttp stream. Each peer has one stream of each type per direction.

@@ -19,7 +19,7 @@ use quoin_tls::{MaybeTlsStream, tls_reason};
 use tokio::time::timeout;
 
 use super::dialer::ConnectError;
-use super::io::Deadlined;
+use super::io::TimeoutIo;
 use super::limits;
 use super::shared::Shared;
 use super::urls::{PeerUrl, Scheme};
@@ -28,41 +28,42 @@ use super::urls::{PeerUrl, Scheme};
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
 /// The future that performs a connection's socket I/O.
-pub(super) type Driver = http1::Connection<TokioIo<Deadlined<MaybeTlsStream>>, RequestBody>;
+pub(super) type ConnectionDriver =
+    http1::Connection<TokioIo<TimeoutIo<MaybeTlsStream>>, RequestBody>;
 
 /// An HTTP/1 client connection to a peer.
-pub(super) struct Connection {
+pub(super) struct PeerConnection {
     pub(super) sender: http1::SendRequest<RequestBody>,
     /// `None` once the connection has closed or failed.
-    pub(super) driver: Option<Driver>,
+    pub(super) driver: Option<ConnectionDriver>,
 }
 
 /// An error in a request to a peer.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DialError {
+pub(super) enum PeerRequestError {
     #[error("{0}")]
     Connect(#[from] ConnectError),
     #[error("{}", with_source(.0))]
     Http(#[from] hyper::Error),
     /// The connection failed while a request was in flight.
     #[error("{}", with_source(.0))]
-    Connection(hyper::Error),
+    PeerConnection(hyper::Error),
     #[error("failed to read the response: {0}")]
-    Answer(String),
+    ReadResponse(String),
 }
 
 /// Formats a hyper error together with its underlying cause, which hyper's own message omits. A
 /// disconnect is worded as in Go, because operators search for that text.
 fn with_source(error: &hyper::Error) -> String {
     let Some(source) = error.source() else { return error.to_string() };
-    let Some(broken) = source.downcast_ref::<io::Error>() else {
+    let Some(io_error) = source.downcast_ref::<io::Error>() else {
         return format!("{error}: {source}");
     };
     // A peer that rejects this member's certificate sends its alert after the handshake.
-    if let Some(reason) = tls_reason(broken) {
+    if let Some(reason) = tls_reason(io_error) {
         return reason;
     }
-    match broken.kind() {
+    match io_error.kind() {
         // Use Go's wording, so that searches for etcd's message match.
         io::ErrorKind::UnexpectedEof => "unexpected EOF".to_owned(),
         _ => format!("{error}: {source}"),
@@ -71,49 +72,50 @@ fn with_source(error: &hyper::Error) -> String {
 
 /// Whether reads on a connection time out when no data arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Silence {
+pub(super) enum ReadTimeout {
     /// Reads time out. Used for streams, on which the peer sends heartbeats.
-    Fails,
+    Enabled,
     /// Reads do not time out. Used for requests whose caller sets its own deadline.
-    IsFine,
+    Disabled,
 }
 
 /// Opens a connection to a peer.
 pub(super) async fn connect(
     shared: &Shared,
     url: &PeerUrl,
-    silence: Silence,
-) -> Result<Connection, DialError> {
+    read_timeout: ReadTimeout,
+) -> Result<PeerConnection, PeerRequestError> {
     let io = open(shared, url).await?;
-    let io = match silence {
+    let io = match read_timeout {
         // Writes always time out, because a peer that stops reading would pin local memory.
-        Silence::Fails => Deadlined::reads_and_writes(io, limits::IO_DEADLINE),
-        Silence::IsFine => Deadlined::writes(io, limits::IO_DEADLINE),
+        ReadTimeout::Enabled => TimeoutIo::reads_and_writes(io, limits::IO_DEADLINE),
+        ReadTimeout::Disabled => TimeoutIo::writes(io, limits::IO_DEADLINE),
     };
     let (sender, driver) =
         http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(io)).await?;
-    Ok(Connection { sender, driver: Some(driver) })
+    Ok(PeerConnection { sender, driver: Some(driver) })
 }
 
 /// Opens the TCP or Unix connection and performs the TLS handshake if needed.
 async fn open(shared: &Shared, url: &PeerUrl) -> Result<MaybeTlsStream, ConnectError> {
     let dialer = &shared.options.dialer;
     // Without a timeout, TCP would back off for minutes and be slow to notice a healed partition.
-    let late =
+    let timed_out =
         |_| ConnectError::unreachable(url, io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"));
-    let socket = timeout(shared.dial_timeout(), dialer.reach(url)).await.map_err(late)??;
-    timeout(shared.dial_timeout(), dialer.secure(socket, url)).await.map_err(late)?
+    let socket =
+        timeout(shared.dial_timeout(), dialer.open_socket(url)).await.map_err(timed_out)??;
+    timeout(shared.dial_timeout(), dialer.handshake(socket, url)).await.map_err(timed_out)?
 }
 
 /// Runs `work` while driving the connection in the same task. If the connection fails, waits for
 /// `work` to finish and replaces its error with the connection's, which names the cause.
 pub(super) async fn drive<T>(
-    driver: &mut Option<Driver>,
-    work: impl Future<Output = Result<T, DialError>>,
-) -> Result<T, DialError> {
+    driver: &mut Option<ConnectionDriver>,
+    work: impl Future<Output = Result<T, PeerRequestError>>,
+) -> Result<T, PeerRequestError> {
     let mut work = pin!(work);
     let Some(running) = driver else { return work.await };
-    let broken = tokio::select! {
+    let io_error = tokio::select! {
         // Poll `work` first, so that a response that arrived just before the connection closed is
         // not lost.
         biased;
@@ -122,7 +124,7 @@ pub(super) async fn drive<T>(
     };
     // Clearing the driver signals to the caller that the connection cannot be reused.
     *driver = None;
-    work.await.map_err(|error| broken.map_or(error, DialError::Connection))
+    work.await.map_err(|error| io_error.map_or(error, PeerRequestError::PeerConnection))
 }
 
 /// Builds a request to a peer, with this member's identity headers.
@@ -138,7 +140,7 @@ pub(super) fn request(
     *request.uri_mut() = path.parse().expect("peer API paths are valid URIs");
     let headers = request.headers_mut();
     headers.insert(HOST, url.host_header());
-    shared.identity.introduce(headers);
+    shared.identity.add_headers(headers);
     if url.scheme == Scheme::Http {
         quoin_tls::prepare_request(&mut request, &url.authority);
     }
@@ -164,14 +166,14 @@ pub(super) fn fixed(bytes: impl Into<Bytes>) -> RequestBody {
 }
 
 /// Reads a short response body completely. Fails if it exceeds the size limit.
-pub(super) async fn answer(response: Response<Incoming>) -> Result<Bytes, DialError> {
+pub(super) async fn read_body(response: Response<Incoming>) -> Result<Bytes, PeerRequestError> {
     // Members send only a one-line message here, so a longer body does not come from a member.
     let body = Limited::new(response.into_body(), limits::ANSWER_BYTES);
     match body.collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(DialError::Answer("the body is too long".to_owned()))
+            Err(PeerRequestError::ReadResponse("the body is too long".to_owned()))
         }
-        Err(error) => Err(DialError::Answer(error.to_string())),
+        Err(error) => Err(PeerRequestError::ReadResponse(error.to_string())),
     }
 }

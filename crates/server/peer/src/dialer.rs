@@ -15,11 +15,11 @@ use super::urls::{PeerUrl, Scheme, UrlError};
 /// Connects to peers with this member's TLS settings and source address. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
-    shared: Arc<Shared>,
+    shared: Arc<DialerState>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct DialerState {
     tls: OnceLock<Connector>,
     local_address: Option<IpAddr>,
 }
@@ -45,7 +45,7 @@ pub enum ConnectError {
     Tls(io::Error),
     /// This member's TLS client could not be initialized.
     #[error("{0}")]
-    Unusable(String),
+    TlsSetup(String),
     /// The peer URL is invalid.
     #[error("{0}")]
     Url(#[from] UrlError),
@@ -63,7 +63,7 @@ impl Dialer {
     /// certificate if it is `None`. Connections are bound to `local_address` if given.
     pub fn new(tls: Option<Connector>, local_address: Option<IpAddr>) -> Self {
         let tls = tls.map_or_else(OnceLock::new, OnceLock::from);
-        Self { shared: Arc::new(Shared { tls, local_address }) }
+        Self { shared: Arc::new(DialerState { tls, local_address }) }
     }
 
     /// Opens a connection to a peer URL.
@@ -72,8 +72,8 @@ impl Dialer {
     /// Fails if the URL is invalid or unreachable, or if the TLS handshake fails.
     pub async fn connect(&self, url: &str) -> Result<MaybeTlsStream, ConnectError> {
         let url = PeerUrl::parse(url)?;
-        let socket = self.reach(&url).await?;
-        self.secure(socket, &url).await
+        let socket = self.open_socket(&url).await?;
+        self.handshake(socket, &url).await
     }
 
     /// If [`Self::connect`] uses an HTTP proxy for `url`, rewrites `request` for that proxy.
@@ -84,7 +84,7 @@ impl Dialer {
     }
 
     /// Opens the underlying TCP or Unix connection, without TLS.
-    pub(super) async fn reach(&self, url: &PeerUrl) -> Result<Socket, ConnectError> {
+    pub(super) async fn open_socket(&self, url: &PeerUrl) -> Result<Socket, ConnectError> {
         let failed = |error| ConnectError::unreachable(url, error);
         if matches!(url.scheme, Scheme::Unix | Scheme::Unixs) {
             return UnixStream::connect(&url.authority).await.map(Socket::Unix).map_err(failed);
@@ -96,7 +96,7 @@ impl Dialer {
     }
 
     /// Performs the TLS handshake if the URL's scheme requires it.
-    pub(super) async fn secure(
+    pub(super) async fn handshake(
         &self,
         socket: Socket,
         url: &PeerUrl,
@@ -119,7 +119,7 @@ impl Dialer {
             return Ok(connector);
         }
         // Two tasks may race to create the connector; only one is kept.
-        let connector = Connector::new(TlsOptions::default()).map_err(ConnectError::Unusable)?;
+        let connector = Connector::new(TlsOptions::default()).map_err(ConnectError::TlsSetup)?;
         Ok(self.shared.tls.get_or_init(|| connector))
     }
 }

@@ -23,18 +23,18 @@ use super::limits;
 use super::listen::{Listener, open};
 
 /// Responds to every request with 503. Never returns; dropping the future closes its connections.
-pub async fn answer_early(listeners: Vec<Listener>) -> Infallible {
-    join_all(listeners.iter().map(answer_on)).await;
+pub async fn serve_starting(listeners: Vec<Listener>) -> Infallible {
+    join_all(listeners.iter().map(accept_loop)).await;
     pending().await
 }
 
-async fn answer_on(listener: &Listener) {
+async fn accept_loop(listener: &Listener) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
         match listener.socket.accept().await {
             Ok(stream) if connections.len() < limits::CONNECTIONS => {
-                connections.spawn(answer_one(stream, listener.tls.clone()));
+                connections.spawn(serve_one(stream, listener.tls.clone()));
             }
             // Drop connections over the limit, as the transport does.
             Ok(_) => {}
@@ -44,7 +44,7 @@ async fn answer_on(listener: &Listener) {
     }
 }
 
-async fn answer_one(stream: Socket, tls: Option<Arc<Acceptor>>) {
+async fn serve_one(stream: Socket, tls: Option<Arc<Acceptor>>) {
     let Some(stream) = open(stream, tls.as_deref(), log::write).await else { return };
     let service = service_fn(|_| async { Ok::<_, Infallible>(starting()) });
     // Ignore connection errors; the peer retries.

@@ -17,8 +17,8 @@ use quoin_tls::PeerCertificate;
 use super::answer::{
     HttpRejection, PeerBody, json, method_not_allowed, no_content, not_found, probing,
 };
-use super::codec::{self, HEAD_BYTES, Head, StreamKind};
-use super::inbound::Rejected;
+use super::codec::{self, HEAD_BYTES, MessagePrefix, StreamKind};
+use super::inbound::MessageRejected;
 use super::snapshot::{self, HeaderError, SnapshotBody};
 use super::transport::Transport;
 use super::{headers, id_text, lease, limits, parse_id};
@@ -28,33 +28,37 @@ impl Transport {
     pub(super) async fn handle(
         &self,
         request: Request<Incoming>,
-        shown: &PeerCertificate,
+        certificate: &PeerCertificate,
     ) -> Response<PeerBody> {
         let path = request.uri().path();
         match path {
-            "/raft" => self.pipeline(request, shown).await,
-            snapshot::PATH => self.snapshot(request, shown).await,
+            "/raft" => self.pipeline(request, certificate).await,
+            snapshot::PATH => self.snapshot(request, certificate).await,
             "/raft/probing" => probing(),
             lease::RENEW_PATH | lease::TIME_PATH => {
                 lease::respond(&*self.shared.inbound, request).await
             }
             "/members" => self.members(&request),
             "/version" => self.versions(&request),
-            _ if path.starts_with("/raft/stream/") => self.stream(&request, shown),
+            _ if path.starts_with("/raft/stream/") => self.stream(&request, certificate),
             _ => {
-                let answered = self.shared.inbound.request(request).await;
-                answered.map_or_else(not_found, |response| response.map(PeerBody::from))
+                let handled = self.shared.inbound.request(request).await;
+                handled.map_or_else(not_found, |response| response.map(PeerBody::from))
             }
         }
     }
 
     /// Handles `GET /raft/stream/...` by attaching an outgoing stream to the requesting peer.
-    fn stream(&self, request: &Request<Incoming>, shown: &PeerCertificate) -> Response<PeerBody> {
+    fn stream(
+        &self,
+        request: &Request<Incoming>,
+        certificate: &PeerCertificate,
+    ) -> Response<PeerBody> {
         if request.method() != Method::GET {
             return method_not_allowed(Method::GET);
         }
         let mut response =
-            self.stream_checked(request, shown).unwrap_or_else(HttpRejection::into_response);
+            self.stream_checked(request, certificate).unwrap_or_else(HttpRejection::into_response);
         let headers = response.headers_mut();
         headers.insert(headers::SERVER_VERSION, self.shared.identity.version().clone());
         self.with_cluster_id(response)
@@ -63,7 +67,7 @@ impl Transport {
     fn stream_checked(
         &self,
         request: &Request<Incoming>,
-        shown: &PeerCertificate,
+        certificate: &PeerCertificate,
     ) -> Result<Response<PeerBody>, HttpRejection> {
         self.check(request.headers())?;
         let refuse = |status, text| Err(HttpRejection::new(status, text));
@@ -78,25 +82,25 @@ impl Transport {
         };
         // A removed member must get 410 and shut down. With the 404 below, it would retry forever.
         if self.shared.inbound.is_removed(from) {
-            self.log_refused("rejected stream from remote peer because it was removed", from);
+            self.log_rejected("rejected stream from remote peer because it was removed", from);
             return refuse(StatusCode::GONE, "removed member");
         }
         let local = id_text(self.shared.options.node_id);
         if !self.is_peer(from) {
             // The sender may be a member, even the leader, whose addition is not in the local log
             // yet. Record its URLs so that Raft can respond to it.
-            self.remember(Some(from), request.headers());
-            self.log_refused("failed to find remote peer in cluster", from);
+            self.record_remote(Some(from), request.headers());
+            self.log_rejected("failed to find remote peer in cluster", from);
             return refuse(StatusCode::NOT_FOUND, "error sender not found");
         }
         // The sender is looking for another member that used to have this address.
         if headers::text(request.headers(), &headers::RAFT_TO) != local {
-            self.log_refused("ignored streaming request; ID mismatch", from);
+            self.log_rejected("ignored streaming request; ID mismatch", from);
             return refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch");
         }
         // Authenticate the sender: the new stream replaces the member's current one and receives
         // all its entries.
-        self.check_certificate(from, shown)?;
+        self.check_certificate(from, certificate)?;
         match self.attach(from, kind) {
             Some(body) => Ok(Response::new(PeerBody::Stream(Box::new(body)))),
             None => refuse(StatusCode::NOT_FOUND, "error sender not found"),
@@ -107,15 +111,15 @@ impl Transport {
     async fn pipeline(
         &self,
         request: Request<Incoming>,
-        shown: &PeerCertificate,
+        certificate: &PeerCertificate,
     ) -> Response<PeerBody> {
         if request.method() != Method::POST {
             return method_not_allowed(Method::POST);
         }
         let response = match self.check(request.headers()) {
             Ok(()) => {
-                self.remember(None, request.headers());
-                self.message(request.into_body(), shown).await
+                self.record_remote(None, request.headers());
+                self.message(request.into_body(), certificate).await
             }
             Err(refusal) => Err(refusal),
         };
@@ -125,10 +129,10 @@ impl Transport {
     async fn message(
         &self,
         body: Incoming,
-        shown: &PeerCertificate,
+        certificate: &PeerCertificate,
     ) -> Result<Response<PeerBody>, HttpRejection> {
         let bad = |text| HttpRejection::new(StatusCode::BAD_REQUEST, text);
-        let body = self.read_whole(body).await.map_err(|error| {
+        let body = self.read_message_body(body).await.map_err(|error| {
             self.log_failed("failed to read Raft message", error);
             bad("error reading raft message")
         })?;
@@ -140,10 +144,10 @@ impl Transport {
             link.traffic.received(body.len() as u64);
         }
         self.check_addresses(&message)?;
-        self.check_certificate(message.from, shown)?;
+        self.check_certificate(message.from, certificate)?;
         match self.shared.inbound.message(message) {
             Ok(()) => Ok(no_content()),
-            Err(rejected @ (Rejected::QueueFull | Rejected::Failed(_))) => {
+            Err(rejected @ (MessageRejected::QueueFull | MessageRejected::Failed(_))) => {
                 self.log_failed("failed to process Raft message", rejected.to_string());
                 let text = "error processing raft message";
                 Err(HttpRejection::new(StatusCode::INTERNAL_SERVER_ERROR, text))
@@ -155,15 +159,15 @@ impl Transport {
     async fn snapshot(
         &self,
         request: Request<Incoming>,
-        shown: &PeerCertificate,
+        certificate: &PeerCertificate,
     ) -> Response<PeerBody> {
         if request.method() != Method::POST {
             return method_not_allowed(Method::POST);
         }
         let response = match self.check(request.headers()) {
             Ok(()) => {
-                self.remember(None, request.headers());
-                self.database(request.into_body(), shown).await
+                self.record_remote(None, request.headers());
+                self.database(request.into_body(), certificate).await
             }
             Err(refusal) => Err(refusal),
         };
@@ -173,7 +177,7 @@ impl Transport {
     async fn database(
         &self,
         body: Incoming,
-        shown: &PeerCertificate,
+        certificate: &PeerCertificate,
     ) -> Result<Response<PeerBody>, HttpRejection> {
         // Limit concurrency, because each snapshot writes a full database to disk. The sender
         // retries.
@@ -183,11 +187,11 @@ impl Transport {
         };
         let inbound = &self.shared.inbound;
         // Do not treat a removed member as unknown: it must get the 403 that reports its removal.
-        let is_stranger = |from| !inbound.is_known(from) && !inbound.is_removed(from);
-        let opened = SnapshotBody::open(body, is_stranger).await;
+        let is_unknown_sender = |from| !inbound.is_known(from) && !inbound.is_removed(from);
+        let opened = SnapshotBody::open(body, is_unknown_sender).await;
         let (header, body) = opened.map_err(|error| {
             if let HeaderError::Stranger(from) = error {
-                self.log_refused("rejected snapshot from a sender that is not a member", from);
+                self.log_rejected("rejected snapshot from a sender that is not a member", from);
                 // The local membership may be stale. Start a lookup, so that a retry can succeed.
                 self.shared.inbound.unknown_sender(from);
                 let text = "error processing raft message";
@@ -203,19 +207,19 @@ impl Transport {
         }
         // Check before reading the database, which can take minutes.
         self.check_addresses(&header)?;
-        self.check_certificate(header.from, shown)?;
+        self.check_certificate(header.from, certificate)?;
         let (from, index) = (header.from, snapshot::index(&header));
-        let said = |record: Record| {
+        let log_progress = |record: Record| {
             let local = id_text(self.shared.options.node_id);
             let record = record.with("local-member-id", local);
             let record = record.with("remote-snapshot-sender-id", id_text(from));
             self.shared.log(&record.with("incoming-snapshot-index", index));
         };
-        said(record!(Info, "receiving database snapshot"));
+        log_progress(record!(Info, "receiving database snapshot"));
         let body = body.counted_by(self.link(from).map(|link| Arc::clone(&link.traffic)));
         match self.shared.inbound.snapshot(header, body).await {
             Ok(()) => {
-                said(record!(Info, "received and saved database snapshot"));
+                log_progress(record!(Info, "received and saved database snapshot"));
                 Ok(no_content())
             }
             Err(error) => {
@@ -247,8 +251,8 @@ impl Transport {
     fn check(&self, headers: &HeaderMap) -> Result<(), HttpRejection> {
         self.shared.identity.check(headers).map_err(|mismatch| {
             let text = match mismatch {
-                headers::Mismatch::Version => "failed version compatibility check",
-                headers::Mismatch::ClusterId => "request cluster ID mismatch",
+                headers::IdentityMismatch::MinorVersion => "failed version compatibility check",
+                headers::IdentityMismatch::ClusterId => "request cluster ID mismatch",
             };
             let stated = |name: &HeaderName| headers::text(headers, name).to_owned();
             self.shared.log(&record!(
@@ -267,12 +271,12 @@ impl Transport {
     /// Rejects a message that is from a removed member or addressed to another member.
     fn check_addresses(&self, message: &Message) -> Result<(), HttpRejection> {
         if self.shared.inbound.is_removed(message.from) {
-            self.log_refused("rejected Raft message from removed member", message.from);
+            self.log_rejected("rejected Raft message from removed member", message.from);
             let text = "cannot process message from removed member";
             return Err(HttpRejection::new(StatusCode::FORBIDDEN, text));
         }
         if message.to != self.shared.options.node_id {
-            self.log_refused("rejected Raft message to mismatch member", message.from);
+            self.log_rejected("rejected Raft message to mismatch member", message.from);
             return Err(HttpRejection::new(StatusCode::PRECONDITION_FAILED, "to field mismatch"));
         }
         Ok(())
@@ -280,13 +284,19 @@ impl Transport {
 
     /// If sender verification is on, rejects a sender whose certificate is not valid for any host
     /// in the peer URLs of member `from`.
-    fn check_certificate(&self, from: u64, shown: &PeerCertificate) -> Result<(), HttpRejection> {
+    fn check_certificate(
+        &self,
+        from: u64,
+        certificate: &PeerCertificate,
+    ) -> Result<(), HttpRejection> {
         if !self.shared.options.verifies_sender
-            || self.link(from).is_some_and(|link| link.any_host(|host| shown.is_valid_for(host)))
+            || self
+                .link(from)
+                .is_some_and(|link| link.any_host(|host| certificate.is_valid_for(host)))
         {
             return Ok(());
         }
-        self.log_refused(
+        self.log_rejected(
             "rejected a sender whose certificate is not valid for its peer URLs",
             from,
         );
@@ -299,7 +309,7 @@ impl Transport {
 
     /// Records the peer URLs in the request headers of an unknown sender, so that Raft can respond
     /// to it.
-    fn remember(&self, from: Option<u64>, headers: &HeaderMap) {
+    fn record_remote(&self, from: Option<u64>, headers: &HeaderMap) {
         let from = from.or_else(|| parse_id(headers::text(headers, &headers::SERVER_FROM)));
         let (Some(from), Some(urls)) = (from, headers.get(headers::PEER_URLS)) else { return };
         // Removed members get no responses, and the URLs of known peers are never overridden.
@@ -315,17 +325,17 @@ impl Transport {
 
     /// Reads the body of a pipeline POST, which holds one message. Applies the size limit for the
     /// message's type and sender as soon as the first bytes reveal them.
-    async fn read_whole(&self, mut body: Incoming) -> Result<BytesMut, String> {
-        let mut whole = BytesMut::new();
+    async fn read_message_body(&self, mut body: Incoming) -> Result<BytesMut, String> {
+        let mut buffer = BytesMut::new();
         let mut limit = limits::SHORT_MESSAGE_BYTES;
         let mut is_head_read = false;
         while let Some(chunk) = snapshot::next_chunk(&mut body).await.map_err(|e| e.to_string())? {
             if !is_head_read {
                 // The prefix may span chunks, so combine the buffered bytes with the new chunk.
-                let missing = HEAD_BYTES.saturating_sub(whole.len()).min(chunk.len());
-                let head = [&whole[..], &chunk[..missing]].concat();
-                let head = Head::of(&head[..head.len().min(HEAD_BYTES)]);
-                is_head_read = whole.len() + chunk.len() >= HEAD_BYTES;
+                let missing = HEAD_BYTES.saturating_sub(buffer.len()).min(chunk.len());
+                let head = [&buffer[..], &chunk[..missing]].concat();
+                let head = MessagePrefix::parse(&head[..head.len().min(HEAD_BYTES)]);
+                is_head_read = buffer.len() + chunk.len() >= HEAD_BYTES;
                 limit = head.limit();
                 if is_head_read && !self.shared.inbound.is_known(head.from) {
                     // Use a lower limit for unknown senders, because any host that reaches the port
@@ -333,12 +343,12 @@ impl Transport {
                     limit = limit.min(limits::STRANGER_MESSAGE_BYTES);
                 }
             }
-            if (whole.len() + chunk.len()) as u64 > limit {
+            if (buffer.len() + chunk.len()) as u64 > limit {
                 return Err(format!("more than {limit} bytes"));
             }
-            whole.extend_from_slice(&chunk);
+            buffer.extend_from_slice(&chunk);
         }
-        Ok(whole)
+        Ok(buffer)
     }
 
     fn with_cluster_id(&self, mut response: Response<PeerBody>) -> Response<PeerBody> {
@@ -347,7 +357,7 @@ impl Transport {
         response
     }
 
-    fn log_refused(&self, text: &'static str, from: u64) {
+    fn log_rejected(&self, text: &'static str, from: u64) {
         self.shared.log(&record!(
             Warn, text,
             "local-member-id" => id_text(self.shared.options.node_id),

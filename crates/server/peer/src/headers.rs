@@ -24,18 +24,18 @@ pub(super) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub(super) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 
 /// The version assumed if the header is missing: the first etcd with an HTTP peer protocol.
-const UNSTATED_VERSION: &str = "2.0.0";
+const DEFAULT_VERSION: &str = "2.0.0";
 /// The oldest etcd version that supports the message and msgapp v2 streams.
-const OLDEST_STREAMS: Version = Version { major: 2, minor: 1 };
+const OLDEST_STREAMS: MinorVersion = MinorVersion { major: 2, minor: 1 };
 
 /// A major and minor version. The patch number does not affect compatibility.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Version {
+pub(super) struct MinorVersion {
     major: u64,
     minor: u64,
 }
 
-impl Version {
+impl MinorVersion {
     /// Parses `x.y.z`, with an optional pre-release or build suffix.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let release = text.split(['-', '+']).next()?;
@@ -52,14 +52,14 @@ impl Version {
 
 /// This member's identity, as precomputed header values.
 #[derive(Debug)]
-pub(super) struct Identity {
+pub(super) struct LocalIdentity {
     from: HeaderValue,
     version: HeaderValue,
     min_cluster_version: HeaderValue,
     cluster_id: HeaderValue,
     peer_urls: HeaderValue,
-    server: Version,
-    min_cluster: Version,
+    server: MinorVersion,
+    min_cluster: MinorVersion,
 }
 
 /// An error in converting the transport options to identity headers.
@@ -67,7 +67,7 @@ pub(super) struct Identity {
 pub enum IdentityError {
     /// A version is not of the form `x.y.z`.
     #[error("version {0:?} is not of the form x.y.z")]
-    Version(String),
+    MinorVersion(String),
     /// A URL contains bytes that are invalid in a header.
     #[error("peer URLs are not a valid header value")]
     PeerUrls(#[from] InvalidHeaderValue),
@@ -75,24 +75,24 @@ pub enum IdentityError {
 
 /// The reason why a peer's identity headers are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mismatch {
-    Version,
+pub(super) enum IdentityMismatch {
+    MinorVersion,
     ClusterId,
 }
 
-impl Mismatch {
+impl IdentityMismatch {
     pub(super) fn text(self) -> &'static str {
         match self {
-            Self::Version => INCOMPATIBLE_VERSION,
+            Self::MinorVersion => INCOMPATIBLE_VERSION,
             Self::ClusterId => CLUSTER_ID_MISMATCH,
         }
     }
 }
 
-impl Identity {
+impl LocalIdentity {
     pub(super) fn new(options: &Options) -> Result<Self, IdentityError> {
         let parse = |text: &str| {
-            Version::parse(text).ok_or_else(|| IdentityError::Version(text.to_owned()))
+            MinorVersion::parse(text).ok_or_else(|| IdentityError::MinorVersion(text.to_owned()))
         };
         Ok(Self {
             from: HeaderValue::try_from(id_text(options.node_id))?,
@@ -114,7 +114,7 @@ impl Identity {
     }
 
     /// Adds the identity headers that every request to a peer carries.
-    pub(super) fn introduce(&self, headers: &mut HeaderMap) {
+    pub(super) fn add_headers(&self, headers: &mut HeaderMap) {
         headers.insert(SERVER_FROM, self.from.clone());
         headers.insert(SERVER_VERSION, self.version.clone());
         headers.insert(MIN_CLUSTER_VERSION, self.min_cluster_version.clone());
@@ -126,24 +126,26 @@ impl Identity {
     }
 
     /// Checks that a request's sender has a compatible version and the same cluster ID.
-    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Mismatch> {
-        let server = stated_version(headers, &SERVER_VERSION).ok_or(Mismatch::Version)?;
-        let min_cluster = stated_version(headers, &MIN_CLUSTER_VERSION).ok_or(Mismatch::Version)?;
+    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), IdentityMismatch> {
+        let server =
+            stated_version(headers, &SERVER_VERSION).ok_or(IdentityMismatch::MinorVersion)?;
+        let min_cluster =
+            stated_version(headers, &MIN_CLUSTER_VERSION).ok_or(IdentityMismatch::MinorVersion)?;
         // Either side may be newer. Each must be at least the other's minimum cluster version.
         if server < self.min_cluster || min_cluster > self.server {
-            return Err(Mismatch::Version);
+            return Err(IdentityMismatch::MinorVersion);
         }
         // All members format the ID identically, so compare the strings.
         if headers.get(CLUSTER_ID) != Some(&self.cluster_id) {
-            return Err(Mismatch::ClusterId);
+            return Err(IdentityMismatch::ClusterId);
         }
         Ok(())
     }
 }
 
 /// Returns whether the server version in a peer's response headers supports these stream types.
-pub(super) fn has_streams(answer: &HeaderMap) -> bool {
-    stated_version(answer, &SERVER_VERSION).is_some_and(|remote| remote >= OLDEST_STREAMS)
+pub(super) fn has_streams(response_headers: &HeaderMap) -> bool {
+    stated_version(response_headers, &SERVER_VERSION).is_some_and(|remote| remote >= OLDEST_STREAMS)
 }
 
 /// Returns a header's value, or an empty string if it is missing or not ASCII.
@@ -151,20 +153,20 @@ pub(super) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-fn stated_version(headers: &HeaderMap, name: &HeaderName) -> Option<Version> {
+fn stated_version(headers: &HeaderMap, name: &HeaderName) -> Option<MinorVersion> {
     let stated = headers.get(name).map_or(Ok(""), HeaderValue::to_str).ok()?;
-    Version::parse(if stated.is_empty() { UNSTATED_VERSION } else { stated })
+    MinorVersion::parse(if stated.is_empty() { DEFAULT_VERSION } else { stated })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn identity() -> Identity {
-        Identity::new(&Options::new(0xab, 0xc1, "3.7.1")).expect("the options are valid")
+    fn identity() -> LocalIdentity {
+        LocalIdentity::new(&Options::new(0xab, 0xc1, "3.7.1")).expect("the options are valid")
     }
 
-    fn check(version: &str, min_cluster: &str, cluster: &str) -> Result<(), Mismatch> {
+    fn check(version: &str, min_cluster: &str, cluster: &str) -> Result<(), IdentityMismatch> {
         let mut headers = HeaderMap::new();
         let names = [(SERVER_VERSION, version), (MIN_CLUSTER_VERSION, min_cluster)];
         for (name, value) in names.into_iter().chain([(CLUSTER_ID, cluster)]) {
@@ -184,12 +186,12 @@ mod tests {
 
     #[test]
     fn version_is_checked_before_the_cluster_id() {
-        assert_eq!(check("2.3.8", "2.1.0", "ff"), Err(Mismatch::Version));
-        assert_eq!(check("3.9.0", "3.8.0", "c1"), Err(Mismatch::Version));
-        assert_eq!(check("", "", "c1"), Err(Mismatch::Version));
-        assert_eq!(check("3.7", "3.0.0", "c1"), Err(Mismatch::Version));
-        assert_eq!(check("3.7.1", "3.0.0", "0c1"), Err(Mismatch::ClusterId));
-        assert_eq!(check("3.7.1", "3.0.0", ""), Err(Mismatch::ClusterId));
+        assert_eq!(check("2.3.8", "2.1.0", "ff"), Err(IdentityMismatch::MinorVersion));
+        assert_eq!(check("3.9.0", "3.8.0", "c1"), Err(IdentityMismatch::MinorVersion));
+        assert_eq!(check("", "", "c1"), Err(IdentityMismatch::MinorVersion));
+        assert_eq!(check("3.7", "3.0.0", "c1"), Err(IdentityMismatch::MinorVersion));
+        assert_eq!(check("3.7.1", "3.0.0", "0c1"), Err(IdentityMismatch::ClusterId));
+        assert_eq!(check("3.7.1", "3.0.0", ""), Err(IdentityMismatch::ClusterId));
         // A missing minimum cluster version defaults to 2.0.0, which every release satisfies.
         assert_eq!(check("3.7.1", "", "c1"), Ok(()));
     }
@@ -197,8 +199,8 @@ mod tests {
     #[test]
     fn versions_have_three_numbers() {
         for bad in ["", "3", "3.7", "3.7.1.2", "a.b.c", "3..1", "+3.7.1", "3.7.-1"] {
-            assert_eq!(Version::parse(bad), None, "{bad}");
+            assert_eq!(MinorVersion::parse(bad), None, "{bad}");
         }
-        assert_eq!(Version::parse("3.7.1+git-x.1"), Some(Version { major: 3, minor: 7 }));
+        assert_eq!(MinorVersion::parse("3.7.1+git-x.1"), Some(MinorVersion { major: 3, minor: 7 }));
     }
 }

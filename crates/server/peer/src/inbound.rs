@@ -11,7 +11,7 @@ use hyper::{Request, Response};
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb::Message;
 
-use super::lease::{LeaseQuestion, LeaseRefusal};
+use super::lease::{LeaseRejection, LeaseRequest};
 use super::snapshot::SnapshotBody;
 
 /// A boxed, `Send` and `'static` future.
@@ -19,7 +19,7 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The reason why the member did not accept a peer's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Rejected {
+pub enum MessageRejected {
     /// The incoming message queue is full. The sender will retry.
     #[error("receiving buffer is full")]
     QueueFull,
@@ -32,7 +32,7 @@ pub enum Rejected {
 pub trait Inbound: Send + Sync + 'static {
     /// Delivers a Raft message. The transport has checked that it is addressed to this member and
     /// that its sender has not been removed.
-    fn message(&self, message: Message) -> Result<(), Rejected>;
+    fn message(&self, message: Message) -> Result<(), MessageRejected>;
 
     /// Delivers a snapshot message and its database. The sender gets a success response when the
     /// future completes, so the snapshot must be durable by then.
@@ -67,9 +67,9 @@ pub trait Inbound: Send + Sync + 'static {
     /// renewal, only the response's TTL is used.
     fn lease(
         &self,
-        _question: LeaseQuestion,
-    ) -> BoxFuture<Result<Option<LeaseTimeToLiveResponse>, LeaseRefusal>> {
-        Box::pin(async { Err(LeaseRefusal::NotPrimary) })
+        _request: LeaseRequest,
+    ) -> BoxFuture<Result<Option<LeaseTimeToLiveResponse>, LeaseRejection>> {
+        Box::pin(async { Err(LeaseRejection::NotPrimary) })
     }
 
     /// Reports the smoothed round-trip time of the probes to a peer.

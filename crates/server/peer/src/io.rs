@@ -14,26 +14,26 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// An I/O stream whose operations time out when they make no progress.
 #[derive(Debug)]
-pub(super) struct Deadlined<T> {
+pub(super) struct TimeoutIo<T> {
     io: T,
-    read: Option<Deadline>,
-    write: Deadline,
+    read: Option<IdleTimer>,
+    write: IdleTimer,
 }
 
-impl<T> Deadlined<T> {
+impl<T> TimeoutIo<T> {
     /// Applies the timeout to writes only. Used where reads may idle, as when waiting for a
     /// request.
     pub(super) fn writes(io: T, limit: Duration) -> Self {
-        Self { io, read: None, write: Deadline::new(limit) }
+        Self { io, read: None, write: IdleTimer::new(limit) }
     }
 
     /// Applies the timeout to reads and writes. Used by the side that reads a Raft stream.
     pub(super) fn reads_and_writes(io: T, limit: Duration) -> Self {
-        Self { io, read: Some(Deadline::new(limit)), write: Deadline::new(limit) }
+        Self { io, read: Some(IdleTimer::new(limit)), write: IdleTimer::new(limit) }
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Deadlined<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for TimeoutIo<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -48,7 +48,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Deadlined<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Deadlined<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for TimeoutIo<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -88,18 +88,18 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Deadlined<T> {
 
 /// The idle timeout of one direction of a connection.
 #[derive(Debug)]
-struct Deadline {
+struct IdleTimer {
     limit: Duration,
     /// When the pending operation started to wait.
     waiting_since: Option<Instant>,
     /// The timer. It is reused across waits and reset only when it fires, so a busy link causes no
     /// timer updates.
-    alarm: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Deadline {
+impl IdleTimer {
     fn new(limit: Duration) -> Self {
-        Self { limit, waiting_since: None, alarm: None }
+        Self { limit, waiting_since: None, timer: None }
     }
 
     /// Returns `polled` unchanged, or a timeout error if the operation has been pending for too
@@ -118,16 +118,16 @@ impl Deadline {
         let since = *self.waiting_since.get_or_insert_with(Instant::now);
         let due = since + self.limit;
         // The socket may never wake this task again, so register a timer.
-        let alarm = self.alarm.get_or_insert_with(|| Box::pin(sleep_until(due)));
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
         loop {
-            ready!(alarm.as_mut().poll(context));
+            ready!(timer.as_mut().poll(context));
             if Instant::now() >= due {
                 let text = format!("{operation} deadline of {:?} exceeded", self.limit);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
             }
             // The timer was set for an earlier wait that completed in time. Resetting it lazily
             // here, rather than on every wait, costs at most one update per timeout period.
-            alarm.as_mut().reset(due);
+            timer.as_mut().reset(due);
         }
     }
 }
@@ -143,7 +143,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn read_times_out_only_when_idle() {
         let (mut far, near) = tokio::io::duplex(64);
-        let mut near = Deadlined::reads_and_writes(near, LIMIT);
+        let mut near = TimeoutIo::reads_and_writes(near, LIMIT);
         let mut byte = [0];
         for _ in 0..4 {
             tokio::time::advance(Duration::from_secs(4)).await;
@@ -159,7 +159,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn write_times_out_when_reader_stops() {
         let (_far, near) = tokio::io::duplex(16);
-        let mut near = Deadlined::writes(near, LIMIT);
+        let mut near = TimeoutIo::writes(near, LIMIT);
         let error = near.write_all(&[0; 64]).await.expect_err("the reader is stalled");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }

@@ -17,7 +17,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 
 pub use client::LeaseCallError;
-pub(super) use client::LeaseCalls;
+pub(super) use client::LeaseForwarder;
 pub(super) use server::respond;
 
 /// Path of renewal requests.
@@ -30,7 +30,7 @@ const PROTOBUF: &str = "application/protobuf";
 
 /// A lease request that only the leader can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseQuestion {
+pub enum LeaseRequest {
     /// Renews the lease with this ID, restoring its full TTL.
     Renew(i64),
     /// Queries a lease's remaining TTL and, optionally, its attached keys.
@@ -44,7 +44,7 @@ pub enum LeaseQuestion {
 
 /// The reason why a member could not serve a forwarded lease request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LeaseRefusal {
+pub enum LeaseRejection {
     /// The member is not the leader.
     #[error("not a primary lessor")]
     NotPrimary,
@@ -56,7 +56,7 @@ pub enum LeaseRefusal {
     Failed(String),
 }
 
-impl LeaseQuestion {
+impl LeaseRequest {
     fn id(self) -> i64 {
         match self {
             Self::Renew(id) | Self::Time { id, .. } => id,
@@ -89,21 +89,21 @@ impl LeaseQuestion {
         }
     }
 
-    fn encode_answer(self, answer: LeaseTimeToLiveResponse) -> Vec<u8> {
+    fn encode_response(self, response: LeaseTimeToLiveResponse) -> Vec<u8> {
         match self {
             Self::Renew(id) => {
-                LeaseKeepAliveResponse { header: None, id, ttl: answer.ttl }.encode_to_vec()
+                LeaseKeepAliveResponse { header: None, id, ttl: response.ttl }.encode_to_vec()
             }
             Self::Time { .. } => {
                 let header = Some(ResponseHeader::default());
-                let answer = Some(LeaseTimeToLiveResponse { header, ..answer });
-                LeaseInternalResponse { lease_time_to_live_response: answer }.encode_to_vec()
+                let response = Some(LeaseTimeToLiveResponse { header, ..response });
+                LeaseInternalResponse { lease_time_to_live_response: response }.encode_to_vec()
             }
         }
     }
 
-    fn decode_answer(self, body: Bytes) -> Option<LeaseTimeToLiveResponse> {
-        let answer = match self {
+    fn decode_response(self, body: Bytes) -> Option<LeaseTimeToLiveResponse> {
+        let response = match self {
             Self::Renew(_) => {
                 let LeaseKeepAliveResponse { id, ttl, .. } =
                     LeaseKeepAliveResponse::decode(body).ok()?;
@@ -114,6 +114,6 @@ impl LeaseQuestion {
             }
         };
         // Reject a response for another lease, which could make an expiring lease appear renewed.
-        (answer.id == self.id()).then_some(answer)
+        (response.id == self.id()).then_some(response)
     }
 }

@@ -59,10 +59,10 @@ use quoin_log::{self as log, Record};
 
 pub use answer::{plain_text, wrong_method};
 pub use dialer::{ConnectError, Dialer};
-pub use early::answer_early;
+pub use early::serve_starting;
 pub use headers::{CLUSTER_ID, IdentityError, QUOIN_VERSION, SERVER_FROM};
-pub use inbound::{BoxFuture, Inbound, Rejected};
-pub use lease::{LeaseCallError, LeaseQuestion, LeaseRefusal};
+pub use inbound::{BoxFuture, Inbound, MessageRejected};
+pub use lease::{LeaseCallError, LeaseRejection, LeaseRequest};
 pub use listen::{Listener, serve};
 pub use queue::entry_bytes;
 pub use snapshot::{SnapshotBody, SnapshotSource};

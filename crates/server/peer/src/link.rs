@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quoin_api::raftpb::Message;
 use quoin_log::{Record, record};
 
-use super::inbound::Rejected;
+use super::inbound::MessageRejected;
 use super::shared::Shared;
 use super::traffic::{FollowerStats, PeerReport, Traffic};
 use super::urls::{PeerUrl, UrlError, UrlPicker};
@@ -121,8 +121,8 @@ impl Link {
             match inbound.message(message) {
                 Ok(()) => return,
                 // Raft retransmits lost messages, so a full queue does not close the stream.
-                Err(Rejected::QueueFull) => return self.dropped_on_arrival(kind, from),
-                Err(Rejected::Failed(error)) => error,
+                Err(MessageRejected::QueueFull) => return self.dropped_on_arrival(kind, from),
+                Err(MessageRejected::Failed(error)) => error,
             }
         };
         self.traffic.failed_to_receive();

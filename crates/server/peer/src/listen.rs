@@ -17,7 +17,7 @@ use quoin_tls::{Acceptor, MaybeTlsStream, Socket, SocketListener};
 use tokio::task::JoinSet;
 
 use super::Transport;
-use super::io::Deadlined;
+use super::io::TimeoutIo;
 use super::{id_text, limits};
 
 /// Delay after a failed accept, for example when file descriptors are exhausted.
@@ -103,7 +103,7 @@ pub(super) async fn open(
 /// Serves one connection until it is closed.
 async fn serve_connection(io: MaybeTlsStream, transport: Arc<Transport>) {
     let shown = &io.peer_certificate();
-    let io = TokioIo::new(Deadlined::writes(io, limits::IO_DEADLINE));
+    let io = TokioIo::new(TimeoutIo::writes(io, limits::IO_DEADLINE));
     let service = service_fn(|request| {
         let transport = Arc::clone(&transport);
         async move { Ok::<_, Infallible>(transport.handle(request, shown).await) }

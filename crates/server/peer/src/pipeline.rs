@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::dial::{self, Connection, DialError, Silence};
+use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
 use super::link::Link;
 use super::urls::PeerUrl;
 use super::{codec, headers, id_text, limits, queue};
@@ -51,7 +51,7 @@ impl Pipeline {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PostError {
     #[error("{0}")]
-    Dial(#[from] DialError),
+    Dial(#[from] PeerRequestError),
     #[error("no response within {:?}", limits::POST_DEADLINE)]
     Timeout,
     #[error("the member has been permanently removed from the cluster")]
@@ -110,7 +110,7 @@ async fn work(link: Arc<Link>, messages: Arc<Mutex<queue::Receiver>>) {
 async fn post(
     link: &Link,
     url: &PeerUrl,
-    kept: &mut Option<(PeerUrl, Connection)>,
+    kept: &mut Option<(PeerUrl, PeerConnection)>,
     body: Bytes,
 ) -> Result<(), PostError> {
     if let Some((at, mut connection)) = kept.take()
@@ -120,7 +120,7 @@ async fn post(
         *kept = connection.driver.is_some().then_some((at, connection));
         return result;
     }
-    let mut connection = dial::connect(&link.shared, url, Silence::IsFine).await?;
+    let mut connection = dial::connect(&link.shared, url, ReadTimeout::Disabled).await?;
     let result = exchange(link, url, &mut connection, body).await?;
     *kept = connection.driver.is_some().then(|| (url.clone(), connection));
     result
@@ -131,11 +131,11 @@ async fn post(
 async fn exchange(
     link: &Link,
     url: &PeerUrl,
-    connection: &mut Connection,
+    connection: &mut PeerConnection,
     body: Bytes,
-) -> Result<Result<(), PostError>, DialError> {
+) -> Result<Result<(), PostError>, PeerRequestError> {
     const PATH: &str = "/raft";
-    let Connection { sender, driver } = connection;
+    let PeerConnection { sender, driver } = connection;
     let content = "application/protobuf";
     let request = dial::post(&link.shared, url, PATH, content, dial::fixed(body));
     dial::drive(driver, async {
@@ -143,7 +143,7 @@ async fn exchange(
         let response = sender.send_request(request).await?;
         let status = response.status();
         let cluster = headers::text(response.headers(), &headers::CLUSTER_ID).to_owned();
-        let answer = dial::answer(response).await?;
+        let answer = dial::read_body(response).await?;
         Ok(judge(link, PATH, status, &cluster, &answer))
     })
     .await

@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use super::dial::{self, Connection, DialError, Silence};
+use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
 use super::link::Link;
 use super::urls::PeerUrl;
 use super::{id_text, limits};
@@ -86,8 +86,9 @@ fn nanos(span: time::Duration) -> Value {
 /// Sends one probe on a new connection. Returns the round-trip time and the peer's clock reading.
 async fn probe(link: &Link, url: &PeerUrl) -> Result<(Duration, OffsetDateTime), String> {
     let shared = &*link.shared;
-    let connection = dial::connect(shared, url, Silence::IsFine).await;
-    let Connection { mut sender, mut driver } = connection.map_err(|error| error.to_string())?;
+    let connection = dial::connect(shared, url, ReadTimeout::Disabled).await;
+    let PeerConnection { mut sender, mut driver } =
+        connection.map_err(|error| error.to_string())?;
     let empty = dial::fixed(Bytes::new());
     let request = dial::request(shared, url, Method::GET, "/raft/probing", empty);
     let start = Instant::now();
@@ -96,7 +97,7 @@ async fn probe(link: &Link, url: &PeerUrl) -> Result<(Duration, OffsetDateTime),
         let status = response.status();
         // Measure before reading the body, so that the result does not depend on its size.
         let time = start.elapsed();
-        Ok::<_, DialError>((status, time, dial::answer(response).await?))
+        Ok::<_, PeerRequestError>((status, time, dial::read_body(response).await?))
     };
     let answered = dial::drive(&mut driver, exchange).await;
     let (status, time, body) = answered.map_err(|error| error.to_string())?;

@@ -14,7 +14,7 @@ use quoin_log::{Record, record};
 use tokio::time::{Instant, sleep_until};
 
 use super::codec::{FrameError, StreamDecoder, StreamFrame, StreamKind};
-use super::dial::{self, Connection, DialError, Silence};
+use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
 use super::link::Link;
 use super::urls::PeerUrl;
 use super::{headers, id_text, limits};
@@ -40,7 +40,7 @@ struct Reader {
 #[derive(Debug, thiserror::Error)]
 enum AttachError {
     #[error("{0}")]
-    Dial(#[from] DialError),
+    Dial(#[from] PeerRequestError),
     #[error("unsupported stream type")]
     Unsupported,
     #[error("the member has been permanently removed from the cluster")]
@@ -64,7 +64,7 @@ enum StreamEnd {
     #[error("EOF")]
     Closed,
     #[error("{0}")]
-    Broken(DialError),
+    Broken(PeerRequestError),
     #[error("{0}")]
     Frame(#[from] FrameError),
 }
@@ -102,7 +102,7 @@ impl Reader {
         }
     }
 
-    async fn open(&self, url: &PeerUrl) -> Result<(Connection, Incoming), AttachError> {
+    async fn open(&self, url: &PeerUrl) -> Result<(PeerConnection, Incoming), AttachError> {
         let shared = &*self.link.shared;
         let path = format!("{}/{:x}", self.kind.path(), shared.options.node_id);
         let empty = dial::fixed(Bytes::new());
@@ -115,8 +115,8 @@ impl Reader {
             .insert(headers::RAFT_TO, to.expect("hex digits are a valid header value"));
 
         // An idle stream carries heartbeats, so a read timeout means that the link is dead.
-        let mut connection = dial::connect(shared, url, Silence::Fails).await?;
-        let Connection { sender, driver } = &mut connection;
+        let mut connection = dial::connect(shared, url, ReadTimeout::Enabled).await?;
+        let PeerConnection { sender, driver } = &mut connection;
         let response =
             dial::drive(driver, async { Ok(sender.send_request(request).await?) }).await?;
         // Check the version before the status: a 404 from a server without stream support does not
@@ -135,12 +135,12 @@ impl Reader {
     /// removal.
     async fn refusal(
         &self,
-        connection: &mut Connection,
+        connection: &mut PeerConnection,
         response: Response<Incoming>,
-    ) -> Result<AttachError, DialError> {
+    ) -> Result<AttachError, PeerRequestError> {
         let status = response.status();
         let remote_cluster = headers::text(response.headers(), &headers::CLUSTER_ID).to_owned();
-        let body = dial::drive(&mut connection.driver, dial::answer(response)).await?;
+        let body = dial::drive(&mut connection.driver, dial::read_body(response)).await?;
         let text = String::from_utf8_lossy(&body);
         let shared = &self.link.shared;
         Ok(match (status, text.trim_end_matches('\n')) {
@@ -169,7 +169,7 @@ impl Reader {
     }
 
     /// Reads and delivers messages until the stream closes or fails, and returns the reason.
-    async fn read(&self, connection: &mut Connection, mut body: Incoming) -> StreamEnd {
+    async fn read(&self, connection: &mut PeerConnection, mut body: Incoming) -> StreamEnd {
         let local = self.link.shared.options.node_id;
         let mut decoder = StreamDecoder::new(self.kind, local, self.link.id);
         let work = async {

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::codec::{self, StreamKind};
-use super::lease::LeaseCalls;
+use super::lease::LeaseForwarder;
 use super::link::Link;
 use super::pipeline::Pipeline;
 use super::queue::Offered;
@@ -32,7 +32,7 @@ pub(super) struct Routes {
     append: Arc<StreamSlot>,
     message: Arc<StreamSlot>,
     pipeline: Pipeline,
-    pub(super) lease_calls: LeaseCalls,
+    pub(super) lease_calls: LeaseForwarder,
     snapshots: Arc<Semaphore>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -63,7 +63,7 @@ impl Routes {
         tasks.spawn_on(vital::guarded(probe::run(Arc::clone(&link))), runtime);
         let snapshots = Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT));
         link.log_peer(record!(Info, "started remote peer"));
-        let (lease_calls, tasks) = (LeaseCalls::new(), Mutex::new(tasks));
+        let (lease_calls, tasks) = (LeaseForwarder::new(), Mutex::new(tasks));
         Self { link, append, message, pipeline, lease_calls, snapshots, tasks }
     }
 

@@ -7,13 +7,13 @@ use quoin_log::Record;
 use tokio::runtime::Handle;
 
 use super::Options;
-use super::headers::Identity;
+use super::headers::LocalIdentity;
 use super::inbound::Inbound;
 
 /// The local member's options, identity, callbacks and runtime.
 pub(super) struct Shared {
     pub(super) options: Options,
-    pub(super) identity: Identity,
+    pub(super) identity: LocalIdentity,
     pub(super) inbound: Arc<dyn Inbound>,
     pub(super) runtime: Handle,
 }

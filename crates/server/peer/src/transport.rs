@@ -15,9 +15,9 @@ use tokio::sync::Semaphore;
 
 use super::codec::StreamKind;
 use super::dialer::Dialer;
-use super::headers::{Identity, IdentityError};
+use super::headers::{IdentityError, LocalIdentity};
 use super::inbound::Inbound;
-use super::lease::{LeaseCallError, LeaseQuestion};
+use super::lease::{LeaseCallError, LeaseRequest};
 use super::link::Link;
 use super::routes::{Remote, Routes};
 use super::shared::Shared;
@@ -46,7 +46,7 @@ impl Transport {
     /// Creates a transport with no peers. Must be called within the Tokio runtime that will run its
     /// tasks.
     pub fn new(options: Options, inbound: Arc<dyn Inbound>) -> Result<Arc<Self>, IdentityError> {
-        let identity = Identity::new(&options)?;
+        let identity = LocalIdentity::new(&options)?;
         let shared = Shared { options, identity, inbound, runtime: Handle::current() };
         Ok(Arc::new(Self {
             shared: Arc::new(shared),
@@ -166,10 +166,10 @@ impl Transport {
     pub async fn ask_lease(
         &self,
         to: u64,
-        question: LeaseQuestion,
+        question: LeaseRequest,
     ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseCallError> {
         let routes = self.peer(to).ok_or(LeaseCallError::Unknown)?;
-        routes.lease_calls.ask(&routes.link, question).await
+        routes.lease_calls.call(&routes.link, question).await
     }
 
     /// Returns the dialer used for peer connections.

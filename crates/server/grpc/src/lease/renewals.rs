@@ -16,7 +16,7 @@ use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use quoin_node::{LeaseCall, RequestFailure};
-use quoin_peer::LeaseQuestion;
+use quoin_peer::LeaseRequest;
 use quoin_runtime::{Member, error_of};
 use tonic::{Code, Status};
 
@@ -165,7 +165,7 @@ impl RenewalQueue {
             Err(RequestFailure::NotLeader | RequestFailure::LeaderChanged) => {
                 tokio::spawn(async move {
                     let forwarded =
-                        queue.services.leases.call_leader(LeaseQuestion::Renew(id)).await;
+                        queue.services.leases.call_leader(LeaseRequest::Renew(id)).await;
                     let result = forwarded.map(|time| {
                         let ttl = time.map_or(0, |time| time.ttl);
                         LeaseKeepAliveResponse { ttl, ..response }

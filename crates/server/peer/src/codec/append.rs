@@ -10,8 +10,8 @@ use prost::Message as _;
 use quoin_api::raftpb::{Entry, Message, MessageType};
 
 use super::{
-    FrameError, Head, InputBuffer, LENGTH_BYTES, StreamFrame, check_length, decode_message,
-    is_append, put_with_length,
+    FrameError, InputBuffer, LENGTH_BYTES, MessagePrefix, StreamFrame, check_length,
+    decode_message, is_append, put_with_length,
 };
 use crate::limits;
 
@@ -24,12 +24,12 @@ const HEAD_BYTES: usize = 1 + LENGTH_BYTES;
 
 /// The term and index of the last entry sent on a connection.
 #[derive(Clone, Copy, Debug, Default)]
-struct State {
+struct StreamPosition {
     term: u64,
     index: u64,
 }
 
-impl State {
+impl StreamPosition {
     /// Returns the position after `message` is sent in full.
     fn after(message: &Message) -> Self {
         let index = message.entries.last().map_or(message.index, |entry| entry.index);
@@ -40,7 +40,7 @@ impl State {
 /// Encoder for one msgapp stream.
 #[derive(Debug, Default)]
 pub struct AppendEncoder {
-    state: State,
+    state: StreamPosition,
 }
 
 impl AppendEncoder {
@@ -51,7 +51,7 @@ impl AppendEncoder {
             self.state.index += message.entries.len() as u64;
             encode_entries(message, out);
         } else {
-            self.state = State::after(message);
+            self.state = StreamPosition::after(message);
             out.put_u8(APPEND);
             put_with_length(message, out);
         }
@@ -85,14 +85,14 @@ fn encode_entries(message: &Message, out: &mut BytesMut) {
 pub struct AppendDecoder {
     local: u64,
     remote: u64,
-    state: State,
-    arrived: InputBuffer,
-    partial: Option<Partial>,
+    state: StreamPosition,
+    input: InputBuffer,
+    partial: Option<PartialEntries>,
 }
 
 /// A partially received entries frame.
 #[derive(Debug)]
-struct Partial {
+struct PartialEntries {
     entries: Vec<Entry>,
     missing: u64,
     bytes: u64,
@@ -101,13 +101,13 @@ struct Partial {
 impl AppendDecoder {
     /// Creates the decoder for a new stream from member `remote` to member `local`.
     pub fn new(local: u64, remote: u64) -> Self {
-        let (state, arrived) = (State::default(), InputBuffer::default());
-        Self { local, remote, state, arrived, partial: None }
+        let (state, input) = (StreamPosition::default(), InputBuffer::default());
+        Self { local, remote, state, input, partial: None }
     }
 
     /// Buffers received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.arrived.push(bytes);
+        self.input.push(bytes);
     }
 
     /// Returns the next complete frame, or `None` if more input is needed.
@@ -115,20 +115,20 @@ impl AppendDecoder {
         if let Some(partial) = self.partial.take() {
             return self.next_entries(partial);
         }
-        let Some(&kind) = self.arrived.0.first() else { return Ok(None) };
+        let Some(&kind) = self.input.0.first() else { return Ok(None) };
         match kind {
             LINK_HEARTBEAT => {
-                self.arrived.0.advance(1);
+                self.input.0.advance(1);
                 Ok(Some(StreamFrame::Heartbeat))
             }
             APPEND_ENTRIES => {
-                let Some(missing) = self.arrived.peek_u64(1) else { return Ok(None) };
+                let Some(missing) = self.input.peek_u64(1) else { return Ok(None) };
                 // Do not preallocate for the declared count; the list grows as entries arrive.
                 if missing > limits::MESSAGE_ENTRIES {
                     return Err(FrameError::TooManyEntries);
                 }
-                self.arrived.0.advance(HEAD_BYTES);
-                self.next_entries(Partial { entries: Vec::new(), missing, bytes: 0 })
+                self.input.0.advance(HEAD_BYTES);
+                self.next_entries(PartialEntries { entries: Vec::new(), missing, bytes: 0 })
             }
             APPEND => self.next_append(),
             unknown => Err(FrameError::UnknownKind(unknown)),
@@ -136,36 +136,39 @@ impl AppendDecoder {
     }
 
     fn next_append(&mut self) -> Result<Option<StreamFrame>, FrameError> {
-        let Some(length) = self.arrived.peek_u64(1) else { return Ok(None) };
+        let Some(length) = self.input.peek_u64(1) else { return Ok(None) };
         check_length(length, limits::MESSAGE_BYTES)?;
-        if let Some(first) = self.arrived.peek(HEAD_BYTES, length.min(super::HEAD_BYTES as u64)) {
-            check_length(length, Head::of(first).limit())?;
+        if let Some(first) = self.input.peek(HEAD_BYTES, length.min(super::HEAD_BYTES as u64)) {
+            check_length(length, MessagePrefix::parse(first).limit())?;
         }
-        let Some(payload) = self.arrived.peek(HEAD_BYTES, length) else { return Ok(None) };
+        let Some(payload) = self.input.peek(HEAD_BYTES, length) else { return Ok(None) };
         let message = decode_message(payload)?;
-        self.arrived.consume(HEAD_BYTES, length);
-        self.state = State::after(&message);
+        self.input.consume(HEAD_BYTES, length);
+        self.state = StreamPosition::after(&message);
         Ok(Some(StreamFrame::Message(message)))
     }
 
-    fn next_entries(&mut self, mut partial: Partial) -> Result<Option<StreamFrame>, FrameError> {
+    fn next_entries(
+        &mut self,
+        mut partial: PartialEntries,
+    ) -> Result<Option<StreamFrame>, FrameError> {
         while partial.missing > 0 {
-            let Some(length) = self.arrived.peek_u64(0) else { break };
+            let Some(length) = self.input.peek_u64(0) else { break };
             // The entries form one message, so the limit applies to their total size.
             partial.bytes = partial.bytes.saturating_add(length);
             check_length(partial.bytes, limits::MESSAGE_BYTES)?;
-            let Some(payload) = self.arrived.peek(LENGTH_BYTES, length) else {
+            let Some(payload) = self.input.peek(LENGTH_BYTES, length) else {
                 // Undo the addition: this entry is counted again once it is complete.
                 partial.bytes -= length;
                 break;
             };
             partial.entries.push(Entry::decode(payload)?);
-            self.arrived.consume(LENGTH_BYTES, length);
+            self.input.consume(LENGTH_BYTES, length);
             partial.missing -= 1;
         }
-        match self.arrived.peek_u64(0) {
+        match self.input.peek_u64(0) {
             Some(commit) if partial.missing == 0 => {
-                self.arrived.0.advance(LENGTH_BYTES);
+                self.input.0.advance(LENGTH_BYTES);
                 self.rebuild(partial.entries, commit).map(Some)
             }
             Some(_) | None => {
@@ -176,7 +179,7 @@ impl AppendDecoder {
     }
 
     fn rebuild(&mut self, entries: Vec<Entry>, commit: u64) -> Result<StreamFrame, FrameError> {
-        let State { term, index } = self.state;
+        let StreamPosition { term, index } = self.state;
         // A wrapped index would refer to entries that were committed long ago.
         let end = index.checked_add(entries.len() as u64);
         self.state.index = end.ok_or(FrameError::IndexOverflow)?;
@@ -195,6 +198,6 @@ impl AppendDecoder {
 
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
-        self.arrived.0.capacity()
+        self.input.0.capacity()
     }
 }

@@ -18,15 +18,15 @@ const FROM: u32 = 3;
 
 /// The type and sender of a message, as far as its first bytes reveal them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Head {
+pub struct MessagePrefix {
     kind: u64,
     /// The sender's member ID, or 0 if it was not found.
     pub from: u64,
 }
 
-impl Head {
+impl MessagePrefix {
     /// Parses the first [`HEAD_BYTES`] of an encoded message, or all of it if it is shorter.
-    pub fn of(mut bytes: &[u8]) -> Self {
+    pub fn parse(mut bytes: &[u8]) -> Self {
         let mut head = Self::default();
         while bytes.has_remaining() {
             // Stop at the first non-varint field, which may be long.
@@ -87,11 +87,11 @@ mod tests {
                 ..Message::default()
             };
             let bytes = message.encode_to_vec();
-            let head = Head::of(&bytes[..HEAD_BYTES]);
+            let head = MessagePrefix::parse(&bytes[..HEAD_BYTES]);
             assert_eq!((head.from, head.limit()), (most - 1, limit), "{kind:?}");
-            let cuts = (0..HEAD_BYTES).filter(|cut| Head::of(&bytes[..*cut]).from != 0);
+            let cuts = (0..HEAD_BYTES).filter(|cut| MessagePrefix::parse(&bytes[..*cut]).from != 0);
             assert!(cuts.count() > 0, "a truncated prefix is parsed as far as possible");
         }
-        assert_eq!(Head::of(&[0xff; HEAD_BYTES]).limit(), limits::SHORT_MESSAGE_BYTES);
+        assert_eq!(MessagePrefix::parse(&[0xff; HEAD_BYTES]).limit(), limits::SHORT_MESSAGE_BYTES);
     }
 }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quoin_api::raftpb::Message;
 
 use super::{
-    FrameError, HEAD_BYTES, Head, InputBuffer, LENGTH_BYTES, StreamFrame, check_length,
+    FrameError, HEAD_BYTES, InputBuffer, LENGTH_BYTES, MessagePrefix, StreamFrame, check_length,
     decode_message, is_link_heartbeat, put_with_length,
 };
 use crate::limits;
@@ -19,14 +19,17 @@ pub fn encode_message(message: &Message, out: &mut BytesMut) {
 /// Decodes the body of a pipeline POST: a single message without a length prefix.
 pub fn decode_body(body: &[u8]) -> Result<Message, FrameError> {
     // The caller has limited the body size, but not necessarily by message type.
-    check_length(body.len() as u64, Head::of(&body[..body.len().min(HEAD_BYTES)]).limit())?;
+    check_length(
+        body.len() as u64,
+        MessagePrefix::parse(&body[..body.len().min(HEAD_BYTES)]).limit(),
+    )?;
     decode_message(body)
 }
 
 /// Decoder for length-prefixed messages.
 #[derive(Debug, Default)]
 pub struct MessageDecoder {
-    arrived: InputBuffer,
+    input: InputBuffer,
     /// A size limit for all message types. If `None`, the per-type limits apply.
     limit: Option<u64>,
 }
@@ -34,31 +37,31 @@ pub struct MessageDecoder {
 impl MessageDecoder {
     /// Creates a decoder that rejects messages larger than `limit` bytes, regardless of type.
     pub fn with_limit(limit: u64) -> Self {
-        Self { arrived: InputBuffer::default(), limit: Some(limit) }
+        Self { input: InputBuffer::default(), limit: Some(limit) }
     }
 
     /// Returns the next message's type and sender, once its first bytes have arrived.
-    pub fn head(&self) -> Option<Head> {
-        let length = self.arrived.peek_u64(0)?.min(HEAD_BYTES as u64);
-        self.arrived.peek(LENGTH_BYTES, length).map(Head::of)
+    pub fn head(&self) -> Option<MessagePrefix> {
+        let length = self.input.peek_u64(0)?.min(HEAD_BYTES as u64);
+        self.input.peek(LENGTH_BYTES, length).map(MessagePrefix::parse)
     }
 
     /// Buffers received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.arrived.push(bytes);
+        self.input.push(bytes);
     }
 
     /// Returns the next complete message, or `None` if more input is needed.
     pub fn next_message(&mut self) -> Result<Option<Message>, FrameError> {
-        let Some(length) = self.arrived.peek_u64(0) else { return Ok(None) };
+        let Some(length) = self.input.peek_u64(0) else { return Ok(None) };
         // The type arrives a few bytes after the length. Until then, apply the largest limit.
         check_length(length, self.limit.unwrap_or(limits::MESSAGE_BYTES))?;
         if let Some(head) = self.head().filter(|_| self.limit.is_none()) {
             check_length(length, head.limit())?;
         }
-        let Some(payload) = self.arrived.peek(LENGTH_BYTES, length) else { return Ok(None) };
+        let Some(payload) = self.input.peek(LENGTH_BYTES, length) else { return Ok(None) };
         let message = decode_message(payload)?;
-        self.arrived.consume(LENGTH_BYTES, length);
+        self.input.consume(LENGTH_BYTES, length);
         Ok(Some(message))
     }
 
@@ -73,11 +76,11 @@ impl MessageDecoder {
 
     /// Returns the buffered bytes that follow the last decoded message.
     pub fn into_rest(self) -> Bytes {
-        self.arrived.0.freeze()
+        self.input.0.freeze()
     }
 
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
-        self.arrived.0.capacity()
+        self.input.0.capacity()
     }
 }

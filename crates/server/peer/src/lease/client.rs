@@ -9,8 +9,8 @@ use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{LeaseQuestion, PROTOBUF};
-use crate::dial::{self, Connection, DialError, Silence};
+use super::{LeaseRequest, PROTOBUF};
+use crate::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
 use crate::link::Link;
 use crate::urls::PeerUrl;
 use crate::{limits, locked};
@@ -23,41 +23,41 @@ pub enum LeaseCallError {
     Unknown,
     /// The request failed or timed out, or the response was an error or malformed.
     #[error("{0}")]
-    Refused(String),
+    Failed(String),
 }
 
 /// Connection pool for forwarding lease requests to one peer.
-pub(crate) struct LeaseCalls {
+pub(crate) struct LeaseForwarder {
     /// Limits the number of concurrent requests.
     permits: Semaphore,
     /// Idle connections, available for reuse.
-    idle: Mutex<Vec<(PeerUrl, Connection)>>,
+    idle: Mutex<Vec<(PeerUrl, PeerConnection)>>,
 }
 
-impl LeaseCalls {
+impl LeaseForwarder {
     pub(crate) fn new() -> Self {
         Self { permits: Semaphore::new(limits::LEASE_CALLS), idle: Mutex::default() }
     }
 
-    pub(crate) async fn ask(
+    pub(crate) async fn call(
         &self,
         link: &Link,
-        question: LeaseQuestion,
+        lease_request: LeaseRequest,
     ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseCallError> {
-        let asked = async {
+        let attempt = async {
             // The wait for a permit counts toward the timeout, because the client is waiting too.
             let permit = self.permits.acquire().await;
-            let _permit = permit.map_err(|error| LeaseCallError::Refused(error.to_string()))?;
+            let _permit = permit.map_err(|error| LeaseCallError::Failed(error.to_string()))?;
             let url = link.pick();
-            let answer = self.post(link, &url, question).await;
-            let (status, body) = answer.map_err(|error| {
+            let reply = self.post(link, &url, lease_request).await;
+            let (status, body) = reply.map_err(|error| {
                 link.url_failed(&url);
-                LeaseCallError::Refused(error.to_string())
+                LeaseCallError::Failed(error.to_string())
             })?;
-            judge(question, status, body)
+            parse_response(lease_request, status, body)
         };
-        let late = |_| LeaseCallError::Refused("the lease request timed out".to_owned());
-        timeout(limits::LEASE_CALL_DEADLINE, asked).await.map_err(late)?
+        let timed_out = |_| LeaseCallError::Failed("the lease request timed out".to_owned());
+        timeout(limits::LEASE_CALL_DEADLINE, attempt).await.map_err(timed_out)?
     }
 
     /// Sends the request over an idle connection, or over a new one if there is none or it has
@@ -66,26 +66,26 @@ impl LeaseCalls {
         &self,
         link: &Link,
         url: &PeerUrl,
-        question: LeaseQuestion,
-    ) -> Result<(StatusCode, Bytes), DialError> {
+        lease_request: LeaseRequest,
+    ) -> Result<(StatusCode, Bytes), PeerRequestError> {
         // Pop before comparing URLs, so that a connection to a URL that has since failed is
         // dropped.
         let kept = locked(&self.idle).pop().filter(|(at, _)| at == url);
         if let Some((_, mut connection)) = kept
             // If only the response was lost, the retry below renews the lease twice, which is
             // harmless.
-            && let Ok(answer) = exchange(link, url, &mut connection, question).await
+            && let Ok(reply) = exchange(link, url, &mut connection, lease_request).await
         {
             self.keep(url, connection);
-            return Ok(answer);
+            return Ok(reply);
         }
-        let mut connection = dial::connect(&link.shared, url, Silence::IsFine).await?;
-        let answer = exchange(link, url, &mut connection, question).await?;
+        let mut connection = dial::connect(&link.shared, url, ReadTimeout::Disabled).await?;
+        let reply = exchange(link, url, &mut connection, lease_request).await?;
         self.keep(url, connection);
-        Ok(answer)
+        Ok(reply)
     }
 
-    fn keep(&self, url: &PeerUrl, connection: Connection) {
+    fn keep(&self, url: &PeerUrl, connection: PeerConnection) {
         // A closed connection has no driver and cannot be reused.
         if connection.driver.is_some() {
             locked(&self.idle).push((url.clone(), connection));
@@ -96,38 +96,38 @@ impl LeaseCalls {
 async fn exchange(
     link: &Link,
     url: &PeerUrl,
-    connection: &mut Connection,
-    question: LeaseQuestion,
-) -> Result<(StatusCode, Bytes), DialError> {
-    let Connection { sender, driver } = connection;
-    let body = dial::fixed(question.encode());
-    let request = dial::post(&link.shared, url, question.path(), PROTOBUF, body);
+    connection: &mut PeerConnection,
+    lease_request: LeaseRequest,
+) -> Result<(StatusCode, Bytes), PeerRequestError> {
+    let PeerConnection { sender, driver } = connection;
+    let body = dial::fixed(lease_request.encode());
+    let request = dial::post(&link.shared, url, lease_request.path(), PROTOBUF, body);
     dial::drive(driver, async {
         sender.ready().await?;
         let response = sender.send_request(request).await?;
         let status = response.status();
         // The response may list all keys of the lease, so it has its own size limit.
         let body = Limited::new(response.into_body(), limits::LEASE_ANSWER_BYTES).collect().await;
-        let body = body.map_err(|error| DialError::Answer(error.to_string()))?;
+        let body = body.map_err(|error| PeerRequestError::ReadResponse(error.to_string()))?;
         Ok((status, body.to_bytes()))
     })
     .await
 }
 
-fn judge(
-    question: LeaseQuestion,
+fn parse_response(
+    lease_request: LeaseRequest,
     status: StatusCode,
     body: Bytes,
 ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseCallError> {
     match status {
         StatusCode::OK => {
-            let malformed = || LeaseCallError::Refused("the response is malformed".to_owned());
-            question.decode_answer(body).map(Some).ok_or_else(malformed)
+            let malformed = || LeaseCallError::Failed("the response is malformed".to_owned());
+            lease_request.decode_response(body).map(Some).ok_or_else(malformed)
         }
         StatusCode::NOT_FOUND => Ok(None),
         other => {
             let text = String::from_utf8_lossy(&body);
-            Err(LeaseCallError::Refused(format!("{other}: {}", text.trim_end())))
+            Err(LeaseCallError::Failed(format!("{other}: {}", text.trim_end())))
         }
     }
 }

@@ -5,7 +5,7 @@ use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 
-use super::{LeaseQuestion, LeaseRefusal, PROTOBUF};
+use super::{LeaseRejection, LeaseRequest, PROTOBUF};
 use crate::answer::{PeerBody, text_response};
 use crate::inbound::Inbound;
 use crate::limits;
@@ -30,12 +30,12 @@ pub(crate) async fn respond(
             return text_response(StatusCode::BAD_REQUEST, "error reading body");
         }
     };
-    let Some(question) = LeaseQuestion::decode(&path, body) else {
+    let Some(question) = LeaseRequest::decode(&path, body) else {
         return text_response(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
     match inbound.lease(question).await {
         Ok(Some(answer)) => {
-            let mut response = Response::new(PeerBody::from(question.encode_answer(answer)));
+            let mut response = Response::new(PeerBody::from(question.encode_response(answer)));
             let headers = response.headers_mut();
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
             response
@@ -45,12 +45,14 @@ pub(crate) async fn respond(
     }
 }
 
-fn refused(question: LeaseQuestion, refusal: &LeaseRefusal) -> Response<PeerBody> {
+fn refused(question: LeaseRequest, refusal: &LeaseRejection) -> Response<PeerBody> {
     // etcd returns different status codes for the same error on the two paths.
     let status = match (refusal, question) {
-        (LeaseRefusal::Timeout, _) => StatusCode::REQUEST_TIMEOUT,
-        (LeaseRefusal::NotPrimary, LeaseQuestion::Time { .. }) => StatusCode::INTERNAL_SERVER_ERROR,
-        (LeaseRefusal::NotPrimary, LeaseQuestion::Renew(_)) | (LeaseRefusal::Failed(_), _) => {
+        (LeaseRejection::Timeout, _) => StatusCode::REQUEST_TIMEOUT,
+        (LeaseRejection::NotPrimary, LeaseRequest::Time { .. }) => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
+        (LeaseRejection::NotPrimary, LeaseRequest::Renew(_)) | (LeaseRejection::Failed(_), _) => {
             StatusCode::BAD_REQUEST
         }
     };

@@ -13,7 +13,7 @@ use quoin_log::record;
 use tokio::time::timeout;
 
 use super::{PATH, SnapshotSource, index};
-use crate::dial::{self, Connection, DialError, RequestBody, Silence};
+use crate::dial::{self, PeerConnection, PeerRequestError, ReadTimeout, RequestBody};
 use crate::link::Link;
 use crate::{codec, headers, limits, pipeline};
 
@@ -27,15 +27,15 @@ pub(crate) async fn send(link: Arc<Link>, header: Message, database: SnapshotSou
     let body = body(&header, database, Arc::clone(&progress));
     let result = async {
         let request = dial::post(&link.shared, &url, PATH, "application/octet-stream", body);
-        let mut connection = dial::connect(&link.shared, &url, Silence::IsFine).await?;
-        let Connection { sender, driver } = &mut connection;
+        let mut connection = dial::connect(&link.shared, &url, ReadTimeout::Disabled).await?;
+        let PeerConnection { sender, driver } = &mut connection;
         let (status, cluster, answer) = dial::drive(driver, async {
             let sending = sender.send_request(request);
             let response = while_progressing(&progress, sending).await??;
             let status = response.status();
             let cluster = headers::text(response.headers(), &headers::CLUSTER_ID).to_owned();
             // The peer responds after it has stored the database, so only a short body remains.
-            let answer = timeout(limits::IO_DEADLINE, dial::answer(response)).await;
+            let answer = timeout(limits::IO_DEADLINE, dial::read_body(response)).await;
             Ok((status, cluster, answer.unwrap_or(Err(no_answer(limits::IO_DEADLINE)))?))
         })
         .await?;
@@ -70,7 +70,7 @@ pub(crate) async fn send(link: Arc<Link>, header: Message, database: SnapshotSou
 async fn while_progressing<F: Future>(
     progress: &AtomicU64,
     future: F,
-) -> Result<F::Output, DialError> {
+) -> Result<F::Output, PeerRequestError> {
     let mut future = std::pin::pin!(future);
     let mut seen = progress.load(Ordering::Relaxed);
     loop {
@@ -86,8 +86,8 @@ async fn while_progressing<F: Future>(
     }
 }
 
-fn no_answer(limit: Duration) -> DialError {
-    DialError::Answer(format!("timed out after {limit:?}"))
+fn no_answer(limit: Duration) -> PeerRequestError {
+    PeerRequestError::ReadResponse(format!("timed out after {limit:?}"))
 }
 
 /// Builds the request body of a snapshot upload. Adds the size of each chunk to `progress` as it is

@@ -16,8 +16,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
 
 use crate::{
-    BoxFuture, Inbound, LeaseQuestion, LeaseRefusal, Listener, Options, Rejected, SnapshotBody,
-    Transport, serve,
+    BoxFuture, Inbound, LeaseRejection, LeaseRequest, Listener, MessageRejected, Options,
+    SnapshotBody, Transport, serve,
 };
 use crate::{codec::StreamDecoder, codec::StreamFrame, codec::StreamKind};
 
@@ -54,9 +54,9 @@ impl Recorder {
 }
 
 impl Inbound for Recorder {
-    fn message(&self, message: Message) -> Result<(), Rejected> {
+    fn message(&self, message: Message) -> Result<(), MessageRejected> {
         if self.full.load(Ordering::Relaxed) {
-            return Err(Rejected::QueueFull);
+            return Err(MessageRejected::QueueFull);
         }
         self.record(Event::Message(message));
         Ok(())
@@ -107,11 +107,11 @@ impl Inbound for Recorder {
     /// Only lease 1 exists. Any other ID selects the error with that HTTP status.
     fn lease(
         &self,
-        question: LeaseQuestion,
-    ) -> BoxFuture<Result<Option<LeaseTimeToLiveResponse>, LeaseRefusal>> {
+        question: LeaseRequest,
+    ) -> BoxFuture<Result<Option<LeaseTimeToLiveResponse>, LeaseRejection>> {
         let (id, keys) = match question {
-            LeaseQuestion::Renew(id) => (id, Vec::new()),
-            LeaseQuestion::Time { id, keys } => {
+            LeaseRequest::Renew(id) => (id, Vec::new()),
+            LeaseRequest::Time { id, keys } => {
                 (id, if keys { vec!["key".into()] } else { Vec::new() })
             }
         };
@@ -120,8 +120,8 @@ impl Inbound for Recorder {
         Box::pin(async move {
             match id {
                 1 => Ok(Some(answer)),
-                400 => Err(LeaseRefusal::NotPrimary),
-                408 => Err(LeaseRefusal::Timeout),
+                400 => Err(LeaseRejection::NotPrimary),
+                408 => Err(LeaseRejection::Timeout),
                 _ => Ok(None),
             }
         })

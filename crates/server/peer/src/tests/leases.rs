@@ -5,7 +5,7 @@ use quoin_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseTimeToLiveRequest};
 use quoin_api::leasepb::LeaseInternalRequest;
 
 use super::harness::{Member, ask, introduction};
-use crate::{LeaseCallError, LeaseQuestion};
+use crate::{LeaseCallError, LeaseRequest};
 
 #[tokio::test]
 async fn lease_errors_use_etcd_status_codes() {
@@ -44,19 +44,19 @@ async fn lease_requests_are_forwarded_over_pooled_connections() {
     let (one, two) = (Member::start(1).await, Member::start(2).await);
     two.knows(&one);
     for _ in 0..3 {
-        let renewed = two.transport.ask_lease(1, LeaseQuestion::Renew(1)).await;
+        let renewed = two.transport.ask_lease(1, LeaseRequest::Renew(1)).await;
         let renewed = renewed.expect("the request succeeds").expect("the lease exists");
         assert_eq!((renewed.id, renewed.ttl), (1, 59));
-        let question = LeaseQuestion::Time { id: 1, keys: true };
+        let question = LeaseRequest::Time { id: 1, keys: true };
         let time = two.transport.ask_lease(1, question).await;
         let time = time.expect("the request succeeds").expect("the lease exists");
         assert_eq!((time.ttl, time.granted_ttl, time.keys.len()), (59, 60, 1));
-        let unknown = two.transport.ask_lease(1, LeaseQuestion::Renew(404)).await;
+        let unknown = two.transport.ask_lease(1, LeaseRequest::Renew(404)).await;
         assert_eq!(unknown.expect("the request succeeds"), None);
-        let refused = two.transport.ask_lease(1, LeaseQuestion::Renew(400)).await;
-        assert!(matches!(refused, Err(LeaseCallError::Refused(_))), "{refused:?}");
+        let refused = two.transport.ask_lease(1, LeaseRequest::Renew(400)).await;
+        assert!(matches!(refused, Err(LeaseCallError::Failed(_))), "{refused:?}");
     }
-    let unknown = two.transport.ask_lease(9, LeaseQuestion::Renew(1)).await;
+    let unknown = two.transport.ask_lease(9, LeaseRequest::Renew(1)).await;
     assert!(matches!(unknown, Err(LeaseCallError::Unknown)), "{unknown:?}");
 }
 
@@ -64,7 +64,7 @@ async fn lease_requests_are_forwarded_over_pooled_connections() {
 async fn concurrent_lease_requests_all_succeed() {
     let (one, two) = (Member::start(1).await, Member::start(2).await);
     two.knows(&one);
-    let asked = (0..300).map(|_| two.transport.ask_lease(1, LeaseQuestion::Renew(1)));
+    let asked = (0..300).map(|_| two.transport.ask_lease(1, LeaseRequest::Renew(1)));
     for answer in futures_util::future::join_all(asked).await {
         assert!(matches!(answer, Ok(Some(_))), "{answer:?}");
     }

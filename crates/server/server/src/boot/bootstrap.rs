@@ -137,7 +137,7 @@ pub(super) async fn while_answering<T>(
     let listeners = peer_listeners.open()?;
     tokio::select! {
         answer = question => Ok(answer),
-        never = peer::answer_early(listeners) => match never {},
+        never = peer::serve_starting(listeners) => match never {},
     }
 }
 
