@@ -52,7 +52,7 @@ impl LeaseRouter {
                     Err(failure) => return Err(error_of(failure)),
                 }
             } else if leader != 0
-                && let Ok(reply) = self.transport.ask_lease(leader, request).await
+                && let Ok(reply) = self.transport.forward_lease_request(leader, request).await
             {
                 return Ok(reply);
             }

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::dialer::ConnectError;
 use super::io::TimeoutIo;
 use super::limits;
-use super::shared::Shared;
+use super::shared::TransportContext;
 use super::urls::{PeerUrl, Scheme};
 
 /// The body of a request to a peer.
@@ -81,7 +81,7 @@ pub(super) enum ReadTimeout {
 
 /// Opens a connection to a peer.
 pub(super) async fn connect(
-    shared: &Shared,
+    shared: &TransportContext,
     url: &PeerUrl,
     read_timeout: ReadTimeout,
 ) -> Result<PeerConnection, PeerRequestError> {
@@ -97,7 +97,7 @@ pub(super) async fn connect(
 }
 
 /// Opens the TCP or Unix connection and performs the TLS handshake if needed.
-async fn open(shared: &Shared, url: &PeerUrl) -> Result<MaybeTlsStream, ConnectError> {
+async fn open(shared: &TransportContext, url: &PeerUrl) -> Result<MaybeTlsStream, ConnectError> {
     let dialer = &shared.options.dialer;
     // Without a timeout, TCP would back off for minutes and be slow to notice a healed partition.
     let timed_out =
@@ -129,7 +129,7 @@ pub(super) async fn drive<T>(
 
 /// Builds a request to a peer, with this member's identity headers.
 pub(super) fn request(
-    shared: &Shared,
+    shared: &TransportContext,
     url: &PeerUrl,
     method: Method,
     path: &str,
@@ -149,7 +149,7 @@ pub(super) fn request(
 
 /// Builds a POST request to a peer.
 pub(super) fn post(
-    shared: &Shared,
+    shared: &TransportContext,
     url: &PeerUrl,
     path: &str,
     content_type: &'static str,
@@ -168,7 +168,7 @@ pub(super) fn fixed(bytes: impl Into<Bytes>) -> RequestBody {
 /// Reads a short response body completely. Fails if it exceeds the size limit.
 pub(super) async fn read_body(response: Response<Incoming>) -> Result<Bytes, PeerRequestError> {
     // Members send only a one-line message here, so a longer body does not come from a member.
-    let body = Limited::new(response.into_body(), limits::ANSWER_BYTES);
+    let body = Limited::new(response.into_body(), limits::RESPONSE_BYTES);
     match body.collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {

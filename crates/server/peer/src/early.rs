@@ -20,15 +20,15 @@ use tokio::task::JoinSet;
 
 use super::answer::{PeerBody, text_response};
 use super::limits;
-use super::listen::{Listener, open};
+use super::listen::{PeerListener, open};
 
 /// Responds to every request with 503. Never returns; dropping the future closes its connections.
-pub async fn serve_starting(listeners: Vec<Listener>) -> Infallible {
+pub async fn serve_starting(listeners: Vec<PeerListener>) -> Infallible {
     join_all(listeners.iter().map(accept_loop)).await;
     pending().await
 }
 
-async fn accept_loop(listener: &Listener) {
+async fn accept_loop(listener: &PeerListener) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}

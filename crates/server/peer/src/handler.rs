@@ -190,7 +190,7 @@ impl Transport {
         let is_unknown_sender = |from| !inbound.is_known(from) && !inbound.is_removed(from);
         let opened = SnapshotBody::open(body, is_unknown_sender).await;
         let (header, body) = opened.map_err(|error| {
-            if let HeaderError::Stranger(from) = error {
+            if let HeaderError::UnknownSender(from) = error {
                 self.log_rejected("rejected snapshot from a sender that is not a member", from);
                 // The local membership may be stale. Start a lookup, so that a retry can succeed.
                 self.shared.inbound.unknown_sender(from);
@@ -340,7 +340,7 @@ impl Transport {
                 if is_head_read && !self.shared.inbound.is_known(head.from) {
                     // Use a lower limit for unknown senders, because any host that reaches the port
                     // could otherwise pin memory.
-                    limit = limit.min(limits::STRANGER_MESSAGE_BYTES);
+                    limit = limit.min(limits::UNKNOWN_SENDER_MESSAGE_BYTES);
                 }
             }
             if (buffer.len() + chunk.len()) as u64 > limit {

@@ -3,7 +3,7 @@
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue, InvalidHeaderValue};
 
-use super::{Options, id_text};
+use super::{TransportOptions, id_text};
 
 /// Header on `/version` responses that identifies the member as quoin and gives its release. quoin
 /// releases that cannot apply v2 requests do not send it.
@@ -90,7 +90,7 @@ impl IdentityMismatch {
 }
 
 impl LocalIdentity {
-    pub(super) fn new(options: &Options) -> Result<Self, IdentityError> {
+    pub(super) fn new(options: &TransportOptions) -> Result<Self, IdentityError> {
         let parse = |text: &str| {
             MinorVersion::parse(text).ok_or_else(|| IdentityError::MinorVersion(text.to_owned()))
         };
@@ -163,7 +163,8 @@ mod tests {
     use super::*;
 
     fn identity() -> LocalIdentity {
-        LocalIdentity::new(&Options::new(0xab, 0xc1, "3.7.1")).expect("the options are valid")
+        LocalIdentity::new(&TransportOptions::new(0xab, 0xc1, "3.7.1"))
+            .expect("the options are valid")
     }
 
     fn check(version: &str, min_cluster: &str, cluster: &str) -> Result<(), IdentityMismatch> {

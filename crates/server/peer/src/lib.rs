@@ -63,7 +63,7 @@ pub use early::serve_starting;
 pub use headers::{CLUSTER_ID, IdentityError, QUOIN_VERSION, SERVER_FROM};
 pub use inbound::{BoxFuture, Inbound, MessageRejected};
 pub use lease::{LeaseCallError, LeaseRejection, LeaseRequest};
-pub use listen::{Listener, serve};
+pub use listen::{PeerListener, serve};
 pub use queue::entry_bytes;
 pub use snapshot::{SnapshotBody, SnapshotSource};
 pub use traffic::{FollowerStats, PeerReport};
@@ -75,7 +75,7 @@ pub type LogSink = Arc<dyn Fn(&Record) + Send + Sync>;
 
 /// Configuration of the peer transport.
 #[derive(Clone)]
-pub struct Options {
+pub struct TransportOptions {
     /// The local member ID.
     pub node_id: u64,
     /// The cluster ID. Requests with a different ID are rejected.
@@ -102,7 +102,7 @@ pub struct Options {
     pub log: LogSink,
 }
 
-impl Options {
+impl TransportOptions {
     /// Returns options with etcd's defaults, for a member that reports `version`.
     pub fn new(node_id: u64, cluster_id: u64, version: &str) -> Self {
         Self {

@@ -30,7 +30,7 @@ pub const PROPOSAL_MESSAGE_BYTES: u64 = 128 * 1024 * 1024;
 pub const SHORT_MESSAGE_BYTES: u64 = 64 * 1024;
 /// Maximum size of a POSTed message from an unknown sender. The local membership may be stale, so a
 /// normal-sized append is passed on to Raft, which decides whether to accept it.
-pub const STRANGER_MESSAGE_BYTES: u64 = 2 * 1024 * 1024;
+pub const UNKNOWN_SENDER_MESSAGE_BYTES: u64 = 2 * 1024 * 1024;
 /// Maximum size of the message that precedes a database snapshot. It contains the entire v2 store.
 pub const SNAPSHOT_MESSAGE_BYTES: u64 = 512 * 1024 * 1024;
 /// Maximum number of entries in a message. A message of etcd's default size, 1 MiB, holds far
@@ -40,12 +40,12 @@ pub const MESSAGE_ENTRIES: u64 = 1 << 20;
 /// to much more memory than was received.
 pub const COUNTED_MESSAGE_BYTES: usize = 1024 * 1024;
 /// Maximum size of a response body that is read from a peer.
-pub const ANSWER_BYTES: usize = 64 * 1024;
+pub const RESPONSE_BYTES: usize = 64 * 1024;
 
 /// Maximum size of a forwarded lease request.
 pub const LEASE_REQUEST_BYTES: usize = 64 * 1024;
 /// Maximum size of a lease response, which may list all keys of the lease.
-pub const LEASE_ANSWER_BYTES: usize = 100 * 1024 * 1024;
+pub const LEASE_RESPONSE_BYTES: usize = 100 * 1024 * 1024;
 /// Maximum number of concurrent lease requests to one peer. Each uses its own connection.
 pub const LEASE_CALLS: usize = 64;
 /// Timeout of one forwarded lease request. The caller then retries, since the leader may have
@@ -63,7 +63,7 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// Timeout of a pipeline POST, from dialing to the response.
 pub const POST_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum time without upload progress while waiting for the peer to store a snapshot and respond.
-pub const SNAPSHOT_ANSWER_DEADLINE: Duration = Duration::from_secs(300);
+pub const SNAPSHOT_RESPONSE_DEADLINE: Duration = Duration::from_secs(300);
 /// Timeout for receiving request headers, which also limits how long an idle connection stays open.
 pub const HEADER_DEADLINE: Duration = Duration::from_secs(30);
 

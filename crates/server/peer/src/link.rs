@@ -11,15 +11,15 @@ use quoin_api::raftpb::Message;
 use quoin_log::{Record, record};
 
 use super::inbound::MessageRejected;
-use super::shared::Shared;
+use super::shared::TransportContext;
 use super::traffic::{FollowerStats, PeerReport, Traffic};
 use super::urls::{PeerUrl, UrlError, UrlPicker};
 use super::{codec, id_text, limits, locked};
 
 /// The state that all tasks of one peer share.
-pub(super) struct Link {
+pub(super) struct PeerLink {
     pub(super) id: u64,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<TransportContext>,
     /// Traffic counters. In an `Arc` because an incoming snapshot body also updates them.
     pub(super) traffic: Arc<Traffic>,
     /// Latency statistics of the appends sent to the peer.
@@ -36,8 +36,12 @@ struct Drops {
     unlogged: u64,
 }
 
-impl Link {
-    pub(super) fn new(shared: Arc<Shared>, id: u64, urls: &[String]) -> Result<Self, UrlError> {
+impl PeerLink {
+    pub(super) fn new(
+        shared: Arc<TransportContext>,
+        id: u64,
+        urls: &[String],
+    ) -> Result<Self, UrlError> {
         Ok(Self {
             id,
             shared,
@@ -121,7 +125,7 @@ impl Link {
             match inbound.message(message) {
                 Ok(()) => return,
                 // Raft retransmits lost messages, so a full queue does not close the stream.
-                Err(MessageRejected::QueueFull) => return self.dropped_on_arrival(kind, from),
+                Err(MessageRejected::QueueFull) => return self.dropped_incoming(kind, from),
                 Err(MessageRejected::Failed(error)) => error,
             }
         };
@@ -133,7 +137,7 @@ impl Link {
         ));
     }
 
-    fn dropped_on_arrival(&self, kind: &'static str, from: u64) {
+    fn dropped_incoming(&self, kind: &'static str, from: u64) {
         self.traffic.failed_to_receive();
         self.log_drop(record!(
             Warn,
@@ -145,7 +149,7 @@ impl Link {
     }
 
     /// Logs that an outgoing message was dropped because the queue named `path` is full.
-    pub(super) fn dropped_on_departure(&self, kind: &'static str, path: &'static str) {
+    pub(super) fn dropped_outgoing(&self, kind: &'static str, path: &'static str) {
         self.log_drop(record!(
             Warn,
             "dropped internal Raft message since sending buffer is full",
@@ -157,7 +161,7 @@ impl Link {
     }
 
     /// Records a message that could not be sent and reports the failure to Raft.
-    pub(super) fn lost(&self, was_snapshot: bool) {
+    pub(super) fn report_send_failure(&self, was_snapshot: bool) {
         self.traffic.failed_to_send();
         // The leader pipelines appends. Without this report, it would keep sending past the lost
         // one.

@@ -25,7 +25,7 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A listening socket for peer connections.
 #[derive(Debug)]
-pub struct Listener {
+pub struct PeerListener {
     /// The bound socket.
     pub socket: SocketListener,
     /// The TLS acceptor, if this listener uses TLS.
@@ -35,7 +35,7 @@ pub struct Listener {
 /// Serves the peers that connect to `listener` until `shutdown` resolves, then closes their
 /// connections.
 pub fn serve(
-    listener: Listener,
+    listener: PeerListener,
     transport: Arc<Transport>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> BoxedTask {
@@ -46,11 +46,15 @@ pub fn serve(
 type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 #[inline(never)]
-fn serve_boxed(listener: Listener, transport: Arc<Transport>, shutdown: BoxedTask) -> BoxedTask {
+fn serve_boxed(
+    listener: PeerListener,
+    transport: Arc<Transport>,
+    shutdown: BoxedTask,
+) -> BoxedTask {
     Box::pin(accept(listener, transport, shutdown))
 }
 
-async fn accept(listener: Listener, transport: Arc<Transport>, mut shutdown: BoxedTask) {
+async fn accept(listener: PeerListener, transport: Arc<Transport>, mut shutdown: BoxedTask) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -102,11 +106,11 @@ pub(super) async fn open(
 
 /// Serves one connection until it is closed.
 async fn serve_connection(io: MaybeTlsStream, transport: Arc<Transport>) {
-    let shown = &io.peer_certificate();
+    let certificate = &io.peer_certificate();
     let io = TokioIo::new(TimeoutIo::writes(io, limits::IO_DEADLINE));
     let service = service_fn(|request| {
         let transport = Arc::clone(&transport);
-        async move { Ok::<_, Infallible>(transport.handle(request, shown).await) }
+        async move { Ok::<_, Infallible>(transport.handle(request, certificate).await) }
     });
     // Ignore connection errors: the user of the connection, such as a stream, reports its own
     // failure.

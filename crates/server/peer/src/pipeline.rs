@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
-use super::link::Link;
+use super::link::PeerLink;
 use super::urls::PeerUrl;
 use super::{codec, headers, id_text, limits, queue};
 
@@ -30,7 +30,7 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     /// Spawns the workers into `tasks`.
-    pub(super) fn start(link: &Arc<Link>, tasks: &mut JoinSet<()>) -> Self {
+    pub(super) fn start(link: &Arc<PeerLink>, tasks: &mut JoinSet<()>) -> Self {
         let options = &link.shared.options;
         let (queue, messages) = queue::bounded(options.pipeline_queue, limits::PIPELINE_BYTES);
         let messages = Arc::new(Mutex::new(messages));
@@ -43,7 +43,7 @@ impl Pipeline {
 
     /// Queues a message. Returns false if it was dropped because the queue is full.
     pub(super) fn offer(&self, message: Message) -> bool {
-        matches!(self.queue.offer(message), queue::Offered::Queued)
+        matches!(self.queue.offer(message), queue::OfferResult::Queued)
     }
 }
 
@@ -66,14 +66,14 @@ pub(super) enum PostError {
     Status(StatusCode, &'static str),
 }
 
-async fn work(link: Arc<Link>, messages: Arc<Mutex<queue::Receiver>>) {
+async fn work(link: Arc<PeerLink>, messages: Arc<Mutex<queue::Receiver>>) {
     let mut kept = None;
     loop {
         // One worker waits on the queue while the others wait for the lock.
         let Some(message) = messages.lock().await.recv().await else { return };
         let was_snapshot = codec::is_snapshot(&message);
         let was_append = codec::is_append(&message);
-        let began = Instant::now();
+        let started = Instant::now();
         let body = Bytes::from(message.encode_to_vec());
         let length = body.len() as u64;
         let url = link.pick();
@@ -83,7 +83,7 @@ async fn work(link: Arc<Link>, messages: Arc<Mutex<queue::Receiver>>) {
                 link.activate();
                 link.traffic.sent(length);
                 if was_append {
-                    link.append_sent(Some(began.elapsed()));
+                    link.append_sent(Some(started.elapsed()));
                 }
                 if was_snapshot {
                     // The peer has accepted the snapshot, so the leader can resume replication
@@ -99,7 +99,7 @@ async fn work(link: Arc<Link>, messages: Arc<Mutex<queue::Receiver>>) {
                 if was_append {
                     link.append_sent(None);
                 }
-                link.lost(was_snapshot);
+                link.report_send_failure(was_snapshot);
             }
         }
     }
@@ -108,7 +108,7 @@ async fn work(link: Arc<Link>, messages: Arc<Mutex<queue::Receiver>>) {
 /// Posts one message over the `kept` connection, or over a new one if there is none or it has
 /// failed.
 async fn post(
-    link: &Link,
+    link: &PeerLink,
     url: &PeerUrl,
     kept: &mut Option<(PeerUrl, PeerConnection)>,
     body: Bytes,
@@ -129,7 +129,7 @@ async fn post(
 /// Sends one request and checks the response. The outer error is a connection failure, after which
 /// the request can be retried on another connection because Raft tolerates duplicates.
 async fn exchange(
-    link: &Link,
+    link: &PeerLink,
     url: &PeerUrl,
     connection: &mut PeerConnection,
     body: Bytes,
@@ -143,21 +143,21 @@ async fn exchange(
         let response = sender.send_request(request).await?;
         let status = response.status();
         let cluster = headers::text(response.headers(), &headers::CLUSTER_ID).to_owned();
-        let answer = dial::read_body(response).await?;
-        Ok(judge(link, PATH, status, &cluster, &answer))
+        let response_body = dial::read_body(response).await?;
+        Ok(check_response(link, PATH, status, &cluster, &response_body))
     })
     .await
 }
 
 /// Converts a peer's response to a POST into a result. A 403 also reports this member's removal.
-pub(super) fn judge(
-    link: &Link,
+pub(super) fn check_response(
+    link: &PeerLink,
     path: &'static str,
     status: StatusCode,
     remote_cluster: &str,
-    answer: &[u8],
+    response_body: &[u8],
 ) -> Result<(), PostError> {
-    let text = String::from_utf8_lossy(answer);
+    let text = String::from_utf8_lossy(response_body);
     match (status, text.trim_end_matches('\n')) {
         (StatusCode::NO_CONTENT, _) => Ok(()),
         (StatusCode::FORBIDDEN, _) => {

@@ -14,7 +14,7 @@ use time::format_description::well_known::Rfc3339;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
-use super::link::Link;
+use super::link::PeerLink;
 use super::urls::PeerUrl;
 use super::{id_text, limits};
 
@@ -29,7 +29,7 @@ const ROUND_TRIPPER: &str = "ROUND_TRIPPER_RAFT_MESSAGE";
 
 /// The JSON body of a probe response.
 #[derive(Deserialize)]
-struct Health {
+struct ProbeResponse {
     #[serde(rename = "OK")]
     ok: bool,
     #[serde(rename = "Now")]
@@ -37,7 +37,7 @@ struct Health {
 }
 
 /// Probes one peer periodically. Never returns.
-pub(super) async fn run(link: Arc<Link>) {
+pub(super) async fn run(link: Arc<PeerLink>) {
     let mut ticks = interval_at(Instant::now() + limits::PROBE_INTERVAL, limits::PROBE_INTERVAL);
     // After a suspend, probe once instead of once per missed tick.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -84,7 +84,7 @@ fn nanos(span: time::Duration) -> Value {
 }
 
 /// Sends one probe on a new connection. Returns the round-trip time and the peer's clock reading.
-async fn probe(link: &Link, url: &PeerUrl) -> Result<(Duration, OffsetDateTime), String> {
+async fn probe(link: &PeerLink, url: &PeerUrl) -> Result<(Duration, OffsetDateTime), String> {
     let shared = &*link.shared;
     let connection = dial::connect(shared, url, ReadTimeout::Disabled).await;
     let PeerConnection { mut sender, mut driver } =
@@ -99,12 +99,12 @@ async fn probe(link: &Link, url: &PeerUrl) -> Result<(Duration, OffsetDateTime),
         let time = start.elapsed();
         Ok::<_, PeerRequestError>((status, time, dial::read_body(response).await?))
     };
-    let answered = dial::drive(&mut driver, exchange).await;
-    let (status, time, body) = answered.map_err(|error| error.to_string())?;
+    let result = dial::drive(&mut driver, exchange).await;
+    let (status, time, body) = result.map_err(|error| error.to_string())?;
     if status != StatusCode::OK {
         return Err(format!("got unexpected HTTP status code {status} from {}", url.authority));
     }
-    let health: Health = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+    let health: ProbeResponse = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
     // etcd always reports OK, but a proxy in front of the peer might not.
     if !health.ok {
         return Err("the peer reports that it is unhealthy".to_owned());

@@ -39,7 +39,7 @@ pub(super) struct Receiver {
 /// The result of offering a message to a queue.
 #[expect(clippy::large_enum_variant, reason = "the value is short-lived")]
 #[derive(Debug)]
-pub(super) enum Offered {
+pub(super) enum OfferResult {
     Queued,
     Full,
     /// The queue has no receiver. The message is returned to the caller.
@@ -59,13 +59,13 @@ pub(super) fn bounded(messages: usize, bytes_max: usize) -> (Sender, Receiver) {
 
 impl Sender {
     /// Queues a message without blocking, unless the queue is full or closed.
-    pub(super) fn offer(&self, message: Message) -> Offered {
+    pub(super) fn offer(&self, message: Message) -> OfferResult {
         // Urgent messages are small, so the count limit also bounds their size.
         if !is_bulk(&message) {
             return match self.urgent.try_send(message) {
-                Ok(()) => Offered::Queued,
-                Err(TrySendError::Full(_)) => Offered::Full,
-                Err(TrySendError::Closed(message)) => Offered::NotAttached(message),
+                Ok(()) => OfferResult::Queued,
+                Err(TrySendError::Full(_)) => OfferResult::Full,
+                Err(TrySendError::Closed(message)) => OfferResult::NotAttached(message),
             };
         }
         let bytes = entry_bytes(&message);
@@ -75,12 +75,12 @@ impl Sender {
         // An empty queue accepts a message of any size; otherwise an oversized one could never be
         // sent.
         let offered = if before > 0 && before + bytes > self.bytes_max {
-            Offered::Full
+            OfferResult::Full
         } else {
             match self.bulk.try_send((message, bytes)) {
-                Ok(()) => return Offered::Queued,
-                Err(TrySendError::Full(_)) => Offered::Full,
-                Err(TrySendError::Closed((message, _))) => Offered::NotAttached(message),
+                Ok(()) => return OfferResult::Queued,
+                Err(TrySendError::Full(_)) => OfferResult::Full,
+                Err(TrySendError::Closed((message, _))) => OfferResult::NotAttached(message),
             }
         };
         self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);

@@ -15,13 +15,13 @@ use tokio::time::{Instant, sleep_until};
 
 use super::codec::{FrameError, StreamDecoder, StreamFrame, StreamKind};
 use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
-use super::link::Link;
+use super::link::PeerLink;
 use super::urls::PeerUrl;
 use super::{headers, id_text, limits};
 
 /// Keeps one stream from a peer open, redialing as needed. Never returns.
-pub(super) async fn run(link: Arc<Link>, kind: StreamKind) {
-    let reader = Reader { link, kind };
+pub(super) async fn run(link: Arc<PeerLink>, kind: StreamKind) {
+    let reader = StreamReader { link, kind };
     loop {
         // Measure from the start of the attempt, so that a long-lived stream is redialed
         // immediately.
@@ -31,8 +31,8 @@ pub(super) async fn run(link: Arc<Link>, kind: StreamKind) {
     }
 }
 
-struct Reader {
-    link: Arc<Link>,
+struct StreamReader {
+    link: Arc<PeerLink>,
     kind: StreamKind,
 }
 
@@ -69,7 +69,7 @@ enum StreamEnd {
     Frame(#[from] FrameError),
 }
 
-impl Reader {
+impl StreamReader {
     /// Opens the stream and reads from it until it closes or fails.
     async fn attach(&self) {
         let url = self.link.pick();
@@ -88,10 +88,10 @@ impl Reader {
         };
         self.link.activate();
         let established = record!(Info, "established TCP streaming connection with remote peer");
-        self.link.log(self.about(established));
+        self.link.log(self.with_stream_type(established));
         let end = self.read(&mut connection, body).await;
         let lost = record!(Warn, "lost TCP streaming connection with remote peer");
-        self.link.log(self.about(lost).with("error", end.to_string()));
+        self.link.log(self.with_stream_type(lost).with("error", end.to_string()));
         match end {
             // After a clean close, the peer is either stopping or has replaced the stream. The next
             // dial determines whether it is still active.
@@ -127,13 +127,13 @@ impl Reader {
         if response.status() == StatusCode::OK {
             return Ok((connection, response.into_body()));
         }
-        let error = self.refusal(&mut connection, response).await?;
+        let error = self.read_rejection(&mut connection, response).await?;
         Err(error)
     }
 
     /// Reads a peer's error response and converts it to an error. A 410 also reports this member's
     /// removal.
-    async fn refusal(
+    async fn read_rejection(
         &self,
         connection: &mut PeerConnection,
         response: Response<Incoming>,
@@ -160,7 +160,7 @@ impl Reader {
                 AttachError::Version
             }
             (StatusCode::PRECONDITION_FAILED, headers::CLUSTER_ID_MISMATCH) => {
-                self.log_foreign(remote_cluster);
+                self.log_cluster_mismatch(remote_cluster);
                 AttachError::ClusterId
             }
             (StatusCode::PRECONDITION_FAILED, other) => AttachError::Precondition(other.to_owned()),
@@ -199,11 +199,11 @@ impl Reader {
         Ok(())
     }
 
-    fn about(&self, record: Record) -> Record {
+    fn with_stream_type(&self, record: Record) -> Record {
         record.with("stream-reader-type", self.kind.name())
     }
 
-    fn log_foreign(&self, remote_cluster: String) {
+    fn log_cluster_mismatch(&self, remote_cluster: String) {
         self.link.log(record!(
             Warn, "request sent was ignored by remote peer due to cluster ID mismatch",
             "remote-peer-cluster-id" => remote_cluster,

@@ -16,9 +16,9 @@ use tokio::task::JoinSet;
 
 use super::codec::{self, StreamKind};
 use super::lease::LeaseForwarder;
-use super::link::Link;
+use super::link::PeerLink;
 use super::pipeline::Pipeline;
-use super::queue::Offered;
+use super::queue::OfferResult;
 use super::snapshot::{self, SnapshotSource};
 use super::writer::{StreamBody, StreamSlot};
 use super::{limits, locked, probe, reader};
@@ -28,18 +28,18 @@ const STREAMS: [StreamKind; 2] = [StreamKind::Append, StreamKind::Message];
 
 /// The streams, pipeline and background tasks for one peer.
 pub(super) struct Routes {
-    pub(super) link: Arc<Link>,
+    pub(super) link: Arc<PeerLink>,
     append: Arc<StreamSlot>,
     message: Arc<StreamSlot>,
     pipeline: Pipeline,
-    pub(super) lease_calls: LeaseForwarder,
+    pub(super) lease_forwarder: LeaseForwarder,
     snapshots: Arc<Semaphore>,
     tasks: Mutex<JoinSet<()>>,
 }
 
 impl Routes {
     /// Spawns the peer's stream readers, pipeline workers and prober.
-    pub(super) fn start(link: Link) -> Self {
+    pub(super) fn start(link: PeerLink) -> Self {
         let link = Arc::new(link);
         link.log_peer(record!(Info, "starting remote peer"));
         let (queue, bytes) = (link.shared.options.stream_queue, link.shared.options.stream_bytes);
@@ -63,8 +63,8 @@ impl Routes {
         tasks.spawn_on(vital::guarded(probe::run(Arc::clone(&link))), runtime);
         let snapshots = Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT));
         link.log_peer(record!(Info, "started remote peer"));
-        let (lease_calls, tasks) = (LeaseForwarder::new(), Mutex::new(tasks));
-        Self { link, append, message, pipeline, lease_calls, snapshots, tasks }
+        let (lease_forwarder, tasks) = (LeaseForwarder::new(), Mutex::new(tasks));
+        Self { link, append, message, pipeline, lease_forwarder, snapshots, tasks }
     }
 
     /// Queues a message. If the queue is full, drops the message and reports the peer unreachable.
@@ -72,8 +72,8 @@ impl Routes {
         let kind = codec::type_name(&message);
         let was_snapshot = codec::is_snapshot(&message);
         if let Err(path) = self.offer(message) {
-            self.link.lost(was_snapshot);
-            self.link.dropped_on_departure(kind, path);
+            self.link.report_send_failure(was_snapshot);
+            self.link.dropped_outgoing(kind, path);
         }
     }
 
@@ -90,11 +90,11 @@ impl Routes {
         };
         for (slot, name) in streams {
             message = match slot.offer(message) {
-                Offered::Queued => return Ok(()),
+                OfferResult::Queued => return Ok(()),
                 // Do not fall back to another route: an append that overtook the queued ones would
                 // be rejected.
-                Offered::Full => return Err(name),
-                Offered::NotAttached(message) => message,
+                OfferResult::Full => return Err(name),
+                OfferResult::NotAttached(message) => message,
             };
         }
         if self.pipeline.offer(message) { Ok(()) } else { Err("pipeline") }
@@ -105,7 +105,7 @@ impl Routes {
     pub(super) fn send_snapshot(&self, header: Message, database: SnapshotSource) {
         let Ok(permit) = Arc::clone(&self.snapshots).try_acquire_owned() else {
             self.link.log(record!(Warn, "refused to send a snapshot while another is being sent"));
-            self.link.lost(true);
+            self.link.report_send_failure(true);
             return;
         };
         let link = Arc::clone(&self.link);
@@ -152,13 +152,13 @@ impl Routes {
 /// A sender that is not in the local membership yet, such as a leader that a newly joined member
 /// has not seen in its log. Messages to it use the pipeline only.
 pub(super) struct Remote {
-    pub(super) link: Arc<Link>,
+    pub(super) link: Arc<PeerLink>,
     pipeline: Pipeline,
     _tasks: JoinSet<()>,
 }
 
 impl Remote {
-    pub(super) fn start(link: Link) -> Self {
+    pub(super) fn start(link: PeerLink) -> Self {
         let link = Arc::new(link);
         let mut tasks = JoinSet::new();
         let pipeline = Pipeline::start(&link, &mut tasks);
@@ -169,7 +169,7 @@ impl Remote {
     pub(super) fn send(&self, message: Message) {
         let kind = codec::type_name(&message);
         if !self.pipeline.offer(message) {
-            self.link.dropped_on_departure(kind, "pipeline");
+            self.link.dropped_outgoing(kind, "pipeline");
         }
     }
 }

@@ -6,19 +6,19 @@ use std::time::Duration;
 use quoin_log::Record;
 use tokio::runtime::Handle;
 
-use super::Options;
+use super::TransportOptions;
 use super::headers::LocalIdentity;
 use super::inbound::Inbound;
 
 /// The local member's options, identity, callbacks and runtime.
-pub(super) struct Shared {
-    pub(super) options: Options,
+pub(super) struct TransportContext {
+    pub(super) options: TransportOptions,
     pub(super) identity: LocalIdentity,
     pub(super) inbound: Arc<dyn Inbound>,
     pub(super) runtime: Handle,
 }
 
-impl Shared {
+impl TransportContext {
     pub(super) fn log(&self, record: &Record) {
         (self.options.log)(record);
     }

@@ -55,7 +55,7 @@ pub(super) enum HeaderError {
     #[error("{0}")]
     Read(#[from] io::Error),
     #[error("the sender {0:x} is not a member of this cluster")]
-    Stranger(u64),
+    UnknownSender(u64),
 }
 
 impl SnapshotBody {
@@ -63,15 +63,15 @@ impl SnapshotBody {
     /// as soon as its first bytes name a sender for which `is_stranger` is true.
     pub(super) async fn open(
         mut rest: Incoming,
-        is_stranger: impl Fn(u64) -> bool,
+        is_unknown_sender: impl Fn(u64) -> bool,
     ) -> Result<(Message, Self), HeaderError> {
         let mut decoder = MessageDecoder::with_limit(limits::SNAPSHOT_MESSAGE_BYTES);
         loop {
             if let Some(head) = decoder.head()
                 && head.from != 0
-                && is_stranger(head.from)
+                && is_unknown_sender(head.from)
             {
-                return Err(HeaderError::Stranger(head.from));
+                return Err(HeaderError::UnknownSender(head.from));
             }
             if let Some(message) = decoder.next_message()? {
                 // Any bytes buffered after the message are the start of the database.

@@ -96,13 +96,13 @@ pub struct FollowerStats {
 impl Default for FollowerStats {
     fn default() -> Self {
         /// 2^63, the minimum before the first sample.
-        const ENDLESS: f64 = 9_223_372_036_854_775_808.0;
+        const INITIAL_MINIMUM: f64 = 9_223_372_036_854_775_808.0;
         Self {
             successes: 0,
             failures: 0,
             current_ms: 0.0,
             average_ms: 0.0,
-            minimum_ms: ENDLESS,
+            minimum_ms: INITIAL_MINIMUM,
             maximum_ms: 0.0,
             average_square: 0.0,
         }

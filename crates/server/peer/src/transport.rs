@@ -18,25 +18,25 @@ use super::dialer::Dialer;
 use super::headers::{IdentityError, LocalIdentity};
 use super::inbound::Inbound;
 use super::lease::{LeaseCallError, LeaseRequest};
-use super::link::Link;
+use super::link::PeerLink;
 use super::routes::{Remote, Routes};
-use super::shared::Shared;
+use super::shared::TransportContext;
 use super::snapshot::SnapshotSource;
 use super::traffic::{FollowerStats, PeerReport};
 use super::urls::UrlError;
 use super::writer::StreamBody;
-use super::{Options, codec, id_text, limits};
+use super::{TransportOptions, codec, id_text, limits};
 
 /// Sends Raft messages to this member's peers and handles their requests.
 pub struct Transport {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<TransportContext>,
     pub(super) snapshots_received: Semaphore,
-    peers: RwLock<Peers>,
+    peers: RwLock<PeerTable>,
 }
 
 /// All possible message destinations: members, and remotes (senders not yet known as members).
 #[derive(Default)]
-struct Peers {
+struct PeerTable {
     members: BTreeMap<u64, Arc<Routes>>,
     remotes: BTreeMap<u64, Arc<Remote>>,
     stopped: bool,
@@ -45,9 +45,12 @@ struct Peers {
 impl Transport {
     /// Creates a transport with no peers. Must be called within the Tokio runtime that will run its
     /// tasks.
-    pub fn new(options: Options, inbound: Arc<dyn Inbound>) -> Result<Arc<Self>, IdentityError> {
+    pub fn new(
+        options: TransportOptions,
+        inbound: Arc<dyn Inbound>,
+    ) -> Result<Arc<Self>, IdentityError> {
         let identity = LocalIdentity::new(&options)?;
-        let shared = Shared { options, identity, inbound, runtime: Handle::current() };
+        let shared = TransportContext { options, identity, inbound, runtime: Handle::current() };
         Ok(Arc::new(Self {
             shared: Arc::new(shared),
             snapshots_received: Semaphore::new(limits::SNAPSHOTS_RECEIVED),
@@ -58,7 +61,7 @@ impl Transport {
     /// Adds a peer and starts connecting to it. Does nothing if the peer already exists.
     pub fn add_peer(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
         // Validate the URLs before changing any state.
-        let link = Link::new(Arc::clone(&self.shared), id, urls)?;
+        let link = PeerLink::new(Arc::clone(&self.shared), id, urls)?;
         let mut peers = self.write();
         if peers.stopped || peers.members.contains_key(&id) {
             return Ok(());
@@ -111,7 +114,7 @@ impl Transport {
     /// most [`limits::REMOTES`] are kept, because any host that reaches the listener can trigger
     /// this.
     pub fn add_remote(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
-        let link = Link::new(Arc::clone(&self.shared), id, urls)?;
+        let link = PeerLink::new(Arc::clone(&self.shared), id, urls)?;
         let mut peers = self.write();
         let known = peers.members.contains_key(&id) || peers.remotes.contains_key(&id);
         let own = id == self.shared.options.node_id;
@@ -163,13 +166,13 @@ impl Transport {
     }
 
     /// Forwards a lease request to member `to`. Returns `None` if the lease does not exist.
-    pub async fn ask_lease(
+    pub async fn forward_lease_request(
         &self,
         to: u64,
-        question: LeaseRequest,
+        request: LeaseRequest,
     ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseCallError> {
         let routes = self.peer(to).ok_or(LeaseCallError::Unknown)?;
-        routes.lease_calls.call(&routes.link, question).await
+        routes.lease_forwarder.call(&routes.link, request).await
     }
 
     /// Returns the dialer used for peer connections.
@@ -208,7 +211,7 @@ impl Transport {
         let mut peers = self.write();
         peers.stopped = true;
         // `mem::take` also resets `stopped`, so set it again.
-        let Peers { members, remotes, .. } = std::mem::take(&mut *peers);
+        let PeerTable { members, remotes, .. } = std::mem::take(&mut *peers);
         peers.stopped = true;
         drop(peers);
         drop(remotes);
@@ -228,7 +231,7 @@ impl Transport {
     }
 
     /// Returns the link of the peer or remote `id`, if there is one.
-    pub(super) fn link(&self, id: u64) -> Option<Arc<Link>> {
+    pub(super) fn link(&self, id: u64) -> Option<Arc<PeerLink>> {
         let member = self.peer(id).map(|routes| Arc::clone(&routes.link));
         member.or_else(|| self.remote(id).map(|remote| Arc::clone(&remote.link)))
     }
@@ -241,11 +244,11 @@ impl Transport {
         self.read().remotes.get(&id).cloned()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Peers> {
+    fn read(&self) -> RwLockReadGuard<'_, PeerTable> {
         self.peers.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Peers> {
+    fn write(&self) -> RwLockWriteGuard<'_, PeerTable> {
         self.peers.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct PeerUrl {
 impl PeerUrl {
     pub(super) fn parse(text: &str) -> Result<Self, UrlError> {
         let malformed = || UrlError::Malformed(text.to_owned());
-        if let Some(url) = Self::in_file_system(text) {
+        if let Some(url) = Self::parse_unix(text) {
             return if url.authority.is_empty() { Err(malformed()) } else { Ok(url) };
         }
         let uri: Uri = text.parse().map_err(|_| malformed())?;
@@ -56,7 +56,7 @@ impl PeerUrl {
     }
 
     /// Parses a Unix socket URL: `unix:///a/b`, `unix://b` or `unix:b`.
-    fn in_file_system(text: &str) -> Option<Self> {
+    fn parse_unix(text: &str) -> Option<Self> {
         let (scheme, rest) = text.split_once(':')?;
         let scheme = match scheme {
             "unix" => Scheme::Unix,

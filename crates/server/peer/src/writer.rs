@@ -21,14 +21,14 @@ use quoin_log::{Record, record};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
 use super::codec::{StreamEncoder, StreamKind};
-use super::link::Link;
-use super::queue::{self, Offered, Receiver, Sender};
+use super::link::PeerLink;
+use super::queue::{self, OfferResult, Receiver, Sender};
 use super::{codec, limits, locked};
 
 /// Holds the outgoing stream of one type that a peer has attached, if any.
 pub(super) struct StreamSlot {
     kind: StreamKind,
-    link: Arc<Link>,
+    link: Arc<PeerLink>,
     queue: usize,
     queue_bytes: usize,
     attached: Mutex<Attached>,
@@ -46,15 +46,20 @@ struct Attached {
 impl StreamSlot {
     /// Creates an empty slot. Its streams queue up to `queue` messages per lane and `queue_bytes`
     /// bytes.
-    pub(super) fn new(kind: StreamKind, link: Arc<Link>, queue: usize, queue_bytes: usize) -> Self {
+    pub(super) fn new(
+        kind: StreamKind,
+        link: Arc<PeerLink>,
+        queue: usize,
+        queue_bytes: usize,
+    ) -> Self {
         Self { kind, link, queue, queue_bytes, attached: Mutex::default() }
     }
 
     /// Queues a message if a stream is attached.
-    pub(super) fn offer(&self, message: Message) -> Offered {
+    pub(super) fn offer(&self, message: Message) -> OfferResult {
         let attached = locked(&self.attached);
         // Return the message, so that the caller can try another route.
-        let Some(sender) = &attached.sender else { return Offered::NotAttached(message) };
+        let Some(sender) = &attached.sender else { return OfferResult::NotAttached(message) };
         sender.offer(message)
     }
 
@@ -107,7 +112,7 @@ impl StreamSlot {
         }
         // Do not report a stream that was closed deliberately.
         if messages_lost && (died || !newest) {
-            self.link.lost(false);
+            self.link.report_send_failure(false);
         }
     }
 
@@ -126,7 +131,7 @@ pub(super) struct StreamBody {
     heartbeat: Interval,
     /// Whether messages were written since the last link heartbeat. They may be lost if the
     /// connection fails now.
-    carried: bool,
+    has_unconfirmed_messages: bool,
 }
 
 impl StreamBody {
@@ -137,7 +142,15 @@ impl StreamBody {
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let encoder = StreamEncoder::new(slot.kind);
         let buffer = BytesMut::new();
-        Self { slot, generation, queue, encoder, buffer, heartbeat, carried: false }
+        Self {
+            slot,
+            generation,
+            queue,
+            encoder,
+            buffer,
+            heartbeat,
+            has_unconfirmed_messages: false,
+        }
     }
 
     /// Encodes `first` and further queued messages, up to the batch size.
@@ -149,15 +162,15 @@ impl StreamBody {
             let Some(message) = self.queue.try_recv() else { break };
             self.encode(&message);
         }
-        self.carried = true;
+        self.has_unconfirmed_messages = true;
     }
 
     fn encode(&mut self, message: &Message) {
-        let began = Instant::now();
+        let started = Instant::now();
         self.encoder.message(message, &mut self.buffer);
         // As in etcd, only appends on the msgapp stream count toward the follower statistics.
         if self.slot.kind == StreamKind::Append && codec::is_append(message) {
-            self.slot.link.append_sent(Some(began.elapsed()));
+            self.slot.link.append_sent(Some(started.elapsed()));
         }
     }
 
@@ -188,7 +201,7 @@ impl Body for StreamBody {
             // idle.
             Poll::Pending if this.heartbeat.poll_tick(context).is_ready() => {
                 this.encoder.heartbeat(&mut this.buffer);
-                this.carried = false;
+                this.has_unconfirmed_messages = false;
             }
             Poll::Pending => return Poll::Pending,
         }
@@ -199,7 +212,7 @@ impl Body for StreamBody {
 impl Drop for StreamBody {
     fn drop(&mut self) {
         // Dropping the body is the only signal that hyper gives when the socket fails.
-        let messages_lost = self.carried || !self.queue.is_empty();
+        let messages_lost = self.has_unconfirmed_messages || !self.queue.is_empty();
         self.slot.detach(self.generation, messages_lost);
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::{LeaseRequest, PROTOBUF};
 use crate::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
-use crate::link::Link;
+use crate::link::PeerLink;
 use crate::urls::PeerUrl;
 use crate::{limits, locked};
 
@@ -41,7 +41,7 @@ impl LeaseForwarder {
 
     pub(crate) async fn call(
         &self,
-        link: &Link,
+        link: &PeerLink,
         lease_request: LeaseRequest,
     ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseCallError> {
         let attempt = async {
@@ -64,7 +64,7 @@ impl LeaseForwarder {
     /// failed.
     async fn post(
         &self,
-        link: &Link,
+        link: &PeerLink,
         url: &PeerUrl,
         lease_request: LeaseRequest,
     ) -> Result<(StatusCode, Bytes), PeerRequestError> {
@@ -94,7 +94,7 @@ impl LeaseForwarder {
 }
 
 async fn exchange(
-    link: &Link,
+    link: &PeerLink,
     url: &PeerUrl,
     connection: &mut PeerConnection,
     lease_request: LeaseRequest,
@@ -107,7 +107,7 @@ async fn exchange(
         let response = sender.send_request(request).await?;
         let status = response.status();
         // The response may list all keys of the lease, so it has its own size limit.
-        let body = Limited::new(response.into_body(), limits::LEASE_ANSWER_BYTES).collect().await;
+        let body = Limited::new(response.into_body(), limits::LEASE_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|error| PeerRequestError::ReadResponse(error.to_string()))?;
         Ok((status, body.to_bytes()))
     })

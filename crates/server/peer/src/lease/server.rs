@@ -30,24 +30,24 @@ pub(crate) async fn respond(
             return text_response(StatusCode::BAD_REQUEST, "error reading body");
         }
     };
-    let Some(question) = LeaseRequest::decode(&path, body) else {
+    let Some(lease_request) = LeaseRequest::decode(&path, body) else {
         return text_response(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
-    match inbound.lease(question).await {
-        Ok(Some(answer)) => {
-            let mut response = Response::new(PeerBody::from(question.encode_response(answer)));
+    match inbound.lease(lease_request).await {
+        Ok(Some(reply)) => {
+            let mut response = Response::new(PeerBody::from(lease_request.encode_response(reply)));
             let headers = response.headers_mut();
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
             response
         }
         Ok(None) => text_response(StatusCode::NOT_FOUND, "lease not found"),
-        Err(refusal) => refused(question, &refusal),
+        Err(refusal) => error_response(lease_request, &refusal),
     }
 }
 
-fn refused(question: LeaseRequest, refusal: &LeaseRejection) -> Response<PeerBody> {
+fn error_response(lease_request: LeaseRequest, refusal: &LeaseRejection) -> Response<PeerBody> {
     // etcd returns different status codes for the same error on the two paths.
-    let status = match (refusal, question) {
+    let status = match (refusal, lease_request) {
         (LeaseRejection::Timeout, _) => StatusCode::REQUEST_TIMEOUT,
         (LeaseRejection::NotPrimary, LeaseRequest::Time { .. }) => {
             StatusCode::INTERNAL_SERVER_ERROR

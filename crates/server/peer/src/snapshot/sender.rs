@@ -14,11 +14,11 @@ use tokio::time::timeout;
 
 use super::{PATH, SnapshotSource, index};
 use crate::dial::{self, PeerConnection, PeerRequestError, ReadTimeout, RequestBody};
-use crate::link::Link;
+use crate::link::PeerLink;
 use crate::{codec, headers, limits, pipeline};
 
 /// Sends one snapshot and reports the result to Raft.
-pub(crate) async fn send(link: Arc<Link>, header: Message, database: SnapshotSource) {
+pub(crate) async fn send(link: Arc<PeerLink>, header: Message, database: SnapshotSource) {
     let index = index(&header);
     // The connection owns the body, so track the upload's progress in a shared counter.
     let progress = Arc::new(AtomicU64::new(0));
@@ -29,17 +29,17 @@ pub(crate) async fn send(link: Arc<Link>, header: Message, database: SnapshotSou
         let request = dial::post(&link.shared, &url, PATH, "application/octet-stream", body);
         let mut connection = dial::connect(&link.shared, &url, ReadTimeout::Disabled).await?;
         let PeerConnection { sender, driver } = &mut connection;
-        let (status, cluster, answer) = dial::drive(driver, async {
+        let (status, cluster, response_body) = dial::drive(driver, async {
             let sending = sender.send_request(request);
             let response = while_progressing(&progress, sending).await??;
             let status = response.status();
             let cluster = headers::text(response.headers(), &headers::CLUSTER_ID).to_owned();
             // The peer responds after it has stored the database, so only a short body remains.
-            let answer = timeout(limits::IO_DEADLINE, dial::read_body(response)).await;
-            Ok((status, cluster, answer.unwrap_or(Err(no_answer(limits::IO_DEADLINE)))?))
+            let response_body = timeout(limits::IO_DEADLINE, dial::read_body(response)).await;
+            Ok((status, cluster, response_body.unwrap_or(Err(timeout_error(limits::IO_DEADLINE)))?))
         })
         .await?;
-        pipeline::judge(&link, PATH, status, &cluster, &answer)
+        pipeline::check_response(&link, PATH, status, &cluster, &response_body)
     };
     match result.await {
         Ok(()) => {
@@ -60,7 +60,7 @@ pub(crate) async fn send(link: Arc<Link>, header: Message, database: SnapshotSou
             ));
             link.url_failed(&url);
             link.deactivate("sendMsgSnap", "post", &error);
-            link.lost(true);
+            link.report_send_failure(true);
         }
     }
 }
@@ -74,19 +74,19 @@ async fn while_progressing<F: Future>(
     let mut future = std::pin::pin!(future);
     let mut seen = progress.load(Ordering::Relaxed);
     loop {
-        if let Ok(output) = timeout(limits::SNAPSHOT_ANSWER_DEADLINE, &mut future).await {
+        if let Ok(output) = timeout(limits::SNAPSHOT_RESPONSE_DEADLINE, &mut future).await {
             return Ok(output);
         }
         // Time out only if no bytes were sent during the whole period.
         let now = progress.load(Ordering::Relaxed);
         if now == seen {
-            return Err(no_answer(limits::SNAPSHOT_ANSWER_DEADLINE));
+            return Err(timeout_error(limits::SNAPSHOT_RESPONSE_DEADLINE));
         }
         seen = now;
     }
 }
 
-fn no_answer(limit: Duration) -> PeerRequestError {
+fn timeout_error(limit: Duration) -> PeerRequestError {
     PeerRequestError::ReadResponse(format!("timed out after {limit:?}"))
 }
 

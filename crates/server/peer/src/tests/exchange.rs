@@ -2,21 +2,21 @@
 
 use quoin_api::raftpb::MessageType;
 
-use super::harness::{Event, Member, RawStream, append, message};
+use super::harness::{RawStream, TestPeer, TransportEvent, append, message};
 use crate::codec::StreamKind;
 
 #[tokio::test]
 async fn messages_are_delivered_on_every_route_in_both_directions() {
-    let (mut one, mut two) = (Member::start(1).await, Member::start(2).await);
-    one.knows(&two);
+    let (mut one, mut two) = (TestPeer::start(1).await, TestPeer::start(2).await);
+    one.add_peer(&two);
     // Member 2 does not know member 1, so it attaches no stream and the message must be POSTed.
     let vote = message(MessageType::MsgPreVote, 1, 2, 5);
     one.transport.send(vec![vote.clone()]);
     two.receives(&vote).await;
 
-    two.knows(&one);
-    one.is_attached().await;
-    two.is_attached().await;
+    two.add_peer(&one);
+    one.wait_attached().await;
+    two.wait_attached().await;
     let appends: Vec<_> = (1..200).map(|index| append(1, 2, index, 100)).collect();
     one.transport.send(appends.clone());
     for message in &appends {
@@ -33,10 +33,10 @@ async fn messages_are_delivered_on_every_route_in_both_directions() {
 
 #[tokio::test]
 async fn large_messages_arrive_intact() {
-    let (mut one, mut two) = (Member::start(1).await, Member::start(2).await);
-    one.knows(&two);
-    two.knows(&one);
-    one.is_attached().await;
+    let (mut one, mut two) = (TestPeer::start(1).await, TestPeer::start(2).await);
+    one.add_peer(&two);
+    two.add_peer(&one);
+    one.wait_attached().await;
     let large: Vec<_> = (1..5).map(|index| append(1, 2, index, 3 << 20)).collect();
     one.transport.send(large.clone());
     for message in &large {
@@ -46,9 +46,9 @@ async fn large_messages_arrive_intact() {
 
 #[tokio::test]
 async fn each_message_type_uses_its_route() {
-    let mut one = Member::start(1).await;
+    let mut one = TestPeer::start(1).await;
     // Nothing listens on this port, so messages that use the pipeline are lost.
-    one.knows_at(2, "127.0.0.1:1");
+    one.add_peer_at(2, "127.0.0.1:1");
     let append = append(1, 2, 7, 10);
     let vote = message(MessageType::MsgVote, 1, 2, 5);
 
@@ -68,15 +68,15 @@ async fn each_message_type_uses_its_route() {
 
     drop((messages, appends));
     one.logs_for_both_writers("lost TCP streaming connection with remote peer").await;
-    one.heard();
+    one.drain_events();
     one.transport.send(vec![vote]);
-    one.hears(|event| *event == Event::Unreachable(2)).await;
+    one.wait_for(|event| *event == TransportEvent::Unreachable(2)).await;
 }
 
 #[tokio::test]
 async fn new_stream_replaces_previous_one() {
-    let mut one = Member::start(1).await;
-    one.knows_at(2, "127.0.0.1:1");
+    let mut one = TestPeer::start(1).await;
+    one.add_peer_at(2, "127.0.0.1:1");
     let mut first = RawStream::attach(&one, 2, StreamKind::Message).await;
     let vote = message(MessageType::MsgVote, 1, 2, 5);
     one.transport.send(vec![vote.clone()]);

@@ -7,23 +7,23 @@ use quoin_api::raftpb::{Entry, Message, MessageType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::harness::{Event, Member, RawStream, introduction, message};
+use super::harness::{RawStream, TestPeer, TransportEvent, identity_headers, message};
 use crate::codec::StreamKind;
 
 fn beat(term: u64) -> Message {
     message(MessageType::MsgHeartbeat, 1, 2, term)
 }
 
-fn unreachable_reports(member: &mut Member) -> usize {
-    member.heard().iter().filter(|event| **event == Event::Unreachable(2)).count()
+fn unreachable_reports(member: &mut TestPeer) -> usize {
+    member.drain_events().iter().filter(|event| **event == TransportEvent::Unreachable(2)).count()
 }
 
 #[tokio::test]
 async fn full_stream_queue_drops_and_reports() {
-    let mut one = Member::start_with(1, "127.0.0.1:0", |options| options.stream_queue = 4).await;
-    one.knows_at(2, "127.0.0.1:1");
+    let mut one = TestPeer::start_with(1, "127.0.0.1:0", |options| options.stream_queue = 4).await;
+    one.add_peer_at(2, "127.0.0.1:1");
     let mut stream = RawStream::attach(&one, 2, StreamKind::Message).await;
-    one.heard();
+    one.drain_events();
     // The connection task cannot run before the next await, so nothing drains the queue here.
     one.transport.send((1..=10).map(beat).collect());
     assert_eq!(unreachable_reports(&mut one), 6);
@@ -43,8 +43,8 @@ fn proposal(bytes: usize) -> Message {
 /// slow network would time out and step down.
 #[tokio::test]
 async fn heartbeats_do_not_wait_behind_proposals() {
-    let one = Member::start(1).await;
-    one.knows_at(2, "127.0.0.1:1");
+    let one = TestPeer::start(1).await;
+    one.add_peer_at(2, "127.0.0.1:1");
     let mut stream = RawStream::attach(&one, 2, StreamKind::Message).await;
     // The connection task cannot run before the next await.
     let sent = [proposal(1 << 20), proposal(2 << 20), beat(1), proposal(3 << 20), beat(2)];
@@ -57,10 +57,11 @@ async fn heartbeats_do_not_wait_behind_proposals() {
 /// A limit of 4,096 messages alone would not bound the queue's memory.
 #[tokio::test]
 async fn queue_over_byte_limit_drops_and_reports() {
-    let mut one = Member::start_with(1, "127.0.0.1:0", |options| options.stream_bytes = 5000).await;
-    one.knows_at(2, "127.0.0.1:1");
+    let mut one =
+        TestPeer::start_with(1, "127.0.0.1:0", |options| options.stream_bytes = 5000).await;
+    one.add_peer_at(2, "127.0.0.1:1");
     let mut stream = RawStream::attach(&one, 2, StreamKind::Message).await;
-    one.heard();
+    one.drain_events();
     let mut sent: Vec<Message> = (0..10).map(|_| proposal(1000)).collect();
     sent.push(beat(1));
     one.transport.send(sent);
@@ -76,45 +77,46 @@ async fn queue_over_byte_limit_drops_and_reports() {
 
 #[tokio::test]
 async fn full_pipeline_queue_drops_and_reports() {
-    let mut one = Member::start_with(1, "127.0.0.1:0", |options| options.pipeline_queue = 4).await;
-    one.knows_at(2, "127.0.0.1:1");
+    let mut one =
+        TestPeer::start_with(1, "127.0.0.1:0", |options| options.pipeline_queue = 4).await;
+    one.add_peer_at(2, "127.0.0.1:1");
     let snapshots = (1..=5).map(|term| message(MessageType::MsgSnap, 1, 2, term));
     one.transport.send((1..=5).map(beat).chain(snapshots).collect());
-    let heard = one.heard();
-    let reports = heard.iter().filter(|event| **event == Event::Unreachable(2)).count();
+    let events = one.drain_events();
+    let reports = events.iter().filter(|event| **event == TransportEvent::Unreachable(2)).count();
     assert_eq!(reports, 2);
-    assert!(heard.contains(&Event::SnapshotStatus(2, false)));
+    assert!(events.contains(&TransportEvent::SnapshotStatus(2, false)));
     // The eight queued messages, four per lane, fail because nothing listens at that address.
     for _ in 0..8 {
-        one.hears(|event| *event == Event::Unreachable(2)).await;
+        one.wait_for(|event| *event == TransportEvent::Unreachable(2)).await;
     }
 }
 
 #[tokio::test]
 async fn queued_messages_are_reported_when_stream_closes() {
-    let mut one = Member::start(1).await;
-    one.knows_at(2, "127.0.0.1:1");
+    let mut one = TestPeer::start(1).await;
+    one.add_peer_at(2, "127.0.0.1:1");
     let stream = RawStream::attach(&one, 2, StreamKind::Message).await;
-    one.heard();
+    one.drain_events();
     one.transport.send(vec![beat(1)]);
     drop(stream);
-    one.hears(|event| *event == Event::Unreachable(2)).await;
+    one.wait_for(|event| *event == TransportEvent::Unreachable(2)).await;
 }
 
 #[tokio::test]
 async fn restarted_peer_is_reconnected() {
-    let mut one = Member::start(1).await;
-    let two = Member::start(2).await;
-    one.knows(&two);
-    two.knows(&one);
-    one.is_attached().await;
+    let mut one = TestPeer::start(1).await;
+    let two = TestPeer::start(2).await;
+    one.add_peer(&two);
+    two.add_peer(&one);
+    one.wait_attached().await;
     let address = two.stop().await;
     one.logs_for_both_writers("lost TCP streaming connection with remote peer").await;
 
-    let mut two = Member::start_with(2, &address, |_| {}).await;
-    two.knows(&one);
-    one.is_attached().await;
-    two.is_attached().await;
+    let mut two = TestPeer::start_with(2, &address, |_| {}).await;
+    two.add_peer(&one);
+    one.wait_attached().await;
+    two.wait_attached().await;
     one.transport.send(vec![beat(7)]);
     two.receives(&beat(7)).await;
     assert!(one.transport.active_since(2).is_some());
@@ -122,12 +124,12 @@ async fn restarted_peer_is_reconnected() {
 
 #[tokio::test]
 async fn removing_peer_closes_its_streams() {
-    let mut one = Member::start(1).await;
-    one.knows_at(2, "127.0.0.1:1");
+    let mut one = TestPeer::start(1).await;
+    one.add_peer_at(2, "127.0.0.1:1");
     let mut stream = RawStream::attach(&one, 2, StreamKind::Append).await;
     one.transport.remove_peer(2);
     assert_eq!(stream.next().await, None);
-    one.heard();
+    one.drain_events();
     one.transport.send(vec![beat(1)]);
     assert_eq!(unreachable_reports(&mut one), 0, "an unknown peer is not reported");
     one.transport.remove_peer(2);
@@ -136,10 +138,10 @@ async fn removing_peer_closes_its_streams() {
 
 #[tokio::test]
 async fn full_receiver_drops_message_and_keeps_stream() {
-    let (mut one, mut two) = (Member::start(1).await, Member::start(2).await);
-    one.knows(&two);
-    two.knows(&one);
-    one.is_attached().await;
+    let (mut one, mut two) = (TestPeer::start(1).await, TestPeer::start(2).await);
+    one.add_peer(&two);
+    two.add_peer(&one);
+    one.wait_attached().await;
     two.recorder.full.store(true, Ordering::Relaxed);
     one.transport.send(vec![beat(1)]);
     let text = "dropped internal Raft message since receiving buffer is full (overloaded network)";
@@ -153,34 +155,34 @@ async fn full_receiver_drops_message_and_keeps_stream() {
 /// removed member and no other.
 #[tokio::test]
 async fn removed_member_is_notified() {
-    let (mut one, two) = (Member::start(1).await, Member::start(2).await);
+    let (mut one, two) = (TestPeer::start(1).await, TestPeer::start(2).await);
     two.recorder.removed.lock().expect("the lock is not poisoned").insert(1);
-    one.knows(&two);
-    one.hears(|event| *event == Event::RemovedBy(2)).await;
-    one.heard();
+    one.add_peer(&two);
+    one.wait_for(|event| *event == TransportEvent::RemovedBy(2)).await;
+    one.drain_events();
     one.transport.send(vec![beat(1)]);
-    one.hears(|event| *event == Event::RemovedBy(2)).await;
+    one.wait_for(|event| *event == TransportEvent::RemovedBy(2)).await;
 }
 
 /// A new member receives messages from a leader that is not in its log yet, and must be able to
 /// respond.
 #[tokio::test]
 async fn unknown_sender_can_receive_responses() {
-    let (mut one, two) = (Member::start(1).await, Member::start(2).await);
-    one.knows(&two);
+    let (mut one, two) = (TestPeer::start(1).await, TestPeer::start(2).await);
+    one.add_peer(&two);
     one.transport.send(vec![beat(1)]);
     let mut two = two;
     two.receives(&beat(1)).await;
-    let answer = message(MessageType::MsgHeartbeatResp, 2, 1, 1);
-    two.transport.send(vec![answer.clone()]);
-    one.receives(&answer).await;
+    let response = message(MessageType::MsgHeartbeatResp, 2, 1, 1);
+    two.transport.send(vec![response.clone()]);
+    one.receives(&response).await;
     assert_eq!(two.transport.reports(), [], "a remote is not reported as a member");
 }
 
 /// Any host that reaches the listener can claim to be a member that is not known yet.
 #[tokio::test]
 async fn remotes_are_bounded() {
-    let one = Member::start(1).await;
+    let one = TestPeer::start(1).await;
     let bound = crate::limits::REMOTES as u64;
     let urls = ["http://127.0.0.1:1".to_owned()];
     for id in 100..100 + 2 * bound {
@@ -200,9 +202,9 @@ async fn malformed_frame_closes_stream() {
         b"\x01\x00\x00\x00\x00\x7f\x00\x00\x00",
         b"\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x02\xff\xff",
     ];
-    let mut one = Member::start(1).await;
+    let mut one = TestPeer::start(1).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    one.knows_at(2, &listener.local_addr().expect("the listener is bound").to_string());
+    one.add_peer_at(2, &listener.local_addr().expect("the listener is bound").to_string());
     for body in nonsense {
         loop {
             let (mut stream, _) = listener.accept().await.expect("the member dials");
@@ -212,7 +214,8 @@ async fn malformed_frame_closes_stream() {
             if !request.starts_with("GET /raft/stream/msgapp/1 ") {
                 continue;
             }
-            for header in introduction(1).lines().chain(["X-Raft-To: 2", "X-Peerurls: http://"]) {
+            for header in identity_headers(1).lines().chain(["X-Raft-To: 2", "X-Peerurls: http://"])
+            {
                 let header = header.replace("-ID", "-Id");
                 assert!(request.contains(&header), "{header} in {request}");
             }

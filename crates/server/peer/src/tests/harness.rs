@@ -16,8 +16,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
 
 use crate::{
-    BoxFuture, Inbound, LeaseRejection, LeaseRequest, Listener, MessageRejected, Options,
-    SnapshotBody, Transport, serve,
+    BoxFuture, Inbound, LeaseRejection, LeaseRequest, MessageRejected, PeerListener, SnapshotBody,
+    Transport, TransportOptions, serve,
 };
 use crate::{codec::StreamDecoder, codec::StreamFrame, codec::StreamKind};
 
@@ -26,20 +26,20 @@ const HANG: Duration = Duration::from_secs(30);
 
 /// A recorded callback or log record of the transport.
 #[derive(Debug, PartialEq)]
-pub(super) enum Event {
+pub(super) enum TransportEvent {
     Message(Message),
     Snapshot(Message, Result<usize, String>),
     Unreachable(u64),
     SnapshotStatus(u64, bool),
     RemovedBy(u64),
-    Stranger(u64),
+    UnknownSender(u64),
     /// A log message and the stream that it refers to.
     Log(String, String),
 }
 
 /// An `Inbound` implementation that records every callback.
 pub(super) struct Recorder {
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<TransportEvent>,
     pub(super) removed: Mutex<BTreeSet<u64>>,
     /// Senders to treat as unknown. All others count as members.
     pub(super) unknown_senders: Mutex<BTreeSet<u64>>,
@@ -47,7 +47,7 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
-    fn record(&self, event: Event) {
+    fn record(&self, event: TransportEvent) {
         // The receiver is gone once the test has finished.
         self.events.send(event).ok();
     }
@@ -58,7 +58,7 @@ impl Inbound for Recorder {
         if self.full.load(Ordering::Relaxed) {
             return Err(MessageRejected::QueueFull);
         }
-        self.record(Event::Message(message));
+        self.record(TransportEvent::Message(message));
         Ok(())
     }
 
@@ -75,17 +75,17 @@ impl Inbound for Recorder {
                     Err(error) => break Err(error.to_string()),
                 }
             };
-            events.send(Event::Snapshot(header, received.clone())).ok();
+            events.send(TransportEvent::Snapshot(header, received.clone())).ok();
             received.map(|_| ())
         })
     }
 
     fn unreachable(&self, peer: u64) {
-        self.record(Event::Unreachable(peer));
+        self.record(TransportEvent::Unreachable(peer));
     }
 
     fn snapshot_status(&self, peer: u64, ok: bool) {
-        self.record(Event::SnapshotStatus(peer, ok));
+        self.record(TransportEvent::SnapshotStatus(peer, ok));
     }
 
     fn is_removed(&self, peer: u64) -> bool {
@@ -97,29 +97,29 @@ impl Inbound for Recorder {
     }
 
     fn unknown_sender(&self, peer: u64) {
-        self.record(Event::Stranger(peer));
+        self.record(TransportEvent::UnknownSender(peer));
     }
 
     fn removed_by(&self, peer: u64) {
-        self.record(Event::RemovedBy(peer));
+        self.record(TransportEvent::RemovedBy(peer));
     }
 
     /// Only lease 1 exists. Any other ID selects the error with that HTTP status.
     fn lease(
         &self,
-        question: LeaseRequest,
+        request: LeaseRequest,
     ) -> BoxFuture<Result<Option<LeaseTimeToLiveResponse>, LeaseRejection>> {
-        let (id, keys) = match question {
+        let (id, keys) = match request {
             LeaseRequest::Renew(id) => (id, Vec::new()),
             LeaseRequest::Time { id, keys } => {
                 (id, if keys { vec!["key".into()] } else { Vec::new() })
             }
         };
         let header = None;
-        let answer = LeaseTimeToLiveResponse { header, id, ttl: 59, granted_ttl: 60, keys };
+        let response = LeaseTimeToLiveResponse { header, id, ttl: 59, granted_ttl: 60, keys };
         Box::pin(async move {
             match id {
-                1 => Ok(Some(answer)),
+                1 => Ok(Some(response)),
                 400 => Err(LeaseRejection::NotPrimary),
                 408 => Err(LeaseRejection::Timeout),
                 _ => Ok(None),
@@ -137,16 +137,16 @@ impl Inbound for Recorder {
 }
 
 /// A test member: a transport, its listener and its recorded events.
-pub(super) struct Member {
+pub(super) struct TestPeer {
     pub(super) id: u64,
     pub(super) address: String,
     pub(super) transport: Arc<Transport>,
     pub(super) recorder: Arc<Recorder>,
-    events: UnboundedReceiver<Event>,
+    events: UnboundedReceiver<TransportEvent>,
     server: JoinHandle<()>,
 }
 
-impl Member {
+impl TestPeer {
     pub(super) async fn start(id: u64) -> Self {
         Self::start_with(id, "127.0.0.1:0", |_| {}).await
     }
@@ -154,16 +154,16 @@ impl Member {
     pub(super) async fn start_with(
         id: u64,
         address: &str,
-        adjust: impl FnOnce(&mut Options),
+        adjust: impl FnOnce(&mut TransportOptions),
     ) -> Self {
         let listener = TcpListener::bind(address).await.expect("the address is free");
         let address = listener.local_addr().expect("the listener is bound").to_string();
         let (sender, events) = unbounded_channel();
-        let mut options = Options::new(id, CLUSTER, "3.7.1");
+        let mut options = TransportOptions::new(id, CLUSTER, "3.7.1");
         options.local_peer_urls = vec![format!("http://{address}")];
         let log = sender.clone();
         options.log = Arc::new(move |record: &Record| {
-            log.send(Event::Log(record.message.to_string(), stream_of(record))).ok();
+            log.send(TransportEvent::Log(record.message.to_string(), stream_of(record))).ok();
         });
         adjust(&mut options);
         let (removed, full) = (Mutex::default(), AtomicBool::default());
@@ -172,22 +172,25 @@ impl Member {
         let inbound: Arc<dyn Inbound> = Arc::clone(&recorder) as Arc<dyn Inbound>;
         let transport = Transport::new(options, inbound).expect("the options are valid");
         let shutdown = std::future::pending();
-        let listener = Listener { socket: SocketListener::Tcp(listener), tls: None };
+        let listener = PeerListener { socket: SocketListener::Tcp(listener), tls: None };
         let server = tokio::spawn(serve(listener, Arc::clone(&transport), shutdown));
         Self { id, address, transport, recorder, events, server }
     }
 
     /// Adds `other` as a peer.
-    pub(super) fn knows(&self, other: &Self) {
-        self.knows_at(other.id, &other.address);
+    pub(super) fn add_peer(&self, other: &Self) {
+        self.add_peer_at(other.id, &other.address);
     }
 
-    pub(super) fn knows_at(&self, id: u64, address: &str) {
+    pub(super) fn add_peer_at(&self, id: u64, address: &str) {
         self.transport.add_peer(id, &[format!("http://{address}")]).expect("a well-formed URL");
     }
 
     /// Waits for an event that matches `what`, discarding all others.
-    pub(super) async fn hears(&mut self, what: impl Fn(&Event) -> bool) -> Event {
+    pub(super) async fn wait_for(
+        &mut self,
+        what: impl Fn(&TransportEvent) -> bool,
+    ) -> TransportEvent {
         let wait = async {
             loop {
                 let event = self.events.recv().await.expect("the member holds a sender");
@@ -200,16 +203,20 @@ impl Member {
     }
 
     pub(super) async fn receives(&mut self, message: &Message) {
-        self.hears(|event| matches!(event, Event::Message(got) if got == message)).await;
+        self.wait_for(|event| matches!(event, TransportEvent::Message(got) if got == message))
+            .await;
     }
 
     /// Waits for the log message `text` about `stream`.
     pub(super) async fn logs(&mut self, text: &str, stream: &str) {
-        self.hears(|event| matches!(event, Event::Log(t, s) if t == text && s == stream)).await;
+        self.wait_for(
+            |event| matches!(event, TransportEvent::Log(t, s) if t == text && s == stream),
+        )
+        .await;
     }
 
     /// Waits until the peer has attached both streams.
-    pub(super) async fn is_attached(&mut self) {
+    pub(super) async fn wait_attached(&mut self) {
         self.logs_for_both_writers("established TCP streaming connection with remote peer").await;
     }
 
@@ -217,15 +224,17 @@ impl Member {
     pub(super) async fn logs_for_both_writers(&mut self, text: &str) {
         let mut missing = BTreeSet::from(["writer stream Message", "writer stream MsgApp v2"]);
         while !missing.is_empty() {
-            let event = self.hears(|event| matches!(event, Event::Log(t, _) if t == text)).await;
-            if let Event::Log(_, stream) = event {
+            let event = self
+                .wait_for(|event| matches!(event, TransportEvent::Log(t, _) if t == text))
+                .await;
+            if let TransportEvent::Log(_, stream) = event {
                 missing.remove(stream.as_str());
             }
         }
     }
 
     /// Drains and returns the events recorded so far.
-    pub(super) fn heard(&mut self) -> Vec<Event> {
+    pub(super) fn drain_events(&mut self) -> Vec<TransportEvent> {
         std::iter::from_fn(|| self.events.try_recv().ok()).collect()
     }
 
@@ -271,7 +280,7 @@ pub(super) fn snapshot(from: u64, to: u64, index: u64) -> Message {
 }
 
 /// Returns the identity headers of member `from`.
-pub(super) fn introduction(from: u64) -> String {
+pub(super) fn identity_headers(from: u64) -> String {
     format!(
         "X-Server-From: {from:x}\r\nX-Server-Version: 3.7.1\r\n\
          X-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: {CLUSTER:x}\r\n"
@@ -279,7 +288,7 @@ pub(super) fn introduction(from: u64) -> String {
 }
 
 /// Sends one request on a new connection. Returns the response's status, head and body.
-pub(super) async fn ask(
+pub(super) async fn raw_request(
     address: &str,
     first_line: &str,
     headers: &str,
@@ -294,10 +303,10 @@ pub(super) async fn ask(
     stream.write_all(head.as_bytes()).await.expect("the head is sent");
     // A member that rejects the request early may close the connection before it reads the body.
     stream.write_all(body).await.ok();
-    let mut answer = Vec::new();
-    tokio::time::timeout(HANG, stream.read_to_end(&mut answer)).await.expect("a response").ok();
-    let answer = String::from_utf8(answer).expect("text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a complete head");
+    let mut response = Vec::new();
+    tokio::time::timeout(HANG, stream.read_to_end(&mut response)).await.expect("a response").ok();
+    let response = String::from_utf8(response).expect("text");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a complete head");
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
     (status, head.to_owned(), body.to_owned())
 }
@@ -311,13 +320,13 @@ pub(super) struct RawStream {
 
 impl RawStream {
     /// Opens a stream from member `to`, posing as member `from`.
-    pub(super) async fn attach(to: &Member, from: u64, kind: StreamKind) -> Self {
+    pub(super) async fn attach(to: &TestPeer, from: u64, kind: StreamKind) -> Self {
         let mut stream = TcpStream::connect(&to.address).await.expect("the member listens");
         let request = format!(
             "GET {}/{from:x} HTTP/1.1\r\nHost: x\r\nX-Raft-To: {:x}\r\n{}\r\n",
             kind.path(),
             to.id,
-            introduction(from),
+            identity_headers(from),
         );
         stream.write_all(request.as_bytes()).await.expect("the request is sent");
         let mut head = Vec::new();

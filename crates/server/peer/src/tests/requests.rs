@@ -5,16 +5,18 @@ use std::sync::atomic::Ordering;
 use prost::Message as _;
 use quoin_api::raftpb::{Message, MessageType};
 
-use super::harness::{CLUSTER, Event, Member, append, ask, introduction, message, snapshot};
+use super::harness::{
+    CLUSTER, TestPeer, TransportEvent, append, identity_headers, message, raw_request, snapshot,
+};
 use crate::limits;
 
 const INCOMPATIBLE: &str = "incompatible version\n";
 const FOREIGN: &str = "cluster ID mismatch\n";
 
 /// Starts member 1, with member 2 as a peer and member 3 removed.
-async fn member() -> Member {
-    let member = Member::start(1).await;
-    member.knows_at(2, "127.0.0.1:1");
+async fn member() -> TestPeer {
+    let member = TestPeer::start(1).await;
+    member.add_peer_at(2, "127.0.0.1:1");
     member.recorder.removed.lock().expect("the lock is not poisoned").insert(3);
     member
 }
@@ -22,11 +24,11 @@ async fn member() -> Member {
 #[tokio::test]
 async fn headers_are_checked_in_etcd_order() {
     let member = member().await;
-    let old = introduction(2).replace("Version: 3.7.1", "Version: 2.3.8");
-    let unstated = introduction(2).replace("X-Server-Version", "X-Other");
-    let nonsense = introduction(2).replace("Version: 3.7.1", "Version: latest");
-    let newer = introduction(2).replace("Version: 3.0.0", "Version: 3.8.0");
-    let foreign = introduction(2).replace("ID: c1", "ID: c2");
+    let old = identity_headers(2).replace("Version: 3.7.1", "Version: 2.3.8");
+    let unstated = identity_headers(2).replace("X-Server-Version", "X-Other");
+    let nonsense = identity_headers(2).replace("Version: 3.7.1", "Version: latest");
+    let newer = identity_headers(2).replace("Version: 3.0.0", "Version: 3.8.0");
+    let foreign = identity_headers(2).replace("ID: c1", "ID: c2");
     let old_and_foreign = old.replace("ID: c1", "ID: c2");
     let cases = [
         (&old, 412, INCOMPATIBLE),
@@ -40,7 +42,7 @@ async fn headers_are_checked_in_etcd_order() {
         ["POST /raft", "POST /raft/snapshot", "GET /raft/stream/message/2", "GET /raft/stream/x"];
     for path in paths {
         for (headers, status, text) in cases {
-            let (got, head, body) = ask(&member.address, path, headers, b"").await;
+            let (got, head, body) = raw_request(&member.address, path, headers, b"").await;
             assert_eq!((got, body.as_str()), (status, text), "{path} with {headers}");
             assert!(head.contains(&format!("X-Etcd-Cluster-Id: {CLUSTER:x}")), "{head}");
             assert!(head.contains("Content-Type: text/plain; charset=utf-8"), "{head}");
@@ -67,8 +69,9 @@ async fn only_members_can_open_streams() {
         ("/raft/stream/msgapp/2/2", to_us, 404, "invalid path\n"),
     ];
     for (path, to, status, text) in cases {
-        let headers = format!("{}{to}", introduction(2));
-        let (got, head, body) = ask(&member.address, &format!("GET {path}"), &headers, b"").await;
+        let headers = format!("{}{to}", identity_headers(2));
+        let (got, head, body) =
+            raw_request(&member.address, &format!("GET {path}"), &headers, b"").await;
         assert_eq!((got, body.as_str()), (status, text), "{path} {to}");
         assert!(head.contains("X-Server-Version: 3.7.1"), "{head}");
     }
@@ -85,7 +88,7 @@ async fn methods_are_checked_first() {
         ("DELETE /version", "GET"),
     ];
     for (line, allowed) in cases {
-        let (status, head, body) = ask(&member.address, line, "", b"").await;
+        let (status, head, body) = raw_request(&member.address, line, "", b"").await;
         assert_eq!((status, body.as_str()), (405, "Method Not Allowed\n"), "{line}");
         assert!(head.contains(&format!("Allow: {allowed}")), "{head}");
     }
@@ -98,7 +101,8 @@ async fn pipeline_responses_match_etcd() {
     let ask = |body: Vec<u8>| {
         let address = member.address.clone();
         async move {
-            let (status, _, text) = ask(&address, "POST /raft", &introduction(2), &body).await;
+            let (status, _, text) =
+                raw_request(&address, "POST /raft", &identity_headers(2), &body).await;
             (status, text)
         }
     };
@@ -112,7 +116,7 @@ async fn pipeline_responses_match_etcd() {
     member.recorder.full.store(true, Ordering::Relaxed);
     assert_eq!(ask(vote(2, 1)).await, (500, "error processing raft message\n".to_owned()));
     member.receives(&message(MessageType::MsgVote, 2, 1, 5)).await;
-    assert!(member.heard().iter().all(|event| !matches!(event, Event::Message(_))));
+    assert!(member.drain_events().iter().all(|event| !matches!(event, TransportEvent::Message(_))));
 }
 
 /// Without these limits, any host could make the member buffer a 512 MiB vote on each of a thousand
@@ -124,7 +128,7 @@ async fn message_size_is_limited_by_type_and_sender() {
     let address = member.address.clone();
     let post = |path: &'static str, body: Vec<u8>| {
         let address = address.clone();
-        async move { ask(&address, path, &introduction(2), &body).await.0 }
+        async move { raw_request(&address, path, &identity_headers(2), &body).await.0 }
     };
     let long = |kind, from, bytes| {
         let context = vec![0; bytes].into();
@@ -138,8 +142,8 @@ async fn message_size_is_limited_by_type_and_sender() {
     assert_eq!(post("POST /raft", append(4, 1, 7, 1 << 20).encode_to_vec()).await, 204);
     assert_eq!(post("POST /raft", append(4, 1, 7, 4 << 20).encode_to_vec()).await, 400);
     let mut senders = Vec::new();
-    for event in member.heard() {
-        if let Event::Message(message) = event {
+    for event in member.drain_events() {
+        if let TransportEvent::Message(message) = event {
             senders.push(message.from);
         }
     }
@@ -150,8 +154,10 @@ async fn message_size_is_limited_by_type_and_sender() {
         [&(header.len() as u64).to_be_bytes(), &header[..], &[7; 100_000]].concat()
     };
     assert_eq!(post("POST /raft/snapshot", envelope(4)).await, 500);
-    member.hears(|event| *event == Event::Stranger(4)).await;
-    assert!(member.heard().iter().all(|event| !matches!(event, Event::Snapshot(..))));
+    member.wait_for(|event| *event == TransportEvent::UnknownSender(4)).await;
+    assert!(
+        member.drain_events().iter().all(|event| !matches!(event, TransportEvent::Snapshot(..)))
+    );
     assert_eq!(post("POST /raft/snapshot", envelope(3)).await, 403);
     assert_eq!(post("POST /raft/snapshot", envelope(2)).await, 204);
 }
@@ -173,16 +179,17 @@ async fn snapshot_with_invalid_header_is_rejected() {
     ];
     for (body, text) in cases {
         let line = "POST /raft/snapshot";
-        let (status, _, answer) = ask(&member.address, line, &introduction(2), &body).await;
-        assert_eq!(status, 400, "{answer}");
-        assert!(answer.starts_with(text), "{answer:?} is not {text:?}");
+        let (status, _, response) =
+            raw_request(&member.address, line, &identity_headers(2), &body).await;
+        assert_eq!(status, 400, "{response}");
+        assert!(response.starts_with(text), "{response:?} is not {text:?}");
     }
 }
 
 #[tokio::test]
 async fn informational_endpoints_need_no_identity_headers() {
     let member = member().await;
-    let ask = |line: &'static str| ask(&member.address, line, "", b"");
+    let ask = |line: &'static str| raw_request(&member.address, line, "", b"");
     let (status, head, body) = ask("GET /members").await;
     assert_eq!((status, body.as_str()), (200, "[]\n"));
     assert!(head.contains("X-Etcd-Cluster-Id: c1") && head.contains("application/json"), "{head}");

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use tokio::sync::mpsc::{Sender, channel};
 
-use super::harness::{Event, Member, snapshot};
+use super::harness::{TestPeer, TransportEvent, snapshot};
 use crate::SnapshotSource;
 
 const CHUNKS: usize = 40;
@@ -27,9 +27,9 @@ fn held_database() -> (Sender<io::Result<Bytes>>, SnapshotSource) {
     (sender, Box::pin(chunks))
 }
 
-async fn pair() -> (Member, Member) {
-    let (one, two) = (Member::start(1).await, Member::start(2).await);
-    one.knows(&two);
+async fn pair() -> (TestPeer, TestPeer) {
+    let (one, two) = (TestPeer::start(1).await, TestPeer::start(2).await);
+    one.add_peer(&two);
     (one, two)
 }
 
@@ -38,9 +38,9 @@ async fn snapshot_arrives_intact() {
     let (mut one, mut two) = pair().await;
     let header = snapshot(1, 2, 77);
     one.transport.send_snapshot(2, header.clone(), database());
-    let arrived = Event::Snapshot(header, Ok(CHUNKS * CHUNK_BYTES));
-    two.hears(|event| *event == arrived).await;
-    one.hears(|event| *event == Event::SnapshotStatus(2, true)).await;
+    let arrived = TransportEvent::Snapshot(header, Ok(CHUNKS * CHUNK_BYTES));
+    two.wait_for(|event| *event == arrived).await;
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, true)).await;
     assert!(one.transport.active_since(2).is_some());
 }
 
@@ -48,9 +48,9 @@ async fn snapshot_arrives_intact() {
 async fn empty_database_is_transferred() {
     let (mut one, mut two) = pair().await;
     one.transport.send_snapshot(2, snapshot(1, 2, 78), Box::pin(stream::empty()));
-    let arrived = Event::Snapshot(snapshot(1, 2, 78), Ok(0));
-    two.hears(|event| *event == arrived).await;
-    one.hears(|event| *event == Event::SnapshotStatus(2, true)).await;
+    let arrived = TransportEvent::Snapshot(snapshot(1, 2, 78), Ok(0));
+    two.wait_for(|event| *event == arrived).await;
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, true)).await;
 }
 
 #[tokio::test]
@@ -58,8 +58,8 @@ async fn storage_failure_on_receiver_fails_snapshot() {
     let (mut one, two) = pair().await;
     two.recorder.full.store(true, Ordering::Relaxed);
     one.transport.send_snapshot(2, snapshot(1, 2, 79), database());
-    one.hears(|event| *event == Event::Unreachable(2)).await;
-    one.hears(|event| *event == Event::SnapshotStatus(2, false)).await;
+    one.wait_for(|event| *event == TransportEvent::Unreachable(2)).await;
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, false)).await;
 }
 
 /// The receiver must not mistake the bytes sent before the error for the complete database.
@@ -74,8 +74,8 @@ async fn aborted_database_stream_fails_snapshot() {
         .send(Err(io::Error::other("the disk is gone")))
         .await
         .expect("the transfer is in flight");
-    two.hears(|event| matches!(event, Event::Snapshot(_, Err(_)))).await;
-    one.hears(|event| *event == Event::SnapshotStatus(2, false)).await;
+    two.wait_for(|event| matches!(event, TransportEvent::Snapshot(_, Err(_)))).await;
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, false)).await;
 }
 
 #[tokio::test]
@@ -84,12 +84,12 @@ async fn only_one_snapshot_per_peer_is_in_flight() {
     let (chunks, held) = held_database();
     one.transport.send_snapshot(2, snapshot(1, 2, 81), held);
     one.transport.send_snapshot(2, snapshot(1, 2, 82), database());
-    one.hears(|event| *event == Event::SnapshotStatus(2, false)).await;
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, false)).await;
     chunks.send(Ok(Bytes::from_static(b"all"))).await.expect("the first transfer is in flight");
     drop(chunks);
-    let arrived = Event::Snapshot(snapshot(1, 2, 81), Ok(3));
-    two.hears(|event| *event == arrived).await;
-    one.hears(|event| *event == Event::SnapshotStatus(2, true)).await;
+    let arrived = TransportEvent::Snapshot(snapshot(1, 2, 81), Ok(3));
+    two.wait_for(|event| *event == arrived).await;
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, true)).await;
     one.transport.send_snapshot(9, snapshot(1, 9, 82), database());
-    one.hears(|event| *event == Event::SnapshotStatus(9, false)).await;
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(9, false)).await;
 }

@@ -42,11 +42,11 @@ impl PeerListeners {
     }
 
     /// Clones the sockets and registers the clones with the current tokio runtime.
-    pub(super) fn open(&self) -> io::Result<Vec<peer::Listener>> {
+    pub(super) fn open(&self) -> io::Result<Vec<peer::PeerListener>> {
         let open = |(socket, is_tls): &(BoundSocket, bool)| {
             let socket = socket.try_clone()?.attach()?;
             let tls = self.tls.acceptor.clone().filter(|_| *is_tls);
-            Ok(peer::Listener { socket, tls })
+            Ok(peer::PeerListener { socket, tls })
         };
         self.sockets.iter().map(open).collect()
     }

@@ -146,7 +146,8 @@ fn transport(
     dialer: &Dialer,
     runtime: &Handle,
 ) -> Result<Arc<Transport>, BootError> {
-    let mut options = peer::Options::new(member.id, member.cluster_id, version::ETCD_VERSION);
+    let mut options =
+        peer::TransportOptions::new(member.id, member.cluster_id, version::ETCD_VERSION);
     let urls = config.initial_advertise_peer_urls.iter();
     options.local_peer_urls = urls.map(Url::to_string).collect();
     options.dialer = dialer.clone();
