@@ -83,7 +83,7 @@ impl V2Service {
         };
         let bytes = render::listing_bytes(&listing);
         let reservation = match ResponseBudget::is_large(bytes) {
-            true => Some(self.response_budget.enter(bytes).await.map_err(KeyError::raft)?),
+            true => Some(self.response_budget.acquire(bytes).await.map_err(KeyError::raft)?),
             false => None,
         };
         let rendered = tokio::task::spawn_blocking(move || {
@@ -94,7 +94,7 @@ impl V2Service {
         });
         let body = rendered.await.map_err(stopped)?;
         let Some(reservation) = reservation else { return Ok(answer::plain(StatusCode::OK, body)) };
-        let held = self.response_budget.settle(reservation, body.len());
+        let held = self.response_budget.shrink_to(reservation, body.len());
         let mut response = Response::new(Body::new(Full::from(body)));
         response.extensions_mut().insert(held);
         Ok(large::pace(response))

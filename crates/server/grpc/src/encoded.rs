@@ -318,13 +318,13 @@ mod tests {
     struct MockLargeRead;
 
     impl LargeRead for MockLargeRead {
-        type Answer = RangeResponse;
+        type Payload = RangeResponse;
 
         fn bytes(&self) -> Result<usize, Error> {
             Ok(3 << 20)
         }
 
-        fn make(&self) -> Result<(RangeResponse, usize), Error> {
+        fn build(&self) -> Result<(RangeResponse, usize), Error> {
             let value = Bytes::from(vec![7; 1 << 20]);
             let pair = KeyValue { value, ..KeyValue::default() };
             let response = RangeResponse { kvs: vec![pair; 3], ..RangeResponse::default() };

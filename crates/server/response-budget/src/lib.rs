@@ -41,13 +41,13 @@ mod tests;
 /// reads move to a worker thread.
 pub const INLINE: ReadBudget = ReadBudget { keys: 16 << 10, bytes: 1 << 20 };
 /// The budget for all large responses in flight, whether or not they are encoded yet.
-const ROOM_BYTES: usize = 256 << 20;
+const BUDGET_BYTES: usize = 256 << 20;
 /// The maximum size of one response, including the memory needed to build it. It is chosen to fit
 /// the smallest supported amount of memory.
-const ANSWER_BYTES_MAX: usize = 2 * ROOM_BYTES;
+const RESPONSE_BYTES_MAX: usize = 2 * BUDGET_BYTES;
 /// The maximum number of large reads running on worker threads at once. Each can scan any number of
 /// keys, so a few are enough to saturate the disk and the CPUs.
-const READING_MAX: usize = 4;
+const CONCURRENT_READS_MAX: usize = 4;
 /// How long a read waits for budget or for a worker slot.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a client may stop reading while other reads wait for budget. This is shorter than
@@ -56,7 +56,7 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 /// How often a waiting read checks for stalled responses.
 const STALL_POLL: Duration = Duration::from_secs(1);
 /// The maximum size of a body frame of a large response.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// The number of bytes that one semaphore permit represents.
 const UNIT_BYTES: usize = 1 << 10;
 
@@ -64,48 +64,48 @@ const UNIT_BYTES: usize = 1 << 10;
 #[derive(Debug)]
 pub struct ResponseBudget {
     units: Arc<Semaphore>,
-    all: u32,
-    reading: Arc<Semaphore>,
-    leaving: Arc<Leaving>,
+    total_units: u32,
+    workers: Arc<Semaphore>,
+    sending: Arc<SendingRegistry>,
 }
 
 /// A deferred read to run on a worker thread. Repeated calls must return the same results.
 pub trait LargeRead: Send + Sync + 'static {
     /// The result of the read.
-    type Answer: Send + 'static;
+    type Payload: Send + 'static;
 
     /// Returns the memory needed to build the response, in bytes.
     fn bytes(&self) -> Result<usize, Error>;
 
     /// Builds the response and returns it with its encoded length.
-    fn make(&self) -> Result<(Self::Answer, usize), Error>;
+    fn build(&self) -> Result<(Self::Payload, usize), Error>;
 }
 
 /// The error of a large read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unanswered {
+pub enum LargeReadError {
     /// The read failed, or timed out waiting for budget.
     Failed(Error),
     /// The response would exceed the maximum response size.
-    TooLong {
+    TooLarge {
         /// The size that the response would have.
         bytes: usize,
     },
 }
 
-impl From<Error> for Unanswered {
+impl From<Error> for LargeReadError {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
 }
 
-impl From<Unanswered> for Status {
+impl From<LargeReadError> for Status {
     /// Converts the error, using grpc-go's message for an oversized response.
-    fn from(unanswered: Unanswered) -> Self {
-        match unanswered {
-            Unanswered::Failed(error) => error.into(),
-            Unanswered::TooLong { bytes } => Self::resource_exhausted(format!(
-                "grpc: trying to send message larger than max ({bytes} vs. {ANSWER_BYTES_MAX})"
+    fn from(read_error: LargeReadError) -> Self {
+        match read_error {
+            LargeReadError::Failed(error) => error.into(),
+            LargeReadError::TooLarge { bytes } => Self::resource_exhausted(format!(
+                "grpc: trying to send message larger than max ({bytes} vs. {RESPONSE_BYTES_MAX})"
             )),
         }
     }
@@ -115,40 +115,40 @@ impl From<Unanswered> for Status {
 #[derive(Clone, Debug)]
 pub struct Reservation {
     permit: Arc<OwnedSemaphorePermit>,
-    leaving: Arc<Leaving>,
+    sending: Arc<SendingRegistry>,
 }
 
 impl Default for ResponseBudget {
     fn default() -> Self {
-        Self::new(ROOM_BYTES)
+        Self::new(BUDGET_BYTES)
     }
 }
 
 impl ResponseBudget {
     fn new(bytes: usize) -> Self {
-        let all = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX);
-        let units = Arc::new(Semaphore::new(all as usize));
-        let reading = Arc::new(Semaphore::new(READING_MAX));
-        Self { units, all, reading, leaving: Arc::default() }
+        let total_units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX);
+        let units = Arc::new(Semaphore::new(total_units as usize));
+        let workers = Arc::new(Semaphore::new(CONCURRENT_READS_MAX));
+        Self { units, total_units, workers, sending: Arc::default() }
     }
 
     /// Measures a read, waits for budget, and builds the response on a worker thread.
     pub async fn read<R: LargeRead>(
         &self,
         read: R,
-    ) -> Result<(R::Answer, Reservation), Unanswered> {
+    ) -> Result<(R::Payload, Reservation), LargeReadError> {
         let read = Arc::new(read);
         let measured = Arc::clone(&read);
         let bytes = self.off_thread(move || measured.bytes()).await??;
-        if bytes > ANSWER_BYTES_MAX {
-            return Err(Unanswered::TooLong { bytes });
+        if bytes > RESPONSE_BYTES_MAX {
+            return Err(LargeReadError::TooLarge { bytes });
         }
-        let permit = self.enter(bytes).await?;
+        let permit = self.acquire(bytes).await?;
         // The closure owns the permit, because it keeps running if the RPC is canceled.
-        let made = self.off_thread(move || (read.make(), permit)).await?;
-        let (made, permit) = made;
-        let (answer, encoded_bytes) = made?;
-        Ok((answer, self.settle(permit, encoded_bytes)))
+        let built = self.off_thread(move || (read.build(), permit)).await?;
+        let (built, permit) = built;
+        let (payload, encoded_bytes) = built?;
+        Ok((payload, self.shrink_to(permit, encoded_bytes)))
     }
 
     /// Runs an expensive read on a worker thread, waiting if too many are already running.
@@ -158,12 +158,12 @@ impl ResponseBudget {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let turn = Arc::clone(&self.reading).acquire_owned();
-        let turn = tokio::time::timeout(WAIT_MAX, turn).await;
-        let turn = turn.map_err(|_| Error::TooManyRequests)?.map_err(|_| Error::Stopped)?;
+        let slot = Arc::clone(&self.workers).acquire_owned();
+        let slot = tokio::time::timeout(WAIT_MAX, slot).await;
+        let slot = slot.map_err(|_| Error::TooManyRequests)?.map_err(|_| Error::Stopped)?;
         let done = tokio::task::spawn_blocking(move || {
             // Hold the slot on the worker thread, which keeps running if the RPC is canceled.
-            let _turn = turn;
+            let _slot = slot;
             work()
         });
         done.await.map_err(|error| {
@@ -174,12 +174,12 @@ impl ResponseBudget {
 
     /// Returns the size of the budget in bytes.
     pub fn max_bytes(&self) -> usize {
-        self.all as usize * UNIT_BYTES
+        self.total_units as usize * UNIT_BYTES
     }
 
     /// Returns the number of bytes currently reserved.
     pub fn used_bytes(&self) -> usize {
-        (self.all as usize).saturating_sub(self.units.available_permits()) * UNIT_BYTES
+        (self.total_units as usize).saturating_sub(self.units.available_permits()) * UNIT_BYTES
     }
 
     /// Returns whether a response of `bytes` needs a reservation.
@@ -188,18 +188,18 @@ impl ResponseBudget {
     }
 
     /// Waits for `bytes` of budget. While waiting, aborts responses whose clients have stalled.
-    pub async fn enter(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
+    pub async fn acquire(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
         let units = self.units_of(bytes);
         // Keep one acquire future across ticks, so that this read keeps its position in the queue.
-        let mut entered = pin!(Arc::clone(&self.units).acquire_many_owned(units));
+        let mut acquiring = pin!(Arc::clone(&self.units).acquire_many_owned(units));
         let since = Instant::now();
-        let mut look = tokio::time::interval_at(since + STALL_MAX, STALL_POLL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = tokio::time::interval_at(since + STALL_MAX, STALL_POLL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let waited = async {
             loop {
                 tokio::select! {
-                    permit = &mut entered => return permit,
-                    now = look.tick() => self.leaving.give_up_stalled(since, now),
+                    permit = &mut acquiring => return permit,
+                    now = ticker.tick() => self.sending.abort_stalled(since, now),
                 }
             }
         };
@@ -211,7 +211,7 @@ impl ResponseBudget {
     }
 
     /// Takes `bytes` of budget if they are available immediately.
-    pub fn try_enter(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    pub fn try_acquire(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         if bytes > self.max_bytes() {
             // Leave it to `read`, which rejects an oversized response or runs it alone.
             return None;
@@ -221,53 +221,54 @@ impl ResponseBudget {
     }
 
     /// Shrinks `permit` to the response's actual size of `bytes`, and returns it as a reservation.
-    pub fn settle(&self, mut permit: OwnedSemaphorePermit, bytes: usize) -> Reservation {
+    pub fn shrink_to(&self, mut permit: OwnedSemaphorePermit, bytes: usize) -> Reservation {
         let needed = self.units_of(bytes) as usize;
         drop(permit.num_permits().checked_sub(needed).and_then(|excess| permit.split(excess)));
-        Reservation { permit: Arc::new(permit), leaving: Arc::clone(&self.leaving) }
+        Reservation { permit: Arc::new(permit), sending: Arc::clone(&self.sending) }
     }
 
     fn units_of(&self, bytes: usize) -> u32 {
-        u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).min(self.all)
+        u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).min(self.total_units)
     }
 }
 
 /// The registry of large responses that are being sent. Each response has its own lock, because its
 /// body is polled while that lock is held.
 #[derive(Debug, Default)]
-struct Leaving(Mutex<Vec<Weak<Answer>>>);
+struct SendingRegistry(Mutex<Vec<Weak<Payload>>>);
 
 /// A shared response that is being sent; `None` once it has been aborted.
-type Answer = Mutex<Option<Leaver>>;
+type Payload = Mutex<Option<UnsentBody>>;
 
 /// The unsent part of a large response.
 #[derive(Debug)]
-struct Leaver {
+struct UnsentBody {
     body: Body,
     /// The unsent bytes of the current frame.
     rest: Bytes,
     /// When the connection last polled the response for data.
-    taken: Instant,
-    _room: Arc<OwnedSemaphorePermit>,
+    last_polled: Instant,
+    _permit: Arc<OwnedSemaphorePermit>,
 }
 
-impl Leaving {
-    fn add(&self, answer: &Arc<Answer>) {
-        let mut answers = self.lock();
-        answers.retain(|answer| answer.strong_count() > 0);
-        answers.push(Arc::downgrade(answer));
+impl SendingRegistry {
+    fn add(&self, payload: &Arc<Payload>) {
+        let mut responses = self.lock();
+        responses.retain(|payload| payload.strong_count() > 0);
+        responses.push(Arc::downgrade(payload));
     }
 
     /// Aborts the responses that have stalled for `STALL_MAX`. Time before `since`, when the caller
     /// started waiting, does not count.
-    fn give_up_stalled(&self, since: Instant, now: Instant) {
-        let answers: Vec<_> = self.lock().iter().filter_map(Weak::upgrade).collect();
-        let stalled = answers.iter().filter(|answer| {
+    fn abort_stalled(&self, since: Instant, now: Instant) {
+        let responses: Vec<_> = self.lock().iter().filter_map(Weak::upgrade).collect();
+        let stalled = responses.iter().filter(|payload| {
             // A locked response is being polled, so it is not stalled.
-            answer.try_lock().is_ok_and(|mut answer| {
-                let taken = answer.as_ref().map_or(now, |leaver| leaver.taken.max(since));
-                let is_stalled = now.saturating_duration_since(taken) >= STALL_MAX;
-                is_stalled && answer.take().is_some()
+            payload.try_lock().is_ok_and(|mut payload| {
+                let last_polled =
+                    payload.as_ref().map_or(now, |unsent| unsent.last_polled.max(since));
+                let is_stalled = now.saturating_duration_since(last_polled) >= STALL_MAX;
+                is_stalled && payload.take().is_some()
             })
         });
         let count = stalled.count();
@@ -276,7 +277,7 @@ impl Leaving {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Answer>>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Payload>>> {
         self.0.lock().expect("no code panics while holding this lock")
     }
 }
@@ -284,23 +285,24 @@ impl Leaving {
 /// Wraps the body of a response that has a reservation, so that it is sent in small chunks and can
 /// be aborted. The reservation is released when the body is dropped.
 pub fn pace(mut response: Response<Body>) -> Response<Body> {
-    let Some(Reservation { permit, leaving }) = response.extensions_mut().remove::<Reservation>()
+    let Some(Reservation { permit, sending }) = response.extensions_mut().remove::<Reservation>()
     else {
         return response;
     };
     response.map(|body| {
-        let leaver = Leaver { body, rest: Bytes::new(), taken: Instant::now(), _room: permit };
-        let answer = Arc::new(Mutex::new(Some(leaver)));
-        leaving.add(&answer);
-        Body::new(Pieces(answer))
+        let unsent =
+            UnsentBody { body, rest: Bytes::new(), last_polled: Instant::now(), _permit: permit };
+        let payload = Arc::new(Mutex::new(Some(unsent)));
+        sending.add(&payload);
+        Body::new(PacedBody(payload))
     })
 }
 
 /// The HTTP body of a large response. The connection does not poll it while the client is stalled,
 /// so its state is shared with the registry, which can then free it.
-struct Pieces(Arc<Answer>);
+struct PacedBody(Arc<Payload>);
 
-impl HttpBody for Pieces {
+impl HttpBody for PacedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -308,23 +310,23 @@ impl HttpBody for Pieces {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut answer = self.0.lock().expect("a body is not polled after a panic");
-        match answer.as_mut() {
-            Some(leaver) => leaver.poll_frame(context),
-            None => Poll::Ready(Some(Err(given_up()))),
+        let mut payload = self.0.lock().expect("a body is not polled after a panic");
+        match payload.as_mut() {
+            Some(unsent) => unsent.poll_frame(context),
+            None => Poll::Ready(Some(Err(aborted_status()))),
         }
     }
 }
 
-impl Leaver {
+impl UnsentBody {
     fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        self.taken = Instant::now();
+        self.last_polled = Instant::now();
         loop {
             if !self.rest.is_empty() {
-                let length = self.rest.len().min(PIECE_BYTES);
+                let length = self.rest.len().min(CHUNK_BYTES);
                 return Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(length)))));
             }
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
@@ -340,7 +342,7 @@ impl Leaver {
 
 /// Returns the error of an aborted response: a stream reset that gRPC clients report as
 /// `ResourceExhausted`.
-fn given_up() -> Status {
+fn aborted_status() -> Status {
     let mut status = Status::resource_exhausted(
         "etcdserver: response aborted because the client stopped reading",
     );

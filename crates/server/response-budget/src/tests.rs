@@ -10,54 +10,54 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 #[test]
 fn read_that_does_not_fit_waits_then_times_out() {
     block_on(async {
-        let room = ResponseBudget::new(10 << 20);
-        let first = room.enter(6 << 20).await.unwrap();
-        assert_eq!(room.enter(6 << 20).await.unwrap_err(), Error::TooManyRequests);
+        let budget = ResponseBudget::new(10 << 20);
+        let first = budget.acquire(6 << 20).await.unwrap();
+        assert_eq!(budget.acquire(6 << 20).await.unwrap_err(), Error::TooManyRequests);
         drop(first);
-        assert!(room.enter(6 << 20).await.is_ok());
+        assert!(budget.acquire(6 << 20).await.is_ok());
     });
 }
 
 #[test]
 fn response_larger_than_the_budget_takes_all_of_it() {
     block_on(async {
-        let room = ResponseBudget::new(10 << 20);
-        let held = room.enter(1 << 40).await.unwrap();
-        assert_eq!(room.units.available_permits(), 0);
-        let held = room.settle(held, 1 << 40);
-        assert_eq!(room.units.available_permits(), 0);
-        drop(held);
-        assert_eq!(room.units.available_permits(), 10 << 10);
+        let budget = ResponseBudget::new(10 << 20);
+        let reservation = budget.acquire(1 << 40).await.unwrap();
+        assert_eq!(budget.units.available_permits(), 0);
+        let reservation = budget.shrink_to(reservation, 1 << 40);
+        assert_eq!(budget.units.available_permits(), 0);
+        drop(reservation);
+        assert_eq!(budget.units.available_permits(), 10 << 10);
     });
 }
 
 #[test]
 fn smaller_response_releases_the_excess_budget() {
     block_on(async {
-        let room = ResponseBudget::new(10 << 20);
-        let held = room.enter(8 << 20).await.unwrap();
-        let held = room.settle(held, 2 << 20);
-        assert_eq!(room.units.available_permits(), 8 << 10);
-        let other = held.clone();
-        drop(held);
-        assert_eq!(room.units.available_permits(), 8 << 10, "clones share the reservation");
+        let budget = ResponseBudget::new(10 << 20);
+        let reservation = budget.acquire(8 << 20).await.unwrap();
+        let reservation = budget.shrink_to(reservation, 2 << 20);
+        assert_eq!(budget.units.available_permits(), 8 << 10);
+        let other = reservation.clone();
+        drop(reservation);
+        assert_eq!(budget.units.available_permits(), 8 << 10, "clones share the reservation");
         drop(other);
-        assert_eq!(room.units.available_permits(), 10 << 10);
+        assert_eq!(budget.units.available_permits(), 10 << 10);
     });
 }
 
 /// A read of the given size, which panics if it is built despite being oversized.
-struct Long(usize);
+struct SizedRead(usize);
 
-impl LargeRead for Long {
-    type Answer = ();
+impl LargeRead for SizedRead {
+    type Payload = ();
 
     fn bytes(&self) -> Result<usize, Error> {
         Ok(self.0)
     }
 
-    fn make(&self) -> Result<((), usize), Error> {
-        assert!(self.0 <= ANSWER_BYTES_MAX);
+    fn build(&self) -> Result<((), usize), Error> {
+        assert!(self.0 <= RESPONSE_BYTES_MAX);
         Ok(((), self.0))
     }
 }
@@ -67,17 +67,17 @@ impl LargeRead for Long {
 #[test]
 fn oversized_response_is_rejected_before_it_is_built() {
     block_on(async {
-        let room = ResponseBudget::new(10 << 20);
-        let (_, held) = room.read(Long(ANSWER_BYTES_MAX)).await.unwrap();
-        assert_eq!(room.units.available_permits(), 0, "the response takes the whole budget");
-        drop(held);
+        let budget = ResponseBudget::new(10 << 20);
+        let (_, reservation) = budget.read(SizedRead(RESPONSE_BYTES_MAX)).await.unwrap();
+        assert_eq!(budget.units.available_permits(), 0, "the response takes the whole budget");
+        drop(reservation);
         let bytes = 25 * (60 << 20);
-        let refused = room.read(Long(bytes)).await.unwrap_err();
-        assert_eq!(refused, Unanswered::TooLong { bytes });
-        let status = Status::from(refused);
+        let rejected = budget.read(SizedRead(bytes)).await.unwrap_err();
+        assert_eq!(rejected, LargeReadError::TooLarge { bytes });
+        let status = Status::from(rejected);
         let text = "grpc: trying to send message larger than max (1572864000 vs. 536870912)";
         assert_eq!((status.code(), status.message()), (tonic::Code::ResourceExhausted, text));
-        assert_eq!(room.units.available_permits(), 10 << 10);
+        assert_eq!(budget.units.available_permits(), 10 << 10);
     });
 }
 
@@ -85,13 +85,16 @@ fn oversized_response_is_rejected_before_it_is_built() {
 #[test]
 fn concurrent_large_reads_are_limited() {
     block_on(async {
-        let room = ResponseBudget::new(10 << 20);
-        let turns = Arc::clone(&room.reading).acquire_many_owned(READING_MAX as u32).await.unwrap();
-        let refused = room.read(Long(1 << 20)).await.unwrap_err();
-        assert_eq!(refused, Unanswered::Failed(Error::TooManyRequests));
-        assert_eq!(room.units.available_permits(), 10 << 10);
-        drop(turns);
-        assert!(room.read(Long(1 << 20)).await.is_ok());
+        let budget = ResponseBudget::new(10 << 20);
+        let slots = Arc::clone(&budget.workers)
+            .acquire_many_owned(CONCURRENT_READS_MAX as u32)
+            .await
+            .unwrap();
+        let rejected = budget.read(SizedRead(1 << 20)).await.unwrap_err();
+        assert_eq!(rejected, LargeReadError::Failed(Error::TooManyRequests));
+        assert_eq!(budget.units.available_permits(), 10 << 10);
+        drop(slots);
+        assert!(budget.read(SizedRead(1 << 20)).await.is_ok());
     });
 }
 
@@ -100,31 +103,31 @@ fn concurrent_large_reads_are_limited() {
 #[test]
 fn response_is_chunked_and_holds_its_budget_until_dropped() {
     block_on(async {
-        let room = ResponseBudget::new(10 << 20);
-        let held = room.enter(1 << 20).await.unwrap();
-        let held = room.settle(held, 1 << 20);
+        let budget = ResponseBudget::new(10 << 20);
+        let reservation = budget.acquire(1 << 20).await.unwrap();
+        let reservation = budget.shrink_to(reservation, 1 << 20);
         let bytes: Vec<u8> = (0..1_000_000_u32).map(|at| at.to_le_bytes()[1]).collect();
         let full = http_body_util::Full::new(Bytes::from(bytes.clone()));
         let mut response = Response::new(Body::new(full));
-        response.extensions_mut().insert(held);
+        response.extensions_mut().insert(reservation);
         let mut body = pace(response).into_body();
         let mut seen = Vec::new();
         while let Some(frame) = std::future::poll_fn(|c| Pin::new(&mut body).poll_frame(c)).await {
             let data = frame.unwrap().into_data().unwrap();
-            assert!(data.len() <= PIECE_BYTES);
-            assert_eq!(room.units.available_permits(), 9 << 10);
+            assert!(data.len() <= CHUNK_BYTES);
+            assert_eq!(budget.units.available_permits(), 9 << 10);
             seen.extend_from_slice(&data);
         }
         assert_eq!(seen, bytes);
         drop(body);
-        assert_eq!(room.units.available_permits(), 10 << 10);
+        assert_eq!(budget.units.available_permits(), 10 << 10);
     });
 }
 
-fn paced(room: &ResponseBudget, permit: OwnedSemaphorePermit, bytes: usize) -> Body {
+fn paced(budget: &ResponseBudget, permit: OwnedSemaphorePermit, bytes: usize) -> Body {
     let full = http_body_util::Full::new(Bytes::from(vec![7; bytes]));
     let mut response = Response::new(Body::new(full));
-    response.extensions_mut().insert(room.settle(permit, bytes));
+    response.extensions_mut().insert(budget.shrink_to(permit, bytes));
     pace(response).into_body()
 }
 
@@ -138,40 +141,40 @@ async fn take(body: &mut Body) -> Option<Result<usize, Status>> {
 #[test]
 fn stalled_response_is_aborted_when_others_wait() {
     block_on(async {
-        let room = ResponseBudget::new(10 << 20);
-        let mut frozen = paced(&room, room.enter(6 << 20).await.unwrap(), 6 << 20);
-        assert_eq!(take(&mut frozen).await.unwrap().unwrap(), PIECE_BYTES);
+        let budget = ResponseBudget::new(10 << 20);
+        let mut stalled = paced(&budget, budget.acquire(6 << 20).await.unwrap(), 6 << 20);
+        assert_eq!(take(&mut stalled).await.unwrap().unwrap(), CHUNK_BYTES);
         tokio::time::sleep(100 * STALL_MAX).await;
-        assert_eq!(room.units.available_permits(), 4 << 10, "no other read is waiting");
-        let began = Instant::now();
-        let other = room.enter(6 << 20).await.unwrap();
-        assert_eq!(began.elapsed(), STALL_MAX, "the timeout starts when a read waits");
-        let status = take(&mut frozen).await.unwrap().unwrap_err();
+        assert_eq!(budget.units.available_permits(), 4 << 10, "no other read is waiting");
+        let started = Instant::now();
+        let other = budget.acquire(6 << 20).await.unwrap();
+        assert_eq!(started.elapsed(), STALL_MAX, "the timeout starts when a read waits");
+        let status = take(&mut stalled).await.unwrap().unwrap_err();
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-        assert_eq!(room.units.available_permits(), 4 << 10, "the budget is released only once");
-        drop((frozen, other));
-        assert_eq!(room.units.available_permits(), 10 << 10);
-        assert!(room.leaving.lock().iter().all(|answer| answer.strong_count() == 0));
+        assert_eq!(budget.units.available_permits(), 4 << 10, "the budget is released only once");
+        drop((stalled, other));
+        assert_eq!(budget.units.available_permits(), 10 << 10);
+        assert!(budget.sending.lock().iter().all(|answer| answer.strong_count() == 0));
     });
 }
 
 #[test]
 fn slowly_read_response_is_not_aborted() {
     block_on(async {
-        let room = ResponseBudget::new(10 << 20);
-        let mut slow = paced(&room, room.enter(6 << 20).await.unwrap(), 6 << 20);
-        let mut waits = pin!(room.enter(6 << 20));
+        let budget = ResponseBudget::new(10 << 20);
+        let mut slow = paced(&budget, budget.acquire(6 << 20).await.unwrap(), 6 << 20);
+        let mut waits = pin!(budget.acquire(6 << 20));
         let mut pieces = 0;
-        let refused = loop {
+        let rejected = loop {
             tokio::select! {
                 entered = &mut waits => break entered.unwrap_err(),
                 () = tokio::time::sleep(STALL_MAX - STALL_POLL) => {
-                    assert_eq!(take(&mut slow).await.unwrap().unwrap(), PIECE_BYTES);
+                    assert_eq!(take(&mut slow).await.unwrap().unwrap(), CHUNK_BYTES);
                     pieces += 1;
                 }
             }
         };
-        assert_eq!((refused, pieces), (Error::TooManyRequests, 1));
+        assert_eq!((rejected, pieces), (Error::TooManyRequests, 1));
         assert!(take(&mut slow).await.unwrap().is_ok());
     });
 }
@@ -180,10 +183,10 @@ fn slowly_read_response_is_not_aborted() {
 #[test]
 fn response_being_built_is_not_aborted() {
     block_on(async {
-        let room = ResponseBudget::new(10 << 20);
-        let made = room.enter(6 << 20).await.unwrap();
-        assert_eq!(room.enter(6 << 20).await.unwrap_err(), Error::TooManyRequests);
-        let mut body = paced(&room, made, 6 << 20);
+        let budget = ResponseBudget::new(10 << 20);
+        let made = budget.acquire(6 << 20).await.unwrap();
+        assert_eq!(budget.acquire(6 << 20).await.unwrap_err(), Error::TooManyRequests);
+        let mut body = paced(&budget, made, 6 << 20);
         assert!(take(&mut body).await.unwrap().is_ok());
     });
 }
@@ -194,14 +197,14 @@ fn response_being_built_is_not_aborted() {
 fn aborted_response_resets_its_stream() {
     block_on(async {
         const BYTES: usize = 2 << 20;
-        let room = Arc::new(ResponseBudget::new(BYTES));
+        let budget = Arc::new(ResponseBudget::new(BYTES));
         let (near, far) = tokio::io::duplex(1 << 20);
-        let serving = Arc::clone(&room);
+        let serving = Arc::clone(&budget);
         let service = hyper::service::service_fn(move |_: http::Request<Incoming>| {
-            let room = Arc::clone(&serving);
+            let budget = Arc::clone(&serving);
             async move {
-                let permit = room.enter(BYTES).await.unwrap();
-                Ok::<_, std::convert::Infallible>(Response::new(paced(&room, permit, BYTES)))
+                let permit = budget.acquire(BYTES).await.unwrap();
+                Ok::<_, std::convert::Infallible>(Response::new(paced(&budget, permit, BYTES)))
             }
         });
         let executor = hyper_util::rt::TokioExecutor::new();
@@ -212,13 +215,13 @@ fn aborted_response_resets_its_stream() {
         tokio::spawn(connection);
         let mut client = client.ready().await.unwrap();
         let get = || http::Request::get("http://h/").body(()).unwrap();
-        let (frozen, _) = client.send_request(get(), true).unwrap();
-        let mut frozen = frozen.await.unwrap().into_body();
+        let (stalled, _) = client.send_request(get(), true).unwrap();
+        let mut stalled = stalled.await.unwrap().into_body();
         let (other, _) = client.send_request(get(), true).unwrap();
         assert_eq!(other.await.unwrap().status(), 200, "the second request got the budget");
         let reset = loop {
-            match frozen.data().await.expect("the stream ends with a reset") {
-                Ok(data) => frozen.flow_control().release_capacity(data.len()).unwrap(),
+            match stalled.data().await.expect("the stream ends with a reset") {
+                Ok(data) => stalled.flow_control().release_capacity(data.len()).unwrap(),
                 Err(error) => break error,
             }
         };

@@ -35,44 +35,44 @@ const EPOCH: Duration = Duration::from_secs(1);
 const WAITING_MAX: usize = 64 << 10;
 const WAITING_BYTES_MAX: usize = 256 << 20;
 /// A connection whose queued cost is below this may use the reserved eighth.
-const FEW: u64 = 128;
+const LIGHT_FLOW_COST: u64 = 128;
 /// How long a write may stay queued before it is rejected.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Identifies the connection whose queue a write joins. Writes without a remote address share one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Flow(u64);
+pub(crate) struct FlowId(u64);
 
 /// The connection that sent a write, and the write's operation count.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Demand {
-    flow: Flow,
+pub(crate) struct WriteDemand {
+    flow: FlowId,
     operations: u32,
 }
 
 /// A write's share of the window, held until its network thread has delivered the response.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Ticket {
+pub(crate) struct AdmissionTicket {
     epoch: u32,
     cost: u32,
 }
 
 /// The result of offering a write for admission.
 #[derive(Debug)]
-pub(crate) enum Verdict<W> {
-    Admitted(W, Ticket),
+pub(crate) enum AdmissionDecision<W> {
+    Admitted(W, AdmissionTicket),
     Queued,
-    Refused(W),
+    Rejected(W),
 }
 
 /// The admission window and the per-connection queues. Owned by the consensus thread.
 #[derive(Debug)]
-pub(crate) struct Admission<W> {
-    window: Window,
+pub(crate) struct AdmissionController<W> {
+    window: AdmissionWindow,
     /// The queue of each connection. Empty queues are removed.
-    queues: HashMap<Flow, Queue<W>>,
+    queues: HashMap<FlowId, FlowQueue<W>>,
     /// The keys of `queues` in round-robin order; the front is served next.
-    turns: VecDeque<Flow>,
+    schedule: VecDeque<FlowId>,
     pub(crate) waiting: usize,
     pub(crate) waiting_bytes: usize,
     /// The time of the last tick.
@@ -80,30 +80,30 @@ pub(crate) struct Admission<W> {
 }
 
 #[derive(Debug)]
-struct Window {
+struct AdmissionWindow {
     epoch: u32,
-    epoch_began: Instant,
+    epoch_started_at: Instant,
     /// The cost in flight from this epoch; `previous` holds that from the epoch before.
     current: u64,
     previous: u64,
 }
 
 #[derive(Debug)]
-struct Queue<W> {
-    writes: VecDeque<Waiting<W>>,
+struct FlowQueue<W> {
+    writes: VecDeque<QueuedWrite<W>>,
     cost: u64,
     deficit: u32,
 }
 
 #[derive(Debug)]
-struct Waiting<W> {
+struct QueuedWrite<W> {
     write: W,
     cost: u32,
     bytes: usize,
     since: Instant,
 }
 
-impl Demand {
+impl WriteDemand {
     /// Returns the demand of a KV request from the client at `remote`.
     pub(crate) fn of(request: &Request, remote: Option<SocketAddr>) -> Self {
         // A hash collision is harmless: the two connections just share a queue.
@@ -114,7 +114,7 @@ impl Demand {
             };
             host.rotate_left(16) ^ u64::from(remote.port())
         });
-        Self { flow: Flow(flow), operations: operations(request) }
+        Self { flow: FlowId(flow), operations: operations(request) }
     }
 
     fn cost(self, bytes: usize) -> u32 {
@@ -136,51 +136,57 @@ fn operations(request: &Request) -> u32 {
     branch(&txn.success).max(branch(&txn.failure)).max(compares).max(1)
 }
 
-impl<W> Admission<W> {
+impl<W> AdmissionController<W> {
     pub(crate) fn new(now: Instant) -> Self {
-        let window = Window { epoch: 0, epoch_began: now, current: 0, previous: 0 };
-        let (queues, turns) = Default::default();
-        Self { window, queues, turns, waiting: 0, waiting_bytes: 0, now }
+        let window = AdmissionWindow { epoch: 0, epoch_started_at: now, current: 0, previous: 0 };
+        let (queues, schedule) = Default::default();
+        Self { window, queues, schedule, waiting: 0, waiting_bytes: 0, now }
     }
 
     /// Admits, queues or rejects a write whose entry is `bytes` long.
-    pub(crate) fn offer(&mut self, write: W, demand: Demand, bytes: usize) -> Verdict<W> {
+    pub(crate) fn offer(
+        &mut self,
+        write: W,
+        demand: WriteDemand,
+        bytes: usize,
+    ) -> AdmissionDecision<W> {
         let cost = demand.cost(bytes);
-        if self.turns.is_empty() && self.window.is_open() {
-            return Verdict::Admitted(write, self.window.enter(cost));
+        if self.schedule.is_empty() && self.window.is_open() {
+            return AdmissionDecision::Admitted(write, self.window.enter(cost));
         }
-        let has_few = self.queues.get(&demand.flow).is_none_or(|queue| queue.cost < FEW);
-        let bound = |max: usize| if has_few { max + max / 8 } else { max };
+        let is_light =
+            self.queues.get(&demand.flow).is_none_or(|queue| queue.cost < LIGHT_FLOW_COST);
+        let bound = |max: usize| if is_light { max + max / 8 } else { max };
         if self.waiting >= bound(WAITING_MAX) || self.waiting_bytes >= bound(WAITING_BYTES_MAX) {
-            return Verdict::Refused(write);
+            return AdmissionDecision::Rejected(write);
         }
         let queue = self.queues.entry(demand.flow).or_insert_with(|| {
-            self.turns.push_back(demand.flow);
-            Queue { writes: VecDeque::new(), cost: 0, deficit: QUANTUM }
+            self.schedule.push_back(demand.flow);
+            FlowQueue { writes: VecDeque::new(), cost: 0, deficit: QUANTUM }
         });
-        queue.writes.push_back(Waiting { write, cost, bytes, since: self.now });
+        queue.writes.push_back(QueuedWrite { write, cost, bytes, since: self.now });
         queue.cost += u64::from(cost);
         self.waiting += 1;
         self.waiting_bytes += bytes;
-        Verdict::Queued
+        AdmissionDecision::Queued
     }
 
     /// Admits the next queued write in round-robin order, if the window has capacity.
-    pub(crate) fn admit_next(&mut self) -> Option<(W, Ticket)> {
+    pub(crate) fn admit_next(&mut self) -> Option<(W, AdmissionTicket)> {
         // Each round increases every deficit, so a write is found within `WINDOW / QUANTUM` rounds.
         while self.window.is_open() {
-            let flow = *self.turns.front()?;
+            let flow = *self.schedule.front()?;
             let queue = self.queues.get_mut(&flow).expect("every scheduled flow has a queue");
             let deficit = queue.deficit;
             let Some(next) = queue.pop_if(|next| next.cost <= deficit) else {
                 queue.deficit += QUANTUM;
-                self.turns.rotate_left(1);
+                self.schedule.rotate_left(1);
                 continue;
             };
             queue.deficit -= next.cost;
             if queue.writes.is_empty() {
                 self.queues.remove(&flow);
-                self.turns.pop_front();
+                self.schedule.pop_front();
             }
             self.waiting -= 1;
             self.waiting_bytes -= next.bytes;
@@ -190,7 +196,7 @@ impl<W> Admission<W> {
     }
 
     /// Releases a write's share of the window, unless its epoch has already expired.
-    pub(crate) fn answered(&mut self, ticket: Ticket) {
+    pub(crate) fn release(&mut self, ticket: AdmissionTicket) {
         match self.window.epoch.wrapping_sub(ticket.epoch) {
             0 => self.window.current -= u64::from(ticket.cost),
             1 => self.window.previous -= u64::from(ticket.cost),
@@ -202,10 +208,11 @@ impl<W> Admission<W> {
     /// long.
     pub(crate) fn tick(&mut self, now: Instant) -> Vec<W> {
         self.now = now;
-        let Window { epoch, epoch_began, current, .. } = self.window;
-        if now - epoch_began >= EPOCH {
+        let AdmissionWindow { epoch, epoch_started_at, current, .. } = self.window;
+        if now - epoch_started_at >= EPOCH {
             let epoch = epoch.wrapping_add(1);
-            self.window = Window { epoch, epoch_began: now, current: 0, previous: current };
+            self.window =
+                AdmissionWindow { epoch, epoch_started_at: now, current: 0, previous: current };
         }
         let mut expired = Vec::new();
         self.queues.retain(|_, queue| {
@@ -215,7 +222,7 @@ impl<W> Admission<W> {
             }
             !queue.writes.is_empty()
         });
-        self.turns.retain(|flow| self.queues.contains_key(flow));
+        self.schedule.retain(|flow| self.queues.contains_key(flow));
         self.waiting -= expired.len();
         expired
     }
@@ -226,19 +233,19 @@ impl<W> Admission<W> {
     }
 }
 
-impl Window {
+impl AdmissionWindow {
     fn is_open(&self) -> bool {
         self.current + self.previous < WINDOW
     }
 
-    fn enter(&mut self, cost: u32) -> Ticket {
+    fn enter(&mut self, cost: u32) -> AdmissionTicket {
         self.current += u64::from(cost);
-        Ticket { epoch: self.epoch, cost }
+        AdmissionTicket { epoch: self.epoch, cost }
     }
 }
 
-impl<W> Queue<W> {
-    fn pop_if(&mut self, is_due: impl FnOnce(&Waiting<W>) -> bool) -> Option<Waiting<W>> {
+impl<W> FlowQueue<W> {
+    fn pop_if(&mut self, is_due: impl FnOnce(&QueuedWrite<W>) -> bool) -> Option<QueuedWrite<W>> {
         self.cost -= u64::from(self.writes.front().filter(|first| is_due(first))?.cost);
         self.writes.pop_front()
     }

@@ -69,8 +69,8 @@ pub fn add_unknown_outcome(record: &mut AuditRecord, proposal_id: u64) {
 }
 
 /// Returns whether a proposal that completed with this result may still commit.
-pub(crate) fn is_unknown(answer: &Result<Applied, RequestFailure>) -> bool {
-    let Err(failure) = answer else { return false };
+pub(crate) fn is_unknown(completion: &Result<Applied, RequestFailure>) -> bool {
+    let Err(failure) = completion else { return false };
     match failure {
         RequestFailure::Timeout
         | RequestFailure::LeaderFailed
@@ -86,13 +86,13 @@ pub(crate) fn is_unknown(answer: &Result<Applied, RequestFailure>) -> bool {
 
 /// Returns a waiter that writes the `Outcome` record of a proposal that has timed out.
 pub(crate) fn late_waiter(proposal_id: u64) -> Waiter<Applied> {
-    Waiter::new(move |answer| {
+    Waiter::new(move |completion| {
         // If the node drops this waiter, it gets a failure and the outcome stays unknown.
-        if answer.is_ok()
+        if completion.is_ok()
             && let Some(mut record) = quoin_audit::begin("Outcome", None)
         {
             record.id("proposal", proposal_id);
-            end(record, result_of(&answer));
+            end(record, result_of(&completion));
         }
     })
 }
@@ -103,10 +103,14 @@ impl SharedRecord {
     }
 
     /// Stores the result of one of the call's proposals.
-    pub(crate) fn conclude(&self, proposal_id: u64, answer: &Result<Applied, RequestFailure>) {
+    pub(crate) fn set_result(
+        &self,
+        proposal_id: u64,
+        completion: &Result<Applied, RequestFailure>,
+    ) {
         let mut open = self.lock();
-        open.result = Some(result_of(answer));
-        open.unknown = is_unknown(answer).then_some(proposal_id).or(open.unknown);
+        open.result = Some(result_of(completion));
+        open.unknown = is_unknown(completion).then_some(proposal_id).or(open.unknown);
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenRecord> {
@@ -134,8 +138,8 @@ impl Drop for OpenRecord {
     }
 }
 
-fn result_of(answer: &Result<Applied, RequestFailure>) -> Result<Effect, Error> {
-    let applied = answer.as_ref().map_err(|failure| error_of(*failure))?;
+fn result_of(completion: &Result<Applied, RequestFailure>) -> Result<Effect, Error> {
+    let applied = completion.as_ref().map_err(|failure| error_of(*failure))?;
     applied.result.as_ref().map(PendingReply::effect).map_err(|error| *error)
 }
 

@@ -13,7 +13,7 @@ const BACKGROUND_BYTES_PER_US: u64 = 96;
 const BACKGROUND_NICE: i32 = 10;
 
 /// Limits the write rate of a background job.
-pub(crate) struct Pace {
+pub(crate) struct BackgroundThrottle {
     /// The earliest time for the next write.
     next: Instant,
     /// The time at which the job resumed after its last sleep.
@@ -23,8 +23,8 @@ pub(crate) struct Pace {
     backlog_factor: Arc<AtomicU64>,
 }
 
-impl Pace {
-    pub(crate) fn begin(metrics: Arc<Metrics>, backlog_factor: Arc<AtomicU64>) -> Self {
+impl BackgroundThrottle {
+    pub(crate) fn new(metrics: Arc<Metrics>, backlog_factor: Arc<AtomicU64>) -> Self {
         let now = Instant::now();
         Self { next: now, resumed: now, metrics, backlog_factor }
     }

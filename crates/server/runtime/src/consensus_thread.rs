@@ -27,8 +27,8 @@ use quoin_node::{
 use quoin_store::{AuthChange, Checkpoint, V2Changes, View, WriteOptions};
 use quoin_vfs::FileSystem;
 
-use crate::admission::Admission;
-use crate::background::{Pace, yield_to_requests};
+use crate::admission::AdmissionController;
+use crate::background::{BackgroundThrottle, yield_to_requests};
 use crate::damage::{self, begin_again};
 use crate::hashes::{Hashes, store_bytes};
 use crate::inputs::{Input, Queued};
@@ -60,7 +60,7 @@ fn log_installed(meta: &SnapshotMeta) {
 }
 
 /// The dependencies and settings of a member's threads.
-pub struct Parts {
+pub struct Dependencies {
     /// The handle through which views and Raft status are published.
     pub member: Arc<Member>,
     /// The transport to the other members.
@@ -91,12 +91,12 @@ pub struct Parts {
 
 /// The threads of a running member.
 #[derive(Debug)]
-pub struct Threads {
+pub struct NodeThreads {
     consensus: JoinHandle<()>,
     log: JoinHandle<()>,
 }
 
-impl Threads {
+impl NodeThreads {
     /// Waits for both threads to exit. Send [`Queued::Stop`] first.
     pub fn join(self) {
         // A panic on either thread has already aborted the process.
@@ -111,63 +111,63 @@ pub fn start(
     node: Node<Waiters>,
     wal: Wal,
     receiver: Receiver<Queued>,
-    parts: Parts,
-) -> std::io::Result<Threads> {
+    deps: Dependencies,
+) -> std::io::Result<NodeThreads> {
     let durable = Arc::new(AtomicU64::new(0));
     // The channel is unbounded so that a slow disk never blocks the consensus thread.
     let (work_sender, work) = mpsc::channel();
     let log = LogThread {
         wal,
         work,
-        fs: Arc::clone(&parts.fs),
-        checkpoint_dir: parts.data_dir.store(),
+        fs: Arc::clone(&deps.fs),
+        checkpoint_dir: deps.data_dir.store(),
         spare: mpsc::sync_channel(1),
         durable: Arc::clone(&durable),
-        network: Arc::clone(&parts.network),
-        inputs: parts.inputs.clone(),
-        metrics: Arc::clone(&parts.member.metrics),
+        network: Arc::clone(&deps.network),
+        inputs: deps.inputs.clone(),
+        metrics: Arc::clone(&deps.member.metrics),
         slow_syncs: SlowSyncs {
-            expected: parts.tick,
-            election_timeout: parts.tick.saturating_mul(node.options().election_ticks),
+            expected: deps.tick,
+            election_timeout: deps.tick.saturating_mul(node.options().election_ticks),
             warned_at: None,
         },
-        keeps_all: parts.keeps_log,
+        keeps_all: deps.keeps_log,
     };
     let log = spawn("log", move || log.run())?;
-    let was_rebuilt = rebuild::may_have_alarm(parts.fs.as_ref(), &parts.data_dir);
+    let was_rebuilt = rebuild::may_have_alarm(deps.fs.as_ref(), &deps.data_dir);
     if was_rebuilt && !node.raft().is_refilling() {
         // The member stopped after its rebuild completed but before its alarm was cleared.
-        parts.member.damage.set_rebuilt();
+        deps.member.damage.set_rebuilt();
     }
-    if let Some(period) = parts.scrub_period {
-        let (fs, dir) = (Arc::clone(&parts.fs), parts.data_dir.clone());
-        damage::scrub(fs, dir, period, parts.member.damage.clone())?;
+    if let Some(period) = deps.scrub_period {
+        let (fs, dir) = (Arc::clone(&deps.fs), deps.data_dir.clone());
+        damage::scrub(fs, dir, period, deps.member.damage.clone())?;
     }
     let (known, lines) =
-        KnownMembers::recovered(parts.member.cluster_id, parts.member.id, &node.store().view());
+        KnownMembers::recovered(deps.member.cluster_id, deps.member.id, &node.store().view());
     lines.iter().for_each(log::write);
     let mut consensus = ConsensusThread {
-        last_before: node.raft().last_entry().index.0,
+        startup_last_index: node.raft().last_entry().index.0,
         node,
         leader: NodeId::NONE,
         known,
-        parts,
+        deps,
         receiver,
-        taken: Taken::default(),
-        admission: Admission::new(Instant::now()),
+        batch: Taken::default(),
+        admission: AdmissionController::new(Instant::now()),
         log: work_sender,
         durable,
-        turn_began: Instant::now(),
-        led_at: None,
+        turn_started_at: Instant::now(),
+        last_leader_tick: None,
         compacted_at: None,
         is_replaying: true,
         backlog_factor: Arc::default(),
     };
     // Replay on the calling thread. The log thread is already running and takes any log work.
-    consensus.turns();
+    consensus.run_until_idle();
     consensus.is_replaying = false;
     let consensus = spawn("consensus", move || consensus.run())?;
-    Ok(Threads { consensus, log })
+    Ok(NodeThreads { consensus, log })
 }
 
 /// Spawns a thread whose panic aborts the process, because its state may be half applied.
@@ -186,23 +186,23 @@ struct ConsensusThread {
     leader: NodeId,
     /// The most recently logged membership.
     known: KnownMembers,
-    parts: Parts,
+    deps: Dependencies,
     receiver: Receiver<Queued>,
     /// A reusable buffer for draining the request queue.
-    taken: Taken,
-    admission: Admission<admit::Write>,
+    batch: Taken,
+    admission: AdmissionController<admit::Write>,
     log: mpsc::Sender<LogWork>,
     /// The `ready` number of the last durable `LogWork`. Written by the log thread.
     durable: Arc<AtomicU64>,
-    turn_began: Instant,
+    turn_started_at: Instant,
     /// The time of the last tick as leader, used to detect late heartbeats.
-    led_at: Option<Instant>,
+    last_leader_tick: Option<Instant>,
     /// The time at which the compaction that is still in progress was applied.
     compacted_at: Option<Instant>,
     /// True during startup replay, whose entries the previous process already counted and reported.
     is_replaying: bool,
     /// The last log index at startup.
-    last_before: u64,
+    startup_last_index: u64,
     /// The speedup factor for background writes; see [`Pace`].
     backlog_factor: Arc<AtomicU64>,
 }
@@ -212,7 +212,7 @@ impl ConsensusThread {
         // A single voter need not wait for the election timeout.
         if self.node.raft().conf().voters.len() == 1 {
             self.node.campaign();
-            self.turns();
+            self.run_until_idle();
         }
         let mut next_tick = Instant::now();
         let mut stop_by: Option<Instant> = None;
@@ -226,7 +226,7 @@ impl ConsensusThread {
                 false => next_tick.saturating_duration_since(Instant::now()),
             };
             let is_stopped = match self.receiver.recv_timeout(wait) {
-                Ok(input) => self.take(input),
+                Ok(input) => self.handle_inputs(input),
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => true,
             };
@@ -243,38 +243,38 @@ impl ConsensusThread {
                 self.take_requests(false);
             }
             self.tick(&mut next_tick);
-            self.turns();
+            self.run_until_idle();
         }
     }
 
     /// Drains the client request queue into the node. Returns false if there was no work. If
     /// `sleeps` is set and the queue was empty, the next request wakes this thread.
-    fn take_requests(&mut self, sleeps: bool) -> bool {
-        let mut taken = std::mem::take(&mut self.taken);
+    fn take_requests(&mut self, will_sleep: bool) -> bool {
+        let mut batch = std::mem::take(&mut self.batch);
         // Returned tickets matter only to queued writes, so otherwise they cause no wakeup.
-        taken.wants_tickets = self.admission.waiting > 0;
-        self.parts.member.requests.take(&mut taken, sleeps);
-        taken.tickets.drain(..).for_each(|ticket| self.admission.answered(ticket));
-        let has_requests = !taken.is_empty();
-        if let Some(readers) = taken.take_readers() {
+        batch.wants_tickets = self.admission.waiting > 0;
+        self.deps.member.requests.take(&mut batch, will_sleep);
+        batch.tickets.drain(..).for_each(|ticket| self.admission.release(ticket));
+        let has_requests = !batch.is_empty();
+        if let Some(readers) = batch.take_readers() {
             self.react(Input::Read(readers));
         }
-        let has_admitted = self.admit(taken.requests.drain(..));
+        let has_admitted = self.admit(batch.requests.drain(..));
         // Keep the buffers for reuse.
-        self.taken = taken;
+        self.batch = batch;
         has_requests || has_admitted
     }
 
     /// Handles `first` and any further queued inputs, up to `INPUTS_PER_TURN`. Returns true on
     /// `Queued::Stop`.
-    fn take(&mut self, first: Queued) -> bool {
+    fn handle_inputs(&mut self, first: Queued) -> bool {
         let mut first = Some(first);
         for _ in 0..INPUTS_PER_TURN {
             match first.take().or_else(|| self.receiver.try_recv().ok()) {
                 Some(Queued::Input(input)) => self.react(input),
-                Some(Queued::Message(message, room)) => {
+                Some(Queued::Message(message, permit)) => {
                     self.react(Input::Message(message));
-                    drop(room);
+                    drop(permit);
                 }
                 Some(Queued::Wake) => {}
                 Some(Queued::Stop) => return true,
@@ -286,7 +286,7 @@ impl ConsensusThread {
 
     fn react(&mut self, input: Input) {
         if matches!(&input, Input::Snapshot(..)) {
-            self.parts.member.metrics.consensus.snapshot_apply_in_progress.set(1);
+            self.deps.member.metrics.consensus.snapshot_apply_in_progress.set(1);
         }
         let Ok(()) = driver::handle_input(self, input);
     }
@@ -298,13 +298,13 @@ impl ConsensusThread {
                 return;
             }
             self.react(Input::Tick);
-            self.parts.member.ticked();
+            self.deps.member.ticked();
             self.measure(now);
             self.tick_admission(now);
-            if let Some(what) = self.node.store().corruption() {
-                self.parts.member.damage.report(what);
+            if let Some(reason) = self.node.store().corruption() {
+                self.deps.member.damage.report(reason);
             }
-            *next_tick += self.parts.tick;
+            *next_tick += self.deps.tick;
         }
         // Skip any further missed ticks.
         *next_tick = (*next_tick).max(now);
@@ -312,24 +312,24 @@ impl ConsensusThread {
 
     /// Updates slowly changing metrics, and counts late heartbeats on the leader.
     fn measure(&mut self, now: Instant) {
-        let metrics = &self.parts.member.metrics;
+        let metrics = &self.deps.member.metrics;
         record_storage(metrics, self.node.store().segments(), self.node.backlog());
-        if !self.parts.member.is_leader() {
-            self.led_at = None;
+        if !self.deps.member.is_leader() {
+            self.last_leader_tick = None;
             return;
         }
-        let late = self.led_at.is_some_and(|at| now - at > 2 * self.parts.tick);
+        let late = self.last_leader_tick.is_some_and(|at| now - at > 2 * self.deps.tick);
         if late {
             let members = self.node.store().membership().members().count() as u64;
             metrics.consensus.heartbeat_failures.add(members.saturating_sub(1));
         }
-        self.led_at = Some(now);
+        self.last_leader_tick = Some(now);
     }
 
     /// Marks the rebuild as complete and cleans up the corrupt files on a separate thread.
     fn finish_rebuild(&self) {
-        self.parts.member.damage.set_rebuilt();
-        let (fs, dir) = (Arc::clone(&self.parts.fs), self.parts.data_dir.clone());
+        self.deps.member.damage.set_rebuilt();
+        let (fs, dir) = (Arc::clone(&self.deps.fs), self.deps.data_dir.clone());
         let spawned =
             thread::Builder::new().name("rebuilt".to_owned()).spawn(move || match rebuild::finish(
                 fs.as_ref(),
@@ -345,15 +345,15 @@ impl ConsensusThread {
     }
 
     /// Runs turns until the node is idle.
-    fn turns(&mut self) {
+    fn run_until_idle(&mut self) {
         while let Ok(false) = driver::turn(self) {}
-        self.parts.member.metrics.consensus.snapshot_apply_in_progress.set(0);
+        self.deps.member.metrics.consensus.snapshot_apply_in_progress.set(0);
     }
 
     /// Records a turn's metrics and logs a warning if applying was slow.
     fn count(&self, counts: TurnCounts, took: Duration) {
-        let (applied, slow) = (counts.applied, self.parts.slow_apply);
-        let metrics = &self.parts.member.metrics;
+        let (applied, slow) = (counts.applied, self.deps.slow_apply);
+        let metrics = &self.deps.member.metrics;
         record_turn(metrics, counts, took);
         if applied > 0 && took > slow {
             metrics.consensus.slow_applies.add(1);
@@ -365,17 +365,17 @@ impl ConsensusThread {
 
     /// Records the compaction metrics once the view has no garbage left to collect.
     fn note_compaction(&mut self, view: &View) {
-        let Some(began) = self.compacted_at.filter(|_| !view.has_garbage()) else { return };
+        let Some(started_at) = self.compacted_at.filter(|_| !view.has_garbage()) else { return };
         self.compacted_at = None;
-        let metrics = &self.parts.member.metrics.store;
-        metrics.compaction.observe(began.elapsed());
+        let metrics = &self.deps.member.metrics.store;
+        metrics.compaction.observe(started_at.elapsed());
         metrics.compacted_at_s.store(seconds_since_epoch(), Ordering::Relaxed);
     }
 
     fn stop(mut self) {
         // Close the queue first, so that later requests fail instead of waiting forever. Dropping
         // `responses` then sends the failures, and dropping `self.log` lets the log thread exit.
-        self.parts.member.requests.close();
+        self.deps.member.requests.close();
         let mut responses = ResponseBatch::default();
         for write in self.admission.into_waiting() {
             responses.add(write.fail(quoin_node::RequestFailure::Stopped));
@@ -386,8 +386,8 @@ impl ConsensusThread {
     /// Reads WAL entries for a lagging follower on a separate thread. If that fails, the follower
     /// gets a snapshot instead.
     fn backfill(&mut self, span: EntrySpan) {
-        let (fs, dir) = (Arc::clone(&self.parts.fs), self.parts.data_dir.wal());
-        let inputs = self.parts.inputs.clone();
+        let (fs, dir) = (Arc::clone(&self.deps.fs), self.deps.data_dir.wal());
+        let inputs = self.deps.inputs.clone();
         let spawned = spawn("backfill", move || {
             let entries = span.read(fs.as_ref(), &dir);
             if entries.is_some() {
@@ -405,17 +405,17 @@ impl ConsensusThread {
     /// Writes a checkpoint on a separate thread. On failure, the WAL keeps its entries and the next
     /// attempt follows after another checkpoint interval.
     fn write_checkpoint(&self, meta: SnapshotMeta, checkpoint: Checkpoint) {
-        let fs = Arc::clone(&self.parts.fs);
-        let (inputs, metrics) = (self.parts.inputs.clone(), Arc::clone(&self.parts.member.metrics));
+        let fs = Arc::clone(&self.deps.fs);
+        let (inputs, metrics) = (self.deps.inputs.clone(), Arc::clone(&self.deps.member.metrics));
         let factor = Arc::clone(&self.backlog_factor);
-        let (data_dir, member) = (self.parts.data_dir.clone(), &self.parts.member);
+        let (data_dir, member) = (self.deps.data_dir.clone(), &self.deps.member);
         let metadata = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
         let spawned = thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
             // If this thread died without reporting, no further checkpoint would start and writes
             // would stall.
             let _abort = AbortOnPanic;
             yield_to_requests();
-            let mut pace = Pace::begin(metrics, factor);
+            let mut pace = BackgroundThrottle::new(metrics, factor);
             let options = WriteOptions::default();
             let paced = &mut |bytes| pace.wrote(bytes);
             let written =
@@ -457,11 +457,11 @@ impl Environment for ConsensusThread {
     }
 
     fn is_reachable(&mut self, peer: NodeId) -> bool {
-        self.parts.network.is_reachable(peer)
+        self.deps.network.is_reachable(peer)
     }
 
     fn begin_turn(&mut self) -> Result<(), Infallible> {
-        self.turn_began = Instant::now();
+        self.turn_started_at = Instant::now();
         Ok(())
     }
 
@@ -471,9 +471,9 @@ impl Environment for ConsensusThread {
         if self.is_replaying {
             return;
         }
-        self.count(counts, self.turn_began.elapsed());
+        self.count(counts, self.turn_started_at.elapsed());
         let compacts = |event: &NodeEvent| matches!(event, NodeEvent::Compacted(_));
-        let compacted = events.iter().any(compacts).then_some(self.turn_began);
+        let compacted = events.iter().any(compacts).then_some(self.turn_started_at);
         self.compacted_at = self.compacted_at.or(compacted);
     }
 
@@ -483,7 +483,7 @@ impl Environment for ConsensusThread {
     }
 
     fn send(&mut self, messages: Vec<Message>) -> Result<(), Infallible> {
-        self.parts.network.send(messages);
+        self.deps.network.send(messages);
         Ok(())
     }
 
@@ -491,10 +491,10 @@ impl Environment for ConsensusThread {
         if let (Some(meta), Some(_)) = (&work.snapshot, &work.adopt) {
             log_installed(meta);
             let view = self.node.store().view();
-            write_snap_file(self.parts.fs.as_ref(), &self.parts.data_dir, &view);
-            self.parts.member.state_points.clear();
+            write_snap_file(self.deps.fs.as_ref(), &self.deps.data_dir, &view);
+            self.deps.member.state_points.clear();
             // The entries that the snapshot skips may have deleted users.
-            (self.parts.auth_changes)(AuthChange::Replaced);
+            (self.deps.auth_changes)(AuthChange::Replaced);
         }
         // The log thread can exit first only by terminating the process.
         self.log.send(work).expect("the log thread outlives the consensus thread");
@@ -502,7 +502,7 @@ impl Environment for ConsensusThread {
     }
 
     fn publish_v2(&mut self, changes: V2Changes) -> Result<(), Infallible> {
-        (self.parts.v2_changes)(changes);
+        (self.deps.v2_changes)(changes);
         Ok(())
     }
 
@@ -510,12 +510,12 @@ impl Environment for ConsensusThread {
         let PublishedView { pre_compaction_views: passed, view, members_changed } = published;
         self.note_compaction(&view);
         self.known.update(&view, members_changed).iter().for_each(log::write);
-        self.parts.member.publish_view(passed, view);
+        self.deps.member.publish_view(passed, view);
         Ok(())
     }
 
     fn publish_status(&mut self, status: NodeStatus) {
-        self.parts.member.publish_status(status);
+        self.deps.member.publish_status(status);
     }
 
     fn handle(&mut self, event: NodeEvent) -> Result<(), Infallible> {
@@ -524,30 +524,30 @@ impl Environment for ConsensusThread {
                 let (id, term) = (self.node.options().id, self.node.raft().term());
                 let before = std::mem::replace(&mut self.leader, leader);
                 log::write(&leader_record(id, before, leader, term));
-                self.parts.network.leader_changed(leader);
+                self.deps.network.leader_changed(leader);
             }
-            NodeEvent::Members => self.parts.network.members_changed(),
-            NodeEvent::Removed => self.parts.network.removed(),
+            NodeEvent::Members => self.deps.network.members_changed(),
+            NodeEvent::Removed => self.deps.network.removed(),
             NodeEvent::Refilled => self.finish_rebuild(),
             NodeEvent::Checkpoint(meta, checkpoint) => self.write_checkpoint(meta, checkpoint),
             NodeEvent::SendSnapshot(message, checkpoint) => {
-                self.parts.network.send_snapshot(message, checkpoint);
+                self.deps.network.send_snapshot(message, checkpoint);
             }
             NodeEvent::Backfill(span) => self.backfill(span),
             NodeEvent::Compacted(hash) => {
                 let bytes = store_bytes(&self.node.store().view());
-                self.parts.hashes.compute(hash, bytes);
+                self.deps.hashes.compute(hash, bytes);
             }
             NodeEvent::StateHashed(point) => {
-                self.parts.member.state_points.push(point, self.last_before);
+                self.deps.member.state_points.push(point, self.startup_last_index);
             }
             // Tokens expire with the process that issued them, so replayed entries must not revive
             // them.
             NodeEvent::Auth(AuthChange::Authenticated { index, .. })
-                if index <= self.last_before => {}
+                if index <= self.startup_last_index => {}
             NodeEvent::Auth(change) => {
                 if !self.is_replaying {
-                    (self.parts.auth_changes)(change);
+                    (self.deps.auth_changes)(change);
                 }
             }
         }
@@ -559,7 +559,7 @@ impl Environment for ConsensusThread {
         let mut responses = ResponseBatch::default();
         for answer in answers {
             if let Completion::Read(readers, _) = &answer {
-                self.parts.member.requests.reads_answered(readers.0.len());
+                self.deps.member.requests.reads_answered(readers.0.len());
             }
             responses.add(answer);
         }
@@ -569,7 +569,7 @@ impl Environment for ConsensusThread {
 
     fn verify_sender(&mut self, sender: NodeId) {
         // Do not log here, as there may be many such messages; the lookup is logged instead.
-        self.parts.network.unknown_sender(sender);
+        self.deps.network.unknown_sender(sender);
     }
 
     fn message_rejected(&mut self, error: StepError) {
@@ -580,9 +580,11 @@ impl Environment for ConsensusThread {
         // The member cannot continue, so it restarts to be rebuilt if the others can form a quorum
         // without it. With two voters they never can.
         let has_others = self.node.raft().conf().voters.len() > 2;
-        let (fs, dir) = (self.parts.fs.as_ref(), &self.parts.data_dir);
+        let (fs, dir) = (self.deps.fs.as_ref(), &self.deps.data_dir);
         match (fatal, self.node.store().corruption()) {
-            (NodeFatal::Apply(_), Some(damage)) if has_others => begin_again(fs, dir, &damage),
+            (NodeFatal::Apply(_), Some(corruption)) if has_others => {
+                begin_again(fs, dir, &corruption)
+            }
             (NodeFatal::Apply(reason), _) => die("failed to apply an entry", &reason),
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other
             // log may be the corrupt one, and this member may hold the last copy of a committed

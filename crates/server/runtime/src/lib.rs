@@ -45,7 +45,7 @@ mod responses;
 mod state_points;
 mod view_notifier;
 
-pub use consensus_thread::{Parts, Threads, start};
+pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use damage::{Damage, begin_again};
 pub use hashes::{Hashes, store_bytes};
 pub use inputs::{INPUTS_MAX, Input, PeerQueuePermit, Queued};

@@ -21,7 +21,7 @@ use quoin_node::{LeaseCall, LeaseTime, MemberChange, NodeStatus, RequestFailure,
 use quoin_store::{Applied, RequestUser, View};
 use tokio::sync::oneshot;
 
-use crate::admission::Demand;
+use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
 use crate::damage::Damage;
 use crate::hashes::Hashes;
@@ -269,7 +269,7 @@ impl Member {
         user: RequestUser,
         remote: Option<SocketAddr>,
     ) -> Proposal {
-        let demand = Demand::of(&request, remote);
+        let demand = WriteDemand::of(&request, remote);
         let mut proposal = Proposal::of_keys(self.ids.next(), request, user);
         proposal.demand = demand;
         proposal
@@ -298,7 +298,7 @@ impl Member {
         self.propose_then(&proposal, move |outcome| {
             // This callback runs even if the future is dropped, so the audit record and the metrics
             // still get the outcome.
-            record.inspect(|record| record.conclude(id, &outcome.answer));
+            record.inspect(|record| record.set_result(id, &outcome.answer));
             let result = outcome.conclude(&metrics, !sender.is_closed());
             // The client may have disconnected.
             drop(sender.send(result));
@@ -317,7 +317,7 @@ impl Member {
         let record = SharedRecord::current();
         let is_audited = record.is_some();
         let mut waiter = Waiter::new(move |answer| {
-            record.inspect(|record| record.conclude(id, &answer));
+            record.inspect(|record| record.set_result(id, &answer));
             drop(sender.send(answer));
         });
         waiter.is_audited = is_audited;

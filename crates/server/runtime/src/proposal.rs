@@ -14,7 +14,7 @@ use quoin_metrics::Metrics;
 use quoin_node::{RequestFailure, Urgency};
 use quoin_store::{Applied, RequestKind, RequestUser};
 
-use crate::admission::Demand;
+use crate::admission::WriteDemand;
 use crate::responses::error_of;
 
 /// An encoded request that includes its request ID.
@@ -22,7 +22,7 @@ use crate::responses::error_of;
 pub struct Proposal {
     pub(crate) id: u64,
     pub(crate) data: Bytes,
-    pub(crate) demand: Demand,
+    pub(crate) demand: WriteDemand,
     /// The request's label in the latency metrics.
     kind: Option<RequestKind>,
     /// Whether the proposing call has an audit record.
@@ -98,7 +98,7 @@ impl Proposal {
 
     fn encoded(id: u64, entry: &impl Message, kind: Option<RequestKind>) -> Self {
         let data = entry.encode_to_vec().into();
-        Self { id, data, demand: Demand::default(), kind, is_audited: false }
+        Self { id, data, demand: WriteDemand::default(), kind, is_audited: false }
     }
 
     /// Returns the request ID.

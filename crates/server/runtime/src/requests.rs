@@ -19,7 +19,7 @@ use quoin_node::raft::NodeId;
 use quoin_node::{LeaseCall, LeaseTime, RequestFailure, Urgency};
 use quoin_store::Applied;
 
-use crate::admission::{Demand, Ticket};
+use crate::admission::{AdmissionTicket, WriteDemand};
 use crate::inputs::{INPUTS_MAX, Input};
 use crate::responses::{Readers, Waiter};
 
@@ -34,7 +34,7 @@ const READS_MAX: usize = 256 * 1024;
 #[derive(Debug)]
 pub(crate) enum Request {
     /// Proposes an entry under its request ID.
-    Propose { id: u64, data: Bytes, urgency: Urgency, demand: Demand, waiter: Waiter<Applied> },
+    Propose { id: u64, data: Bytes, urgency: Urgency, demand: WriteDemand, waiter: Waiter<Applied> },
     /// Proposes a membership change. `promotes` is the learner that it promotes, if any.
     ChangeMembers { id: u64, data: Bytes, promotes: Option<NodeId>, waiter: Waiter<Applied> },
     /// A lease renewal or TTL query.
@@ -118,7 +118,7 @@ pub(crate) struct Taken {
     pub(crate) requests: Vec<Request>,
     pub(crate) reads: Vec<Waiter<()>>,
     /// The admission tickets of writes whose responses have been delivered.
-    pub(crate) tickets: Vec<Ticket>,
+    pub(crate) tickets: Vec<AdmissionTicket>,
     /// Whether returned tickets must wake the consensus thread because writes are waiting for
     /// admission. The thread sets this on the empty batch that it swaps into the queue.
     pub(crate) wants_tickets: bool,
@@ -174,7 +174,7 @@ impl Requests {
     }
 
     /// Returns admission tickets to the consensus thread. Returns true if the caller must wake it.
-    pub(crate) fn push_tickets(&self, tickets: &[Ticket]) -> bool {
+    pub(crate) fn push_tickets(&self, tickets: &[AdmissionTicket]) -> bool {
         let mut queue = self.lock();
         queue.waiting.tickets.extend_from_slice(tickets);
         queue.waiting.wants_tickets && queue.wakes()
@@ -241,7 +241,10 @@ mod tests {
             sender.send(answer.unwrap_err()).ok();
         });
         let (data, urgency) = (Bytes::from(vec![0; bytes]), Urgency::Normal);
-        (Request::Propose { id: 1, data, urgency, demand: Demand::default(), waiter }, receiver)
+        (
+            Request::Propose { id: 1, data, urgency, demand: WriteDemand::default(), waiter },
+            receiver,
+        )
     }
 
     #[test]
@@ -268,7 +271,7 @@ mod tests {
         for wants_tickets in [false, true] {
             let requests = Requests::default();
             requests.take(&mut Taken { wants_tickets, ..Taken::default() }, true);
-            assert_eq!(requests.push_tickets(&[Ticket::default()]), wants_tickets);
+            assert_eq!(requests.push_tickets(&[AdmissionTicket::default()]), wants_tickets);
         }
     }
 

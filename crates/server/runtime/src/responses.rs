@@ -18,7 +18,7 @@ use quoin_node::{ClientWaiters, Completion, LeaseTime, RequestFailure};
 use quoin_store::Applied;
 use tokio::sync::Notify;
 
-use crate::admission::Ticket;
+use crate::admission::AdmissionTicket;
 use crate::audit;
 
 thread_local! {
@@ -50,7 +50,7 @@ pub struct Waiter<T> {
     then: Option<Then<T>>,
     queue: Option<Arc<ResponseQueue>>,
     /// The admission ticket of an admitted write, released when its response is delivered.
-    pub(crate) ticket: Ticket,
+    pub(crate) ticket: AdmissionTicket,
     /// Whether the audit log needs the write's outcome even after a timeout.
     pub(crate) is_audited: bool,
 }
@@ -63,7 +63,12 @@ impl<T> Waiter<T> {
     /// Creates a waiter that is bound to the current thread's response queue.
     pub(crate) fn new(then: impl FnOnce(Result<T, RequestFailure>) + Send + 'static) -> Self {
         let queue = QUEUE.with_borrow(Clone::clone);
-        Self { then: Some(Box::new(then)), queue, ticket: Ticket::default(), is_audited: false }
+        Self {
+            then: Some(Box::new(then)),
+            queue,
+            ticket: AdmissionTicket::default(),
+            is_audited: false,
+        }
     }
 
     /// Runs the callback with the result.
@@ -109,7 +114,7 @@ impl Response {
         }
     }
 
-    fn ticket(&self) -> Option<Ticket> {
+    fn ticket(&self) -> Option<AdmissionTicket> {
         if let Self::Write(waiter, _) = self { Some(waiter.ticket) } else { None }
     }
 
@@ -178,7 +183,7 @@ pub(crate) struct ResponseBatch {
     /// One entry per network thread; few enough for a linear search.
     queues: Vec<(Arc<ResponseQueue>, Vec<Response>)>,
     /// The tickets of writes whose waiters have no queue and were called immediately.
-    delivered: Vec<Ticket>,
+    delivered: Vec<AdmissionTicket>,
 }
 
 impl ResponseBatch {
@@ -196,9 +201,10 @@ impl ResponseBatch {
 
     /// Sends the responses. After delivering its share, each thread calls `give_back` with the
     /// admission tickets of those writes.
-    pub(crate) fn send(mut self, give_back: impl Fn(&[Ticket]) + Clone + Send + 'static) {
+    pub(crate) fn send(mut self, give_back: impl Fn(&[AdmissionTicket]) + Clone + Send + 'static) {
         for (_, responses) in &mut self.queues {
-            let tickets: Vec<Ticket> = responses.iter().filter_map(Response::ticket).collect();
+            let tickets: Vec<AdmissionTicket> =
+                responses.iter().filter_map(Response::ticket).collect();
             if !tickets.is_empty() {
                 let give_back = give_back.clone();
                 responses.push(Response::Receipt(Waiter::new(move |_| give_back(&tickets))));

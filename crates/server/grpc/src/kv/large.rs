@@ -57,13 +57,13 @@ pub(super) struct LargeRange {
 }
 
 impl LargeRead for LargeRange {
-    type Answer = RangeResponse;
+    type Payload = RangeResponse;
 
     fn bytes(&self) -> Result<usize, Error> {
         self.view.range_bytes(&self.request)
     }
 
-    fn make(&self) -> Result<(RangeResponse, usize), Error> {
+    fn build(&self) -> Result<(RangeResponse, usize), Error> {
         let response = timed_range(&self.member, || self.view.range(&self.request).map(Some))?;
         let response = response.unwrap_or_default();
         let bytes = response.encoded_len();
@@ -79,13 +79,13 @@ pub(super) struct LargeTxn {
 }
 
 impl LargeRead for LargeTxn {
-    type Answer = (TxnResponse, u64);
+    type Payload = (TxnResponse, u64);
 
     fn bytes(&self) -> Result<usize, Error> {
         self.view.txn_bytes(&self.request)
     }
 
-    fn make(&self) -> Result<(Self::Answer, usize), Error> {
+    fn build(&self) -> Result<(Self::Payload, usize), Error> {
         let mut bound = ReadBudget::UNLIMITED;
         let (response, ranges) =
             self.view.txn_within(&self.request, &mut bound)?.unwrap_or_default();
@@ -98,13 +98,13 @@ impl LargeRead for LargeTxn {
 pub(super) struct LargeReply(pub(super) PendingReply);
 
 impl LargeRead for LargeReply {
-    type Answer = EntryReply;
+    type Payload = EntryReply;
 
     fn bytes(&self) -> Result<usize, Error> {
         self.0.bytes()
     }
 
-    fn make(&self) -> Result<(EntryReply, usize), Error> {
+    fn build(&self) -> Result<(EntryReply, usize), Error> {
         let reply = self.0.build()?;
         let bytes = reply_bytes(&reply);
         Ok((reply, bytes))

@@ -113,7 +113,7 @@ impl KvRead {
                 let reserved = chosen.and_then(|chosen| {
                     services
                         .response_budget
-                        .try_enter(chosen.bytes())
+                        .try_acquire(chosen.bytes())
                         .map(|permit| (chosen, permit))
                 });
                 Progress::Deferred(match reserved {
@@ -143,7 +143,7 @@ impl KvRead {
             |(pairs, response, permit)| {
                 let pairs = pairs?;
                 let bytes = pairs.chunks.iter().map(Bytes::len).sum();
-                let room = Some(services.response_budget.settle(permit, bytes));
+                let room = Some(services.response_budget.shrink_to(permit, bytes));
                 Ok(KvResponse {
                     response: Response::ResponseRange(response),
                     pairs,

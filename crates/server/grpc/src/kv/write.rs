@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response;
-use quoin_response_budget::{INLINE, Unanswered};
+use quoin_response_budget::{INLINE, LargeReadError};
 use quoin_runtime::{Outcome, Proposal};
 use quoin_store::{EntryReply, PendingReply};
 use tonic::Status;
@@ -86,7 +86,7 @@ impl CompletedWrite {
                             response_of(reply).map(|it| KvResponse::large(it, reservation))
                         }
                         // The write was applied, but `TooManyRequests` would imply that it was not.
-                        Err(Unanswered::Failed(Error::TooManyRequests)) => {
+                        Err(LargeReadError::Failed(Error::TooManyRequests)) => {
                             Err(Error::Timeout.into())
                         }
                         Err(read_error) => Err(read_error.into()),

@@ -3,22 +3,22 @@ use quoin_api::etcdserverpb::{PutRequest, TxnRequest};
 use super::*;
 
 /// Each write is a (connection, sequence number) pair.
-type Numbered = Admission<(u64, usize)>;
+type Numbered = AdmissionController<(u64, usize)>;
 
 /// Returns a controller whose window is filled by one write, and that write's ticket.
-fn full(now: Instant) -> (Numbered, Ticket) {
-    let mut admission = Admission::new(now);
-    match admission.offer((0, 0), Demand::default(), 1 << 30) {
-        Verdict::Admitted(_, ticket) => (admission, ticket),
+fn full(now: Instant) -> (Numbered, AdmissionTicket) {
+    let mut admission = AdmissionController::new(now);
+    match admission.offer((0, 0), WriteDemand::default(), 1 << 30) {
+        AdmissionDecision::Admitted(_, ticket) => (admission, ticket),
         other => panic!("an empty window admits any write: {other:?}"),
     }
 }
 
 /// Offers `count` writes from one connection and returns how many were queued.
 fn offer(admission: &mut Numbered, flow: u64, count: usize, bytes: usize) -> usize {
-    let demand = Demand { flow: Flow(flow), operations: 1 };
+    let demand = WriteDemand { flow: FlowId(flow), operations: 1 };
     let verdicts = (0..count).map(|number| admission.offer((flow, number), demand, bytes));
-    verdicts.filter(|verdict| matches!(verdict, Verdict::Queued)).count()
+    verdicts.filter(|verdict| matches!(verdict, AdmissionDecision::Queued)).count()
 }
 
 fn admit(admission: &mut Numbered) -> Vec<(u64, usize)> {
@@ -32,7 +32,7 @@ fn connections_share_the_window_by_cost_and_keep_their_order() {
     offer(&mut admission, 1, 10_000, 10);
     offer(&mut admission, 2, 100, 31 * BYTES_PER_UNIT);
     assert_eq!(admit(&mut admission), []);
-    admission.answered(ticket);
+    admission.release(ticket);
     assert_eq!(offer(&mut admission, 3, 1, 10), 1, "a new write does not bypass the queues");
     let admitted = admit(&mut admission);
     assert_eq!(admitted[QUANTUM as usize], (3, 0));
@@ -61,10 +61,10 @@ fn lost_writes_leave_the_window_and_queued_writes_expire() {
         assert_eq!(admission.tick(now + EPOCH * epochs), []);
         assert_eq!(admit(&mut admission).len(), admitted);
     }
-    admission.answered(lost);
+    admission.release(lost);
     assert_eq!(admit(&mut admission), [], "an expired ticket is not released twice");
     assert_eq!(admission.tick(now + WAIT_MAX).len(), 5);
-    assert_eq!((admission.waiting, admission.waiting_bytes, admission.turns.len()), (0, 0, 0));
+    assert_eq!((admission.waiting, admission.waiting_bytes, admission.schedule.len()), (0, 0, 0));
 }
 
 #[test]
@@ -75,5 +75,5 @@ fn transaction_costs_its_longer_branch() {
         Request::RequestTxn(TxnRequest { compare: Vec::new(), success, failure })
     };
     let nested = txn(txn(Request::RequestPut(PutRequest::default()), 5, 1), 2, 3);
-    assert_eq!(Demand::of(&nested, None).cost(2 * BYTES_PER_UNIT), 17);
+    assert_eq!(WriteDemand::of(&nested, None).cost(2 * BYTES_PER_UNIT), 17);
 }

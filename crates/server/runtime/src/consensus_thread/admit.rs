@@ -9,7 +9,7 @@ use quoin_node::{Completion, RequestFailure, Urgency};
 use quoin_store::Applied;
 
 use super::ConsensusThread;
-use crate::admission::{Ticket, Verdict};
+use crate::admission::{AdmissionDecision, AdmissionTicket};
 use crate::inputs::Input;
 use crate::requests::Request;
 use crate::responses::{ResponseBatch, Waiter, Waiters};
@@ -40,9 +40,9 @@ impl ConsensusThread {
             };
             let bytes = data.len();
             match self.admission.offer(Write { id, data, waiter }, demand, bytes) {
-                Verdict::Admitted(write, ticket) => self.propose(write, ticket),
-                Verdict::Queued => {}
-                Verdict::Refused(write) => self.refuse(&mut refusals, write),
+                AdmissionDecision::Admitted(write, ticket) => self.propose(write, ticket),
+                AdmissionDecision::Queued => {}
+                AdmissionDecision::Rejected(write) => self.refuse(&mut refusals, write),
             }
         }
         let mut has_proposed = false;
@@ -59,7 +59,7 @@ impl ConsensusThread {
         for write in self.admission.tick(now) {
             self.refuse(&mut refusals, write);
         }
-        let metrics = &self.parts.member.metrics.consensus;
+        let metrics = &self.deps.member.metrics.consensus;
         metrics.writes_queued.set(self.admission.waiting as i64);
         metrics.writes_queued_bytes.set(self.admission.waiting_bytes as i64);
     }
@@ -68,7 +68,7 @@ impl ConsensusThread {
     /// delivered the response. Otherwise, if those threads are the bottleneck, a flood would pile
     /// up there ahead of other clients.
     pub(super) fn respond(&self, responses: ResponseBatch) {
-        let member = Arc::clone(&self.parts.member);
+        let member = Arc::clone(&self.deps.member);
         responses.send(move |tickets| {
             if member.requests.push_tickets(tickets) {
                 member.wake();
@@ -76,14 +76,14 @@ impl ConsensusThread {
         });
     }
 
-    fn propose(&mut self, write: Write, ticket: Ticket) {
+    fn propose(&mut self, write: Write, ticket: AdmissionTicket) {
         let Write { id, data, mut waiter } = write;
         waiter.ticket = ticket;
         self.react(Input::Propose { id, data, urgency: Urgency::Normal, waiter });
     }
 
     fn refuse(&self, refusals: &mut ResponseBatch, write: Write) {
-        self.parts.member.metrics.consensus.writes_shed.add(1);
+        self.deps.member.metrics.consensus.writes_shed.add(1);
         refusals.add(write.fail(RequestFailure::Overloaded));
     }
 }

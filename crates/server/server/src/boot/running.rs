@@ -14,7 +14,9 @@ use quoin_node::RequestIds;
 use quoin_node::etcd_db::EtcdDb;
 use quoin_node::recover::{Rebuild, Recovered};
 use quoin_peer::{self as peer, Dialer, Transport};
-use quoin_runtime::{INPUTS_MAX, Limits, Member, Parts, PeerNetwork, Queued, Threads, Waiters};
+use quoin_runtime::{
+    Dependencies, INPUTS_MAX, Limits, Member, NodeThreads, PeerNetwork, Queued, Waiters,
+};
 use tokio::runtime::Handle;
 
 use super::error::BootError;
@@ -36,7 +38,7 @@ pub(super) struct Running {
     pub(super) transport: Arc<Transport>,
     pub(super) changes: MemberChanges,
     pub(super) watchers: Arc<V2Watchers>,
-    pub(super) threads: Threads,
+    pub(super) threads: NodeThreads,
     pub(super) inputs: SyncSender<Queued>,
     pub(super) backup: Option<Shipper>,
     pub(super) db: DbKeeper,
@@ -82,7 +84,7 @@ impl Running {
         let watchers = Arc::new(V2Watchers::new(node.store().v2()));
         let inbox = Arc::clone(&watchers);
         let changed = Arc::clone(&auth);
-        let parts = Parts {
+        let parts = Dependencies {
             v2_changes: Box::new(move |changes| inbox.push(changes)),
             auth_changes: Box::new(move |change| changed.on_change(change)),
             member: Arc::clone(&member),
