@@ -16,7 +16,7 @@ use quoin_config::Config;
 use quoin_metrics::Counter;
 use quoin_peer::Transport;
 use quoin_response_budget::ResponseBudget;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{EntryReply, V2Event, V2Outcome};
 use tokio::sync::Semaphore;
 
@@ -35,7 +35,7 @@ const FORM_BYTES_MAX: usize = 10 << 20;
 
 /// The v2 API of one member.
 pub struct V2Service {
-    pub(crate) member: Arc<Member>,
+    pub(crate) member: Arc<NodeHandle>,
     pub(crate) peer_versions: Arc<PeerVersions>,
     pub(crate) config: Arc<Config>,
     pub(crate) watchers: Arc<V2Watchers>,

@@ -14,7 +14,7 @@ use quoin_log::{self as log, record};
 use quoin_node::raft::NodeId;
 use quoin_node::{MemberChange, RequestFailure};
 use quoin_peer::Transport;
-use quoin_runtime::{Input, Member, error_of};
+use quoin_runtime::{Input, NodeHandle, error_of};
 use quoin_store::{self as store, DEFAULT_MAX_LEARNERS, EntryReply, member_id};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -57,7 +57,7 @@ const PROMOTE_REJECTED: RejectionMessages = RejectionMessages {
 /// Performs membership changes on behalf of all APIs.
 #[derive(Clone)]
 pub struct MemberChanges {
-    member: Arc<Member>,
+    member: Arc<NodeHandle>,
     transport: Arc<Transport>,
     is_strict: bool,
     max_learners: usize,
@@ -76,7 +76,7 @@ impl MemberChanges {
     /// Creates a handler that proposes changes through `member`. Leader-only changes are forwarded
     /// to the leader and retried for up to `patience`.
     pub fn new(
-        member: Arc<Member>,
+        member: Arc<NodeHandle>,
         transport: Arc<Transport>,
         config: &Config,
         forward_timeout: Duration,

@@ -23,7 +23,7 @@ use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use quoin_log::{self as log, record};
 use quoin_peer::Dialer;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{HashKv, Membership, View};
 
 use crate::hash_kv::{self, PeerHash};
@@ -99,7 +99,7 @@ impl CorruptionChecker {
 
     /// Compares all members' hashes at the latest revision every `period`, while this member is the
     /// leader. Never returns.
-    pub async fn monitor_kv_hash(self, member: Arc<Member>, period: Duration) {
+    pub async fn monitor_kv_hash(self, member: Arc<NodeHandle>, period: Duration) {
         loop {
             tokio::time::sleep(period).await;
             if member.is_leader()
@@ -110,7 +110,7 @@ impl CorruptionChecker {
         }
     }
 
-    async fn periodic_check(&self, member: &Member) -> Result<(), Error> {
+    async fn periodic_check(&self, member: &NodeHandle) -> Result<(), Error> {
         let (before, view) = member.hash_kv(0).await?;
         let responses = self.fetch_peer_hashes(view.membership(), before.hash_revision).await;
         drop(view);
@@ -134,7 +134,7 @@ impl CorruptionChecker {
 
     /// Compares all members' compaction hashes every `period`, while this member is the leader.
     /// Never returns.
-    pub async fn monitor_compact_hash(self, member: Arc<Member>, period: Duration) {
+    pub async fn monitor_compact_hash(self, member: Arc<NodeHandle>, period: Duration) {
         let mut last_checked = 0;
         loop {
             tokio::time::sleep(period).await;
@@ -146,7 +146,7 @@ impl CorruptionChecker {
 
     /// Checks the compaction hashes after `last_checked`, newest first, until one gives a
     /// conclusive result. Returns the latest revision on which all members are known to agree.
-    async fn check_compactions(&self, member: &Member, last_checked: i64) -> i64 {
+    async fn check_compactions(&self, member: &NodeHandle, last_checked: i64) -> i64 {
         log::info!("starting compact hash check", "local-member-id" => format!("{:x}", self.id),
             "timeout" => self.timeout);
         let mut checked = 0;
@@ -192,14 +192,14 @@ impl CorruptionChecker {
 
 /// Raises the CORRUPT alarm for `member_id`, or for the whole cluster if it is 0. The cluster then
 /// rejects writes.
-pub(crate) async fn raise_alarm(member: &Member, member_id: u64) {
+pub(crate) async fn raise_alarm(member: &NodeHandle, member_id: u64) {
     if let Err(error) = change_alarm(member, member_id, AlarmAction::Activate).await {
         log::warn!("failed to raise an alarm", "error" => error.to_string());
     }
 }
 
 /// Clears the CORRUPT alarm for `member_id`. Returns false on failure.
-pub(crate) async fn clear_alarm(member: &Member, member_id: u64) -> bool {
+pub(crate) async fn clear_alarm(member: &NodeHandle, member_id: u64) -> bool {
     let cleared = change_alarm(member, member_id, AlarmAction::Deactivate).await;
     match &cleared {
         Ok(()) => log::info!("cleared the alarm for a member that was rebuilt from the others",
@@ -210,12 +210,16 @@ pub(crate) async fn clear_alarm(member: &Member, member_id: u64) -> bool {
 }
 
 /// Returns whether the CORRUPT alarm is active for `member_id`.
-pub(crate) fn has_alarm(member: &Member, member_id: u64) -> bool {
+pub(crate) fn has_alarm(member: &NodeHandle, member_id: u64) -> bool {
     let alarms = member.view().alarms(AlarmType::Corrupt);
     alarms.iter().any(|alarm| alarm.member_id == member_id)
 }
 
-async fn change_alarm(member: &Member, member_id: u64, action: AlarmAction) -> Result<(), Error> {
+async fn change_alarm(
+    member: &NodeHandle,
+    member_id: u64,
+    action: AlarmAction,
+) -> Result<(), Error> {
     let (action, alarm) = (action.into(), AlarmType::Corrupt.into());
     let alarm = Some(AlarmRequest { action, member_id, alarm });
     let request = InternalRaftRequest { alarm, ..InternalRaftRequest::default() };

@@ -19,7 +19,7 @@ use quoin_api::membershippb::DowngradeInfoSetRequest;
 use quoin_config::version;
 use quoin_log as log;
 use quoin_peer::{CLUSTER_ID, plain_text, wrong_method};
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{ClusterVersion, Membership};
 use tokio::time::Instant;
 
@@ -51,7 +51,7 @@ pub(crate) fn is_one_below(older: ClusterVersion, newer: ClusterVersion) -> bool
 ///
 /// # Errors
 /// Returns the same errors as etcd.
-pub async fn validate(member: &Member, wanted: &str) -> Result<String, Error> {
+pub async fn validate(member: &NodeHandle, wanted: &str) -> Result<String, Error> {
     check(member, parse(wanted)?).await
 }
 
@@ -59,7 +59,7 @@ pub async fn validate(member: &Member, wanted: &str) -> Result<String, Error> {
 ///
 /// # Errors
 /// Same as [`validate`]. Also fails if the proposal times out.
-pub async fn enable(member: &Member, wanted: &str) -> Result<String, Error> {
+pub async fn enable(member: &NodeHandle, wanted: &str) -> Result<String, Error> {
     let wanted = parse(wanted)?;
     let started = async {
         let version = check(member, wanted).await?;
@@ -74,7 +74,7 @@ pub async fn enable(member: &Member, wanted: &str) -> Result<String, Error> {
 
 /// Cancels the downgrade in progress and returns the cluster version. As in etcd, a failure is
 /// logged but not returned.
-pub async fn cancel(member: &Member) -> String {
+pub async fn cancel(member: &NodeHandle) -> String {
     let canceled = async {
         member.linearize().await?;
         if target(member.view().membership()).is_none() {
@@ -93,7 +93,7 @@ fn parse(wanted: &str) -> Result<ClusterVersion, Error> {
     parsed.ok_or(Error::WrongDowngradeVersionFormat)
 }
 
-async fn check(member: &Member, wanted: ClusterVersion) -> Result<String, Error> {
+async fn check(member: &NodeHandle, wanted: ClusterVersion) -> Result<String, Error> {
     if member.view().membership().version().is_none() {
         return Err(Error::ClusterVersionUnavailable);
     }
@@ -110,7 +110,7 @@ async fn check(member: &Member, wanted: ClusterVersion) -> Result<String, Error>
     }
 }
 
-async fn set(member: &Member, enabled: bool, ver: String) -> Result<(), Error> {
+async fn set(member: &NodeHandle, enabled: bool, ver: String) -> Result<(), Error> {
     let downgrade_info_set = Some(DowngradeInfoSetRequest { enabled, ver });
     let request = InternalRaftRequest { downgrade_info_set, ..InternalRaftRequest::default() };
     member.propose(request).await?.reply().map(drop)
@@ -172,11 +172,11 @@ fn is_complete(
 }
 
 /// Handles a peer's `GET /downgrade/enabled`, which reports whether a downgrade is in progress.
-pub(crate) async fn reply(member: &Member, method: &Method) -> Response<String> {
+pub(crate) async fn reply(member: &NodeHandle, method: &Method) -> Response<String> {
     if method != Method::GET {
         return wrong_method(Method::GET);
     }
-    let confirmed = match member.is_whole() {
+    let confirmed = match member.is_intact() {
         true => member.linearize().await,
         // `rebuild` uses this endpoint as a health check, so a member that is rebuilding, or about
         // to, must fail it.

@@ -13,7 +13,7 @@ use hyper::body::Body;
 use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_peer::{CLUSTER_ID, Dialer, limits, plain_text, wrong_method};
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{HashKv, Member as StoredMember};
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,7 @@ async fn fetch_from(
 }
 
 /// Handles a peer's `GET /members/hashkv` request.
-pub(crate) async fn reply<B>(member: &Member, request: Request<B>) -> Response<String>
+pub(crate) async fn reply<B>(member: &NodeHandle, request: Request<B>) -> Response<String>
 where
     B: Body<Data = Bytes>,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,

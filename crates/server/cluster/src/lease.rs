@@ -14,7 +14,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_node::{LeaseCall, RequestFailure};
 use quoin_peer::{LeaseRejection, LeaseRequest, Transport};
-use quoin_runtime::{Member, error_of};
+use quoin_runtime::{NodeHandle, error_of};
 use tokio::time::{Instant, sleep};
 
 /// Delay between retries, as in etcd.
@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Routes lease requests to the leader.
 #[derive(Clone)]
 pub struct LeaseRouter {
-    member: Arc<Member>,
+    member: Arc<NodeHandle>,
     transport: Arc<Transport>,
     /// Time limit for retrying a request.
     retry_timeout: Duration,
@@ -32,7 +32,11 @@ pub struct LeaseRouter {
 impl LeaseRouter {
     /// Creates a router that forwards requests over `transport` and retries them for up to
     /// `patience`.
-    pub fn new(member: Arc<Member>, transport: Arc<Transport>, retry_timeout: Duration) -> Self {
+    pub fn new(
+        member: Arc<NodeHandle>,
+        transport: Arc<Transport>,
+        retry_timeout: Duration,
+    ) -> Self {
         Self { member, transport, retry_timeout }
     }
 
@@ -88,7 +92,7 @@ impl std::fmt::Debug for LeaseRouter {
 
 /// Executes a lease request locally. Fails unless this member is the leader.
 async fn reply(
-    member: &Member,
+    member: &NodeHandle,
     request: LeaseRequest,
 ) -> Result<Option<LeaseTimeToLiveResponse>, RequestFailure> {
     let (call, id, wants_keys) = match request {
@@ -115,7 +119,7 @@ async fn reply(
 
 /// Handles a lease request that a follower forwarded.
 pub(crate) async fn handle_forwarded(
-    member: &Member,
+    member: &NodeHandle,
     request: LeaseRequest,
 ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseRejection> {
     reply(member, request).await.map_err(|failure| match failure {

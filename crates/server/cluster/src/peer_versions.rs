@@ -24,7 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use quoin_config::version;
 use quoin_log as log;
 use quoin_peer::{Dialer, QUOIN_VERSION};
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{ClusterVersion, Member as StoredMember, View};
 use serde::{Deserialize, Serialize};
 
@@ -80,7 +80,7 @@ pub struct V2Rejection {
 #[derive(Debug)]
 pub struct PeerVersions {
     /// The local member.
-    pub member: Arc<Member>,
+    pub member: Arc<NodeHandle>,
     dialer: Dialer,
     known: Mutex<BTreeMap<u64, PeerVersion>>,
     /// Held by the one request that polls the peers on behalf of all waiting requests.
@@ -89,7 +89,7 @@ pub struct PeerVersions {
 
 impl PeerVersions {
     /// Creates an empty cache.
-    pub fn new(member: Arc<Member>, dialer: Dialer) -> Self {
+    pub fn new(member: Arc<NodeHandle>, dialer: Dialer) -> Self {
         Self { member, dialer, known: Mutex::default(), poll_lock: tokio::sync::Mutex::default() }
     }
 
@@ -278,7 +278,7 @@ struct VersionBody {
 }
 
 /// Returns the body of `/version`.
-pub fn versions(member: &Member) -> String {
+pub fn versions(member: &NodeHandle) -> String {
     let cluster = member.view().membership().version();
     let versions = VersionBody {
         etcdserver: version::ETCD_VERSION.to_owned(),

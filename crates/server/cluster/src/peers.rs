@@ -22,7 +22,7 @@ use quoin_peer::{
     BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
     Transport, codec::is_append, entry_bytes,
 };
-use quoin_runtime::{Input, Member, PeerNetwork, Queued};
+use quoin_runtime::{Input, NodeHandle, PeerNetwork, QueuedInput};
 use quoin_store::{
     AnnouncedSnapshot, Checkpoint, ReceiveError, ReceivedDatabase, ReceivedId, Store,
 };
@@ -50,7 +50,7 @@ const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Adapter between the consensus thread and the peer transport, in both directions.
 pub struct Peers {
-    pub(crate) member: Arc<Member>,
+    pub(crate) member: Arc<NodeHandle>,
     pub(crate) fs: Arc<dyn FileSystem>,
     pub(crate) dir: DataDir,
     /// Set once the transport exists. No message is sent before the consensus thread first runs.
@@ -74,7 +74,7 @@ impl Peers {
     ///
     /// `contacts` are the peer URLs that the operator configured, and `dialer` connects to them.
     pub fn new(
-        member: Arc<Member>,
+        member: Arc<NodeHandle>,
         fs: Arc<dyn FileSystem>,
         dir: DataDir,
         seed_urls: Vec<String>,
@@ -244,7 +244,9 @@ impl Inbound for Peers {
         let message =
             wire::decode(message).map_err(|error| MessageRejected::Failed(error.to_string()))?;
         let permit = self.member.peer_queue_permit(bytes).ok_or(MessageRejected::QueueFull)?;
-        self.member.input(Queued::Message(message, permit)).map_err(|_| MessageRejected::QueueFull)
+        self.member
+            .input(QueuedInput::Message(message, permit))
+            .map_err(|_| MessageRejected::QueueFull)
     }
 
     fn snapshot(
@@ -345,7 +347,7 @@ impl Inbound for Peers {
 }
 
 /// Reports the result of a snapshot transfer to Raft.
-fn report_snapshot(runtime: &Handle, member: Arc<Member>, peer: u64, ok: bool) {
+fn report_snapshot(runtime: &Handle, member: Arc<NodeHandle>, peer: u64, ok: bool) {
     member.metrics.peers.snapshot_finished(peer, Direction::Sent, ok);
     // Retry until the report is queued: Raft pauses replication to the peer until it arrives.
     runtime.spawn(async move {

@@ -14,7 +14,7 @@ use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVe
 use quoin_config::version;
 use quoin_gocompat::json_string;
 use quoin_log::{self as log, Record, record};
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{Applied, ClusterVersion, EntryReply};
 use tokio::time::Instant;
 
@@ -73,7 +73,7 @@ pub async fn attributes(
 /// Waits until this member has applied its own addition, which happens soon after it joins. Until
 /// then it knows neither its peers nor the cluster version, and could publish an entry that crashes
 /// a peer.
-async fn wait_until_added(member: &Member) {
+async fn wait_until_added(member: &NodeHandle) {
     while member.peek().membership().member(member.id).is_none() {
         tokio::time::sleep(DECISION_POLL).await;
     }
@@ -102,7 +102,7 @@ pub(crate) fn attributes_text(name: &str, client_urls: &[String]) -> String {
 }
 
 async fn propose_attributes(
-    member: &Member,
+    member: &NodeHandle,
     form: PublishFormat,
     name: &str,
     client_urls: &[String],
@@ -128,7 +128,7 @@ async fn propose_attributes(
 /// Waits until the cluster version is decided, so that clients see one as soon as this member is
 /// ready. A new cluster briefly has none. The wait is bounded, so the member also serves if no
 /// version is decided.
-pub async fn wait_for_cluster_version(member: &Member) {
+pub async fn wait_for_cluster_version(member: &NodeHandle) {
     let decided = async {
         while member.view().membership().version().is_none() {
             tokio::time::sleep(DECISION_POLL).await;
@@ -169,7 +169,7 @@ fn poll_interval(peer_versions: &PeerVersions) -> Duration {
     if all_known && is_decided { VERSION_POLL } else { EARLY_POLL }
 }
 
-async fn raise_version(member: &Member, others: &VersionsByPeer) {
+async fn raise_version(member: &NodeHandle, others: &VersionsByPeer) {
     let (current, target) = {
         let view = member.view();
         (view.membership().version(), downgrade::target(view.membership()))
@@ -220,7 +220,7 @@ fn log_intent(form: PublishFormat, current: Option<ClusterVersion>, wanted: &str
 }
 
 async fn propose_version(
-    member: &Member,
+    member: &NodeHandle,
     form: PublishFormat,
     version: ClusterVersion,
 ) -> Result<Applied, Error> {

@@ -16,7 +16,7 @@ use quoin_node::raft::NodeId;
 use quoin_node::recover::rebuild::clear_alarm_marker;
 use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
-use quoin_runtime::{Input, begin_again};
+use quoin_runtime::{Input, restart_for_rebuild};
 use quoin_store::Member as Described;
 use tokio::time::{Instant, sleep};
 
@@ -101,10 +101,10 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let mut may_have_alarm = true;
     loop {
         sleep(CHECK_INTERVAL).await;
-        if may_have_alarm && member.damage.was_rebuilt() {
+        if may_have_alarm && member.corruption.was_rebuilt() {
             may_have_alarm = !clear_rebuild_alarm(&peers).await;
         }
-        let Some(reason) = member.damage.found() else { continue };
+        let Some(reason) = member.corruption.found() else { continue };
         let view = member.view();
         let voters: Vec<&Described> = voters(view.membership().members()).collect();
         let mut healthy = healthy_peers(&dialer, &voters, &local).await;
@@ -113,7 +113,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
             // not count on this member from now on. Announcing before the first check would let a
             // member that is needed for quorum block the rebuild of another corrupted member that
             // is down.
-            member.damage.set_leaving(true);
+            member.corruption.set_leaving(true);
             healthy = healthy_peers(&dialer, &voters, &local).await;
         }
         match healthy.first() {
@@ -125,7 +125,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
                 member.input(Input::TransferLeader(NodeId(target))).ok();
             }
             Some(_) if can_rebuild && healthy.len() > voters.len() / 2 => {
-                begin_again(fs.as_ref(), dir, &reason);
+                restart_for_rebuild(fs.as_ref(), dir, &reason);
             }
             Some(_) | None if has_logged => {}
             Some(_) | None if !can_rebuild => {
@@ -138,7 +138,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
                     members have no quorum without this member", "error" => reason);
             }
         }
-        member.damage.set_leaving(false);
+        member.corruption.set_leaving(false);
         sleep(CHECK_INTERVAL * u32::try_from(member.id % BACKOFF_SLOTS).unwrap_or(0)).await;
     }
 }

@@ -29,7 +29,7 @@ use http::{Method, Response, StatusCode};
 use quoin_log as log;
 use quoin_node::recover::rebuild::DIVERGED;
 use quoin_peer::{CLUSTER_ID, Dialer, SERVER_FROM, plain_text, wrong_method};
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{Member as Described, STATE_HASH_VERSION, StatePoint};
 use tokio::time::sleep;
 
@@ -61,13 +61,13 @@ enum StateComparison {
 }
 
 /// Compares this member's state hashes with its peers' every `period`. Never returns.
-pub async fn monitor(member: Arc<Member>, dialer: Dialer, period: Duration) {
+pub async fn monitor(member: Arc<NodeHandle>, dialer: Dialer, period: Duration) {
     let mut unsupported: BTreeMap<u64, u32> = BTreeMap::new();
     let mut compared = 0;
     let mut has_logged = false;
     loop {
         sleep(period).await;
-        if !member.is_whole() {
+        if !member.is_intact() {
             continue;
         }
         let newest = member.state_points.recent().last().map_or(0, |point| point.index);
@@ -118,7 +118,7 @@ pub async fn monitor(member: Arc<Member>, dialer: Dialer, period: Duration) {
 
 /// Logs the members that differ from the majority at log index `entry` and raises their alarms. If
 /// this member is among them, also requests its rebuild.
-async fn report(member: &Member, entry: u64, members: Vec<u64>) {
+async fn report(member: &NodeHandle, entry: u64, members: Vec<u64>) {
     for id in members {
         let is_known = has_alarm(member, id);
         if !is_known {
@@ -131,8 +131,8 @@ async fn report(member: &Member, entry: u64, members: Vec<u64>) {
             if !is_known {
                 raise_alarm(member, id).await;
             }
-            if !member.damage.was_rebuilt() {
-                member.damage.report(format!(
+            if !member.corruption.was_rebuilt() {
+                member.corruption.report(format!(
                     "the state after entry {entry} differs from that of the majority of \
                      members; {DIVERGED}"
                 ));
@@ -230,7 +230,7 @@ pub(crate) fn is_path(path: &str) -> bool {
 }
 
 /// Handles a peer's request for this member's recent state hashes.
-pub(crate) fn reply(member: &Member, method: &Method) -> Response<String> {
+pub(crate) fn reply(member: &NodeHandle, method: &Method) -> Response<String> {
     if method != Method::GET {
         return wrong_method(Method::GET);
     }

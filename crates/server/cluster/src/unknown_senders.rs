@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use quoin_log as log;
 use quoin_node::raft::NodeId;
 use quoin_peer::Dialer;
-use quoin_runtime::{Input, Member};
+use quoin_runtime::{Input, NodeHandle};
 use quoin_store::Membership;
 use tokio::runtime::Handle;
 
@@ -68,7 +68,7 @@ impl UnknownSenders {
 
     /// Starts a background lookup of `sender` in the peers' member lists, unless a lookup is
     /// running or finished recently.
-    pub(crate) fn verify(&self, member: &Arc<Member>, sender: u64) {
+    pub(crate) fn verify(&self, member: &Arc<NodeHandle>, sender: u64) {
         let mut state = locked(&self.state);
         match state.next {
             NextLookup::InFlight => return,
@@ -100,7 +100,12 @@ impl UnknownSenders {
 
 /// Returns whether any peer lists `sender` as a member, querying the peers sequentially. Returns
 /// false at once for a removed member.
-async fn is_listed(member: &Member, dialer: &Dialer, seed_urls: &[String], sender: u64) -> bool {
+async fn is_listed(
+    member: &NodeHandle,
+    dialer: &Dialer,
+    seed_urls: &[String],
+    sender: u64,
+) -> bool {
     let view = member.view();
     let membership: &Membership = view.membership();
     if membership.is_removed(sender) {

@@ -11,7 +11,7 @@ use quoin_grpc::unfinished::PartialRequestBudget;
 use quoin_grpc::watch::WatchShard;
 use quoin_metrics::{MetricsPage, process, unused};
 use quoin_peer::Transport;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{View, WatchStats};
 
 use quoin_response_budget::ResponseBudget;
@@ -28,7 +28,7 @@ mod store;
 #[derive(Clone)]
 pub struct Exporter {
     /// The running node, which owns most counters.
-    pub member: Arc<Member>,
+    pub member: Arc<NodeHandle>,
     /// The member's settings.
     pub config: Arc<Config>,
     /// The storage quota.

@@ -32,7 +32,7 @@ use quoin_grpc::{Caller, Services};
 use quoin_log as log;
 use quoin_metrics::CONTENT_TYPE as METRICS_TYPE;
 use quoin_peer::QUOIN_VERSION;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
@@ -325,7 +325,7 @@ fn gzip(page: &[u8]) -> std::io::Result<Vec<u8>> {
     encoder.finish()
 }
 
-fn version(member: &Member, method: &Method) -> Response<Full<Bytes>> {
+fn version(member: &NodeHandle, method: &Method) -> Response<Full<Bytes>> {
     if method != Method::GET {
         return method_not_allowed();
     }
@@ -335,7 +335,7 @@ fn version(member: &Member, method: &Method) -> Response<Full<Bytes>> {
     response
 }
 
-async fn health(member: &Member, method: &Method, query: &str) -> Response<Full<Bytes>> {
+async fn health(member: &NodeHandle, method: &Method, query: &str) -> Response<Full<Bytes>> {
     if method != Method::GET {
         log::warn!("/health error", "status-code" => 405);
         return method_not_allowed();
@@ -362,7 +362,7 @@ fn parameters(query: &str, name: &str) -> Vec<String> {
 }
 
 /// Returns the reason that this member is unhealthy, or an empty string if it is healthy.
-async fn unhealthy(member: &Member, excluded: &[String], serializable: bool) -> String {
+async fn unhealthy(member: &NodeHandle, excluded: &[String], serializable: bool) -> String {
     for alarm in member.view().alarms(AlarmType::None) {
         let (name, reason) = match alarm.alarm() {
             AlarmType::Nospace => ("NOSPACE", "ALARM NOSPACE"),

@@ -19,7 +19,7 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::rpc::Rpc;
 use quoin_audit::AuditRecord;
-use quoin_runtime::{Outcome, Proposal, audit};
+use quoin_runtime::{Proposal, ProposalOutcome, audit};
 use quoin_store::PendingReply;
 use tonic::{Code, Status};
 
@@ -133,7 +133,7 @@ impl RpcAudit {
     pub(super) fn note_delivery(
         &mut self,
         proposal: &Proposal,
-        outcome: &Outcome,
+        outcome: &ProposalOutcome,
         is_awaited: bool,
     ) {
         let Some(record) = &mut self.0 else { return };
@@ -174,7 +174,7 @@ impl RpcAudit {
             audit::add_effect(record, reply.effect());
             let branches = reply.nested_branches();
             if !branches.is_empty()
-                && let Some(Request::RequestTxn(txn)) = proposal.keys_request()
+                && let Some(Request::RequestTxn(txn)) = proposal.kv_request()
             {
                 describe_executed(record, &txn, branches);
             }

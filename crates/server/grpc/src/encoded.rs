@@ -20,7 +20,7 @@ use prost::Message;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response as Keys;
 use quoin_response_budget::Reservation;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
@@ -122,7 +122,7 @@ impl KvResponse {
     }
 
     /// Adds the cluster ID, member ID and term to the response header.
-    pub(crate) fn with_header(mut self, member: &Member) -> Self {
+    pub(crate) fn with_header(mut self, member: &NodeHandle) -> Self {
         member.fill(match &mut self.response {
             Keys::ResponseRange(response) => &mut response.header,
             Keys::ResponsePut(response) => &mut response.header,

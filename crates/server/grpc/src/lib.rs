@@ -65,7 +65,7 @@ use quoin_auth::Authenticator;
 use quoin_cluster::{LeaseRouter, MemberChanges};
 use quoin_config::Config;
 use quoin_log as log;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::EntryReply;
 use tokio::sync::watch as watched;
 use tonic::Status;
@@ -83,7 +83,7 @@ const BEARER: &str = "Bearer ";
 #[derive(Clone, Debug)]
 pub struct Services {
     /// The handle to the running node, used for proposals and reads.
-    pub member: Arc<Member>,
+    pub member: Arc<NodeHandle>,
     /// The server configuration.
     pub config: Arc<Config>,
     /// The storage quota.

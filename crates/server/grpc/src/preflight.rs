@@ -6,7 +6,7 @@
 use http::HeaderMap;
 use quoin_api::error::Error;
 use quoin_api::rpc::Rpc;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +36,7 @@ impl Preflight {
     }
 
     /// Rejects the request if the member must not serve it in its current state.
-    pub fn check(self, member: &Member) -> Result<(), Error> {
+    pub fn check(self, member: &NodeHandle) -> Result<(), Error> {
         if member.is_learner() && !self.is_served_by_learners {
             return Err(Error::NotSupportedForLearner);
         }

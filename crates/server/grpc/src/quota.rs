@@ -20,7 +20,7 @@ use quoin_api::etcdserverpb::{
     AlarmRequest, AlarmType, InternalRaftRequest, PutRequest, RequestOp, TxnRequest,
 };
 use quoin_log as log;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::MissedTickBehavior;
 
@@ -87,7 +87,7 @@ pub(crate) struct StoreSize {
 }
 
 impl StoreSize {
-    pub(crate) fn of(member: &Member) -> Self {
+    pub(crate) fn of(member: &NodeHandle) -> Self {
         let view = member.peek();
         Self { bytes: view.size(), is_shrinking: view.has_garbage() }
     }
@@ -243,7 +243,7 @@ fn has_reached(size: i64, limit: i64, percent: i64) -> bool {
 
 /// Periodically checks the store size, logs warnings and, if `auto_disarm` is set, disarms NOSPACE.
 /// Never returns.
-pub async fn monitor(member: Arc<Member>, quota: Arc<Quota>, auto_disarm: bool) {
+pub async fn monitor(member: Arc<NodeHandle>, quota: Arc<Quota>, auto_disarm: bool) {
     let mut ticker = tokio::time::interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -258,7 +258,7 @@ pub async fn monitor(member: Arc<Member>, quota: Arc<Quota>, auto_disarm: bool) 
 
 /// Clears the NOSPACE alarms of this member and of removed members. Other members clear their own
 /// alarms, because their quota may be smaller.
-async fn disarm(member: &Member) {
+async fn disarm(member: &NodeHandle) {
     let raised = member.view().alarms(AlarmType::Nospace);
     for member_id in raised.into_iter().map(|alarm| alarm.member_id) {
         if member_id != member.id && !member.view().membership().is_removed(member_id) {

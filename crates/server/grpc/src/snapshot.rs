@@ -23,7 +23,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::SnapshotResponse;
 use quoin_log as log;
 use quoin_metrics::Metrics;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{DbExport, ExportError, View};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -62,7 +62,7 @@ pub(crate) type SnapshotMessages =
     Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
 /// Starts streaming a snapshot of the latest view.
-pub(super) async fn send(member: &Member) -> Result<SnapshotMessages, Status> {
+pub(super) async fn send(member: &NodeHandle) -> Result<SnapshotMessages, Status> {
     let (view, metrics) = (|| View::clone(&member.view()), Arc::clone(&member.metrics));
     send_within(&TRANSFERS, view, metrics).await
 }

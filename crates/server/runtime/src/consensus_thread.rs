@@ -29,11 +29,11 @@ use quoin_vfs::FileSystem;
 
 use crate::admission::AdmissionController;
 use crate::background::{BackgroundThrottle, yield_to_requests};
-use crate::damage::{self, begin_again};
-use crate::hashes::{Hashes, store_bytes};
-use crate::inputs::{Input, Queued};
+use crate::damage::{self, restart_for_rebuild};
+use crate::hashes::{CompactionHashes, store_bytes};
+use crate::inputs::{Input, QueuedInput};
 use crate::log_thread::{LogThread, SlowSyncs, die};
-use crate::member::Member;
+use crate::member::NodeHandle;
 use crate::member_log_lines::KnownMembers;
 use crate::node_metrics::{record_storage, record_turn};
 use crate::peer_network::PeerNetwork;
@@ -62,11 +62,11 @@ fn log_installed(meta: &SnapshotMeta) {
 /// The dependencies and settings of a member's threads.
 pub struct Dependencies {
     /// The handle through which views and Raft status are published.
-    pub member: Arc<Member>,
+    pub member: Arc<NodeHandle>,
     /// The transport to the other members.
     pub network: Arc<dyn PeerNetwork>,
     /// The sender of the consensus thread's input channel, for use by other threads.
-    pub inputs: SyncSender<Queued>,
+    pub inputs: SyncSender<QueuedInput>,
     /// The file system that holds the WAL and the checkpoints.
     pub fs: Arc<dyn FileSystem>,
     /// The member's data directory.
@@ -74,7 +74,7 @@ pub struct Dependencies {
     /// The interval between scrubs of all stored data; `None` disables scrubbing.
     pub scrub_period: Option<Duration>,
     /// Computes and stores compaction hashes.
-    pub hashes: Arc<Hashes>,
+    pub hashes: Arc<CompactionHashes>,
     /// Called with a turn's changes to the v2 store, before the view with those changes is
     /// published.
     pub v2_changes: Box<dyn Fn(V2Changes) + Send>,
@@ -110,7 +110,7 @@ impl NodeThreads {
 pub fn start(
     node: Node<Waiters>,
     wal: Wal,
-    receiver: Receiver<Queued>,
+    receiver: Receiver<QueuedInput>,
     deps: Dependencies,
 ) -> std::io::Result<NodeThreads> {
     let durable = Arc::new(AtomicU64::new(0));
@@ -137,11 +137,11 @@ pub fn start(
     let was_rebuilt = rebuild::may_have_alarm(deps.fs.as_ref(), &deps.data_dir);
     if was_rebuilt && !node.raft().is_refilling() {
         // The member stopped after its rebuild completed but before its alarm was cleared.
-        deps.member.damage.set_rebuilt();
+        deps.member.corruption.set_rebuilt();
     }
     if let Some(period) = deps.scrub_period {
         let (fs, dir) = (Arc::clone(&deps.fs), deps.data_dir.clone());
-        damage::scrub(fs, dir, period, deps.member.damage.clone())?;
+        damage::scrub(fs, dir, period, deps.member.corruption.clone())?;
     }
     let (known, lines) =
         KnownMembers::recovered(deps.member.cluster_id, deps.member.id, &node.store().view());
@@ -187,10 +187,10 @@ struct ConsensusThread {
     /// The most recently logged membership.
     known: KnownMembers,
     deps: Dependencies,
-    receiver: Receiver<Queued>,
+    receiver: Receiver<QueuedInput>,
     /// A reusable buffer for draining the request queue.
     batch: Taken,
-    admission: AdmissionController<admit::Write>,
+    admission: AdmissionController<admit::PendingWrite>,
     log: mpsc::Sender<LogWork>,
     /// The `ready` number of the last durable `LogWork`. Written by the log thread.
     durable: Arc<AtomicU64>,
@@ -267,17 +267,17 @@ impl ConsensusThread {
 
     /// Handles `first` and any further queued inputs, up to `INPUTS_PER_TURN`. Returns true on
     /// `Queued::Stop`.
-    fn handle_inputs(&mut self, first: Queued) -> bool {
+    fn handle_inputs(&mut self, first: QueuedInput) -> bool {
         let mut first = Some(first);
         for _ in 0..INPUTS_PER_TURN {
             match first.take().or_else(|| self.receiver.try_recv().ok()) {
-                Some(Queued::Input(input)) => self.react(input),
-                Some(Queued::Message(message, permit)) => {
+                Some(QueuedInput::Input(input)) => self.react(input),
+                Some(QueuedInput::Message(message, permit)) => {
                     self.react(Input::Message(message));
                     drop(permit);
                 }
-                Some(Queued::Wake) => {}
-                Some(Queued::Stop) => return true,
+                Some(QueuedInput::Wake) => {}
+                Some(QueuedInput::Stop) => return true,
                 None => return false,
             }
         }
@@ -302,7 +302,7 @@ impl ConsensusThread {
             self.measure(now);
             self.tick_admission(now);
             if let Some(reason) = self.node.store().corruption() {
-                self.deps.member.damage.report(reason);
+                self.deps.member.corruption.report(reason);
             }
             *next_tick += self.deps.tick;
         }
@@ -328,7 +328,7 @@ impl ConsensusThread {
 
     /// Marks the rebuild as complete and cleans up the corrupt files on a separate thread.
     fn finish_rebuild(&self) {
-        self.deps.member.damage.set_rebuilt();
+        self.deps.member.corruption.set_rebuilt();
         let (fs, dir) = (Arc::clone(&self.deps.fs), self.deps.data_dir.clone());
         let spawned =
             thread::Builder::new().name("rebuilt".to_owned()).spawn(move || match rebuild::finish(
@@ -583,14 +583,14 @@ impl Environment for ConsensusThread {
         let (fs, dir) = (self.deps.fs.as_ref(), &self.deps.data_dir);
         match (fatal, self.node.store().corruption()) {
             (NodeFatal::Apply(_), Some(corruption)) if has_others => {
-                begin_again(fs, dir, &corruption)
+                restart_for_rebuild(fs, dir, &corruption)
             }
             (NodeFatal::Apply(reason), _) => die("failed to apply an entry", &reason),
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other
             // log may be the corrupt one, and this member may hold the last copy of a committed
             // entry.
             (NodeFatal::Log(error @ StepError::LogLost { .. }), _) if has_others => {
-                begin_again(fs, dir, &error.to_string())
+                restart_for_rebuild(fs, dir, &error.to_string())
             }
             (NodeFatal::Log(error), _) => die(
                 "this member's log conflicts with the entries that it acknowledged",

@@ -31,23 +31,23 @@ const SCRUB_BYTES_PER_S: u64 = 16 << 20;
 /// Delay before the first scrub. It is short because the fault that stopped a member often also
 /// corrupts its files, and two members that are corrupt in different places cannot rebuild each
 /// other.
-const FIRST_SCRUB: Duration = Duration::from_secs(10);
+const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(10);
 
 /// Delay before rereading the WAL to confirm an error.
-const SECOND_LOOK: Duration = Duration::from_secs(2);
+const RECHECK_DELAY: Duration = Duration::from_secs(2);
 
 /// The member's shared corruption state: the first corruption found, and the progress of a rebuild.
 #[derive(Clone, Debug, Default)]
-pub struct Damage(Arc<Found>);
+pub struct CorruptionState(Arc<CorruptionStateInner>);
 
 #[derive(Debug, Default)]
-struct Found {
+struct CorruptionStateInner {
     first: Mutex<Option<String>>,
     is_leaving: AtomicBool,
     was_rebuilt: AtomicBool,
 }
 
-impl Damage {
+impl CorruptionState {
     /// Returns a description of the first corruption found, with its file and position.
     pub fn found(&self) -> Option<String> {
         self.0.first.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -75,14 +75,14 @@ impl Damage {
     }
 
     /// Records a corruption. Only the first report is kept.
-    pub fn report(&self, what: String) {
-        self.0.first.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(what);
+    pub fn report(&self, reason: String) {
+        self.0.first.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(reason);
     }
 }
 
 /// Writes the corruption marker and re-executes the program. The process ID is unchanged, so a
 /// supervisor sees only a pause.
-pub fn begin_again(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> ! {
+pub fn restart_for_rebuild(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> ! {
     log::error!("found corruption; restarting to rebuild this member from its peers",
         "error" => reason.to_owned());
     if let Err(error) = rebuild::mark_corrupt(fs, dir, reason) {
@@ -103,24 +103,24 @@ pub(crate) fn scrub(
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
     period: Duration,
-    damage: Damage,
+    corruption: CorruptionState,
 ) -> std::io::Result<()> {
     let scrubber = thread::Builder::new().name("scrub".to_owned());
     let run = move || {
         yield_to_requests();
-        let mut pause = period.min(FIRST_SCRUB);
+        let mut pause = period.min(FIRST_SCRUB_DELAY);
         loop {
             thread::sleep(pause);
             pause = period;
-            let began = Instant::now();
+            let started_at = Instant::now();
             match scrub_once(fs.as_ref(), &dir) {
                 Ok(files) => {
-                    log::info!("scrub found no corruption", "took" => began.elapsed(),
+                    log::info!("scrub found no corruption", "took" => started_at.elapsed(),
                     "segments" => files)
                 }
-                Err(ScrubError::Corrupt(what)) => return damage.report(what),
-                Err(ScrubError::Incomplete(what)) => {
-                    log::warn!("failed to read stored data", "error" => what);
+                Err(ScrubError::Corrupt(reason)) => return corruption.report(reason),
+                Err(ScrubError::Incomplete(reason)) => {
+                    log::warn!("failed to read stored data", "error" => reason);
                 }
             }
         }
@@ -139,8 +139,8 @@ enum ScrubError {
 
 impl ScrubError {
     fn new(error: &impl ToString, is_corruption: bool) -> Self {
-        let what = error.to_string();
-        if is_corruption { Self::Corrupt(what) } else { Self::Incomplete(what) }
+        let reason = error.to_string();
+        if is_corruption { Self::Corrupt(reason) } else { Self::Incomplete(reason) }
     }
 }
 
@@ -169,12 +169,12 @@ fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
     };
     let Err(first) = read() else { return Ok(()) };
     // Retry: the read may have raced with an append or with the removal of a segment.
-    thread::sleep(SECOND_LOOK);
+    thread::sleep(RECHECK_DELAY);
     match read() {
         Ok(_) => Ok(()),
         Err(second) if second == first => Err(second),
-        Err(ScrubError::Corrupt(what) | ScrubError::Incomplete(what)) => {
-            Err(ScrubError::Incomplete(what))
+        Err(ScrubError::Corrupt(reason) | ScrubError::Incomplete(reason)) => {
+            Err(ScrubError::Incomplete(reason))
         }
     }
 }

@@ -27,15 +27,15 @@ const PAGE_BYTES: usize = 4096;
 
 /// The hashes of recent compactions, by revision.
 #[derive(Debug, Default)]
-pub struct Hashes {
+pub struct CompactionHashes {
     known: Mutex<BTreeMap<i64, HashKv>>,
-    queue: Mutex<Option<SyncSender<Compacted>>>,
+    queue: Mutex<Option<SyncSender<HashJob>>>,
     /// Number of hashes that are queued or being computed.
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
 }
 
 /// An applied compaction that has not been hashed yet.
-struct Compacted {
+struct HashJob {
     hash: CompactionHash,
     /// The time at which the compaction was applied.
     applied: Instant,
@@ -43,7 +43,7 @@ struct Compacted {
     store_bytes: usize,
 }
 
-impl Compacted {
+impl HashJob {
     /// Logs etcd's compaction completion message, which tools wait for.
     fn log_end(&self, hash: Option<HashKv>) {
         let bytes = self.store_bytes as u64;
@@ -64,7 +64,7 @@ impl Compacted {
     }
 }
 
-impl Hashes {
+impl CompactionHashes {
     /// Returns the hash of the compaction at `revision`, if it is cached.
     pub fn find(&self, revision: i64) -> Option<HashKv> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&revision).copied()
@@ -78,16 +78,16 @@ impl Hashes {
 
     /// Returns whether no hash is queued or being computed.
     pub fn is_idle(&self) -> bool {
-        self.under_way.load(Ordering::Acquire) == 0
+        self.in_flight.load(Ordering::Acquire) == 0
     }
 
     /// Queues a compaction for hashing, and spawns the hash thread on first use. `store_bytes` is
     /// the store size to log.
     pub(crate) fn compute(self: &Arc<Self>, hash: CompactionHash, store_bytes: usize) {
-        let compacted = Compacted { hash, applied: Instant::now(), store_bytes };
+        let compacted = HashJob { hash, applied: Instant::now(), store_bytes };
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let sender = queue.get_or_insert_with(|| {
-            let (sender, receiver) = mpsc::sync_channel::<Compacted>(WAITING_MAX);
+            let (sender, receiver) = mpsc::sync_channel::<HashJob>(WAITING_MAX);
             // `self` owns the sender, so a strong reference here would keep the thread alive
             // forever.
             let hashes = Arc::downgrade(self);
@@ -103,7 +103,7 @@ impl Hashes {
                             "error" => error.to_string()),
                     }
                     // Pairs with `is_idle`: a caller that sees zero also sees the stored hash.
-                    hashes.under_way.fetch_sub(1, Ordering::Release);
+                    hashes.in_flight.fetch_sub(1, Ordering::Release);
                 }
             };
             if let Err(error) = thread::Builder::new().name("hash".to_owned()).spawn(body) {
@@ -112,12 +112,12 @@ impl Hashes {
             sender
         });
         // Count before sending, so that the hash thread cannot decrement first.
-        self.under_way.fetch_add(1, Ordering::Relaxed);
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
         if let Err(TrySendError::Full(compacted) | TrySendError::Disconnected(compacted)) =
             sender.try_send(compacted)
         {
             compacted.log_end(None);
-            self.under_way.fetch_sub(1, Ordering::Relaxed);
+            self.in_flight.fetch_sub(1, Ordering::Relaxed);
             log::warn!("skipped a compaction hash because too many are queued");
         }
     }

@@ -15,7 +15,7 @@ pub type Input = quoin_node::NodeInput<Waiters>;
 
 /// An item in the consensus thread's input channel.
 #[derive(Debug)]
-pub enum Queued {
+pub enum QueuedInput {
     /// An input for the node.
     Input(Input),
     /// A peer message, with the permit that accounts for its bytes while it is queued.
@@ -26,7 +26,7 @@ pub enum Queued {
     Stop,
 }
 
-impl From<Input> for Queued {
+impl From<Input> for QueuedInput {
     fn from(input: Input) -> Self {
         Self::Input(input)
     }

@@ -46,12 +46,12 @@ mod state_points;
 mod view_notifier;
 
 pub use consensus_thread::{Dependencies, NodeThreads, start};
-pub use damage::{Damage, begin_again};
-pub use hashes::{Hashes, store_bytes};
-pub use inputs::{INPUTS_MAX, Input, PeerQueuePermit, Queued};
-pub use member::{Limits, Member, Waiting};
+pub use damage::{CorruptionState, restart_for_rebuild};
+pub use hashes::{CompactionHashes, store_bytes};
+pub use inputs::{INPUTS_MAX, Input, PeerQueuePermit, QueuedInput};
+pub use member::{NodeHandle, QueueStats, RequestLimits};
 pub use peer_network::PeerNetwork;
-pub use proposal::{Outcome, Proposal};
+pub use proposal::{Proposal, ProposalOutcome};
 pub use responses::{Readers, ResponseQueue, Waiter, Waiters, error_of};
 pub use state_points::StatePoints;
 pub use view_notifier::{ViewNotifier, ViewNotifiers};

@@ -14,13 +14,13 @@ use quoin_node::wal::{ReleasedSegments, Spare, Wal};
 use quoin_vfs::FileSystem;
 
 use crate::background::yield_to_requests;
-use crate::inputs::Queued;
+use crate::inputs::QueuedInput;
 use crate::peer_network::PeerNetwork;
 
 /// Maximum number of `LogWork` items that share one sync.
 const WORK_PER_SYNC: usize = 64;
 /// Minimum interval between slow-sync warnings, so that a slow disk does not log on every sync.
-const WARNING_PAUSE: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state of the log thread, which owns the WAL. The thread exits once the consensus thread has
 /// exited and all queued work is written.
@@ -33,7 +33,7 @@ pub(super) struct LogThread {
     /// The `ready` number of the last durable `LogWork`. Read by the consensus thread.
     pub(super) durable: Arc<AtomicU64>,
     pub(super) network: Arc<dyn PeerNetwork>,
-    pub(super) inputs: SyncSender<Queued>,
+    pub(super) inputs: SyncSender<QueuedInput>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) slow_syncs: SlowSyncs,
     /// Whether to keep WAL segments that are no longer needed.
@@ -54,7 +54,7 @@ impl LogThread {
             if let Err(error) = self.write(&batch) {
                 die("failed to save the Raft log", &error);
             }
-            self.announce(batch);
+            self.report_durable(batch);
             self.prepare_segment();
         }
     }
@@ -63,19 +63,19 @@ impl LogThread {
     /// releases old segments, which is safe only after the records are written. Any error is fatal.
     fn write(&mut self, batch: &[LogWork]) -> Result<(), String> {
         let disk = &self.metrics.disk;
-        let began = Instant::now();
+        let started_at = Instant::now();
         for work in batch {
             work.append_to(&mut self.wal).map_err(|error| error.to_string())?;
         }
         self.wal.flush().map_err(|error| error.to_string())?;
         let written = Instant::now();
-        disk.log_write.observe(written - began);
+        disk.log_write.observe(written - started_at);
         if batch.iter().any(|work| work.must_sync) {
             self.wal.sync().map_err(|error| error.to_string())?;
             let synced = Instant::now();
             disk.log_sync.observe(synced - written);
             // Include the write time: a write also syncs when the segment has to grow.
-            self.slow_syncs.observe(synced - began, synced);
+            self.slow_syncs.observe(synced - started_at, synced);
         }
         disk.log_bytes.store(self.wal.written_bytes(), Ordering::Relaxed);
         for work in batch {
@@ -84,16 +84,18 @@ impl LogThread {
             self.network.snapshots_settled(settled);
         }
         match batch.iter().filter_map(|work| work.release).max() {
-            Some(index) if !self.keeps_all => {
-                self.wal.release_to(index).map(free_aside).map_err(|error| error.to_string())
-            }
+            Some(index) if !self.keeps_all => self
+                .wal
+                .release_to(index)
+                .map(free_in_background)
+                .map_err(|error| error.to_string()),
             Some(_) | None => Ok(()),
         }
     }
 
     /// Sends the messages that had to wait for the sync, and reports the batch as durable to the
     /// consensus thread.
-    fn announce(&self, batch: Vec<LogWork>) {
+    fn report_durable(&self, batch: Vec<LogWork>) {
         let durable = batch.iter().filter_map(|work| work.ready).max();
         let messages: Vec<_> = batch.into_iter().flat_map(|work| work.messages).collect();
         if !messages.is_empty() {
@@ -103,7 +105,7 @@ impl LogThread {
             self.durable.store(durable, Ordering::Release);
             // Never block here. If the channel is full, the consensus thread is awake and reads
             // `durable` on its next turn. If it is closed, the member is stopping.
-            drop(self.inputs.try_send(Queued::Wake));
+            drop(self.inputs.try_send(QueuedInput::Wake));
         }
     }
 
@@ -129,7 +131,7 @@ impl LogThread {
 }
 
 /// Frees released segments on a separate thread, so that WAL writes do not wait for it.
-fn free_aside(released: ReleasedSegments) {
+fn free_in_background(released: ReleasedSegments) {
     if released.is_empty() {
         return;
     }
@@ -151,7 +153,7 @@ pub(super) struct SlowSyncs {
 
 impl SlowSyncs {
     fn observe(&mut self, took: Duration, now: Instant) {
-        if took > self.expected && self.warned_at.is_none_or(|at| now - at > WARNING_PAUSE) {
+        if took > self.expected && self.warned_at.is_none_or(|at| now - at > WARNING_INTERVAL) {
             self.warned_at = Some(now);
             log::warn!("slow fdatasync", "took" => took, "expected-duration" => self.expected,
                 "election-timeout" => self.election_timeout);

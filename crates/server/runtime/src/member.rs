@@ -23,10 +23,10 @@ use tokio::sync::oneshot;
 
 use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
-use crate::damage::Damage;
-use crate::hashes::Hashes;
-use crate::inputs::{PeerQueuePermit, Queued};
-use crate::proposal::{Outcome, Proposal};
+use crate::damage::CorruptionState;
+use crate::hashes::CompactionHashes;
+use crate::inputs::{PeerQueuePermit, QueuedInput};
+use crate::proposal::{Proposal, ProposalOutcome};
 use crate::requests::{REQUESTS_BYTES_MAX, REQUESTS_MAX, Request, Requests};
 use crate::responses::{Waiter, error_of};
 use crate::state_points::StatePoints;
@@ -38,7 +38,7 @@ const PEERS_BYTES_MAX: usize = 256 << 20;
 
 /// The configured limits that requests are validated against.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct RequestLimits {
     /// Maximum size of an encoded request.
     pub request_bytes: usize,
     /// Maximum number of operations in each list of a transaction.
@@ -49,34 +49,34 @@ pub struct Limits {
 
 /// A thread-safe handle to the running node.
 #[derive(Debug)]
-pub struct Member {
+pub struct NodeHandle {
     /// The ID of this member.
     pub id: u64,
     /// The ID of the member's cluster.
     pub cluster_id: u64,
     /// The limits that requests are validated against.
-    pub limits: Limits,
+    pub limits: RequestLimits,
     /// The hashes of recent compactions.
-    pub hashes: Arc<Hashes>,
+    pub hashes: Arc<CompactionHashes>,
     /// Recent state hashes, for comparison with other members.
     pub state_points: StatePoints,
     /// Wakes network threads when a new view is published.
     pub view_notifiers: ViewNotifiers,
     /// The corruption detected on this member, if any.
-    pub damage: Damage,
+    pub corruption: CorruptionState,
     /// The member's metrics.
     pub metrics: Arc<Metrics>,
     ids: RequestIds,
-    inputs: SyncSender<Queued>,
+    inputs: SyncSender<QueuedInput>,
     pub(crate) requests: Requests,
     peers_bytes: Arc<AtomicUsize>,
     view: ArcSwap<View>,
-    progress: Progress,
+    progress: PublishedStatus,
 }
 
 /// The current sizes and limits of the consensus thread's queues.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiting {
+pub struct QueueStats {
     /// Number of queued client requests.
     pub requests: usize,
     /// The number of queued requests at which new ones are rejected.
@@ -97,15 +97,15 @@ pub struct Waiting {
 /// `position`, which changes every turn. The fields are independent relaxed atomics: a reader may
 /// see values from two different turns.
 #[derive(Debug, Default)]
-struct Progress {
-    standing: Standing,
-    position: Position,
+struct PublishedStatus {
+    leadership: LeadershipStatus,
+    position: IndexStatus,
 }
 
 /// The term, the leader and this member's role.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Standing {
+struct LeadershipStatus {
     term: AtomicU64,
     leader: AtomicU64,
     is_leader: AtomicBool,
@@ -116,32 +116,32 @@ struct Standing {
 /// The commit index, the applied index and the tick count.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Position {
+struct IndexStatus {
     commit: AtomicU64,
     applied: AtomicU64,
     ticks: AtomicU64,
 }
 
-impl Member {
+impl NodeHandle {
     /// Creates a handle with the initial `view`. `inputs` is the consensus thread's input channel.
     pub fn new(
         id: u64,
         cluster_id: u64,
-        limits: Limits,
+        limits: RequestLimits,
         metrics: Arc<Metrics>,
         ids: RequestIds,
-        inputs: SyncSender<Queued>,
+        inputs: SyncSender<QueuedInput>,
         view: View,
     ) -> Self {
-        let progress = Progress::default();
-        progress.standing.is_learner.store(is_learner(&view, id), Ordering::Relaxed);
+        let progress = PublishedStatus::default();
+        progress.leadership.is_learner.store(is_learner(&view, id), Ordering::Relaxed);
         Self {
             id,
             cluster_id,
             limits,
             hashes: Arc::default(),
             state_points: StatePoints::default(),
-            damage: Damage::default(),
+            corruption: CorruptionState::default(),
             view_notifiers: ViewNotifiers::default(),
             metrics,
             ids,
@@ -167,13 +167,13 @@ impl Member {
     /// Publishes a new view and wakes the active notifiers. `passed` holds the views from just
     /// before each compaction since the last call, which watchers need. Only the consensus thread
     /// calls this.
-    pub(crate) fn publish_view(&self, passed: Vec<View>, view: View) {
+    pub(crate) fn publish_view(&self, pre_compaction_views: Vec<View>, view: View) {
         // Order matters: queue the pre-compaction views, store the view, then notify. A thread that
         // sees the new view must also find the views that precede it.
-        self.view_notifiers.keep(&passed);
+        self.view_notifiers.keep(&pre_compaction_views);
         let is_learner = is_learner(&view, self.id);
         if self.is_learner() != is_learner {
-            self.progress.standing.is_learner.store(is_learner, Ordering::Relaxed);
+            self.progress.leadership.is_learner.store(is_learner, Ordering::Relaxed);
         }
         self.view.store(Arc::new(view));
         self.view_notifiers.notify();
@@ -181,18 +181,18 @@ impl Member {
 
     /// Publishes the Raft status. Only the consensus thread calls this.
     pub fn publish_status(&self, status: NodeStatus) {
-        let Progress { standing, position } = &self.progress;
+        let PublishedStatus { leadership, position } = &self.progress;
         // Skip unchanged values: a store invalidates the readers' cache line.
         if self.term() != status.term.0
             || self.leader() != status.leader.0
             || self.is_leader() != status.is_leader
         {
-            standing.term.store(status.term.0, Ordering::Relaxed);
-            standing.leader.store(status.leader.0, Ordering::Relaxed);
-            standing.is_leader.store(status.is_leader, Ordering::Relaxed);
+            leadership.term.store(status.term.0, Ordering::Relaxed);
+            leadership.leader.store(status.leader.0, Ordering::Relaxed);
+            leadership.is_leader.store(status.is_leader, Ordering::Relaxed);
         }
-        if standing.is_refilling.load(Ordering::Relaxed) != status.is_refilling {
-            standing.is_refilling.store(status.is_refilling, Ordering::Relaxed);
+        if leadership.is_refilling.load(Ordering::Relaxed) != status.is_refilling {
+            leadership.is_refilling.store(status.is_refilling, Ordering::Relaxed);
         }
         position.commit.store(status.commit.0, Ordering::Relaxed);
         position.applied.store(status.applied.0, Ordering::Relaxed);
@@ -200,28 +200,29 @@ impl Member {
 
     /// Returns the current term.
     pub fn term(&self) -> u64 {
-        self.progress.standing.term.load(Ordering::Relaxed)
+        self.progress.leadership.term.load(Ordering::Relaxed)
     }
 
     /// Returns the leader's ID, or 0 if there is no known leader.
     pub fn leader(&self) -> u64 {
-        self.progress.standing.leader.load(Ordering::Relaxed)
+        self.progress.leadership.leader.load(Ordering::Relaxed)
     }
 
     /// Returns true if this member is the leader.
     pub fn is_leader(&self) -> bool {
-        self.progress.standing.is_leader.load(Ordering::Relaxed)
+        self.progress.leadership.is_leader.load(Ordering::Relaxed)
     }
 
     /// Returns true if this member is a learner.
     pub fn is_learner(&self) -> bool {
-        self.progress.standing.is_learner.load(Ordering::Relaxed)
+        self.progress.leadership.is_learner.load(Ordering::Relaxed)
     }
 
     /// Returns true if this member is neither being rebuilt nor about to discard its data for a
     /// rebuild.
-    pub fn is_whole(&self) -> bool {
-        !self.progress.standing.is_refilling.load(Ordering::Relaxed) && !self.damage.is_leaving()
+    pub fn is_intact(&self) -> bool {
+        !self.progress.leadership.is_refilling.load(Ordering::Relaxed)
+            && !self.corruption.is_leaving()
     }
 
     /// Returns the commit index and the applied index.
@@ -255,7 +256,7 @@ impl Member {
     /// reply is [`EntryReply::V2`](quoin_store::EntryReply::V2), or empty for a membership request.
     pub async fn propose_v2(&self, request: V2Request) -> Result<Applied, Error> {
         let is_read = request.method == "QGET";
-        let applied = self.wait_for(Proposal::of_v2(self.ids.next(), request));
+        let applied = self.wait_for(Proposal::from_v2(self.ids.next(), request));
         // A call may do a quorum read before its write; the read must not be audited as the
         // outcome.
         if is_read { audit::track(&mut None, applied).await } else { applied.await }
@@ -263,26 +264,31 @@ impl Member {
 
     /// Builds the proposal for a KV write by `user`. `remote` identifies the connection for
     /// admission control.
-    pub fn keys_proposal(
+    pub fn kv_proposal(
         &self,
         request: KeysRequest,
         user: RequestUser,
         remote: Option<SocketAddr>,
     ) -> Proposal {
         let demand = WriteDemand::of(&request, remote);
-        let mut proposal = Proposal::of_keys(self.ids.next(), request, user);
+        let mut proposal = Proposal::from_kv(self.ids.next(), request, user);
         proposal.demand = demand;
         proposal
     }
 
     /// Submits `proposal` and calls `then` exactly once with the outcome. If the request queue
     /// rejects the proposal, `then` runs before this method returns.
-    pub fn propose_then(&self, proposal: &Proposal, then: impl FnOnce(Outcome) + Send + 'static) {
-        let pending = proposal.begin(&self.metrics);
-        let mut waiter = Waiter::new(move |answer| then(Outcome { answer, pending }));
+    pub fn propose_then(
+        &self,
+        proposal: &Proposal,
+        then: impl FnOnce(ProposalOutcome) + Send + 'static,
+    ) {
+        let pending = proposal.start_timer(&self.metrics);
+        let mut waiter =
+            Waiter::new(move |completion| then(ProposalOutcome { result: completion, pending }));
         waiter.is_audited = proposal.is_audited;
         let (id, data, urgency) = (proposal.id, proposal.data.clone(), proposal.urgency());
-        self.ask(Request::Propose { id, data, urgency, demand: proposal.demand, waiter });
+        self.submit(Request::Propose { id, data, urgency, demand: proposal.demand, waiter });
     }
 
     /// Submits `proposal` and waits until this member has applied it.
@@ -298,8 +304,8 @@ impl Member {
         self.propose_then(&proposal, move |outcome| {
             // This callback runs even if the future is dropped, so the audit record and the metrics
             // still get the outcome.
-            record.inspect(|record| record.set_result(id, &outcome.answer));
-            let result = outcome.conclude(&metrics, !sender.is_closed());
+            record.inspect(|record| record.set_result(id, &outcome.result));
+            let result = outcome.finish(&metrics, !sender.is_closed());
             // The client may have disconnected.
             drop(sender.send(result));
         });
@@ -316,13 +322,13 @@ impl Member {
         let (sender, receiver) = oneshot::channel();
         let record = SharedRecord::current();
         let is_audited = record.is_some();
-        let mut waiter = Waiter::new(move |answer| {
-            record.inspect(|record| record.set_result(id, &answer));
-            drop(sender.send(answer));
+        let mut waiter = Waiter::new(move |completion| {
+            record.inspect(|record| record.set_result(id, &completion));
+            drop(sender.send(completion));
         });
         waiter.is_audited = is_audited;
         let (data, promotes) = (change.encode(id), change.promotes());
-        self.ask(Request::ChangeMembers { id, data, promotes, waiter });
+        self.submit(Request::ChangeMembers { id, data, promotes, waiter });
         receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
 
@@ -338,8 +344,9 @@ impl Member {
     /// Calls `then` once the published view includes every write acknowledged before this call, or
     /// with an error if the read index cannot be confirmed.
     pub fn linearize_then(&self, then: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        let waiter =
-            Waiter::new(move |answer: Result<(), RequestFailure>| then(answer.map_err(error_of)));
+        let waiter = Waiter::new(move |completion: Result<(), RequestFailure>| {
+            then(completion.map_err(error_of))
+        });
         if self.requests.push_read(waiter) {
             self.wake();
         }
@@ -362,14 +369,14 @@ impl Member {
         call: LeaseCall,
         then: impl FnOnce(Result<Option<LeaseTime>, RequestFailure>) + Send + 'static,
     ) {
-        self.ask(Request::Lease(call, Waiter::new(then)));
+        self.submit(Request::Lease(call, Waiter::new(then)));
     }
 
     /// The async form of `lease_then`.
     pub async fn lease(&self, call: LeaseCall) -> Result<Option<LeaseTime>, RequestFailure> {
         let (sender, receiver) = oneshot::channel();
-        self.lease_then(call, move |answer| {
-            sender.send(answer).ok();
+        self.lease_then(call, move |completion| {
+            sender.send(completion).ok();
         });
         receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
@@ -378,7 +385,9 @@ impl Member {
     /// order.
     pub async fn list_leases(&self) -> Result<Arc<[i64]>, RequestFailure> {
         let (sender, receiver) = oneshot::channel();
-        self.ask(Request::ListLeases(Waiter::new(move |answer| drop(sender.send(answer)))));
+        self.submit(Request::ListLeases(Waiter::new(move |completion| {
+            drop(sender.send(completion))
+        })));
         receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
 
@@ -397,7 +406,7 @@ impl Member {
 
     /// Queues a request for the consensus thread. The request's waiter is always called, with an
     /// error if the queue is full or closed.
-    fn ask(&self, request: Request) {
+    fn submit(&self, request: Request) {
         if self.requests.push(request) {
             self.wake();
         }
@@ -406,7 +415,7 @@ impl Member {
     /// Wakes the consensus thread, or closes the request queue if that thread has exited.
     pub(crate) fn wake(&self) {
         // A full channel needs no wakeup: the thread does not block while it has input.
-        if let Err(TrySendError::Disconnected(_)) = self.inputs.try_send(Queued::Wake) {
+        if let Err(TrySendError::Disconnected(_)) = self.inputs.try_send(QueuedInput::Wake) {
             self.requests.close();
         }
     }
@@ -416,16 +425,16 @@ impl Member {
     pub fn peer_queue_permit(&self, bytes: usize) -> Option<PeerQueuePermit> {
         // Reserve first and check afterward, so that concurrent callers cannot both fit. Dropping
         // the permit undoes a failed reservation.
-        let (room, before) = PeerQueuePermit::enter(&self.peers_bytes, bytes);
+        let (permit, before) = PeerQueuePermit::enter(&self.peers_bytes, bytes);
         // Always admit messages without entries, and any single message when the queue is empty.
         let fits = bytes == 0 || before == 0 || before + bytes <= PEERS_BYTES_MAX;
-        fits.then_some(room)
+        fits.then_some(permit)
     }
 
     /// Returns the current sizes and limits of the consensus thread's queues.
-    pub fn waiting(&self) -> Waiting {
+    pub fn queue_stats(&self) -> QueueStats {
         let (requests, bytes) = self.requests.waiting();
-        Waiting {
+        QueueStats {
             requests,
             requests_max: REQUESTS_MAX,
             bytes,
@@ -447,7 +456,7 @@ impl Member {
     }
 
     /// Queues an input without blocking. Fails if the channel is full or the member has stopped.
-    pub fn input(&self, input: impl Into<Queued>) -> Result<(), Error> {
+    pub fn input(&self, input: impl Into<QueuedInput>) -> Result<(), Error> {
         self.inputs.try_send(input.into()).map_err(|error| match error {
             TrySendError::Full(_) => Error::TooManyRequests,
             TrySendError::Disconnected(_) => Error::Stopped,
@@ -469,21 +478,21 @@ mod tests {
     /// A bound on the count alone would let a peer queue 32,768 appends of many MiB each.
     #[test]
     fn peer_message_queue_is_bounded_in_bytes() {
-        let limits = Limits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
+        let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
         let (inputs, _) = std::sync::mpsc::sync_channel(1);
         let metrics = Arc::new(Metrics::new(false));
         let ids = RequestIds::new(NodeId(7), 0);
-        let member = Member::new(7, 1, limits, metrics, ids, inputs, Store::new().view());
+        let member = NodeHandle::new(7, 1, limits, metrics, ids, inputs, Store::new().view());
         let huge = member
             .peer_queue_permit(2 * PEERS_BYTES_MAX)
             .expect("an empty queue admits any message");
         assert!(member.peer_queue_permit(1).is_none());
         assert!(member.peer_queue_permit(0).is_some(), "heartbeats are always admitted");
         drop(huge);
-        let rooms: Vec<PeerQueuePermit> =
+        let permits: Vec<PeerQueuePermit> =
             (0..9).filter_map(|_| member.peer_queue_permit(PEERS_BYTES_MAX / 4)).collect();
-        assert_eq!((rooms.len(), member.waiting().peers_bytes), (4, PEERS_BYTES_MAX));
-        drop(rooms);
-        assert_eq!(member.waiting().peers_bytes, 0);
+        assert_eq!((permits.len(), member.queue_stats().peers_bytes), (4, PEERS_BYTES_MAX));
+        drop(permits);
+        assert_eq!(member.queue_stats().peers_bytes, 0);
     }
 }

@@ -72,12 +72,12 @@ impl KnownMembers {
         let members = view.membership().members();
         let now: BTreeMap<u64, Member> =
             members.map(|member| (member.id, member.clone())).collect();
-        for gone in self.members.values().filter(|member| !now.contains_key(&member.id)) {
+        for removed in self.members.values().filter(|member| !now.contains_key(&member.id)) {
             lines.push(
                 self.about("removed member")
-                    .with("removed-remote-peer-id", format!("{:x}", gone.id))
-                    .with("removed-remote-peer-urls", gone.peer_urls.clone())
-                    .with("removed-remote-peer-is-learner", gone.is_learner),
+                    .with("removed-remote-peer-id", format!("{:x}", removed.id))
+                    .with("removed-remote-peer-urls", removed.peer_urls.clone())
+                    .with("removed-remote-peer-is-learner", removed.is_learner),
             );
         }
         for member in now.values() {

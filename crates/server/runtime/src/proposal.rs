@@ -32,22 +32,22 @@ pub struct Proposal {
 /// The outcome of a proposal. Call [`Outcome::conclude`] to record its metrics and get the result.
 #[derive(Debug)]
 #[must_use]
-pub struct Outcome {
-    pub(crate) answer: Result<Applied, RequestFailure>,
-    pub(crate) pending: Pending,
+pub struct ProposalOutcome {
+    pub(crate) result: Result<Applied, RequestFailure>,
+    pub(crate) pending: ProposalTimer,
 }
 
 /// The kind and start time of an in-flight proposal, for the metrics.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pending {
+pub(crate) struct ProposalTimer {
     kind: Option<RequestKind>,
-    began: Instant,
+    started_at: Instant,
 }
 
 /// The subset of `InternalRaftRequest` that KV writes use, with the same encoding. The full message
 /// has thirty more fields: two kilobytes to initialize and move for each request.
 #[derive(Clone, PartialEq, Message)]
-struct KeysEntry {
+struct KvEntry {
     #[prost(message, optional, tag = "4")]
     put: Option<PutRequest>,
     #[prost(message, optional, tag = "5")]
@@ -69,15 +69,15 @@ impl Proposal {
     }
 
     /// Encodes a v2 request with the request ID `id`.
-    pub(crate) fn of_v2(id: u64, request: V2Request) -> Self {
+    pub(crate) fn from_v2(id: u64, request: V2Request) -> Self {
         Self::encoded(id, &V2Request { id, ..request }, None)
     }
 
     /// Encodes a KV write. `request` must not be a range.
-    pub(crate) fn of_keys(id: u64, request: Request, user: RequestUser) -> Self {
+    pub(crate) fn from_kv(id: u64, request: Request, user: RequestUser) -> Self {
         let RequestUser { name: username, auth_revision } = user;
         let header = Some(RequestHeader { id, username, auth_revision });
-        let mut entry = KeysEntry { header, ..KeysEntry::default() };
+        let mut entry = KvEntry { header, ..KvEntry::default() };
         let kind = match request {
             Request::RequestPut(put) => {
                 entry.put = Some(put);
@@ -107,8 +107,8 @@ impl Proposal {
     }
 
     /// Decodes the KV write in this proposal, if it is one, without copying its values.
-    pub fn keys_request(&self) -> Option<Request> {
-        let KeysEntry { put, delete_range, txn, .. } = KeysEntry::decode(self.data.clone()).ok()?;
+    pub fn kv_request(&self) -> Option<Request> {
+        let KvEntry { put, delete_range, txn, .. } = KvEntry::decode(self.data.clone()).ok()?;
         let put = put.map(Request::RequestPut);
         let delete = delete_range.map(Request::RequestDeleteRange);
         put.or(delete).or(txn.map(Request::RequestTxn))
@@ -139,30 +139,30 @@ impl Proposal {
     }
 
     /// Counts the proposal as pending and starts its timer.
-    pub(crate) fn begin(&self, metrics: &Metrics) -> Pending {
+    pub(crate) fn start_timer(&self, metrics: &Metrics) -> ProposalTimer {
         metrics.consensus.proposals_pending.add(1);
-        Pending { kind: self.kind, began: Instant::now() }
+        ProposalTimer { kind: self.kind, started_at: Instant::now() }
     }
 }
 
-impl Outcome {
+impl ProposalOutcome {
     /// Returns whether this member has not applied the entry but it may still commit.
     pub fn is_unknown(&self) -> bool {
-        crate::audit::is_unknown(&self.answer)
+        crate::audit::is_unknown(&self.result)
     }
 
     /// Records the proposal's metrics and returns its result. `is_awaited` is false if the client
     /// stopped waiting, which counts as a failed proposal.
-    pub fn conclude(self, metrics: &Metrics, is_awaited: bool) -> Result<Applied, Error> {
-        let Self { answer, pending } = self;
+    pub fn finish(self, metrics: &Metrics, is_awaited: bool) -> Result<Applied, Error> {
+        let Self { result, pending } = self;
         metrics.consensus.proposals_pending.add(-1);
-        let is_lost = matches!(&answer, Err(failure) if is_lost(*failure));
+        let is_lost = matches!(&result, Err(failure) if is_lost(*failure));
         metrics.consensus.proposals_failed.add(u64::from(is_lost || !is_awaited));
         if let Some(kind) = pending.kind {
             let histograms = &metrics.requests.proposed[kind as usize];
-            histograms[usize::from(answer.is_ok())].observe(pending.began.elapsed());
+            histograms[usize::from(result.is_ok())].observe(pending.started_at.elapsed());
         }
-        answer.map_err(error_of)
+        result.map_err(error_of)
     }
 }
 
@@ -223,10 +223,10 @@ mod tests {
             ),
             (Request::RequestTxn(txn.clone()), InternalRaftRequest { txn: Some(txn), ..whole() }),
         ] {
-            let made = Proposal::of_keys(9, request.clone(), user.clone());
+            let made = Proposal::from_kv(9, request.clone(), user.clone());
             let expected = Proposal::new(9, entry);
             assert_eq!((&made.data, made.kind), (&expected.data, expected.kind));
-            assert_eq!(made.keys_request(), Some(request));
+            assert_eq!(made.kv_request(), Some(request));
         }
     }
 }

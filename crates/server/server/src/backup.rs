@@ -12,7 +12,7 @@ use quoin_backup::{
 use quoin_config::Config;
 use quoin_node::raft::{EntryId, Index, NodeId, Term};
 use quoin_node::wal::WalMetadata;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 
 /// How long to wait for a read index. Without a quorum, the local state is backed up anyway.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,14 +47,14 @@ impl Prepared {
         }))
     }
 
-    pub(crate) fn start(self, member: &Arc<Member>) -> Result<Shipper, Error> {
+    pub(crate) fn start(self, member: &Arc<NodeHandle>) -> Result<Shipper, Error> {
         let source = OwnMember { member: Arc::clone(member) };
         Shipper::start(self.repository, Box::new(source), self.settings)
     }
 }
 
 struct OwnMember {
-    member: Arc<Member>,
+    member: Arc<NodeHandle>,
 }
 
 impl OwnMember {

@@ -16,7 +16,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use quoin_config::AutoCompaction;
 use quoin_log::{self as log, Record, record};
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use tokio::time::Instant;
 
 #[cfg(test)]
@@ -30,7 +30,7 @@ const SAMPLES_PER_INTERVAL: u32 = 10;
 const REVISION_PAUSE: Duration = Duration::from_secs(300);
 
 /// Proposes compactions according to `mode` whenever this member is the leader. Never returns.
-pub(crate) async fn run(member: Arc<Member>, mode: AutoCompaction) {
+pub(crate) async fn run(member: Arc<NodeHandle>, mode: AutoCompaction) {
     let Some(mut schedule) = Schedule::new(mode) else { return std::future::pending().await };
     let begin = Instant::now();
     loop {
@@ -57,7 +57,7 @@ pub(crate) async fn run(member: Arc<Member>, mode: AutoCompaction) {
     }
 }
 
-async fn compact(member: &Member, revision: i64) -> Result<(), Error> {
+async fn compact(member: &NodeHandle, revision: i64) -> Result<(), Error> {
     let compaction = Some(CompactionRequest { revision, physical: false });
     let request = InternalRaftRequest { compaction, ..InternalRaftRequest::default() };
     member.propose(request).await?.result.map(drop)

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use quoin_gocompat::system_error;
 use quoin_log as log;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use tokio::time::Instant;
 
 /// How long sending a notification may block.
@@ -82,7 +82,7 @@ impl ServiceManager {
     }
 
     /// Sends watchdog pings for as long as the process runs, if the watchdog is enabled.
-    pub(crate) async fn give_signs_of_life(self, member: Arc<Member>) {
+    pub(crate) async fn give_signs_of_life(self, member: Arc<NodeHandle>) {
         let Some(allowed) = self.watchdog else { return };
         let mut signs = tokio::time::interval(allowed / SIGNS_PER_TIMEOUT);
         let mut last_ticks = member.ticks();

@@ -60,7 +60,7 @@ impl Exporter {
         page.gauge("quoin_writes_queued_bytes", consensus.writes_queued_bytes.load() as f64, help);
         let help = "The total number of writes rejected because the queue was full or timed out.";
         page.counter("quoin_writes_shed_total", consensus.writes_shed.load(), help);
-        let waiting = self.member.waiting();
+        let waiting = self.member.queue_stats();
         for (name, value, help) in [
             (
                 "quoin_requests_waiting",

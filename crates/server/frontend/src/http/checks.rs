@@ -11,7 +11,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use quoin_api::etcdserverpb::{AlarmType, RangeRequest};
 use quoin_log as log;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 
 use super::parameters;
 use super::responses::{failure, method_not_allowed, text};
@@ -70,7 +70,7 @@ impl ProbeCheck {
     }
 
     /// Runs the check, and returns the reason if it fails.
-    async fn run(self, member: &Member) -> Result<(), String> {
+    async fn run(self, member: &NodeHandle) -> Result<(), String> {
         match self {
             Self::DataCorruption => {
                 let is_corrupt = !member.view().alarms(AlarmType::Corrupt).is_empty();
@@ -85,7 +85,7 @@ impl ProbeCheck {
 }
 
 /// Performs a serializable read of at most one key.
-pub(super) fn serializable_read(member: &Member) -> Result<(), String> {
+pub(super) fn serializable_read(member: &NodeHandle) -> Result<(), String> {
     let key = Bytes::from_static(b"\0");
     let range = RangeRequest {
         range_end: key.clone(),
@@ -99,7 +99,7 @@ pub(super) fn serializable_read(member: &Member) -> Result<(), String> {
 
 /// Serves a probe or one of its checks. Returns `None` for any other path.
 pub(super) async fn handle<B>(
-    member: &Member,
+    member: &NodeHandle,
     request: &Request<B>,
 ) -> Option<Response<Full<Bytes>>> {
     let path = request.uri().path();
@@ -140,7 +140,7 @@ fn exclude_checks(checks: &mut Vec<ProbeCheck>, mut excluded: Vec<String>) {
 }
 
 async fn run_probe(
-    member: &Member,
+    member: &NodeHandle,
     probe: HealthProbe,
     checks: &[ProbeCheck],
     path: &str,

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body_util::Full;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use serde_json::json;
 
 use super::responses::{method_not_allowed, text};
 
 /// Serves the variables as one JSON object.
-pub(super) fn handle(member: &Member, method: &Method) -> Response<Full<Bytes>> {
+pub(super) fn handle(member: &NodeHandle, method: &Method) -> Response<Full<Bytes>> {
     if method != Method::GET {
         return method_not_allowed();
     }

@@ -15,7 +15,7 @@ use quoin_gocompat::quote;
 use quoin_grpc::unfinished::PartialRequestBudget;
 use quoin_grpc::{Services, call, preflight};
 use quoin_http_codec::KeepAliveTimes;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_telemetry::trace::Tracing;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -44,7 +44,7 @@ pub struct Router {
     pub(super) services: Arc<Services>,
     pub(super) exporter: Arc<Exporter>,
     pub(super) v2: Arc<V2Service>,
-    pub(super) member: Arc<Member>,
+    pub(super) member: Arc<NodeHandle>,
     pub(super) config: Arc<Config>,
     pub(super) message_bytes: usize,
     pub(super) streams_max: u32,

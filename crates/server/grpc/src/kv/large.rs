@@ -8,7 +8,7 @@ use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quoin_response_budget::LargeRead;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{EntryReply, PendingReply, ReadBudget, SelectedRange, View};
 
 use crate::encoded::{EncodedPairs, KvResult};
@@ -22,7 +22,7 @@ pub(super) enum Progress {
 
 /// Runs a range read and records its metrics, unless it stopped at its budget and returned `None`.
 pub(super) fn timed_range(
-    member: &Member,
+    member: &NodeHandle,
     range: impl FnOnce() -> Result<Option<RangeResponse>, Error>,
 ) -> Result<Option<RangeResponse>, Error> {
     let started = Instant::now();
@@ -35,7 +35,7 @@ pub(super) fn timed_range(
 
 /// Reads and encodes the pairs of a range whose keys are already selected, and records its metrics.
 pub(super) fn read_selected_pairs(
-    member: &Member,
+    member: &NodeHandle,
     chosen: &SelectedRange,
 ) -> Result<EncodedPairs, Error> {
     let started = Instant::now();
@@ -44,14 +44,14 @@ pub(super) fn read_selected_pairs(
     Ok(EncodedPairs { chunks: pieces?, count: chosen.pairs() })
 }
 
-fn record_range(member: &Member, started: Instant, is_ok: bool) {
+fn record_range(member: &NodeHandle, started: Instant, is_ok: bool) {
     member.metrics.store.ranges.add(1);
     member.metrics.requests.range_execution[usize::from(is_ok)].observe(started.elapsed());
 }
 
 /// A range request to run on a worker thread.
 pub(super) struct LargeRange {
-    pub(super) member: Arc<Member>,
+    pub(super) member: Arc<NodeHandle>,
     pub(super) view: Arc<View>,
     pub(super) request: RangeRequest,
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{
     RequestUser, View, check_delete, check_put, check_range, check_range_stream, check_txn,
     is_txn_readonly,
@@ -67,7 +67,7 @@ pub trait Responder: Send + 'static {
 
 impl Submission {
     /// Hands the request to the consensus thread, which resumes `responder` exactly once.
-    pub fn submit(self, member: &Member, responder: impl Responder) {
+    pub fn submit(self, member: &NodeHandle, responder: impl Responder) {
         match self.0 {
             Submitted::KvRead(read) => member.linearize_then(move |confirmed| {
                 responder.resume(move |services| read.execute(services, confirmed).into());
@@ -156,7 +156,7 @@ pub fn start(services: &Arc<Services>, request: Request, caller: Caller) -> KvSt
     enforce_limits(services, stats, request, caller)
 }
 
-fn validate(member: &Member, request: &Request) -> Result<(), Error> {
+fn validate(member: &NodeHandle, request: &Request) -> Result<(), Error> {
     match request {
         Request::RequestRange(range) if !range.serializable && member.is_learner() => {
             Err(Error::NotSupportedForLearner)
@@ -258,7 +258,7 @@ fn propose(
     caller: &Caller,
     cost: i64,
 ) -> KvStep {
-    let mut proposal = services.member.keys_proposal(request, user, caller.remote);
+    let mut proposal = services.member.kv_proposal(request, user, caller.remote);
     proposal.is_audited = stats.audit.is_open();
     let write = KvWrite { stats, proposal, cost };
     match services.member.check_size(&write.proposal) {

@@ -12,7 +12,7 @@ use futures_util::{Stream, stream};
 use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{ReadBudget, View};
 use tonic::Status;
 
@@ -24,7 +24,7 @@ const FIRST_CHUNK_KEYS: i64 = 10;
 
 /// Produces the chunks of one range. Only the last chunk carries the header, `count` and `more`.
 pub(super) struct RangeChunks {
-    member: Arc<Member>,
+    member: Arc<NodeHandle>,
     /// The view is fixed, so a request for the latest revision reads the same revision in every
     /// chunk.
     view: Arc<View>,
@@ -40,7 +40,7 @@ type Item = Result<RangeStreamResponse, Status>;
 
 impl RangeChunks {
     /// Prepares to read a validated range request from `view`.
-    pub(super) fn new(member: Arc<Member>, view: Arc<View>, request: RangeRequest) -> Self {
+    pub(super) fn new(member: Arc<NodeHandle>, view: Arc<View>, request: RangeRequest) -> Self {
         let remaining = if request.limit > 0 { request.limit } else { i64::MAX };
         Self {
             member,

@@ -13,7 +13,7 @@ use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, TxnRequest};
 use quoin_metrics::Histogram;
 use quoin_response_budget::INLINE;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::{RangeRead, SelectedRange, View, is_txn_serializable};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
@@ -211,7 +211,7 @@ impl KvRead {
     }
 }
 
-fn count_txn(member: &Member, ranges: u64) {
+fn count_txn(member: &NodeHandle, ranges: u64) {
     let metrics = &member.metrics.store;
     metrics.ranges.add(ranges);
     metrics.txns.add(u64::from(ranges > 1));

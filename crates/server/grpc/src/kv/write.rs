@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_response_budget::{INLINE, LargeReadError};
-use quoin_runtime::{Outcome, Proposal};
+use quoin_runtime::{Proposal, ProposalOutcome};
 use quoin_store::{EntryReply, PendingReply};
 use tonic::Status;
 
@@ -36,11 +36,11 @@ impl KvWrite {
     pub(super) fn complete(
         mut self,
         services: &Services,
-        outcome: Outcome,
+        outcome: ProposalOutcome,
         is_awaited: bool,
     ) -> CompletedWrite {
         self.stats.audit.note_delivery(&self.proposal, &outcome, is_awaited);
-        let applied = outcome.conclude(&services.member.metrics, is_awaited);
+        let applied = outcome.finish(&services.member.metrics, is_awaited);
         self.complete_with(services, applied.and_then(|applied| applied.result))
     }
 
@@ -59,7 +59,7 @@ impl KvWrite {
         let Self { stats, proposal, .. } = self;
         let result = built.map(|kv_response| kv_response.with_header(&services.member));
         let took = stats.took();
-        stats.end_kv(services, took, || proposal.keys_request(), result)
+        stats.end_kv(services, took, || proposal.kv_request(), result)
     }
 }
 

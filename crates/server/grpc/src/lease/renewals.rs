@@ -17,7 +17,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use quoin_node::{LeaseCall, RequestFailure};
 use quoin_peer::LeaseRequest;
-use quoin_runtime::{Member, error_of};
+use quoin_runtime::{NodeHandle, error_of};
 use tonic::{Code, Status};
 
 use crate::audit::RpcAudit;
@@ -205,7 +205,7 @@ impl RenewalQueue {
 }
 
 /// Completes once this member has had no leader for `LEADERLESS_MAX` consecutive election timeouts.
-async fn leader_lost(member: Arc<Member>, election: Duration) {
+async fn leader_lost(member: Arc<NodeHandle>, election: Duration) {
     let mut leaderless = 0;
     while leaderless < LEADERLESS_MAX {
         tokio::time::sleep(election).await;

@@ -16,7 +16,7 @@ use quoin_limits::{
 };
 use quoin_log as log;
 use quoin_metrics::{MetricKind, MetricsPage};
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::View;
 use tokio::sync::{Semaphore, watch};
 
@@ -37,7 +37,7 @@ const LOGGED_KEYS_MAX: usize = 16;
 /// A member's per-user and per-prefix limits, with their current usage.
 #[derive(Debug)]
 pub struct Limiter {
-    member: Arc<Member>,
+    member: Arc<NodeHandle>,
     table: ArcSwap<LimitTable>,
     /// The rule keys that `table` was built from, each with its mod revision.
     loaded: Mutex<Vec<(Bytes, i64)>>,
@@ -50,7 +50,7 @@ pub struct Limiter {
 
 impl Limiter {
     /// Creates a limiter with no rules loaded.
-    pub fn new(member: Arc<Member>) -> Self {
+    pub fn new(member: Arc<NodeHandle>) -> Self {
         Self {
             member,
             table: ArcSwap::default(),
@@ -206,7 +206,7 @@ fn read(view: &View, key: &[u8]) -> Option<Rule> {
 }
 
 /// Measures the stored size of every limited user and prefix. Returns the elapsed time.
-fn measure(member: &Member, table: &LimitTable) -> Duration {
+fn measure(member: &NodeHandle, table: &LimitTable) -> Duration {
     let started = Instant::now();
     for account in table.accounts() {
         account.measure(|| stored(&member.view(), &account.subject));

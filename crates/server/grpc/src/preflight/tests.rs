@@ -9,7 +9,7 @@ use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_metrics::Metrics;
 use quoin_node::raft::NodeId;
 use quoin_node::{NodeStatus, RequestIds};
-use quoin_runtime::Limits;
+use quoin_runtime::RequestLimits;
 
 use quoin_store::{EntryData, Store};
 
@@ -35,7 +35,7 @@ const CALLS: [&str; 8] = [
 ];
 
 /// Builds a voter or a learner. A `leader` of 0 means that the cluster has no leader.
-fn member(kind: ConfChangeType, leader: u64) -> Member {
+fn member(kind: ConfChangeType, leader: u64) -> NodeHandle {
     let mut store = Store::new();
     let is_learner = kind == ConfChangeType::ConfChangeAddLearnerNode;
     let member =
@@ -44,11 +44,11 @@ fn member(kind: ConfChangeType, leader: u64) -> Member {
     let change = ConfChange { id: 0, r#type: kind.into(), node_id: ID, context };
     let entry = Bytes::from(change.encode_to_vec());
     store.apply(1, 1, EntryData::ConfChange(&entry)).unwrap().result.unwrap();
-    let limits = Limits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
+    let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
     let (inputs, _) = std::sync::mpsc::sync_channel(1);
     let ids = RequestIds::new(NodeId(ID), 0);
     let metrics = Arc::new(Metrics::new(false));
-    let member = Member::new(ID, 1, limits, metrics, ids, inputs, store.view());
+    let member = NodeHandle::new(ID, 1, limits, metrics, ids, inputs, store.view());
     member.publish_status(NodeStatus { leader: NodeId(leader), ..NodeStatus::default() });
     member
 }
@@ -60,7 +60,7 @@ fn headers(needs_leader: Option<&'static str>) -> HeaderMap {
 
 /// Returns the methods that the member rejects, and asserts that all fail with the same error.
 fn rejected(
-    member: &Member,
+    member: &NodeHandle,
     needs_leader: Option<&'static str>,
 ) -> (Vec<&'static str>, Option<Error>) {
     let (mut paths, mut errors) = (Vec::new(), Vec::new());

@@ -20,7 +20,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
 use quoin_config::Config;
 use quoin_log as log;
-use quoin_runtime::{Member, ViewNotifier};
+use quoin_runtime::{NodeHandle, ViewNotifier};
 use quoin_store::{WatchHub, WatchLimits, WatchOptions, WatchStats, WatchStreamId};
 use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
@@ -39,7 +39,7 @@ const HUB_FAILED: &str = "etcdserver: watch failed, retry";
 /// The watch hub and streams of one network thread.
 #[derive(Debug)]
 pub struct WatchShard {
-    member: Arc<Member>,
+    member: Arc<NodeHandle>,
     notifier: Arc<ViewNotifier>,
     progress_period: Duration,
     election_timeout: Duration,
@@ -81,7 +81,7 @@ struct ShardStream {
 
 impl WatchShard {
     /// Creates a shard with no streams.
-    pub fn new(member: &Arc<Member>, config: &Config) -> Self {
+    pub fn new(member: &Arc<NodeHandle>, config: &Config) -> Self {
         let options = WatchOptions {
             cluster_id: member.cluster_id,
             member_id: member.id,

@@ -15,13 +15,13 @@ use crate::requests::Request;
 use crate::responses::{ResponseBatch, Waiter, Waiters};
 
 /// A non-urgent write that has not been proposed yet.
-pub(super) struct Write {
+pub(super) struct PendingWrite {
     id: u64,
     data: Bytes,
     waiter: Waiter<Applied>,
 }
 
-impl Write {
+impl PendingWrite {
     pub(super) fn fail(self, failure: RequestFailure) -> Completion<Waiters> {
         Completion::Write(self.waiter, Err(failure))
     }
@@ -31,7 +31,7 @@ impl ConsensusThread {
     /// Passes new requests to the node, then proposes the queued writes that fit the window.
     /// Returns true if it proposed a queued write.
     pub(super) fn admit(&mut self, requests: impl Iterator<Item = Request>) -> bool {
-        let mut refusals = ResponseBatch::default();
+        let mut rejections = ResponseBatch::default();
         for request in requests {
             let Request::Propose { id, data, urgency: Urgency::Normal, demand, waiter } = request
             else {
@@ -39,10 +39,10 @@ impl ConsensusThread {
                 continue;
             };
             let bytes = data.len();
-            match self.admission.offer(Write { id, data, waiter }, demand, bytes) {
+            match self.admission.offer(PendingWrite { id, data, waiter }, demand, bytes) {
                 AdmissionDecision::Admitted(write, ticket) => self.propose(write, ticket),
                 AdmissionDecision::Queued => {}
-                AdmissionDecision::Rejected(write) => self.refuse(&mut refusals, write),
+                AdmissionDecision::Rejected(write) => self.reject(&mut rejections, write),
             }
         }
         let mut has_proposed = false;
@@ -55,9 +55,9 @@ impl ConsensusThread {
 
     /// Rejects the writes that have been queued too long and updates the queue metrics.
     pub(super) fn tick_admission(&mut self, now: Instant) {
-        let mut refusals = ResponseBatch::default();
+        let mut rejections = ResponseBatch::default();
         for write in self.admission.tick(now) {
-            self.refuse(&mut refusals, write);
+            self.reject(&mut rejections, write);
         }
         let metrics = &self.deps.member.metrics.consensus;
         metrics.writes_queued.set(self.admission.waiting as i64);
@@ -76,14 +76,14 @@ impl ConsensusThread {
         });
     }
 
-    fn propose(&mut self, write: Write, ticket: AdmissionTicket) {
-        let Write { id, data, mut waiter } = write;
+    fn propose(&mut self, write: PendingWrite, ticket: AdmissionTicket) {
+        let PendingWrite { id, data, mut waiter } = write;
         waiter.ticket = ticket;
         self.react(Input::Propose { id, data, urgency: Urgency::Normal, waiter });
     }
 
-    fn refuse(&self, refusals: &mut ResponseBatch, write: Write) {
+    fn reject(&self, rejections: &mut ResponseBatch, write: PendingWrite) {
         self.deps.member.metrics.consensus.writes_shed.add(1);
-        refusals.add(write.fail(RequestFailure::Overloaded));
+        rejections.add(write.fail(RequestFailure::Overloaded));
     }
 }

@@ -13,7 +13,7 @@ use quoin_config::Config;
 use quoin_gocompat::GoDuration;
 use quoin_log as log;
 use quoin_peer::Transport;
-use quoin_runtime::{Input, Member};
+use quoin_runtime::{Input, NodeHandle};
 
 /// The number of peers that must be connected before the timer is advanced, or all peers if there
 /// are fewer.
@@ -26,7 +26,11 @@ const POLL: Duration = Duration::from_millis(10);
 const TICKS_LEFT: usize = 2;
 
 /// Advances the election timer once enough peers are connected.
-pub(super) async fn hasten(member: Arc<Member>, transport: Arc<Transport>, config: Arc<Config>) {
+pub(super) async fn hasten(
+    member: Arc<NodeHandle>,
+    transport: Arc<Transport>,
+    config: Arc<Config>,
+) {
     let election_ticks = config.election_ticks();
     let peers = transport.peers().len();
     if peers == 0 {

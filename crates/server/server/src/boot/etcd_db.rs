@@ -18,7 +18,7 @@ use quoin_node::etcd_db::{
     RefreshProgress,
 };
 use quoin_node::recover::Rebuild;
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use quoin_store::View;
 use quoin_vfs::FileSystem;
 
@@ -50,7 +50,7 @@ impl DbKeeper {
         db: EtcdDb,
         max_age: Duration,
         checkpoint: View,
-        member: Arc<Member>,
+        member: Arc<NodeHandle>,
     ) -> io::Result<Self> {
         let max_age_ms = u64::try_from(max_age.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
         let policy = RefreshPolicy::new(max_age_ms, member.view().membership().version());
@@ -107,7 +107,7 @@ impl DbKeeper {
 struct Worker {
     db: EtcdDb,
     policy: RefreshPolicy,
-    member: Arc<Member>,
+    member: Arc<NodeHandle>,
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
     status: Arc<DbStatus>,

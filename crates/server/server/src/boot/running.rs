@@ -15,7 +15,8 @@ use quoin_node::etcd_db::EtcdDb;
 use quoin_node::recover::{Rebuild, Recovered};
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
-    Dependencies, INPUTS_MAX, Limits, Member, NodeThreads, PeerNetwork, Queued, Waiters,
+    Dependencies, INPUTS_MAX, NodeHandle, NodeThreads, PeerNetwork, QueuedInput, RequestLimits,
+    Waiters,
 };
 use tokio::runtime::Handle;
 
@@ -33,13 +34,13 @@ const EXTENSIVE: &str = "extensive";
 pub(super) struct Running {
     pub(super) config: Arc<Config>,
     pub(super) auth: Arc<Authenticator>,
-    pub(super) member: Arc<Member>,
+    pub(super) member: Arc<NodeHandle>,
     pub(super) peers: Arc<Peers>,
     pub(super) transport: Arc<Transport>,
     pub(super) changes: MemberChanges,
     pub(super) watchers: Arc<V2Watchers>,
     pub(super) threads: NodeThreads,
-    pub(super) inputs: SyncSender<Queued>,
+    pub(super) inputs: SyncSender<QueuedInput>,
     pub(super) backup: Option<Shipper>,
     pub(super) db: DbKeeper,
     /// The commit index recovered from the WAL.
@@ -120,10 +121,10 @@ impl Running {
 fn new_member(
     config: &Config,
     recovered: &Recovered<Waiters>,
-    inputs: SyncSender<Queued>,
-) -> Member {
+    inputs: SyncSender<QueuedInput>,
+) -> NodeHandle {
     let Recovered { node, metadata, .. } = recovered;
-    let limits = Limits {
+    let limits = RequestLimits {
         request_bytes: config.max_request_bytes,
         txn_ops: config.max_txn_ops,
         min_lease_ttl_s: node.options().min_lease_ttl_s(),
@@ -131,7 +132,7 @@ fn new_member(
     let ids = RequestIds::new(metadata.node, now_ms());
     let metrics = Arc::new(Metrics::new(config.metrics == EXTENSIVE));
     let view = node.store().view();
-    Member::new(metadata.node.0, metadata.cluster, limits, metrics, ids, inputs, view)
+    NodeHandle::new(metadata.node.0, metadata.cluster, limits, metrics, ids, inputs, view)
 }
 
 /// Returns the peer URLs of other members. The list saved by a rebuild takes precedence, because it
@@ -143,7 +144,7 @@ fn contacts(config: &Config, rebuild: Option<Rebuild>) -> Vec<String> {
 
 fn transport(
     config: &Config,
-    member: &Member,
+    member: &NodeHandle,
     peers: &Arc<Peers>,
     dialer: &Dialer,
     runtime: &Handle,
@@ -162,7 +163,7 @@ fn transport(
 }
 
 /// Logs etcd's "starting etcd server" line with the server and cluster versions.
-fn log_start(member: &Member) {
+fn log_start(member: &NodeHandle) {
     let mut started = record!(
         Info, "starting etcd server",
         "local-member-id" => format!("{:x}", member.id),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_node::raft::NodeId;
-use quoin_runtime::{Input, Queued};
+use quoin_runtime::{Input, QueuedInput};
 use tokio::sync::watch;
 
 use super::running::Running;
@@ -38,7 +38,7 @@ impl Running {
         let inputs = self.inputs;
         let (threads, backup) = (self.threads, self.backup);
         let stopped = tokio::task::spawn_blocking(move || {
-            drop(inputs.send(Queued::Stop));
+            drop(inputs.send(QueuedInput::Stop));
             threads.join();
             if let Some(metrics) = metrics {
                 metrics.stop();

@@ -9,7 +9,7 @@ use quoin_config::Feature;
 use quoin_critical_task as vital;
 use quoin_grpc::quota::{self, Quota};
 use quoin_log::{self as log};
-use quoin_runtime::Member;
+use quoin_runtime::NodeHandle;
 use tokio::task::JoinHandle;
 
 use super::error::BootError;
@@ -40,7 +40,7 @@ impl Running {
     }
 
     pub(super) fn comparison(&self) -> CorruptionChecker {
-        let Member { id, cluster_id, .. } = *self.member;
+        let NodeHandle { id, cluster_id, .. } = *self.member;
         let (dialer, timeout) = (self.transport.dialer().clone(), request_timeout(&self.config));
         CorruptionChecker { id, cluster_id, dialer, timeout }
     }

@@ -7,18 +7,18 @@ use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_metrics::Metrics;
 use quoin_node::RequestIds;
 use quoin_node::raft::NodeId;
-use quoin_runtime::Limits;
+use quoin_runtime::RequestLimits;
 use quoin_store::Store;
 
 use super::*;
 
 fn shard() -> WatchShard {
-    let limits = Limits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
+    let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
     let (inputs, _) = std::sync::mpsc::sync_channel(1);
     let metrics = Arc::new(Metrics::new(false));
     let ids = RequestIds::new(NodeId(7), 0);
     let view = Store::new().view();
-    let member = Arc::new(Member::new(7, 1, limits, metrics, ids, inputs, view));
+    let member = Arc::new(NodeHandle::new(7, 1, limits, metrics, ids, inputs, view));
     WatchShard::new(&member, &Config::default())
 }
 
