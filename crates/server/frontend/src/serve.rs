@@ -207,7 +207,7 @@ async fn run_network_thread(
     vital::spawn(Arc::clone(&router.services.watch).run(stopped.clone()));
     // Install the queue before serving any request, so that completion callbacks run on this thread
     // instead of the consensus thread.
-    vital::spawn(ResponseQueue::of_this_thread().run());
+    vital::spawn(ResponseQueue::install_for_current_thread().run());
     loop {
         let next = tokio::select! {
             next = assigned.recv() => next,

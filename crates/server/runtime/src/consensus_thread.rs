@@ -38,8 +38,8 @@ use crate::member_log_lines::KnownMembers;
 use crate::node_metrics::{record_storage, record_turn};
 use crate::peer_network::PeerNetwork;
 use crate::raft_log_lines::{leader_record, notice_record};
-use crate::requests::Taken;
-use crate::responses::{ResponseBatch, Waiters};
+use crate::requests::RequestBatch;
+use crate::responses::{ResponseBatch, RuntimeWaiters};
 
 mod admit;
 
@@ -108,7 +108,7 @@ impl NodeThreads {
 /// Starts the consensus and log threads. Replays the WAL after the checkpoint before returning, so
 /// callers never see a member that does not know its cluster yet.
 pub fn start(
-    node: Node<Waiters>,
+    node: Node<RuntimeWaiters>,
     wal: Wal,
     receiver: Receiver<QueuedInput>,
     deps: Dependencies,
@@ -153,7 +153,7 @@ pub fn start(
         known,
         deps,
         receiver,
-        batch: Taken::default(),
+        batch: RequestBatch::default(),
         admission: AdmissionController::new(Instant::now()),
         log: work_sender,
         durable,
@@ -181,7 +181,7 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<Jo
 
 /// The state of the consensus thread. Owns the node and serves as its `Environment`.
 struct ConsensusThread {
-    node: Node<Waiters>,
+    node: Node<RuntimeWaiters>,
     /// The most recently logged leader.
     leader: NodeId,
     /// The most recently logged membership.
@@ -189,7 +189,7 @@ struct ConsensusThread {
     deps: Dependencies,
     receiver: Receiver<QueuedInput>,
     /// A reusable buffer for draining the request queue.
-    batch: Taken,
+    batch: RequestBatch,
     admission: AdmissionController<admit::PendingWrite>,
     log: mpsc::Sender<LogWork>,
     /// The `ready` number of the last durable `LogWork`. Written by the log thread.
@@ -443,11 +443,11 @@ impl ConsensusThread {
 }
 
 impl Environment for ConsensusThread {
-    type Clients = Waiters;
+    type Clients = RuntimeWaiters;
     /// Failures terminate the process instead of returning.
     type StopReason = Infallible;
 
-    fn node(&mut self) -> &mut Node<Waiters> {
+    fn node(&mut self) -> &mut Node<RuntimeWaiters> {
         &mut self.node
     }
 
@@ -554,12 +554,12 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
-    fn complete(&mut self, answers: Vec<Completion<Waiters>>) -> Result<(), Infallible> {
+    fn complete(&mut self, answers: Vec<Completion<RuntimeWaiters>>) -> Result<(), Infallible> {
         // Batch the responses so that each network thread is woken only once.
         let mut responses = ResponseBatch::default();
         for answer in answers {
             if let Completion::Read(readers, _) = &answer {
-                self.deps.member.requests.reads_answered(readers.0.len());
+                self.deps.member.requests.reads_completed(readers.0.len());
             }
             responses.add(answer);
         }

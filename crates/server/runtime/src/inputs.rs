@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quoin_node::raft::Message;
 
-use crate::responses::Waiters;
+use crate::responses::RuntimeWaiters;
 
 /// Capacity of the input channel. Peer messages are dropped when it is full.
 pub const INPUTS_MAX: usize = 32 * 1024;
 
 /// An input to the node.
-pub type Input = quoin_node::NodeInput<Waiters>;
+pub type Input = quoin_node::NodeInput<RuntimeWaiters>;
 
 /// An item in the consensus thread's input channel.
 #[derive(Debug)]

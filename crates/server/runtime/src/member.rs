@@ -27,7 +27,7 @@ use crate::damage::CorruptionState;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{PeerQueuePermit, QueuedInput};
 use crate::proposal::{Proposal, ProposalOutcome};
-use crate::requests::{REQUESTS_BYTES_MAX, REQUESTS_MAX, Request, Requests};
+use crate::requests::{ClientRequestQueue, QueuedRequest, REQUESTS_BYTES_MAX, REQUESTS_MAX};
 use crate::responses::{Waiter, error_of};
 use crate::state_points::StatePoints;
 use crate::view_notifier::ViewNotifiers;
@@ -68,7 +68,7 @@ pub struct NodeHandle {
     pub metrics: Arc<Metrics>,
     ids: RequestIds,
     inputs: SyncSender<QueuedInput>,
-    pub(crate) requests: Requests,
+    pub(crate) requests: ClientRequestQueue,
     peers_bytes: Arc<AtomicUsize>,
     view: ArcSwap<View>,
     progress: PublishedStatus,
@@ -146,7 +146,7 @@ impl NodeHandle {
             metrics,
             ids,
             inputs,
-            requests: Requests::default(),
+            requests: ClientRequestQueue::default(),
             peers_bytes: Arc::default(),
             view: ArcSwap::from_pointee(view),
             progress,
@@ -288,7 +288,7 @@ impl NodeHandle {
             Waiter::new(move |completion| then(ProposalOutcome { result: completion, pending }));
         waiter.is_audited = proposal.is_audited;
         let (id, data, urgency) = (proposal.id, proposal.data.clone(), proposal.urgency());
-        self.submit(Request::Propose { id, data, urgency, demand: proposal.demand, waiter });
+        self.submit(QueuedRequest::Propose { id, data, urgency, demand: proposal.demand, waiter });
     }
 
     /// Submits `proposal` and waits until this member has applied it.
@@ -328,7 +328,7 @@ impl NodeHandle {
         });
         waiter.is_audited = is_audited;
         let (data, promotes) = (change.encode(id), change.promotes());
-        self.submit(Request::ChangeMembers { id, data, promotes, waiter });
+        self.submit(QueuedRequest::ChangeMembers { id, data, promotes, waiter });
         receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
 
@@ -369,7 +369,7 @@ impl NodeHandle {
         call: LeaseCall,
         then: impl FnOnce(Result<Option<LeaseTime>, RequestFailure>) + Send + 'static,
     ) {
-        self.submit(Request::Lease(call, Waiter::new(then)));
+        self.submit(QueuedRequest::Lease(call, Waiter::new(then)));
     }
 
     /// The async form of `lease_then`.
@@ -385,7 +385,7 @@ impl NodeHandle {
     /// order.
     pub async fn list_leases(&self) -> Result<Arc<[i64]>, RequestFailure> {
         let (sender, receiver) = oneshot::channel();
-        self.submit(Request::ListLeases(Waiter::new(move |completion| {
+        self.submit(QueuedRequest::ListLeases(Waiter::new(move |completion| {
             drop(sender.send(completion))
         })));
         receiver.await.unwrap_or(Err(RequestFailure::Stopped))
@@ -406,7 +406,7 @@ impl NodeHandle {
 
     /// Queues a request for the consensus thread. The request's waiter is always called, with an
     /// error if the queue is full or closed.
-    fn submit(&self, request: Request) {
+    fn submit(&self, request: QueuedRequest) {
         if self.requests.push(request) {
             self.wake();
         }

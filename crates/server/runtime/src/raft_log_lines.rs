@@ -75,7 +75,7 @@ fn text(id: NodeId, notice: &Notice) -> String {
             "{id} has received {granted} {}Resp votes and {rejected} vote rejections",
             request(*poll),
         ),
-        Notice::VoteDecided { .. } => answered(id, notice).unwrap_or_default(),
+        Notice::VoteDecided { .. } => vote_response_text(id, notice).unwrap_or_default(),
         Notice::LaterTerm { kind, from, message_term, term } => format!(
             "{id} [term: {term}] received a {kind} message with higher term from {from} \
              [term: {message_term}]"
@@ -122,7 +122,7 @@ fn refilled(id: NodeId, last: &EntryId) -> String {
 }
 
 /// Formats this node's response to a vote request. Returns `None` for any other notice.
-fn answered(id: NodeId, notice: &Notice) -> Option<String> {
+fn vote_response_text(id: NodeId, notice: &Notice) -> Option<String> {
     let Notice::VoteDecided { poll, decision: answer, candidate, candidate_last, last, vote, term } =
         notice
     else {
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn vote_messages_match_etcd() {
-        let asked = |poll, answer, vote| Notice::VoteDecided {
+        let vote_notice = |poll, answer, vote| Notice::VoteDecided {
             poll,
             decision: answer,
             candidate: OTHER,
@@ -245,17 +245,17 @@ mod tests {
             term: Term(3),
         };
         check(
-            asked(VoteKind::Real, VoteDecision::Cast, NodeId::NONE),
+            vote_notice(VoteKind::Real, VoteDecision::Cast, NodeId::NONE),
             "68628aa0eea41998 [logterm: 2, index: 4, vote: 0] cast MsgVote for 286e74436b83a06a \
              [logterm: 2, index: 5] at term 3",
         );
         check(
-            asked(VoteKind::Pre, VoteDecision::Rejected, ID),
+            vote_notice(VoteKind::Pre, VoteDecision::Rejected, ID),
             "68628aa0eea41998 [logterm: 2, index: 4, vote: 68628aa0eea41998] rejected MsgPreVote \
              from 286e74436b83a06a [logterm: 2, index: 5] at term 3",
         );
         check(
-            asked(VoteKind::Real, VoteDecision::InLease { remaining_ticks: 7 }, ID),
+            vote_notice(VoteKind::Real, VoteDecision::InLease { remaining_ticks: 7 }, ID),
             "68628aa0eea41998 [logterm: 2, index: 4, vote: 68628aa0eea41998] ignored MsgVote from \
              286e74436b83a06a [logterm: 2, index: 5] at term 3: lease is not expired (remaining \
              ticks: 7)",

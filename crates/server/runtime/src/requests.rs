@@ -21,7 +21,7 @@ use quoin_store::Applied;
 
 use crate::admission::{AdmissionTicket, WriteDemand};
 use crate::inputs::{INPUTS_MAX, Input};
-use crate::responses::{Readers, Waiter};
+use crate::responses::{ReadWaiters, Waiter};
 
 /// Maximum number of queued non-urgent requests.
 pub(crate) const REQUESTS_MAX: usize = INPUTS_MAX / 2;
@@ -32,7 +32,7 @@ const READS_MAX: usize = 256 * 1024;
 
 /// A client request other than a linearizable read.
 #[derive(Debug)]
-pub(crate) enum Request {
+pub(crate) enum QueuedRequest {
     /// Proposes an entry under its request ID.
     Propose { id: u64, data: Bytes, urgency: Urgency, demand: WriteDemand, waiter: Waiter<Applied> },
     /// Proposes a membership change. `promotes` is the learner that it promotes, if any.
@@ -43,7 +43,7 @@ pub(crate) enum Request {
     ListLeases(Waiter<std::sync::Arc<[i64]>>),
 }
 
-impl Request {
+impl QueuedRequest {
     fn bytes(&self) -> usize {
         match self {
             Self::Propose { data, .. } | Self::ChangeMembers { data, .. } => data.len(),
@@ -61,7 +61,7 @@ impl Request {
         }
     }
 
-    fn refuse(self, failure: RequestFailure) {
+    fn reject(self, failure: RequestFailure) {
         match self {
             Self::Propose { waiter, .. } | Self::ChangeMembers { waiter, .. } => {
                 waiter.call(Err(failure));
@@ -72,17 +72,17 @@ impl Request {
     }
 }
 
-impl From<Request> for Input {
-    fn from(request: Request) -> Self {
+impl From<QueuedRequest> for Input {
+    fn from(request: QueuedRequest) -> Self {
         match request {
-            Request::Propose { id, data, urgency, waiter, .. } => {
+            QueuedRequest::Propose { id, data, urgency, waiter, .. } => {
                 Self::Propose { id, data, urgency, waiter }
             }
-            Request::ChangeMembers { id, data, promotes, waiter } => {
+            QueuedRequest::ChangeMembers { id, data, promotes, waiter } => {
                 Self::ChangeMembers { id, data, promotes, waiter }
             }
-            Request::Lease(call, waiter) => Self::Lease(call, waiter),
-            Request::ListLeases(waiter) => Self::ListLeases(waiter),
+            QueuedRequest::Lease(call, waiter) => Self::Lease(call, waiter),
+            QueuedRequest::ListLeases(waiter) => Self::ListLeases(waiter),
         }
     }
 }
@@ -91,31 +91,31 @@ impl From<Request> for Input {
 /// otherwise cause false sharing with read-mostly fields.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(crate) struct Requests(Mutex<Queue>);
+pub(crate) struct ClientRequestQueue(Mutex<RequestQueueState>);
 
 #[derive(Debug)]
-struct Queue {
-    waiting: Taken,
+struct RequestQueueState {
+    waiting: RequestBatch,
     bytes: usize,
     /// Number of linearizable reads that were drained and have not completed.
-    reads_taken: usize,
+    reads_in_flight: usize,
     /// Whether the consensus thread is blocked or about to block.
     is_asleep: bool,
     is_closed: bool,
 }
 
-impl Default for Queue {
+impl Default for RequestQueueState {
     fn default() -> Self {
         // Start as asleep, so that the first request sends a wakeup.
-        let (waiting, is_asleep) = (Taken::default(), true);
-        Self { waiting, bytes: 0, reads_taken: 0, is_asleep, is_closed: false }
+        let (waiting, is_asleep) = (RequestBatch::default(), true);
+        Self { waiting, bytes: 0, reads_in_flight: 0, is_asleep, is_closed: false }
     }
 }
 
 /// The contents of the queue, which the consensus thread drains as one batch.
 #[derive(Debug, Default)]
-pub(crate) struct Taken {
-    pub(crate) requests: Vec<Request>,
+pub(crate) struct RequestBatch {
+    pub(crate) requests: Vec<QueuedRequest>,
     pub(crate) reads: Vec<Waiter<()>>,
     /// The admission tickets of writes whose responses have been delivered.
     pub(crate) tickets: Vec<AdmissionTicket>,
@@ -124,76 +124,76 @@ pub(crate) struct Taken {
     pub(crate) wants_tickets: bool,
 }
 
-impl Taken {
+impl RequestBatch {
     pub(crate) fn is_empty(&self) -> bool {
         self.requests.is_empty() && self.reads.is_empty()
     }
 
     /// Removes the reads and groups them to share one read index request.
-    pub(crate) fn take_readers(&mut self) -> Option<Readers> {
+    pub(crate) fn take_readers(&mut self) -> Option<ReadWaiters> {
         let reads = std::mem::take(&mut self.reads);
-        (!reads.is_empty()).then_some(Readers(reads))
+        (!reads.is_empty()).then_some(ReadWaiters(reads))
     }
 }
 
-impl Requests {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+impl ClientRequestQueue {
+    fn lock(&self) -> MutexGuard<'_, RequestQueueState> {
         // Ignore poisoning: the queue is valid after any partial update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues a request, or fails it if the queue is full or closed. Returns true if the caller
     /// must wake the consensus thread.
-    pub(crate) fn push(&self, request: Request) -> bool {
+    pub(crate) fn push(&self, request: QueuedRequest) -> bool {
         let (bytes, urgency) = (request.bytes(), request.urgency());
         let mut queue = self.lock();
         let is_full = queue.waiting.requests.len() >= urgency.limit(REQUESTS_MAX)
             || queue.bytes >= urgency.limit(REQUESTS_BYTES_MAX);
-        if let Some(failure) = queue.refusal(is_full) {
+        if let Some(failure) = queue.rejection(is_full) {
             drop(queue);
-            request.refuse(failure);
+            request.reject(failure);
             return false;
         }
         queue.bytes += bytes;
         queue.waiting.requests.push(request);
-        queue.wakes()
+        queue.claim_wakeup()
     }
 
     /// Queues or fails a linearizable read. Returns true if the caller must wake the consensus
     /// thread.
     pub(crate) fn push_read(&self, waiter: Waiter<()>) -> bool {
         let mut queue = self.lock();
-        let is_full = queue.waiting.reads.len() + queue.reads_taken >= READS_MAX;
-        if let Some(failure) = queue.refusal(is_full) {
+        let is_full = queue.waiting.reads.len() + queue.reads_in_flight >= READS_MAX;
+        if let Some(failure) = queue.rejection(is_full) {
             drop(queue);
             waiter.call(Err(failure));
             return false;
         }
         queue.waiting.reads.push(waiter);
-        queue.wakes()
+        queue.claim_wakeup()
     }
 
     /// Returns admission tickets to the consensus thread. Returns true if the caller must wake it.
     pub(crate) fn push_tickets(&self, tickets: &[AdmissionTicket]) -> bool {
         let mut queue = self.lock();
         queue.waiting.tickets.extend_from_slice(tickets);
-        queue.waiting.wants_tickets && queue.wakes()
+        queue.waiting.wants_tickets && queue.claim_wakeup()
     }
 
     /// Swaps the queue's contents into `taken`, which must be empty. If `sleeps` is set and there
     /// were no requests, marks the caller as asleep so that the next push wakes it.
-    pub(crate) fn take(&self, taken: &mut Taken, sleeps: bool) {
+    pub(crate) fn take(&self, batch: &mut RequestBatch, will_sleep: bool) {
         let mut queue = self.lock();
-        std::mem::swap(&mut queue.waiting, taken);
+        std::mem::swap(&mut queue.waiting, batch);
         queue.bytes = 0;
-        queue.reads_taken += taken.reads.len();
-        queue.is_asleep = sleeps && taken.is_empty();
+        queue.reads_in_flight += batch.reads.len();
+        queue.is_asleep = will_sleep && batch.is_empty();
     }
 
     /// Records that `count` drained reads have completed, freeing their capacity.
-    pub(crate) fn reads_answered(&self, count: usize) {
+    pub(crate) fn reads_completed(&self, count: usize) {
         let mut queue = self.lock();
-        queue.reads_taken = queue.reads_taken.saturating_sub(count);
+        queue.reads_in_flight = queue.reads_in_flight.saturating_sub(count);
     }
 
     /// Closes the queue. Queued and future requests fail with `Failure::Stopped`.
@@ -213,8 +213,8 @@ impl Requests {
     }
 }
 
-impl Queue {
-    fn refusal(&self, is_full: bool) -> Option<RequestFailure> {
+impl RequestQueueState {
+    fn rejection(&self, is_full: bool) -> Option<RequestFailure> {
         match (self.is_closed, is_full) {
             (true, _) => Some(RequestFailure::Stopped),
             (false, true) => Some(RequestFailure::Overloaded),
@@ -223,7 +223,7 @@ impl Queue {
     }
 
     /// Clears `is_asleep` and returns its old value, so that exactly one producer sends the wakeup.
-    fn wakes(&mut self) -> bool {
+    fn claim_wakeup(&mut self) -> bool {
         std::mem::take(&mut self.is_asleep)
     }
 }
@@ -235,88 +235,89 @@ mod tests {
 
     use super::*;
 
-    fn proposal(bytes: usize) -> (Request, Receiver<RequestFailure>) {
+    fn proposal(bytes: usize) -> (QueuedRequest, Receiver<RequestFailure>) {
         let (sender, receiver) = channel();
-        let waiter = Waiter::new(move |answer: Result<Applied, RequestFailure>| {
-            sender.send(answer.unwrap_err()).ok();
+        let waiter = Waiter::new(move |response: Result<Applied, RequestFailure>| {
+            sender.send(response.unwrap_err()).ok();
         });
         let (data, urgency) = (Bytes::from(vec![0; bytes]), Urgency::Normal);
         (
-            Request::Propose { id: 1, data, urgency, demand: WriteDemand::default(), waiter },
+            QueuedRequest::Propose { id: 1, data, urgency, demand: WriteDemand::default(), waiter },
             receiver,
         )
     }
 
     #[test]
     fn consensus_thread_is_woken_once_and_only_when_asleep() {
-        let (requests, mut taken) = (Requests::default(), Taken::default());
+        let (requests, mut batch) = (ClientRequestQueue::default(), RequestBatch::default());
         assert!(requests.push(proposal(1).0), "the queue starts as asleep");
         assert!(!requests.push(proposal(1).0));
-        requests.take(&mut taken, true);
-        assert_eq!(taken.requests.len(), 2);
+        requests.take(&mut batch, true);
+        assert_eq!(batch.requests.len(), 2);
         assert!(!requests.push_read(Waiter::new(|_| ())), "the thread found work, so it is awake");
-        taken.requests.clear();
-        requests.take(&mut taken, true);
-        assert_eq!(taken.take_readers().map(|readers| readers.0.len()), Some(1));
-        requests.take(&mut taken, false);
+        batch.requests.clear();
+        requests.take(&mut batch, true);
+        assert_eq!(batch.take_readers().map(|readers| readers.0.len()), Some(1));
+        requests.take(&mut batch, false);
         assert!(!requests.push(proposal(1).0), "the thread does not intend to sleep");
-        requests.take(&mut taken, true);
-        taken.requests.clear();
-        requests.take(&mut taken, true);
+        requests.take(&mut batch, true);
+        batch.requests.clear();
+        requests.take(&mut batch, true);
         assert!(requests.push(proposal(1).0));
     }
 
     #[test]
     fn tickets_wake_the_thread_only_while_writes_are_queued() {
         for wants_tickets in [false, true] {
-            let requests = Requests::default();
-            requests.take(&mut Taken { wants_tickets, ..Taken::default() }, true);
+            let requests = ClientRequestQueue::default();
+            requests.take(&mut RequestBatch { wants_tickets, ..RequestBatch::default() }, true);
             assert_eq!(requests.push_tickets(&[AdmissionTicket::default()]), wants_tickets);
         }
     }
 
     #[test]
     fn queue_is_bounded_in_count_and_bytes() {
-        let requests = Requests::default();
+        let requests = ClientRequestQueue::default();
         let half = REQUESTS_BYTES_MAX / 2;
-        let answers = [half, half, 1].map(|bytes| {
-            let (request, answer) = proposal(bytes);
+        let responses = [half, half, 1].map(|bytes| {
+            let (request, response) = proposal(bytes);
             requests.push(request);
-            answer
+            response
         });
-        assert_eq!(answers[2].try_recv(), Ok(RequestFailure::Overloaded));
+        assert_eq!(responses[2].try_recv(), Ok(RequestFailure::Overloaded));
         assert_eq!(requests.waiting(), (2, REQUESTS_BYTES_MAX));
-        requests.take(&mut Taken::default(), false);
+        requests.take(&mut RequestBatch::default(), false);
         for _ in 0..REQUESTS_MAX {
-            requests.push(Request::ListLeases(Waiter::new(|_| ())));
+            requests.push(QueuedRequest::ListLeases(Waiter::new(|_| ())));
         }
-        let (request, answer) = proposal(1);
+        let (request, response) = proposal(1);
         requests.push(request);
-        assert_eq!(answer.try_recv(), Ok(RequestFailure::Overloaded));
+        assert_eq!(response.try_recv(), Ok(RequestFailure::Overloaded));
     }
 
     /// A write flood must not cause lease renewals or a space-freeing compaction to be rejected.
     #[test]
     fn urgent_requests_use_reserved_capacity() {
-        let requests = Requests::default();
-        let (large, _answer) = proposal(REQUESTS_BYTES_MAX);
+        let requests = ClientRequestQueue::default();
+        let (large, _response) = proposal(REQUESTS_BYTES_MAX);
         requests.push(large);
-        let refused = Arc::new(Mutex::new(0));
+        let rejected = Arc::new(Mutex::new(0));
         let renew = || {
-            let refused = Arc::clone(&refused);
-            let waiter = Waiter::new(move |answer: Result<Option<LeaseTime>, RequestFailure>| {
-                *refused.lock().unwrap() += usize::from(answer == Err(RequestFailure::Overloaded));
+            let rejected = Arc::clone(&rejected);
+            let waiter = Waiter::new(move |response: Result<Option<LeaseTime>, RequestFailure>| {
+                *rejected.lock().unwrap() +=
+                    usize::from(response == Err(RequestFailure::Overloaded));
             });
-            requests.push(Request::Lease(LeaseCall::Renew(7), waiter));
+            requests.push(QueuedRequest::Lease(LeaseCall::Renew(7), waiter));
         };
         renew();
-        let (mut compaction, answer) = proposal(10);
-        if let Request::Propose { urgency, .. } = &mut compaction {
+        let (mut compaction, response) = proposal(10);
+        if let QueuedRequest::Propose { urgency, .. } = &mut compaction {
             *urgency = Urgency::Urgent;
         }
         requests.push(compaction);
-        assert_eq!((*refused.lock().unwrap(), requests.waiting().0), (0, 3));
-        assert!(answer.try_recv().is_err(), "the compaction is queued");
+        assert_eq!((*rejected.lock().unwrap(), requests.waiting().0), (0, 3));
+        assert!(response.try_recv().is_err(), "the compaction is queued");
         // Urgent requests are bounded too.
         (0..2 * REQUESTS_MAX).for_each(|_| renew());
         assert_eq!(requests.waiting().0, REQUESTS_MAX + REQUESTS_MAX / 8);
@@ -325,30 +326,30 @@ mod tests {
     /// Reads that cannot be confirmed wait until their deadline, while clients keep sending more.
     #[test]
     fn reads_count_against_the_limit_until_they_complete() {
-        let requests = Requests::default();
-        let refused = Arc::new(Mutex::new(0));
+        let requests = ClientRequestQueue::default();
+        let rejected = Arc::new(Mutex::new(0));
         let ask = |count: usize| {
             for _ in 0..count {
-                let refused = Arc::clone(&refused);
-                requests.push_read(Waiter::new(move |answer| {
-                    *refused.lock().unwrap() +=
-                        usize::from(answer == Err(RequestFailure::Overloaded));
+                let rejected = Arc::clone(&rejected);
+                requests.push_read(Waiter::new(move |response| {
+                    *rejected.lock().unwrap() +=
+                        usize::from(response == Err(RequestFailure::Overloaded));
                 }));
             }
         };
         ask(READS_MAX);
-        let mut taken = Taken::default();
-        requests.take(&mut taken, false);
+        let mut batch = RequestBatch::default();
+        requests.take(&mut batch, false);
         ask(3);
-        assert_eq!(*refused.lock().unwrap(), 3);
-        requests.reads_answered(READS_MAX);
+        assert_eq!(*rejected.lock().unwrap(), 3);
+        requests.reads_completed(READS_MAX);
         ask(3);
-        assert_eq!(*refused.lock().unwrap(), 3);
+        assert_eq!(*rejected.lock().unwrap(), 3);
     }
 
     #[test]
     fn closed_queue_fails_queued_and_new_requests() {
-        let requests = Requests::default();
+        let requests = ClientRequestQueue::default();
         let (request, before) = proposal(1);
         requests.push(request);
         requests.close();

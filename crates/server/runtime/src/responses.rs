@@ -28,11 +28,11 @@ thread_local! {
 
 /// A marker type that selects this crate's waiter types for the node's `Clients` trait.
 #[derive(Debug)]
-pub enum Waiters {}
+pub enum RuntimeWaiters {}
 
-impl ClientWaiters for Waiters {
+impl ClientWaiters for RuntimeWaiters {
     type Write = Waiter<Applied>;
-    type Read = Readers;
+    type Read = ReadWaiters;
     type Lease = Waiter<Option<LeaseTime>>;
     type LeaseList = Waiter<Arc<[i64]>>;
 
@@ -42,12 +42,12 @@ impl ClientWaiters for Waiters {
 }
 
 /// A completion callback.
-type Then<T> = Box<dyn FnOnce(Result<T, RequestFailure>) + Send>;
+type WaiterCallback<T> = Box<dyn FnOnce(Result<T, RequestFailure>) + Send>;
 
 /// A one-shot callback for the result of a request.
 pub struct Waiter<T> {
     /// `None` after the callback has run.
-    then: Option<Then<T>>,
+    then: Option<WaiterCallback<T>>,
     queue: Option<Arc<ResponseQueue>>,
     /// The admission ticket of an admitted write, released when its response is delivered.
     pub(crate) ticket: AdmissionTicket,
@@ -57,7 +57,7 @@ pub struct Waiter<T> {
 
 /// Linearizable reads that share one read index request.
 #[derive(Debug)]
-pub struct Readers(pub(crate) Vec<Waiter<()>>);
+pub struct ReadWaiters(pub(crate) Vec<Waiter<()>>);
 
 impl<T> Waiter<T> {
     /// Creates a waiter that is bound to the current thread's response queue.
@@ -72,9 +72,9 @@ impl<T> Waiter<T> {
     }
 
     /// Runs the callback with the result.
-    pub(crate) fn call(mut self, answer: Result<T, RequestFailure>) {
+    pub(crate) fn call(mut self, completion: Result<T, RequestFailure>) {
         if let Some(then) = self.then.take() {
-            then(answer);
+            then(completion);
         }
     }
 }
@@ -95,7 +95,7 @@ impl<T> fmt::Debug for Waiter<T> {
 
 /// A result, paired with the waiter that receives it.
 #[derive(Debug)]
-enum Response {
+enum QueuedResponse {
     Write(Waiter<Applied>, Result<Applied, RequestFailure>),
     Read(Waiter<()>, Result<(), RequestFailure>),
     Lease(Waiter<Option<LeaseTime>>, Result<Option<LeaseTime>, RequestFailure>),
@@ -104,7 +104,7 @@ enum Response {
     Receipt(Waiter<()>),
 }
 
-impl Response {
+impl QueuedResponse {
     fn queue(&self) -> Option<&Arc<ResponseQueue>> {
         match self {
             Self::Write(waiter, _) => waiter.queue.as_ref(),
@@ -120,10 +120,10 @@ impl Response {
 
     fn deliver(self) {
         match self {
-            Self::Write(waiter, answer) => waiter.call(answer),
-            Self::Read(waiter, answer) => waiter.call(answer),
-            Self::Lease(waiter, answer) => waiter.call(answer),
-            Self::LeaseList(waiter, answer) => waiter.call(answer),
+            Self::Write(waiter, completion) => waiter.call(completion),
+            Self::Read(waiter, completion) => waiter.call(completion),
+            Self::Lease(waiter, completion) => waiter.call(completion),
+            Self::LeaseList(waiter, completion) => waiter.call(completion),
             Self::Receipt(waiter) => waiter.call(Ok(())),
         }
     }
@@ -132,14 +132,14 @@ impl Response {
 /// The responses queued for one network thread.
 #[derive(Debug, Default)]
 pub struct ResponseQueue {
-    waiting: Mutex<Vec<Response>>,
+    waiting: Mutex<Vec<QueuedResponse>>,
     filled: Notify,
 }
 
 impl ResponseQueue {
     /// Installs a response queue for the current thread. Run [`Self::run`] on that thread to drain
     /// it.
-    pub fn of_this_thread() -> Arc<Self> {
+    pub fn install_for_current_thread() -> Arc<Self> {
         let queue = Arc::new(Self::default());
         QUEUE.set(Some(Arc::clone(&queue)));
         queue
@@ -152,17 +152,17 @@ impl ResponseQueue {
             // Run the callbacks outside the lock, so that they never block the consensus thread. A
             // push after this finds the queue empty and stores a new notification.
             let waiting = std::mem::take(&mut *self.waiting());
-            waiting.into_iter().for_each(Response::deliver);
+            waiting.into_iter().for_each(QueuedResponse::deliver);
         }
     }
 
-    fn waiting(&self) -> std::sync::MutexGuard<'_, Vec<Response>> {
+    fn waiting(&self) -> std::sync::MutexGuard<'_, Vec<QueuedResponse>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends responses and wakes the thread if the queue was empty. A nonempty queue already has
     /// a wakeup pending.
-    fn push(&self, mut responses: Vec<Response>) {
+    fn push(&self, mut responses: Vec<QueuedResponse>) {
         let mut waiting = self.waiting();
         let is_woken = !waiting.is_empty();
         if is_woken {
@@ -181,41 +181,54 @@ impl ResponseQueue {
 #[derive(Debug, Default)]
 pub(crate) struct ResponseBatch {
     /// One entry per network thread; few enough for a linear search.
-    queues: Vec<(Arc<ResponseQueue>, Vec<Response>)>,
+    queues: Vec<(Arc<ResponseQueue>, Vec<QueuedResponse>)>,
     /// The tickets of writes whose waiters have no queue and were called immediately.
     delivered: Vec<AdmissionTicket>,
 }
 
 impl ResponseBatch {
     /// Adds a result from the node.
-    pub(crate) fn add(&mut self, answer: Completion<Waiters>) {
-        match answer {
-            Completion::Write(waiter, answer) => self.push(Response::Write(waiter, answer)),
-            Completion::Read(readers, answer) => {
-                readers.0.into_iter().for_each(|waiter| self.push(Response::Read(waiter, answer)));
+    pub(crate) fn add(&mut self, completion: Completion<RuntimeWaiters>) {
+        match completion {
+            Completion::Write(waiter, completion) => {
+                self.push(QueuedResponse::Write(waiter, completion))
             }
-            Completion::Lease(waiter, answer) => self.push(Response::Lease(waiter, answer)),
-            Completion::LeaseList(waiter, answer) => self.push(Response::LeaseList(waiter, answer)),
+            Completion::Read(readers, completion) => {
+                readers
+                    .0
+                    .into_iter()
+                    .for_each(|waiter| self.push(QueuedResponse::Read(waiter, completion)));
+            }
+            Completion::Lease(waiter, completion) => {
+                self.push(QueuedResponse::Lease(waiter, completion))
+            }
+            Completion::LeaseList(waiter, completion) => {
+                self.push(QueuedResponse::LeaseList(waiter, completion))
+            }
         }
     }
 
     /// Sends the responses. After delivering its share, each thread calls `give_back` with the
     /// admission tickets of those writes.
-    pub(crate) fn send(mut self, give_back: impl Fn(&[AdmissionTicket]) + Clone + Send + 'static) {
+    pub(crate) fn send(
+        mut self,
+        return_tickets: impl Fn(&[AdmissionTicket]) + Clone + Send + 'static,
+    ) {
         for (_, responses) in &mut self.queues {
             let tickets: Vec<AdmissionTicket> =
-                responses.iter().filter_map(Response::ticket).collect();
+                responses.iter().filter_map(QueuedResponse::ticket).collect();
             if !tickets.is_empty() {
-                let give_back = give_back.clone();
-                responses.push(Response::Receipt(Waiter::new(move |_| give_back(&tickets))));
+                let return_tickets = return_tickets.clone();
+                responses
+                    .push(QueuedResponse::Receipt(Waiter::new(move |_| return_tickets(&tickets))));
             }
         }
         if !self.delivered.is_empty() {
-            give_back(&self.delivered);
+            return_tickets(&self.delivered);
         }
     }
 
-    fn push(&mut self, response: Response) {
+    fn push(&mut self, response: QueuedResponse) {
         let Some(queue) = response.queue() else {
             self.delivered.extend(response.ticket());
             return response.deliver();
@@ -264,31 +277,31 @@ mod tests {
     /// batches.
     fn check(has_queue: bool) {
         let (sender, receiver) = mpsc::channel::<Waiter<()>>();
-        let answering = std::thread::spawn(move || {
+        let responder = std::thread::spawn(move || {
             while let Ok(first) = receiver.recv() {
                 let mut turn = ResponseBatch::default();
                 let readers = std::iter::once(first).chain(receiver.try_iter()).collect();
-                turn.add(Completion::Read(Readers(readers), Ok(())));
+                turn.add(Completion::Read(ReadWaiters(readers), Ok(())));
             }
         });
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             if has_queue {
-                tokio::spawn(ResponseQueue::of_this_thread().run());
+                tokio::spawn(ResponseQueue::install_for_current_thread().run());
             }
-            let answers = (0..1000).map(|_| {
-                let (answered, answer) = oneshot::channel();
-                let waiter = Waiter::new(move |result| answered.send(result).unwrap());
+            let completions = (0..1000).map(|_| {
+                let (completion_tx, completion) = oneshot::channel();
+                let waiter = Waiter::new(move |result| completion_tx.send(result).unwrap());
                 sender.send(waiter).unwrap();
-                answer
+                completion
             });
-            for answer in answers.collect::<Vec<_>>() {
-                assert_eq!(answer.await.unwrap(), Ok(()));
+            for completion in completions.collect::<Vec<_>>() {
+                assert_eq!(completion.await.unwrap(), Ok(()));
             }
         });
         QUEUE.set(None);
         drop(sender);
-        answering.join().unwrap();
+        responder.join().unwrap();
     }
 
     #[test]
@@ -297,12 +310,12 @@ mod tests {
         let write = || Completion::Write(Waiter::new(drop), Err(RequestFailure::Timeout));
         let mut turn = ResponseBatch::default();
         turn.add(write());
-        let queue = ResponseQueue::of_this_thread();
+        let queue = ResponseQueue::install_for_current_thread();
         (0..2).for_each(|_| turn.add(write()));
         QUEUE.set(None);
         turn.send(move |tickets| sender.send(tickets.len()).unwrap());
         assert!(receiver.try_iter().eq([1]));
-        queue.waiting().drain(..).for_each(Response::deliver);
+        queue.waiting().drain(..).for_each(QueuedResponse::deliver);
         assert!(receiver.try_iter().eq([2]));
     }
 
@@ -315,7 +328,7 @@ mod tests {
     #[test]
     fn dropped_waiter_is_called_with_stopped() {
         let (sender, receiver) = mpsc::channel();
-        drop(Waiter::<()>::new(move |answer| sender.send(answer).unwrap()));
+        drop(Waiter::<()>::new(move |completion| sender.send(completion).unwrap()));
         assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [Err(RequestFailure::Stopped)]);
     }
 }

@@ -25,8 +25,8 @@ impl StatePoints {
     /// Replayed entries may hash differently: etcd 3.4 does not advance its applied index for
     /// entries that change no key, so an imported state can be newer than its index. Hashes are
     /// correct again after the replayed entries.
-    pub(crate) fn push(&self, point: StatePoint, last_before: u64) {
-        if point.index <= last_before {
+    pub(crate) fn push(&self, point: StatePoint, startup_last_index: u64) {
+        if point.index <= startup_last_index {
             return;
         }
         let mut points = self.0.lock().unwrap_or_else(PoisonError::into_inner);

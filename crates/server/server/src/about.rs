@@ -16,7 +16,7 @@ const PROGRAM: &str = "etcd";
 const RELEASE: &str = concat!("quoin ", env!("CARGO_PKG_VERSION"));
 
 /// The flags that are not in the settings table.
-const OTHERS: [Flag; 3] = [
+const EXTRA_FLAGS: [Flag; 3] = [
     Flag::text("config-file", "path of the configuration file"),
     Flag::bool("version", "print the version and exit"),
     Flag::bool("help", "print all flags and exit"),
@@ -74,7 +74,7 @@ fn completions(shell: &[u8]) -> Option<String> {
         let new = if setting.is_bool { Flag::bool } else { Flag::text };
         new(setting.flag, setting.help)
     };
-    let settings: Vec<Flag> = config::flag_descriptions().map(flag).chain(OTHERS).collect();
+    let settings: Vec<Flag> = config::flag_descriptions().map(flag).chain(EXTRA_FLAGS).collect();
     // Each proxy has its own root row for `etcd`. Keep only the subcommands of those rows.
     let mut below = completion::rows(&quoin_proxy::tcp::ROOT);
     below.extend(completion::rows(&quoin_proxy::grpc::ROOT));

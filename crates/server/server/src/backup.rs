@@ -18,12 +18,12 @@ use quoin_runtime::NodeHandle;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A validated backup configuration, prepared before the member starts.
-pub(crate) struct Prepared {
+pub(crate) struct PreparedBackup {
     repository: Repository,
     settings: BackupSettings,
 }
 
-impl Prepared {
+impl PreparedBackup {
     /// Validates the backup settings and opens the repository. Returns `None` if backups are
     /// disabled.
     pub(crate) fn new(config: &Config) -> Result<Option<Self>, Error> {
@@ -48,16 +48,16 @@ impl Prepared {
     }
 
     pub(crate) fn start(self, member: &Arc<NodeHandle>) -> Result<Shipper, Error> {
-        let source = OwnMember { member: Arc::clone(member) };
+        let source = LocalBackupSource { member: Arc::clone(member) };
         Shipper::start(self.repository, Box::new(source), self.settings)
     }
 }
 
-struct OwnMember {
+struct LocalBackupSource {
     member: Arc<NodeHandle>,
 }
 
-impl OwnMember {
+impl LocalBackupSource {
     /// Returns whether the view includes every write acknowledged before this call.
     fn is_current(&self) -> bool {
         let member = &self.member;
@@ -76,7 +76,7 @@ impl OwnMember {
     }
 }
 
-impl BackupSource for OwnMember {
+impl BackupSource for LocalBackupSource {
     fn observe(&self) -> Result<Observation, Error> {
         let is_current = self.is_current();
         let view = self.member.view();

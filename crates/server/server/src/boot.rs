@@ -45,8 +45,9 @@ use crate::backup;
 /// Fails if the member cannot start. A failure after startup terminates the process.
 pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
-    data_dir::identify(&config.data_dir).map_err(|data_dir::Unusable| BootError::Logged)?;
-    let backup = backup::Prepared::new(&config)?;
+    data_dir::check_contents(&config.data_dir)
+        .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
+    let backup = backup::PreparedBackup::new(&config)?;
     let listeners = bind(&config)?;
     let _audit_log = audit_log(&config).map_err(BootError::Bootstrap)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -59,7 +60,7 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     let rebuild = Rebuild::read(fs.as_ref(), &dir).map_err(RecoverError::from)?;
     let has_run = has_log || rebuild.is_some();
     if !config.discovery_srv.is_empty() {
-        config.initial_cluster = bootstrap::cluster_of_domain(&config, has_run, &runtime)?;
+        config.initial_cluster = bootstrap::cluster_from_srv(&config, has_run, &runtime)?;
     }
     let config = Arc::new(config);
     let (mut recovered, db) =

@@ -11,8 +11,8 @@ use quoin_store::Applied;
 use super::ConsensusThread;
 use crate::admission::{AdmissionDecision, AdmissionTicket};
 use crate::inputs::Input;
-use crate::requests::Request;
-use crate::responses::{ResponseBatch, Waiter, Waiters};
+use crate::requests::QueuedRequest;
+use crate::responses::{ResponseBatch, RuntimeWaiters, Waiter};
 
 /// A non-urgent write that has not been proposed yet.
 pub(super) struct PendingWrite {
@@ -22,7 +22,7 @@ pub(super) struct PendingWrite {
 }
 
 impl PendingWrite {
-    pub(super) fn fail(self, failure: RequestFailure) -> Completion<Waiters> {
+    pub(super) fn fail(self, failure: RequestFailure) -> Completion<RuntimeWaiters> {
         Completion::Write(self.waiter, Err(failure))
     }
 }
@@ -30,10 +30,11 @@ impl PendingWrite {
 impl ConsensusThread {
     /// Passes new requests to the node, then proposes the queued writes that fit the window.
     /// Returns true if it proposed a queued write.
-    pub(super) fn admit(&mut self, requests: impl Iterator<Item = Request>) -> bool {
+    pub(super) fn admit(&mut self, requests: impl Iterator<Item = QueuedRequest>) -> bool {
         let mut rejections = ResponseBatch::default();
         for request in requests {
-            let Request::Propose { id, data, urgency: Urgency::Normal, demand, waiter } = request
+            let QueuedRequest::Propose { id, data, urgency: Urgency::Normal, demand, waiter } =
+                request
             else {
                 self.react(request.into());
                 continue;

@@ -20,7 +20,7 @@ use super::{discovery, srv};
 use crate::configure::{resolve_host, retrying_resolver};
 
 /// Resolves the initial cluster from the DNS SRV records of the `--discovery-srv` domain.
-pub(super) fn cluster_of_domain(
+pub(super) fn cluster_from_srv(
     config: &Config,
     has_run: bool,
     runtime: &Runtime,
@@ -52,46 +52,47 @@ pub(super) fn bootstrap(
 ) -> Result<Bootstrap, BootError> {
     if initialized {
         let metadata = WalMetadata { node: NodeId::NONE, cluster: 0 };
-        let mut founds = config.initial_cluster_state == ClusterState::New;
+        let mut is_new_cluster = config.initial_cluster_state == ClusterState::New;
         if config.uses_v3_discovery() {
             log::warn!("discovery token is ignored since cluster already initialized; valid logs \
                         are found", "wal-dir" => config.wal_path().display().to_string());
             // The discovered members are unknown now, and bootstrapping alone would create a
             // different cluster.
-            founds = false;
+            is_new_cluster = false;
         }
-        let founders = config.initial_cluster().ok().filter(|_| founds).unwrap_or_default();
-        let members = members(&founders, &config.initial_cluster_token);
+        let initial_members =
+            config.initial_cluster().ok().filter(|_| is_new_cluster).unwrap_or_default();
+        let members = members(&initial_members, &config.initial_cluster_token);
         return Ok(Bootstrap { metadata, members });
     }
     if config.initial_cluster_state == ClusterState::Existing {
         let identified = join::identify(config, &peer_listeners.tls.dialer, retrying_resolver());
-        let metadata = runtime.block_on(while_answering(peer_listeners, identified))?;
+        let metadata = runtime.block_on(while_serving_peers(peer_listeners, identified))?;
         let metadata = metadata.map_err(BootError::Bootstrap)?;
         return Ok(Bootstrap { metadata, members: Vec::new() });
     }
-    let founders = config.check_bootstrap(retrying_resolver()).map_err(|reason| {
+    let initial_members = config.check_bootstrap(retrying_resolver()).map_err(|reason| {
         for hint in config.bootstrap_hints() {
             log::write(&hint);
         }
         BootError::Bootstrap(reason)
     })?;
-    let mut members = members(&founders, &config.initial_cluster_token);
-    let own = founders.0.get(&config.name).map(Vec::as_slice).unwrap_or_default();
+    let mut members = members(&initial_members, &config.initial_cluster_token);
+    let own = initial_members.0.get(&config.name).map(Vec::as_slice).unwrap_or_default();
     let id = member_id(&url_strings(own), &config.initial_cluster_token, None);
     let others = members.iter().filter(|member| member.id != id);
     let urls: Vec<&String> = others.flat_map(|member| &member.peer_urls).collect();
     // Query all peers concurrently.
-    let asked =
+    let queries =
         join_all(urls.iter().map(|url| is_bootstrapped(&peer_listeners.tls.dialer, url, id)));
-    if runtime.block_on(while_answering(peer_listeners, asked))?.contains(&true) {
+    if runtime.block_on(while_serving_peers(peer_listeners, queries))?.contains(&true) {
         let reason = format!("member {id:x} has already been bootstrapped");
         return Err(BootError::Bootstrap(reason));
     }
     if config.uses_v3_discovery() {
         log::info!("Bootstrapping cluster using v3 discovery.");
-        let joined = discovery::join(config, id, &founders);
-        let found = runtime.block_on(while_answering(peer_listeners, joined))?;
+        let joined = discovery::join(config, id, &initial_members);
+        let found = runtime.block_on(while_serving_peers(peer_listeners, joined))?;
         members = discovered(config, id, &found.map_err(BootError::Discovery)?)?;
     }
     let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
@@ -115,7 +116,7 @@ fn discovered(config: &Config, id: u64, found: &InitialCluster) -> Result<Vec<Me
     Ok(members)
 }
 
-fn members(founders: &InitialCluster, token: &str) -> Vec<Member> {
+fn members(initial_members: &InitialCluster, token: &str) -> Vec<Member> {
     let member = |(name, urls): (&String, &Vec<Url>)| {
         let peer_urls = url_strings(urls);
         Member {
@@ -125,18 +126,18 @@ fn members(founders: &InitialCluster, token: &str) -> Vec<Member> {
             ..Member::default()
         }
     };
-    founders.0.iter().map(member).collect()
+    initial_members.0.iter().map(member).collect()
 }
 
 /// Awaits `question` while serving placeholder responses on the peer listeners. Otherwise members
 /// that start at the same time would wait for each other.
-pub(super) async fn while_answering<T>(
+pub(super) async fn while_serving_peers<T>(
     peer_listeners: &PeerListeners,
-    question: impl Future<Output = T>,
+    request: impl Future<Output = T>,
 ) -> io::Result<T> {
     let listeners = peer_listeners.open()?;
     tokio::select! {
-        answer = question => Ok(answer),
+        response = request => Ok(response),
         never = peer::serve_starting(listeners) => match never {},
     }
 }
@@ -144,7 +145,7 @@ pub(super) async fn while_answering<T>(
 /// Returns whether the cluster at `peer_url` knows member `id` as one that has already run. If so,
 /// this member has lost its data, including its Raft votes, and must not bootstrap again.
 async fn is_bootstrapped(dialer: &Dialer, peer_url: &str, id: u64) -> bool {
-    let Some(answer) = ask::get(dialer, peer_url, "/members").await else { return false };
-    let listed = read_members(&answer.body).unwrap_or_default();
+    let Some(response) = ask::get(dialer, peer_url, "/members").await else { return false };
+    let listed = read_members(&response.body).unwrap_or_default();
     listed.iter().any(|member| member.id == id && !member.client_urls.is_empty())
 }

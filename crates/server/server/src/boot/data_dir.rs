@@ -23,17 +23,17 @@ const PROXY: &str = "proxy";
 const MEMBER: &str = "member";
 
 /// The data directory cannot be used for a member. The reason has already been logged.
-pub(super) struct Unusable;
+pub(super) struct InvalidDataDir;
 
 /// Checks the top-level entries of the data directory. A missing directory counts as empty.
-pub(super) fn identify(dir: &str) -> Result<(), Unusable> {
+pub(super) fn check_contents(dir: &str) -> Result<(), InvalidDataDir> {
     let names = match list(Path::new(dir)) {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => {
             let error = format!("open {dir}: {}", system_error(&error));
             log::fatal!("failed to list data directory", "dir" => dir.to_owned(), "error" => error);
-            return Err(Unusable);
+            return Err(InvalidDataDir);
         }
     };
     let has = |name: &str| names.iter().any(|known| known == name);
@@ -44,17 +44,17 @@ pub(super) fn identify(dir: &str) -> Result<(), Unusable> {
     match (has(MEMBER), has(PROXY)) {
         (true, true) => {
             log::fatal!("invalid datadir; both member and proxy directories exist");
-            Err(Unusable)
+            Err(InvalidDataDir)
         }
         (false, true) => {
             log::fatal!("v2 http proxy has already been deprecated in 3.6", "dir-type" => PROXY);
-            Err(Unusable)
+            Err(InvalidDataDir)
         }
         // Starting now would create an empty cluster in place of the restored one.
         (false, false) if has(quoin_backup::RESTORE_SCRATCH) => {
             log::fatal!("the restore of this data directory did not finish; run it again",
                 "data-dir" => dir.to_owned());
-            Err(Unusable)
+            Err(InvalidDataDir)
         }
         (true | false, false) => Ok(()),
     }
@@ -139,8 +139,8 @@ fn touch(dir: &Path) -> Result<(), String> {
             }
         }
         Err(_) => {
-            let made = fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIR).create(dir);
-            made.map_err(|error| failed("mkdir", dir, error))?;
+            let created = fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIR).create(dir);
+            created.map_err(|error| failed("mkdir", dir, error))?;
         }
     }
     let probe = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(".touch");
@@ -158,8 +158,8 @@ fn mode_text(mode: u32, is_dir: bool) -> String {
     if text.is_empty() {
         text.push('-');
     }
-    for (place, letter) in "rwxrwxrwx".chars().enumerate() {
-        let is_set = mode & (0o400 >> place) != 0;
+    for (position, letter) in "rwxrwxrwx".chars().enumerate() {
+        let is_set = mode & (0o400 >> position) != 0;
         text.push(if is_set { letter } else { '-' });
     }
     text

@@ -25,7 +25,7 @@ const REGISTRY: &str = "_etcd/registry";
 /// The maximum size of a discovery response. One registration takes a few hundred bytes.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The maximum exponent of the retry backoff, which grows from 2 s to 256 s.
-const DOUBLINGS_MAX: u32 = 8;
+const BACKOFF_EXPONENT_MAX: u32 = 8;
 
 const BAD_SIZE: &str = "discovery: size key is bad";
 const NO_SIZE: &str = "discovery: size key not found";
@@ -46,7 +46,7 @@ pub(super) async fn join(
     let mut discovery = Discovery::connect(config, id).await?;
     let joined = discovery.join(&own.to_string()).await;
     joined.inspect_err(|reason| {
-        discovery.say(record!(Error, "discovery failed to join cluster",
+        discovery.log_record(record!(Error, "discovery failed to join cluster",
             "cluster" => "", "error" => reason));
     })
 }
@@ -64,11 +64,11 @@ struct Discovery {
 }
 
 /// An error from reading the registry.
-enum Unread {
+enum RegistryReadError {
     /// The registry's content is invalid, for the given reason.
-    Wrong(&'static str),
+    Invalid(&'static str),
     /// The request failed and can be retried. The error has already been logged.
-    Unanswered,
+    Unavailable,
 }
 
 impl Discovery {
@@ -94,55 +94,57 @@ impl Discovery {
         self.register(own).await;
         let mut registry = self.check().await?;
         while !registry.is_complete() {
-            if let Err(reason) = self.wait_for_others(&mut registry).await {
+            if let Err(reason) = self.wait_for_peers(&mut registry).await {
                 // Events may have been missed, so the registry is read again.
-                self.pause(&reason).await;
+                self.back_off(&reason).await;
                 registry = self.check().await?;
             }
         }
-        let founders = registry.founders();
-        let cluster = InitialCluster::parse(&founders).map_err(|_| INVALID_URL)?;
-        self.say(record!(Info, "discovery joined cluster successfully", "cluster" => founders));
+        let initial_members = registry.initial_members();
+        let cluster = InitialCluster::parse(&initial_members).map_err(|_| INVALID_URL)?;
+        self.log_record(
+            record!(Info, "discovery joined cluster successfully", "cluster" => initial_members),
+        );
         Ok(cluster)
     }
 
     /// Reads the registry, retrying on request failures. Fails if the cluster is full without this
     /// member.
-    async fn check(&mut self) -> Result<Registry, String> {
+    async fn check(&mut self) -> Result<DiscoveryRegistry, String> {
         loop {
             match self.read().await {
                 Ok(registry) => {
                     self.failures = 0;
-                    let has_place = registry.has_place_for(&self.own_key);
-                    return if has_place { Ok(registry) } else { Err(FULL.to_owned()) };
+                    let is_admitted = registry.admits(&self.own_key);
+                    return if is_admitted { Ok(registry) } else { Err(FULL.to_owned()) };
                 }
-                Err(Unread::Wrong(reason)) => return Err(reason.to_owned()),
-                Err(Unread::Unanswered) => self.pause("cluster status check").await,
+                Err(RegistryReadError::Invalid(reason)) => return Err(reason.to_owned()),
+                Err(RegistryReadError::Unavailable) => self.back_off("cluster status check").await,
             }
         }
     }
 
-    async fn read(&self) -> Result<Registry, Unread> {
+    async fn read(&self) -> Result<DiscoveryRegistry, RegistryReadError> {
         let key = self.size_key.clone().into();
-        let answer = self.client.range(pb::RangeRequest { key, ..pb::RangeRequest::default() });
-        let answer = answer.await.map_err(|error| {
-            self.say(record!(Warn, "failed to get cluster size from discovery service",
+        let response = self.client.range(pb::RangeRequest { key, ..pb::RangeRequest::default() });
+        let response = response.await.map_err(|error| {
+            self.log_record(record!(Warn, "failed to get cluster size from discovery service",
                 "clusterSizeKey" => &self.size_key, "error" => error.to_string()));
-            Unread::Unanswered
+            RegistryReadError::Unavailable
         })?;
-        let size = answer.kvs.first().ok_or(Unread::Wrong(NO_SIZE))?;
-        let size = size_of(&size.value).ok_or(Unread::Wrong(BAD_SIZE))?;
+        let size = response.kvs.first().ok_or(RegistryReadError::Invalid(NO_SIZE))?;
+        let size = size_of(&size.value).ok_or(RegistryReadError::Invalid(BAD_SIZE))?;
 
         let (key, range_end) = self.members_range();
         let request = pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() };
-        let answer = self.client.range(request).await.map_err(|error| {
-            self.say(record!(Warn, "failed to get cluster members from discovery service",
+        let response = self.client.range(request).await.map_err(|error| {
+            self.log_record(record!(Warn, "failed to get cluster members from discovery service",
                 "membersKeyPrefix" => &self.members_prefix, "error" => error.to_string()));
-            Unread::Unanswered
+            RegistryReadError::Unavailable
         })?;
-        let revision = answer.header.map_or(0, |header| header.revision);
-        let mut registry = Registry { size, members: Vec::new(), revision };
-        for kv in &answer.kvs {
+        let revision = response.header.map_or(0, |header| header.revision);
+        let mut registry = DiscoveryRegistry { size, members: Vec::new(), revision };
+        for kv in &response.kvs {
             self.add(&mut registry, kv);
         }
         Ok(registry)
@@ -155,19 +157,19 @@ impl Discovery {
     }
 
     /// Adds a registration to `registry` and logs the result.
-    fn add(&self, registry: &mut Registry, kv: &mvccpb::KeyValue) {
+    fn add(&self, registry: &mut DiscoveryRegistry, kv: &mvccpb::KeyValue) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let member = Registered {
+        let member = Registration {
             key: text(&kv.key),
             cluster: text(&kv.value),
             created: kv.create_revision,
         };
         let (key, cluster) = (member.key.clone(), member.cluster.clone());
-        let said = match registry.add(member) {
+        let line = match registry.add(member) {
             Ok(()) => record!(Info, "found peer from discovery service"),
             Err(reason) => record!(Warn, reason),
         };
-        self.say(said.with("memberKey", key).with("memberInfo", cluster));
+        self.log_record(line.with("memberKey", key).with("memberInfo", cluster));
     }
 
     async fn register(&mut self, own: &str) {
@@ -175,18 +177,20 @@ impl Discovery {
             let (key, value) = (self.own_key.clone().into(), own.to_owned().into());
             let put = self.client.put(pb::PutRequest { key, value, ..pb::PutRequest::default() });
             let Err(error) = put.await else { break };
-            self.say(record!(Warn, "failed to register members itself to the discovery service",
-                "memberKey" => &self.own_key, "error" => error.to_string()));
-            self.pause("register member itself").await;
+            self.log_record(
+                record!(Warn, "failed to register members itself to the discovery service",
+                "memberKey" => &self.own_key, "error" => error.to_string()),
+            );
+            self.back_off("register member itself").await;
         }
         self.failures = 0;
-        self.say(record!(Info, "register member itself successfully",
+        self.log_record(record!(Info, "register member itself successfully",
             "memberKey" => &self.own_key, "memberInfo" => own.to_owned()));
     }
 
     /// Watches the registry until enough members have registered. Fails if the watch is
     /// interrupted.
-    async fn wait_for_others(&self, registry: &mut Registry) -> Result<(), String> {
+    async fn wait_for_peers(&self, registry: &mut DiscoveryRegistry) -> Result<(), String> {
         let (key, range_end) = self.members_range();
         let start_revision = registry.revision + 1;
         let watcher = self.client.watcher();
@@ -197,7 +201,7 @@ impl Discovery {
             ..pb::WatchCreateRequest::default()
         };
         let mut watch = watcher.watch(request).await;
-        self.say(record!(Info, "waiting for peers from discovery service",
+        self.log_record(record!(Info, "waiting for peers from discovery service",
             "clusterSize" => registry.size, "found-peers" => registry.members.len()));
         while !registry.is_complete() {
             let update = watch.next().await.ok_or("the watch was closed")?;
@@ -208,22 +212,22 @@ impl Discovery {
                 return Err(error.to_string());
             }
         }
-        self.say(record!(Info, "found all needed peers from discovery service",
+        self.log_record(record!(Info, "found all needed peers from discovery service",
             "clusterSize" => registry.size, "found-peers" => registry.members.len()));
         Ok(())
     }
 
     /// Sleeps before the next attempt, with exponential backoff.
-    async fn pause(&mut self, reason: &str) {
+    async fn back_off(&mut self, reason: &str) {
         self.failures = self.failures.saturating_add(1);
-        let backoff = Duration::from_secs(1 << self.failures.min(DOUBLINGS_MAX));
-        self.say(record!(Warn, "retry connecting to discovery service",
+        let backoff = Duration::from_secs(1 << self.failures.min(BACKOFF_EXPONENT_MAX));
+        self.log_record(record!(Warn, "retry connecting to discovery service",
             "reason" => reason.to_owned(), "backoff" => backoff));
         sleep(backoff).await;
     }
 
     /// Logs `record` with the discovery token and endpoints as its first fields.
-    fn say(&self, mut record: Record) {
+    fn log_record(&self, mut record: Record) {
         let service = [
             ("discovery-token", Value::from(&self.token)),
             ("discovery-endpoints", Value::from(&self.endpoints)),
@@ -234,16 +238,16 @@ impl Discovery {
 }
 
 /// The cluster size and registrations stored under one discovery token.
-struct Registry {
+struct DiscoveryRegistry {
     /// The expected number of initial members.
     size: usize,
     /// The registrations, oldest first.
-    members: Vec<Registered>,
+    members: Vec<Registration>,
     /// The discovery service's revision at the time of the read.
     revision: i64,
 }
 
-struct Registered {
+struct Registration {
     key: String,
     /// The member's part of the initial cluster, as `name=url`.
     cluster: String,
@@ -251,8 +255,8 @@ struct Registered {
     created: i64,
 }
 
-impl Registry {
-    fn add(&mut self, member: Registered) -> Result<(), &'static str> {
+impl DiscoveryRegistry {
+    fn add(&mut self, member: Registration) -> Result<(), &'static str> {
         if !member.cluster.contains('=') {
             return Err("invalid peer info returned from discovery service");
         }
@@ -269,14 +273,14 @@ impl Registry {
     }
 
     /// Returns whether the member with `key` is one of the initial members or can still become one.
-    fn has_place_for(&self, key: &str) -> bool {
-        let place = self.members.iter().position(|member| member.key == key);
-        place.unwrap_or(self.members.len()) < self.size
+    fn admits(&self, key: &str) -> bool {
+        let position = self.members.iter().position(|member| member.key == key);
+        position.unwrap_or(self.members.len()) < self.size
     }
 
-    fn founders(&self) -> String {
-        let founders = self.members.iter().take(self.size);
-        founders.map(|member| member.cluster.as_str()).collect::<Vec<_>>().join(",")
+    fn initial_members(&self) -> String {
+        let initial_members = self.members.iter().take(self.size);
+        initial_members.map(|member| member.cluster.as_str()).collect::<Vec<_>>().join(",")
     }
 }
 
@@ -360,23 +364,23 @@ mod tests {
 
     #[test]
     fn earliest_registrations_form_the_cluster() {
-        let mut registry = Registry { size: 2, members: Vec::new(), revision: 1 };
+        let mut registry = DiscoveryRegistry { size: 2, members: Vec::new(), revision: 1 };
         let mut add = |key: &str, cluster: &str, created| {
             let (key, cluster) = (key.to_owned(), cluster.to_owned());
-            registry.add(Registered { key, cluster, created })
+            registry.add(Registration { key, cluster, created })
         };
         assert_eq!(add("c", "c=http://c:1", 9), Ok(()));
         assert!(add("c", "c=http://c:1", 9).is_err_and(|reason| reason.contains("duplicate")));
         assert!(add("d", "", 1).is_err_and(|reason| reason.contains("invalid peer info")));
-        assert!(registry.has_place_for("a") && !registry.is_complete());
+        assert!(registry.admits("a") && !registry.is_complete());
         let mut add = |key: &str, created| {
             let (key, cluster) = (key.to_owned(), format!("{key}=http://{key}:1"));
-            registry.add(Registered { key, cluster, created })
+            registry.add(Registration { key, cluster, created })
         };
         assert_eq!((add("b", 7), add("a", 8)), (Ok(()), Ok(())));
-        assert_eq!(registry.founders(), "b=http://b:1,a=http://a:1");
-        assert!(registry.is_complete() && registry.has_place_for("a"));
-        assert!(!registry.has_place_for("c") && !registry.has_place_for("d"));
+        assert_eq!(registry.initial_members(), "b=http://b:1,a=http://a:1");
+        assert!(registry.is_complete() && registry.admits("a"));
+        assert!(!registry.admits("c") && !registry.admits("d"));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use quoin_runtime::{Input, NodeHandle};
 
 /// The number of peers that must be connected before the timer is advanced, or all peers if there
 /// are fewer.
-const PEERS_WANTED: usize = 2;
+const PEERS_REQUIRED: usize = 2;
 /// How long to wait for peers to connect, as in etcd. After that, advancing the timer gains
 /// nothing.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(10);
 const TICKS_LEFT: usize = 2;
 
 /// Advances the election timer once enough peers are connected.
-pub(super) async fn hasten(
+pub(super) async fn advance_ticks(
     member: Arc<NodeHandle>,
     transport: Arc<Transport>,
     config: Arc<Config>,
@@ -45,7 +45,7 @@ pub(super) async fn hasten(
         loop {
             let ids = transport.peers();
             let active = ids.iter().filter(|id| transport.active_since(**id).is_some()).count();
-            if active >= PEERS_WANTED.min(ids.len()) {
+            if active >= PEERS_REQUIRED.min(ids.len()) {
                 return active;
             }
             tokio::time::sleep(POLL).await;

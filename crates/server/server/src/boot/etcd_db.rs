@@ -34,17 +34,17 @@ const NICE: i32 = 10;
 /// its temporary file.
 const CLEANUP: Duration = Duration::from_millis(250);
 /// The minimum interval between warnings about a persistent failure.
-const WARNING_PAUSE: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The handle of the thread that refreshes `member/snap/db`.
-pub(super) struct DbKeeper {
+pub(super) struct DbRefresher {
     pub(super) status: Arc<DbStatus>,
     /// Dropping this sender stops the thread.
     running: Sender<()>,
-    thread: JoinHandle<Worker>,
+    thread: JoinHandle<RefreshWorker>,
 }
 
-impl DbKeeper {
+impl DbRefresher {
     /// Starts the thread. `checkpoint` is the state that recovery loaded.
     pub(super) fn start(
         db: EtcdDb,
@@ -55,14 +55,14 @@ impl DbKeeper {
         let max_age_ms = u64::try_from(max_age.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
         let policy = RefreshPolicy::new(max_age_ms, member.view().membership().version());
         let status = Arc::new(DbStatus::default());
-        let mut worker = Worker {
+        let mut worker = RefreshWorker {
             fs: Arc::clone(db.fs()),
             dir: db.dir().clone(),
             db,
             policy,
             member,
             status: Arc::clone(&status),
-            began: Instant::now(),
+            started: Instant::now(),
             warned_at: None,
         };
         status.current_at_ms.store(
@@ -104,18 +104,18 @@ impl DbKeeper {
     }
 }
 
-struct Worker {
+struct RefreshWorker {
     db: EtcdDb,
     policy: RefreshPolicy,
     member: Arc<NodeHandle>,
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
     status: Arc<DbStatus>,
-    began: Instant,
+    started: Instant,
     warned_at: Option<Instant>,
 }
 
-impl Worker {
+impl RefreshWorker {
     fn run(mut self, checkpoint: View, stopped: &Receiver<()>) -> Self {
         let _abort = AbortOnPanic;
         // Lowering the priority is best effort.
@@ -193,7 +193,7 @@ impl Worker {
         facts: &RefreshInputs,
         wait: &mut dyn FnMut(Duration) -> bool,
     ) {
-        let (began, began_ms, at_ms) = (Instant::now(), self.elapsed_ms(), now_ms());
+        let (started, started_ms, at_ms) = (Instant::now(), self.elapsed_ms(), now_ms());
         let (was_marker, dir) = (facts.origin == Some(Origin::Marker), &self.dir);
         let (mut slept, mut writing_since) = (Duration::ZERO, None);
         let refreshed = self.db.refresh(view, at_ms, &mut |RefreshProgress { written, total }| {
@@ -207,14 +207,14 @@ impl Worker {
             slept += now.elapsed();
             if proceeds { Ok(()) } else { Err(EtcdDbError::Canceled) }
         });
-        let busy_ms = millis(began.elapsed().saturating_sub(slept));
+        let busy_ms = millis(started.elapsed().saturating_sub(slept));
         match refreshed {
             Ok(bytes) => {
-                self.policy.refreshed(facts, began_ms, self.elapsed_ms(), busy_ms);
+                self.policy.refreshed(facts, started_ms, self.elapsed_ms(), busy_ms);
                 self.status.current_at_ms.store(at_ms, Relaxed);
                 self.observe();
                 log::info!("refreshed member/snap/db", "index" => facts.applied.0,
-                    "revision" => view.revision(), "bytes" => bytes, "took" => began.elapsed());
+                    "revision" => view.revision(), "bytes" => bytes, "took" => started.elapsed());
             }
             Err(EtcdDbError::Canceled) => {}
             Err(error) => {
@@ -250,7 +250,7 @@ impl Worker {
     }
 
     fn report(&mut self, result: Result<(), EtcdDbError>) {
-        let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_PAUSE);
+        let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
         if let (Err(error), true) = (result, is_due) {
             self.warned_at = Some(Instant::now());
             log::warn!("failed to update member/snap", "error" => error.to_string());
@@ -258,7 +258,7 @@ impl Worker {
     }
 
     fn elapsed_ms(&self) -> u64 {
-        millis(self.began.elapsed())
+        millis(self.started.elapsed())
     }
 }
 

@@ -35,8 +35,8 @@ pub(super) struct PeerListeners {
 impl PeerListeners {
     fn bind(config: &Config) -> Result<Self, BootError> {
         let tls = tls::peers(config).map_err(BootError::Tls)?;
-        let shares = config.socket_reuse_port;
-        let bind = |url: &Url| bind_one(url, shares).map(|socket| (socket, url.is_tls()));
+        let reuse = config.socket_reuse_port;
+        let bind = |url: &Url| bind_one(url, reuse).map(|socket| (socket, url.is_tls()));
         let sockets = config.listen_peer_urls.iter().map(bind).collect::<Result<_, _>>()?;
         Ok(Self { sockets, tls })
     }
@@ -57,11 +57,11 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     let peer = PeerListeners::bind(config)?;
     log::write(&config.client_listeners_record());
     let settings = tls::settings(config).map_err(BootError::Tls)?;
-    let shares_port = config.socket_reuse_port;
+    let reuse_port = config.socket_reuse_port;
     let mut client = Vec::new();
     for (urls, traffic) in client_urls(config) {
         let protocols = AlpnProtocols::Http2AndHttp1;
-        client.extend(listen(settings.as_ref(), urls, protocols, traffic, shares_port)?);
+        client.extend(listen(settings.as_ref(), urls, protocols, traffic, reuse_port)?);
     }
     if !has_descriptors() {
         return Err(BootError::Logged);
@@ -74,7 +74,7 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     for url in urls {
         let only = std::slice::from_ref(url);
         let (protocols, traffic) = (AlpnProtocols::Http1, Traffic::Http);
-        let listeners = listen(settings.as_ref(), only, protocols, traffic, shares_port)?;
+        let listeners = listen(settings.as_ref(), only, protocols, traffic, reuse_port)?;
         metrics.extend(listeners.into_iter().map(|listener| (url.to_string(), listener)));
     }
     Ok(Listeners { client, peer, metrics })
@@ -87,9 +87,9 @@ pub(super) fn client_urls(config: &Config) -> [(&[Url], Traffic); 2] {
     [(&config.listen_client_urls, traffic), (&config.listen_client_http_urls, Traffic::Http)]
 }
 
-fn bind_one(url: &Url, shares_port: bool) -> Result<BoundSocket, BootError> {
-    sockets::bind(url, shares_port).map_err(|unbound| {
-        let Unbound { network, address, reason } = unbound;
+fn bind_one(url: &Url, reuse_port: bool) -> Result<BoundSocket, BootError> {
+    sockets::bind(url, reuse_port).map_err(|bind_error| {
+        let Unbound { network, address, reason } = bind_error;
         BootError::Listen { network, address, reason }
     })
 }
@@ -100,14 +100,14 @@ fn listen(
     urls: &[Url],
     protocols: AlpnProtocols,
     traffic: Traffic,
-    shares_port: bool,
+    reuse_port: bool,
 ) -> Result<Vec<ClientListener>, BootError> {
     let tls = tls::acceptor(settings, urls, protocols).map_err(BootError::Tls)?;
     let is_same = |a: &Url, b: &Url| a.is_unix() == b.is_unix() && a.address() == b.address();
     let bind = |url: &Url| {
         let has = |is_tls| urls.iter().any(|it| is_same(it, url) && it.is_tls() == is_tls);
         let (tls, takes_plain) = (tls.clone().filter(|_| has(true)), has(false));
-        bind_one(url, shares_port).map(|socket| ClientListener {
+        bind_one(url, reuse_port).map(|socket| ClientListener {
             socket,
             tls,
             accepts_plaintext: takes_plain,

@@ -12,7 +12,7 @@ use quoin_node::{DataDir, RecoverError};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
-use super::bootstrap::while_answering;
+use super::bootstrap::while_serving_peers;
 use super::data_dir::rebuild_obstacle;
 use super::error::BootError;
 use super::listeners::PeerListeners;
@@ -47,14 +47,14 @@ pub(super) fn log_kept(fs: &dyn FileSystem, dir: &DataDir) {
 }
 
 /// Returns the error for corruption that the other members cannot repair, and logs the remedy.
-pub(super) fn unrepaired(config: &Config, damage: RecoverError) -> BootError {
+pub(super) fn unrepaired(config: &Config, corruption: RecoverError) -> BootError {
     // A rollback is not corruption, and its error message has its own remedy.
-    if matches!(damage, RecoverError::Mismatch(MismatchError::RolledBack { .. })) {
-        return damage.into();
+    if matches!(corruption, RecoverError::Mismatch(MismatchError::RolledBack { .. })) {
+        return corruption.into();
     }
     log::error!("this member cannot start; restore a backup, or run etcdutl salvage to recover \
                  the intact keys", "data-dir" => &config.data_dir);
-    damage.into()
+    corruption.into()
 }
 
 /// Moves the corrupt files aside, so that the next recovery starts with an empty log and the leader
@@ -65,7 +65,7 @@ pub(super) fn unrepaired(config: &Config, damage: RecoverError) -> BootError {
 /// files belong to another member or cannot be moved.
 pub(super) fn prepare(
     config: &Config,
-    damage: RecoverError,
+    corruption: RecoverError,
     fs: &dyn FileSystem,
     dir: &DataDir,
     peer_listeners: &PeerListeners,
@@ -82,29 +82,29 @@ pub(super) fn prepare(
         others.flat_map(|(_, urls)| urls.clone()).collect()
     };
     let Some(metadata) = remains.metadata.filter(|_| !contacts.is_empty()) else {
-        return Err(unrepaired(config, damage));
+        return Err(unrepaired(config, corruption));
     };
     if is_another_member(&remains, &url_strings(&config.initial_advertise_peer_urls)) {
         log::error!("cannot rebuild this member from its peers",
             "error" => "its WAL belongs to a member with different peer URLs");
-        return Err(damage.into());
+        return Err(corruption.into());
     }
     if let Some(obstacle) = rebuild_obstacle(dir) {
         log::error!("cannot rebuild this member from its peers", "error" => obstacle);
-        return Err(damage.into());
+        return Err(corruption.into());
     }
-    log::error!("this member's data files are corrupt", "error" => damage.to_string(),
+    log::error!("this member's data files are corrupt", "error" => corruption.to_string(),
         "local-member-id" => format!("{:x}", metadata.node.0));
-    let asked = wait_for_peer_quorum(&peer_listeners.tls.dialer, &contacts, &metadata);
-    if let Err(reason) = runtime.block_on(while_answering(peer_listeners, asked))? {
+    let quorum_check = wait_for_peer_quorum(&peer_listeners.tls.dialer, &contacts, &metadata);
+    if let Err(reason) = runtime.block_on(while_serving_peers(peer_listeners, quorum_check))? {
         log::error!("cannot rebuild this member from its peers", "error" => reason);
-        return Err(unrepaired(config, damage));
+        return Err(unrepaired(config, corruption));
     }
-    if damage.is_divergence() {
-        mark_corrupt(fs, dir, &format!("{damage}; {DIVERGED}")).map_err(RecoverError::from)?;
+    if corruption.is_divergence() {
+        mark_corrupt(fs, dir, &format!("{corruption}; {DIVERGED}")).map_err(RecoverError::from)?;
     }
-    let begun = Rebuild { metadata, term: remains.term, contacts }.begin(fs, dir);
-    begun.map_err(RecoverError::from)?;
+    let started = Rebuild { metadata, term: remains.term, contacts }.begin(fs, dir);
+    started.map_err(RecoverError::from)?;
     log::warn!("moved the corrupt files aside; rebuilding from the leader",
         "local-member-id" => format!("{:x}", metadata.node.0));
     Ok(())

@@ -11,7 +11,7 @@ use quoin_log::{self as log};
 use quoin_node::etcd_db::EtcdDb;
 use quoin_node::recover::{OtherMembers, Recovered, recover_with};
 use quoin_node::{DataDir, NodeOptions, wal};
-use quoin_runtime::Waiters;
+use quoin_runtime::RuntimeWaiters;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
@@ -37,17 +37,17 @@ pub(super) fn recover_member(
     dir: &DataDir,
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
-) -> Result<(Recovered<Waiters>, EtcdDb), BootError> {
+) -> Result<(Recovered<RuntimeWaiters>, EtcdDb), BootError> {
     if initialized {
         log::info!("server has already been initialized",
             "data-dir" => &config.data_dir, "dir-type" => "member");
     }
     log::write(&config.starting_record(initialized));
-    warn_of_settings(config);
+    warn_about_settings(config);
     let prepared = data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap);
     let bootstrap = prepared
         .and_then(|()| bootstrap::bootstrap(config, initialized, peer_listeners, runtime))
-        .map_err(|error| not_begun(config, error))?;
+        .map_err(|error| bootstrap_failed(config, error))?;
     let ticks = u32::try_from(config.election_ticks()).unwrap_or(u32::MAX);
     let options = NodeOptions {
         id: bootstrap.metadata.node,
@@ -96,7 +96,7 @@ pub(super) fn recover_member(
 }
 
 /// Logs the imports, repairs and cleanups that recovery performed.
-fn log_recovery(recovered: &Recovered<Waiters>) {
+fn log_recovery(recovered: &Recovered<RuntimeWaiters>) {
     if let Some(imported) = &recovered.imported {
         log::info!("imported the existing etcd database",
             "path" => imported.database.display().to_string(),
@@ -120,7 +120,7 @@ fn log_recovery(recovered: &Recovered<Waiters>) {
 }
 
 /// Logs a bootstrap failure and returns the error to report.
-fn not_begun(config: &Config, error: BootError) -> BootError {
+fn bootstrap_failed(config: &Config, error: BootError) -> BootError {
     log::error!("bootstrap failed", "error" => error.to_string());
     if !matches!(error, BootError::Discovery(_)) {
         return error;
@@ -134,7 +134,7 @@ fn not_begun(config: &Config, error: BootError) -> BootError {
 }
 
 /// Warns about settings outside the recommended range, with etcd's messages.
-fn warn_of_settings(config: &Config) {
+fn warn_about_settings(config: &Config) {
     if config.max_request_bytes > RECOMMENDED_REQUEST_BYTES {
         log::warn!("exceeded recommended request limit",
             "max-request-bytes" => config.max_request_bytes,
@@ -150,7 +150,7 @@ fn warn_of_settings(config: &Config) {
 }
 
 /// Logs the member and cluster IDs at startup, with etcd's messages.
-fn log_member(recovered: &Recovered<Waiters>, initialized: bool) {
+fn log_member(recovered: &Recovered<RuntimeWaiters>, initialized: bool) {
     let member = format!("{:x}", recovered.metadata.node.0);
     let cluster = format!("{:x}", recovered.metadata.cluster);
     let commit = recovered.node.raft().commit().0;

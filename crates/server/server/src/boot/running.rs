@@ -16,12 +16,12 @@ use quoin_node::recover::{Rebuild, Recovered};
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
     Dependencies, INPUTS_MAX, NodeHandle, NodeThreads, PeerNetwork, QueuedInput, RequestLimits,
-    Waiters,
+    RuntimeWaiters,
 };
 use tokio::runtime::Handle;
 
 use super::error::BootError;
-use super::etcd_db::DbKeeper;
+use super::etcd_db::DbRefresher;
 use super::rebuild;
 use quoin_api_v2::V2Watchers;
 use quoin_frontend::clock::{now_ms, request_timeout};
@@ -42,7 +42,7 @@ pub(super) struct Running {
     pub(super) threads: NodeThreads,
     pub(super) inputs: SyncSender<QueuedInput>,
     pub(super) backup: Option<Shipper>,
-    pub(super) db: DbKeeper,
+    pub(super) db: DbRefresher,
     /// The commit index recovered from the WAL.
     pub(super) recovered_commit: u64,
     pub(super) can_rebuild: bool,
@@ -52,7 +52,7 @@ impl Running {
     pub(super) fn start(
         config: &Arc<Config>,
         auth: Arc<Authenticator>,
-        recovered: Recovered<Waiters>,
+        recovered: Recovered<RuntimeWaiters>,
         db: EtcdDb,
         dialer: &Dialer,
         runtime: &Handle,
@@ -101,7 +101,7 @@ impl Running {
         };
         let threads = quoin_runtime::start(node, wal, receiver, parts)?;
         Ok(Self {
-            db: DbKeeper::start(db, config.snap_db_max_age.std(), view, Arc::clone(&member))?,
+            db: DbRefresher::start(db, config.snap_db_max_age.std(), view, Arc::clone(&member))?,
             config: Arc::clone(config),
             auth,
             member,
@@ -120,7 +120,7 @@ impl Running {
 
 fn new_member(
     config: &Config,
-    recovered: &Recovered<Waiters>,
+    recovered: &Recovered<RuntimeWaiters>,
     inputs: SyncSender<QueuedInput>,
 ) -> NodeHandle {
     let Recovered { node, metadata, .. } = recovered;

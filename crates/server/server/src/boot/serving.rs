@@ -37,7 +37,7 @@ impl Running {
     pub(super) async fn serve(self, listeners: Listeners) -> Result<Option<i32>, BootError> {
         let (stop_peers, peers_stopped) = watch::channel(false);
         self.serve_peers(listeners.peer, &peers_stopped)?;
-        let first_election = election::hasten(
+        let first_election = election::advance_ticks(
             Arc::clone(&self.member),
             Arc::clone(&self.transport),
             Arc::clone(&self.config),
