@@ -59,7 +59,7 @@ pub fn gateway(data: &[u8]) {
             match scanner.scan(rest).expect("the response is valid JSON") {
                 Some(length) => rest = &rest[length..],
                 None => {
-                    assert_eq!(scanner.end(), JsonEnd::Blank);
+                    assert_eq!(scanner.end(), JsonEnd::Empty);
                     break;
                 }
             }

@@ -9,7 +9,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use quoin_gocompat::connect_text;
+use quoin_gocompat::connect_error_text;
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::task::JoinSet;
 
@@ -35,7 +35,7 @@ impl fmt::Display for DialError {
         match self {
             Self::Lookup(host) => write!(f, "dial tcp: lookup {host}: no such host"),
             Self::Connect(address, error) => {
-                write!(f, "dial tcp {address}: {}", connect_text(error))
+                write!(f, "dial tcp {address}: {}", connect_error_text(error))
             }
             Self::Proxy(reason) => write!(f, "proxyconnect tcp: {reason}"),
         }

@@ -30,7 +30,7 @@ impl Json {
         let whitespace = rest.iter().take_while(|byte| b" \t\r\n".contains(byte)).count();
         match rest.get(whitespace) {
             None => Ok(value),
-            Some(&byte) => Err(JsonScanner::unexpected_behind_value(byte)),
+            Some(&byte) => Err(JsonScanner::unexpected_after_value(byte)),
         }
     }
 
@@ -46,7 +46,7 @@ impl Json {
         let mut scanner = JsonScanner::new(DEPTH_MAX);
         let length = match scanner.scan(text)? {
             Some(length) => length,
-            None if scanner.end() == JsonEnd::Whole => text.len(),
+            None if scanner.end() == JsonEnd::Complete => text.len(),
             None => return Err("unexpected end of JSON input".to_owned()),
         };
         let (value, rest) = text.split_at(length);

@@ -95,11 +95,11 @@ fn check_syntax(text: &str) -> Result<(), String> {
     let cut = || "unexpected end of JSON input".to_owned();
     let rest = match end {
         Some(end) => &text.as_bytes()[end..],
-        None if scanner.end() == JsonEnd::Whole => &[],
+        None if scanner.end() == JsonEnd::Complete => &[],
         None => return Err(cut()),
     };
     match rest.iter().find(|byte| !byte.is_ascii_whitespace()) {
-        Some(byte) => Err(JsonScanner::unexpected_behind_value(*byte)),
+        Some(byte) => Err(JsonScanner::unexpected_after_value(*byte)),
         None => Ok(()),
     }
 }

@@ -64,7 +64,7 @@ impl RequestReader {
             None => {
                 // Discard whitespace between requests so that it does not count as a partial
                 // request.
-                if self.scanner.end() == JsonEnd::Blank {
+                if self.scanner.end() == JsonEnd::Empty {
                     self.text.clear();
                 }
                 self.scanned = self.text.len();
@@ -80,9 +80,9 @@ impl RequestReader {
     /// Fails if the remaining input is truncated or invalid.
     pub fn last_request(&mut self) -> Result<Option<Vec<u8>>, InvalidJsonRequest> {
         match self.scanner.end() {
-            JsonEnd::Blank => Ok(None),
-            JsonEnd::Whole => self.take(self.text.len()).map(Some),
-            JsonEnd::Cut => Err(InvalidJsonRequest("unexpected EOF".to_owned())),
+            JsonEnd::Empty => Ok(None),
+            JsonEnd::Complete => self.take(self.text.len()).map(Some),
+            JsonEnd::Truncated => Err(InvalidJsonRequest("unexpected EOF".to_owned())),
         }
     }
 
@@ -276,7 +276,7 @@ fn number_in_text(text: &str) -> Option<&str> {
     let mut scanner = JsonScanner::new(0);
     let length = match scanner.scan(text.as_bytes()).ok()? {
         Some(length) => length,
-        None if scanner.end() == JsonEnd::Whole => text.len(),
+        None if scanner.end() == JsonEnd::Complete => text.len(),
         None => return None,
     };
     let (number, rest) = text.split_at(length);

@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use quoin_gocompat::connect_text;
+use quoin_gocompat::connect_error_text;
 use quoin_tls::{
     Connector, DialError, MaybeTlsStream, ProxyMode, Socket, TlsOptions, dial, reason,
 };
@@ -28,7 +28,7 @@ struct DialerState {
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The address is unreachable. The message matches Go's, because operators search for it.
-    #[error("dial {network} {address}: {text}", text = connect_text(.reason))]
+    #[error("dial {network} {address}: {text}", text = connect_error_text(.reason))]
     Unreachable {
         /// Go's name for the network type.
         network: &'static str,

@@ -35,7 +35,7 @@ use quoin_vfs::{FileSystem, OsFs};
 pub use self::error::BootError;
 use self::listeners::bind;
 use self::recovery::recover_member;
-use self::running::Running;
+use self::running::RunningMember;
 use crate::backup;
 
 /// Runs a member until it receives a shutdown signal or is removed from the cluster. Returns the
@@ -71,7 +71,7 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
         recovered.wal.keep_segments(config.max_wals.max(2));
     }
     let dialer = &listeners.peer.tls.dialer;
-    let mut running = Running::start(&config, auth, recovered, db, dialer, runtime.handle())?;
+    let mut running = RunningMember::start(&config, auth, recovered, db, dialer, runtime.handle())?;
     running.backup = backup.map(|backup| backup.start(&running.member)).transpose()?;
     runtime.block_on(running.serve(listeners))
 }

@@ -27,30 +27,34 @@ const PERIODIC_MAX: Duration = Duration::from_secs(3600);
 /// The number of revision samples per compaction interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 /// The interval between checks in revision mode.
-const REVISION_PAUSE: Duration = Duration::from_secs(300);
+const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Proposes compactions according to `mode` whenever this member is the leader. Never returns.
 pub(crate) async fn run(member: Arc<NodeHandle>, mode: AutoCompaction) {
-    let Some(mut schedule) = Schedule::new(mode) else { return std::future::pending().await };
+    let Some(mut schedule) = CompactionSchedule::new(mode) else {
+        return std::future::pending().await;
+    };
     let begin = Instant::now();
     loop {
         schedule.sample(member.view().revision());
-        tokio::time::sleep(schedule.pause()).await;
+        tokio::time::sleep(schedule.check_interval()).await;
         if !member.is_leader() {
             continue;
         }
         let Some(revision) = schedule.due(begin.elapsed(), member.view().revision()) else {
             continue;
         };
-        let Texts { starting, completed, failed } = schedule.texts();
-        log::write(&schedule.about(record!(Info, starting, "revision" => revision)));
+        let CompactionMessages { starting, completed, failed } = schedule.messages();
+        log::write(&schedule.with_retention(record!(Info, starting, "revision" => revision)));
         match compact(&member, revision).await {
             Ok(()) | Err(Error::Compacted) => {
                 schedule.compacted(begin.elapsed(), revision);
-                log::write(&schedule.about(record!(Info, completed, "revision" => revision)));
+                log::write(
+                    &schedule.with_retention(record!(Info, completed, "revision" => revision)),
+                );
             }
             Err(error) => {
-                let failed = schedule.about(record!(Warn, failed, "revision" => revision));
+                let failed = schedule.with_retention(record!(Warn, failed, "revision" => revision));
                 log::write(&failed.with("error", error.to_string()));
             }
         }
@@ -65,7 +69,7 @@ async fn compact(member: &NodeHandle, revision: i64) -> Result<(), Error> {
 
 /// Decides when to compact, and to which revision.
 #[derive(Debug)]
-enum Schedule {
+enum CompactionSchedule {
     Periodic(Periodic),
     Revision { keep: i64, last: i64 },
 }
@@ -79,17 +83,17 @@ struct Periodic {
     last: i64,
     last_at: Duration,
     /// Whether the first retention period has elapsed.
-    settled: bool,
+    is_warmed_up: bool,
 }
 
 /// The log messages of one compaction mode.
-struct Texts {
+struct CompactionMessages {
     starting: &'static str,
     completed: &'static str,
     failed: &'static str,
 }
 
-impl Schedule {
+impl CompactionSchedule {
     fn new(mode: AutoCompaction) -> Option<Self> {
         match mode {
             AutoCompaction::Off => None,
@@ -99,19 +103,19 @@ impl Schedule {
                 samples: VecDeque::new(),
                 last: 0,
                 last_at: Duration::ZERO,
-                settled: false,
+                is_warmed_up: false,
             })),
         }
     }
 
-    fn texts(&self) -> Texts {
+    fn messages(&self) -> CompactionMessages {
         match self {
-            Self::Periodic(_) => Texts {
+            Self::Periodic(_) => CompactionMessages {
                 starting: "starting auto periodic compaction",
                 completed: "completed auto periodic compaction",
                 failed: "failed auto periodic compaction",
             },
-            Self::Revision { .. } => Texts {
+            Self::Revision { .. } => CompactionMessages {
                 starting: "starting auto revision compaction",
                 completed: "completed auto revision compaction",
                 failed: "failed auto revision compaction",
@@ -120,7 +124,7 @@ impl Schedule {
     }
 
     /// Adds the retention setting to a log record.
-    fn about(&self, record: Record) -> Record {
+    fn with_retention(&self, record: Record) -> Record {
         match self {
             Self::Periodic(periodic) => record.with("compact-period", periodic.retention),
             Self::Revision { keep, .. } => record.with("revision-compaction-retention", *keep),
@@ -128,10 +132,10 @@ impl Schedule {
     }
 
     /// Returns the delay until the next check.
-    fn pause(&self) -> Duration {
+    fn check_interval(&self) -> Duration {
         match self {
-            Self::Periodic(periodic) => periodic.pause(),
-            Self::Revision { .. } => REVISION_PAUSE,
+            Self::Periodic(periodic) => periodic.check_interval(),
+            Self::Revision { .. } => REVISION_INTERVAL,
         }
     }
 
@@ -174,22 +178,22 @@ impl Periodic {
     }
 
     /// Returns the sampling period, which is at least 1 ms even for a tiny retention.
-    fn pause(&self) -> Duration {
+    fn check_interval(&self) -> Duration {
         (self.interval() / SAMPLES_PER_INTERVAL).max(Duration::from_millis(1))
     }
 
     fn window(&self) -> usize {
-        let samples = self.retention.as_nanos() / self.pause().as_nanos();
+        let samples = self.retention.as_nanos() / self.check_interval().as_nanos();
         usize::try_from(samples).unwrap_or(usize::MAX).saturating_add(1)
     }
 
     fn due(&mut self, now: Duration) -> Option<i64> {
         let revision = *self.samples.front()?;
-        let wait = if self.settled { self.interval() } else { self.retention };
+        let wait = if self.is_warmed_up { self.interval() } else { self.retention };
         if now.saturating_sub(self.last_at) < wait || revision == self.last {
             return None;
         }
-        self.settled = true;
+        self.is_warmed_up = true;
         Some(revision)
     }
 }

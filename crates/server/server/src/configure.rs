@@ -17,7 +17,7 @@ use quoin_log::{self as log, Format, Logger};
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// How long a new member waits for peer host names to resolve, and its retry interval, as in etcd.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
-const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
+const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Loads the configuration, installs the logger, and fills in host-dependent defaults. Call this
 /// before spawning any thread.
@@ -34,15 +34,15 @@ pub fn load() -> Result<Config, ExitCode> {
     let ParsedConfig { mut config, log, notes } = parsed;
     // As in etcd, lines logged before the logger is configured are JSON, except in the legacy
     // capnslog format.
-    let is_old = log.format == Format::Capnslog;
-    if !is_old {
+    let is_capnslog = log.format == Format::Capnslog;
+    if !is_capnslog {
         notes.early.iter().for_each(|note| log::early().write(note));
     }
     match Logger::open(&log) {
         Ok(logger) => log::install(logger),
         Err(reason) => return Err(report(&EarlyExit::invalid_log_outputs(&args, &reason))),
     };
-    if is_old {
+    if is_capnslog {
         notes.early.iter().for_each(log::write);
     }
     let settled = config.apply_derived_defaults(default_host());
@@ -98,8 +98,8 @@ pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> 
             return Err(error);
         }
         log::warn!("failed to resolve URL Host", "url" => url.to_string(),
-            "host" => url.address(), "retry-interval" => RESOLVE_PAUSE, "error" => error);
-        std::thread::sleep(RESOLVE_PAUSE);
+            "host" => url.address(), "retry-interval" => RESOLVE_RETRY_DELAY, "error" => error);
+        std::thread::sleep(RESOLVE_RETRY_DELAY);
     }
 }
 

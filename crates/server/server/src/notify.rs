@@ -28,7 +28,7 @@ use tokio::time::Instant;
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The number of pings per watchdog timeout, as systemd recommends.
-const SIGNS_PER_TIMEOUT: u32 = 2;
+const PINGS_PER_TIMEOUT: u32 = 2;
 
 const READY: &str = "READY=1";
 const STOPPING: &str = "STOPPING=1";
@@ -43,13 +43,13 @@ pub(crate) struct ServiceManager {
 
 impl ServiceManager {
     /// Reads the service manager's settings from the environment.
-    pub(crate) fn of_environment() -> Self {
+    pub(crate) fn from_env() -> Self {
         Self::new(|name| std::env::var_os(name), std::process::id())
     }
 
     fn new(variable: impl Fn(&str) -> Option<OsString>, own_id: u32) -> Self {
         let text = |name| Some(variable(name)?.to_str()?.to_owned());
-        let is_meant = match text("WATCHDOG_PID") {
+        let is_for_this_process = match text("WATCHDOG_PID") {
             Some(id) => id.parse() == Ok(own_id),
             None => true,
         };
@@ -57,7 +57,7 @@ impl ServiceManager {
         let socket = variable("NOTIFY_SOCKET").filter(|socket| !socket.is_empty());
         Self {
             watchdog: watchdog_us
-                .filter(|time| *time > 0 && is_meant && socket.is_some())
+                .filter(|time| *time > 0 && is_for_this_process && socket.is_some())
                 .map(Duration::from_micros),
             socket,
         }
@@ -82,14 +82,14 @@ impl ServiceManager {
     }
 
     /// Sends watchdog pings for as long as the process runs, if the watchdog is enabled.
-    pub(crate) async fn give_signs_of_life(self, member: Arc<NodeHandle>) {
+    pub(crate) async fn run_watchdog(self, member: Arc<NodeHandle>) {
         let Some(allowed) = self.watchdog else { return };
-        let mut signs = tokio::time::interval(allowed / SIGNS_PER_TIMEOUT);
+        let mut pings = tokio::time::interval(allowed / PINGS_PER_TIMEOUT);
         let mut last_ticks = member.ticks();
         let mut last_progress = Instant::now();
         let mut has_failed = false;
         loop {
-            signs.tick().await;
+            pings.tick().await;
             let ticks = member.ticks();
             if ticks != last_ticks {
                 (last_ticks, last_progress) = (ticks, Instant::now());

@@ -15,7 +15,7 @@ pub fn main() -> ExitCode {
     process::exit_on_signals();
     process::raise_file_limit();
     restore_name();
-    if let Err(error) = signals::take() {
+    if let Err(error) = signals::install_handlers() {
         log::warn!("failed to install signal handlers", "error" => error.to_string());
     }
     if let Some(code) = subcommand::run() {
@@ -27,7 +27,7 @@ pub fn main() -> ExitCode {
     };
     let data_dir = config.data_dir.clone();
     match boot::run(config) {
-        Ok(Some(signal)) => die_by(signal),
+        Ok(Some(signal)) => exit_with_signal(signal),
         Ok(None) => ExitCode::SUCCESS,
         Err(BootError::Logged) => ExitCode::FAILURE,
         Err(error) => {
@@ -46,7 +46,7 @@ pub fn main() -> ExitCode {
 
 /// Terminates the process with the signal that triggered the shutdown, as etcd does. PID 1 in a
 /// container cannot be killed that way, so it exits normally.
-fn die_by(signal: i32) -> ExitCode {
+fn exit_with_signal(signal: i32) -> ExitCode {
     if std::process::id() != 1 {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }

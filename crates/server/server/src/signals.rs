@@ -20,12 +20,12 @@ use signal_hook::flag;
 const SIGPWR: i32 = 30;
 
 /// The standard signals that are ignored.
-const SURVIVED: [i32; 10] =
+const IGNORED: [i32; 10] =
     [SIGALRM, SIGIO, SIGPIPE, SIGPROF, SIGPWR, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ];
 
 /// The real-time signals that are ignored. Signal 34 terminates Go programs, and the lower ones
 /// belong to the C library.
-const SURVIVED_REAL_TIME: RangeInclusive<i32> = 35..=64;
+const IGNORED_REAL_TIME: RangeInclusive<i32> = 35..=64;
 
 /// The exit code of a Go program after SIGQUIT.
 const QUIT_CODE: i32 = 2;
@@ -34,10 +34,10 @@ const QUIT_CODE: i32 = 2;
 ///
 /// # Errors
 /// Fails if the operating system rejects a handler.
-pub fn take() -> io::Result<()> {
+pub fn install_handlers() -> io::Result<()> {
     // Use a no-op handler instead of `SIG_IGN`, which child processes would inherit.
     let unread = Arc::new(AtomicBool::new(false));
-    for signal in SURVIVED.into_iter().chain(SURVIVED_REAL_TIME) {
+    for signal in IGNORED.into_iter().chain(IGNORED_REAL_TIME) {
         flag::register(signal, Arc::clone(&unread))?;
     }
     flag::register_conditional_shutdown(SIGQUIT, QUIT_CODE, Arc::new(AtomicBool::new(true)))?;

@@ -14,7 +14,7 @@ use crate::notify::ServiceManager;
 /// before spawning any thread.
 pub fn run() -> Option<ExitCode> {
     let arguments: Vec<Vec<u8>> = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
-    let on_ready = || ServiceManager::of_environment().ready();
+    let on_ready = || ServiceManager::from_env().ready();
     match arguments.first()?.as_slice() {
         b"gateway" => Some(quoin_proxy::tcp::run(arguments, on_ready)),
         b"grpc-proxy" => Some(quoin_proxy::grpc::run(arguments, on_ready)),

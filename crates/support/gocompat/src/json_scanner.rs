@@ -12,9 +12,9 @@ use crate::quote;
 /// Validates one JSON value incrementally and finds its end.
 #[derive(Clone, Debug)]
 pub struct JsonScanner {
-    state: State,
+    state: ScanState,
     /// The stack of open objects and arrays, outermost first.
-    open: Vec<Open>,
+    open: Vec<Container>,
     depth_max: usize,
 }
 
@@ -22,22 +22,22 @@ pub struct JsonScanner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JsonEnd {
     /// The value is complete.
-    Whole,
+    Complete,
     /// The input is empty or only whitespace.
-    Blank,
+    Empty,
     /// The value is truncated.
-    Cut,
+    Truncated,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Open {
+enum Container {
     Object,
     Array,
 }
 
 /// The input that the scanner expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum ScanState {
     /// A value, or `]` directly after `[`.
     Value {
         may_end: bool,
@@ -82,7 +82,7 @@ enum Number {
 impl JsonScanner {
     /// Creates a scanner that allows arrays and objects to nest `depth_max` deep.
     pub fn new(depth_max: usize) -> Self {
-        Self { state: State::Value { may_end: false }, open: Vec::new(), depth_max }
+        Self { state: ScanState::Value { may_end: false }, open: Vec::new(), depth_max }
     }
 
     /// Scans the next chunk. If the value is complete, returns how many bytes of this chunk it
@@ -93,7 +93,7 @@ impl JsonScanner {
     pub fn scan(&mut self, text: &[u8]) -> Result<Option<usize>, String> {
         let mut at = 0;
         while let Some(&byte) = text.get(at) {
-            if let State::Text { .. } = self.state {
+            if let ScanState::Text { .. } = self.state {
                 // Fast path: most bytes of a request are inside strings.
                 let special = |byte: &u8| matches!(byte, b'"' | b'\\' | 0..b' ');
                 match text[at..].iter().position(special) {
@@ -110,7 +110,7 @@ impl JsonScanner {
             }
             self.step(byte)?;
             at += 1;
-            if self.open.is_empty() && self.state == State::AfterValue {
+            if self.open.is_empty() && self.state == ScanState::AfterValue {
                 return Ok(Some(at));
             }
         }
@@ -120,22 +120,22 @@ impl JsonScanner {
     /// Returns the state of the value, assuming that no more input follows.
     pub fn end(&self) -> JsonEnd {
         match self.state {
-            State::AfterValue if self.open.is_empty() => JsonEnd::Whole,
-            State::Number(last) if self.open.is_empty() && last.may_end() => JsonEnd::Whole,
-            State::Value { .. } if self.open.is_empty() => JsonEnd::Blank,
-            _ => JsonEnd::Cut,
+            ScanState::AfterValue if self.open.is_empty() => JsonEnd::Complete,
+            ScanState::Number(last) if self.open.is_empty() && last.may_end() => JsonEnd::Complete,
+            ScanState::Value { .. } if self.open.is_empty() => JsonEnd::Empty,
+            _ => JsonEnd::Truncated,
         }
     }
 
     /// Returns Go's error message for a trailing byte after the top-level value.
-    pub fn unexpected_behind_value(byte: u8) -> String {
+    pub fn unexpected_after_value(byte: u8) -> String {
         invalid(byte, "after top-level value")
     }
 
     /// Returns whether `byte` terminates a top-level number.
     fn ends_before(&self, byte: u8) -> bool {
         match self.state {
-            State::Number(last) => {
+            ScanState::Number(last) => {
                 self.open.is_empty() && last.may_end() && last.next(byte).is_none()
             }
             _ => false,
@@ -143,46 +143,51 @@ impl JsonScanner {
     }
 
     fn step(&mut self, byte: u8) -> Result<(), String> {
-        let is_blank = matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
+        let is_whitespace = matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         self.state = match self.state {
-            State::Value { .. } | State::Name { .. } | State::Colon | State::AfterValue
-                if is_blank =>
+            ScanState::Value { .. }
+            | ScanState::Name { .. }
+            | ScanState::Colon
+            | ScanState::AfterValue
+                if is_whitespace =>
             {
                 return Ok(());
             }
-            State::Value { may_end: true } if byte == b']' => self.close(),
-            State::Value { .. } => self.begin_value(byte)?,
-            State::Name { may_end: true } if byte == b'}' => self.close(),
-            State::Name { .. } if byte == b'"' => State::Text { is_name: true },
-            State::Name { .. } => {
+            ScanState::Value { may_end: true } if byte == b']' => self.close(),
+            ScanState::Value { .. } => self.begin_value(byte)?,
+            ScanState::Name { may_end: true } if byte == b'}' => self.close(),
+            ScanState::Name { .. } if byte == b'"' => ScanState::Text { is_name: true },
+            ScanState::Name { .. } => {
                 return Err(invalid(byte, "looking for beginning of object key string"));
             }
-            State::Colon if byte == b':' => State::Value { may_end: false },
-            State::Colon => return Err(invalid(byte, "after object key")),
-            State::AfterValue => self.after_value(byte)?,
-            State::Text { is_name } => match byte {
-                b'"' if is_name => State::Colon,
-                b'"' => State::AfterValue,
-                b'\\' => State::Escape { is_name },
+            ScanState::Colon if byte == b':' => ScanState::Value { may_end: false },
+            ScanState::Colon => return Err(invalid(byte, "after object key")),
+            ScanState::AfterValue => self.after_value(byte)?,
+            ScanState::Text { is_name } => match byte {
+                b'"' if is_name => ScanState::Colon,
+                b'"' => ScanState::AfterValue,
+                b'\\' => ScanState::Escape { is_name },
                 0..b' ' => return Err(invalid(byte, "in string literal")),
-                _ => State::Text { is_name },
+                _ => ScanState::Text { is_name },
             },
-            State::Escape { is_name } => match byte {
-                b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"' => State::Text { is_name },
-                b'u' => State::Hex { is_name, missing: 4 },
+            ScanState::Escape { is_name } => match byte {
+                b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"' => {
+                    ScanState::Text { is_name }
+                }
+                b'u' => ScanState::Hex { is_name, missing: 4 },
                 _ => return Err(invalid(byte, "in string escape code")),
             },
-            State::Hex { .. } if !byte.is_ascii_hexdigit() => {
+            ScanState::Hex { .. } if !byte.is_ascii_hexdigit() => {
                 return Err(invalid(byte, "in \\u hexadecimal character escape"));
             }
-            State::Hex { is_name, missing: 0 | 1 } => State::Text { is_name },
-            State::Hex { is_name, missing } => State::Hex { is_name, missing: missing - 1 },
-            State::Word { word, length } => after_letter(word, length, byte)?,
-            State::Number(last) => match last.next(byte) {
-                Some(next) => State::Number(next),
-                None if !last.may_end() => return Err(invalid(byte, last.place())),
+            ScanState::Hex { is_name, missing: 0 | 1 } => ScanState::Text { is_name },
+            ScanState::Hex { is_name, missing } => ScanState::Hex { is_name, missing: missing - 1 },
+            ScanState::Word { word, length } => after_letter(word, length, byte)?,
+            ScanState::Number(last) => match last.next(byte) {
+                Some(next) => ScanState::Number(next),
+                None if !last.may_end() => return Err(invalid(byte, last.context())),
                 None => {
-                    self.state = State::AfterValue;
+                    self.state = ScanState::AfterValue;
                     return self.step(byte);
                 }
             },
@@ -190,17 +195,17 @@ impl JsonScanner {
         Ok(())
     }
 
-    fn begin_value(&mut self, byte: u8) -> Result<State, String> {
+    fn begin_value(&mut self, byte: u8) -> Result<ScanState, String> {
         let (open, state) = match byte {
-            b'{' => (Open::Object, State::Name { may_end: true }),
-            b'[' => (Open::Array, State::Value { may_end: true }),
-            b'"' => return Ok(State::Text { is_name: false }),
-            b't' => return Ok(State::Word { word: "true", length: 1 }),
-            b'f' => return Ok(State::Word { word: "false", length: 1 }),
-            b'n' => return Ok(State::Word { word: "null", length: 1 }),
-            b'-' => return Ok(State::Number(Number::Sign)),
-            b'0' => return Ok(State::Number(Number::LeadingZero)),
-            b'1'..=b'9' => return Ok(State::Number(Number::Digit)),
+            b'{' => (Container::Object, ScanState::Name { may_end: true }),
+            b'[' => (Container::Array, ScanState::Value { may_end: true }),
+            b'"' => return Ok(ScanState::Text { is_name: false }),
+            b't' => return Ok(ScanState::Word { word: "true", length: 1 }),
+            b'f' => return Ok(ScanState::Word { word: "false", length: 1 }),
+            b'n' => return Ok(ScanState::Word { word: "null", length: 1 }),
+            b'-' => return Ok(ScanState::Number(Number::Sign)),
+            b'0' => return Ok(ScanState::Number(Number::LeadingZero)),
+            b'1'..=b'9' => return Ok(ScanState::Number(Number::Digit)),
             _ => return Err(invalid(byte, "looking for beginning of value")),
         };
         if self.open.len() >= self.depth_max {
@@ -210,20 +215,20 @@ impl JsonScanner {
         Ok(state)
     }
 
-    fn after_value(&mut self, byte: u8) -> Result<State, String> {
+    fn after_value(&mut self, byte: u8) -> Result<ScanState, String> {
         match (self.open.last(), byte) {
-            (Some(Open::Object), b',') => Ok(State::Name { may_end: false }),
-            (Some(Open::Array), b',') => Ok(State::Value { may_end: false }),
-            (Some(Open::Object), b'}') | (Some(Open::Array), b']') => Ok(self.close()),
-            (Some(Open::Object), _) => Err(invalid(byte, "after object key:value pair")),
-            (Some(Open::Array), _) => Err(invalid(byte, "after array element")),
-            (None, _) => Err(Self::unexpected_behind_value(byte)),
+            (Some(Container::Object), b',') => Ok(ScanState::Name { may_end: false }),
+            (Some(Container::Array), b',') => Ok(ScanState::Value { may_end: false }),
+            (Some(Container::Object), b'}') | (Some(Container::Array), b']') => Ok(self.close()),
+            (Some(Container::Object), _) => Err(invalid(byte, "after object key:value pair")),
+            (Some(Container::Array), _) => Err(invalid(byte, "after array element")),
+            (None, _) => Err(Self::unexpected_after_value(byte)),
         }
     }
 
-    fn close(&mut self) -> State {
+    fn close(&mut self) -> ScanState {
         self.open.pop();
-        State::AfterValue
+        ScanState::AfterValue
     }
 }
 
@@ -251,7 +256,7 @@ impl Number {
     }
 
     /// Returns the context for Go's error message about a missing digit.
-    fn place(self) -> &'static str {
+    fn context(self) -> &'static str {
         match self {
             Self::Point => "after decimal point in numeric literal",
             Self::Exponent | Self::ExponentSign => "in exponent of numeric literal",
@@ -264,18 +269,18 @@ impl Number {
     }
 }
 
-fn after_letter(word: &'static str, length: usize, byte: u8) -> Result<State, String> {
+fn after_letter(word: &'static str, length: usize, byte: u8) -> Result<ScanState, String> {
     let expected = word.as_bytes()[length];
     if byte != expected {
-        let place = format!("in literal {word} (expecting {})", quote_byte(expected));
-        return Err(invalid(byte, &place));
+        let context = format!("in literal {word} (expecting {})", quote_byte(expected));
+        return Err(invalid(byte, &context));
     }
     let length = length + 1;
-    Ok(if length == word.len() { State::AfterValue } else { State::Word { word, length } })
+    Ok(if length == word.len() { ScanState::AfterValue } else { ScanState::Word { word, length } })
 }
 
-fn invalid(byte: u8, place: &str) -> String {
-    format!("invalid character {} {place}", quote_byte(byte))
+fn invalid(byte: u8, context: &str) -> String {
+    format!("invalid character {} {context}", quote_byte(byte))
 }
 
 /// Formats a byte in single quotes, as Go's JSON decoder does.
@@ -300,7 +305,7 @@ mod tests {
         let mut passed = 0;
         for part in text.chunks(piece) {
             if let Some(length) = scanner.scan(part)? {
-                return Ok((passed + length, JsonEnd::Whole));
+                return Ok((passed + length, JsonEnd::Complete));
             }
             passed += part.len();
         }
@@ -323,18 +328,18 @@ mod tests {
             let text = [value, rest].concat();
             for piece in 1..=text.len() {
                 let found = scan(text.as_bytes(), piece);
-                assert_eq!(found, Ok((value.len(), JsonEnd::Whole)), "{text} by {piece}");
+                assert_eq!(found, Ok((value.len(), JsonEnd::Complete)), "{text} by {piece}");
             }
         }
         for (text, end) in [
-            ("", JsonEnd::Blank),
-            (" \n", JsonEnd::Blank),
-            ("{", JsonEnd::Cut),
-            ("-", JsonEnd::Cut),
-            ("1.", JsonEnd::Cut),
-            ("\"a", JsonEnd::Cut),
-            ("tru", JsonEnd::Cut),
-            ("[1", JsonEnd::Cut),
+            ("", JsonEnd::Empty),
+            (" \n", JsonEnd::Empty),
+            ("{", JsonEnd::Truncated),
+            ("-", JsonEnd::Truncated),
+            ("1.", JsonEnd::Truncated),
+            ("\"a", JsonEnd::Truncated),
+            ("tru", JsonEnd::Truncated),
+            ("[1", JsonEnd::Truncated),
         ] {
             assert_eq!(scan(text.as_bytes(), 1), Ok((text.len(), end)), "{text}");
         }

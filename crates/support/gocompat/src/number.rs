@@ -56,9 +56,9 @@ impl fmt::Display for NumberError {
 ///
 /// Fails if the syntax is invalid or the value does not fit in `T`. A sign is invalid.
 pub fn parse_uint<T: TryFrom<u64>>(text: &str, base: Base) -> Result<T, NumberError> {
-    let refuse = |reason| NumberError { function: "ParseUint", text: text.to_owned(), reason };
-    let value = magnitude(text, base).map_err(refuse)?;
-    T::try_from(value).map_err(|_| refuse(Reason::Range))
+    let error_for = |reason| NumberError { function: "ParseUint", text: text.to_owned(), reason };
+    let value = magnitude(text, base).map_err(error_for)?;
+    T::try_from(value).map_err(|_| error_for(Reason::Range))
 }
 
 /// Parses a signed integer, like `strconv.ParseInt`.
@@ -67,13 +67,13 @@ pub fn parse_uint<T: TryFrom<u64>>(text: &str, base: Base) -> Result<T, NumberEr
 ///
 /// Fails if the syntax is invalid or the value does not fit in `T`.
 pub fn parse_int<T: TryFrom<i128>>(text: &str, base: Base) -> Result<T, NumberError> {
-    let refuse = |reason| NumberError { function: "ParseInt", text: text.to_owned(), reason };
+    let error_for = |reason| NumberError { function: "ParseInt", text: text.to_owned(), reason };
     let (is_negative, digits) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let value = i128::from(magnitude(digits, base).map_err(refuse)?);
-    T::try_from(if is_negative { -value } else { value }).map_err(|_| refuse(Reason::Range))
+    let value = i128::from(magnitude(digits, base).map_err(error_for)?);
+    T::try_from(if is_negative { -value } else { value }).map_err(|_| error_for(Reason::Range))
 }
 
 fn magnitude(text: &str, base: Base) -> Result<u64, Reason> {
@@ -131,7 +131,7 @@ pub fn parse_bool(text: &str) -> Result<bool, NumberError> {
 
 /// Formats an ID like Go's `%016x`: 16 hex digits, or a minus sign and 15 digits. [`parse_int`]
 /// parses the result.
-pub fn id_text(id: i64) -> String {
+pub fn format_id(id: i64) -> String {
     if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
 }
 
@@ -150,7 +150,7 @@ mod tests {
             (i64::MAX, "7fffffffffffffff"),
             (i64::MIN, "-8000000000000000"),
         ] {
-            assert_eq!(id_text(id), text);
+            assert_eq!(format_id(id), text);
             assert_eq!(parse_int(text, Base::Sixteen), Ok(id));
         }
     }

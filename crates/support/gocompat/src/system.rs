@@ -17,7 +17,7 @@ pub fn system_error(error: &io::Error) -> String {
 
 /// Formats a dial error as Go does. Only errors from the system call get the `connect:` prefix; a
 /// failed name lookup does not.
-pub fn connect_text(error: &io::Error) -> String {
+pub fn connect_error_text(error: &io::Error) -> String {
     let text = system_error(error);
     if error.raw_os_error().is_some() { format!("connect: {text}") } else { text }
 }

@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn refused(text: &str, error: &str) {
+    fn assert_rejected(text: &str, error: &str) {
         let result = Url::parse(text).map(|url| url.to_string());
         assert_eq!(result, Err(error.to_owned()), "{text}");
     }
@@ -343,29 +343,35 @@ mod tests {
         let form = "URL address does not have the form \"host:port\": ";
         let scheme = "URL scheme must be http, https, unix, or unixs: ";
         for text in ["http://1.2.3.4", "http:a:1", "http://[::1]"] {
-            refused(text, &format!("{form}{text}"));
+            assert_rejected(text, &format!("{form}{text}"));
         }
         for text in ["foo", "a:1", "localhost:2380", "http", "ftp://a:1", ""] {
-            refused(text, &format!("{scheme}{text}"));
+            assert_rejected(text, &format!("{scheme}{text}"));
         }
-        refused("http://1.2.3.4:1/", "URL must not contain a path: http://1.2.3.4:1/");
-        refused("http:///a", &format!("{form}http:///a"));
+        assert_rejected("http://1.2.3.4:1/", "URL must not contain a path: http://1.2.3.4:1/");
+        assert_rejected("http:///a", &format!("{form}http:///a"));
         let colon = "first path segment in URL cannot contain colon";
-        refused("127.0.0.1:2380", &format!("parse \"127.0.0.1:2380\": {colon}"));
-        refused("1http://a", &format!("parse \"1http://a\": {colon}"));
-        refused("://x", "parse \"://x\": missing protocol scheme");
-        refused("http://a:x", "parse \"http://a:x\": invalid port \":x\" after host");
-        refused("http://a:b:1", "parse \"http://a:b:1\": invalid port \":b:1\" after host");
-        refused("http://[::1]2:3", "parse \"http://[::1]2:3\": invalid port \"2:3\" after host");
-        refused("http://[::1:1", "parse \"http://[::1:1\": missing ']' in host");
-        refused("http://[1.2.3.4]:5", "parse \"http://[1.2.3.4]:5\": invalid IP-literal");
-        refused(
+        assert_rejected("127.0.0.1:2380", &format!("parse \"127.0.0.1:2380\": {colon}"));
+        assert_rejected("1http://a", &format!("parse \"1http://a\": {colon}"));
+        assert_rejected("://x", "parse \"://x\": missing protocol scheme");
+        assert_rejected("http://a:x", "parse \"http://a:x\": invalid port \":x\" after host");
+        assert_rejected("http://a:b:1", "parse \"http://a:b:1\": invalid port \":b:1\" after host");
+        assert_rejected(
+            "http://[::1]2:3",
+            "parse \"http://[::1]2:3\": invalid port \"2:3\" after host",
+        );
+        assert_rejected("http://[::1:1", "parse \"http://[::1:1\": missing ']' in host");
+        assert_rejected("http://[1.2.3.4]:5", "parse \"http://[1.2.3.4]:5\": invalid IP-literal");
+        assert_rejected(
             "http://[a]:1",
             "parse \"http://[a]:1\": invalid host: ParseAddr(\"a\"): unable to parse IP",
         );
-        refused("http://a b:1", "parse \"http://a b:1\": invalid character \" \" in host name");
-        refused("http://%41:1", "parse \"http://%41:1\": invalid URL escape \"%41\"");
-        refused("%zz", "parse \"%zz\": invalid URL escape \"%zz\"");
+        assert_rejected(
+            "http://a b:1",
+            "parse \"http://a b:1\": invalid character \" \" in host name",
+        );
+        assert_rejected("http://%41:1", "parse \"http://%41:1\": invalid URL escape \"%41\"");
+        assert_rejected("%zz", "parse \"%zz\": invalid URL escape \"%zz\"");
     }
 
     #[test]

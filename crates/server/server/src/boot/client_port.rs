@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::error::BootError;
 use super::listeners::client_urls;
-use super::running::Running;
+use super::running::RunningMember;
 use quoin_frontend::clock::request_timeout;
 use quoin_frontend::serve::{NetworkThreads, Router};
 use quoin_frontend::tls::ClientListener;
@@ -62,7 +62,7 @@ impl ClientPort {
     }
 }
 
-impl Running {
+impl RunningMember {
     /// Publishes this member, runs the startup checks, and admits clients.
     pub(super) async fn become_ready(
         &self,

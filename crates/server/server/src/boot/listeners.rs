@@ -10,7 +10,7 @@ use quoin_peer as peer;
 use quoin_tls::{AlpnProtocols, BoundSocket, TlsOptions};
 
 use super::error::BootError;
-use super::sockets::{self, Unbound, has_descriptors};
+use super::sockets::{self, SocketBindError, has_descriptors};
 use quoin_frontend::tls::{self, ClientListener, PeerTls, Traffic};
 
 /// etcd's error message for an HTTPS metrics URL without a certificate.
@@ -89,7 +89,7 @@ pub(super) fn client_urls(config: &Config) -> [(&[Url], Traffic); 2] {
 
 fn bind_one(url: &Url, reuse_port: bool) -> Result<BoundSocket, BootError> {
     sockets::bind(url, reuse_port).map_err(|bind_error| {
-        let Unbound { network, address, reason } = bind_error;
+        let SocketBindError { network, address, reason } = bind_error;
         BootError::Listen { network, address, reason }
     })
 }

@@ -31,7 +31,7 @@ use quoin_frontend::clock::{now_ms, request_timeout};
 const EXTENSIVE: &str = "extensive";
 
 /// A member whose consensus and log threads are running.
-pub(super) struct Running {
+pub(super) struct RunningMember {
     pub(super) config: Arc<Config>,
     pub(super) auth: Arc<Authenticator>,
     pub(super) member: Arc<NodeHandle>,
@@ -48,7 +48,7 @@ pub(super) struct Running {
     pub(super) can_rebuild: bool,
 }
 
-impl Running {
+impl RunningMember {
     pub(super) fn start(
         config: &Arc<Config>,
         auth: Arc<Authenticator>,
@@ -138,8 +138,8 @@ fn new_member(
 /// Returns the peer URLs of other members. The list saved by a rebuild takes precedence, because it
 /// may be newer than the flags.
 fn contacts(config: &Config, rebuild: Option<Rebuild>) -> Vec<String> {
-    let noted = rebuild.map(|rebuild| rebuild.contacts).filter(|contacts| !contacts.is_empty());
-    noted.unwrap_or_else(|| join::seed_urls(config))
+    let saved = rebuild.map(|rebuild| rebuild.contacts).filter(|contacts| !contacts.is_empty());
+    saved.unwrap_or_else(|| join::seed_urls(config))
 }
 
 fn transport(

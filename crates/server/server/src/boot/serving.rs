@@ -24,7 +24,7 @@ use super::client_port::ClientPort;
 use super::election;
 use super::error::BootError;
 use super::listeners::{Listeners, PeerListeners};
-use super::running::Running;
+use super::running::RunningMember;
 use crate::notify::ServiceManager;
 use quoin_api_v2::V2Service;
 use quoin_frontend::clock::request_timeout;
@@ -32,7 +32,7 @@ use quoin_frontend::exporter::Exporter;
 use quoin_frontend::http::MetricsServer;
 use quoin_frontend::serve::Router;
 
-impl Running {
+impl RunningMember {
     /// Serves until a shutdown signal arrives or this member is removed, then shuts down.
     pub(super) async fn serve(self, listeners: Listeners) -> Result<Option<i32>, BootError> {
         let (stop_peers, peers_stopped) = watch::channel(false);
@@ -64,9 +64,9 @@ impl Running {
             self.changes.clone(),
             Arc::clone(&services.response_budget),
         ));
-        let manager = ServiceManager::of_environment();
+        let manager = ServiceManager::from_env();
         // The watchdog task is not aborted with the others, because shutdown can be slow too.
-        tokio::spawn(manager.clone().give_signs_of_life(Arc::clone(&self.member)));
+        tokio::spawn(manager.clone().run_watchdog(Arc::clone(&self.member)));
         let tracing = tracing(&self.config)?;
         let router = Router::new(services.clone(), exporter, v2, &self.config, tracing.clone());
         let mut port = ClientPort::new(listeners.client, router, stop);
@@ -119,7 +119,8 @@ impl Running {
         let (member, config) = (Arc::clone(&self.member), Arc::clone(&self.config));
         let transport = Arc::clone(&self.transport);
         let leases = LeaseRouter::new(Arc::clone(&member), transport, request_timeout(&config));
-        let (auth, changes, room) = (Arc::clone(&self.auth), self.changes.clone(), Arc::default());
+        let (auth, changes, response_budget) =
+            (Arc::clone(&self.auth), self.changes.clone(), Arc::default());
         let watch = Arc::new(WatchShard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
         Services {
@@ -131,7 +132,7 @@ impl Running {
             watch,
             quota,
             limiter,
-            response_budget: room,
+            response_budget,
             stopped,
         }
     }

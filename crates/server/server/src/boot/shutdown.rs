@@ -8,7 +8,7 @@ use quoin_node::raft::NodeId;
 use quoin_runtime::{Input, QueuedInput};
 use tokio::sync::watch;
 
-use super::running::Running;
+use super::running::RunningMember;
 use quoin_frontend::http::MetricsServer;
 use quoin_frontend::serve::NetworkThreads;
 
@@ -18,7 +18,7 @@ const TRANSFER_POLL: Duration = Duration::from_millis(10);
 /// one.
 const RELAY_HEARTBEATS: u32 = 2;
 
-impl Running {
+impl RunningMember {
     /// Shuts down in an order that loses no request: drains clients, transfers leadership, stops
     /// the threads and the peer transport, and writes the final database file.
     pub(super) async fn stop(
@@ -34,7 +34,7 @@ impl Running {
         if let Some(network) = network {
             tokio::task::spawn_blocking(move || network.stop()).await.ok();
         }
-        self.hand_over().await;
+        self.transfer_leadership().await;
         let inputs = self.inputs;
         let (threads, backup) = (self.threads, self.backup);
         let stopped = tokio::task::spawn_blocking(move || {
@@ -60,7 +60,7 @@ impl Running {
 
     /// If this member is the leader, transfers leadership to the voter that has been connected the
     /// longest.
-    async fn hand_over(&self) {
+    async fn transfer_leadership(&self) {
         let id = format!("{:x}", self.member.id);
         if !self.member.is_leader() {
             log::info!("skipped leadership transfer; local server is not leader",
@@ -83,7 +83,7 @@ impl Running {
                 "local-member-id" => id);
             return;
         };
-        let (began, transferee) = (Instant::now(), format!("{target:x}"));
+        let (started, transferee) = (Instant::now(), format!("{target:x}"));
         log::info!("leadership transfer starting", "local-member-id" => &id,
             "current-leader-member-id" => &id, "transferee-member-id" => &transferee);
         let moved = async {
@@ -97,7 +97,7 @@ impl Running {
             Ok(()) => {
                 log::info!("leadership transfer finished", "local-member-id" => &id,
                     "old-leader-member-id" => &id, "new-leader-member-id" => &transferee,
-                    "took" => began.elapsed());
+                    "took" => started.elapsed());
                 // Followers forward proposals here until they learn of the new leader.
                 tokio::time::sleep(RELAY_HEARTBEATS * self.config.heartbeat()).await;
             }

@@ -9,7 +9,7 @@ use quoin_tls::BoundSocket;
 const RESERVED_DESCRIPTORS: u64 = 150;
 
 /// An error from binding the socket of a URL.
-pub(super) struct Unbound {
+pub(super) struct SocketBindError {
     pub(super) network: &'static str,
     pub(super) address: String,
     pub(super) reason: String,
@@ -30,14 +30,14 @@ pub(super) fn has_descriptors() -> bool {
 }
 
 /// Binds the socket for a URL. `shares_port` sets `SO_REUSEPORT` on a TCP socket.
-pub(super) fn bind(url: &Url, shares_port: bool) -> Result<BoundSocket, Unbound> {
+pub(super) fn bind(url: &Url, reuse_port: bool) -> Result<BoundSocket, SocketBindError> {
     let address = url.address();
     let (network, socket) = match url.is_unix() {
         true => ("unix", BoundSocket::unix(&address)),
-        false => ("tcp", BoundSocket::tcp_with(&address, shares_port)),
+        false => ("tcp", BoundSocket::tcp_with(&address, reuse_port)),
     };
     socket.map_err(|error| {
         let reason = system_error(&error);
-        Unbound { network, address, reason: reason.to_string() }
+        SocketBindError { network, address, reason: reason.to_string() }
     })
 }

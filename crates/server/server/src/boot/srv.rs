@@ -98,18 +98,18 @@ fn members_at(
                 continue;
             }
         };
-        let Some(place) = own.iter().position(|own| *own == address) else {
+        let Some(position) = own.iter().position(|own| *own == address) else {
             members.push(format!("{unnamed}={url}"));
             unnamed += 1;
             continue;
         };
-        if advertised[place].scheme() == url.scheme() {
+        if advertised[position].scheme() == url.scheme() {
             members.push(format!("{}={url}", config.name));
         } else {
             failure = Some(format!(
                 "bootstrap at {url} from DNS for etcd-server has scheme mismatch with expected \
                  peer {}",
-                advertised[place]
+                advertised[position]
             ));
         }
     }

@@ -13,13 +13,13 @@ use quoin_runtime::NodeHandle;
 use tokio::task::JoinHandle;
 
 use super::error::BootError;
-use super::running::Running;
+use super::running::RunningMember;
 use crate::compactor;
 use quoin_api_v2::{self as v2};
 use quoin_frontend::clock::request_timeout;
 use quoin_frontend::memory;
 
-impl Running {
+impl RunningMember {
     /// Spawns the background tasks, which run until they are aborted.
     pub(super) fn start_tasks(
         &self,
@@ -28,7 +28,7 @@ impl Running {
     ) -> Result<Vec<JoinHandle<()>>, BootError> {
         let retention = self.config.auto_compaction().map_err(BootError::Bootstrap)?;
         let auto_disarm = self.config.auto_disarm;
-        let mut tasks = self.watch_cluster(peer_versions);
+        let mut tasks = self.spawn_cluster_monitors(peer_versions);
         tasks.extend([
             vital::spawn(Arc::clone(&self.watchers).run()),
             vital::spawn(v2::sync::run(Arc::clone(peer_versions))),
@@ -47,7 +47,7 @@ impl Running {
 
     /// Spawns the cluster maintenance tasks: version and downgrade monitoring, learner promotion,
     /// rebuilds, and the enabled consistency checks.
-    fn watch_cluster(&self, peer_versions: &Arc<PeerVersions>) -> Vec<JoinHandle<()>> {
+    fn spawn_cluster_monitors(&self, peer_versions: &Arc<PeerVersions>) -> Vec<JoinHandle<()>> {
         let (member, config, comparison) = (&self.member, &self.config, self.comparison());
         let period = config.downgrade_check_time.std();
         let mut tasks = vec![

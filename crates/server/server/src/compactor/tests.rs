@@ -6,12 +6,12 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// Runs a schedule for `looks` checks, adding ten revisions before each. Returns the minute and
 /// revision of each compaction.
-fn run(mode: AutoCompaction, looks: u32) -> Vec<(u64, i64)> {
-    let mut schedule = Schedule::new(mode).expect("compaction is enabled");
+fn run(mode: AutoCompaction, checks: u32) -> Vec<(u64, i64)> {
+    let mut schedule = CompactionSchedule::new(mode).expect("compaction is enabled");
     let (mut now, mut revision, mut compactions) = (Duration::ZERO, 1, vec![]);
-    for _ in 0..looks {
+    for _ in 0..checks {
         schedule.sample(revision);
-        now += schedule.pause();
+        now += schedule.check_interval();
         revision += 10;
         if let Some(due) = schedule.due(now, revision) {
             schedule.compacted(now, due);
@@ -23,7 +23,7 @@ fn run(mode: AutoCompaction, looks: u32) -> Vec<(u64, i64)> {
 
 #[test]
 fn disabled_mode_has_no_schedule() {
-    assert!(Schedule::new(AutoCompaction::Off).is_none());
+    assert!(CompactionSchedule::new(AutoCompaction::Off).is_none());
 }
 
 #[test]
@@ -42,11 +42,11 @@ fn long_retention_compacts_hourly() {
 
 #[test]
 fn idle_store_is_compacted_once() {
-    let mut schedule = Schedule::new(AutoCompaction::Periodic(10 * MINUTE)).unwrap();
+    let mut schedule = CompactionSchedule::new(AutoCompaction::Periodic(10 * MINUTE)).unwrap();
     let mut compactions = 0;
-    for look in 1..100 {
+    for check in 1..100 {
         schedule.sample(7);
-        let now = look * MINUTE;
+        let now = check * MINUTE;
         if let Some(revision) = schedule.due(now, 7) {
             schedule.compacted(now, revision);
             compactions += 1;
@@ -57,7 +57,7 @@ fn idle_store_is_compacted_once() {
 
 #[test]
 fn failed_compaction_is_retried_at_the_next_check() {
-    let mut schedule = Schedule::new(AutoCompaction::Periodic(10 * MINUTE)).unwrap();
+    let mut schedule = CompactionSchedule::new(AutoCompaction::Periodic(10 * MINUTE)).unwrap();
     schedule.sample(5);
     assert_eq!(schedule.due(9 * MINUTE, 5), None);
     assert_eq!(schedule.due(10 * MINUTE, 5), Some(5));
@@ -73,6 +73,7 @@ fn revision_mode_keeps_the_latest_revisions() {
 
 #[test]
 fn tiny_retention_does_not_busy_loop() {
-    let schedule = Schedule::new(AutoCompaction::Periodic(Duration::from_nanos(3))).unwrap();
-    assert_eq!(schedule.pause(), Duration::from_millis(1));
+    let schedule =
+        CompactionSchedule::new(AutoCompaction::Periodic(Duration::from_nanos(3))).unwrap();
+    assert_eq!(schedule.check_interval(), Duration::from_millis(1));
 }

@@ -11,18 +11,18 @@ pub struct Quoted<'a> {
 
 /// Parses the double-quoted or backquoted string at the start of `text`.
 pub fn split_quoted(text: &[u8]) -> Option<Quoted<'_>> {
-    let (&mark, inside) = text.split_first()?;
+    let (&delimiter, inside) = text.split_first()?;
     let mut end = 0;
     loop {
-        match (mark, *inside.get(end)?) {
+        match (delimiter, *inside.get(end)?) {
             (b'"', b'\\') => end += 2,
-            (b'"' | b'`', c) if c == mark => break,
+            (b'"' | b'`', c) if c == delimiter => break,
             (b'"' | b'`', _) => end += 1,
             _ => return None,
         }
     }
     let rest = &inside[end + 1..];
-    if mark == b'`' {
+    if delimiter == b'`' {
         return Some(Quoted { value: inside[..end].to_vec(), rest });
     }
     Some(Quoted { value: unquote(&inside[..end])?, rest })

@@ -4,7 +4,7 @@ use quoin_api::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
-use quoin_gocompat::{Base, id_text, parse_int};
+use quoin_gocompat::{Base, format_id, parse_int};
 
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;
@@ -104,7 +104,7 @@ pub(super) async fn keep_alive(invocation: &Invocation) -> Result<(), Exit> {
     }
     // This message is not a server response, so etcdctl prints it only in the simple format.
     if globals.printer.format == Format::Simple {
-        output::print(&format!("lease {} expired or revoked.\n", id_text(id)))?;
+        output::print(&format!("lease {} expired or revoked.\n", format_id(id)))?;
     }
     Ok(())
 }

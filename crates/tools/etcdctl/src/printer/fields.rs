@@ -5,7 +5,7 @@ use std::fmt::Display;
 use quoin_api::etcdserverpb::ResponseHeader;
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
-use quoin_gocompat::{id_text, quote};
+use quoin_gocompat::{format_id, quote};
 
 use super::{Output, Style};
 
@@ -20,7 +20,7 @@ pub(super) fn id(style: Style, id: u64) -> String {
 
 /// Formats a lease ID. With `--hex`, it is padded to 16 digits.
 pub(super) fn lease_id(style: Style, id: i64) -> String {
-    if style.hex { id_text(id) } else { id.to_string() }
+    if style.hex { format_id(id) } else { id.to_string() }
 }
 
 pub(super) fn header(

@@ -6,7 +6,7 @@
 use prost::Message;
 use quoin_api::etcdserverpb as pb;
 use quoin_cli::exit::Exit;
-use quoin_gocompat::{id_text, json_string};
+use quoin_gocompat::{format_id, json_string};
 
 use super::fields::{self, field, lease_id};
 use super::json::{self, Object};
@@ -51,7 +51,7 @@ impl Print for LiveLease {
             Self::Granted(_) => format!("granted with TTL({ttl}s)"),
             Self::Renewed(_) => format!("keepalived with TTL({ttl})"),
         };
-        Ok(writeln!(output, "lease {} {event}", id_text(id))?)
+        Ok(writeln!(output, "lease {} {event}", format_id(id))?)
     }
 
     fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
@@ -83,7 +83,7 @@ impl Print for LiveLease {
 
 impl Print for Revoked {
     fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
-        Ok(writeln!(output, "lease {} revoked", id_text(self.id))?)
+        Ok(writeln!(output, "lease {} revoked", format_id(self.id))?)
     }
 
     fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
@@ -106,7 +106,7 @@ impl Print for Revoked {
 impl Print for TimeToLive {
     fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
         let r = &self.response;
-        let id = id_text(r.id);
+        let id = format_id(r.id);
         // The server reports an unknown lease with a normal response, not an error.
         if (r.granted_ttl, r.ttl) == (0, -1) {
             return Ok(writeln!(output, "lease {id} already expired")?);
@@ -151,7 +151,7 @@ impl Print for pb::LeaseLeasesResponse {
     fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
         writeln!(output, "found {} leases", self.leases.len())?;
         for lease in &self.leases {
-            writeln!(output, "{}", id_text(lease.id))?;
+            writeln!(output, "{}", format_id(lease.id))?;
         }
         Ok(())
     }
