@@ -1,6 +1,6 @@
 //! Fuzzes the decoding of untrusted values as Kubernetes objects.
 
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 use quoin_kubernetes::{Content, open, replace};
 
 /// Decodes the input as a Kubernetes value. An unmodified object must re-encode to the same bytes.
@@ -8,9 +8,9 @@ use quoin_kubernetes::{Content, open, replace};
 pub fn kubernetes(data: &[u8]) {
     let Ok(Content::Object { node, .. }) = open(data) else { return };
     assert_eq!(replace(data, &node).as_deref(), Ok(data));
-    let Node::Map(mut fields) = node else { return };
+    let YamlNode::Map(mut fields) = node else { return };
     fields.remove("metadata");
-    if let Ok(value) = replace(data, &Node::Map(fields)) {
+    if let Ok(value) = replace(data, &YamlNode::Map(fields)) {
         assert!(matches!(open(&value), Ok(Content::Object { .. })), "{value:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Fuzzes the small text decoders: HTTP/1, YAML and JSON, Go syntax, and limit rules.
 
 use bytes::Bytes;
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{Base, GoDuration, Url, parse_int, parse_size, quote, split_quoted};
 use quoin_http_codec::http1::{RequestHead, head_length};
 use quoin_limits::Rule;
@@ -41,11 +41,11 @@ fn document(bytes: &[u8]) {
     if let Ok(file) = quoin_gocompat::yaml::read(bytes) {
         file.root.to_yaml();
     }
-    if let Ok(node) = Node::from_json(bytes) {
-        assert_eq!(Node::from_json(node.to_json().as_bytes()), Ok(node));
+    if let Ok(node) = YamlNode::from_json(bytes) {
+        assert_eq!(YamlNode::from_json(node.to_json().as_bytes()), Ok(node));
     }
     if let Ok(text) = str::from_utf8(bytes) {
-        let node = Node::Map([("name".to_owned(), Node::Text(text.to_owned()))].into());
+        let node = YamlNode::Map([("name".to_owned(), YamlNode::Text(text.to_owned()))].into());
         assert_eq!(
             quoin_gocompat::yaml::read(node.to_yaml().as_bytes()).map(|file| file.root),
             Ok(node)

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 use quoin_log::{Record, record};
 
 use super::legacy;
@@ -33,9 +33,12 @@ pub(super) fn load(
     let file = quoin_gocompat::yaml::read(bytes)
         .map_err(|reason| FileError::Logged(format!("error converting YAML to JSON: {reason}")))?;
     let entries = match file.root {
-        Node::Null => BTreeMap::new(),
-        Node::Map(entries) => entries,
-        other @ (Node::Bool(_) | Node::Number(_) | Node::Text(_) | Node::List(_)) => {
+        YamlNode::Null => BTreeMap::new(),
+        YamlNode::Map(entries) => entries,
+        other @ (YamlNode::Bool(_)
+        | YamlNode::Number(_)
+        | YamlNode::Text(_)
+        | YamlNode::List(_)) => {
             let found = other.type_name();
             let text = format!("cannot unmarshal {found} into Go value of type embed.configYAML");
             return Err(mismatch(&text));
@@ -43,7 +46,7 @@ pub(super) fn load(
     };
     let mut keys: Vec<String> = entries.keys().map(|key| fold(key)).collect();
     keys.sort();
-    if entries.get("peer-transport-security") == Some(&Node::Null) {
+    if entries.get("peer-transport-security") == Some(&YamlNode::Null) {
         return Err(FileError::Logged("invalid peer-transport-security".to_owned()));
     }
     let mut leaves = Vec::new();
@@ -61,7 +64,7 @@ pub(super) fn load(
     for (path, node) in leaves {
         let invalid = |reason| FileError::Logged(format!("invalid value for {path}: {reason}"));
         if let Some(row) = ROWS.iter().find(|row| row.key == path && !path.is_empty()) {
-            if let Node::Text(text) = &node
+            if let YamlNode::Text(text) = &node
                 && let Some(text) = row.with_unit(text)
             {
                 (row.set)(config, &text).map_err(invalid)?;
@@ -69,7 +72,9 @@ pub(super) fn load(
                 (row.load)(config, &node).map_err(|error| load_error(row, error))?;
             }
         } else if path == "v2-deprecation" {
-            let Node::Text(stage) = &node else { return Err(invalid("not a string".to_owned())) };
+            let YamlNode::Text(stage) = &node else {
+                return Err(invalid("not a string".to_owned()));
+            };
             if !stage.is_empty() {
                 config.set_v2_deprecation(stage).map_err(invalid)?;
             }
@@ -100,15 +105,15 @@ fn block(path: &str) -> Option<&'static str> {
 /// case refer to the same setting, and the key that sorts last wins.
 fn flatten(
     prefix: &str,
-    entries: BTreeMap<String, Node>,
-    leaves: &mut Vec<(String, Node)>,
+    entries: BTreeMap<String, YamlNode>,
+    leaves: &mut Vec<(String, YamlNode)>,
 ) -> Result<(), FileError> {
     for (key, node) in entries {
         let key = fold(&key);
         let path = if prefix.is_empty() { key } else { format!("{prefix}.{key}") };
         match (block(&path), node) {
-            (_, Node::Null) => {}
-            (Some(_), Node::Map(inner)) => flatten(&path, inner, leaves)?,
+            (_, YamlNode::Null) => {}
+            (Some(_), YamlNode::Map(inner)) => flatten(&path, inner, leaves)?,
             (Some(go_type), other) => {
                 let (found, field) = (other.type_name(), go_field(&path, is_security(&path)));
                 let text = format!(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use quoin_gocompat::parse_bool;
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 
 use super::value::{LoadValueError, Setting};
 
@@ -185,9 +185,9 @@ impl Setting for FeatureGates {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         match node {
-            Node::Text(text) => self.set(text).map_err(LoadValueError::Value),
+            YamlNode::Text(text) => self.set(text).map_err(LoadValueError::Value),
             other => Err(LoadValueError::Type(other.type_name().to_owned())),
         }
     }

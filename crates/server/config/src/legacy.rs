@@ -4,7 +4,7 @@
 //! Each use logs a warning that names the replacement. If both names are set, the current one wins.
 
 use quoin_gocompat::parse_bool;
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 use quoin_log::{Record, record};
 
 use super::gates::Feature;
@@ -142,30 +142,34 @@ impl LegacyFlag {
     }
 
     /// Applies a configuration file value to the flag's replacement. Returns the warning to log.
-    pub(super) fn load(&self, config: &mut Config, node: &Node) -> Result<Record, LoadValueError> {
+    pub(super) fn load(
+        &self,
+        config: &mut Config,
+        node: &YamlNode,
+    ) -> Result<Record, LoadValueError> {
         match self.action {
             Renamed(target) => {
                 let Some(row) = row(target) else { return Ok(self.note()) };
                 match node {
                     // In old configuration files, `log-output` is a single string rather than a
                     // list.
-                    Node::Text(text) if self.name == "log-output" => {
+                    YamlNode::Text(text) if self.name == "log-output" => {
                         (row.set)(config, text).map_err(LoadValueError::Value)?;
                     }
                     _ => (row.load)(config, node)?,
                 }
             }
             Gate(_) | Debug => match node {
-                Node::Bool(on) => self.switch(config, *on),
+                YamlNode::Bool(on) => self.switch(config, *on),
                 other => return Err(LoadValueError::Type(other.type_name().to_owned())),
             },
             Ignored { .. } => {}
             IgnoredIf(accepted) => match node {
-                Node::Text(text) => {
+                YamlNode::Text(text) => {
                     check_ignored_value(accepted, text).map_err(LoadValueError::Value)?
                 }
                 // etcd's YAML parser reads an unquoted `off` as a boolean.
-                Node::Bool(false) if accepted.contains(&"off") => {}
+                YamlNode::Bool(false) if accepted.contains(&"off") => {}
                 other => return Err(LoadValueError::Type(other.type_name().to_owned())),
             },
         }

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{GoDuration, Url, parse_size};
 
 use super::gates::FeatureGates;
@@ -31,7 +31,7 @@ pub(super) struct Row {
     pub(super) is_indirect: bool,
     pub(super) go_type: &'static str,
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
-    pub(super) load: fn(&mut Config, &Node) -> Result<(), LoadValueError>,
+    pub(super) load: fn(&mut Config, &YamlNode) -> Result<(), LoadValueError>,
     pub(super) show: fn(&Config) -> String,
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{Base, GoDuration, Url, parse_bool, parse_int, parse_uint, quote};
 
 /// An error from loading a value from the configuration file.
@@ -37,28 +37,28 @@ pub(super) trait Setting {
     fn set(&mut self, text: &str) -> Result<(), String>;
 
     /// Loads a value from the configuration file. Never called with null, which keeps the default.
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError>;
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError>;
 
     /// Formats the value in flag syntax.
     fn show(&self) -> String;
 }
 
-fn load_text(node: &Node) -> Result<&str, LoadValueError> {
+fn load_text(node: &YamlNode) -> Result<&str, LoadValueError> {
     match node {
-        Node::Text(text) => Ok(text),
+        YamlNode::Text(text) => Ok(text),
         other => Err(LoadValueError::Type(other.type_name().to_owned())),
     }
 }
 
 /// Loads a list of strings. As in Go, a null element keeps the previous value at that position in
 /// `before`, or becomes an empty string.
-fn load_texts(node: &Node, before: &[&String]) -> Result<Vec<String>, LoadValueError> {
-    let Node::List(nodes) = node else {
+fn load_texts(node: &YamlNode, before: &[&String]) -> Result<Vec<String>, LoadValueError> {
+    let YamlNode::List(nodes) = node else {
         return Err(LoadValueError::Type(node.type_name().to_owned()));
     };
-    let text = |(position, node): (usize, &Node)| match node {
-        Node::Text(text) => Ok(text.clone()),
-        Node::Null => Ok(before.get(position).map(|text| (*text).clone()).unwrap_or_default()),
+    let text = |(position, node): (usize, &YamlNode)| match node {
+        YamlNode::Text(text) => Ok(text.clone()),
+        YamlNode::Null => Ok(before.get(position).map(|text| (*text).clone()).unwrap_or_default()),
         other => Err(LoadValueError::Element(other.type_name().to_owned())),
     };
     nodes.iter().enumerate().map(text).collect()
@@ -66,9 +66,9 @@ fn load_texts(node: &Node, before: &[&String]) -> Result<Vec<String>, LoadValueE
 
 /// Loads an integer from its JSON text, as Go does. A float without a fractional part is therefore
 /// accepted, unless its JSON form has an exponent.
-fn load_number<T: FromStr>(node: &Node) -> Result<T, LoadValueError> {
+fn load_number<T: FromStr>(node: &YamlNode) -> Result<T, LoadValueError> {
     let fits = match node {
-        Node::Number(digits) => digits.parse().ok(),
+        YamlNode::Number(digits) => digits.parse().ok(),
         _ => None,
     };
     fits.ok_or_else(|| LoadValueError::Type(node.number_name()))
@@ -82,7 +82,7 @@ impl Setting for String {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         load_text(node)?.clone_into(self);
         Ok(())
     }
@@ -101,9 +101,9 @@ impl Setting for bool {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = match node {
-            Node::Bool(value) => *value,
+            YamlNode::Bool(value) => *value,
             other => return Err(LoadValueError::Type(other.type_name().to_owned())),
         };
         Ok(())
@@ -123,7 +123,7 @@ impl Setting for usize {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Setting for isize {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -160,7 +160,7 @@ impl Setting for u64 {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -178,7 +178,7 @@ impl Setting for i64 {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Setting for u32 {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = load_number(node)?;
         Ok(())
     }
@@ -215,7 +215,7 @@ impl Setting for GoDuration {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = Self::from_nanos(load_number(node)?);
         Ok(())
     }
@@ -234,7 +234,7 @@ impl Setting for Vec<String> {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = load_texts(node, &self.iter().collect::<Vec<_>>())?;
         Ok(())
     }
@@ -253,7 +253,7 @@ impl Setting for BTreeSet<String> {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         *self = load_texts(node, &self.iter().collect::<Vec<_>>())?.into_iter().collect();
         Ok(())
     }
@@ -277,7 +277,7 @@ impl Setting for Vec<Url> {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         let text = load_text(node)?;
         if !text.is_empty() {
             *self = Url::parse_list(text).map_err(LoadValueError::Urls)?;
@@ -315,7 +315,7 @@ impl Setting for Hosts {
         self.0.set(text)
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         match load_text(node)? {
             "" => Ok(()),
             text => self.0.set(text).map_err(LoadValueError::Value),
@@ -355,7 +355,7 @@ impl Setting for Origins {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         match load_text(node)? {
             "" => Ok(()),
             text => self.set(text).map_err(LoadValueError::Value),
@@ -403,7 +403,7 @@ impl Setting for ClusterState {
         Ok(())
     }
 
-    fn load(&mut self, node: &Node) -> Result<(), LoadValueError> {
+    fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         let text = load_text(node)?;
         if !text.is_empty() {
             let wrong =

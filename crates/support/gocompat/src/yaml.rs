@@ -10,5 +10,5 @@ mod node;
 mod read;
 mod write;
 
-pub use node::Node;
-pub use read::{File, read};
+pub use node::YamlNode;
+pub use read::{YamlFile, read};

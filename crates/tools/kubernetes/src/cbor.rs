@@ -6,7 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ciborium::Value;
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 
 /// Tag 55799, "self-described CBOR".
 pub(crate) const PREFIX: &[u8] = b"\xd9\xd9\xf7";
@@ -14,33 +14,33 @@ pub(crate) const PREFIX: &[u8] = b"\xd9\xd9\xf7";
 const BASE64: u64 = 22;
 
 /// Decodes the bytes after [`PREFIX`].
-pub(crate) fn decode(mut bytes: &[u8]) -> Result<Node, String> {
+pub(crate) fn decode(mut bytes: &[u8]) -> Result<YamlNode, String> {
     let value = ciborium::from_reader(&mut bytes).map_err(|error| format!("CBOR: {error}"))?;
     if bytes.is_empty() { node_of(value) } else { Err("CBOR: trailing bytes".to_owned()) }
 }
 
 /// Encodes an object, with [`PREFIX`].
-pub(crate) fn encode(object: &Node) -> Result<Vec<u8>, String> {
+pub(crate) fn encode(object: &YamlNode) -> Result<Vec<u8>, String> {
     let mut bytes = PREFIX.to_vec();
     ciborium::into_writer(&value_of(object)?, &mut bytes).map_err(|error| error.to_string())?;
     Ok(bytes)
 }
 
 /// Converts a CBOR value to a node. The recursion is bounded by the CBOR decoder's depth limit.
-fn node_of(value: Value) -> Result<Node, String> {
+fn node_of(value: Value) -> Result<YamlNode, String> {
     Ok(match value {
-        Value::Null => Node::Null,
-        Value::Bool(value) => Node::Bool(value),
-        Value::Integer(number) => Node::Number(i128::from(number).to_string()),
-        Value::Float(number) if number.is_finite() => Node::Number(format!("{number:?}")),
+        Value::Null => YamlNode::Null,
+        Value::Bool(value) => YamlNode::Bool(value),
+        Value::Integer(number) => YamlNode::Number(i128::from(number).to_string()),
+        Value::Float(number) if number.is_finite() => YamlNode::Number(format!("{number:?}")),
         Value::Array(items) => {
-            Node::List(items.into_iter().map(node_of).collect::<Result<_, _>>()?)
+            YamlNode::List(items.into_iter().map(node_of).collect::<Result<_, _>>()?)
         }
         Value::Map(fields) => {
             let fields = fields.into_iter().map(|(name, it)| Ok((text_of(name)?, node_of(it)?)));
-            Node::Map(fields.collect::<Result<_, String>>()?)
+            YamlNode::Map(fields.collect::<Result<_, String>>()?)
         }
-        other => Node::Text(text_of(other)?),
+        other => YamlNode::Text(text_of(other)?),
     })
 }
 
@@ -54,20 +54,22 @@ fn text_of(value: Value) -> Result<String, String> {
     text.ok_or_else(|| "CBOR: an item has no JSON form".to_owned())
 }
 
-fn value_of(node: &Node) -> Result<Value, String> {
+fn value_of(node: &YamlNode) -> Result<Value, String> {
     let text = |text: &str| Value::Bytes(text.into());
     Ok(match node {
-        Node::Null => Value::Null,
-        Node::Bool(value) => Value::Bool(*value),
-        Node::Number(digits) => match digits.parse::<i64>() {
+        YamlNode::Null => Value::Null,
+        YamlNode::Bool(value) => Value::Bool(*value),
+        YamlNode::Number(digits) => match digits.parse::<i64>() {
             Ok(number) => number.into(),
             Err(_) => {
                 Value::Float(digits.parse().map_err(|_| format!("{digits} is not a number"))?)
             }
         },
-        Node::Text(value) => text(value),
-        Node::List(items) => Value::Array(items.iter().map(value_of).collect::<Result<_, _>>()?),
-        Node::Map(fields) => {
+        YamlNode::Text(value) => text(value),
+        YamlNode::List(items) => {
+            Value::Array(items.iter().map(value_of).collect::<Result<_, _>>()?)
+        }
+        YamlNode::Map(fields) => {
             // The deterministic order of RFC 8949: shorter names first.
             let mut fields: Vec<_> = fields.iter().collect();
             fields.sort_by_key(|(name, _)| name.len());
@@ -79,7 +81,7 @@ fn value_of(node: &Node) -> Result<Value, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Content, Node, Refusal, open, replace};
+    use crate::{Content, Refusal, YamlNode, open, replace};
 
     const STORED: &[u8] =
         b"\xd9\xd9\xf7\xa3\x41n\x82\x21\xf9\x3e\x00\x44kind\x41W\x4aapiVersion\x42v1";
@@ -89,7 +91,7 @@ mod tests {
         let Ok(Content::Object { node, .. }) = open(STORED) else { panic!("no object") };
         let json = r#"{"apiVersion":"v1","kind":"W","n":[-2,1.5]}"#;
         assert_eq!(node.to_json(), json);
-        let edited = Node::from_json(json.replace('W', "X").as_bytes()).unwrap();
+        let edited = YamlNode::from_json(json.replace('W', "X").as_bytes()).unwrap();
         let expected: Vec<u8> =
             STORED.iter().map(|&it| if it == b'W' { b'X' } else { it }).collect();
         assert_eq!(replace(STORED, &edited).unwrap(), expected);

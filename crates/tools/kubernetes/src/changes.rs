@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 use similar::{ChangeTag, TextDiff};
 
 use crate::{Content, open};
@@ -41,8 +41,8 @@ fn document(value: Option<&[u8]>) -> String {
     match open(value) {
         Ok(Content::Object { mut node, .. }) => {
             // `managedFields` changes on every write and would bury the real change.
-            if let Node::Map(fields) = &mut node
-                && let Some(Node::Map(metadata)) = fields.get_mut("metadata")
+            if let YamlNode::Map(fields) = &mut node
+                && let Some(YamlNode::Map(metadata)) = fields.get_mut("metadata")
             {
                 metadata.remove("managedFields");
             }
@@ -55,15 +55,21 @@ fn document(value: Option<&[u8]>) -> String {
 
 /// Returns the field manager that last changed a Kubernetes object, if `managedFields` records one.
 pub fn last_writer(value: &[u8]) -> Option<String> {
-    let Ok(Content::Object { node: Node::Map(mut object), .. }) = open(value) else { return None };
-    let Some(Node::Map(mut metadata)) = object.remove("metadata") else { return None };
-    let Some(Node::List(entries)) = metadata.remove("managedFields") else { return None };
-    let text = |entry: &Node, name: &str| match entry {
-        Node::Map(fields) => match fields.get(name) {
-            Some(Node::Text(text)) => Some(text.clone()),
+    let Ok(Content::Object { node: YamlNode::Map(mut object), .. }) = open(value) else {
+        return None;
+    };
+    let Some(YamlNode::Map(mut metadata)) = object.remove("metadata") else { return None };
+    let Some(YamlNode::List(entries)) = metadata.remove("managedFields") else { return None };
+    let text = |entry: &YamlNode, name: &str| match entry {
+        YamlNode::Map(fields) => match fields.get(name) {
+            Some(YamlNode::Text(text)) => Some(text.clone()),
             Some(_) | None => None,
         },
-        Node::Null | Node::Bool(_) | Node::Number(_) | Node::Text(_) | Node::List(_) => None,
+        YamlNode::Null
+        | YamlNode::Bool(_)
+        | YamlNode::Number(_)
+        | YamlNode::Text(_)
+        | YamlNode::List(_) => None,
     };
     let last = entries.iter().max_by_key(|entry| text(entry, "time"))?;
     text(last, "manager")

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 
 use crate::schema::{self, Field, Kind, Message, Shape};
 use crate::special;
 use crate::wire::{self, Value};
 
 /// The fields of an object.
-pub(crate) type Fields = BTreeMap<String, Node>;
+pub(crate) type Fields = BTreeMap<String, YamlNode>;
 
 /// Maximum message nesting: deeper than Kubernetes writes, and shallow enough for any stack.
 const DEPTH_MAX: usize = 64;
@@ -46,7 +46,7 @@ fn fields(bytes: &[u8], message: &Message, seen: &mut Seen) -> Result<Fields, St
         let values: Vec<Value<'_>> = values.map(|found| found.value).collect();
         let node = node(field, &values, seen)?;
         match node {
-            Some(Node::Map(inner)) if field.name.is_empty() => fields.extend(inner),
+            Some(YamlNode::Map(inner)) if field.name.is_empty() => fields.extend(inner),
             Some(node) if !field.name.is_empty() => {
                 fields.insert(field.name.to_owned(), node);
             }
@@ -62,28 +62,28 @@ pub(crate) fn node(
     field: &Field,
     values: &[Value<'_>],
     seen: &mut Seen,
-) -> Result<Option<Node>, String> {
+) -> Result<Option<YamlNode>, String> {
     let node = match (field.shape, values.last()) {
         (Shape::Value, Some(last)) => value(field.kind, *last, seen)?,
         (Shape::Value, None) => zero(field.kind)?,
         (Shape::Pointer, Some(last)) => return value(field.kind, *last, seen).map(Some),
-        (Shape::Pointer | Shape::List | Shape::Map, None) => Node::Null,
+        (Shape::Pointer | Shape::List | Shape::Map, None) => YamlNode::Null,
         (Shape::List, Some(_)) => {
             let items = values.iter().map(|item| value(field.kind, *item, seen));
-            return Ok(Some(Node::List(items.collect::<Result<_, _>>()?)));
+            return Ok(Some(YamlNode::List(items.collect::<Result<_, _>>()?)));
         }
         (Shape::Map, Some(_)) => {
             let entries = values.iter().map(|value| entry(field.kind, *value, seen));
-            return Ok(Some(Node::Map(entries.collect::<Result<_, _>>()?)));
+            return Ok(Some(YamlNode::Map(entries.collect::<Result<_, _>>()?)));
         }
     };
     // Go's `omitempty` never omits a struct; only `omitzero` does.
     let is_empty = match (field.shape, field.kind) {
         (Shape::Value, Kind::Text | Kind::Bytes) => {
-            matches!(&node, Node::Null) || is_text(&node, "")
+            matches!(&node, YamlNode::Null) || is_text(&node, "")
         }
-        (Shape::Value, Kind::Bool) => node == Node::Bool(false),
-        (Shape::Value, Kind::Int32 | Kind::Int64) => node == Node::Number("0".to_owned()),
+        (Shape::Value, Kind::Bool) => node == YamlNode::Bool(false),
+        (Shape::Value, Kind::Int32 | Kind::Int64) => node == YamlNode::Number("0".to_owned()),
         (Shape::Value, _) => false,
         (Shape::Pointer | Shape::List | Shape::Map, _) => true,
     };
@@ -91,12 +91,12 @@ pub(crate) fn node(
     Ok(Some(node).filter(|_| !is_omitted))
 }
 
-fn is_text(node: &Node, text: &str) -> bool {
-    matches!(node, Node::Text(found) if found == text)
+fn is_text(node: &YamlNode, text: &str) -> bool {
+    matches!(node, YamlNode::Text(found) if found == text)
 }
 
 /// Decodes a map entry into its key and value.
-fn entry(kind: Kind, entry: Value<'_>, seen: &mut Seen) -> Result<(String, Node), String> {
+fn entry(kind: Kind, entry: Value<'_>, seen: &mut Seen) -> Result<(String, YamlNode), String> {
     let (mut name, mut node) = (String::new(), None);
     for field in wire::fields(entry.bytes()?)? {
         match field.number {
@@ -107,23 +107,23 @@ fn entry(kind: Kind, entry: Value<'_>, seen: &mut Seen) -> Result<(String, Node)
     }
     let node = match (node, kind) {
         (Some(node), _) => node,
-        (None, Kind::Bytes) => Node::Text(String::new()),
+        (None, Kind::Bytes) => YamlNode::Text(String::new()),
         (None, _) => zero(kind)?,
     };
     Ok((name, node))
 }
 
 /// Decodes a single value of type `kind`.
-fn value(kind: Kind, value: Value<'_>, seen: &mut Seen) -> Result<Node, String> {
+fn value(kind: Kind, value: Value<'_>, seen: &mut Seen) -> Result<YamlNode, String> {
     Ok(match kind {
-        Kind::Text => Node::Text(String::from_utf8_lossy(value.bytes()?).into_owned()),
-        Kind::Bool => Node::Bool(value.int()? != 0),
+        Kind::Text => YamlNode::Text(String::from_utf8_lossy(value.bytes()?).into_owned()),
+        Kind::Bool => YamlNode::Bool(value.int()? != 0),
         // Go truncates the varint to its low 32 bits.
-        Kind::Int32 => Node::Number((value.int()? as i32).to_string()),
-        Kind::Int64 => Node::Number(value.int()?.to_string()),
-        Kind::Bytes => Node::Text(STANDARD.encode(value.bytes()?)),
+        Kind::Int32 => YamlNode::Number((value.int()? as i32).to_string()),
+        Kind::Int64 => YamlNode::Number(value.int()?.to_string()),
+        Kind::Bytes => YamlNode::Text(STANDARD.encode(value.bytes()?)),
         Kind::Message(group, name) => {
-            Node::Map(message(value.bytes()?, message_of(group, name)?, seen)?)
+            YamlNode::Map(message(value.bytes()?, message_of(group, name)?, seen)?)
         }
         Kind::Time
         | Kind::MicroTime
@@ -136,14 +136,14 @@ fn value(kind: Kind, value: Value<'_>, seen: &mut Seen) -> Result<Node, String> 
 }
 
 /// Returns the JSON form of Go's zero value for `kind`.
-fn zero(kind: Kind) -> Result<Node, String> {
+fn zero(kind: Kind) -> Result<YamlNode, String> {
     Ok(match kind {
-        Kind::Text => Node::Text(String::new()),
-        Kind::Bool => Node::Bool(false),
-        Kind::Int32 | Kind::Int64 => Node::Number("0".to_owned()),
-        Kind::Bytes => Node::Null,
+        Kind::Text => YamlNode::Text(String::new()),
+        Kind::Bool => YamlNode::Bool(false),
+        Kind::Int32 | Kind::Int64 => YamlNode::Number("0".to_owned()),
+        Kind::Bytes => YamlNode::Null,
         Kind::Message(group, name) => {
-            Node::Map(message(b"", message_of(group, name)?, &mut Seen::default())?)
+            YamlNode::Map(message(b"", message_of(group, name)?, &mut Seen::default())?)
         }
         Kind::Time
         | Kind::MicroTime

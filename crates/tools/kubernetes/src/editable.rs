@@ -1,6 +1,6 @@
 //! Converts a stored value to editable text and back.
 
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 
 use crate::{Content, Refusal, cbor, open, replace};
 
@@ -65,10 +65,16 @@ impl Editable {
     }
 }
 
-fn is_of_kubernetes(node: &Node) -> bool {
+fn is_of_kubernetes(node: &YamlNode) -> bool {
     match node {
-        Node::Map(fields) => ["apiVersion", "kind"].iter().all(|name| fields.contains_key(*name)),
-        Node::Null | Node::Bool(_) | Node::Number(_) | Node::Text(_) | Node::List(_) => false,
+        YamlNode::Map(fields) => {
+            ["apiVersion", "kind"].iter().all(|name| fields.contains_key(*name))
+        }
+        YamlNode::Null
+        | YamlNode::Bool(_)
+        | YamlNode::Number(_)
+        | YamlNode::Text(_)
+        | YamlNode::List(_) => false,
     }
 }
 

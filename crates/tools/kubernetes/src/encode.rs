@@ -6,7 +6,7 @@
 //!
 //! Errors start with the path in the object: `.spec.replicas: ...`.
 
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -65,13 +65,13 @@ fn part(fields: &Fields, field: &Field, old: &[&wire::Field<'_>]) -> Result<Vec<
     if !old.is_empty() && decode::node(field, &values, &mut Seen::default())?.as_ref() == node {
         return Ok(old.iter().flat_map(|old| old.bytes.to_vec()).collect());
     }
-    let node = node.unwrap_or(&Node::Null);
+    let node = node.unwrap_or(&YamlNode::Null);
     let written = match (field.shape, node) {
         (Shape::Value, node) => value(field, node, payload(old.last().copied())?, &mut bytes),
-        (Shape::Pointer | Shape::List | Shape::Map, Node::Null) => Ok(()),
+        (Shape::Pointer | Shape::List | Shape::Map, YamlNode::Null) => Ok(()),
         (Shape::Pointer, node) => value(field, node, payload(old.last().copied())?, &mut bytes),
-        (Shape::List, Node::List(items)) => list(field, items, old, &mut bytes),
-        (Shape::Map, Node::Map(entries)) => map(field, entries, old, &mut bytes),
+        (Shape::List, YamlNode::List(items)) => list(field, items, old, &mut bytes),
+        (Shape::Map, YamlNode::Map(entries)) => map(field, entries, old, &mut bytes),
         (Shape::List, other) => Err(format!(": expected a list, found {}", other.type_name())),
         (Shape::Map, other) => Err(format!(": expected an object, found {}", other.type_name())),
     };
@@ -91,20 +91,20 @@ fn payload<'a>(old: Option<&wire::Field<'a>>) -> Result<&'a [u8], String> {
 /// item with the same name or, if the length is unchanged, at the same index.
 fn list(
     field: &Field,
-    items: &[Node],
+    items: &[YamlNode],
     old: &[&wire::Field<'_>],
     bytes: &mut Vec<u8>,
 ) -> Result<(), String> {
     let one = Field { shape: Shape::Pointer, ..*field };
     let decoded = old.iter().map(|old| decode::node(&one, &[old.value], &mut Seen::default()));
-    let decoded: Vec<Option<Node>> = decoded.collect::<Result<_, _>>()?;
+    let decoded: Vec<Option<YamlNode>> = decoded.collect::<Result<_, _>>()?;
     for (index, item) in items.iter().enumerate() {
-        let is_same = |old: &Option<Node>| old.as_ref() == Some(item);
-        let has_name = |old: &Option<Node>| {
+        let is_same = |old: &Option<YamlNode>| old.as_ref() == Some(item);
+        let has_name = |old: &Option<YamlNode>| {
             name_of(item).is_some_and(|name| old.as_ref().and_then(name_of) == Some(name))
         };
         // Prefer the same index: items that look equal may differ in unknown fields.
-        let find = |test: &dyn Fn(&Option<Node>) -> bool| {
+        let find = |test: &dyn Fn(&Option<YamlNode>) -> bool| {
             let is_here = decoded.get(index).is_some_and(test);
             if is_here { Some(index) } else { decoded.iter().position(test) }
         };
@@ -119,10 +119,14 @@ fn list(
     Ok(())
 }
 
-fn name_of(node: &Node) -> Option<&Node> {
+fn name_of(node: &YamlNode) -> Option<&YamlNode> {
     match node {
-        Node::Map(fields) => fields.get("name"),
-        Node::Null | Node::Bool(_) | Node::Number(_) | Node::Text(_) | Node::List(_) => None,
+        YamlNode::Map(fields) => fields.get("name"),
+        YamlNode::Null
+        | YamlNode::Bool(_)
+        | YamlNode::Number(_)
+        | YamlNode::Text(_)
+        | YamlNode::List(_) => None,
     }
 }
 
@@ -152,31 +156,31 @@ fn map(
 }
 
 /// Appends one value. Null encodes as the zero value.
-fn value(field: &Field, node: &Node, old: &[u8], bytes: &mut Vec<u8>) -> Result<(), String> {
+fn value(field: &Field, node: &YamlNode, old: &[u8], bytes: &mut Vec<u8>) -> Result<(), String> {
     let number = field.number;
     match (field.kind, node) {
-        (Kind::Text, Node::Null) => put_bytes(bytes, number, b""),
-        (Kind::Text, Node::Text(text)) => put_bytes(bytes, number, text.as_bytes()),
-        (Kind::Bool | Kind::Int32 | Kind::Int64, Node::Null) => put_int(bytes, number, 0),
-        (Kind::Bool, Node::Bool(value)) => put_int(bytes, number, i64::from(*value)),
-        (Kind::Int32, Node::Number(digits)) => {
+        (Kind::Text, YamlNode::Null) => put_bytes(bytes, number, b""),
+        (Kind::Text, YamlNode::Text(text)) => put_bytes(bytes, number, text.as_bytes()),
+        (Kind::Bool | Kind::Int32 | Kind::Int64, YamlNode::Null) => put_int(bytes, number, 0),
+        (Kind::Bool, YamlNode::Bool(value)) => put_int(bytes, number, i64::from(*value)),
+        (Kind::Int32, YamlNode::Number(digits)) => {
             let value: i32 = digits.parse().map_err(|_| special::out_of_range(digits))?;
             put_int(bytes, number, i64::from(value));
         }
-        (Kind::Int64, Node::Number(digits)) => {
+        (Kind::Int64, YamlNode::Number(digits)) => {
             put_int(bytes, number, digits.parse().map_err(|_| special::out_of_range(digits))?);
         }
         // A nil byte slice is omitted, unlike an empty one.
-        (Kind::Bytes, Node::Null) => {}
-        (Kind::Bytes, Node::Text(text)) => {
+        (Kind::Bytes, YamlNode::Null) => {}
+        (Kind::Bytes, YamlNode::Text(text)) => {
             let value =
                 STANDARD.decode(text).map_err(|error| format!(": invalid base64: {error}"))?;
             put_bytes(bytes, number, &value);
         }
-        (Kind::Message(group, name), Node::Null | Node::Map(_)) => {
+        (Kind::Message(group, name), YamlNode::Null | YamlNode::Map(_)) => {
             let known = message_of(group, name)?;
             let inner = match node {
-                Node::Map(fields) => message(fields, known, old)?,
+                YamlNode::Map(fields) => message(fields, known, old)?,
                 _ => message(&Fields::new(), known, b"")?,
             };
             put_bytes(bytes, number, &inner);

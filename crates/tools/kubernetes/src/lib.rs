@@ -23,7 +23,7 @@ mod wire;
 
 use std::fmt;
 
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 
 use decode::Seen;
 use envelope::Envelope;
@@ -40,7 +40,7 @@ pub enum Content {
     /// A Kubernetes object, or any other JSON object.
     Object {
         /// The object's fields.
-        node: Node,
+        node: YamlNode,
         /// Whether the value has fields unknown to this release, which `node` omits.
         has_unknown_fields: bool,
     },
@@ -90,17 +90,17 @@ pub fn open(value: &[u8]) -> Result<Content, Refusal> {
         let mut seen = Seen::default();
         let mut fields =
             decode::message(&envelope.raw, message, &mut seen).map_err(Refusal::Damaged)?;
-        fields.insert("apiVersion".to_owned(), Node::Text(envelope.api_version));
-        fields.insert("kind".to_owned(), Node::Text(envelope.kind));
+        fields.insert("apiVersion".to_owned(), YamlNode::Text(envelope.api_version));
+        fields.insert("kind".to_owned(), YamlNode::Text(envelope.kind));
         let has_unknown_fields = seen.has_unknown;
-        return Ok(Content::Object { node: Node::Map(fields), has_unknown_fields });
+        return Ok(Content::Object { node: YamlNode::Map(fields), has_unknown_fields });
     }
     if let Some(rest) = value.strip_prefix(cbor::PREFIX) {
         let node = cbor::decode(rest).map_err(Refusal::Damaged)?;
         return Ok(Content::Object { node, has_unknown_fields: false });
     }
     if value.trim_ascii_start().starts_with(b"{")
-        && let Ok(node) = Node::from_json(value)
+        && let Ok(node) = YamlNode::from_json(value)
     {
         return Ok(Content::Object { node, has_unknown_fields: false });
     }
@@ -114,7 +114,7 @@ pub fn open(value: &[u8]) -> Result<Content, Refusal> {
 ///
 /// # Errors
 /// Fails if the object does not match its schema or cannot be encoded.
-pub fn replace(stored: &[u8], object: &Node) -> Result<Vec<u8>, String> {
+pub fn replace(stored: &[u8], object: &YamlNode) -> Result<Vec<u8>, String> {
     let mut object = object.clone();
     if let Ok(Content::Object { node, .. }) = open(stored) {
         object = object.with_digits_of(&node);
@@ -122,7 +122,7 @@ pub fn replace(stored: &[u8], object: &Node) -> Result<Vec<u8>, String> {
             return Ok(stored.to_vec());
         }
     }
-    let Node::Map(fields) = &object else {
+    let YamlNode::Map(fields) = &object else {
         return Err(format!("expected an object, found {}", object.type_name()));
     };
     if stored.starts_with(cbor::PREFIX) {
@@ -135,7 +135,7 @@ pub fn replace(stored: &[u8], object: &Node) -> Result<Vec<u8>, String> {
     };
     let mut fields = fields.clone();
     for (name, expected) in [("apiVersion", &envelope.api_version), ("kind", &envelope.kind)] {
-        if fields.remove(name) != Some(Node::Text(expected.clone())) {
+        if fields.remove(name) != Some(YamlNode::Text(expected.clone())) {
             return Err(format!("{name} must stay {expected}"));
         }
     }

@@ -1,7 +1,7 @@
 //! Types with a custom JSON form: times, durations, quantities, `IntOrString` and embedded JSON.
 
 use quoin_gocompat::GoDuration;
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -22,14 +22,14 @@ struct Parts<'a> {
 }
 
 /// Decodes the message of a special type into its JSON form.
-pub(crate) fn node(kind: Kind, message: &[u8]) -> Result<Node, String> {
+pub(crate) fn node(kind: Kind, message: &[u8]) -> Result<YamlNode, String> {
     if kind == Kind::Texts {
         let texts = fields(message)?.into_iter().map(|field| {
             let text = String::from_utf8_lossy(field.value.bytes()?).into_owned();
-            Ok(Node::Text(text))
+            Ok(YamlNode::Text(text))
         });
-        let texts: Vec<Node> = texts.collect::<Result<_, String>>()?;
-        return Ok(if texts.is_empty() { Node::Null } else { Node::List(texts) });
+        let texts: Vec<YamlNode> = texts.collect::<Result<_, String>>()?;
+        return Ok(if texts.is_empty() { YamlNode::Null } else { YamlNode::List(texts) });
     }
     let mut parts = Parts::default();
     for field in fields(message)? {
@@ -41,22 +41,22 @@ pub(crate) fn node(kind: Kind, message: &[u8]) -> Result<Node, String> {
     let text = || String::from_utf8_lossy(parts.text.unwrap_or_default()).into_owned();
     Ok(match kind {
         Kind::Time | Kind::MicroTime if message.is_empty() || parts.ints == [NO_TIME, 0] => {
-            Node::Null
+            YamlNode::Null
         }
-        Kind::Time => Node::Text(format!("{}Z", date(parts.ints[0])?)),
+        Kind::Time => YamlNode::Text(format!("{}Z", date(parts.ints[0])?)),
         Kind::MicroTime => {
             let micros = parts.ints[1] / MICRO;
-            Node::Text(format!("{}.{micros:06}Z", date(parts.ints[0])?))
+            YamlNode::Text(format!("{}.{micros:06}Z", date(parts.ints[0])?))
         }
-        Kind::Duration => Node::Text(GoDuration::from_nanos(parts.ints[0]).to_string()),
-        Kind::Quantity if parts.text.is_none() => Node::Text("0".to_owned()),
-        Kind::Quantity => Node::Text(text()),
-        Kind::IntOrString if parts.ints[0] == 0 => Node::Number(parts.ints[1].to_string()),
-        Kind::IntOrString => Node::Text(text()),
+        Kind::Duration => YamlNode::Text(GoDuration::from_nanos(parts.ints[0]).to_string()),
+        Kind::Quantity if parts.text.is_none() => YamlNode::Text("0".to_owned()),
+        Kind::Quantity => YamlNode::Text(text()),
+        Kind::IntOrString if parts.ints[0] == 0 => YamlNode::Number(parts.ints[1].to_string()),
+        Kind::IntOrString => YamlNode::Text(text()),
         Kind::Json => match parts.text {
-            None | Some(b"") => Node::Null,
+            None | Some(b"") => YamlNode::Null,
             Some(json) => {
-                Node::from_json(json).map_err(|error| format!("invalid JSON: {error}"))?
+                YamlNode::from_json(json).map_err(|error| format!("invalid JSON: {error}"))?
             }
         },
         Kind::Text
@@ -79,11 +79,11 @@ fn date(seconds: i64) -> Result<String, String> {
 }
 
 /// Encodes the JSON form of a special type as its message.
-pub(crate) fn message(kind: Kind, node: &Node) -> Result<Vec<u8>, String> {
+pub(crate) fn message(kind: Kind, node: &YamlNode) -> Result<Vec<u8>, String> {
     let mut message = Vec::new();
     match (kind, node) {
-        (Kind::Time | Kind::MicroTime | Kind::Json | Kind::Texts, Node::Null) => {}
-        (Kind::Time | Kind::MicroTime, Node::Text(text)) => {
+        (Kind::Time | Kind::MicroTime | Kind::Json | Kind::Texts, YamlNode::Null) => {}
+        (Kind::Time | Kind::MicroTime, YamlNode::Text(text)) => {
             let time = OffsetDateTime::parse(text, &Rfc3339);
             let time =
                 time.map_err(|_| format!(": {text:?} is not a time like 2006-01-02T15:04:05Z"))?;
@@ -91,34 +91,36 @@ pub(crate) fn message(kind: Kind, node: &Node) -> Result<Vec<u8>, String> {
             put_int(&mut message, 1, time.unix_timestamp());
             put_int(&mut message, 2, micros * MICRO);
         }
-        (Kind::Duration, Node::Null) => put_int(&mut message, 1, 0),
-        (Kind::Duration, Node::Text(text)) => {
+        (Kind::Duration, YamlNode::Null) => put_int(&mut message, 1, 0),
+        (Kind::Duration, YamlNode::Text(text)) => {
             let duration = GoDuration::parse(text).map_err(|error| format!(": {error}"))?;
             put_int(&mut message, 1, duration.nanos());
         }
-        (Kind::Quantity, Node::Null) => put_bytes(&mut message, 1, b"0"),
-        (Kind::Quantity, Node::Text(text) | Node::Number(text)) => {
+        (Kind::Quantity, YamlNode::Null) => put_bytes(&mut message, 1, b"0"),
+        (Kind::Quantity, YamlNode::Text(text) | YamlNode::Number(text)) => {
             if !is_quantity(text) {
                 return Err(format!(": {text:?} is not a quantity like 500m or 2Gi"));
             }
             put_bytes(&mut message, 1, text.as_bytes());
         }
-        (Kind::IntOrString, Node::Null | Node::Number(_) | Node::Text(_)) => {
+        (Kind::IntOrString, YamlNode::Null | YamlNode::Number(_) | YamlNode::Text(_)) => {
             let (number, text) = match node {
-                Node::Number(digits) => {
+                YamlNode::Number(digits) => {
                     (digits.parse::<i32>().map_err(|_| out_of_range(digits))?, "")
                 }
-                Node::Text(text) => (0, text.as_str()),
-                Node::Null | Node::Bool(_) | Node::List(_) | Node::Map(_) => (0, ""),
+                YamlNode::Text(text) => (0, text.as_str()),
+                YamlNode::Null | YamlNode::Bool(_) | YamlNode::List(_) | YamlNode::Map(_) => {
+                    (0, "")
+                }
             };
-            put_int(&mut message, 1, i64::from(matches!(node, Node::Text(_))));
+            put_int(&mut message, 1, i64::from(matches!(node, YamlNode::Text(_))));
             put_int(&mut message, 2, i64::from(number));
             put_bytes(&mut message, 3, text.as_bytes());
         }
         (Kind::Json, any) => put_bytes(&mut message, 1, any.to_json().as_bytes()),
-        (Kind::Texts, Node::List(items)) => {
+        (Kind::Texts, YamlNode::List(items)) => {
             for item in items {
-                let Node::Text(text) = item else {
+                let YamlNode::Text(text) = item else {
                     return Err(format!(": expected a string, found {}", item.type_name()));
                 };
                 put_bytes(&mut message, 1, text.as_bytes());

@@ -20,7 +20,7 @@ fn pod() -> Vec<u8> {
     Envelope { api_version: "v1".to_owned(), kind: "Pod".to_owned(), raw }.close()
 }
 
-fn object(value: &[u8]) -> (Node, bool) {
+fn object(value: &[u8]) -> (YamlNode, bool) {
     match open(value) {
         Ok(Content::Object { node, has_unknown_fields }) => (node, has_unknown_fields),
         other => panic!("{other:?}"),
@@ -88,7 +88,7 @@ fn json_text_binary_and_encrypted_values_are_recognized() {
     let resource = b"{\"kind\":\"Widget\",\"apiVersion\":\"x/v1\",\"spec\":{\"size\":3}}\n";
     let (node, _) = object(resource);
     assert_eq!(replace(resource, &node), Ok(resource.to_vec()));
-    let changed = Node::from_json(br#"{"spec":{"size":4},"kind":"Widget"}"#).unwrap();
+    let changed = YamlNode::from_json(br#"{"spec":{"size":4},"kind":"Widget"}"#).unwrap();
     let expected = b"{\"kind\":\"Widget\",\"spec\":{\"size\":4}}\n";
     assert_eq!(replace(resource, &changed), Ok(expected.to_vec()));
     assert_eq!(open(b"plain"), Ok(Content::Text("plain".to_owned())));

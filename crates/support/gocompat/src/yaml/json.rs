@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use crate::json_string;
 use serde_json::value::RawValue;
 
-use crate::yaml::Node;
+use crate::yaml::YamlNode;
 use crate::yaml::read::scalar::float_text;
 
 /// Maximum nesting depth; the same as for YAML.
 const DEPTH_MAX: usize = 100;
 
-impl Node {
+impl YamlNode {
     /// Parses one JSON value. For a duplicate object key, the last value wins.
     ///
     /// # Errors
@@ -91,20 +91,20 @@ impl Node {
 }
 
 /// Converts a syntactically valid JSON value to a node.
-fn read(raw: &RawValue, depth: usize) -> Result<Node, String> {
+fn read(raw: &RawValue, depth: usize) -> Result<YamlNode, String> {
     let text = raw.get();
     let failed = |error: serde_json::Error| error.to_string();
     if depth > DEPTH_MAX {
         return Err(format!("exceeded max depth of {DEPTH_MAX}"));
     }
     Ok(match text.as_bytes().first() {
-        Some(b'n') => Node::Null,
-        Some(b't') => Node::Bool(true),
-        Some(b'f') => Node::Bool(false),
-        Some(b'"') => Node::Text(serde_json::from_str(text).map_err(failed)?),
+        Some(b'n') => YamlNode::Null,
+        Some(b't') => YamlNode::Bool(true),
+        Some(b'f') => YamlNode::Bool(false),
+        Some(b'"') => YamlNode::Text(serde_json::from_str(text).map_err(failed)?),
         Some(b'[') => {
             let items: Vec<&RawValue> = serde_json::from_str(text).map_err(failed)?;
-            Node::List(
+            YamlNode::List(
                 items.into_iter().map(|item| read(item, depth + 1)).collect::<Result<_, _>>()?,
             )
         }
@@ -113,10 +113,10 @@ fn read(raw: &RawValue, depth: usize) -> Result<Node, String> {
                 serde_json::from_str(text).map_err(failed)?;
             let entries = entries.into_iter();
             let entries = entries.map(|(name, value)| Ok((name, read(value, depth + 1)?)));
-            Node::Map(entries.collect::<Result<_, String>>()?)
+            YamlNode::Map(entries.collect::<Result<_, String>>()?)
         }
         // Keep the digits verbatim: the number may not fit any numeric type.
-        _ => Node::Number(text.to_owned()),
+        _ => YamlNode::Number(text.to_owned()),
     })
 }
 
@@ -145,13 +145,13 @@ mod tests {
             (r#""<a>\n""#, r#""\u003ca\u003e\n""#),
         ] {
             assert_eq!(
-                Node::from_json(text.as_bytes()).map(|node| node.to_json()).unwrap(),
+                YamlNode::from_json(text.as_bytes()).map(|node| node.to_json()).unwrap(),
                 expected
             );
         }
         let deep = "[".repeat(10_000) + &"]".repeat(10_000);
         for text in ["", "{", "[1,]", "{} x", "01", &deep] {
-            assert!(Node::from_json(text.as_bytes()).is_err(), "{text:.20}");
+            assert!(YamlNode::from_json(text.as_bytes()).is_err(), "{text:.20}");
         }
     }
 
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn unchanged_numbers_keep_their_digits() {
         let json = r#"{"a":[15.655466379538385,1.0,1e3,123456789012345678901234567890],"b":1}"#;
-        let old = Node::from_json(json.as_bytes()).unwrap();
+        let old = YamlNode::from_json(json.as_bytes()).unwrap();
         let yaml = old.to_yaml().replace("b: 1", "b: 2");
         let new = crate::yaml::read(yaml.as_bytes()).unwrap().root.with_digits_of(&old);
         assert_eq!(new.to_json(), json.replace(r#""b":1"#, r#""b":2"#));

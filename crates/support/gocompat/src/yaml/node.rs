@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// A value in the JSON data model.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Node {
+pub enum YamlNode {
     /// JSON `null`.
     Null,
     /// A boolean.
@@ -19,7 +19,7 @@ pub enum Node {
     Map(BTreeMap<String, Self>),
 }
 
-impl Node {
+impl YamlNode {
     /// Returns the type's name for error messages.
     pub fn type_name(&self) -> &'static str {
         match self {

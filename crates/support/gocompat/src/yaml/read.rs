@@ -19,8 +19,8 @@ use std::panic;
 
 use libyaml_safer::{Error, ErrorKind, Event, EventData, Mark, Parser, ScalarStyle};
 
-use self::scalar::Scalar;
-use crate::yaml::Node;
+use self::scalar::YamlScalar;
+use crate::yaml::YamlNode;
 
 /// Maximum nesting depth of lists and mappings. etcd allows 10,000, but its configuration needs
 /// only 4.
@@ -30,13 +30,13 @@ const MAX_DEPTH: usize = 100;
 const MAX_VALUES: usize = 400_000;
 
 /// Documents with at most this many values are exempt from the alias ratio check, as in etcd.
-const FREE_VALUES: usize = 1_000;
+const ALIAS_CHECK_MIN_VALUES: usize = 1_000;
 
 /// A parsed YAML file.
 #[derive(Debug, PartialEq)]
-pub struct File {
+pub struct YamlFile {
     /// The first document; null if there is none.
-    pub root: Node,
+    pub root: YamlNode,
     /// Whether anything follows the first document. etcd ignores it.
     pub has_more_documents: bool,
 }
@@ -46,35 +46,35 @@ pub struct File {
 /// # Errors
 ///
 /// Returns etcd's error message, without the prefix that etcd adds to all of them.
-pub fn read(bytes: &[u8]) -> Result<File, String> {
+pub fn read(bytes: &[u8]) -> Result<YamlFile, String> {
     let mut text = source::decode(bytes)?;
-    let has_newline_of_ours = source::end_line(&mut text);
+    let added_newline = source::end_line(&mut text);
     // The scanner panics on a few malformed inputs, such as a tag directly before a comma.
-    panic::catch_unwind(|| read_text(&text, has_newline_of_ours))
+    panic::catch_unwind(|| read_text(&text, added_newline))
         .unwrap_or_else(|_| Err("yaml: the scanner cannot parse this file".to_owned()))
 }
 
-fn read_text(text: &str, has_newline_of_ours: bool) -> Result<File, String> {
+fn read_text(text: &str, added_newline: bool) -> Result<YamlFile, String> {
     let mut input = text.as_bytes();
     let mut parser = Parser::new();
     parser.set_input_string(&mut input);
-    let cut_at = has_newline_of_ours.then_some(text.len() as u64);
-    let mut tree = Tree { parser, cut_at, items: Vec::new(), anchors: BTreeMap::new() };
+    let cut_at = added_newline.then_some(text.len() as u64);
+    let mut tree = SyntaxTree { parser, cut_at, items: Vec::new(), anchors: BTreeMap::new() };
     let Some(root) = tree.document()? else {
-        return Ok(File { root: Node::Null, has_more_documents: false });
+        return Ok(YamlFile { root: YamlNode::Null, has_more_documents: false });
     };
     // Later documents are never read, so they need not be well-formed.
     let has_more_documents =
         !matches!(tree.parser.parse(), Ok(event) if event.data == EventData::StreamEnd);
     let items = &tree.items;
-    let mut reading =
-        Reading { items, open_aliases: BTreeSet::new(), value_count: 0, repeated_count: 0 };
-    Ok(File { root: reading.node(root)?, has_more_documents })
+    let mut resolver =
+        NodeResolver { items, open_aliases: BTreeSet::new(), value_count: 0, repeated_count: 0 };
+    Ok(YamlFile { root: resolver.node(root)?, has_more_documents })
 }
 
 /// A node of the syntax tree, before aliases and types are resolved.
-enum Item {
-    Scalar(Written),
+enum SyntaxNode {
+    Scalar(RawScalar),
     List(Vec<usize>),
     Map(Vec<(usize, usize)>),
     Alias {
@@ -86,14 +86,14 @@ enum Item {
 }
 
 /// A scalar before type resolution.
-struct Written {
+struct RawScalar {
     tag: Option<String>,
     text: String,
     /// Whether the scalar has neither quotes nor a tag.
     is_plain: bool,
 }
 
-impl Written {
+impl RawScalar {
     fn is_merge(&self) -> bool {
         self.text == "<<" && (self.is_plain || self.tag.as_deref() == Some(scalar::MERGE_TAG))
     }
@@ -101,15 +101,15 @@ impl Written {
 
 /// Builds the syntax tree. Nodes refer to each other by index, because an alias may point to its
 /// own ancestor.
-struct Tree<'a, 'b> {
+struct SyntaxTree<'a, 'b> {
     parser: Parser<&'a mut &'b [u8]>,
     /// The end offset of the text, if `source::end_line` added a final newline.
     cut_at: Option<u64>,
-    items: Vec<Item>,
+    items: Vec<SyntaxNode>,
     anchors: BTreeMap<String, usize>,
 }
 
-impl Tree<'_, '_> {
+impl SyntaxTree<'_, '_> {
     /// Parses the first document and returns the index of its root.
     fn document(&mut self) -> Result<Option<usize>, String> {
         loop {
@@ -150,15 +150,15 @@ impl Tree<'_, '_> {
                     Some(text) if is_cut => text.to_owned(),
                     _ => value,
                 };
-                Ok(self.place(anchor, Item::Scalar(Written { tag, text, is_plain })))
+                Ok(self.slot(anchor, SyntaxNode::Scalar(RawScalar { tag, text, is_plain })))
             }
             EventData::Alias { anchor } => match self.anchors.get(&anchor) {
-                Some(&target) => Ok(self.place(None, Item::Alias { anchor, target })),
+                Some(&target) => Ok(self.slot(None, SyntaxNode::Alias { anchor, target })),
                 None => Err(format!("yaml: unknown anchor '{anchor}' referenced")),
             },
             EventData::SequenceStart { anchor, .. } => {
                 // Register the anchor first: the list may contain an alias to itself.
-                let list = self.place(anchor, Item::Open);
+                let list = self.slot(anchor, SyntaxNode::Open);
                 let mut items = Vec::new();
                 loop {
                     let event = self.next()?;
@@ -167,11 +167,11 @@ impl Tree<'_, '_> {
                         _ => items.push(self.item(event, depth + 1)?),
                     }
                 }
-                self.close(list, Item::List(items));
+                self.close(list, SyntaxNode::List(items));
                 Ok(list)
             }
             EventData::MappingStart { anchor, .. } => {
-                let map = self.place(anchor, Item::Open);
+                let map = self.slot(anchor, SyntaxNode::Open);
                 let mut pairs = Vec::new();
                 loop {
                     let event = self.next()?;
@@ -182,7 +182,7 @@ impl Tree<'_, '_> {
                     let value = self.next()?;
                     pairs.push((key, self.item(value, depth + 1)?));
                 }
-                self.close(map, Item::Map(pairs));
+                self.close(map, SyntaxNode::Map(pairs));
                 Ok(map)
             }
             EventData::StreamStart { .. }
@@ -194,7 +194,7 @@ impl Tree<'_, '_> {
         }
     }
 
-    fn place(&mut self, anchor: Option<String>, item: Item) -> usize {
+    fn slot(&mut self, anchor: Option<String>, item: SyntaxNode) -> usize {
         let number = self.items.len();
         self.items.push(item);
         if let Some(anchor) = anchor {
@@ -203,9 +203,9 @@ impl Tree<'_, '_> {
         number
     }
 
-    fn close(&mut self, number: usize, item: Item) {
-        if let Some(place) = self.items.get_mut(number) {
-            *place = item;
+    fn close(&mut self, number: usize, item: SyntaxNode) {
+        if let Some(slot) = self.items.get_mut(number) {
+            *slot = item;
         }
     }
 }
@@ -225,8 +225,8 @@ fn reason(error: &Error) -> String {
 }
 
 /// Converts the syntax tree to values: expands aliases, merges mappings and types scalars.
-struct Reading<'a> {
-    items: &'a [Item],
+struct NodeResolver<'a> {
+    items: &'a [SyntaxNode],
     /// The aliases being expanded, for cycle detection.
     open_aliases: BTreeSet<usize>,
     /// Number of values produced so far, counting each alias expansion.
@@ -235,27 +235,27 @@ struct Reading<'a> {
     repeated_count: usize,
 }
 
-impl Reading<'_> {
-    fn node(&mut self, number: usize) -> Result<Node, String> {
+impl NodeResolver<'_> {
+    fn node(&mut self, number: usize) -> Result<YamlNode, String> {
         self.count()?;
         match &self.items[number] {
-            Item::Scalar(written) => scalar::resolve(written)?.into_node(),
-            Item::List(items) => {
+            SyntaxNode::Scalar(raw) => scalar::resolve(raw)?.into_node(),
+            SyntaxNode::List(items) => {
                 let nodes: Result<_, _> = items.iter().map(|item| self.node(*item)).collect();
-                Ok(Node::List(nodes?))
+                Ok(YamlNode::List(nodes?))
             }
-            Item::Map(pairs) => {
+            SyntaxNode::Map(pairs) => {
                 let mut entries = BTreeMap::new();
                 self.fill(pairs, &mut entries)?;
-                Ok(Node::Map(entries))
+                Ok(YamlNode::Map(entries))
             }
-            Item::Alias { anchor, target } => {
+            SyntaxNode::Alias { anchor, target } => {
                 self.open(number, anchor)?;
                 let node = self.node(*target)?;
                 self.open_aliases.remove(&number);
                 Ok(node)
             }
-            Item::Open => Err("yaml: unfinished value".to_owned()),
+            SyntaxNode::Open => Err("yaml: unfinished value".to_owned()),
         }
     }
 
@@ -264,7 +264,7 @@ impl Reading<'_> {
         self.value_count += 1;
         self.repeated_count += usize::from(!self.open_aliases.is_empty());
         let is_mostly_repeated = self.repeated_count * 100 > self.value_count * 99;
-        let is_excessive = self.value_count > FREE_VALUES && is_mostly_repeated;
+        let is_excessive = self.value_count > ALIAS_CHECK_MIN_VALUES && is_mostly_repeated;
         if is_excessive || self.value_count > MAX_VALUES {
             return Err("yaml: document contains excessive aliasing".to_owned());
         }
@@ -282,11 +282,11 @@ impl Reading<'_> {
     fn fill(
         &mut self,
         pairs: &[(usize, usize)],
-        entries: &mut BTreeMap<String, Node>,
+        entries: &mut BTreeMap<String, YamlNode>,
     ) -> Result<(), String> {
         for (key, value) in pairs {
             match &self.items[*key] {
-                Item::Scalar(written) if written.is_merge() => self.merge(*value, entries)?,
+                SyntaxNode::Scalar(raw) if raw.is_merge() => self.merge(*value, entries)?,
                 _ => {
                     let key = self.key(*key)?;
                     let node = self.node(*value)?;
@@ -298,31 +298,38 @@ impl Reading<'_> {
     }
 
     /// Merges the value of a `<<` key: a mapping, or a list of mappings in which the first wins.
-    fn merge(&mut self, number: usize, entries: &mut BTreeMap<String, Node>) -> Result<(), String> {
+    fn merge(
+        &mut self,
+        number: usize,
+        entries: &mut BTreeMap<String, YamlNode>,
+    ) -> Result<(), String> {
         match &self.items[number] {
-            Item::List(items) => {
+            SyntaxNode::List(items) => {
                 for item in items.iter().rev() {
                     self.merge_one(*item, entries)?;
                 }
                 Ok(())
             }
-            Item::Scalar(_) | Item::Map(_) | Item::Alias { .. } | Item::Open => {
-                self.merge_one(number, entries)
-            }
+            SyntaxNode::Scalar(_)
+            | SyntaxNode::Map(_)
+            | SyntaxNode::Alias { .. }
+            | SyntaxNode::Open => self.merge_one(number, entries),
         }
     }
 
     fn merge_one(
         &mut self,
         number: usize,
-        entries: &mut BTreeMap<String, Node>,
+        entries: &mut BTreeMap<String, YamlNode>,
     ) -> Result<(), String> {
         self.count()?;
         let (target, alias) = match &self.items[number] {
-            Item::Alias { anchor, target } => (*target, Some(anchor)),
-            Item::Scalar(_) | Item::List(_) | Item::Map(_) | Item::Open => (number, None),
+            SyntaxNode::Alias { anchor, target } => (*target, Some(anchor)),
+            SyntaxNode::Scalar(_) | SyntaxNode::List(_) | SyntaxNode::Map(_) | SyntaxNode::Open => {
+                (number, None)
+            }
         };
-        let Item::Map(pairs) = &self.items[target] else {
+        let SyntaxNode::Map(pairs) = &self.items[target] else {
             let reason = "map merge requires map or sequence of maps as the value";
             return Err(format!("yaml: {reason}"));
         };
@@ -338,32 +345,34 @@ impl Reading<'_> {
     fn key(&mut self, number: usize) -> Result<String, String> {
         self.count()?;
         match &self.items[number] {
-            Item::Scalar(written) => scalar::resolve(written)?.into_key(),
-            Item::Alias { anchor, target } => {
+            SyntaxNode::Scalar(raw) => scalar::resolve(raw)?.into_key(),
+            SyntaxNode::Alias { anchor, target } => {
                 self.open(number, anchor)?;
                 let key = self.key(*target)?;
                 self.open_aliases.remove(&number);
                 Ok(key)
             }
-            Item::List(_) | Item::Map(_) | Item::Open => {
+            SyntaxNode::List(_) | SyntaxNode::Map(_) | SyntaxNode::Open => {
                 Err("yaml: invalid map key: a list or mapping cannot be a key".to_owned())
             }
         }
     }
 }
 
-impl Scalar {
-    fn into_node(self) -> Result<Node, String> {
+impl YamlScalar {
+    fn into_node(self) -> Result<YamlNode, String> {
         match self {
-            Self::Null => Ok(Node::Null),
-            Self::Bool(value) => Ok(Node::Bool(value)),
-            Self::Int(value) => Ok(Node::Number(value.to_string())),
-            Self::Uint(value) => Ok(Node::Number(value.to_string())),
-            Self::Float(value) if value.is_finite() => Ok(Node::Number(scalar::float_text(value))),
+            Self::Null => Ok(YamlNode::Null),
+            Self::Bool(value) => Ok(YamlNode::Bool(value)),
+            Self::Int(value) => Ok(YamlNode::Number(value.to_string())),
+            Self::Uint(value) => Ok(YamlNode::Number(value.to_string())),
+            Self::Float(value) if value.is_finite() => {
+                Ok(YamlNode::Number(scalar::float_text(value)))
+            }
             Self::Float(value) => {
                 Err(format!("json: unsupported value: {}", scalar::not_finite(value).0))
             }
-            Self::Text(text) => Ok(Node::Text(text)),
+            Self::Text(text) => Ok(YamlNode::Text(text)),
         }
     }
 

@@ -5,10 +5,10 @@
 
 use std::fmt::Write as _;
 
-use crate::yaml::Node;
+use crate::yaml::YamlNode;
 use crate::yaml::read::scalar::is_plain_text;
 
-impl Node {
+impl YamlNode {
     /// Encodes the value as a YAML document with a trailing newline.
     pub fn to_yaml(&self) -> String {
         let mut text = String::new();
@@ -30,9 +30,9 @@ impl Node {
 }
 
 /// Writes a nonempty object or list in block style.
-fn lines(text: &mut String, node: &Node, indent: usize) {
+fn lines(text: &mut String, node: &YamlNode, indent: usize) {
     match node {
-        Node::Map(entries) => {
+        YamlNode::Map(entries) => {
             for (name, value) in entries {
                 text.push_str(&" ".repeat(indent));
                 text.push_str(&name_text(name));
@@ -40,7 +40,7 @@ fn lines(text: &mut String, node: &Node, indent: usize) {
                 behind_name(text, value, indent);
             }
         }
-        Node::List(items) => {
+        YamlNode::List(items) => {
             for item in items {
                 text.push_str(&" ".repeat(indent));
                 text.push_str("- ");
@@ -55,14 +55,14 @@ fn lines(text: &mut String, node: &Node, indent: usize) {
                 }
             }
         }
-        Node::Null | Node::Bool(_) | Node::Number(_) | Node::Text(_) => {}
+        YamlNode::Null | YamlNode::Bool(_) | YamlNode::Number(_) | YamlNode::Text(_) => {}
     }
 }
 
-fn behind_name(text: &mut String, value: &Node, indent: usize) {
+fn behind_name(text: &mut String, value: &YamlNode, indent: usize) {
     if has_lines(value) {
         text.push('\n');
-        let indent = if matches!(value, Node::List(_)) { indent } else { indent + 2 };
+        let indent = if matches!(value, YamlNode::List(_)) { indent } else { indent + 2 };
         lines(text, value, indent);
         return;
     }
@@ -71,24 +71,24 @@ fn behind_name(text: &mut String, value: &Node, indent: usize) {
     text.push('\n');
 }
 
-fn has_lines(node: &Node) -> bool {
+fn has_lines(node: &YamlNode) -> bool {
     match node {
-        Node::Map(entries) => !entries.is_empty(),
-        Node::List(items) => !items.is_empty(),
-        Node::Null | Node::Bool(_) | Node::Number(_) | Node::Text(_) => false,
+        YamlNode::Map(entries) => !entries.is_empty(),
+        YamlNode::List(items) => !items.is_empty(),
+        YamlNode::Null | YamlNode::Bool(_) | YamlNode::Number(_) | YamlNode::Text(_) => false,
     }
 }
 
 /// Formats a scalar or empty collection that follows a key or a dash. `indent` applies to the lines
 /// of a block scalar.
-fn inline(node: &Node, indent: usize) -> String {
+fn inline(node: &YamlNode, indent: usize) -> String {
     match node {
-        Node::Null => "null".to_owned(),
-        Node::Bool(value) => value.to_string(),
-        Node::Number(digits) => digits.clone(),
-        Node::Text(text) => block(text, indent).unwrap_or_else(|| name_text(text)),
-        Node::List(_) => "[]".to_owned(),
-        Node::Map(_) => "{}".to_owned(),
+        YamlNode::Null => "null".to_owned(),
+        YamlNode::Bool(value) => value.to_string(),
+        YamlNode::Number(digits) => digits.clone(),
+        YamlNode::Text(text) => block(text, indent).unwrap_or_else(|| name_text(text)),
+        YamlNode::List(_) => "[]".to_owned(),
+        YamlNode::Map(_) => "{}".to_owned(),
     }
 }
 
@@ -176,7 +176,7 @@ script: |
 when: \"2020-01-02T03:04:05Z\"
 zone: \"a: b\"
 ";
-        assert_eq!(Node::from_json(json).unwrap().to_yaml(), expected);
+        assert_eq!(YamlNode::from_json(json).unwrap().to_yaml(), expected);
     }
 
     fn random_text(random: &mut fastrand::Rng) -> String {
@@ -188,19 +188,19 @@ zone: \"a: b\"
         (0..random.usize(..6)).map(|_| PARTS[random.usize(..PARTS.len())]).collect()
     }
 
-    fn random_node(random: &mut fastrand::Rng, depth: usize) -> Node {
+    fn random_node(random: &mut fastrand::Rng, depth: usize) -> YamlNode {
         match random.u8(..if depth == 0 { 5 } else { 9 }) {
-            0 => Node::Null,
-            1 => Node::Bool(random.bool()),
-            2 => Node::Number(random.i64(..).to_string()),
-            3 | 4 => Node::Text(random_text(random)),
-            5 | 6 => {
-                Node::List((0..random.usize(..4)).map(|_| random_node(random, depth - 1)).collect())
-            }
+            0 => YamlNode::Null,
+            1 => YamlNode::Bool(random.bool()),
+            2 => YamlNode::Number(random.i64(..).to_string()),
+            3 | 4 => YamlNode::Text(random_text(random)),
+            5 | 6 => YamlNode::List(
+                (0..random.usize(..4)).map(|_| random_node(random, depth - 1)).collect(),
+            ),
             _ => {
                 let count = random.usize(..4);
                 let entry = |_| (random_text(random), random_node(random, depth - 1));
-                Node::Map((0..count).map(entry).collect())
+                YamlNode::Map((0..count).map(entry).collect())
             }
         }
     }
@@ -214,7 +214,7 @@ zone: \"a: b\"
             let text = node.to_yaml();
             let found = read(text.as_bytes()).map(|file| file.root);
             assert_eq!(found.as_ref(), Ok(&node), "seed {seed}\n{text}");
-            assert_eq!(Node::from_json(node.to_json().as_bytes()), Ok(node), "seed {seed}");
+            assert_eq!(YamlNode::from_json(node.to_json().as_bytes()), Ok(node), "seed {seed}");
         }
     }
 }

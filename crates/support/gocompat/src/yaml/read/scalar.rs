@@ -6,7 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::Written;
+use super::RawScalar;
 
 const PREFIX: &str = "tag:yaml.org,2002:";
 
@@ -15,7 +15,7 @@ pub(super) const MERGE_TAG: &str = "tag:yaml.org,2002:merge";
 
 /// A typed scalar.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Scalar {
+pub(super) enum YamlScalar {
     Null,
     Bool(bool),
     Int(i64),
@@ -25,7 +25,7 @@ pub(super) enum Scalar {
     Text(String),
 }
 
-impl Scalar {
+impl YamlScalar {
     /// Returns the type's short tag, for error messages.
     fn tag(&self) -> &'static str {
         match self {
@@ -43,33 +43,33 @@ impl Scalar {
 /// # Errors
 ///
 /// Fails if the text does not match its explicit tag.
-pub(super) fn resolve(written: &Written) -> Result<Scalar, String> {
-    let text = written.text.as_str();
-    let Some(tag) = written.tag.as_deref() else {
-        let is_text = !written.is_plain;
-        return Ok(if is_text { Scalar::Text(text.to_owned()) } else { plain(text) });
+pub(super) fn resolve(raw: &RawScalar) -> Result<YamlScalar, String> {
+    let text = raw.text.as_str();
+    let Some(tag) = raw.tag.as_deref() else {
+        let is_text = !raw.is_plain;
+        return Ok(if is_text { YamlScalar::Text(text.to_owned()) } else { plain(text) });
     };
     let found = match tag.strip_prefix(PREFIX) {
         Some("binary") => return binary(text),
         Some("bool" | "int" | "float" | "null") => plain(text),
         // Timestamps are strings in JSON, so only their year prefix is checked.
-        Some("timestamp") if is_date(text) => return Ok(Scalar::Text(text.to_owned())),
+        Some("timestamp") if is_date(text) => return Ok(YamlScalar::Text(text.to_owned())),
         Some("timestamp") => plain(text),
         // `!!str` and unknown tags yield a string.
-        _ => return Ok(Scalar::Text(text.to_owned())),
+        _ => return Ok(YamlScalar::Text(text.to_owned())),
     };
     let wanted = format!("!!{}", &tag[PREFIX.len()..]);
     match found {
-        Scalar::Int(value) if wanted == "!!float" => Ok(Scalar::Float(value as f64)),
+        YamlScalar::Int(value) if wanted == "!!float" => Ok(YamlScalar::Float(value as f64)),
         found if found.tag() == wanted => Ok(found),
         found => Err(format!("yaml: cannot decode {} `{text}` as a {wanted}", found.tag())),
     }
 }
 
-fn binary(text: &str) -> Result<Scalar, String> {
+fn binary(text: &str) -> Result<YamlScalar, String> {
     let digits: String = text.chars().filter(|c| !matches!(c, '\n' | '\r')).collect();
     match STANDARD.decode(digits) {
-        Ok(bytes) => Ok(Scalar::Text(String::from_utf8_lossy(&bytes).into_owned())),
+        Ok(bytes) => Ok(YamlScalar::Text(String::from_utf8_lossy(&bytes).into_owned())),
         Err(_) => Err("yaml: !!binary value contains invalid base64 data".to_owned()),
     }
 }
@@ -92,29 +92,29 @@ pub(crate) fn is_plain_text(text: &str) -> bool {
         && !text.starts_with("...")
         && !may_be_time
         && !is_date(text)
-        && plain(text) == Scalar::Text(text.to_owned())
+        && plain(text) == YamlScalar::Text(text.to_owned())
 }
 
 /// Resolves an unquoted scalar.
-fn plain(text: &str) -> Scalar {
+fn plain(text: &str) -> YamlScalar {
     match text {
-        "" | "~" | "null" | "Null" | "NULL" => Scalar::Null,
+        "" | "~" | "null" | "Null" | "NULL" => YamlScalar::Null,
         "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
-            Scalar::Bool(true)
+            YamlScalar::Bool(true)
         }
         "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
-            Scalar::Bool(false)
+            YamlScalar::Bool(false)
         }
-        ".nan" | ".NaN" | ".NAN" => Scalar::Float(f64::NAN),
-        ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => Scalar::Float(f64::INFINITY),
-        "-.inf" | "-.Inf" | "-.INF" => Scalar::Float(f64::NEG_INFINITY),
-        _ => number(text).unwrap_or_else(|| Scalar::Text(text.to_owned())),
+        ".nan" | ".NaN" | ".NAN" => YamlScalar::Float(f64::NAN),
+        ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => YamlScalar::Float(f64::INFINITY),
+        "-.inf" | "-.Inf" | "-.INF" => YamlScalar::Float(f64::NEG_INFINITY),
+        _ => number(text).unwrap_or_else(|| YamlScalar::Text(text.to_owned())),
     }
 }
 
 /// Parses a number. Underscores may appear anywhere after the first character, but only between
 /// digits if the number starts with a dot.
-fn number(text: &str) -> Option<Scalar> {
+fn number(text: &str) -> Option<YamlScalar> {
     match text.as_bytes().first()? {
         b'.' => float(&without_separators(text)?),
         b'0'..=b'9' | b'+' | b'-' => {
@@ -134,7 +134,7 @@ fn without_separators(text: &str) -> Option<String> {
 }
 
 /// Parses an integer in Go syntax: the prefix selects the base, and a leading zero means octal.
-fn int(text: &str) -> Option<Scalar> {
+fn int(text: &str) -> Option<YamlScalar> {
     let (sign, unsigned) = match text.as_bytes().first()? {
         b'-' => (-1, &text[1..]),
         b'+' => (1, &text[1..]),
@@ -154,15 +154,15 @@ fn int(text: &str) -> Option<Scalar> {
     }
     let value = sign * i128::from_str_radix(digits, base).ok()?;
     if let Ok(value) = i64::try_from(value) {
-        return Some(Scalar::Int(value));
+        return Some(YamlScalar::Int(value));
     }
     // Only a number written without a sign may use the full `u64` range.
     let is_unsigned = unsigned.len() == text.len();
-    u64::try_from(value).ok().filter(|_| is_unsigned).map(Scalar::Uint)
+    u64::try_from(value).ok().filter(|_| is_unsigned).map(YamlScalar::Uint)
 }
 
 /// Parses a decimal float with an optional exponent.
-fn float(text: &str) -> Option<Scalar> {
+fn float(text: &str) -> Option<YamlScalar> {
     let digits_of = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (mantissa, exponent) = match unsigned.split_once(['e', 'E']) {
@@ -180,7 +180,7 @@ fn float(text: &str) -> Option<Scalar> {
         return None;
     }
     // A number that overflows `f64` stays a string.
-    text.parse().ok().filter(|value: &f64| value.is_finite()).map(Scalar::Float)
+    text.parse().ok().filter(|value: &f64| value.is_finite()).map(YamlScalar::Float)
 }
 
 /// Formats a finite float like Go's JSON encoder.

@@ -4,7 +4,7 @@
 //! of a later line is rejected, because this scanner would skip the mark while etcd's reads it as a
 //! character. The scanner also needs a final newline after some constructs.
 
-const MARK: char = '\u{feff}';
+const BOM: char = '\u{feff}';
 
 const LINE_BREAKS: [char; 5] = ['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}'];
 
@@ -19,7 +19,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
         [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes)?,
         [0xef, 0xbb, 0xbf, text @ ..] | text => utf8(text)?,
     };
-    if text.split(LINE_BREAKS).any(|line| line.starts_with(MARK)) {
+    if text.split(LINE_BREAKS).any(|line| line.starts_with(BOM)) {
         return Err("yaml: found a byte order mark inside the file".to_owned());
     }
     Ok(text)

@@ -117,23 +117,23 @@ fn shortened(reason: &str, expected: &str) -> String {
     let expected = expected.strip_prefix("  ! ").map(serde_json::from_str::<String>);
     let Some(Ok(expected)) = expected else { return reason.to_owned() };
     let is_same =
-        |(etcd, ours): &(&str, &str)| expected.starts_with(etcd) && reason.starts_with(ours);
+        |(etcd, quoin): &(&str, &str)| expected.starts_with(etcd) && reason.starts_with(quoin);
     if GO_NOTATION.iter().any(is_same) { expected } else { reason.to_owned() }
 }
 
-fn json(node: &Node) -> String {
+fn json(node: &YamlNode) -> String {
     match node {
-        Node::Null => "null".to_owned(),
-        Node::Bool(value) => value.to_string(),
-        Node::Number(digits) => digits.clone(),
-        Node::Text(text) => go_string(text),
-        Node::List(items) => {
+        YamlNode::Null => "null".to_owned(),
+        YamlNode::Bool(value) => value.to_string(),
+        YamlNode::Number(digits) => digits.clone(),
+        YamlNode::Text(text) => go_string(text),
+        YamlNode::List(items) => {
             let items: Vec<String> = items.iter().map(json).collect();
             format!("[{}]", items.join(","))
         }
-        Node::Map(entries) => {
+        YamlNode::Map(entries) => {
             let pair =
-                |(key, value): (&String, &Node)| format!("{}:{}", go_string(key), json(value));
+                |(key, value): (&String, &YamlNode)| format!("{}:{}", go_string(key), json(value));
             let entries: Vec<String> = entries.iter().map(pair).collect();
             format!("{{{}}}", entries.join(","))
         }

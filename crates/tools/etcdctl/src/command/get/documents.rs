@@ -7,7 +7,7 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_cli::output;
-use quoin_gocompat::yaml::Node;
+use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{one_line, quote};
 use quoin_kubernetes::{Content, open};
 
@@ -62,7 +62,7 @@ impl Form {
                     }
                     let node = match content {
                         Content::Object { node, .. } => node,
-                        Content::Text(text) => Node::Text(text),
+                        Content::Text(text) => YamlNode::Text(text),
                     };
                     output::print(&match self {
                         Self::Yaml => format!("{heading}{}", node.to_yaml()),
