@@ -5,7 +5,7 @@
 
 use std::process::ExitCode;
 
-use quoin_cli::completion::{self, Row, script};
+use quoin_cli::completion::{self, CompletionEntry, script};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::manual::Page;
@@ -78,11 +78,14 @@ fn completions(shell: &[u8]) -> Option<String> {
     // Each proxy has its own root row for `etcd`. Keep only the subcommands of those rows.
     let mut below = completion::rows(&quoin_proxy::tcp::ROOT);
     below.extend(completion::rows(&quoin_proxy::grpc::ROOT));
-    let (roots, below): (Vec<Row<'_>>, Vec<Row<'_>>) =
+    let (roots, below): (Vec<CompletionEntry<'_>>, Vec<CompletionEntry<'_>>) =
         below.into_iter().partition(|row| row.called.is_empty());
     let subcommands = roots.into_iter().flat_map(|root| root.subcommands).collect();
-    let mut rows =
-        vec![Row { called: String::new(), subcommands, flags: settings.iter().collect() }];
+    let mut rows = vec![CompletionEntry {
+        called: String::new(),
+        subcommands,
+        flags: settings.iter().collect(),
+    }];
     rows.extend(below);
     script(PROGRAM, shell, &rows)
 }

@@ -17,7 +17,7 @@ use time::OffsetDateTime;
 
 use super::clock::Clock;
 use super::encode::put;
-use super::old_lines::{Line, When, lines_of};
+use super::old_lines::{CapnslogTemplate, When, lines_of};
 use super::record::{Level, Record, Value};
 
 /// Appends the lines for `record`, without a trailing newline.
@@ -25,31 +25,31 @@ pub(super) fn encode(line: &mut String, record: &Record, now: OffsetDateTime) {
     // Raft messages are complete sentences and are the same in both formats.
     if !record.logger.is_empty() {
         head(line, letter(record.level), record.logger, now);
-        return clean(line, &record.message);
+        return push_escaped(line, &record.message);
     }
     let mut is_first = true;
-    for old in lines_of(&record.message) {
-        let Some(text) = fill(old, record) else { continue };
+    for template in lines_of(&record.message) {
+        let Some(text) = fill(template, record) else { continue };
         if !is_first {
             line.push('\n');
         }
         is_first = false;
-        head(line, old.letter.unwrap_or(letter(record.level)), old.package, now);
-        clean(line, &text);
+        head(line, template.letter.unwrap_or(letter(record.level)), template.package, now);
+        push_escaped(line, &text);
     }
     if is_first {
         head(line, letter(record.level), package_of(record.caller.file), now);
-        clean(line, &record.message);
+        push_escaped(line, &record.message);
         fields(line, record);
     }
 }
 
 /// Formats `text` with the current time and no package name, as etcd's older tools do: `2006-01-02
 /// 15:04:05.000000 I | text`.
-pub fn old_line(text: &str) -> String {
+pub fn capnslog_line(text: &str) -> String {
     let mut line = String::new();
     time_and_letter(&mut line, 'I', Clock::system().local_time());
-    clean(&mut line, text);
+    push_escaped(&mut line, text);
     line.push('\n');
     line
 }
@@ -78,7 +78,7 @@ fn letter(level: Level) -> char {
 
 /// Maps a quoin source file to the closest etcd 3.4 package, for records that are not in the table.
 fn package_of(file: &str) -> &'static str {
-    const PLACES: [(&str, &str); 10] = [
+    const PACKAGES: [(&str, &str); 10] = [
         ("config/src/startup", "embed"),
         ("peer/src", "rafthttp"),
         ("config/src", "etcdmain"),
@@ -90,12 +90,12 @@ fn package_of(file: &str) -> &'static str {
         ("server/grpc/src", "etcdserver/api/v3rpc"),
         ("/src/http", "etcdserver/api/etcdhttp"),
     ];
-    let place = PLACES.iter().find(|(part, _)| file.contains(part));
+    let place = PACKAGES.iter().find(|(part, _)| file.contains(part));
     place.map_or("etcdserver", |(_, package)| package)
 }
 
 /// Appends text with control characters escaped, so that a peer or client cannot forge a log line.
-fn clean(line: &mut String, text: &str) {
+fn push_escaped(line: &mut String, text: &str) {
     for character in text.chars() {
         match character {
             '\n' => line.push_str("\\n"),
@@ -113,7 +113,7 @@ fn fields(line: &mut String, record: &Record) {
     for (position, (key, value)) in record.fields.iter().enumerate() {
         line.push_str(if position == 0 { " (" } else { ", " });
         put(line, format_args!("{key}="));
-        clean(line, &shown(value, Form::Plain));
+        push_escaped(line, &format_value(value, FieldFormat::Plain));
     }
     if !record.fields.is_empty() {
         line.push(')');
@@ -122,28 +122,30 @@ fn fields(line: &mut String, record: &Record) {
 
 /// Substitutes the record's fields for the `{key}` and `{key:form}` placeholders of a template.
 /// Returns `None` if the template's condition is false or a field is missing.
-fn fill(old: &Line, record: &Record) -> Option<String> {
+fn fill(template: &CapnslogTemplate, record: &Record) -> Option<String> {
     let value_of = |key: &str| {
         let field = record.fields.iter().find(|(name, _)| *name == key);
         field.map(|(_, value)| value)
     };
-    let applies = match old.when {
+    let applies = match template.when {
         When::Always => true,
         When::Has(key) => value_of(key).is_some(),
         When::IsTrue(key) => value_of(key) == Some(&Value::Bool(true)),
-        When::HasText(key) => value_of(key).is_some_and(|it| !shown(it, Form::Plain).is_empty()),
+        When::HasText(key) => {
+            value_of(key).is_some_and(|it| !format_value(it, FieldFormat::Plain).is_empty())
+        }
         When::Lacks(key) => value_of(key).is_none(),
     };
     if !applies {
         return None;
     }
     let mut text = String::new();
-    let mut rest = old.text;
+    let mut rest = template.text;
     while let Some((before, after)) = rest.split_once('{') {
         let (place, after) = after.split_once('}')?;
         let (key, form) = place.split_once(':').unwrap_or((place, ""));
         text.push_str(before);
-        text.push_str(&shown(value_of(key)?, Form::parse(form)));
+        text.push_str(&format_value(value_of(key)?, FieldFormat::parse(form)));
         rest = after;
     }
     text.push_str(rest);
@@ -152,7 +154,7 @@ fn fill(old: &Line, record: &Record) -> Option<String> {
 
 /// The format of a substituted field value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum FieldFormat {
     /// Like Go's `%v`.
     Plain,
     /// Like Go's `%q`.
@@ -165,7 +167,7 @@ enum Form {
     Base,
 }
 
-impl Form {
+impl FieldFormat {
     fn parse(text: &str) -> Self {
         match text {
             "q" => Self::Quoted,
@@ -177,20 +179,20 @@ impl Form {
     }
 }
 
-fn shown(value: &Value, form: Form) -> String {
+fn format_value(value: &Value, form: FieldFormat) -> String {
     let mut text = String::new();
     match value {
-        Value::Text(it) if form == Form::Quoted => text = quote(&**it),
-        Value::Text(it) if form == Form::Base => {
+        Value::Text(it) if form == FieldFormat::Quoted => text = quote(&**it),
+        Value::Text(it) if form == FieldFormat::Base => {
             text.push_str(it.rsplit_once('/').map_or(it, |(base, _)| base));
         }
         Value::Text(it) => text.push_str(it),
-        Value::Texts(texts) if form == Form::Commas => text = texts.join(","),
+        Value::Texts(texts) if form == FieldFormat::Commas => text = texts.join(","),
         Value::Texts(texts) => put(&mut text, format_args!("[{}]", texts.join(" "))),
         Value::Bool(flag) => put(&mut text, format_args!("{flag}")),
         Value::Int(number) => put(&mut text, format_args!("{number}")),
         Value::Uint(number) => put(&mut text, format_args!("{number}")),
-        Value::Nanos(nanos) if form == Form::Millis => {
+        Value::Nanos(nanos) if form == FieldFormat::Millis => {
             put(&mut text, format_args!("{}ms", nanos / 1_000_000));
         }
         Value::Nanos(nanos) => text = GoDuration::from_nanos(*nanos).to_string(),
@@ -357,7 +359,7 @@ mod tests {
 
     #[test]
     fn tool_line_has_no_package() {
-        let line = old_line("ignoring v3 raft entry");
+        let line = capnslog_line("ignoring v3 raft entry");
         let (time, text) = line.split_at("2006-01-02 15:04:05.000000".len());
         assert_eq!(text, " I | ignoring v3 raft entry\n");
         assert_eq!(time.find('.'), Some(19), "{time}");
@@ -389,17 +391,17 @@ mod tests {
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let children = |dir| std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
         let mut text = String::new();
-        for speaker in children(crates).flat_map(children) {
+        for crate_dir in children(crates).flat_map(children) {
             // Skip this crate, which contains the table itself.
-            if !speaker.ends_with("log") {
-                read_sources(&speaker.join("src"), &mut text);
+            if !crate_dir.ends_with("log") {
+                read_sources(&crate_dir.join("src"), &mut text);
             }
         }
-        for old in TABLE {
-            let message = format!("\"{}\"", old.message);
+        for template in TABLE {
+            let message = format!("\"{}\"", template.message);
             assert!(text.contains(&message), "no crate logs {message}");
         }
-        let messages: BTreeSet<&str> = TABLE.iter().map(|old| old.message).collect();
+        let messages: BTreeSet<&str> = TABLE.iter().map(|template| template.message).collect();
         assert_eq!(messages.len(), TABLE.len(), "the table has duplicate messages");
     }
 

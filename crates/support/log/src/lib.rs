@@ -27,7 +27,7 @@ mod rotated;
 #[cfg(test)]
 mod tests;
 
-pub use capnslog::old_line;
+pub use capnslog::capnslog_line;
 pub use clock::Clock;
 pub use encode::Format;
 pub use logger::{LogSettings, Logger, Output};

@@ -55,7 +55,7 @@ pub struct RotatedFile {
     /// The timestamp in the name of the most recently rotated file.
     renamed_at: Option<OffsetDateTime>,
     /// Serializes the background threads that compress and delete rotated files.
-    upkeep: Arc<Mutex<()>>,
+    cleanup_lock: Arc<Mutex<()>>,
 }
 
 impl RotatedFile {
@@ -66,8 +66,16 @@ impl RotatedFile {
         }
         let file = OpenOptions::new().append(true).create(true).mode(MODE).open(path)?;
         let bytes = file.metadata()?.len();
-        let upkeep = Arc::default();
-        Ok(Self { path: path.to_owned(), rotation, clock, file, bytes, renamed_at: None, upkeep })
+        let cleanup_lock = Arc::default();
+        Ok(Self {
+            path: path.to_owned(),
+            rotation,
+            clock,
+            file,
+            bytes,
+            renamed_at: None,
+            cleanup_lock,
+        })
     }
 
     /// Reopens the path if another process has removed, renamed or replaced the file, and returns
@@ -104,7 +112,7 @@ impl RotatedFile {
         // first file.
         let now = self.renamed_at.map_or(now, |last| now.max(last + Duration::MILLISECOND));
         self.renamed_at = Some(now);
-        let names = Names::of(&self.path);
+        let names = RotatedNames::of(&self.path);
         let mode = self.file.metadata().map_or(MODE, |found| found.permissions().mode());
         match fs::rename(&self.path, self.path.with_file_name(names.backup(now))) {
             // If another process already moved or removed the file, just create the new one.
@@ -114,10 +122,10 @@ impl RotatedFile {
         self.file = OpenOptions::new().append(true).create(true).mode(mode).open(&self.path)?;
         self.bytes = 0;
         let (path, rotation) = (self.path.clone(), self.rotation.clone());
-        let upkeep = Arc::clone(&self.upkeep);
+        let cleanup_lock = Arc::clone(&self.cleanup_lock);
         // If the thread cannot be spawned, the next rotation retries the cleanup.
         drop(std::thread::Builder::new().name("log-files".to_owned()).spawn(move || {
-            let _turn = upkeep.lock().unwrap_or_else(PoisonError::into_inner);
+            let _turn = cleanup_lock.lock().unwrap_or_else(PoisonError::into_inner);
             // Ignore errors: the logger has nowhere to report its own failures.
             drop(clean(&path, &rotation, now));
         }));
@@ -142,12 +150,12 @@ impl Write for RotatedFile {
 }
 
 /// The name pattern of one log's rotated files.
-struct Names {
+struct RotatedNames {
     prefix: String,
     extension: String,
 }
 
-impl Names {
+impl RotatedNames {
     fn of(path: &Path) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let (stem, extension) = match name.rfind('.') {
@@ -173,7 +181,7 @@ impl Names {
 
 /// Deletes the rotated files that exceed the retention limits, and compresses the rest if enabled.
 fn clean(path: &Path, rotation: &Rotation, now: OffsetDateTime) -> io::Result<()> {
-    let names = Names::of(path);
+    let names = RotatedNames::of(path);
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let mut found = Vec::new();
     for entry in fs::read_dir(directory.unwrap_or(Path::new(".")))? {
@@ -258,7 +266,7 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), "five\n");
         let mode = fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, MODE);
-        let began = Instant::now();
+        let started = Instant::now();
         let texts = loop {
             let names = fs::read_dir(dir.join("logs")).unwrap().map(|entry| entry.unwrap().path());
             let mut old: Vec<PathBuf> = names.filter(|name| is_compressed(name)).collect();
@@ -276,7 +284,7 @@ mod tests {
                     })
                     .collect::<Vec<_>>();
             }
-            assert!(began.elapsed() < Time::from_secs(30), "{old:?} {count}");
+            assert!(started.elapsed() < Time::from_secs(30), "{old:?} {count}");
             std::thread::sleep(Time::from_millis(5));
         };
         assert_eq!(texts, ["three\n", "longer than a file\n"]);
@@ -286,12 +294,12 @@ mod tests {
 
     #[test]
     fn only_timestamped_names_match_rotated_files() {
-        let names = Names::of(Path::new("/x/etcd.log"));
+        let names = RotatedNames::of(Path::new("/x/etcd.log"));
         assert!(names.time_in("etcd-2026-01-02T15-04-05.000.log").is_some());
         assert!(names.time_in("etcd-2026-01-02T15-04-05.000.log.gz").is_some());
         for name in ["etcd.log", "etcd-x.log", "etcd-2026-01-02T15-04-05.000", "a-etcd.log"] {
             assert_eq!(names.time_in(name), None, "{name}");
         }
-        assert_eq!(Names::of(Path::new("log")).prefix, "log-");
+        assert_eq!(RotatedNames::of(Path::new("log")).prefix, "log-");
     }
 }

@@ -11,4 +11,4 @@ mod pages;
 mod system;
 
 pub use cpu::SECONDS_MAX;
-pub use pages::{Page, page};
+pub use pages::{ProfileResponse, page};

@@ -33,13 +33,13 @@ use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, Span};
 /// The denominator of the sampling rate.
 const MILLION: f64 = 1_000_000.0;
 /// Timeout for flushing the remaining spans at shutdown.
-const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The instrumentation scope that etcd uses.
 const SCOPE: &str = "go.etcd.io/etcd";
 
 /// The tracing configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct TracingSettings {
     /// The host and port of the collector.
     pub address: String,
     /// The service name, shared by all members.
@@ -69,7 +69,7 @@ impl Tracing {
     ///
     /// # Errors
     /// Fails if the address is invalid.
-    pub fn begin(settings: &Settings) -> Result<Self, String> {
+    pub fn start(settings: &TracingSettings) -> Result<Self, String> {
         let endpoint = format!("http://{}", settings.address);
         let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint).build();
         let exporter = exporter.map_err(|error| error.to_string())?;
@@ -77,7 +77,7 @@ impl Tracing {
     }
 
     fn with(
-        settings: &Settings,
+        settings: &TracingSettings,
         exporter: impl opentelemetry_sdk::trace::SpanExporter + 'static,
     ) -> Self {
         let mut attributes = vec![KeyValue::new("service.name", settings.service_name.clone())];
@@ -99,8 +99,8 @@ impl Tracing {
 
     /// Starts the span of an RPC. Returns `None` if the RPC is not sampled.
     pub fn call(&self, path: &str, headers: &HeaderMap) -> Option<CallSpan> {
-        let parent =
-            TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
+        let parent = TraceContextPropagator::new()
+            .extract_with_context(&Context::new(), &HeaderExtractor(headers));
         let name = path.strip_prefix('/').unwrap_or(path).to_owned();
         let attributes =
             [KeyValue::new("rpc.method", name.clone()), KeyValue::new("rpc.system.name", "grpc")];
@@ -117,7 +117,7 @@ impl Tracing {
     /// event loop.
     pub fn shut_down(&self) {
         // Ignore errors: the process is exiting.
-        drop(self.provider.shutdown_with_timeout(SHUTDOWN_TIME_MAX));
+        drop(self.provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT));
     }
 }
 
@@ -184,9 +184,9 @@ const CODES: [&str; 17] = [
 const SERVER_ERRORS: [i32; 6] = [2, 4, 12, 13, 14, 15];
 
 /// Exposes request headers to the trace context propagator.
-struct Headers<'a>(&'a HeaderMap);
+struct HeaderExtractor<'a>(&'a HeaderMap);
 
-impl Extractor for Headers<'_> {
+impl Extractor for HeaderExtractor<'_> {
     fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key)?.to_str().ok()
     }

@@ -41,7 +41,7 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
         assign(&mut values, flag, name, &value)?;
         used.push((flag.name, name.to_owned()));
     }
-    two_forms(&values, &used)?;
+    reject_duplicate_forms(&values, &used)?;
     Ok(Parsed { flags: values, arguments: arguments.collect(), dash })
 }
 
@@ -78,28 +78,28 @@ pub fn parse_gathered(
 /// but now precedes the earlier positional arguments. Existing scripts rely on this quirk of etcd.
 fn gather(flags: &[&'static Flag], arguments: Vec<Argument>) -> (Vec<Argument>, Option<usize>) {
     let mut gathered = Vec::new();
-    let mut others: Vec<Argument> = Vec::new();
+    let mut positional: Vec<Argument> = Vec::new();
     let mut dash = None;
     let mut may_be_value = false;
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {
-        let is_known = names_one(flags, &argument);
+        let is_known = is_known_flag(flags, &argument);
         if may_be_value && !is_known {
             may_be_value = false;
             gathered.push(argument);
         } else if argument == b"--" {
-            dash = Some(others.len());
-            others.insert(0, argument);
-            others.extend(arguments);
+            dash = Some(positional.len());
+            positional.insert(0, argument);
+            positional.extend(arguments);
             break;
         } else if is_known {
             may_be_value = !argument.contains(&b'=');
             gathered.push(argument);
         } else {
-            others.push(argument);
+            positional.push(argument);
         }
     }
-    gathered.append(&mut others);
+    gathered.append(&mut positional);
     (gathered, dash)
 }
 
@@ -108,7 +108,7 @@ fn is_flag(argument: &Argument) -> bool {
 }
 
 /// Returns whether `argument` is one of `flags`, with or without `=value`.
-fn names_one(flags: &[&'static Flag], argument: &[u8]) -> bool {
+fn is_known_flag(flags: &[&'static Flag], argument: &[u8]) -> bool {
     let Some(text) = argument.strip_prefix(b"-") else {
         return false;
     };
@@ -144,7 +144,10 @@ fn assign(
 }
 
 /// Fails if a flag was given under two different names, because one value would be lost.
-fn two_forms(values: &Values, used: &[(&'static str, String)]) -> Result<(), FlagError> {
+fn reject_duplicate_forms(
+    values: &Values,
+    used: &[(&'static str, String)],
+) -> Result<(), FlagError> {
     for flag in values.flags() {
         let names = || used.iter().filter(|(name, _)| *name == flag.name).map(|(_, used)| used);
         let long = names().find(|used| *used == flag.name);
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn refused(line: &str, expected: &str) {
+    fn assert_rejected(line: &str, expected: &str) {
         assert_eq!(read(line).map(|(arguments, ..)| arguments), Err(expected.to_owned()), "{line}");
     }
 
@@ -218,8 +221,8 @@ mod tests {
         arguments("k - -=5", "k - -=5");
         arguments("k -v --ttl 1", "k -v");
         arguments("k v -- --ttl 1", "k v --ttl 1");
-        refused("-v k", "flag provided but not defined: -v");
-        refused("---x", "bad flag syntax: ---x");
+        assert_rejected("-v k", "flag provided but not defined: -v");
+        assert_rejected("---x", "bad flag syntax: ---x");
     }
 
     #[test]
@@ -240,16 +243,16 @@ mod tests {
 
     #[test]
     fn invalid_values_are_rejected() {
-        refused("k --ttl", "invalid value \"k\" for flag -ttl: parse error");
-        refused("--ttl", "flag needs an argument: -ttl");
-        refused("k v --ttl x", "invalid value \"x\" for flag -ttl: parse error");
-        refused("--ttl= k", "invalid value \"\" for flag -ttl: parse error");
+        assert_rejected("k --ttl", "invalid value \"k\" for flag -ttl: parse error");
+        assert_rejected("--ttl", "flag needs an argument: -ttl");
+        assert_rejected("k v --ttl x", "invalid value \"x\" for flag -ttl: parse error");
+        assert_rejected("--ttl= k", "invalid value \"\" for flag -ttl: parse error");
         let huge = "99999999999999999999";
         let message = format!("invalid value \"{huge}\" for flag -ttl: value out of range");
-        refused(&format!("--ttl {huge}"), &message);
-        refused("--timeout 5", "invalid value \"5\" for flag -timeout: parse error");
-        refused("-r=x", "invalid boolean value \"x\" for -r: parse error");
-        refused("--rw --readwrite", "Cannot use two forms of the same flag: rw readwrite");
+        assert_rejected(&format!("--ttl {huge}"), &message);
+        assert_rejected("--timeout 5", "invalid value \"5\" for flag -timeout: parse error");
+        assert_rejected("-r=x", "invalid boolean value \"x\" for -r: parse error");
+        assert_rejected("--rw --readwrite", "Cannot use two forms of the same flag: rw readwrite");
     }
 
     #[test]

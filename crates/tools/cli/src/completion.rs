@@ -21,14 +21,14 @@ pub const SHELLS: &str = "[bash|zsh|fish|powershell]";
 /// Fails if `arguments` is not exactly one supported shell, or if writing to stdout fails.
 pub fn run<A>(path: &[&'static Command<A>], arguments: &[Argument]) -> Result<(), Exit> {
     let root = path.first().expect("a command path starts with the root command");
-    let refused = |message: String| Exit::usage(&message, &usage::usage(path));
+    let usage_error = |message: String| Exit::usage(&message, &usage::usage(path));
     let [shell] = arguments else {
-        return Err(refused(format!("accepts 1 arg(s), received {}", arguments.len())));
+        return Err(usage_error(format!("accepts 1 arg(s), received {}", arguments.len())));
     };
     let Some(script) = script(root.name, shell, &rows(root)) else {
         let names: Vec<&str> = path.iter().map(|command| command.name).collect();
         let (other, names) = (String::from_utf8_lossy(shell), names.join(" "));
-        return Err(refused(format!("invalid argument {other:?} for {names:?}")));
+        return Err(usage_error(format!("invalid argument {other:?} for {names:?}")));
     };
     output::print(&script)
 }
@@ -36,7 +36,7 @@ pub fn run<A>(path: &[&'static Command<A>], arguments: &[Argument]) -> Result<()
 /// Returns the completion script for `shell`, or `None` if the shell is unsupported.
 ///
 /// `rows` must start with the root command and contain at least one other command.
-pub fn script(program: &str, shell: &[u8], rows: &[Row<'_>]) -> Option<String> {
+pub fn script(program: &str, shell: &[u8], rows: &[CompletionEntry<'_>]) -> Option<String> {
     Some(match shell {
         b"bash" => bash(program, rows),
         // zsh runs bash completion scripts through `bashcompinit`.
@@ -52,7 +52,7 @@ pub fn script(program: &str, shell: &[u8], rows: &[Row<'_>]) -> Option<String> {
 
 /// The completion candidates of one command.
 #[derive(Debug)]
-pub struct Row<'a> {
+pub struct CompletionEntry<'a> {
     /// The command path without the program name, with a space before each word.
     pub called: String,
     /// The name and one-line help of each subcommand.
@@ -61,7 +61,7 @@ pub struct Row<'a> {
     pub flags: Vec<&'a Flag>,
 }
 
-impl Row<'_> {
+impl CompletionEntry<'_> {
     fn words(&self) -> Vec<String> {
         let names = self.subcommands.iter().map(|(name, _)| (*name).to_owned());
         names.chain(self.flags.iter().map(|flag| format!("--{}", flag.name))).collect()
@@ -69,13 +69,13 @@ impl Row<'_> {
 }
 
 /// Returns one row for `root` and for each command below it, sorted by command path.
-pub fn rows<A>(root: &'static Command<A>) -> Vec<Row<'static>> {
+pub fn rows<A>(root: &'static Command<A>) -> Vec<CompletionEntry<'static>> {
     let mut rows = Vec::new();
     let mut paths = vec![vec![root]];
     while let Some(path) = paths.pop() {
         let command = path.last().expect("a command path starts with the root command");
         let subcommands = || command.subcommands.iter();
-        rows.push(Row {
+        rows.push(CompletionEntry {
             called: path[1..].iter().map(|command| format!(" {}", command.name)).collect(),
             subcommands: subcommands().map(|sub| (sub.name, sub.short)).collect(),
             flags: flags_of(&path),
@@ -87,14 +87,15 @@ pub fn rows<A>(root: &'static Command<A>) -> Vec<Row<'static>> {
 }
 
 /// Returns a shell `case` pattern that matches every command path except the root.
-fn commands(rows: &[Row<'_>], separator: &str) -> String {
+fn commands(rows: &[CompletionEntry<'_>], separator: &str) -> String {
     let called: Vec<String> = rows[1..].iter().map(|row| format!("'{}'", row.called)).collect();
     called.join(separator)
 }
 
-fn bash(program: &str, rows: &[Row<'_>]) -> String {
-    let case =
-        |row: &Row<'_>| format!("    '{}') words='{}' ;;\n", row.called, row.words().join(" "));
+fn bash(program: &str, rows: &[CompletionEntry<'_>]) -> String {
+    let case = |row: &CompletionEntry<'_>| {
+        format!("    '{}') words='{}' ;;\n", row.called, row.words().join(" "))
+    };
     let (commands, cases) = (commands(rows, "|"), rows.iter().map(case).collect::<String>());
     format!(
         "_{program}() {{
@@ -113,7 +114,7 @@ complete -o default -F _{program} {program}
     )
 }
 
-fn fish(program: &str, rows: &[Row<'_>]) -> String {
+fn fish(program: &str, rows: &[CompletionEntry<'_>]) -> String {
     let mut text = format!(
         "function __{program}_called
     set -l called ''
@@ -130,7 +131,7 @@ end
     );
     // In a single-quoted fish string, quotes and backslashes need a backslash escape.
     let help = |help: &str| help.replace('\\', "\\\\").replace('\'', "\\'");
-    for Row { called, subcommands, flags } in rows {
+    for CompletionEntry { called, subcommands, flags } in rows {
         let begin = format!("complete -c {program} -n \"__{program}_called '{called}'\"");
         for (name, short) in subcommands {
             writeln!(text, "{begin} -f -a {name} -d '{}'", help(short)).ok();
@@ -144,8 +145,8 @@ end
     text
 }
 
-fn powershell(program: &str, rows: &[Row<'_>]) -> String {
-    let row = |row: &Row<'_>| {
+fn powershell(program: &str, rows: &[CompletionEntry<'_>]) -> String {
+    let row = |row: &CompletionEntry<'_>| {
         let words: Vec<String> = row.words().iter().map(|word| format!("'{word}'")).collect();
         format!("        '{}' = {}\n", row.called, words.join(", "))
     };
@@ -184,7 +185,7 @@ mod tests {
     };
 
     /// Returns the completions that bash offers for the last of `words`.
-    fn proposed(words: &[&str]) -> String {
+    fn completions(words: &[&str]) -> String {
         let line: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
         let script = format!(
             "{}\nCOMP_WORDS=({}); COMP_CWORD={}; _tool; echo \"${{COMPREPLY[*]}}\"",
@@ -198,9 +199,9 @@ mod tests {
 
     #[test]
     fn bash_completes_commands_and_flags() {
-        assert_eq!(proposed(&["tool", ""]), "member get --hex --help\n");
-        assert_eq!(proposed(&["tool", "m"]), "member\n");
-        assert_eq!(proposed(&["tool", "--hex", "member", "l"]), "list\n");
-        assert_eq!(proposed(&["tool", "get", "key", "--"]), "--hex --rev --help\n");
+        assert_eq!(completions(&["tool", ""]), "member get --hex --help\n");
+        assert_eq!(completions(&["tool", "m"]), "member\n");
+        assert_eq!(completions(&["tool", "--hex", "member", "l"]), "list\n");
+        assert_eq!(completions(&["tool", "get", "key", "--"]), "--hex --rev --help\n");
     }
 }

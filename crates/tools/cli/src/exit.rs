@@ -88,7 +88,7 @@ impl Exit {
     /// Returns a failure with a custom exit code. `text` is printed verbatim, so it must include
     /// its newline.
     #[must_use]
-    pub fn of(code: u8, text: String) -> Self {
+    pub fn with_code(code: u8, text: String) -> Self {
         Self { code, text }
     }
 

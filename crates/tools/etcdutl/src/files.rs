@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quoin_cli::output::complain;
 use quoin_gocompat::system_error;
-use quoin_log::old_line;
+use quoin_log::capnslog_line;
 use quoin_node::export::ExportDirError;
 use quoin_vfs::{File, FileSystem, Lock, OpenMode};
 use sha2::{Digest, Sha256};
@@ -161,7 +161,7 @@ pub(crate) fn wait_for_lock(
         }
         if is_quiet && begin.elapsed() >= LOCK_QUIET {
             is_quiet = false;
-            complain(&old_line(&format!("waiting to acquire lock on {}", path.display())));
+            complain(&capnslog_line(&format!("waiting to acquire lock on {}", path.display())));
         }
         std::thread::sleep(LOCK_RETRY);
     }

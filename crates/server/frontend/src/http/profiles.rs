@@ -5,7 +5,7 @@ use http::header::{CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
 use http_body_util::Full;
 use quoin_config::Config;
-use quoin_telemetry::profile::Page;
+use quoin_telemetry::profile::ProfileResponse;
 use tokio::sync::Semaphore;
 
 /// The path prefix of the profiling endpoints.
@@ -30,7 +30,7 @@ pub(super) async fn handle(name: String, query: String) -> Response<Full<Bytes>>
         let _permit = permit;
         quoin_telemetry::profile::page(&name, &query)
     });
-    let Ok(Page { status, content_type, body }) = rendered.await else {
+    let Ok(ProfileResponse { status, content_type, body }) = rendered.await else {
         return empty_response(StatusCode::INTERNAL_SERVER_ERROR);
     };
     let mut response = Response::new(Full::new(Bytes::from(body)));

@@ -158,13 +158,13 @@ fn tracing(config: &Config) -> Result<Option<Arc<Tracing>>, BootError> {
     if !config.enable_distributed_tracing {
         return Ok(None);
     }
-    let settings = quoin_telemetry::trace::Settings {
+    let settings = quoin_telemetry::trace::TracingSettings {
         address: config.distributed_tracing_address.clone(),
         service_name: config.distributed_tracing_service_name.clone(),
         instance_id: config.distributed_tracing_instance_id.clone(),
         sampling_per_million: u32::try_from(config.distributed_tracing_sampling_rate).unwrap_or(0),
     };
-    let tracing = Tracing::begin(&settings).map_err(BootError::Bootstrap)?;
+    let tracing = Tracing::start(&settings).map_err(BootError::Bootstrap)?;
     log::debug!("distributed tracing enabled", "address" => settings.address,
         "service-name" => settings.service_name, "service-instance-id" => settings.instance_id,
         "sampling-rate" => settings.sampling_per_million);

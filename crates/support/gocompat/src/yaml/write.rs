@@ -37,7 +37,7 @@ fn lines(text: &mut String, node: &YamlNode, indent: usize) {
                 text.push_str(&" ".repeat(indent));
                 text.push_str(&name_text(name));
                 text.push(':');
-                behind_name(text, value, indent);
+                write_value(text, value, indent);
             }
         }
         YamlNode::List(items) => {
@@ -59,7 +59,7 @@ fn lines(text: &mut String, node: &YamlNode, indent: usize) {
     }
 }
 
-fn behind_name(text: &mut String, value: &YamlNode, indent: usize) {
+fn write_value(text: &mut String, value: &YamlNode, indent: usize) {
     if has_lines(value) {
         text.push('\n');
         let indent = if matches!(value, YamlNode::List(_)) { indent } else { indent + 2 };
@@ -102,9 +102,9 @@ fn block(text: &str, indent: usize) -> Option<String> {
     let is_simple = |line: &str| !line.ends_with([' ', '\t']) && line.chars().all(is_printable);
     // A parser infers the block's indentation from its first line, so that line cannot start with
     // whitespace.
-    let begins_well = !body.starts_with([' ', '\t', '\n']) && !body.is_empty();
+    let has_valid_start = !body.starts_with([' ', '\t', '\n']) && !body.is_empty();
     if !text.contains('\n')
-        || !begins_well
+        || !has_valid_start
         || body.ends_with('\n')
         || !body.split('\n').all(is_simple)
     {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pprof::{ProfilerGuardBuilder, Symbol};
 
-use crate::profile::form::{Builder, Place, Profile};
+use crate::profile::form::{Profile, ProfileBuilder, SourceLine};
 
 /// Maximum duration of a CPU profile, in seconds.
 pub const SECONDS_MAX: u64 = 600;
@@ -13,39 +13,39 @@ pub const SECONDS_MAX: u64 = 600;
 const FREQUENCY: i32 = 100;
 /// Libraries whose stacks are not unwound: the profiling signal may arrive while they hold a lock
 /// that the unwinder needs.
-const NOT_LOOKED_AT: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
+const BLOCKLIST: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
 
 /// Held while a CPU profile runs, so that only one runs at a time.
-static TURN: Mutex<()> = Mutex::new(());
+static PROFILING: Mutex<()> = Mutex::new(());
 
 /// Records a CPU profile, blocking for `seconds`.
 ///
 /// # Errors
 /// Returns Go's message if a profile is already running, or the reason that the profiler failed.
 pub(crate) fn take(seconds: u64) -> Result<Profile, String> {
-    let _turn = TURN.try_lock().map_err(|_| "cpu profiling already in use".to_owned())?;
+    let _profiling = PROFILING.try_lock().map_err(|_| "cpu profiling already in use".to_owned())?;
     let duration = Duration::from_secs(seconds.min(SECONDS_MAX));
-    let builder = ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(&NOT_LOOKED_AT);
+    let builder = ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(&BLOCKLIST);
     let guard = builder.build().map_err(|error| error.to_string())?;
     std::thread::sleep(duration);
     let report = guard.report().build().map_err(|error| error.to_string())?;
     drop(guard);
 
     let period = Duration::from_secs(1) / FREQUENCY.unsigned_abs();
-    let mut profile = Builder::new(&[("samples", "count"), ("cpu", "nanoseconds")]);
-    profile.timed("cpu", period, duration);
+    let mut profile = ProfileBuilder::new(&[("samples", "count"), ("cpu", "nanoseconds")]);
+    profile.set_period("cpu", period, duration);
     let period_ns = i64::try_from(period.as_nanos()).unwrap_or(i64::MAX);
     for (stack, count) in &report.data {
         let count = i64::try_from(*count).unwrap_or(i64::MAX);
-        let places = |symbols: &Vec<Symbol>| symbols.iter().map(place).collect();
-        let places = stack.frames.iter().map(places).collect();
-        profile.add(places, vec![count, count.saturating_mul(period_ns)], Some(&stack.thread_name));
+        let lines = |symbols: &Vec<Symbol>| symbols.iter().map(source_line).collect();
+        let lines = stack.frames.iter().map(lines).collect();
+        profile.add(lines, vec![count, count.saturating_mul(period_ns)], Some(&stack.thread_name));
     }
     Ok(profile.finish())
 }
 
-fn place(symbol: &Symbol) -> Place {
-    Place {
+fn source_line(symbol: &Symbol) -> SourceLine {
+    SourceLine {
         function: symbol.name(),
         file: symbol.filename().into_owned(),
         line: i64::from(symbol.lineno()),

@@ -91,25 +91,25 @@ struct Function {
 
 /// A source position: function, file and line.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Place {
+pub(crate) struct SourceLine {
     pub(crate) function: String,
     pub(crate) file: String,
     pub(crate) line: i64,
 }
 
 /// Builds a profile, deduplicating its strings, functions and locations.
-pub(crate) struct Builder {
+pub(crate) struct ProfileBuilder {
     profile: Profile,
     texts: HashMap<String, i64>,
     functions: HashMap<(String, String), u64>,
     /// Location IDs by source positions. With inlining, one address has several positions.
-    locations: HashMap<Vec<Place>, u64>,
+    locations: HashMap<Vec<SourceLine>, u64>,
 }
 
 impl Profile {
     /// Returns an empty profile with the given (type, unit) sample types.
     pub(crate) fn of(kinds: &[(&str, &str)]) -> Self {
-        Builder::new(kinds).finish()
+        ProfileBuilder::new(kinds).finish()
     }
 
     /// Formats the profile as text, like Go's `debug=1` output.
@@ -144,7 +144,7 @@ impl Profile {
     }
 }
 
-impl Builder {
+impl ProfileBuilder {
     pub(crate) fn new(kinds: &[(&str, &str)]) -> Self {
         let mut new = Self {
             profile: Profile::default(),
@@ -161,15 +161,21 @@ impl Builder {
     }
 
     /// Sets the sampling period and the duration of the profile.
-    pub(crate) fn timed(&mut self, what: &str, period: Duration, duration: Duration) {
+    pub(crate) fn set_period(&mut self, what: &str, period: Duration, duration: Duration) {
         self.profile.period_type = Some(self.kind(what, "nanoseconds"));
         self.profile.period = nanos(period);
         self.profile.duration_nanos = nanos(duration);
     }
 
     /// Adds a sample. Each frame of `stack` lists one source position, or several if inlined.
-    pub(crate) fn add(&mut self, stack: Vec<Vec<Place>>, value: Vec<i64>, thread: Option<&str>) {
-        let location_id = stack.into_iter().map(|places| self.location(places)).collect();
+    pub(crate) fn add(
+        &mut self,
+        stack: Vec<Vec<SourceLine>>,
+        value: Vec<i64>,
+        thread: Option<&str>,
+    ) {
+        let location_id =
+            stack.into_iter().map(|source_lines| self.location(source_lines)).collect();
         let label = thread.map(|name| Label { key: self.text("thread"), text: self.text(name) });
         let label = label.into_iter().collect();
         self.profile.sample.push(Sample { location_id, value, label });
@@ -193,26 +199,29 @@ impl Builder {
         number
     }
 
-    fn location(&mut self, places: Vec<Place>) -> u64 {
-        if let Some(id) = self.locations.get(&places) {
+    fn location(&mut self, source_lines: Vec<SourceLine>) -> u64 {
+        if let Some(id) = self.locations.get(&source_lines) {
             return *id;
         }
-        let line = places
+        let line = source_lines
             .iter()
-            .map(|place| Line { function_id: self.function(place), line: place.line })
+            .map(|source_line| Line {
+                function_id: self.function(source_line),
+                line: source_line.line,
+            })
             .collect();
         let id = self.locations.len() as u64 + 1;
-        self.locations.insert(places, id);
+        self.locations.insert(source_lines, id);
         self.profile.location.push(Location { id, line });
         id
     }
 
-    fn function(&mut self, place: &Place) -> u64 {
-        let key = (place.function.clone(), place.file.clone());
+    fn function(&mut self, source_line: &SourceLine) -> u64 {
+        let key = (source_line.function.clone(), source_line.file.clone());
         if let Some(id) = self.functions.get(&key) {
             return *id;
         }
-        let (name, file_name) = (self.text(&place.function), self.text(&place.file));
+        let (name, file_name) = (self.text(&source_line.function), self.text(&source_line.file));
         let id = self.functions.len() as u64 + 1;
         self.functions.insert(key, id);
         self.profile.function.push(Function { id, name, system_name: name, file_name });
@@ -234,10 +243,15 @@ mod tests {
 
     #[test]
     fn tables_are_deduplicated() {
-        let place = |function: &str| Place { function: function.into(), file: "f".into(), line: 1 };
-        let mut builder = Builder::new(&[("samples", "count")]);
-        builder.add(vec![vec![place("a"), place("b")], vec![place("c")]], vec![2], Some("t"));
-        builder.add(vec![vec![place("c")]], vec![3], None);
+        let source_line =
+            |function: &str| SourceLine { function: function.into(), file: "f".into(), line: 1 };
+        let mut builder = ProfileBuilder::new(&[("samples", "count")]);
+        builder.add(
+            vec![vec![source_line("a"), source_line("b")], vec![source_line("c")]],
+            vec![2],
+            Some("t"),
+        );
+        builder.add(vec![vec![source_line("c")]], vec![3], None);
         let profile = builder.finish();
         assert_eq!((profile.location.len(), profile.function.len()), (2, 3));
         assert_eq!(profile.string_table[0], "");

@@ -8,7 +8,7 @@ const SECONDS_DEFAULT: u64 = 30;
 
 /// The HTTP response of a profiling endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct ProfileResponse {
     /// The HTTP status code.
     pub status: u16,
     /// The `Content-Type` header.
@@ -30,7 +30,7 @@ const PROFILES: [(&str, &str); 7] = [
 
 /// Serves the endpoint `name` under `/debug/pprof/`. A CPU profile blocks for the requested
 /// duration, so do not call this on an event loop.
-pub fn page(name: &str, query: &str) -> Page {
+pub fn page(name: &str, query: &str) -> ProfileResponse {
     let profile = match name {
         "" => return html(),
         "cmdline" => return text(200, command_line()),
@@ -56,21 +56,25 @@ pub fn page(name: &str, query: &str) -> Page {
     if debug.unwrap_or(0) > 0 && name != "profile" {
         return text(200, profile.text(name));
     }
-    Page { status: 200, content_type: "application/octet-stream", body: profile.encode() }
+    ProfileResponse {
+        status: 200,
+        content_type: "application/octet-stream",
+        body: profile.encode(),
+    }
 }
 
-fn text(status: u16, body: String) -> Page {
-    Page { status, content_type: "text/plain; charset=utf-8", body: body.into() }
+fn text(status: u16, body: String) -> ProfileResponse {
+    ProfileResponse { status, content_type: "text/plain; charset=utf-8", body: body.into() }
 }
 
-fn html() -> Page {
+fn html() -> ProfileResponse {
     let mut body = "<html><head><title>/debug/pprof/</title></head><body>\n<ul>\n".to_owned();
     for (name, what) in PROFILES {
         let line = format!("<li><a href=\"{name}\">{name}</a>: {what}</li>\n");
         body.push_str(&line);
     }
     body.push_str("</ul>\n</body></html>\n");
-    Page { status: 200, content_type: "text/html; charset=utf-8", body: body.into() }
+    ProfileResponse { status: 200, content_type: "text/html; charset=utf-8", body: body.into() }
 }
 
 fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::profile::form::{Builder, Place, Profile};
+use crate::profile::form::{Profile, ProfileBuilder, SourceLine};
 
 const THREADS: &str = "/proc/self/task";
 const STATUS: &str = "/proc/self/status";
@@ -21,7 +21,7 @@ pub(crate) fn threads(kind: &str) -> Profile {
             *threads.entry(name.trim_end().to_owned()).or_default() += 1;
         }
     }
-    let mut profile = Builder::new(&[(kind, "count")]);
+    let mut profile = ProfileBuilder::new(&[(kind, "count")]);
     for (name, count) in threads {
         profile.add(vec![vec![named(name)]], vec![count], None);
     }
@@ -36,7 +36,7 @@ pub(crate) fn memory() -> Profile {
         ("inuse_objects", "count"),
         ("inuse_space", "bytes"),
     ];
-    let mut profile = Builder::new(&kinds);
+    let mut profile = ProfileBuilder::new(&kinds);
     let status = fs::read_to_string(STATUS).unwrap_or_default();
     for (name, shown) in MEMORY {
         let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -48,8 +48,8 @@ pub(crate) fn memory() -> Profile {
     profile.finish()
 }
 
-fn named(function: String) -> Place {
-    Place { function, ..Place::default() }
+fn named(function: String) -> SourceLine {
+    SourceLine { function, ..SourceLine::default() }
 }
 
 #[cfg(test)]

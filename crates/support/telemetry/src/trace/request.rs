@@ -78,8 +78,8 @@ fn decode<T: Message + Default>(message: &Bytes) -> Option<T> {
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
 fn text(name: &'static str, value: &[u8]) -> KeyValue {
-    let told = &value[..value.len().min(TEXT_BYTES_MAX)];
-    KeyValue::new(name, String::from_utf8_lossy(told).into_owned())
+    let truncated = &value[..value.len().min(TEXT_BYTES_MAX)];
+    KeyValue::new(name, String::from_utf8_lossy(truncated).into_owned())
 }
 
 fn of_range(request: &RangeRequest) -> Vec<KeyValue> {

@@ -23,8 +23,8 @@ impl SpanExporter for Collected {
     }
 }
 
-fn settings(sampling_per_million: u32) -> Settings {
-    Settings {
+fn settings(sampling_per_million: u32) -> TracingSettings {
+    TracingSettings {
         address: "localhost:4317".to_owned(),
         service_name: "etcd".to_owned(),
         instance_id: "m1".to_owned(),

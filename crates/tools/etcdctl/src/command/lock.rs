@@ -179,7 +179,7 @@ async fn run(program: &[Argument], owned: &Owned) -> Result<(), Exit> {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => {
             let code = status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(NO_CODE);
-            Err(Exit::of(code, format!("Error: {}\n", ending(status))))
+            Err(Exit::with_code(code, format!("Error: {}\n", ending(status))))
         }
         Err(error) => Err(Exit::failure(not_started(&program[0], &error))),
     }

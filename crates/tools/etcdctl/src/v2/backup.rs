@@ -45,7 +45,7 @@ pub(crate) fn run_etcdutl(options: &[OsString]) -> Result<(), Exit> {
     let by_signal = status.signal().map(|signal| SIGNALLED + signal);
     match status.code().or(by_signal).and_then(|code| u8::try_from(code).ok()) {
         Some(0) => Ok(()),
-        code => Err(Exit::of(code.unwrap_or(u8::MAX), String::new())),
+        code => Err(Exit::with_code(code.unwrap_or(u8::MAX), String::new())),
     }
 }
 

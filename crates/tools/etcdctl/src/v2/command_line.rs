@@ -102,7 +102,7 @@ fn read_variables(globals: &mut Values) -> Result<(), Exit> {
         let name = format!("ETCDCTL_{}", flag.name.to_ascii_uppercase().replace('-', "_"));
         let value = std::env::var(&name).unwrap_or_default();
         if !value.is_empty() && !globals.is_set(flag.name) {
-            let invalid = |reason| Exit::of(FAILURE, format!("invalid {name}: {reason}\n"));
+            let invalid = |reason| Exit::with_code(FAILURE, format!("invalid {name}: {reason}\n"));
             globals.set(flag, &value).map_err(invalid)?;
         }
     }
@@ -121,7 +121,7 @@ fn help(path: &[&'static Command], word: Option<&Argument>) -> Result<Option<Inv
             Some(found) => show(&usage::command(&[path, &[found]].concat())),
             None => {
                 let word = String::from_utf8_lossy(word);
-                Err(Exit::of(NO_HELP, format!("No help topic for '{word}'\n")))
+                Err(Exit::with_code(NO_HELP, format!("No help topic for '{word}'\n")))
             }
         },
     }
@@ -141,7 +141,7 @@ fn show(text: &str) -> Result<Option<Invocation>, Exit> {
 /// again on stderr.
 fn misused(error: &FlagError, mark: &str, help: &str) -> Exit {
     match output::print(&format!("Incorrect Usage{mark} {error}\n\n{help}")) {
-        Ok(()) => Exit::of(FAILURE, format!("{error}\n")),
+        Ok(()) => Exit::with_code(FAILURE, format!("{error}\n")),
         Err(exit) => exit,
     }
 }
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn subcommands_resolve_and_unknown_ones_fail() {
         assert_eq!(called("user add bob:x").unwrap().unwrap().verb, Verb::UserAdd);
-        let unknown = |word| Exit::of(3, format!("No help topic for '{word}'\n"));
+        let unknown = |word| Exit::with_code(3, format!("No help topic for '{word}'\n"));
         assert_eq!(called("bogus").unwrap_err(), unknown("bogus"));
         assert_eq!(called("member bogus").unwrap_err(), unknown("bogus"));
         assert_eq!(called("help bogus").unwrap_err(), unknown("bogus"));

@@ -33,7 +33,7 @@ impl Code {
 /// cluster error appears twice: in the message, then with one line per endpoint.
 pub(super) fn framed(code: Code, error: &Error) -> Exit {
     let detail = error.detail().map(|detail| format!("{detail}\n")).unwrap_or_default();
-    Exit::of(code.number(), format!("Error:  {error}\n{detail}"))
+    Exit::with_code(code.number(), format!("Error:  {error}\n{detail}"))
 }
 
 /// Returns the failure for a password that could not be read.
@@ -48,17 +48,17 @@ pub(super) fn missing(what: &str) -> Exit {
 
 /// Returns a failure in the format of the member, user and role commands: only the reason.
 pub(super) fn plain(reason: impl Display) -> Exit {
-    Exit::of(Code::BadArguments.number(), format!("{reason}\n"))
+    Exit::with_code(Code::BadArguments.number(), format!("{reason}\n"))
 }
 
 /// Returns a failure that prints `text` without adding a newline.
 pub(super) fn unended(text: String) -> Exit {
-    Exit::of(Code::BadArguments.number(), text)
+    Exit::with_code(Code::BadArguments.number(), text)
 }
 
 /// Returns a failure that prints nothing.
 pub(super) fn silent(code: Code) -> Exit {
-    Exit::of(code.number(), String::new())
+    Exit::with_code(code.number(), String::new())
 }
 
 #[cfg(test)]
@@ -72,8 +72,8 @@ mod tests {
                     error #0: dial tcp h:1: connect: connection refused\n\n\
                     error #0: dial tcp h:1: connect: connection refused\n\n";
         let exit = framed(Code::BadConnection, &Error::Cluster(vec![refused]));
-        assert_eq!(exit, Exit::of(2, text.to_owned()));
-        assert_eq!(missing("key"), Exit::of(1, "Error:  key required\n".to_owned()));
-        assert_eq!(plain("no"), Exit::of(1, "no\n".to_owned()));
+        assert_eq!(exit, Exit::with_code(2, text.to_owned()));
+        assert_eq!(missing("key"), Exit::with_code(1, "Error:  key required\n".to_owned()));
+        assert_eq!(plain("no"), Exit::with_code(1, "no\n".to_owned()));
     }
 }

@@ -42,7 +42,7 @@ pub(crate) async fn ask(prompt: &str, refuse: fn(String) -> Exit) -> Result<Stri
         line = line => line.unwrap_or_else(|error| Err(io::Error::other(error))),
         interrupted = tokio::signal::ctrl_c() => {
             interrupted?;
-            return Err(Exit::of(INTERRUPTED, String::new()));
+            return Err(Exit::with_code(INTERRUPTED, String::new()));
         }
     };
     drop(silence);

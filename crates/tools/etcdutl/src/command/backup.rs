@@ -33,7 +33,7 @@ use std::time::Duration;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_gocompat::quote;
-use quoin_log::old_line;
+use quoin_log::capnslog_line;
 use quoin_node::DataDir;
 use quoin_store::SnapFile;
 use quoin_vfs::FileSystem;
@@ -93,7 +93,7 @@ pub(super) const COMMAND: Command = Command {
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     invocation.require(&["backup-dir", "data-dir"])?;
     let backup = Backup::read(&invocation.flags, NewCluster::random());
-    backup.run(&invocation.fs).map_err(|message| Exit::line(old_line(&message)))
+    backup.run(&invocation.fs).map_err(|message| Exit::line(capnslog_line(&message)))
 }
 
 /// The source, destination and options of a data directory copy.

@@ -82,7 +82,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     }
     let advice = "Not everything was recovered. Restore with --bump-revision and --mark-compacted, \
                   so that clients drop what they have cached.\n";
-    Err(Exit::of(INCOMPLETE, advice.to_owned()))
+    Err(Exit::with_code(INCOMPLETE, advice.to_owned()))
 }
 
 /// Formats an error from reading a member, and suggests `etcdutl salvage` if the cause is

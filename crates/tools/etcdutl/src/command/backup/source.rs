@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quoin_bbolt::Origin;
 use quoin_cli::output::complain;
-use quoin_log::old_line;
+use quoin_log::capnslog_line;
 use quoin_node::DataDir;
 use quoin_node::export::{CommittedState, committed_state, committed_v2_state};
 use quoin_raft::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
@@ -139,11 +139,11 @@ pub(super) fn newest_snap(
             }
             Ok(None) => {}
             Ok(Some(_)) => {
-                complain(&old_line(&format!("{} has the wrong index or term", path.display())))
+                complain(&capnslog_line(&format!("{} has the wrong index or term", path.display())))
             }
             Err(error) => {
                 let reason = format!("cannot read snap file {}: {error}", path.display());
-                complain(&old_line(&reason));
+                complain(&capnslog_line(&reason));
             }
         }
     }
