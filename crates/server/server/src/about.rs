@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use quoin_cli::completion::{self, CompletionEntry, script};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
-use quoin_cli::manual::Page;
+use quoin_cli::manual::ManPage;
 use quoin_cli::output;
 use quoin_config as config;
 
@@ -43,7 +43,7 @@ fn exit(done: Result<(), Exit>) -> ExitCode {
 
 fn page() -> String {
     let short = "a member of a distributed key-value store";
-    let mut page = Page::new(PROGRAM, RELEASE, short, "etcd [flags]");
+    let mut page = ManPage::new(PROGRAM, RELEASE, short, "etcd [flags]");
     page.heading("DESCRIPTION");
     page.paragraphs(config::USAGE.trim_start_matches("Usage:"));
     page.heading("OPTIONS");

@@ -9,14 +9,14 @@
 
 use quoin_gocompat::{quote, split_flag};
 
-use crate::flags::{Argument, Flag, FlagError, Kind, Parsed, Value, Values};
+use crate::flags::{Argument, Flag, FlagError, FlagKind, FlagValues, ParsedArgs, Value};
 
 /// Parses flags up to the first positional argument.
 ///
 /// # Errors
 /// Fails if a flag is unknown or has an invalid value.
-pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Parsed, FlagError> {
-    let mut values = Values::new(flags);
+pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<ParsedArgs, FlagError> {
+    let mut values = FlagValues::new(flags);
     let mut used = Vec::new();
     let mut dash = None;
     let mut arguments = arguments.into_iter().peekable();
@@ -32,7 +32,7 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
         };
         let value = match value {
             Some(value) => value.to_owned(),
-            None if flag.kind == Kind::Bool => "true".to_owned(),
+            None if flag.kind == FlagKind::Bool => "true".to_owned(),
             None => match arguments.next() {
                 Some(next) => String::from_utf8_lossy(&next).into_owned(),
                 None => return Err(FlagError::new(format!("flag needs an argument: -{name}"))),
@@ -42,7 +42,7 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
         used.push((flag.name, name.to_owned()));
     }
     reject_duplicate_forms(&values, &used)?;
-    Ok(Parsed { flags: values, arguments: arguments.collect(), dash })
+    Ok(ParsedArgs { flags: values, arguments: arguments.collect(), dash })
 }
 
 /// Parses a command's flags from any position before `--`.
@@ -55,7 +55,7 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
 pub fn parse_gathered(
     flags: Vec<&'static Flag>,
     arguments: Vec<Argument>,
-) -> Result<Parsed, FlagError> {
+) -> Result<ParsedArgs, FlagError> {
     let (gathered, dash) = gather(&flags, arguments);
     let parsed = parse(flags, gathered)?;
     // A positional argument that `gather` moved along with a boolean flag stops `parse` early,
@@ -68,7 +68,7 @@ pub fn parse_gathered(
             .position(|argument| argument == b"--")
             .filter(|_| dash.is_some()),
     };
-    Ok(Parsed { dash, ..parsed })
+    Ok(ParsedArgs { dash, ..parsed })
 }
 
 /// Reorders the arguments: flags and their possible values, then `--`, then positional arguments.
@@ -118,25 +118,27 @@ fn is_known_flag(flags: &[&'static Flag], argument: &[u8]) -> bool {
 }
 
 fn assign(
-    values: &mut Values,
+    values: &mut FlagValues,
     flag: &'static Flag,
     name: &str,
     text: &str,
 ) -> Result<(), FlagError> {
     let done = match flag.kind {
-        Kind::List => {
+        FlagKind::List => {
             values.push(flag, text);
             Ok(())
         }
-        Kind::Bool | Kind::Int | Kind::Duration | Kind::Text => values.set(flag, text),
+        FlagKind::Bool | FlagKind::Int | FlagKind::Duration | FlagKind::Text => {
+            values.set(flag, text)
+        }
     };
     done.map_err(|reason| {
         let reason =
             if reason.ends_with("out of range") { "value out of range" } else { "parse error" };
         let text = quote(text.as_bytes());
         FlagError::new(match flag.kind {
-            Kind::Bool => format!("invalid boolean value {text} for -{name}: {reason}"),
-            Kind::Int | Kind::Duration | Kind::Text | Kind::List => {
+            FlagKind::Bool => format!("invalid boolean value {text} for -{name}: {reason}"),
+            FlagKind::Int | FlagKind::Duration | FlagKind::Text | FlagKind::List => {
                 format!("invalid value {text} for flag -{name}: {reason}")
             }
         })
@@ -145,7 +147,7 @@ fn assign(
 
 /// Fails if a flag was given under two different names, because one value would be lost.
 fn reject_duplicate_forms(
-    values: &Values,
+    values: &FlagValues,
     used: &[(&'static str, String)],
 ) -> Result<(), FlagError> {
     for flag in values.flags() {
@@ -160,7 +162,7 @@ fn reject_duplicate_forms(
     Ok(())
 }
 
-impl Values {
+impl FlagValues {
     /// Appends `text` to a list flag as one element, without splitting at commas.
     fn push(&mut self, flag: &'static Flag, text: &str) {
         let mut list = self.list(flag.name);
@@ -182,7 +184,7 @@ mod tests {
         Flag::duration("timeout", "2s", ""),
     ];
 
-    fn read(line: &str) -> Result<(String, Values, Option<usize>), String> {
+    fn read(line: &str) -> Result<(String, FlagValues, Option<usize>), String> {
         let words = line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect();
         let parsed = parse_gathered(FLAGS.iter().collect(), words).map_err(|e| e.to_string())?;
         let arguments: Vec<_> = parsed

@@ -7,7 +7,7 @@
 use std::fmt::Write as _;
 
 use crate::exit::Exit;
-use crate::flags::{Argument, Flag, Kind};
+use crate::flags::{Argument, Flag, FlagKind};
 use crate::tree::{Command, flags_of};
 use crate::{output, usage};
 
@@ -138,7 +138,7 @@ end
         }
         for flag in flags {
             let letter = flag.letter.map_or_else(String::new, |letter| format!(" -s {letter}"));
-            let value = if flag.kind == Kind::Bool { "" } else { " -r" };
+            let value = if flag.kind == FlagKind::Bool { "" } else { " -r" };
             writeln!(text, "{begin}{letter} -l {}{value} -d '{}'", flag.name, help(flag.help)).ok();
         }
     }

@@ -116,7 +116,7 @@ impl Exit {
 
     /// Prints the message to stderr and returns the exit code.
     pub fn report(self) -> ExitCode {
-        output::complain(&self.text);
+        output::eprint(&self.text);
         ExitCode::from(self.code)
     }
 }

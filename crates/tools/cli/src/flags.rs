@@ -19,7 +19,7 @@ pub type Argument = Vec<u8>;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FlagKind {
     /// A boolean.
     Bool,
     /// A 64-bit integer.
@@ -42,7 +42,7 @@ pub struct Flag {
     /// An alternative name, recognized only by the `classic` parser. Empty if there is none.
     pub alias: &'static str,
     /// The type of the value.
-    pub kind: Kind,
+    pub kind: FlagKind,
     /// The default value, in command-line syntax.
     pub default: &'static str,
     /// The one-line help text.
@@ -52,27 +52,27 @@ pub struct Flag {
 impl Flag {
     /// Defines a boolean flag that defaults to false.
     pub const fn bool(name: &'static str, help: &'static str) -> Self {
-        Self { name, letter: None, alias: "", kind: Kind::Bool, default: "false", help }
+        Self { name, letter: None, alias: "", kind: FlagKind::Bool, default: "false", help }
     }
 
     /// Defines an integer flag that defaults to 0.
     pub const fn int(name: &'static str, help: &'static str) -> Self {
-        Self { name, letter: None, alias: "", kind: Kind::Int, default: "0", help }
+        Self { name, letter: None, alias: "", kind: FlagKind::Int, default: "0", help }
     }
 
     /// Defines a string flag that defaults to the empty string.
     pub const fn text(name: &'static str, help: &'static str) -> Self {
-        Self { name, letter: None, alias: "", kind: Kind::Text, default: "", help }
+        Self { name, letter: None, alias: "", kind: FlagKind::Text, default: "", help }
     }
 
     /// Defines a duration flag.
     pub const fn duration(name: &'static str, default: &'static str, help: &'static str) -> Self {
-        Self { name, letter: None, alias: "", kind: Kind::Duration, default, help }
+        Self { name, letter: None, alias: "", kind: FlagKind::Duration, default, help }
     }
 
     /// Defines a string list flag.
     pub const fn list(name: &'static str, default: &'static str, help: &'static str) -> Self {
-        Self { name, letter: None, alias: "", kind: Kind::List, default, help }
+        Self { name, letter: None, alias: "", kind: FlagKind::List, default, help }
     }
 
     /// Sets the one-letter shorthand.
@@ -96,20 +96,20 @@ impl Flag {
     }
 
     /// Sets the default value.
-    pub const fn or(mut self, default: &'static str) -> Self {
+    pub const fn with_default(mut self, default: &'static str) -> Self {
         self.default = default;
         self
     }
 
     fn read(&self, text: &str) -> Result<Value, String> {
         let number = match self.kind {
-            Kind::Bool => parse_bool(text).map(Value::Bool),
-            Kind::Int => parse_int(text, Base::Prefixed).map(Value::Int),
-            Kind::Duration => {
+            FlagKind::Bool => parse_bool(text).map(Value::Bool),
+            FlagKind::Int => parse_int(text, Base::Prefixed).map(Value::Int),
+            FlagKind::Duration => {
                 return GoDuration::parse(text).map(|span| Value::Duration(span.nanos()));
             }
-            Kind::Text => return Ok(Value::Text(text.to_owned())),
-            Kind::List => return list::read(text).map(Value::List),
+            FlagKind::Text => return Ok(Value::Text(text.to_owned())),
+            FlagKind::List => return list::read(text).map(Value::List),
         };
         number.map_err(|error| error.to_string())
     }
@@ -164,12 +164,12 @@ impl fmt::Display for FlagError {
 
 /// The flag definitions of one command and the values that the user set.
 #[derive(Clone, Debug)]
-pub struct Values {
+pub struct FlagValues {
     flags: Vec<&'static Flag>,
     set: BTreeMap<&'static str, Value>,
 }
 
-impl Values {
+impl FlagValues {
     pub(crate) fn new(flags: Vec<&'static Flag>) -> Self {
         Self { flags, set: BTreeMap::new() }
     }
@@ -255,14 +255,14 @@ pub fn takes_next(flags: &[&'static Flag], argument: &[u8]) -> bool {
     let long = argument.starts_with(b"--");
     let short = argument.starts_with(b"-") && argument.len() == 2;
     let bare = (long || short) && !argument.contains(&b'=');
-    bare && named(flags, argument).is_none_or(|flag| flag.kind != Kind::Bool)
+    bare && named(flags, argument).is_none_or(|flag| flag.kind != FlagKind::Bool)
 }
 
 /// A parsed command line.
 #[derive(Clone, Debug)]
-pub struct Parsed {
+pub struct ParsedArgs {
     /// The flag values.
-    pub flags: Values,
+    pub flags: FlagValues,
     /// The positional arguments.
     pub arguments: Vec<Argument>,
     /// The number of positional arguments before `--`, or `None` if there is no `--`.
@@ -270,15 +270,15 @@ pub struct Parsed {
 }
 
 /// Splits `arguments` into flag values and positional arguments.
-pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Parsed, FlagError> {
-    let mut values = Values::new(flags);
-    let mut others = Vec::new();
+pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<ParsedArgs, FlagError> {
+    let mut values = FlagValues::new(flags);
+    let mut positional = Vec::new();
     let mut dash = None;
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {
         if argument == b"--" {
-            dash = Some(others.len());
-            others.extend(arguments);
+            dash = Some(positional.len());
+            positional.extend(arguments);
             break;
         }
         // Consume the next argument lazily: `--name value` and `--bool argument` look alike until
@@ -290,15 +290,15 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
         } else if argument.len() > 1 && argument.starts_with(b"-") {
             parse_short(&mut values, &argument[1..], &mut next)?;
         } else {
-            others.push(argument);
+            positional.push(argument);
         }
     }
-    Ok(Parsed { flags: values, arguments: others, dash })
+    Ok(ParsedArgs { flags: values, arguments: positional, dash })
 }
 
 type Next<'a> = &'a mut dyn FnMut() -> Option<String>;
 
-fn parse_long(values: &mut Values, text: &str, next: Next<'_>) -> Result<(), FlagError> {
+fn parse_long(values: &mut FlagValues, text: &str, next: Next<'_>) -> Result<(), FlagError> {
     if text.starts_with(['-', '=']) {
         return Err(FlagError(format!("bad flag syntax: --{text}")));
     }
@@ -311,14 +311,14 @@ fn parse_long(values: &mut Values, text: &str, next: Next<'_>) -> Result<(), Fla
     };
     let value = match value {
         Some(value) => value,
-        None if flag.kind == Kind::Bool => "true".to_owned(),
+        None if flag.kind == FlagKind::Bool => "true".to_owned(),
         None => next().ok_or_else(|| FlagError(format!("flag needs an argument: --{name}")))?,
     };
     assign(values, flag, &value)
 }
 
 /// Parses a group of shorthand flags after a single dash. Boolean flags can be combined (`-ab`).
-fn parse_short(values: &mut Values, letters: &[u8], next: Next<'_>) -> Result<(), FlagError> {
+fn parse_short(values: &mut FlagValues, letters: &[u8], next: Next<'_>) -> Result<(), FlagError> {
     let mut rest = letters;
     while let Some((&letter, after)) = rest.split_first() {
         let text = String::from_utf8_lossy(rest).into_owned();
@@ -331,7 +331,7 @@ fn parse_short(values: &mut Values, letters: &[u8], next: Next<'_>) -> Result<()
         let value = match after {
             // The value of `-n=` is `=`, as in pflag.
             [b'=', value @ ..] if !value.is_empty() => lossy(value),
-            _ if flag.kind == Kind::Bool => {
+            _ if flag.kind == FlagKind::Bool => {
                 assign(values, flag, "true")?;
                 rest = after;
                 continue;
@@ -351,7 +351,7 @@ fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn assign(values: &mut Values, flag: &'static Flag, text: &str) -> Result<(), FlagError> {
+fn assign(values: &mut FlagValues, flag: &'static Flag, text: &str) -> Result<(), FlagError> {
     values.set(flag, text).map_err(|reason| {
         let name = match flag.letter {
             Some(letter) => format!("-{letter}, --{}", flag.name),

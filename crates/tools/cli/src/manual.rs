@@ -11,11 +11,11 @@ use crate::usage;
 
 /// A builder for a section 1 man page, written from top to bottom.
 #[derive(Debug)]
-pub struct Page {
+pub struct ManPage {
     text: String,
 }
 
-impl Page {
+impl ManPage {
     /// Starts a page with the title line and the NAME and SYNOPSIS sections.
     pub fn new(program: &str, release: &str, short: &str, synopsis: &str) -> Self {
         let title = escape(&program.to_uppercase());
@@ -79,12 +79,12 @@ impl Page {
     pub fn paragraphs(&mut self, text: &str) {
         for paragraph in text.split("\n\n").filter(|paragraph| !paragraph.trim().is_empty()) {
             self.text.push_str(".PP\n");
-            let is_laid_out = paragraph.lines().any(|line| line.starts_with([' ', '\t']));
-            if is_laid_out {
+            let is_preformatted = paragraph.lines().any(|line| line.starts_with([' ', '\t']));
+            if is_preformatted {
                 self.text.push_str(".nf\n");
             }
             self.lines(paragraph.trim_matches('\n'));
-            if is_laid_out {
+            if is_preformatted {
                 self.text.push_str(".fi\n");
             }
         }
@@ -138,7 +138,9 @@ mod tests {
             Command {
                 subcommands: &[Command {
                     short: "Lists all",
-                    flags: &[Flag::text("format", "form of the list").letter('f').or("short")],
+                    flags: &[Flag::text("format", "form of the list")
+                        .letter('f')
+                        .with_default("short")],
                     ..Command::new("list", ())
                 }],
                 ..Command::new("member", ())
@@ -186,6 +188,6 @@ bytes as digits
 \fB\-h, \-\-help\fR
 show this help
 "#;
-        assert_eq!(Page::of_commands(&ROOT, "quoin 1").finish(), wanted);
+        assert_eq!(ManPage::of_commands(&ROOT, "quoin 1").finish(), wanted);
     }
 }

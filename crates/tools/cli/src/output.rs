@@ -14,26 +14,27 @@ use crate::progress;
 /// Moves the cursor to the top and erases the screen.
 const CLEAR: &[u8] = b"\x1b[H\x1b[2J";
 
-static KEEPS_BYTES: AtomicBool = AtomicBool::new(false);
+static ESCAPING_DISABLED: AtomicBool = AtomicBool::new(false);
 
 /// Disables escaping of control characters on stdout, for binary output formats.
-pub fn keep_bytes() {
-    KEEPS_BYTES.store(true, Ordering::Relaxed);
+pub fn disable_escaping() {
+    ESCAPING_DISABLED.store(true, Ordering::Relaxed);
 }
 
 /// Calls `write` with a buffered stdout. Partial output is flushed even if `write` fails.
 pub fn with(write: impl FnOnce(&mut dyn Write) -> Result<(), Exit>) -> Result<(), Exit> {
     progress::suspend(|| {
         let mut output = BufWriter::new(std::io::stdout().lock());
-        let written = if output.get_ref().is_terminal() && !KEEPS_BYTES.load(Ordering::Relaxed) {
-            // Escape the whole output at once, because a single write may split a UTF-8 character.
-            let mut text = Vec::new();
-            let written = write(&mut text);
-            output.write_all(escape_controls(&text).as_bytes())?;
-            written
-        } else {
-            write(&mut output)
-        };
+        let written =
+            if output.get_ref().is_terminal() && !ESCAPING_DISABLED.load(Ordering::Relaxed) {
+                // Escape the whole output at once, because a single write may split a UTF-8 character.
+                let mut text = Vec::new();
+                let written = write(&mut text);
+                output.write_all(escape_controls(&text).as_bytes())?;
+                written
+            } else {
+                write(&mut output)
+            };
         output.flush()?;
         written
     })
@@ -41,7 +42,7 @@ pub fn with(write: impl FnOnce(&mut dyn Write) -> Result<(), Exit>) -> Result<()
 
 /// Formats a key for line-based output. On a terminal, newlines are escaped so that a key occupies
 /// exactly one line.
-pub fn listed(key: &[u8]) -> Vec<u8> {
+pub fn display_key(key: &[u8]) -> Vec<u8> {
     if std::io::stdout().is_terminal() { one_line(key).into_bytes() } else { key.to_vec() }
 }
 
@@ -56,6 +57,6 @@ pub fn print(text: &str) -> Result<(), Exit> {
 }
 
 /// Writes `text` to stderr, ignoring errors.
-pub fn complain(text: &str) {
+pub fn eprint(text: &str) {
     progress::Stderr.write_all(text.as_bytes()).ok();
 }

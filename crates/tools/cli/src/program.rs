@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use crate::exit::Exit;
-use crate::flags::{self, Argument, Parsed, Values};
-use crate::tree::{self, Command, Found};
+use crate::flags::{self, Argument, FlagValues, ParsedArgs};
+use crate::tree::{self, Command, CommandMatch};
 use crate::{output, usage};
 
 /// A command together with its parsed flags and arguments.
@@ -13,7 +13,7 @@ pub struct Invocation<A: 'static> {
     /// The command path, from the root to the invoked command.
     pub path: Vec<&'static Command<A>>,
     /// The flag values.
-    pub flags: Values,
+    pub flags: FlagValues,
     /// The positional arguments.
     pub arguments: Vec<Argument>,
     /// The number of positional arguments before `--`, or `None` if there is no `--`.
@@ -27,9 +27,9 @@ impl<A: Copy> Invocation<A> {
     /// # Errors
     /// Fails if the command is unknown or a flag is invalid.
     pub fn read(root: &'static Command<A>, arguments: Vec<Argument>) -> Result<Option<Self>, Exit> {
-        let Found { path, rest } =
+        let CommandMatch { path, rest } =
             tree::find(root, arguments).map_err(|message| Exit::unknown(root.name, &message))?;
-        let Parsed { flags, arguments, dash } = flags::parse(tree::flags_of(&path), rest)
+        let ParsedArgs { flags, arguments, dash } = flags::parse(tree::flags_of(&path), rest)
             .map_err(|error| Exit::usage(&error, &usage::usage(&path)))?;
         if flags.bool("help") {
             output::print(&usage::help(&path))?;
@@ -58,13 +58,13 @@ pub enum ServerAction {
 pub fn run_server(
     root: &'static Command<ServerAction>,
     arguments: Vec<Argument>,
-    start: impl FnOnce(&Values) -> Result<(), Exit>,
+    start: impl FnOnce(&FlagValues) -> Result<(), Exit>,
 ) -> ExitCode {
-    let done = Invocation::read(root, arguments).and_then(|called| match called {
+    let done = Invocation::read(root, arguments).and_then(|invocation| match invocation {
         None => Ok(()),
-        Some(called) => match called.action() {
-            ServerAction::ShowHelp => output::print(&usage::help(&called.path)),
-            ServerAction::Start => start(&called.flags),
+        Some(invocation) => match invocation.action() {
+            ServerAction::ShowHelp => output::print(&usage::help(&invocation.path)),
+            ServerAction::Start => start(&invocation.flags),
         },
     });
     done.map_or_else(|exit| exit.report(), |()| ExitCode::SUCCESS)
@@ -81,6 +81,6 @@ pub fn help<A>(root: &'static Command<A>, arguments: &[Argument]) -> Result<(), 
     }
     let quoted = |word: &Argument| format!("`{}`", String::from_utf8_lossy(word));
     let topic = arguments.iter().map(quoted).collect::<Vec<_>>().join(" ");
-    output::complain(&format!("Unknown help topic [{topic}]\n{}", usage::usage(&[root])));
+    output::eprint(&format!("Unknown help topic [{topic}]\n{}", usage::usage(&[root])));
     Ok(())
 }

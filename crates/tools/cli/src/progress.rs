@@ -55,7 +55,7 @@ pub struct Progress {
 impl Progress {
     /// Starts the indicator. `label` names the operation, such as `copying`.
     pub fn start(label: &'static str, measure: Measure) -> Self {
-        let (running, ended) = mpsc::channel();
+        let (running, stopped) = mpsc::channel();
         let progress = Self { _running: running };
         if !is_interactive() {
             return progress;
@@ -75,10 +75,11 @@ impl Progress {
         let bar = bar.with_style(style.progress_chars("=> ")).with_message(label);
         *current() = Some(bar.clone());
         let draw = move || {
-            let lasts = |time| ended.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
-            if lasts(DELAY) {
+            let still_running_after =
+                |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+            if still_running_after(DELAY) {
                 bar.set_draw_target(ProgressDrawTarget::stderr());
-                while lasts(TICK) {
+                while still_running_after(TICK) {
                     bar.tick();
                 }
             }

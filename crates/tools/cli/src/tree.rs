@@ -32,18 +32,18 @@ pub struct Command<A: 'static> {
     pub action: A,
     /// Excludes the command from prefix matching and "Did you mean" suggestions. Set for quoin's
     /// own commands, so that abbreviations and error messages stay the same as in etcd.
-    pub needs_whole_name: bool,
+    pub exact_match_only: bool,
     /// The headings under which help lists the subcommands, in order.
     pub headings: &'static [&'static str],
     /// Text appended to the help of every command. Read only from the root command; may be empty.
     pub footer: &'static str,
     /// Additional commands that help lists but another parser handles.
-    pub elsewhere: Option<&'static Elsewhere>,
+    pub external: Option<&'static ExternalCommands>,
 }
 
 /// Commands that appear in help but are excluded from lookup and suggestions.
 #[derive(Debug)]
-pub struct Elsewhere {
+pub struct ExternalCommands {
     /// The heading under which help lists the commands.
     pub heading: &'static str,
     /// The name and one-line description of each command.
@@ -63,17 +63,17 @@ impl<A> Command<A> {
             shared_flags: &[],
             subcommands: &[],
             action,
-            needs_whole_name: false,
+            exact_match_only: false,
             headings: &[],
             footer: "",
-            elsewhere: None,
+            external: None,
         }
     }
 }
 
 /// The result of subcommand lookup.
 #[derive(Debug)]
-pub struct Found<A: 'static> {
+pub struct CommandMatch<A: 'static> {
     /// The command path, from the root to the matched command.
     pub path: Vec<&'static Command<A>>,
     /// The arguments that remain after removing the command names.
@@ -95,13 +95,13 @@ pub fn flags_of<A>(path: &[&'static Command<A>]) -> Vec<&'static Flag> {
 pub fn find<A>(
     root: &'static Command<A>,
     mut arguments: Vec<Argument>,
-) -> Result<Found<A>, String> {
+) -> Result<CommandMatch<A>, String> {
     let mut path = vec![root];
     let mut command = root;
     loop {
         let word = first_word(&flags_of(&path), &arguments);
         let Some(index) = word else {
-            return Ok(Found { path, rest: arguments });
+            return Ok(CommandMatch { path, rest: arguments });
         };
         if let Some(subcommand) = subcommand(command, &arguments[index]) {
             arguments.remove(index);
@@ -114,7 +114,7 @@ pub fn find<A>(
         if path.len() == 1 {
             return Err(unknown(root, &arguments[index]));
         }
-        return Ok(Found { path, rest: arguments });
+        return Ok(CommandMatch { path, rest: arguments });
     }
 }
 
@@ -142,8 +142,9 @@ fn subcommand<A>(command: &'static Command<A>, word: &[u8]) -> Option<&'static C
     if let Some(found) = command.subcommands.iter().find(exact) {
         return Some(found);
     }
-    let begins = |sub: &&Command<A>| !sub.needs_whole_name && sub.name.as_bytes().starts_with(word);
-    let mut found = command.subcommands.iter().filter(begins);
+    let has_prefix =
+        |sub: &&Command<A>| !sub.exact_match_only && sub.name.as_bytes().starts_with(word);
+    let mut found = command.subcommands.iter().filter(has_prefix);
     match (found.next(), found.next()) {
         (Some(only), None) => Some(only),
         _ => None,
@@ -153,17 +154,18 @@ fn subcommand<A>(command: &'static Command<A>, word: &[u8]) -> Option<&'static C
 fn unknown<A>(root: &'static Command<A>, word: &[u8]) -> String {
     let message = format!("unknown command {} for {:?}", quote(word), root.name);
     // Suggest similar names as cobra does. Unlike command lookup, the comparison ignores case.
-    let alike = |command: &&Command<A>| !command.needs_whole_name && is_alike(command.name, word);
-    let alike: Vec<String> =
-        root.subcommands.iter().filter(alike).map(|sub| format!("\t{}\n", sub.name)).collect();
-    if alike.is_empty() {
+    let similar =
+        |command: &&Command<A>| !command.exact_match_only && is_similar(command.name, word);
+    let similar: Vec<String> =
+        root.subcommands.iter().filter(similar).map(|sub| format!("\t{}\n", sub.name)).collect();
+    if similar.is_empty() {
         return message;
     }
-    format!("{message}\n\nDid you mean this?\n{}", alike.concat())
+    format!("{message}\n\nDid you mean this?\n{}", similar.concat())
 }
 
 /// Returns whether `name` starts with `word` or is within edit distance 2 of it, ignoring case.
-fn is_alike(name: &str, word: &[u8]) -> bool {
+fn is_similar(name: &str, word: &[u8]) -> bool {
     let word = String::from_utf8_lossy(word).to_lowercase();
     name.starts_with(&word) || distance(name, &word) <= 2
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::flags::{Flag, Kind};
+use crate::flags::{Flag, FlagKind};
 use crate::tree::{Command, HELP};
 
 /// Returns the full help of the last command of `path`: description, usage and footer.
@@ -61,12 +61,12 @@ fn add(text: &mut String, more: &str) {
 }
 
 fn add_commands<A>(text: &mut String, command: &Command<A>) {
-    const NARROWEST: usize = 11;
+    const MIN_NAME_WIDTH: usize = 11;
     let mut listed: Vec<&Command<A>> = command.subcommands.iter().collect();
     listed.sort_by_key(|sub| sub.name);
-    let elsewhere = command.elsewhere.map_or(&[][..], |elsewhere| elsewhere.commands);
-    let names = listed.iter().map(|sub| sub.name).chain(elsewhere.iter().map(|&(name, _)| name));
-    let width = names.map(str::len).max().unwrap_or(0).max(NARROWEST);
+    let external = command.external.map_or(&[][..], |external| external.commands);
+    let names = listed.iter().map(|sub| sub.name).chain(external.iter().map(|&(name, _)| name));
+    let width = names.map(str::len).max().unwrap_or(0).max(MIN_NAME_WIDTH);
     let mut list = |heading: &str, group: &str| {
         let mut members = listed.iter().filter(|sub| sub.group == group).peekable();
         if members.peek().is_some() {
@@ -80,10 +80,10 @@ fn add_commands<A>(text: &mut String, command: &Command<A>) {
     for group in command.headings {
         list(group, group);
     }
-    if let Some(elsewhere) = command.elsewhere {
-        add(text, &format!("\n\n{}", elsewhere.heading));
+    if let Some(external) = command.external {
+        add(text, &format!("\n\n{}", external.heading));
     }
-    for (name, short) in elsewhere {
+    for (name, short) in external {
         add(text, &format!("\n  {name:width$} {short}"));
     }
 }
@@ -106,11 +106,11 @@ pub fn flag_lines(flags: &[&Flag]) -> String {
 pub(crate) fn head(flag: &Flag) -> String {
     let letter = flag.letter.map_or("    ".to_owned(), |letter| format!("-{letter}, "));
     let kind = match flag.kind {
-        Kind::Bool => "",
-        Kind::Int => " int",
-        Kind::Duration => " duration",
-        Kind::Text => " string",
-        Kind::List => " strings",
+        FlagKind::Bool => "",
+        FlagKind::Int => " int",
+        FlagKind::Duration => " duration",
+        FlagKind::Text => " string",
+        FlagKind::List => " strings",
     };
     format!("  {letter}--{}{kind}", flag.name)
 }
@@ -118,9 +118,11 @@ pub(crate) fn head(flag: &Flag) -> String {
 /// Returns the `(default ...)` suffix for a flag's help, or an empty string for a zero default.
 pub(crate) fn default_of(flag: &Flag) -> String {
     match (flag.kind, flag.default) {
-        (_, "") | (Kind::Bool, "false") | (Kind::Int, "0") => String::new(),
-        (Kind::Text, default) => format!(" (default \"{default}\")"),
-        (Kind::List, default) => format!(" (default [{default}])"),
-        (Kind::Bool | Kind::Int | Kind::Duration, default) => format!(" (default {default})"),
+        (_, "") | (FlagKind::Bool, "false") | (FlagKind::Int, "0") => String::new(),
+        (FlagKind::Text, default) => format!(" (default \"{default}\")"),
+        (FlagKind::List, default) => format!(" (default [{default}])"),
+        (FlagKind::Bool | FlagKind::Int | FlagKind::Duration, default) => {
+            format!(" (default {default})")
+        }
     }
 }

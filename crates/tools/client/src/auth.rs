@@ -51,7 +51,7 @@ requests! {
 impl Client {
     /// Sends a request to the Auth service, to read or change users, roles or the auth status.
     pub async fn auth<R: AuthRequest>(&self, request: R) -> Result<R::Response, Error> {
-        let repeat = if R::IS_READ { Repeat::IfUnavailable } else { Repeat::IfRefused };
-        self.unary(&self.pool, Method::new(R::PATH, repeat), request).await
+        let retry = if R::IS_READ { Repeat::IfUnavailable } else { Repeat::IfRefused };
+        self.unary(&self.pool, Method::new(R::PATH, retry), request).await
     }
 }

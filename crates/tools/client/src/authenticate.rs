@@ -77,9 +77,9 @@ impl Client {
             return Ok(());
         }
         let request = pb::AuthenticateRequest { name: user, password };
-        let answer: Result<pb::AuthenticateResponse, Error> =
+        let result: Result<pb::AuthenticateResponse, Error> =
             self.repeat(&self.pool, method, &request, deadline, &mut 0).await;
-        match answer {
+        match result {
             Ok(response) => self.token.set(&response.token),
             // With authentication disabled, requests need no token.
             Err(Error::Server(Known::AuthNotEnabled)) => self.token.set(""),

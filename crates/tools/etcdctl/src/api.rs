@@ -4,7 +4,7 @@
 //! if it is used with v2-only flags or environment variables.
 
 use crate::v2::{LISTED, shared_flags};
-use quoin_cli::flags::{Argument, Flag, Kind};
+use quoin_cli::flags::{Argument, Flag, FlagKind};
 
 use crate::{command, globals};
 
@@ -53,7 +53,7 @@ fn words(arguments: &[Argument]) -> impl Iterator<Item = &Argument> {
 fn takes_next(name: &[u8]) -> bool {
     let name = std::str::from_utf8(name).unwrap_or_default();
     let mut known = shared_flags().iter().chain(globals::FLAGS);
-    known.any(|flag: &Flag| flag.has_name(name) && flag.kind != Kind::Bool)
+    known.any(|flag: &Flag| flag.has_name(name) && flag.kind != FlagKind::Bool)
 }
 
 #[cfg(test)]

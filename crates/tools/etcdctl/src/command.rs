@@ -74,7 +74,7 @@ pub(crate) static ROOT: Command = Command {
     ],
     footer: "Use \"etcdctl options\" for a list of global command-line options (applies to all \
              commands).\n",
-    elsewhere: Some(&tree::Elsewhere {
+    external: Some(&tree::ExternalCommands {
         heading: "v2 API commands (run ETCDCTL_API=2 etcdctl --help for the full list)",
         commands: v2::LISTED,
     }),
@@ -138,7 +138,7 @@ const HELP: Command = Command {
 const MANUAL: Command = Command {
     short: "Prints the man page (view it with: etcdctl manual | man -l -)",
     group: group::UTILITY,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("manual", Action::Manual)
 };
 
@@ -221,7 +221,7 @@ pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
 
 fn manual() -> Result<(), Exit> {
     let release = concat!("quoin ", env!("CARGO_PKG_VERSION"));
-    let mut page = manual::Page::of_commands(&ROOT, release);
+    let mut page = manual::ManPage::of_commands(&ROOT, release);
     page.heading("ENVIRONMENT");
     page.paragraphs(
         "Each global flag can also be set with an environment variable: ETCDCTL_ \

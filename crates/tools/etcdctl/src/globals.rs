@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::v2::{Servers, cause, password};
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Flag, Values};
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
 use quoin_client::{Client, Credentials, Observer, Options, Tls, discover};
 use quoin_gocompat::quote;
@@ -31,7 +31,7 @@ pub(crate) static FLAGS: &[Flag] = &[
     Flag::bool("debug", "print the values of the global flags before running the command"),
     Flag::text("write-out", "output format: simple, fields, json, protobuf or table")
         .letter('w')
-        .or("simple"),
+        .with_default("simple"),
     Flag::bool("hex", "print byte strings and IDs in hexadecimal"),
     Flag::duration("dial-timeout", "2s", "timeout for one connection attempt"),
     Flag::duration("command-timeout", "5s", "timeout for each request"),
@@ -43,8 +43,9 @@ pub(crate) static FLAGS: &[Flag] = &[
         "insecure-transport",
         "use plaintext unless another flag or the endpoint requires TLS",
     )
-    .or("true"),
-    Flag::bool("insecure-discovery", "accept discovered endpoints that do not use TLS").or("true"),
+    .with_default("true"),
+    Flag::bool("insecure-discovery", "accept discovered endpoints that do not use TLS")
+        .with_default("true"),
     Flag::bool("insecure-skip-tls-verify", "skip server certificate checks (for testing only)"),
     Flag::text("cert", "TLS client certificate file"),
     Flag::text("key", "TLS client private key file"),
@@ -67,7 +68,8 @@ pub(crate) mod destination {
     pub(crate) const CACERT: Flag =
         Flag::text("dest-cacert", "CA bundle used to verify the destination's certificates");
     pub(crate) const INSECURE_TRANSPORT: Flag =
-        Flag::bool("dest-insecure-transport", "use plaintext for the destination").or("true");
+        Flag::bool("dest-insecure-transport", "use plaintext for the destination")
+            .with_default("true");
     pub(crate) const USER: Flag =
         Flag::text("dest-user", "name[:password] to authenticate as at the destination");
     pub(crate) const PASSWORD: Flag =
@@ -81,7 +83,7 @@ pub(crate) struct Globals {
     pub(crate) printer: Printer,
     pub(crate) options: Options,
     /// All flags of the command, including values from the environment.
-    pub(crate) flags: Values,
+    pub(crate) flags: FlagValues,
 }
 
 impl Globals {
@@ -112,7 +114,7 @@ impl Globals {
         let credentials = credentials(&flags).await?;
         let options = Options { credentials, tls: tls(&flags), ..options(&flags) };
         if format == Format::Protobuf {
-            output::keep_bytes();
+            output::disable_escaping();
         }
         let globals = Self { endpoints, printer, options, flags };
         cause::remember(globals.servers());
@@ -245,7 +247,7 @@ fn variable_of(flag: &Flag) -> String {
 /// Fills unset flags from their environment variables. Fails if a flag and its variable are both
 /// set.
 fn complete(
-    flags: &mut Values,
+    flags: &mut FlagValues,
     inherited: &[&'static Flag],
     environment: impl Iterator<Item = (impl AsRef<OsStr>, impl AsRef<OsStr>)>,
 ) -> Result<(), Exit> {
@@ -281,14 +283,14 @@ fn complete(
     Ok(())
 }
 
-fn show(flags: &Values, inherited: &[&'static Flag]) {
+fn show(flags: &FlagValues, inherited: &[&'static Flag]) {
     for flag in inherited {
-        output::complain(&format!("{}={}\n", variable_of(flag), flags.value(flag.name)));
+        output::eprint(&format!("{}={}\n", variable_of(flag), flags.value(flag.name)));
     }
 }
 
 /// Returns the endpoints from SRV discovery, falling back to `--endpoints`.
-async fn endpoints(flags: &Values) -> Result<Vec<String>, Exit> {
+async fn endpoints(flags: &FlagValues) -> Result<Vec<String>, Exit> {
     let given = || flags.list("endpoints").iter().map(|text| text.trim().to_owned()).collect();
     let domain = flags.text("discovery-srv");
     if domain.is_empty() {
@@ -301,7 +303,7 @@ async fn endpoints(flags: &Values) -> Result<Vec<String>, Exit> {
             let is_secure = !endpoint.starts_with("http://");
             if !is_secure {
                 let endpoint = quote(endpoint.as_bytes());
-                output::complain(&format!("ignoring discovered insecure endpoint {endpoint}\n"));
+                output::eprint(&format!("ignoring discovered insecure endpoint {endpoint}\n"));
             }
             is_secure
         });
@@ -310,7 +312,7 @@ async fn endpoints(flags: &Values) -> Result<Vec<String>, Exit> {
 }
 
 /// Returns the credentials that the flags specify, prompting for a password if needed.
-async fn credentials(flags: &Values) -> Result<Option<Credentials>, Exit> {
+async fn credentials(flags: &FlagValues) -> Result<Option<Credentials>, Exit> {
     match flags.text("auth-jwt-token") {
         none if none.is_empty() => {
             user_of(flags.text("user"), flags.text("password"), "Password: ").await
@@ -335,7 +337,7 @@ async fn user_of(
 }
 
 /// Returns the TLS settings for endpoints whose scheme does not specify them.
-fn tls(flags: &Values) -> Option<Tls> {
+fn tls(flags: &FlagValues) -> Option<Tls> {
     // With secure SRV discovery, verify certificates against the domain, because the host names
     // come from unauthenticated DNS.
     let is_trusted = !flags.bool("insecure-discovery");
@@ -354,7 +356,7 @@ fn tls_if(is_wanted: bool, tls: Tls) -> Option<Tls> {
     (is_wanted || tls != Tls::default()).then_some(tls)
 }
 
-fn options(flags: &Values) -> Options {
+fn options(flags: &FlagValues) -> Options {
     // As in Go, a negative timeout expires immediately.
     let time = |name| Duration::from_nanos(u64::try_from(flags.int(name)).unwrap_or(0));
     let size = |name| usize::try_from(flags.int(name)).ok().filter(|&size| size > 0);
@@ -376,7 +378,7 @@ mod tests {
     use super::*;
 
     /// Parses `line` and fills the unset flags from `environment`.
-    fn complete_words(line: &str, environment: &[(&str, &str)]) -> Result<Values, Exit> {
+    fn complete_words(line: &str, environment: &[(&str, &str)]) -> Result<FlagValues, Exit> {
         let flags: Vec<&Flag> = FLAGS.iter().collect();
         let words = line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect();
         let mut values = parse(flags.clone(), words).unwrap().flags;

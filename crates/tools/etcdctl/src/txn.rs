@@ -12,8 +12,8 @@ use quoin_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{Compare, RequestOp};
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{self, Argument, Parsed};
-use quoin_cli::tree::{self, Found};
+use quoin_cli::flags::{self, Argument, ParsedArgs};
+use quoin_cli::tree::{self, CommandMatch};
 use quoin_gocompat::{Base, Quoted, parse_int, quote, split_quoted, unquote};
 
 use crate::action::{Action, Command};
@@ -142,8 +142,8 @@ pub(crate) fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
         return Err(invalid("txn compare request"));
     }
     let invalid = || invalid("txn request");
-    let Found { path, rest } = tree::find(&OPERATIONS, words).map_err(|_| invalid())?;
-    let Parsed { flags, arguments, .. } =
+    let CommandMatch { path, rest } = tree::find(&OPERATIONS, words).map_err(|_| invalid())?;
+    let ParsedArgs { flags, arguments, .. } =
         flags::parse(tree::flags_of(&path), rest).map_err(|_| invalid())?;
     if flags.bool("help") {
         return Err(invalid());

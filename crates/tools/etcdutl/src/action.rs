@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Argument, Values};
+use quoin_cli::flags::{Argument, FlagValues};
 use quoin_cli::{tree, usage};
 use quoin_vfs::FileSystem;
 
@@ -41,7 +41,7 @@ pub(crate) type Command = tree::Command<Action>;
 pub(crate) struct Invocation {
     /// The path from the root command to the invoked command.
     pub(crate) path: Vec<&'static Command>,
-    pub(crate) flags: Values,
+    pub(crate) flags: FlagValues,
     pub(crate) arguments: Vec<Argument>,
     pub(crate) fs: Arc<dyn FileSystem>,
 }

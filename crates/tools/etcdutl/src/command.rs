@@ -33,7 +33,7 @@ pub(crate) static ROOT: Command = Command {
         Flag::duration("timeout", "10s", "maximum time to wait for a file lock"),
         Flag::text("write-out", "output format: simple, fields, json or table")
             .letter('w')
-            .or("simple"),
+            .with_default("simple"),
     ],
     subcommands: &[
         backup::COMMAND,

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quoin_cli::output::complain;
+use quoin_cli::output::eprint;
 use quoin_gocompat::system_error;
 use quoin_log::capnslog_line;
 use quoin_node::export::ExportDirError;
@@ -161,7 +161,7 @@ pub(crate) fn wait_for_lock(
         }
         if is_quiet && begin.elapsed() >= LOCK_QUIET {
             is_quiet = false;
-            complain(&capnslog_line(&format!("waiting to acquire lock on {}", path.display())));
+            eprint(&capnslog_line(&format!("waiting to acquire lock on {}", path.display())));
         }
         std::thread::sleep(LOCK_RETRY);
     }

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Values;
+use quoin_cli::flags::FlagValues;
 use quoin_cli::{output, table};
 use quoin_gocompat::{json_string, size};
 
@@ -41,7 +41,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    pub(crate) fn read(flags: &Values) -> Result<Self, Exit> {
+    pub(crate) fn read(flags: &FlagValues) -> Result<Self, Exit> {
         match flags.text("write-out").as_str() {
             "simple" => Ok(Self::Simple),
             "fields" => Ok(Self::Fields),

@@ -5,13 +5,13 @@ use super::*;
 static FLAGS: &[Flag] = &[
     Flag::bool("hex", ""),
     Flag::int("limit", ""),
-    Flag::text("write-out", "").letter('w').or("simple"),
+    Flag::text("write-out", "").letter('w').with_default("simple"),
     Flag::duration("timeout", "5s", ""),
     Flag::list("endpoints", "127.0.0.1:2379", ""),
     Flag::bool("help", "").letter('h'),
 ];
 
-fn parse_words(line: &str) -> Result<Parsed, FlagError> {
+fn parse_words(line: &str) -> Result<ParsedArgs, FlagError> {
     let arguments = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
     parse(FLAGS.iter().collect(), arguments)
 }
@@ -19,7 +19,7 @@ fn parse_words(line: &str) -> Result<Parsed, FlagError> {
 /// Parses `line`, then checks the positional arguments and the value of the flag `name`.
 #[track_caller]
 fn check(line: &str, others: &[&str], name: &str, expected: &str) {
-    let Parsed { flags: values, arguments, .. } = parse_words(line).unwrap();
+    let ParsedArgs { flags: values, arguments, .. } = parse_words(line).unwrap();
     assert_eq!(arguments, others.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>());
     assert_eq!(values.value(name).to_string(), expected);
 }

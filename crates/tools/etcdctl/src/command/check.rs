@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoin_api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Flag, Values};
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::{output, process};
 use quoin_client::{Client, prefix_end};
 use quoin_gocompat::quote;
@@ -58,13 +58,14 @@ Writes 512-byte keys with 512-byte values, and compares the resident memory of t
     xl, xLarge    3000000   1000
 ";
 
-const LOAD: Flag = Flag::text("load", "workload size: s, m, l or xl").or("s");
+const LOAD: Flag = Flag::text("load", "workload size: s, m, l or xl").with_default("s");
 const COMPACT: Flag = Flag::bool("auto-compact", "compact the history after the check");
 const DEFRAG: Flag = Flag::bool("auto-defrag", "defragment the endpoints after the check");
 
 static PERF_FLAGS: &[Flag] = &[
     LOAD,
-    Flag::text("prefix", "prefix for the keys that the check writes").or("/etcdctl-check-perf/"),
+    Flag::text("prefix", "prefix for the keys that the check writes")
+        .with_default("/etcdctl-check-perf/"),
     COMPACT,
     DEFRAG,
 ];
@@ -72,7 +73,7 @@ static PERF_FLAGS: &[Flag] = &[
 static DATASCALE_FLAGS: &[Flag] = &[
     LOAD,
     Flag::text("prefix", "prefix for the keys that the check writes")
-        .or("/etcdctl-check-datascale/"),
+        .with_default("/etcdctl-check-datascale/"),
     COMPACT,
     DEFRAG,
 ];
@@ -114,7 +115,7 @@ enum Size {
 }
 
 impl Size {
-    fn read(flags: &Values) -> Result<Self, Exit> {
+    fn read(flags: &FlagValues) -> Result<Self, Exit> {
         let load = flags.text("load");
         match load.as_str() {
             "s" | "small" => Ok(Self::Small),

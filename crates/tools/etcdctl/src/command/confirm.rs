@@ -13,7 +13,7 @@ pub(super) fn is_possible() -> bool {
 
 /// Asks a yes/no question on stderr, leaving stdout unaffected. Only `y` or `yes` confirms.
 pub(super) async fn confirm(question: &str) -> Result<bool, Exit> {
-    output::complain(&format!("{question} [y/N] "));
+    output::eprint(&format!("{question} [y/N] "));
     // Read on a blocking thread, so that the runtime can keep the connection alive.
     let line = tokio::task::spawn_blocking(read_line).await.map_err(Exit::failure)??;
     Ok(is_yes(&line))

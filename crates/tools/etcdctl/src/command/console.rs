@@ -12,7 +12,8 @@ use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;
 
 static FLAGS: &[Flag] = &[
-    Flag::text("listen", "address to listen on (port 0 picks a free port)").or("127.0.0.1:0"),
+    Flag::text("listen", "address to listen on (port 0 picks a free port)")
+        .with_default("127.0.0.1:0"),
     Flag::bool("writable", "allow changing keys and revoking leases"),
 ];
 
@@ -21,7 +22,7 @@ pub(crate) const COMMAND: Command = Command {
     short: "Serves a web console for the cluster and prints its URL",
     group: group::LOOKING,
     flags: FLAGS,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("console", Action::Console)
 };
 
@@ -45,9 +46,9 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         listener.map_err(|error| Exit::failure(format!("--listen={listen}: {error}")))?;
     let address = listener.local_addr()?;
     if !address.ip().is_loopback() {
-        output::complain("Warning: the console has no TLS; prefer loopback and an SSH tunnel.\n");
+        output::eprint("Warning: the console has no TLS; prefer loopback and an SSH tunnel.\n");
     }
-    output::complain("Open this link. Anyone who has it can act with your credentials.\n");
+    output::eprint("Open this link. Anyone who has it can act with your credentials.\n");
     output::print(&format!("{}\n", remote.link(address)))?;
     match remote.serve(listener).await {}
 }

@@ -40,7 +40,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
             }
             Err(error) => {
                 let what = "Failed to defragment etcd member";
-                output::complain(&format!("{what}[{endpoint}]. took {took}. ({error})\n"));
+                output::eprint(&format!("{what}[{endpoint}]. took {took}. ({error})\n"));
                 failed = true;
             }
         }

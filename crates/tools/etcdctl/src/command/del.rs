@@ -6,7 +6,7 @@ use quoin_api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse,
 };
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Argument, Flag, Values};
+use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 use quoin_client::Client;
 use quoin_gocompat::{parse_bool, quote};
@@ -71,13 +71,13 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
         let mut response = would_delete(&client, request).await?;
         if limits > 0 {
-            output::complain(&format!("Warning: this includes {}.\n", limit::in_words(limits)));
+            output::eprint(&format!("Warning: this includes {}.\n", limit::in_words(limits)));
         }
         // Escape newlines, so that a key or value cannot forge an entry in the preview.
         if globals.printer.format == Format::Simple && !globals.printer.style.hex {
             for pair in &mut response.prev_kvs {
-                pair.key = output::listed(&pair.key).into();
-                pair.value = output::listed(&pair.value).into();
+                pair.key = output::display_key(&pair.key).into();
+                pair.value = output::display_key(&pair.value).into();
             }
         }
         return output::with(|output| globals.printer.print(output, &response));
@@ -109,7 +109,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 /// Returns whether the flags or the environment request a confirmation prompt.
-fn is_asked(flags: &Values) -> Result<bool, Exit> {
+fn is_asked(flags: &FlagValues) -> Result<bool, Exit> {
     if flags.bool("yes") || flags.is_set("ask") {
         return Ok(flags.bool("ask") && !flags.bool("yes"));
     }
@@ -136,7 +136,10 @@ async fn would_delete(
 
 /// Builds a delete request from flags and arguments. Warns and sleeps first if a range end is given
 /// without `--range`.
-pub(crate) fn request(flags: &Values, arguments: &[Argument]) -> Result<DeleteRangeRequest, Exit> {
+pub(crate) fn request(
+    flags: &FlagValues,
+    arguments: &[Argument],
+) -> Result<DeleteRangeRequest, Exit> {
     let (request, is_unsure) = read(flags, arguments)?;
     if is_unsure {
         pause(arguments);
@@ -146,7 +149,7 @@ pub(crate) fn request(flags: &Values, arguments: &[Argument]) -> Result<DeleteRa
 
 /// Builds a delete request. The boolean is true if a range end is given without `--range`, which
 /// may be a mistake.
-fn read(flags: &Values, arguments: &[Argument]) -> Result<(DeleteRangeRequest, bool), Exit> {
+fn read(flags: &FlagValues, arguments: &[Argument]) -> Result<(DeleteRangeRequest, bool), Exit> {
     let ([key, more @ ..], 1 | 2) = (arguments, arguments.len()) else {
         return Err(Exit::bad_arguments(
             "del command needs one argument as key and an optional argument as range_end",
@@ -163,7 +166,7 @@ fn pause(arguments: &[Argument]) {
     let [key, end] = arguments else {
         return;
     };
-    output::complain(&format!(
+    output::eprint(&format!(
         "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next \
          2 seconds to cancel. You can provide `--range` flag to avoid the delay.\n",
         quote(key),

@@ -44,7 +44,7 @@ pub(crate) const COMMAND: Command = Command {
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("diagnose", Action::Diagnose)
 };
 

@@ -24,7 +24,7 @@ use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows, shown};
 
 static FLAGS: &[Flag] = &[
-    Flag::text("separator", "separator between the path segments of a key").or("/"),
+    Flag::text("separator", "separator between the path segments of a key").with_default("/"),
     Flag::int("depth", "number of directory levels to report (0 means 1)"),
     Flag::bool("human-readable", "print sizes with units"),
     Flag::int("rev", "revision to read at (0 means the latest)"),
@@ -51,7 +51,7 @@ pub(crate) const COMMAND: Command = Command {
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("du", Action::Du)
 };
 

@@ -47,7 +47,7 @@ pub(crate) const COMMAND: Command = Command {
     short: "Opens the value of a key in an editor",
     long: HELP,
     group: group::LOOKING,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("edit", Action::Edit)
 };
 

@@ -124,7 +124,7 @@ pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
             Ok(response) => list.push(Status { endpoint, response }),
             Err(error) => {
                 let what = "Failed to get the status of endpoint";
-                output::complain(&format!("{what} {endpoint} ({error})\n"));
+                output::eprint(&format!("{what} {endpoint} ({error})\n"));
                 failed = true;
             }
         }
@@ -148,7 +148,7 @@ pub(super) async fn hash_kv(invocation: &Invocation) -> Result<(), Exit> {
             Ok(response) => list.push(Hash { endpoint, response }),
             Err(error) => {
                 let what = "Failed to get the hash of endpoint";
-                output::complain(&format!("{what} {endpoint} ({error})\n"));
+                output::eprint(&format!("{what} {endpoint} ({error})\n"));
                 failure = Some(error);
             }
         }

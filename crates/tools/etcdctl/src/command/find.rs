@@ -33,7 +33,7 @@ pub(crate) const COMMAND: Command = Command {
     long: HELP,
     group: group::LOOKING,
     flags: &[SEPARATOR, NAME, LIMIT, REV],
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("find", Action::Find)
 };
 

@@ -6,7 +6,7 @@ pub(super) mod fallback;
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Argument, Flag, Values};
+use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 use quoin_gocompat::quote;
 
@@ -19,7 +19,8 @@ use crate::printer::{Format, Printer, Style};
 use documents::Form;
 
 static FLAGS: &[Flag] = &[
-    Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)").or("l"),
+    Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)")
+        .with_default("l"),
     Flag::text("order", "sort order: ASCEND or DESCEND"),
     Flag::text("sort-by", "sort target: KEY, VERSION, CREATE, MODIFY or VALUE"),
     Flag::int("limit", "maximum number of keys (0 means no limit)"),
@@ -87,7 +88,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 
 /// Validates `--count-only` and `--print-value-only` against the output format, and returns the
 /// adjusted printer.
-fn printer(flags: &Values, printer: Printer) -> Result<Printer, Exit> {
+fn printer(flags: &FlagValues, printer: Printer) -> Result<Printer, Exit> {
     if flags.bool("count-only") && printer.format != Format::Fields {
         let message = "--count-only is only for `--write-out=fields`";
         return Err(Exit::bad_arguments(message));
@@ -101,7 +102,7 @@ fn printer(flags: &Values, printer: Printer) -> Result<Printer, Exit> {
 }
 
 /// Builds a range request from flags and arguments.
-pub(crate) fn request(flags: &Values, arguments: &[Argument]) -> Result<RangeRequest, Exit> {
+pub(crate) fn request(flags: &FlagValues, arguments: &[Argument]) -> Result<RangeRequest, Exit> {
     let [key, more @ ..] = arguments else {
         return Err(Exit::bad_arguments(
             "get command needs one argument as key and an optional argument as range_end",
@@ -138,7 +139,7 @@ pub(crate) fn request(flags: &Values, arguments: &[Argument]) -> Result<RangeReq
 }
 
 /// Parses `--consistency` and returns whether the read is serializable.
-pub(crate) fn is_serializable(flags: &Values) -> Result<bool, Exit> {
+pub(crate) fn is_serializable(flags: &FlagValues) -> Result<bool, Exit> {
     match flags.text("consistency").as_str() {
         "s" => Ok(true),
         "l" => Ok(false),
@@ -149,7 +150,7 @@ pub(crate) fn is_serializable(flags: &Values) -> Result<bool, Exit> {
     }
 }
 
-fn sorting(flags: &Values) -> Result<(SortTarget, SortOrder), Exit> {
+fn sorting(flags: &FlagValues) -> Result<(SortTarget, SortOrder), Exit> {
     let order = flags.text("order");
     let sort_order = match order.to_uppercase().as_str() {
         "" => SortOrder::None,
@@ -174,7 +175,7 @@ fn sorting(flags: &Values) -> Result<(SortTarget, SortOrder), Exit> {
 }
 
 /// Parses a pair of minimum and maximum revision flags. Zero or a negative value means no bound.
-fn bounds(flags: &Values, min: &str, max: &str, what: &str) -> Result<(i64, i64), Exit> {
+fn bounds(flags: &FlagValues, min: &str, max: &str, what: &str) -> Result<(i64, i64), Exit> {
     let (min, max) = (flags.int(min), flags.int(max));
     if max > 0 && min > max {
         let message = format!("getMin{what}(={min}) > getMax{what}(={max})");

@@ -34,7 +34,7 @@ pub(crate) const COMMAND: Command = Command {
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("history", Action::History)
 };
 
@@ -57,7 +57,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         let Some(change) = history.next().await? else {
             if shown == 0 {
                 let key = quote(key);
-                output::complain(&format!("{key} never existed, or its history is compacted\n"));
+                output::eprint(&format!("{key} never existed, or its history is compacted\n"));
             }
             break;
         };

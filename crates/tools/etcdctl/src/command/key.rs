@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::Compare;
 use quoin_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Argument, Values};
+use quoin_cli::flags::{Argument, FlagValues};
 use quoin_client::prefix_end;
 
 /// The smallest key. As a `range_end`, it means that the range has no upper bound.
@@ -21,7 +21,11 @@ pub(crate) struct Keys {
 impl Keys {
     /// Parses `key [range_end]` together with `--prefix` or `--from-key`. `more` holds the
     /// arguments after `key`.
-    pub(crate) fn read(key: &Argument, more: &[Argument], flags: &Values) -> Result<Self, Exit> {
+    pub(crate) fn read(
+        key: &Argument,
+        more: &[Argument],
+        flags: &FlagValues,
+    ) -> Result<Self, Exit> {
         let (prefix, from_key) = (flags.bool("prefix"), flags.bool("from-key"));
         let key = Bytes::copy_from_slice(key);
         let range_end = match more.first() {
@@ -63,7 +67,7 @@ pub(super) fn is_at(key: &Bytes, mod_revision: i64) -> Compare {
 }
 
 /// Fails if both `--prefix` and `--from-key` are set.
-pub(crate) fn check_choice(flags: &Values) -> Result<(), Exit> {
+pub(crate) fn check_choice(flags: &FlagValues) -> Result<(), Exit> {
     if flags.bool("prefix") && flags.bool("from-key") {
         return Err(Exit::bad_arguments(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",

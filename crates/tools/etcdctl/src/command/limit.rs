@@ -49,7 +49,7 @@ pub(crate) const COMMAND: Command = Command {
     short: "Manages size and rate limits for users and prefixes (not in etcd)",
     group: group::CLUSTER,
     subcommands: &[LIST, REMOVE, SET],
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("limit", Action::Group)
 };
 
@@ -135,7 +135,7 @@ pub(super) async fn warn_if_deleted(client: &Client, before: i64, after: i64) {
     let deleted = if had > 0 { had - count(after).await } else { 0 };
     if deleted > 0 {
         let prefix = String::from_utf8_lossy(RULES_PREFIX);
-        output::complain(&format!(
+        output::eprint(&format!(
             "Warning: this also deleted {}. To restore: etcdctl undo --prefix --rev={before} \
              {prefix}\n",
             in_words(deleted)

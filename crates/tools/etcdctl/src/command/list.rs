@@ -10,7 +10,7 @@ mod tests;
 
 use bytes::Bytes;
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Argument, Flag, Values};
+use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 
 use super::scan::{PAGE_KEYS_MAX, Scan, Store, read_one, unreadable};
@@ -22,7 +22,7 @@ use crate::printer::rows::{Row, Rows, shown};
 pub(super) use path::{Paths, directory, is_like};
 
 pub(super) const SEPARATOR: Flag =
-    Flag::text("separator", "separator between the path segments of a key").or("/");
+    Flag::text("separator", "separator between the path segments of a key").with_default("/");
 pub(super) const NAME: Flag =
     Flag::text("name", "show only entries whose name matches this pattern (supports * and ?)");
 pub(super) const LIMIT: Flag =
@@ -81,7 +81,7 @@ pub(crate) const LS: Command = Command {
     long: LS_HELP,
     group: group::LOOKING,
     flags: LS_FLAGS,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("ls", Action::Ls)
 };
 
@@ -91,7 +91,7 @@ pub(crate) const TREE: Command = Command {
     long: TREE_HELP,
     group: group::LOOKING,
     flags: TREE_FLAGS,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("tree", Action::Tree)
 };
 
@@ -129,7 +129,7 @@ pub(super) async fn tree(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 /// Parses `--depth`.
-pub(super) fn level(flags: &Values) -> Result<usize, Exit> {
+pub(super) fn level(flags: &FlagValues) -> Result<usize, Exit> {
     usize::try_from(flags.int("depth"))
         .map_err(|_| Exit::bad_arguments("`--depth` must not be negative"))
 }

@@ -46,7 +46,7 @@ pub(crate) const LOCK: Command = Command {
         "ttl",
         "session TTL in seconds, after which a dead client's lock is released",
     )
-    .or("10")],
+    .with_default("10")],
     ..Command::new("lock", Action::Lock)
 };
 

@@ -51,7 +51,8 @@ const REPORT_PERIOD: Duration = Duration::from_secs(30);
 static FLAGS: &[Flag] = &[
     Flag::text("prefix", "mirror only the keys with this prefix"),
     Flag::int("rev", "skip the initial copy and mirror changes from this revision"),
-    Flag::int("max-txn-ops", "maximum operations per transaction at the destination").or("128"),
+    Flag::int("max-txn-ops", "maximum operations per transaction at the destination")
+        .with_default("128"),
     Flag::text("dest-prefix", "prefix that replaces --prefix at the destination"),
     Flag::bool("no-dest-prefix", "strip --prefix from the keys at the destination"),
     Flag::text("resume-key", "destination key that stores the position to resume from"),
@@ -316,7 +317,7 @@ impl Mirror {
         let is_limit = self.renamed(key).starts_with(RULES_PREFIX);
         if is_limit && !self.new_prefix.starts_with(RULES_PREFIX) {
             WARNING.call_once(|| {
-                output::complain(
+                output::eprint(
                     "Warning: limits are not mirrored. To copy them, run another mirror with \
                      --prefix=__quoin/limits/.\n",
                 );

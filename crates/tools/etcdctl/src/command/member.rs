@@ -14,7 +14,8 @@ use crate::printer::Format;
 use crate::printer::member::{Change, Changed};
 
 static FLAGS: &[Flag] =
-    &[Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)").or("l")];
+    &[Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)")
+        .with_default("l")];
 
 const HELP: &str = "\
 Lists the members of the cluster.

@@ -12,7 +12,7 @@ use crate::action::{Action, Command, Invocation};
 pub(super) const STATUS: Command = Command {
     arguments: "<filename>",
     short: "Runs `etcdutl snapshot status`",
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("status", Action::Offline)
 };
 
@@ -30,7 +30,7 @@ pub(super) const RESTORE: Command = Command {
         Flag::int("bump-revision", AS_THERE),
         Flag::bool("mark-compacted", AS_THERE),
     ],
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("restore", Action::Offline)
 };
 

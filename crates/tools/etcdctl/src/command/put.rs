@@ -5,7 +5,7 @@ use std::io::Read;
 use bytes::Bytes;
 use quoin_api::etcdserverpb::PutRequest;
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Argument, Flag, Values};
+use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 use quoin_gocompat::{Base, parse_int};
 
@@ -14,7 +14,7 @@ use crate::errors::refused;
 use crate::globals::Globals;
 
 static FLAGS: &[Flag] = &[
-    Flag::text("lease", "ID of the lease to attach to the key, in hexadecimal").or("0"),
+    Flag::text("lease", "ID of the lease to attach to the key, in hexadecimal").with_default("0"),
     Flag::bool("prev-kv", "print the previous key-value pair"),
     Flag::bool("ignore-value", "keep the key's current value"),
     Flag::bool("ignore-lease", "keep the key's current lease"),
@@ -51,7 +51,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 /// Builds a put request from flags and arguments. Reads the value from `input` if it is not an
 /// argument.
 pub(crate) fn request(
-    flags: &Values,
+    flags: &FlagValues,
     arguments: &[Argument],
     input: &mut dyn Read,
 ) -> Result<PutRequest, Exit> {

@@ -8,7 +8,7 @@ use quoin_api::etcdserverpb::{
     AuthRoleListRequest, AuthRoleRevokePermissionRequest,
 };
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Argument, Flag, Values};
+use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 
 use super::key::{Keys, ZERO};
@@ -137,7 +137,7 @@ fn perm_type(name: &str) -> Result<Type, Exit> {
 }
 
 /// Returns the `key` and `range_end` that the arguments and flags select.
-fn keys(key: &Argument, end: &[Argument], flags: &Values) -> Result<(Bytes, Bytes), Exit> {
+fn keys(key: &Argument, end: &[Argument], flags: &FlagValues) -> Result<(Bytes, Bytes), Exit> {
     let (prefix, from_key) = (flags.bool("prefix"), flags.bool("from-key"));
     let refuse = |reason: &str| Err(Exit::bad_arguments(reason));
     let is_range = prefix || from_key;

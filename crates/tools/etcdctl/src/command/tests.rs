@@ -1,11 +1,11 @@
 //! Tests command lookup and help output.
 
-use quoin_cli::tree::{Found, find};
+use quoin_cli::tree::{CommandMatch, find};
 use quoin_cli::usage::{flag_lines, help, usage};
 
 use super::*;
 
-fn find_words(line: &str) -> Result<Found<Action>, String> {
+fn find_words(line: &str) -> Result<CommandMatch<Action>, String> {
     find(&ROOT, line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect())
 }
 

@@ -53,7 +53,7 @@ where
             result => return result,
         }
         WARNING.call_once(|| {
-            output::complain(
+            output::eprint(
                 "Warning: the server reports too many requests; continuing more slowly. See \
                  `etcdctl limit list`.\n",
             );

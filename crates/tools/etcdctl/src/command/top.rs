@@ -35,9 +35,9 @@ use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows};
 
 static FLAGS: &[Flag] = &[
-    Flag::text("separator", "separator between the path segments of a key").or("/"),
-    Flag::int("depth", "number of directory levels to report").or("2"),
-    Flag::int("limit", "maximum number of directories to show").or("20"),
+    Flag::text("separator", "separator between the path segments of a key").with_default("/"),
+    Flag::int("depth", "number of directory levels to report").with_default("2"),
+    Flag::int("limit", "maximum number of directories to show").with_default("20"),
     Flag::duration("interval", "3s", "sampling time for each refresh"),
     Flag::bool("once", "print once and exit (the default if the output is not a terminal)"),
     Flag::bool("watched", "list the keys and ranges with the most watchers instead"),
@@ -59,7 +59,7 @@ pub(crate) const COMMAND: Command = Command {
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("top", Action::Top)
 };
 

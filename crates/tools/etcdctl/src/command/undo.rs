@@ -40,7 +40,7 @@ static FLAGS: &[Flag] = &[
     Flag::bool("dry-run", "show what would change without changing it"),
     Flag::bool("yes", "do not ask for confirmation"),
     Flag::bool("restore-expired", "restore keys whose lease has expired, without a lease"),
-    Flag::int("max-txn-ops", "maximum number of keys per transaction").or("128"),
+    Flag::int("max-txn-ops", "maximum number of keys per transaction").with_default("128"),
 ];
 
 const HELP: &str = "\
@@ -65,7 +65,7 @@ pub(crate) const COMMAND: Command = Command {
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("undo", Action::Undo)
 };
 
@@ -106,7 +106,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     }
     drop(comparing);
     if steps.expired > 0 {
-        output::complain(&format!(
+        output::eprint(&format!(
             "Warning: skipped {} whose lease has expired or was revoked. Use `--restore-expired` \
              to restore such keys without a lease.\n",
             confirm::keys(steps.expired)
@@ -239,7 +239,7 @@ impl<'a, S: Store> Undo<'a, S> {
         let success = batch.into_iter().map(Step::request).collect();
         let txn = TxnRequest { compare, success, failure: Vec::new() };
         let response = self.store.txn(txn).await.map_err(|error| {
-            output::complain(&format!(
+            output::eprint(&format!(
                 "At least {done} of {total} keys are restored; run the command again to see what \
                  is left.\n"
             ));

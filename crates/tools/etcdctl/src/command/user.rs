@@ -21,7 +21,7 @@ use crate::printer::auth::{Changed, Role, User};
 
 const INTERACTIVE: Flag =
     Flag::bool("interactive", "prompt for the password; if false, read it from standard input")
-        .or("true");
+        .with_default("true");
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "<subcommand>",

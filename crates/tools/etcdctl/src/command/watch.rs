@@ -93,7 +93,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 fn report_cancel(response: &WatchResponse, error: &quoin_client::Error) {
     let is_verbatim = response.created && !response.cancel_reason.is_empty();
     let reason = if is_verbatim { response.cancel_reason.clone() } else { error.to_string() };
-    output::complain(&format!("watch was canceled ({reason})\n"));
+    output::eprint(&format!("watch was canceled ({reason})\n"));
 }
 
 /// Prints each watch response, and runs `program` for each event, until the watch is canceled.

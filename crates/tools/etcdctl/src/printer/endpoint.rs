@@ -43,7 +43,7 @@ impl Print for Vec<Health> {
                 writeln!(output, "{endpoint} {what} {took}")?;
             } else {
                 let what = "is unhealthy: failed to commit proposal:";
-                output::complain(&format!("{endpoint} {what} {error}\n"));
+                output::eprint(&format!("{endpoint} {what} {error}\n"));
             }
         }
         Ok(())

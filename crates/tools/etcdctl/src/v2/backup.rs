@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Values;
+use quoin_cli::flags::FlagValues;
 
 use super::command_line::Invocation;
 use super::fail;
@@ -21,7 +21,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 /// Converts the flags to arguments for `etcdutl backup`.
-fn options(flags: &Values) -> Vec<OsString> {
+fn options(flags: &FlagValues) -> Vec<OsString> {
     let mut options = vec![OsString::from("backup")];
     for name in ["data-dir", "wal-dir", "backup-dir", "backup-wal-dir"] {
         let value = flags.text(name);

@@ -53,7 +53,7 @@ pub(crate) async fn report() {
     let probes: Vec<_> = urls.iter().take(PROBES_MAX).map(probe).collect();
     for probe in probes {
         if let Ok(Some(cause)) = probe.await {
-            return output::complain(&format!("Cause: {cause}.\n"));
+            return output::eprint(&format!("Cause: {cause}.\n"));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Resolves a v2 command line to a command with its flags and arguments, or prints help.
 
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Argument, Flag, FlagError, Parsed, Values};
+use quoin_cli::flags::{Argument, Flag, FlagError, FlagValues, ParsedArgs};
 use quoin_cli::tree::HELP;
 use quoin_cli::{classic, output};
 
@@ -17,9 +17,9 @@ const FAILURE: u8 = 1;
 pub(super) struct Invocation {
     pub(super) verb: Verb,
     /// The global flags.
-    pub(super) globals: Values,
+    pub(super) globals: FlagValues,
     /// The command's own flags.
-    pub(super) flags: Values,
+    pub(super) flags: FlagValues,
     pub(super) arguments: Vec<Argument>,
     /// The number of positional arguments before `--`, or `None` if there is no `--`.
     pub(super) dash: Option<usize>,
@@ -71,7 +71,7 @@ pub(super) fn read(
 fn leaf(
     path: &[&'static Command],
     arguments: Vec<Argument>,
-    mut globals: Values,
+    mut globals: FlagValues,
 ) -> Result<Option<Invocation>, Exit> {
     let (command, above) = path.split_last().expect("a command path starts with the root command");
     let mut flags: Vec<&'static Flag> = command.flags.iter().chain([&HELP]).collect();
@@ -80,7 +80,7 @@ fn leaf(
     let is_mixed = std::env::var_os("ETCDCTL_API").is_none_or(|version| version.is_empty());
     let late: Vec<&Flag> = v3_flags().filter(|_| is_mixed).collect();
     flags.extend(&late);
-    let Parsed { flags, arguments, dash } = classic::parse_gathered(flags, arguments)
+    let ParsedArgs { flags, arguments, dash } = classic::parse_gathered(flags, arguments)
         .map_err(|error| misused(&error, ":", &usage::command(path)))?;
     if flags.bool(HELP.name) {
         return show(&usage::command(path));
@@ -97,7 +97,7 @@ fn leaf(
 }
 
 /// Fills unset v3 flags from their `ETCDCTL_` environment variables.
-fn read_variables(globals: &mut Values) -> Result<(), Exit> {
+fn read_variables(globals: &mut FlagValues) -> Result<(), Exit> {
     for flag in v3_flags() {
         let name = format!("ETCDCTL_{}", flag.name.to_ascii_uppercase().replace('-', "_"));
         let value = std::env::var(&name).unwrap_or_default();

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Values;
+use quoin_cli::flags::FlagValues;
 use quoin_cli::output;
 use quoin_client::v2::{Client, Error, Options, Url};
 use quoin_client::{Tls, discover};
@@ -27,7 +27,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The parsed global flags.
 #[derive(Debug)]
 pub(super) struct Globals<'a> {
-    flags: &'a Values,
+    flags: &'a FlagValues,
     pub(super) format: Format,
     pub(super) debug: bool,
 }
@@ -159,7 +159,7 @@ impl<'a> Globals<'a> {
             dial_timeout: self.dial_timeout(),
             header_timeout,
             in_order: !is_given,
-            trace: self.debug.then_some(|line| output::complain(&format!("{line}\n"))),
+            trace: self.debug.then_some(|line| output::eprint(&format!("{line}\n"))),
         })
         .map_err(fail::plain)
     }
@@ -187,13 +187,13 @@ impl<'a> Globals<'a> {
         let list = |client: &Client| client.endpoints().join(",");
         if self.debug {
             let list = list(client);
-            output::complain(&format!("start to sync cluster using endpoints({list})\n"));
+            output::eprint(&format!("start to sync cluster using endpoints({list})\n"));
         }
         match client.sync(self.deadline()).await {
             Ok(()) => {}
             Err(error @ Error::NoEndpoints) => {
                 let list = list(client);
-                output::complain(&format!(
+                output::eprint(&format!(
                     "etcd cluster has no published client endpoints.\nTry '--no-sync' if you want \
                      to access non-published client endpoints({list}).\n"
                 ));
@@ -205,7 +205,7 @@ impl<'a> Globals<'a> {
             Err(_) => {}
         }
         if self.debug {
-            output::complain(&format!("got endpoints({}) after sync\n", list(client)));
+            output::eprint(&format!("got endpoints({}) after sync\n", list(client)));
         }
         Ok(())
     }
@@ -215,7 +215,7 @@ impl<'a> Globals<'a> {
     pub(super) fn show_endpoints(&self, client: &Client) {
         if self.debug {
             let list = client.endpoints().join(", ");
-            output::complain(&format!("Cluster-Endpoints: {list}\n"));
+            output::eprint(&format!("Cluster-Endpoints: {list}\n"));
         }
     }
 }

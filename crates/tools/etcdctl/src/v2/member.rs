@@ -81,7 +81,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     })?;
     for member in members.iter().filter(|member| member.name == *id) {
         // Names are not unique, so suggest the ID instead of removing by name.
-        output::complain(&format!(
+        output::eprint(&format!(
             "Found a member named {id}; if this is correct, please use its ID, eg:\n\tetcdctl \
              member remove {}\nFor more details, read the documentation at {GUIDE}\n\n",
             member.id

@@ -41,7 +41,7 @@ pub(super) fn show(event: &Event, format: &Format) -> Result<(), Exit> {
         Format::Json => output::print(&format!("{}\n", json(event))),
         // The operation itself succeeded, so the exit code stays 0.
         Format::Unknown(name) => {
-            output::complain(&format!("Unsupported output format: {name}\n"));
+            output::eprint(&format!("Unsupported output format: {name}\n"));
             Ok(())
         }
     }
@@ -143,7 +143,7 @@ fn list(node: &Node, slash: bool, text: &mut String) {
 }
 
 fn key_of(node: &Node) -> String {
-    String::from_utf8_lossy(&output::listed(node.key.as_bytes())).into_owned()
+    String::from_utf8_lossy(&output::display_key(node.key.as_bytes())).into_owned()
 }
 
 #[cfg(test)]

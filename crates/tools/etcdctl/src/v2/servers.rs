@@ -59,7 +59,7 @@ impl Servers {
             && self.find(key).await.is_some_and(|node| !node.key.is_empty())
         {
             let shown = quote(key);
-            output::complain(&format!(
+            output::eprint(&format!(
                 "hint: {shown} is a key of the v2 API; read it with ETCDCTL_API=2 etcdctl get \
                  {shown}\n"
             ));

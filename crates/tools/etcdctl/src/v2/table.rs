@@ -51,7 +51,9 @@ pub(super) type Command = tree::Command<Verb>;
 static GLOBALS: &[Flag] = &[
     Flag::bool("debug", "print each request to stderr as a curl command"),
     Flag::bool("no-sync", "use the given endpoints instead of the members' advertised client URLs"),
-    Flag::text("output", "output format: simple, extended or json").letter('o').or("simple"),
+    Flag::text("output", "output format: simple, extended or json")
+        .letter('o')
+        .with_default("simple"),
     Flag::text("discovery-srv", "domain to query for the SRV records of the cluster").letter('D'),
     Flag::bool("insecure-discovery", "accept discovered endpoints that do not use TLS"),
     Flag::text("peers", "deprecated; use --endpoints").letter('C'),
@@ -75,7 +77,8 @@ static GLOBALS: &[Flag] = &[
     Flag::duration("command-timeout", "5s", "v3 alias of --total-timeout"),
     Flag::duration("dial-timeout", "30s", "timeout for one connection attempt"),
     Flag::text("discovery-srv-name", "service name suffix for SRV discovery"),
-    Flag::bool("insecure-transport", "use plaintext for endpoints without a scheme").or("true"),
+    Flag::bool("insecure-transport", "use plaintext for endpoints without a scheme")
+        .with_default("true"),
     Flag::bool("insecure-skip-tls-verify", "skip server certificate checks (for testing only)"),
 ];
 

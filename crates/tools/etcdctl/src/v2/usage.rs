@@ -1,6 +1,6 @@
 //! Formats the help of v2 mode in the layout of etcd's v2 tool.
 
-use quoin_cli::flags::{Flag, Kind};
+use quoin_cli::flags::{Flag, FlagKind};
 use quoin_cli::tree::HELP;
 
 use super::table::{Command, VERSION, Verb};
@@ -77,7 +77,7 @@ fn commands(command: &Command) -> String {
 
 /// Returns the two help columns of a flag: its names and its description.
 fn row(flag: &Flag) -> (String, String) {
-    let value = if flag.kind == Kind::Bool { "" } else { " value" };
+    let value = if flag.kind == FlagKind::Bool { "" } else { " value" };
     let mut names = vec![flag.name.to_owned()];
     names.extend(flag.letter.map(String::from));
     names.extend((!flag.alias.is_empty()).then(|| flag.alias.to_owned()));
@@ -87,9 +87,9 @@ fn row(flag: &Flag) -> (String, String) {
     };
     let names: Vec<String> = names.iter().map(dashed).collect();
     let default = match (flag.kind, flag.default) {
-        (Kind::Bool | Kind::List, _) | (_, "") => String::new(),
-        (Kind::Text, default) => format!(" (default: {default:?})"),
-        (Kind::Int | Kind::Duration, default) => format!(" (default: {default})"),
+        (FlagKind::Bool | FlagKind::List, _) | (_, "") => String::new(),
+        (FlagKind::Text, default) => format!(" (default: {default:?})"),
+        (FlagKind::Int | FlagKind::Duration, default) => format!(" (default: {default})"),
     };
     (names.join(", "), format!("{}{default}", flag.help))
 }

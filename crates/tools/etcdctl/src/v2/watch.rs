@@ -71,7 +71,7 @@ pub(super) async fn exec_watch(invocation: &Invocation) -> Result<(), Exit> {
             let event = event.map_err(|error| fail::framed(Code::Server, &error))?;
             match &event.node {
                 Some(node) if !node.dir => start(program, &event, node)?,
-                Some(node) => output::complain(&format!("Ignored dir {} change\n", node.key)),
+                Some(node) => output::eprint(&format!("Ignored dir {} change\n", node.key)),
                 None => {}
             }
         }

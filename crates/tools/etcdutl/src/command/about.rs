@@ -1,7 +1,7 @@
 //! The informational commands: `version`, `completion` and `manual`.
 
 use quoin_cli::exit::Exit;
-use quoin_cli::manual::Page;
+use quoin_cli::manual::ManPage;
 use quoin_cli::{completion, output};
 
 use crate::action::{Action, Command};
@@ -17,7 +17,7 @@ pub(super) const COMPLETION: Command = Command {
 
 pub(super) const MANUAL: Command = Command {
     short: "Prints the etcdutl man page (etcdutl manual | man -l -)",
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("manual", Action::Manual)
 };
 
@@ -31,7 +31,7 @@ pub(super) fn version() -> Result<(), Exit> {
 }
 
 pub(super) fn manual(root: &'static Command) -> Result<(), Exit> {
-    let mut page = Page::of_commands(root, concat!("quoin ", env!("CARGO_PKG_VERSION")));
+    let mut page = ManPage::of_commands(root, concat!("quoin ", env!("CARGO_PKG_VERSION")));
     page.heading("SEE ALSO");
     page.paragraphs("etcd(1), etcdctl(1)");
     output::print(&page.finish())

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Flag, Values};
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_gocompat::quote;
 use quoin_log::capnslog_line;
 use quoin_node::DataDir;
@@ -71,10 +71,10 @@ static FLAGS: &[Flag] = &[
     Flag::duration("log-interval", "5s", "with --to: maximum delay before a write is uploaded"),
     Flag::duration("snapshot-interval", "6h0m0s", "with --to: interval between snapshots"),
     Flag::duration("retention", "168h0m0s", "with --to: how long to keep backups (0 keeps all)"),
-    Flag::bool("verify", "with --to: run a test restore after each snapshot").or("true"),
-    Flag::text("scratch-dir", "with --to: directory for temporary files").or("/var/tmp"),
+    Flag::bool("verify", "with --to: run a test restore after each snapshot").with_default("true"),
+    Flag::text("scratch-dir", "with --to: directory for temporary files").with_default("/var/tmp"),
     Flag::text("metrics-file", "with --to: file to keep updated with Prometheus metrics"),
-    Flag::text("endpoint", "with --to: client URL of the member").or("127.0.0.1:2379"),
+    Flag::text("endpoint", "with --to: client URL of the member").with_default("127.0.0.1:2379"),
     Flag::text("cacert", "with --to: CA bundle used to verify the member's certificate"),
     Flag::text("cert", "with --to: TLS client certificate to present to the member"),
     Flag::text("key", "with --to: private key for --cert"),
@@ -108,7 +108,7 @@ struct Backup {
 }
 
 impl Backup {
-    fn read(flags: &Values, cluster: NewCluster) -> Self {
+    fn read(flags: &FlagValues, cluster: NewCluster) -> Self {
         let path = |name| path_of(flags.text(name).as_bytes());
         let given = |name| {
             let path: PathBuf = path(name).components().collect();

@@ -27,7 +27,7 @@ pub(super) const VERIFY: Command = Command {
         FROM,
         KEY_FILE,
         TIMELINE,
-        Flag::text("scratch-dir", "directory for temporary files").or("/var/tmp"),
+        Flag::text("scratch-dir", "directory for temporary files").with_default("/var/tmp"),
     ],
     ..Command::new("verify", Action::BackupVerify)
 };

@@ -12,7 +12,7 @@ use quoin_backup::{
     BackupSettings, BackupSource, Error, Observation, Repository, Scratch, Shipper, SnapshotFile,
 };
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Values;
+use quoin_cli::flags::FlagValues;
 use quoin_cli::process::Signal;
 use quoin_client::{Client, Credentials, Options, Tls};
 use quoin_log::warn;
@@ -44,7 +44,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     runtime.map_err(Exit::failure)?.block_on(ship(flags, repository, settings))
 }
 
-fn settings(flags: &Values) -> Result<BackupSettings, Error> {
+fn settings(flags: &FlagValues) -> Result<BackupSettings, Error> {
     let duration = |name| Duration::from_nanos(u64::try_from(flags.int(name)).unwrap_or(0));
     let settings = BackupSettings {
         wal_dir: match flags.text("wal-dir").as_str() {
@@ -62,7 +62,7 @@ fn settings(flags: &Values) -> Result<BackupSettings, Error> {
 
 /// Runs the backup until SIGTERM or SIGINT. This task's runtime also drives the client connections.
 async fn ship(
-    flags: &Values,
+    flags: &FlagValues,
     repository: Repository,
     settings: BackupSettings,
 ) -> Result<(), Exit> {
@@ -107,7 +107,7 @@ struct Server {
 }
 
 impl Server {
-    fn connect(flags: &Values) -> Result<Self, Exit> {
+    fn connect(flags: &FlagValues) -> Result<Self, Exit> {
         let endpoint = flags.text("endpoint");
         let tls = Tls {
             cert_file: flags.text("cert"),

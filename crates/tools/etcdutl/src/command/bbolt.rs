@@ -26,7 +26,7 @@ pub(super) const COMMAND: Command = Command {
         long: HELP,
         ..Command::new("check", Action::BboltCheck)
     }],
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("bbolt", Action::Group)
 };
 

@@ -73,7 +73,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
         Version { major: version.major, minor: version.minor } >= WITHOUT_V2
     };
     if is_v2_used && version.is_none_or(refuses_v2) {
-        output::complain(NO_V2);
+        output::eprint(NO_V2);
     }
     let version = version.map_or("none".to_owned(), |version| version.to_string());
     output::print(&format!(

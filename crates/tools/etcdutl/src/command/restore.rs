@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quoin_backup::Timestamp;
 use quoin_bbolt::{Db, Origin};
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Flag, Values};
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_log::{info, warn};
 use quoin_store::{DbImport, Store};
 use quoin_vfs::FileSystem;
@@ -39,11 +39,12 @@ static FLAGS: &[Flag] = &[
     Flag::text("data-dir", "path of the data directory to create (default: <name>.etcd)"),
     Flag::text("wal-dir", "path of the WAL directory to create (default: inside --data-dir)"),
     Flag::text("initial-cluster", "members of the new cluster, as name=url,name=url")
-        .or("default=http://localhost:2380"),
-    Flag::text("initial-cluster-token", "token that identifies the new cluster").or("etcd-cluster"),
+        .with_default("default=http://localhost:2380"),
+    Flag::text("initial-cluster-token", "token that identifies the new cluster")
+        .with_default("etcd-cluster"),
     Flag::text("initial-advertise-peer-urls", "peer URLs that the restored member advertises")
-        .or("http://localhost:2380"),
-    Flag::text("name", "name of the member to restore").or("default"),
+        .with_default("http://localhost:2380"),
+    Flag::text("name", "name of the member to restore").with_default("default"),
     Flag::bool("skip-hash-check", "accept a snapshot whose checksum is missing or wrong"),
     Flag::int("initial-memory-map-size", "no effect; accepted for etcdutl compatibility"),
     Flag::int("bump-revision", "amount to add to the latest revision (requires --mark-compacted)"),
@@ -76,7 +77,7 @@ struct Restore {
 }
 
 impl Restore {
-    fn read(flags: &Values, snapshot: PathBuf) -> Result<Self, Exit> {
+    fn read(flags: &FlagValues, snapshot: PathBuf) -> Result<Self, Exit> {
         let bump = flags.int("bump-revision");
         if bump < 0 {
             return Err(Exit::bad_arguments("--bump-revision must not be negative"));

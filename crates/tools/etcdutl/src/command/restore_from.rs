@@ -13,7 +13,7 @@ use std::sync::Arc;
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_backup::{Point, RESTORE_SCRATCH, RestorePlan, RestoreTarget, Scratch};
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Flag, Values};
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
 use quoin_node::DataDir;
 use quoin_store::Store;
@@ -41,13 +41,14 @@ static FLAGS: &[Flag] = &[
         "at",
         "restore point: revision, RFC 3339 time (2026-03-01T14:30:00Z) or entry:<index>",
     )
-    .or("latest"),
+    .with_default("latest"),
     KEY_FILE,
     TIMELINE,
     Flag::text("data-dir", "path of the data directory to create (required)"),
     Flag::text("initial-cluster", "members of the new cluster, as name=url,name=url")
-        .or("default=http://localhost:2380"),
-    Flag::text("initial-cluster-token", "token that identifies the new cluster").or("etcd-cluster"),
+        .with_default("default=http://localhost:2380"),
+    Flag::text("initial-cluster-token", "token that identifies the new cluster")
+        .with_default("etcd-cluster"),
     Flag::text("name", "name of the member to restore (optional for a single-member cluster)"),
     Flag::bool("all-members", "restore every member of --initial-cluster"),
     Flag::int(
@@ -60,7 +61,7 @@ pub(super) const COMMAND: Command = Command {
     short: "Restores a continuous backup to a new cluster, at a revision or a time",
     long: HELP,
     flags: FLAGS,
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("restore", Action::Restore)
 };
 
@@ -117,7 +118,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
         lines.push(format!("Restore the other members with: {point}"));
     }
     if !store.view().alarms(AlarmType::None).is_empty() {
-        output::complain(ALARMS);
+        output::eprint(ALARMS);
     }
     output::print(&(lines.join("\n") + "\n"))
 }
@@ -144,7 +145,7 @@ struct Destination {
 
 impl Destination {
     /// Returns the members selected by `--name` or `--all-members`. The result is never empty.
-    fn all(flags: &Values) -> Result<Vec<Self>, String> {
+    fn all(flags: &FlagValues) -> Result<Vec<Self>, String> {
         let (initial_cluster, chosen) = (flags.text("initial-cluster"), flags.text("name"));
         let (root, wants_all) = (PathBuf::from(flags.text("data-dir")), flags.bool("all-members"));
         let mut urls = url_map(&initial_cluster)?;

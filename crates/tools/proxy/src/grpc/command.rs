@@ -19,7 +19,8 @@ const PROXY: Command = Command {
 const START: Command = Command {
     short: "Starts the proxy",
     flags: &[
-        Flag::text("listen-addr", "address to listen on for clients").or("127.0.0.1:23790"),
+        Flag::text("listen-addr", "address to listen on for clients")
+            .with_default("127.0.0.1:23790"),
         Flag::text("metrics-addr", "additional URL that serves metrics and health"),
         Flag::list("endpoints", "127.0.0.1:2379", "cluster endpoints"),
         Flag::duration(
@@ -44,7 +45,7 @@ const START: Command = Command {
             "advertise-client-url",
             "address to advertise to clients; if empty, the members' addresses are advertised",
         )
-        .or("127.0.0.1:23790"),
+        .with_default("127.0.0.1:23790"),
         Flag::text(
             "resolver-prefix",
             "key prefix under which proxies register; must be the same for all proxies",
@@ -52,9 +53,10 @@ const START: Command = Command {
         Flag::int("resolver-ttl", "TTL of the proxy's registration, in seconds"),
         Flag::text("namespace", "prefix added to all keys and hidden from clients"),
         Flag::bool("enable-pprof", "serve profiles at /debug/pprof/"),
-        Flag::text("data-dir", "directory for generated certificates").or("default.proxy"),
-        Flag::int("max-send-bytes", "maximum request size in bytes").or("1572864"),
-        Flag::int("max-recv-bytes", "maximum response size in bytes").or("2147483647"),
+        Flag::text("data-dir", "directory for generated certificates")
+            .with_default("default.proxy"),
+        Flag::int("max-send-bytes", "maximum request size in bytes").with_default("1572864"),
+        Flag::int("max-recv-bytes", "maximum response size in bytes").with_default("2147483647"),
         Flag::duration(
             "grpc-keepalive-min-time",
             "5s",
@@ -80,8 +82,9 @@ const START: Command = Command {
         Flag::bool("auto-tls", "generate a self-signed certificate to present to clients"),
         Flag::text("client-crl-file", "certificate revocation list for client certificates"),
         Flag::int("self-signed-cert-validity", "validity of a generated certificate, in years")
-            .or("1"),
-        Flag::text("tls-min-version", "minimum TLS version: TLS1.2 or TLS1.3").or("TLS1.2"),
+            .with_default("1"),
+        Flag::text("tls-min-version", "minimum TLS version: TLS1.2 or TLS1.3")
+            .with_default("TLS1.2"),
         Flag::text("tls-max-version", "maximum TLS version; empty for the newest supported"),
         Flag::bool(
             "experimental-serializable-ordering",
@@ -97,7 +100,7 @@ const START: Command = Command {
             "max-concurrent-streams",
             "maximum number of concurrent streams per client connection",
         )
-        .or("4294967295"),
+        .with_default("4294967295"),
     ],
     ..Command::new("start", ServerAction::Start)
 };

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Values;
+use quoin_cli::flags::FlagValues;
 use quoin_client::Tls;
 use quoin_gocompat::quote;
 use quoin_log as log;
@@ -22,7 +22,7 @@ fn refused(message: String) -> Exit {
 }
 
 /// Rejects invalid or conflicting flags.
-pub(crate) fn check(flags: &Values) -> Result<(), Exit> {
+pub(crate) fn check(flags: &FlagValues) -> Result<(), Exit> {
     let (prefix, ttl) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
     if !prefix.is_empty() && ttl < 1 {
         return Err(refused(format!("invalid resolver-ttl {ttl}")));
@@ -42,7 +42,7 @@ pub(crate) fn check(flags: &Values) -> Result<(), Exit> {
 }
 
 /// Returns the TLS versions allowed for clients.
-fn versions(flags: &Values) -> Result<EnabledTlsVersions, Exit> {
+fn versions(flags: &FlagValues) -> Result<EnabledTlsVersions, Exit> {
     let version = |name: &str| -> Result<Option<u8>, Exit> {
         match flags.text(name).as_str() {
             "" => Ok(None),
@@ -80,7 +80,7 @@ pub(crate) struct Served {
 }
 
 /// Returns the TLS settings of the client listener, or `None` for plaintext.
-pub(crate) fn served(flags: &Values) -> Result<Option<Served>, Exit> {
+pub(crate) fn served(flags: &FlagValues) -> Result<Option<Served>, Exit> {
     let mut listener = Listener {
         cert_file: flags.text("cert-file"),
         key_file: flags.text("key-file"),
@@ -116,7 +116,7 @@ pub(crate) fn served(flags: &Values) -> Result<Option<Served>, Exit> {
 }
 
 /// Returns the TLS settings for connecting to the cluster, or `None` if no such flag is set.
-pub(crate) fn cluster_tls(flags: &Values) -> Result<Option<Tls>, Exit> {
+pub(crate) fn cluster_tls(flags: &FlagValues) -> Result<Option<Tls>, Exit> {
     let tls = Tls {
         cert_file: flags.text("cert"),
         key_file: flags.text("key"),
@@ -148,16 +148,16 @@ pub(crate) fn cluster_tls(flags: &Values) -> Result<Option<Tls>, Exit> {
 }
 
 /// Returns a duration flag. A negative value is accepted and treated as zero, as in Go.
-pub(crate) fn duration(flags: &Values, name: &str) -> Duration {
+pub(crate) fn duration(flags: &FlagValues, name: &str) -> Duration {
     Duration::from_nanos(u64::try_from(flags.int(name)).unwrap_or(0))
 }
 
 /// Returns a size limit flag, or `None` if it is not positive.
-pub(crate) fn bytes(flags: &Values, name: &str) -> Option<usize> {
+pub(crate) fn bytes(flags: &FlagValues, name: &str) -> Option<usize> {
     usize::try_from(flags.int(name)).ok().filter(|bytes| *bytes > 0)
 }
 
 /// Returns the maximum number of concurrent streams per connection.
-pub(crate) fn streams_max(flags: &Values) -> u32 {
+pub(crate) fn streams_max(flags: &FlagValues) -> u32 {
     u32::try_from(flags.int("max-concurrent-streams")).unwrap_or(u32::MAX).min(STREAMS_MAX)
 }

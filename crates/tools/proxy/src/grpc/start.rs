@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Values;
+use quoin_cli::flags::FlagValues;
 use quoin_client::{Client, Options, Tls};
 use quoin_gocompat::{quote, system_error};
 use quoin_log as log;
@@ -34,7 +34,7 @@ fn failed(error: impl std::fmt::Display) -> Exit {
 ///
 /// # Errors
 /// Fails if the proxy cannot start.
-pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(), Exit> {
+pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result<(), Exit> {
     settings::check(flags)?;
     let served = settings::served(flags)?;
     let address = flags.text("listen-addr");
@@ -95,7 +95,7 @@ pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(),
 
 /// Spawns the background tasks for endpoint sync and proxy registration.
 fn begin_upkeep(
-    flags: &Values,
+    flags: &FlagValues,
     upstream: &Arc<Upstream>,
     namespace: &Namespace,
     members: &Members,

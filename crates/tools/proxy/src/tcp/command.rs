@@ -19,7 +19,8 @@ const GATEWAY: Command = Command {
 const START: Command = Command {
     short: "Starts the gateway",
     flags: &[
-        Flag::text("listen-addr", "address to listen on for clients").or("127.0.0.1:23790"),
+        Flag::text("listen-addr", "address to listen on for clients")
+            .with_default("127.0.0.1:23790"),
         Flag::list("endpoints", "127.0.0.1:2379", "cluster endpoints"),
         Flag::text("discovery-srv", "domain whose SRV records list the cluster endpoints"),
         Flag::text("discovery-srv-name", "service name to query in SRV discovery"),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Values;
+use quoin_cli::flags::FlagValues;
 use quoin_cli::output;
 use quoin_client::{Discovered, discover_records};
 use quoin_gocompat::{quote, system_error};
@@ -23,7 +23,7 @@ use crate::tcp::servers::{Endpoint, Servers, connect};
 ///
 /// # Errors
 /// Fails if the gateway cannot start.
-pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(), Exit> {
+pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result<(), Exit> {
     let found = endpoints(flags).await?;
     let parse = |endpoint: &Discovered| {
         let text = host_port(&endpoint.url);
@@ -107,7 +107,7 @@ async fn resolve(address: &Address) -> Option<Vec<SocketAddr>> {
 ///
 /// # Errors
 /// Fails if SRV discovery finds no records.
-pub async fn endpoints(flags: &Values) -> Result<Vec<Discovered>, Exit> {
+pub async fn endpoints(flags: &FlagValues) -> Result<Vec<Discovered>, Exit> {
     let given = || {
         let urls = flags.list("endpoints").into_iter();
         urls.map(|url| Discovered { url, priority: 0, weight: 0 }).collect()

@@ -5,7 +5,7 @@
 
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Flag, Values};
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
 use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{one_line, quote};
@@ -27,7 +27,7 @@ pub(super) enum Form {
 
 impl Form {
     /// Parses `--output`. Returns `None` if the flag is unset.
-    pub(super) fn read(flags: &Values) -> Result<Option<Self>, Exit> {
+    pub(super) fn read(flags: &FlagValues) -> Result<Option<Self>, Exit> {
         let form = match flags.text(FLAG.name).as_str() {
             "" => return Ok(None),
             "yaml" => Self::Yaml,
@@ -58,7 +58,7 @@ impl Form {
                         if pairs.len() > 1 { format!("---\n# {key}\n") } else { String::new() };
                     if matches!(content, Content::Object { has_unknown_fields: true, .. }) {
                         let what = "has fields newer than this etcdctl, which are not shown";
-                        output::complain(&format!("{key} {what}\n"));
+                        output::eprint(&format!("{key} {what}\n"));
                     }
                     let node = match content {
                         Content::Object { node, .. } => node,
@@ -71,7 +71,7 @@ impl Form {
                 }
                 Err(refusal) => {
                     is_whole = false;
-                    output::complain(&format!("{key}: {refusal}\n"));
+                    output::eprint(&format!("{key}: {refusal}\n"));
                 }
             }
         }

@@ -1,12 +1,12 @@
 //! Tests the requests and errors that `get` command lines produce.
 
-use quoin_cli::flags::{Parsed, parse};
+use quoin_cli::flags::{ParsedArgs, parse};
 
 use super::*;
 
 fn request_of(line: &str) -> Result<RangeRequest, Exit> {
     let words = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
-    let Parsed { flags, arguments, .. } = parse(FLAGS.iter().collect(), words).unwrap();
+    let ParsedArgs { flags, arguments, .. } = parse(FLAGS.iter().collect(), words).unwrap();
     request(&flags, &arguments)
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn run(globals: &Globals, prefix: Bytes, limit: usize) -> Resul
         }
         revision = header.revision.max(revision);
         if response.partial {
-            output::complain(&format!("{endpoint} has too many watchers to count all of them\n"));
+            output::eprint(&format!("{endpoint} has too many watchers to count all of them\n"));
         }
         for range in response.ranges {
             let count = counts.entry((range.key, range.range_end)).or_default();

@@ -5,7 +5,7 @@
 use std::io::BufRead;
 
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{self, Argument, Parsed};
+use quoin_cli::flags::{self, Argument, ParsedArgs};
 use quoin_cli::output;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -37,7 +37,7 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
         let words = txn::words(&line).ok_or_else(|| Exit::invalid_input("invalid syntax"))?;
         let refuse = |colon: &str, reason: &str| {
             let line = String::from_utf8_lossy(&line);
-            output::complain(&format!("Invalid command{colon} {line} ({reason})\n"));
+            output::eprint(&format!("Invalid command{colon} {line} ({reason})\n"));
         };
         match words.split_first() {
             None => refuse(":", "watch and progress supported"),
@@ -63,8 +63,8 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
 }
 
 /// Parses the words after `watch`. An error terminates the program.
-fn read(words: Vec<Argument>, variables: &Variables) -> Result<(Line, flags::Values), Exit> {
-    let Parsed { flags, arguments, dash } =
+fn read(words: Vec<Argument>, variables: &Variables) -> Result<(Line, flags::FlagValues), Exit> {
+    let ParsedArgs { flags, arguments, dash } =
         flags::parse(FLAGS.iter().collect(), words).map_err(Exit::bad_arguments)?;
     let line = line::read(arguments, dash, variables).map_err(Exit::bad_arguments)?;
     Ok((line, flags))

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStringExt;
 use bytes::Bytes;
 use quoin_api::etcdserverpb::WatchCreateRequest;
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::{Argument, Values};
+use quoin_cli::flags::{Argument, FlagValues};
 use quoin_gocompat::quote;
 
 use crate::command::key::ZERO;
@@ -75,7 +75,7 @@ pub(super) fn read(
 }
 
 /// Builds a watch request from keys and flags.
-pub(super) fn request(keys: &[Argument], flags: &Values) -> Result<WatchCreateRequest, String> {
+pub(super) fn request(keys: &[Argument], flags: &FlagValues) -> Result<WatchCreateRequest, String> {
     let key = keys.first().ok_or(MISSING)?;
     let prefix = flags.bool("prefix");
     let (key, range_end) = match keys {

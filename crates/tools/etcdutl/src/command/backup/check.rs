@@ -29,7 +29,7 @@ pub(crate) const COMMAND: Command = Command {
         ],
         ..Command::new("v2store", Action::CheckV2Store)
     }],
-    needs_whole_name: true,
+    exact_match_only: true,
     ..Command::new("check", Action::Group)
 };
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, Request};
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
-use quoin_cli::output::complain;
+use quoin_cli::output::eprint;
 use quoin_log::capnslog_line;
 use quoin_raft::{ConfState, Entry, EntryKind, NodeId};
 
@@ -33,7 +33,7 @@ pub(super) fn translate(
                 .map_err(|error| format!("entry {} is not readable: {error}", entry.index))?,
         };
         let Some(message) = ignored else { continue };
-        complain(&capnslog_line(&message));
+        eprint(&capnslog_line(&message));
         if entry.kind != EntryKind::Normal && is_member_missing {
             is_member_missing = false;
             (entry.kind, entry.data) = (EntryKind::ConfChange, cluster.addition());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_bbolt::Origin;
-use quoin_cli::output::complain;
+use quoin_cli::output::eprint;
 use quoin_log::capnslog_line;
 use quoin_node::DataDir;
 use quoin_node::export::{CommittedState, committed_state, committed_v2_state};
@@ -139,11 +139,11 @@ pub(super) fn newest_snap(
             }
             Ok(None) => {}
             Ok(Some(_)) => {
-                complain(&capnslog_line(&format!("{} has the wrong index or term", path.display())))
+                eprint(&capnslog_line(&format!("{} has the wrong index or term", path.display())))
             }
             Err(error) => {
                 let reason = format!("cannot read snap file {}: {error}", path.display());
-                complain(&capnslog_line(&reason));
+                eprint(&capnslog_line(&reason));
             }
         }
     }
