@@ -6,7 +6,7 @@ use prost::Message;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::rpc::Rpc;
 
-use crate::call::{Method, Repeat};
+use crate::call::{Method, RetryPolicy};
 use crate::{Client, Error};
 
 /// A request of the Auth service.
@@ -51,7 +51,8 @@ requests! {
 impl Client {
     /// Sends a request to the Auth service, to read or change users, roles or the auth status.
     pub async fn auth<R: AuthRequest>(&self, request: R) -> Result<R::Response, Error> {
-        let retry = if R::IS_READ { Repeat::IfUnavailable } else { Repeat::IfRefused };
+        let retry =
+            if R::IS_READ { RetryPolicy::IfUnavailable } else { RetryPolicy::IfUnprocessed };
         self.unary(&self.pool, Method::new(R::PATH, retry), request).await
     }
 }

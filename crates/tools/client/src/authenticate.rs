@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
-use crate::call::{Method, Repeat, deadline_after};
+use crate::call::{Method, RetryPolicy, deadline_after};
 use crate::{Client, Credentials, Error};
 
 const AUTHENTICATE: &str = Rpc::Authenticate.path();
@@ -33,7 +33,7 @@ impl Client {
     /// password, which a quoin member checks locally.
     pub async fn authenticate_for_status(&self) -> Result<(), Error> {
         let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
-        let method = Method::new(AUTHENTICATE, Repeat::IfUnavailable).requiring_leader();
+        let method = Method::new(AUTHENTICATE, RetryPolicy::IfUnavailable).requiring_leader();
         match self.log_in(method, deadline_after(limit)).await {
             // A member detects leader loss only after an election timeout, so treat a timeout like
             // `NoLeader`.
@@ -63,7 +63,7 @@ impl Client {
 
     /// Requests a new token on behalf of an RPC that expires at `deadline`.
     pub(crate) async fn renew_token(&self, deadline: Instant) -> Result<(), Error> {
-        self.log_in(Method::new(AUTHENTICATE, Repeat::IfUnavailable), deadline).await
+        self.log_in(Method::new(AUTHENTICATE, RetryPolicy::IfUnavailable), deadline).await
     }
 
     async fn log_in(&self, method: Method, deadline: Instant) -> Result<(), Error> {
@@ -78,7 +78,7 @@ impl Client {
         }
         let request = pb::AuthenticateRequest { name: user, password };
         let result: Result<pb::AuthenticateResponse, Error> =
-            self.repeat(&self.pool, method, &request, deadline, &mut 0).await;
+            self.retry(&self.pool, method, &request, deadline, &mut 0).await;
         match result {
             Ok(response) => self.token.set(&response.token),
             // With authentication disabled, requests need no token.

@@ -21,37 +21,40 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::connection::{Connection, PREFACE, Untaken};
+use crate::connection::{Connection, PREFACE_ERROR, Unprocessed};
 use crate::pool::Pool;
 use crate::{API_VERSION, Addresses, Client, Error, FailedAttempt};
 
 /// The maximum number of attempts per RPC.
 pub(crate) const MAX_ATTEMPTS: u32 = 100;
 /// The backoff between rounds of attempts, before jitter.
-const PAUSE: Duration = Duration::from_millis(25);
+const BACKOFF: Duration = Duration::from_millis(25);
 /// The minimum time before the deadline at which a write may be retried after a server timeout.
 /// Closer to the deadline, clock drift may have made the server time out on a write that it had
 /// already proposed.
-const CHANGE_LEFT_MIN: Duration = Duration::from_millis(100);
+const WRITE_RETRY_MARGIN: Duration = Duration::from_millis(100);
 /// A timeout long enough to mean "no deadline". Longer timeouts are clamped to it.
-pub(crate) const FAR: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+pub(crate) const NO_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// A gRPC method and its retry policy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
     path: &'static str,
-    repeat: Repeat,
+    retry: RetryPolicy,
     requires_leader: bool,
 }
 
 impl Method {
-    pub(crate) fn new(path: &'static str, repeat: Repeat) -> Self {
-        Self { path, repeat, requires_leader: false }
+    pub(crate) fn new(path: &'static str, retry: RetryPolicy) -> Self {
+        Self { path, retry, requires_leader: false }
     }
 
     /// Returns an RPC with the retry rule that its idempotence implies.
     pub(crate) fn of(rpc: Rpc) -> Self {
-        Self::new(rpc.path(), if rpc.is_read() { Repeat::IfUnavailable } else { Repeat::IfRefused })
+        Self::new(
+            rpc.path(),
+            if rpc.is_read() { RetryPolicy::IfUnavailable } else { RetryPolicy::IfUnprocessed },
+        )
     }
 
     /// Makes the RPC fail immediately with `NoLeader` if the server has no leader. That error is
@@ -63,14 +66,14 @@ impl Method {
 
 /// The retry policy for a request that has already been sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Repeat {
+pub(crate) enum RetryPolicy {
     /// For reads: retry whenever the server is unavailable or times out.
     IfUnavailable,
     /// For writes: retry only if the server reports that it did not process the request.
-    IfRefused,
+    IfUnprocessed,
 }
 
-impl Repeat {
+impl RetryPolicy {
     /// Returns whether to retry after `error`, given the number of endpoints and the time `left`
     /// before the deadline.
     pub(crate) fn allows(self, error: &Error, endpoints: usize, left: Duration) -> bool {
@@ -80,18 +83,18 @@ impl Repeat {
             Error::Server(Known::NotSupportedForLearner) if endpoints > 1 => return true,
             // A server without a leader times out before the client does, and has not proposed the
             // request.
-            Error::Server(Known::ContextDeadlineExceeded) if left >= CHANGE_LEFT_MIN => {
+            Error::Server(Known::ContextDeadlineExceeded) if left >= WRITE_RETRY_MARGIN => {
                 return true;
             }
             _ => {}
         }
-        let passes = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled];
-        self == Self::IfUnavailable && error.code().is_some_and(|code| passes.contains(&code))
+        let transient = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled];
+        self == Self::IfUnavailable && error.code().is_some_and(|code| transient.contains(&code))
     }
 }
 
 /// The error of a failed attempt, with the addresses of the connection that it used.
-struct Failure {
+struct AttemptFailure {
     error: Error,
     addresses: Option<Addresses>,
 }
@@ -112,17 +115,17 @@ impl Client {
         let deadline = self.deadline();
         let mut attempt = 0;
         loop {
-            match self.repeat(pool, method, &request, deadline, &mut attempt).await {
+            match self.retry(pool, method, &request, deadline, &mut attempt).await {
                 Err(error) if attempt < MAX_ATTEMPTS && self.needs_token(&error) => {
                     self.renew_token(deadline).await?;
                 }
-                answer => return answer,
+                result => return result,
             }
         }
     }
 
     /// Sends a unary RPC, retrying according to `method`. Increments `attempt` after each failure.
-    pub(crate) async fn repeat<Req, Resp>(
+    pub(crate) async fn retry<Req, Resp>(
         &self,
         pool: &Pool,
         method: Method,
@@ -145,22 +148,22 @@ impl Client {
             self.observe(pool, method, *attempt, &failure);
             *attempt += 1;
             let left = deadline.saturating_duration_since(Instant::now());
-            let may_repeat = method.repeat.allows(&failure.error, pool.len(), left);
-            if *attempt >= MAX_ATTEMPTS || !may_repeat {
+            let may_retry = method.retry.allows(&failure.error, pool.len(), left);
+            if *attempt >= MAX_ATTEMPTS || !may_retry {
                 // The server received the deadline and may time out just before the client does.
                 // Report both cases as the client's deadline.
-                let is_over = match failure.error {
-                    Error::Server(Known::ContextDeadlineExceeded) => left < CHANGE_LEFT_MIN,
+                let timed_out = match failure.error {
+                    Error::Server(Known::ContextDeadlineExceeded) => left < WRITE_RETRY_MARGIN,
                     Error::Server(Known::Timeout) => left.is_zero(),
                     _ => false,
                 };
                 let over = Error::Deadline { unreachable: None };
-                return Err(if is_over { over } else { failure.error });
+                return Err(if timed_out { over } else { failure.error });
             }
             // Back off after trying a quorum of the endpoints: if that many fail, the cluster is
             // likely unavailable, and trying the rest at once would not help.
             let round = u32::try_from(pool.len() / 2 + 1).unwrap_or(u32::MAX);
-            if attempt.is_multiple_of(round) && timeout_at(deadline, pause()).await.is_err() {
+            if attempt.is_multiple_of(round) && timeout_at(deadline, backoff()).await.is_err() {
                 return Err(Error::Deadline { unreachable: None });
             }
         }
@@ -191,7 +194,7 @@ impl Client {
         };
         match timeout_at(deadline, collect).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(self.out_of_time()),
+            Err(_) => Err(self.deadline_error()),
         }
     }
 
@@ -201,7 +204,7 @@ impl Client {
         method: Method,
         request: &Req,
         deadline: Instant,
-    ) -> Result<Resp, Failure>
+    ) -> Result<Resp, AttemptFailure>
     where
         Req: Message + Clone + 'static,
         Resp: Message + Default + 'static,
@@ -209,13 +212,13 @@ impl Client {
         loop {
             if Instant::now() >= deadline {
                 let error = Error::Deadline { unreachable: None };
-                return Err(Failure { error, addresses: None });
+                return Err(AttemptFailure { error, addresses: None });
             }
             let Ok(connection) = timeout_at(deadline, pool.next()).await else {
                 return Err(self.expired(pool, None));
             };
             let addresses = connection.addresses;
-            let failed = |error| Failure { error, addresses };
+            let failed = |error| AttemptFailure { error, addresses };
             let mut request = self.request(request, deadline).map_err(failed)?;
             if method.requires_leader {
                 request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
@@ -228,7 +231,7 @@ impl Client {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 // Yield so that the connection's task can remove it from the pool. The deadline
                 // bounds this loop.
-                Ok(Err(status)) if is_untaken(&status) => tokio::task::yield_now().await,
+                Ok(Err(status)) if is_unprocessed(&status) => tokio::task::yield_now().await,
                 Ok(Err(status)) => return Err(failed(status.into())),
                 Err(_) => return Err(self.expired(pool, addresses)),
             }
@@ -241,18 +244,19 @@ impl Client {
     }
 
     /// Returns the error for a stream that exceeded its deadline.
-    pub(crate) fn out_of_time(&self) -> Error {
+    pub(crate) fn deadline_error(&self) -> Error {
         self.expired(&self.pool, None).error
     }
 
     /// Returns the failure for an RPC that exceeded its deadline. If `addresses` is `None`, the
     /// request is treated as unsent and the error includes the last connection failure.
-    fn expired(&self, pool: &Pool, addresses: Option<Addresses>) -> Failure {
+    fn expired(&self, pool: &Pool, addresses: Option<Addresses>) -> AttemptFailure {
         let unreachable = match addresses {
             Some(_) => None,
             None => Some(match pool.last_failure() {
                 Some(reason) => {
-                    let transport = if reason.starts_with(PREFACE) { "" } else { "transport: " };
+                    let transport =
+                        if reason.starts_with(PREFACE_ERROR) { "" } else { "transport: " };
                     format!(
                         "latest balancer error: connection error: desc = \"{transport}{reason}\""
                     )
@@ -261,7 +265,7 @@ impl Client {
                     .to_owned(),
             }),
         };
-        Failure { error: Error::Deadline { unreachable }, addresses }
+        AttemptFailure { error: Error::Deadline { unreachable }, addresses }
     }
 
     pub(crate) fn request<Req: Message + Clone>(
@@ -274,7 +278,7 @@ impl Client {
             let message = format!("trying to send message larger than max ({size} vs. {limit})");
             return Err(Error::Status { code: Code::ResourceExhausted, message });
         }
-        let mut request = self.announced(message.clone());
+        let mut request = self.with_metadata(message.clone());
         let left = deadline.saturating_duration_since(Instant::now());
         // The server starts a timer for every deadline, so send none if there is no timeout.
         if self.options.command_timeout.is_some() {
@@ -284,11 +288,11 @@ impl Client {
     }
 
     /// Wraps `message` in a request with the API version and auth token metadata.
-    pub(crate) fn announced<T>(&self, message: T) -> Request<T> {
+    pub(crate) fn with_metadata<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let version = MetadataValue::from_static(API_VERSION);
         request.metadata_mut().insert("client-api-version", version);
-        self.token.sign(&mut request);
+        self.token.attach(&mut request);
         request
     }
 
@@ -298,7 +302,7 @@ impl Client {
         Grpc::with_origin(connection, origin).max_decoding_message_size(self.options.recv_limit())
     }
 
-    fn observe(&self, pool: &Pool, method: Method, attempt: u32, failure: &Failure) {
+    fn observe(&self, pool: &Pool, method: Method, attempt: u32, failure: &AttemptFailure) {
         if let Some(observer) = &self.options.observer {
             observer.observe(&FailedAttempt {
                 target: pool.first(),
@@ -313,11 +317,11 @@ impl Client {
 
 /// Returns the deadline `limit` from now, or a far-future deadline if `limit` is `None`.
 pub(crate) fn deadline_after(limit: Option<Duration>) -> Instant {
-    Instant::now() + limit.unwrap_or(FAR).min(FAR)
+    Instant::now() + limit.unwrap_or(NO_TIMEOUT).min(NO_TIMEOUT)
 }
 
-pub(crate) fn is_untaken(status: &Status) -> bool {
-    status.source().is_some_and(|source| source.is::<Untaken>())
+pub(crate) fn is_unprocessed(status: &Status) -> bool {
+    status.source().is_some_and(|source| source.is::<Unprocessed>())
 }
 
 /// Merges a range chunk into `whole`. The header of the latest chunk wins.
@@ -331,6 +335,6 @@ fn append(whole: &mut pb::RangeResponse, chunk: pb::RangeResponse) {
 }
 
 /// Sleeps for [`PAUSE`] with 10% jitter, so that clients do not retry in lockstep.
-pub(crate) async fn pause() {
-    sleep(PAUSE * fastrand::u32(900..=1100) / 1000).await;
+pub(crate) async fn backoff() {
+    sleep(BACKOFF * fastrand::u32(900..=1100) / 1000).await;
 }

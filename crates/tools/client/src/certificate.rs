@@ -45,7 +45,7 @@ pub async fn certificate_of(
     let endpoint = Endpoint::parse(endpoint);
     let socket = match &endpoint.address {
         Address::Tcp(address) => match timeout(limit, connect(address)).await {
-            Ok(connected) => connected.map_err(without_head)?,
+            Ok(connected) => connected.map_err(strip_dial_prefix)?,
             Err(_) => return Err(format!("dial tcp {address}: i/o timeout")),
         },
         // A Unix socket needs no certificate to be trusted.
@@ -55,7 +55,7 @@ pub async fn certificate_of(
     let tls = match endpoint.security {
         Security::Plain => None,
         Security::Tls => Some(tls.cloned().unwrap_or_default()),
-        Security::Open => tls.cloned(),
+        Security::Unspecified => tls.cloned(),
     };
     let Some(tls) = tls else { return Ok(None) };
     // Skip verification so that expired certificates can be inspected. No data is sent on this
@@ -76,6 +76,6 @@ pub fn certificate_of_file(path: &str) -> Result<Validity, String> {
 }
 
 /// Strips gRPC's dial error prefix, which is redundant because dialing is the only operation here.
-fn without_head(error: String) -> String {
+fn strip_dial_prefix(error: String) -> String {
     error.strip_prefix("Error while dialing: ").map(str::to_owned).unwrap_or(error)
 }

@@ -146,7 +146,7 @@ impl Leaders {
                 return Ok(next);
             }
             let Some(watch) = &mut self.watch else {
-                self.look().await?;
+                self.find_leader().await?;
                 continue;
             };
             let Some(update) = watch.next().await else {
@@ -156,13 +156,13 @@ impl Leaders {
             match update.error {
                 Some(Error::Server(Known::Compacted)) => self.watch = None,
                 Some(error) => return Err(error),
-                None => self.announced(update.response),
+                None => self.queue_events(update.response),
             }
         }
     }
 
     /// Reads the current leader and watches its key. If there is no leader, waits for a candidate.
-    async fn look(&mut self) -> Result<(), Error> {
+    async fn find_leader(&mut self) -> Result<(), Error> {
         let found = self.client.range(oldest(&self.prefix)).await?;
         let start_revision = revision(found.header).saturating_add(1);
         let Some(pair) = found.kvs.first() else {
@@ -183,7 +183,7 @@ impl Leaders {
         Ok(())
     }
 
-    fn announced(&mut self, response: pb::WatchResponse) {
+    fn queue_events(&mut self, response: pb::WatchResponse) {
         for event in response.events {
             if event.r#type() == EventType::Delete {
                 self.watch = None;

@@ -55,7 +55,7 @@ impl Connection {
         endpoint: &Endpoint,
         handshake: Option<&Handshake>,
         options: &Options,
-        greeting_wait: Option<Duration>,
+        preface_wait: Option<Duration>,
     ) -> Result<(Self, Driver), String> {
         match &endpoint.address {
             Address::Tcp(address) => {
@@ -65,13 +65,13 @@ impl Connection {
                 let local = stream.local_addr().map_err(failed)?;
                 let is_secure = handshake.is_some();
                 let addresses = Some(Addresses { remote, local, is_secure });
-                open(Socket::Tcp(stream), endpoint, handshake, addresses, options, greeting_wait)
+                open(Socket::Tcp(stream), endpoint, handshake, addresses, options, preface_wait)
                     .await
             }
             Address::Unix(path) => {
                 let failed = |error| dial_error("unix", path, &error);
                 let stream = UnixStream::connect(path).await.map_err(failed)?;
-                open(Socket::Unix(stream), endpoint, handshake, None, options, greeting_wait).await
+                open(Socket::Unix(stream), endpoint, handshake, None, options, preface_wait).await
             }
             Address::Invalid(reason) => Err(format!("Error while dialing: dial tcp: {reason}")),
         }
@@ -101,15 +101,15 @@ async fn open(
     handshake: Option<&Handshake>,
     addresses: Option<Addresses>,
     options: &Options,
-    greeting_wait: Option<Duration>,
+    preface_wait: Option<Duration>,
 ) -> Result<(Connection, Driver), String> {
     let origin = origin(endpoint, handshake.is_some());
     let Some(handshake) = handshake else {
-        return greet(socket, origin, addresses, options, greeting_wait).await;
+        return http2_handshake(socket, origin, addresses, options, preface_wait).await;
     };
     let rejected = |reason| format!("authentication handshake failed: {reason}");
     let stream = handshake.make(socket, endpoint.host()).await.map_err(rejected)?;
-    greet(stream, origin, addresses, options, greeting_wait).await
+    http2_handshake(stream, origin, addresses, options, preface_wait).await
 }
 
 /// Formats a dial error as grpc-go does, because users and tests search for that text.
@@ -134,16 +134,16 @@ fn origin(endpoint: &Endpoint, is_secure: bool) -> Uri {
     parsed.unwrap_or_else(|| Uri::from_static("http://localhost"))
 }
 
-async fn greet(
+async fn http2_handshake(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     origin: Uri,
     addresses: Option<Addresses>,
     options: &Options,
-    greeting_wait: Option<Duration>,
+    preface_wait: Option<Duration>,
 ) -> Result<(Connection, Driver), String> {
-    let failed = |error: &dyn fmt::Display| format!("{PREFACE}: {error}");
-    let (greeted, greeting) = oneshot::channel();
-    let stream = Greeted { stream, head: Vec::new(), greeted: Some(greeted) };
+    let failed = |error: &dyn fmt::Display| format!("{PREFACE_ERROR}: {error}");
+    let (preface_sender, preface) = oneshot::channel();
+    let stream = PrefaceSniffer { stream, head: Vec::new(), preface_sender: Some(preface_sender) };
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
@@ -158,15 +158,15 @@ async fn greet(
         biased;
         // Check the preface first: the driver also fails on an invalid preface, but with a less
         // specific error.
-        Ok(greeting) = greeting => match greeting {
-            Greeting::Settings => Ok((Connection { sender, origin, addresses }, driver)),
-            Greeting::Http1 => Err(failed(&HTTP1_GREETING)),
-            Greeting::Other => Err(failed(&"http2: frame too large")),
+        Ok(preface) = preface => match preface {
+            ServerPreface::Settings => Ok((Connection { sender, origin, addresses }, driver)),
+            ServerPreface::Http1 => Err(failed(&HTTP1_PREFACE_ERROR)),
+            ServerPreface::Other => Err(failed(&"http2: frame too large")),
         },
-        () = tokio::time::sleep(greeting_wait.unwrap_or_default()), if greeting_wait.is_some() => {
+        () = tokio::time::sleep(preface_wait.unwrap_or_default()), if preface_wait.is_some() => {
             Ok((Connection { sender, origin, addresses }, driver))
         }
-        ended = &mut driver => match ended {
+        closed = &mut driver => match closed {
             Ok(()) => Err(failed(&"EOF")),
             Err(error) => Err(failed(&error)),
         },
@@ -174,23 +174,23 @@ async fn greet(
 }
 
 /// The error prefix for a server that accepts the connection but does not speak HTTP/2.
-pub(crate) const PREFACE: &str = "error reading server preface";
+pub(crate) const PREFACE_ERROR: &str = "error reading server preface";
 /// grpc-go's error message for a server that responds with HTTP/1.1.
-const HTTP1_GREETING: &str = "http2: failed reading the frame payload: http2: frame too large, \
+const HTTP1_PREFACE_ERROR: &str = "http2: failed reading the frame payload: http2: frame too large, \
                               note that the frame header looked like an HTTP/1.1 header";
 
 /// The classification of the first bytes that the server sent.
-enum Greeting {
+enum ServerPreface {
     Settings,
     Http1,
     Other,
 }
 
 /// A stream wrapper that inspects the server's first frame header and reports it on a channel.
-struct Greeted<S> {
+struct PrefaceSniffer<S> {
     stream: S,
     head: Vec<u8>,
-    greeted: Option<oneshot::Sender<Greeting>>,
+    preface_sender: Option<oneshot::Sender<ServerPreface>>,
 }
 
 /// The offset of the type in an HTTP/2 frame header, after the three length bytes.
@@ -199,7 +199,7 @@ const SETTINGS: u8 = 4;
 /// The start of an HTTP/1.1 response. It is 9 bytes long, like an HTTP/2 frame header.
 const HTTP1: &[u8] = b"HTTP/1.1 ";
 
-impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PrefaceSniffer<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -207,26 +207,26 @@ impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        if self.greeted.is_some() {
+        if self.preface_sender.is_some() {
             let missing = HTTP1.len() - self.head.len();
             self.head.extend(buffer.filled()[before..].iter().take(missing));
             if let Some(&kind) = self.head.get(FRAME_TYPE)
-                && let Some(greeted) = self.greeted.take()
+                && let Some(preface_sender) = self.preface_sender.take()
             {
-                let greeting = match kind {
-                    _ if self.head.starts_with(HTTP1) => Greeting::Http1,
-                    SETTINGS => Greeting::Settings,
-                    _ => Greeting::Other,
+                let preface = match kind {
+                    _ if self.head.starts_with(HTTP1) => ServerPreface::Http1,
+                    SETTINGS => ServerPreface::Settings,
+                    _ => ServerPreface::Other,
                 };
                 // The send fails only if the caller no longer waits for the preface.
-                greeted.send(greeting).ok();
+                preface_sender.send(preface).ok();
             }
         }
         polled
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceSniffer<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -246,15 +246,15 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
 
 /// An error source that marks a request as not processed by the server, and so safe to resend.
 #[derive(Debug)]
-pub(crate) struct Untaken;
+pub(crate) struct Unprocessed;
 
-impl fmt::Display for Untaken {
+impl fmt::Display for Unprocessed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the server did not process the request")
     }
 }
 
-impl std::error::Error for Untaken {}
+impl std::error::Error for Unprocessed {}
 
 /// Returns whether the server reported the stream as unprocessed, with `GOAWAY` or
 /// `REFUSED_STREAM`.
@@ -267,7 +267,7 @@ fn is_refused(error: &hyper::Error) -> bool {
 }
 
 /// Converts a transport error to an `Unavailable` status.
-fn lost(error: &hyper::Error) -> Status {
+fn transport_status(error: &hyper::Error) -> Status {
     let mut text = format!("error reading from server: {error}");
     if let Some(source) = std::error::Error::source(error) {
         text = format!("{text}: {source}");
@@ -286,18 +286,19 @@ impl tower_service::Service<http::Request<Body>> for Connection {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let answer = self.sender.try_send_request(request);
+        let sent = self.sender.try_send_request(request);
         Box::pin(async move {
-            match answer.await {
+            match sent.await {
                 Ok(response) => {
-                    let lost: fn(hyper::Error) -> Status = |error| lost(&error);
-                    Ok(response.map(|body| body.map_err(lost)))
+                    let transport_status: fn(hyper::Error) -> Status =
+                        |error| transport_status(&error);
+                    Ok(response.map(|body| body.map_err(transport_status)))
                 }
                 Err(error) => {
-                    let mut status = lost(error.error());
+                    let mut status = transport_status(error.error());
                     // hyper returns the request only if it was never sent.
                     if error.message().is_some() || is_refused(error.error()) {
-                        status.set_source(Arc::new(Untaken));
+                        status.set_source(Arc::new(Unprocessed));
                     }
                     Err(status)
                 }

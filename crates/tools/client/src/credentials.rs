@@ -57,7 +57,7 @@ impl fmt::Debug for Token {
 
 impl Token {
     /// Adds the token, if there is one, to the request's metadata.
-    pub(crate) fn sign<T>(&self, request: &mut Request<T>) {
+    pub(crate) fn attach<T>(&self, request: &mut Request<T>) {
         if let Some(token) = self.current() {
             request.metadata_mut().insert(TOKEN, token);
         }

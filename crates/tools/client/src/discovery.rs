@@ -24,7 +24,7 @@ const RESPONSE_FLAG: u8 = 0x80;
 const TRUNCATED_FLAG: u8 = 0x02;
 /// The timeout per query and the attempts per name server. Both match the system resolver's
 /// defaults.
-const ANSWER: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 2;
 /// The maximum size of a UDP response. Truncated responses are fetched again over TCP.
 const DATAGRAM_BYTES: usize = 4096;
@@ -113,7 +113,7 @@ async fn look_up(servers: &[SocketAddr], service: &str) -> Result<Vec<Target>, S
     let mut failure = String::new();
     for server in (0..ATTEMPTS).flat_map(|_| servers) {
         let failed = |reason: &str| format!("lookup {service} on {server}: {reason}");
-        match timeout(ANSWER, ask(*server, service)).await {
+        match timeout(QUERY_TIMEOUT, query_udp(*server, service)).await {
             Ok(Ok(Some(targets))) => return Ok(targets),
             // The name does not exist, so asking other name servers would not help.
             Ok(Ok(None)) => return Err(failed("no such host")),
@@ -125,7 +125,7 @@ async fn look_up(servers: &[SocketAddr], service: &str) -> Result<Vec<Target>, S
 }
 
 /// Queries one name server for SRV records. Returns `None` if there are none.
-async fn ask(server: SocketAddr, service: &str) -> io::Result<Option<Vec<Target>>> {
+async fn query_udp(server: SocketAddr, service: &str) -> io::Result<Option<Vec<Target>>> {
     let id = fastrand::u16(..);
     let mut query = Packet::new_query(id);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
@@ -150,13 +150,13 @@ async fn ask(server: SocketAddr, service: &str) -> io::Result<Option<Vec<Target>
             let Ok(packet) = Packet::parse(&answer[..length]) else { continue };
             return targets(&packet);
         }
-        let whole = ask_for_all(server, &query).await?;
+        let whole = query_tcp(server, &query).await?;
         return targets(&Packet::parse(&whole).map_err(io::Error::other)?);
     }
 }
 
 /// Sends a query over TCP, where each DNS message has a two-byte length prefix.
-async fn ask_for_all(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(query.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;

@@ -20,7 +20,7 @@ pub(crate) enum Security {
     /// The endpoint uses plaintext.
     Plain,
     /// The scheme does not specify; the client's options decide.
-    Open,
+    Unspecified,
 }
 
 /// The address to dial.
@@ -40,27 +40,27 @@ impl Endpoint {
         let (scheme, rest) = text.split_once(':').unwrap_or(("", text));
         // URL schemes are case-insensitive.
         let scheme = scheme.to_ascii_lowercase();
-        let behind = rest.strip_prefix("//");
+        let after_slashes = rest.strip_prefix("//");
         let security = match scheme.as_str() {
-            "https" if behind.is_some() => Security::Tls,
+            "https" if after_slashes.is_some() => Security::Tls,
             "unixs" => Security::Tls,
-            "http" if behind.is_some() => Security::Plain,
-            _ => Security::Open,
+            "http" if after_slashes.is_some() => Security::Plain,
+            _ => Security::Unspecified,
         };
-        match (scheme.as_str(), behind) {
+        match (scheme.as_str(), after_slashes) {
             ("unix" | "unixs", _) => {
-                let path = behind.unwrap_or(rest).to_owned();
+                let path = after_slashes.unwrap_or(rest).to_owned();
                 Self { authority: path.clone(), address: Address::Unix(path), security }
             }
             ("http" | "https", Some(url)) => {
                 let authority = url.split(['/', '?', '#']).next().unwrap_or(url);
                 // Ignore any user and password in the URL.
                 let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-                let address = if is_host_of_url(host) { tcp(host) } else { tcp(text) };
+                let address = if is_valid_url_host(host) { tcp(host) } else { tcp(text) };
                 Self { authority: host.to_owned(), address, security }
             }
-            (_, behind) => {
-                let authority = behind.unwrap_or(text).to_owned();
+            (_, after_slashes) => {
+                let authority = after_slashes.unwrap_or(text).to_owned();
                 Self { authority, address: tcp(text), security }
             }
         }
@@ -84,7 +84,7 @@ impl Endpoint {
 
 /// Returns whether Go's URL parser accepts `host` as a host and port. If not, etcd's client treats
 /// the whole endpoint string as the address.
-fn is_host_of_url(host: &str) -> bool {
+fn is_valid_url_host(host: &str) -> bool {
     let port = match host.rsplit_once(']') {
         Some((_, rest)) => rest.strip_prefix(':').unwrap_or(rest),
         None => host.rsplit_once(':').map_or("", |(_, port)| port),
@@ -150,8 +150,8 @@ mod tests {
             ("unixs:s", Security::Tls, "s"),
             ("unixs://localhost:1", Security::Tls, "localhost"),
             ("http://h:1", Security::Plain, "h"),
-            ("unix://s", Security::Open, "s"),
-            ("10.0.0.1:2379", Security::Open, "10.0.0.1"),
+            ("unix://s", Security::Unspecified, "s"),
+            ("10.0.0.1:2379", Security::Unspecified, "10.0.0.1"),
         ] {
             let endpoint = Endpoint::parse(text);
             assert_eq!((endpoint.security, endpoint.host()), (security, host), "{text}");

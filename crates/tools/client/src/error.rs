@@ -129,7 +129,7 @@ pub(crate) fn oversize(status: &Status) -> Option<String> {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Server(known) if is_familiar(*known) => f.write_str(known.message()),
+            Self::Server(known) if is_known_to_go_client(*known) => f.write_str(known.message()),
             Self::Server(_) | Self::Status { .. } => f.write_str(&self.wire_text()),
             Self::Deadline { .. } => f.write_str(Known::ContextDeadlineExceeded.message()),
             Self::ChecksumMissing { bytes } => {
@@ -153,7 +153,7 @@ impl std::error::Error for Error {}
 
 /// Returns whether etcd's Go client recognizes this error. It prints recognized errors as a bare
 /// message, and all others with their gRPC code.
-fn is_familiar(known: Known) -> bool {
+fn is_known_to_go_client(known: Known) -> bool {
     !matches!(
         known,
         Known::InvalidClientApiVersion

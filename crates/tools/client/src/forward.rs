@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Status};
 
-use crate::call::{FAR, MAX_ATTEMPTS, Repeat, is_untaken, pause};
+use crate::call::{MAX_ATTEMPTS, NO_TIMEOUT, RetryPolicy, backoff, is_unprocessed};
 use crate::error::oversize;
 use crate::{Client, Error};
 
@@ -56,33 +56,34 @@ impl Client {
         call: &ForwardedCall,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let deadline = call.deadline.unwrap_or_else(|| Instant::now() + FAR);
-        let repeat = if call.is_read { Repeat::IfUnavailable } else { Repeat::IfRefused };
+        let deadline = call.deadline.unwrap_or_else(|| Instant::now() + NO_TIMEOUT);
+        let retry =
+            if call.is_read { RetryPolicy::IfUnavailable } else { RetryPolicy::IfUnprocessed };
         let mut attempt = 0;
         loop {
             let sent = async {
                 let connection = self.pool.next().await;
-                let request = self.on_behalf(call, message.clone());
+                let request = self.forwarded_request(call, message.clone());
                 let path = call.path.clone();
                 self.grpc(connection).unary(request, path, BytesCodec).await
             };
             let status = match timeout_at(deadline, sent).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => status,
-                Err(_) => return Err(out_of_time()),
+                Err(_) => return Err(deadline_exceeded()),
             };
-            if is_untaken(&status) {
+            if is_unprocessed(&status) {
                 tokio::task::yield_now().await;
                 continue;
             }
             attempt += 1;
             let left = deadline.saturating_duration_since(Instant::now());
             let error = Error::from(status.clone());
-            if attempt >= MAX_ATTEMPTS || !repeat.allows(&error, self.pool.len(), left) {
-                return Err(in_words_of_etcd(status));
+            if attempt >= MAX_ATTEMPTS || !retry.allows(&error, self.pool.len(), left) {
+                return Err(to_etcd_status(status));
             }
-            if timeout_at(deadline, pause()).await.is_err() {
-                return Err(out_of_time());
+            if timeout_at(deadline, backoff()).await.is_err() {
+                return Err(deadline_exceeded());
             }
         }
     }
@@ -97,21 +98,21 @@ impl Client {
         messages: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<Responses, Status> {
         let connection = self.pool.next().await;
-        let request = self.on_behalf(call, messages);
+        let request = self.forwarded_request(call, messages);
         let path = call.path.clone();
         let opened = self.grpc(connection).streaming(request, path, BytesCodec).await;
-        let responses = opened.map_err(in_words_of_etcd)?.into_inner();
+        let responses = opened.map_err(to_etcd_status)?.into_inner();
         // The stream holds a clone of the client, because dropping the last clone closes the
         // connections.
         let client = self.clone();
         Ok(Box::pin(responses.map(move |response| {
             let _client = &client;
-            response.map_err(in_words_of_etcd)
+            response.map_err(to_etcd_status)
         })))
     }
 
-    fn on_behalf<T>(&self, call: &ForwardedCall, message: T) -> Request<T> {
-        let mut request = self.announced(message);
+    fn forwarded_request<T>(&self, call: &ForwardedCall, message: T) -> Request<T> {
+        let mut request = self.with_metadata(message);
         let metadata = request.metadata_mut();
         metadata.remove("token");
         if let Some(token) = &call.token {
@@ -138,13 +139,13 @@ impl Client {
 }
 
 /// Replaces tonic's error for an oversized response with grpc-go's.
-fn in_words_of_etcd(status: Status) -> Status {
+fn to_etcd_status(status: Status) -> Status {
     match oversize(&status) {
         Some(text) => Status::resource_exhausted(text),
         None => status,
     }
 }
 
-fn out_of_time() -> Status {
+fn deadline_exceeded() -> Status {
     Status::new(Code::DeadlineExceeded, "context deadline exceeded")
 }

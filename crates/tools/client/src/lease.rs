@@ -14,15 +14,15 @@ use quoin_api::rpc::Rpc;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::call::{FAR, Method};
-use crate::stream::{Broken, Inbound, REQUESTS_WAITING};
+use crate::call::{Method, NO_TIMEOUT};
+use crate::stream::{Inbound, REQUEST_QUEUE_CAPACITY, StreamFailure};
 use crate::{Client, Error};
 
 const KEEP_ALIVE: &str = Rpc::LeaseKeepAlive.path();
 /// The delay before reopening a broken stream.
-const PAUSE: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// The timeout for the first renewal if no dial timeout is set.
-const FIRST_ANSWER: Duration = Duration::from_secs(5);
+const FIRST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Client {
     /// Grants a lease.
@@ -66,13 +66,15 @@ impl Client {
             // Do not require a leader, so that the server waits through an election instead of
             // failing.
             match timeout_at(deadline, self.renew(&mut stream, id, false)).await {
-                Err(_) => return Err(self.out_of_time()),
+                Err(_) => return Err(self.deadline_error()),
                 Ok(Ok(response)) if response.ttl <= 0 => {
                     return Err(Error::Server(Known::LeaseNotFound));
                 }
                 Ok(Ok(response)) => return Ok(response),
-                Ok(Err(Broken::Halted(error))) => return Err(error),
-                Ok(Err(Broken::Lost)) => sleep(PAUSE.min(deadline - Instant::now())).await,
+                Ok(Err(StreamFailure::Permanent(error))) => return Err(error),
+                Ok(Err(StreamFailure::Transient)) => {
+                    sleep(RECONNECT_DELAY.min(deadline - Instant::now())).await
+                }
             }
         }
     }
@@ -81,8 +83,8 @@ impl Client {
     /// `KeepAlive::next`.
     pub fn lease_keep_alive(&self, id: i64) -> KeepAlive {
         let first = match self.options.dial_timeout {
-            Duration::ZERO => FIRST_ANSWER,
-            dial_timeout => dial_timeout.saturating_add(Duration::from_secs(1)).min(FAR),
+            Duration::ZERO => FIRST_RENEWAL_TIMEOUT,
+            dial_timeout => dial_timeout.saturating_add(Duration::from_secs(1)).min(NO_TIMEOUT),
         };
         let now = Instant::now();
         KeepAlive { client: self.clone(), id, stream: None, next: now, deadline: now + first }
@@ -91,41 +93,41 @@ impl Client {
     /// Sends one renewal and waits for the response. Opens a stream if `stream` is `None`.
     async fn renew(
         &self,
-        stream: &mut Option<Stream>,
+        stream: &mut Option<KeepAliveStream>,
         id: i64,
         requires_leader: bool,
-    ) -> Result<pb::LeaseKeepAliveResponse, Broken> {
+    ) -> Result<pb::LeaseKeepAliveResponse, StreamFailure> {
         if stream.is_none() {
             let connection = self.pool.next().await;
-            let (requests, waiting) = mpsc::channel(REQUESTS_WAITING);
-            let answers = self.open(connection, KEEP_ALIVE, waiting, requires_leader);
-            *stream = Some(Stream { requests, answers });
+            let (requests, waiting) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+            let responses = self.open(connection, KEEP_ALIVE, waiting, requires_leader);
+            *stream = Some(KeepAliveStream { requests, responses });
         }
-        let Some(Stream { requests, answers }) = stream else {
-            return Err(Broken::Lost);
+        let Some(KeepAliveStream { requests, responses }) = stream else {
+            return Err(StreamFailure::Transient);
         };
         if requests.send(pb::LeaseKeepAliveRequest { id }).await.is_err() {
-            return Err(Broken::Lost);
+            return Err(StreamFailure::Transient);
         }
-        match answers.next().await {
+        match responses.next().await {
             Some(Ok(response)) => Ok(response),
-            Some(Err(status)) => Err(Broken::new(status)),
-            None => Err(Broken::Lost),
+            Some(Err(status)) => Err(StreamFailure::new(status)),
+            None => Err(StreamFailure::Transient),
         }
     }
 }
 
 /// An open `LeaseKeepAlive` stream.
-struct Stream {
+struct KeepAliveStream {
     requests: mpsc::Sender<pb::LeaseKeepAliveRequest>,
-    answers: Inbound<pb::LeaseKeepAliveResponse>,
+    responses: Inbound<pb::LeaseKeepAliveResponse>,
 }
 
 /// A handle that renews one lease periodically.
 pub struct KeepAlive {
     client: Client,
     id: i64,
-    stream: Option<Stream>,
+    stream: Option<KeepAliveStream>,
     /// The time of the next renewal.
     next: Instant,
     /// The time at which the lease is considered lost unless a renewal has succeeded.
@@ -151,19 +153,23 @@ impl KeepAlive {
                 Ok(Ok(response)) => {
                     // The server responds with a TTL of 0 for an unknown lease.
                     let seconds = u64::try_from(response.ttl).ok().filter(|&ttl| ttl > 0)?;
-                    let live = Duration::from_secs(seconds).min(FAR);
+                    let live = Duration::from_secs(seconds).min(NO_TIMEOUT);
                     let now = Instant::now();
                     (self.next, self.deadline) = (now + live / 3, now + live);
                     return Some(response);
                 }
-                Ok(Err(Broken::Halted(Error::Server(Known::NoLeader)))) | Err(_) => return None,
-                Ok(Err(Broken::Lost | Broken::Halted(_))) => self.stream = None,
+                Ok(Err(StreamFailure::Permanent(Error::Server(Known::NoLeader)))) | Err(_) => {
+                    return None;
+                }
+                Ok(Err(StreamFailure::Transient | StreamFailure::Permanent(_))) => {
+                    self.stream = None
+                }
             }
-            if Instant::now() + PAUSE >= self.deadline {
+            if Instant::now() + RECONNECT_DELAY >= self.deadline {
                 sleep_until(self.deadline).await;
                 return None;
             }
-            sleep(PAUSE).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 }

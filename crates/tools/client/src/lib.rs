@@ -70,7 +70,7 @@ pub const API_VERSION: &str = "3.7";
 
 /// How long a status client waits for the server's HTTP/2 preface before using the connection
 /// anyway. Long enough to detect a server that speaks another protocol.
-const GREETING_WAIT: Duration = Duration::from_millis(250);
+const PREFACE_WAIT: Duration = Duration::from_millis(250);
 
 /// A client of one cluster. Clones share the connections, which close when the last clone is
 /// dropped.
@@ -93,12 +93,12 @@ impl Client {
     /// preface. A quoin member that starts without a quorum behaves that way, and serves only
     /// status requests.
     pub fn connect_for_status(options: Options) -> Result<Self, Error> {
-        Self::dial(options, Some(GREETING_WAIT))
+        Self::dial(options, Some(PREFACE_WAIT))
     }
 
-    fn dial(options: Options, greeting_wait: Option<Duration>) -> Result<Self, Error> {
+    fn dial(options: Options, preface_wait: Option<Duration>) -> Result<Self, Error> {
         options.check()?;
-        let pool = Arc::new(Pool::open(&options.endpoints, &options, greeting_wait)?);
+        let pool = Arc::new(Pool::open(&options.endpoints, &options, preface_wait)?);
         Ok(Self { options: Arc::new(options), pool, token: Arc::default() })
     }
 

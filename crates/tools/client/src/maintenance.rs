@@ -8,7 +8,7 @@ use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quoin_api::rpc::Rpc;
 
-use crate::call::{Method, Repeat};
+use crate::call::{Method, RetryPolicy};
 use crate::{Client, Error};
 
 const ALARM: &str = Rpc::Alarm.path();
@@ -16,7 +16,7 @@ const ALARM: &str = Rpc::Alarm.path();
 impl Client {
     /// Lists the alarms of all members.
     pub async fn alarm_list(&self) -> Result<pb::AlarmResponse, Error> {
-        let method = Method::new(ALARM, Repeat::IfUnavailable);
+        let method = Method::new(ALARM, RetryPolicy::IfUnavailable);
         let action = AlarmAction::Get.into();
         let request = pb::AlarmRequest { action, ..pb::AlarmRequest::default() };
         self.unary(&self.pool, method, request).await
@@ -49,7 +49,7 @@ impl Client {
 
     /// Disarms one alarm of one member.
     pub async fn alarm_disarm(&self, alarm: pb::AlarmMember) -> Result<pb::AlarmResponse, Error> {
-        let method = Method::new(ALARM, Repeat::IfRefused);
+        let method = Method::new(ALARM, RetryPolicy::IfUnprocessed);
         let action = AlarmAction::Deactivate.into();
         let pb::AlarmMember { member_id, alarm } = alarm;
         self.unary(&self.pool, method, pb::AlarmRequest { action, member_id, alarm }).await

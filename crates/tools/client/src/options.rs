@@ -76,8 +76,8 @@ impl Options {
 
     /// Returns the keepalive ping interval, or `None` if pings are disabled.
     pub(crate) fn probe_interval(&self) -> Option<Duration> {
-        const SHORTEST: Duration = Duration::from_secs(10);
-        (!self.keepalive_time.is_zero()).then(|| self.keepalive_time.max(SHORTEST))
+        const MIN_INTERVAL: Duration = Duration::from_secs(10);
+        (!self.keepalive_time.is_zero()).then(|| self.keepalive_time.max(MIN_INTERVAL))
     }
 }
 

@@ -21,8 +21,8 @@ use crate::endpoint::{Endpoint, Security};
 use crate::tls::{Handshake, Tls};
 use crate::{Error, Options};
 
-const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_secs(20);
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_secs(20);
 /// A connection that stayed open at least this long is redialed without backoff.
 const STABLE: Duration = Duration::from_secs(1);
 
@@ -30,7 +30,7 @@ const STABLE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Pool {
     slots: Arc<Slots>,
-    turn: AtomicUsize,
+    cursor: AtomicUsize,
     tasks: Vec<JoinHandle<()>>,
     first: String,
 }
@@ -55,7 +55,7 @@ impl Pool {
     pub(crate) fn open(
         endpoints: &[String],
         options: &Options,
-        greeting_wait: Option<Duration>,
+        preface_wait: Option<Duration>,
     ) -> Result<Self, Error> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| Endpoint::parse(text)).collect();
         let handshake = |tls: &Tls| Handshake::new(tls, AlpnProtocols::Http2).map_err(Error::Tls);
@@ -64,7 +64,7 @@ impl Pool {
         // As in etcd, the scheme of the first endpoint decides whether all endpoints use TLS.
         let handshake = match parsed.first().map(|first| first.security) {
             Some(Security::Tls) if given.is_none() => Some(handshake(&Tls::default())?),
-            Some(Security::Tls | Security::Open) => given,
+            Some(Security::Tls | Security::Unspecified) => given,
             Some(Security::Plain) | None => None,
         };
         let first = parsed.first().map(|endpoint| endpoint.authority.clone());
@@ -74,18 +74,18 @@ impl Pool {
         });
         let keep = |(index, endpoint)| {
             let (slots, handshake) = (slots.clone(), handshake.clone());
-            let keeper = Keeper {
+            let reconnector = Reconnector {
                 index,
                 endpoint,
                 handshake,
                 slots,
                 options: options.clone(),
-                greeting_wait,
+                preface_wait,
             };
-            tokio::spawn(keeper.keep())
+            tokio::spawn(reconnector.keep())
         };
         let tasks = parsed.into_iter().enumerate().map(keep).collect();
-        Ok(Self { slots, turn: AtomicUsize::new(0), tasks, first: first.unwrap_or_default() })
+        Ok(Self { slots, cursor: AtomicUsize::new(0), tasks, first: first.unwrap_or_default() })
     }
 
     /// Returns the first endpoint, which identifies the pool in logs.
@@ -114,8 +114,8 @@ impl Pool {
         let states = self.slots.lock();
         let count = states.len();
         for _ in 0..count {
-            let turn = self.turn.fetch_add(1, Ordering::Relaxed) % count;
-            if let State::Up(connection) = &states[turn]
+            let cursor = self.cursor.fetch_add(1, Ordering::Relaxed) % count;
+            if let State::Up(connection) = &states[cursor]
                 && connection.is_open()
             {
                 return Some(connection.clone());
@@ -154,19 +154,19 @@ impl Slots {
 }
 
 /// The background task that keeps one endpoint connected.
-struct Keeper {
+struct Reconnector {
     index: usize,
     endpoint: Endpoint,
     /// The TLS connector, or `None` for plaintext.
     handshake: Option<Handshake>,
     slots: Arc<Slots>,
     options: Options,
-    greeting_wait: Option<Duration>,
+    preface_wait: Option<Duration>,
 }
 
-impl Keeper {
+impl Reconnector {
     async fn keep(self) {
-        let mut pause = SHORTEST_PAUSE;
+        let mut backoff = MIN_BACKOFF;
         loop {
             match self.dial().await {
                 Ok((connection, driver)) => {
@@ -177,7 +177,7 @@ impl Keeper {
                         Err(error) => format!("connection lost: {error}"),
                     };
                     self.slots.set(self.index, State::Down(Some(reason)));
-                    pause = SHORTEST_PAUSE;
+                    backoff = MIN_BACKOFF;
                     // Back off after a short-lived connection, to avoid a busy loop against a
                     // server that accepts and immediately closes.
                     if since.elapsed() >= STABLE {
@@ -186,8 +186,8 @@ impl Keeper {
                 }
                 Err(reason) => self.slots.set(self.index, State::Down(Some(reason))),
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
@@ -196,7 +196,7 @@ impl Keeper {
             &self.endpoint,
             self.handshake.as_ref(),
             &self.options,
-            self.greeting_wait,
+            self.preface_wait,
         );
         if self.options.dial_timeout.is_zero() {
             return dial.await;

@@ -30,7 +30,7 @@ pub struct Snapshot {
     first: Option<SnapshotResponse>,
     version: String,
     announced_bytes: u64,
-    check: Check,
+    check: ChecksumVerifier,
     deadline: Instant,
 }
 
@@ -56,13 +56,13 @@ impl Client {
                 first,
                 version,
                 announced_bytes,
-                check: Check::default(),
+                check: ChecksumVerifier::default(),
                 deadline,
             })
         };
         match timeout_at(deadline, open).await {
             Ok(opened) => opened,
-            Err(_) => Err(self.out_of_time()),
+            Err(_) => Err(self.deadline_error()),
         }
     }
 }
@@ -101,13 +101,13 @@ impl Snapshot {
 /// A streaming checksum verifier. It keeps the last 32 bytes out of the hash, because they may be
 /// the checksum.
 #[derive(Debug, Default)]
-struct Check {
+struct ChecksumVerifier {
     hash: Sha256,
     end: Vec<u8>,
     bytes: u64,
 }
 
-impl Check {
+impl ChecksumVerifier {
     fn add(&mut self, bytes: &[u8]) {
         self.bytes = self.bytes.saturating_add(bytes.len() as u64);
         self.end.extend_from_slice(bytes);
@@ -133,7 +133,7 @@ mod tests {
 
     #[track_caller]
     fn check(chunks: &[&[u8]], expected: Result<(), Error>) {
-        let mut check = Check::default();
+        let mut check = ChecksumVerifier::default();
         chunks.iter().for_each(|chunk| check.add(chunk));
         assert_eq!(check.finish(), expected);
     }

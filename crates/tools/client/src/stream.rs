@@ -17,12 +17,12 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
-use crate::call::is_untaken;
+use crate::call::is_unprocessed;
 use crate::connection::Connection;
 use crate::{Client, Error};
 
 /// The capacity of a stream's request channel.
-pub(crate) const REQUESTS_WAITING: usize = 16;
+pub(crate) const REQUEST_QUEUE_CAPACITY: usize = 16;
 
 /// The stream of responses from the server.
 pub(crate) type Inbound<Resp> = Pin<Box<dyn Stream<Item = Result<Resp, Status>> + Send>>;
@@ -46,7 +46,7 @@ impl Client {
         let opened = async move {
             // Renew the token first, because an invalid token may have closed the previous stream.
             client.renew_token(client.deadline()).await.map_err(Error::into_status)?;
-            let mut request = client.announced(poll_fn(move |cx| requests.poll_recv(cx)));
+            let mut request = client.with_metadata(poll_fn(move |cx| requests.poll_recv(cx)));
             if requires_leader {
                 request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
             }
@@ -61,23 +61,23 @@ impl Client {
 
 /// The reason that a stream closed or failed.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Broken {
+pub(crate) enum StreamFailure {
     /// A transient failure: reopening the stream may succeed.
-    Lost,
+    Transient,
     /// A permanent failure: reopening the stream would fail again.
-    Halted(Error),
+    Permanent(Error),
 }
 
-impl Broken {
+impl StreamFailure {
     pub(crate) fn new(status: Status) -> Self {
-        if is_untaken(&status) {
-            return Self::Lost;
+        if is_unprocessed(&status) {
+            return Self::Transient;
         }
         let error = Error::from(status);
-        let passes = matches!(error.code(), Some(Code::Unavailable | Code::Internal));
-        if passes && error != Error::Server(Known::NoLeader) {
-            return Self::Lost;
+        let is_transient = matches!(error.code(), Some(Code::Unavailable | Code::Internal));
+        if is_transient && error != Error::Server(Known::NoLeader) {
+            return Self::Transient;
         }
-        Self::Halted(error)
+        Self::Permanent(error)
     }
 }

@@ -23,31 +23,31 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tonic::Code;
 
-use crate::call::Repeat;
+use crate::call::RetryPolicy;
 use crate::{Client, Error, Observer, Options};
 
 /// The mock server's action for one request.
-enum Play {
+enum MockAction {
     /// Responds with these messages.
-    Answer(Vec<Bytes>),
+    Respond(Vec<Bytes>),
     /// Responds with a well-known etcd error.
-    Refuse(Known),
+    Reject(Known),
     /// Responds with an arbitrary gRPC status.
     Fail(Code, &'static str),
     /// Never responds.
     Hang,
 }
 
-impl Play {
+impl MockAction {
     fn message(message: &impl Message) -> Self {
-        Self::Answer(vec![message.encode_to_vec().into()])
+        Self::Respond(vec![message.encode_to_vec().into()])
     }
 }
 
 /// A mock server that runs one script entry per request and records the requests.
 struct Server {
     endpoint: String,
-    asked: Arc<Mutex<Vec<String>>>,
+    requests: Arc<Mutex<Vec<String>>>,
     task: JoinHandle<()>,
 }
 
@@ -58,46 +58,46 @@ impl Drop for Server {
 }
 
 impl Server {
-    async fn start(script: Vec<Play>) -> Self {
+    async fn start(script: Vec<MockAction>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
-        let asked = Arc::new(Mutex::new(Vec::new()));
+        let requests = Arc::new(Mutex::new(Vec::new()));
         let script = Arc::new(Mutex::new(VecDeque::from(script)));
-        let notes = asked.clone();
+        let notes = requests.clone();
         let task = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 let (script, notes) = (script.clone(), notes.clone());
                 let service =
-                    service_fn(move |request| answer(request, script.clone(), notes.clone()));
+                    service_fn(move |request| respond(request, script.clone(), notes.clone()));
                 let builder = http2::Builder::new(TokioExecutor::new());
                 tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
             }
         });
-        Self { endpoint, asked, task }
+        Self { endpoint, requests, task }
     }
 
-    fn asked(&self) -> Vec<String> {
-        self.asked.lock().unwrap().clone()
+    fn requests(&self) -> Vec<String> {
+        self.requests.lock().unwrap().clone()
     }
 }
 
-async fn answer(
+async fn respond(
     request: Request<Incoming>,
-    script: Arc<Mutex<VecDeque<Play>>>,
+    script: Arc<Mutex<VecDeque<MockAction>>>,
     notes: Arc<Mutex<Vec<String>>>,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
     let version = request.headers()["client-api-version"].to_str().unwrap();
     let token = request.headers().get("token").map(|token| token.to_str().unwrap());
     let token = token.map_or_else(String::new, |token| format!(" {token}"));
     notes.lock().unwrap().push(format!("{} {version}{token}", request.uri().path()));
-    let play =
+    let action =
         script.lock().unwrap().pop_front().expect("the script has an entry for every request");
-    let (messages, code, text) = match play {
-        Play::Answer(messages) => (messages, Code::Ok, ""),
-        Play::Refuse(known) => (Vec::new(), known.code().into(), known.message()),
-        Play::Fail(code, text) => (Vec::new(), code, text),
-        Play::Hang => std::future::pending().await,
+    let (messages, code, text) = match action {
+        MockAction::Respond(messages) => (messages, Code::Ok, ""),
+        MockAction::Reject(known) => (Vec::new(), known.code().into(), known.message()),
+        MockAction::Fail(code, text) => (Vec::new(), code, text),
+        MockAction::Hang => std::future::pending().await,
     };
     let mut body = BytesMut::new();
     for message in messages {
@@ -125,7 +125,7 @@ fn connect(endpoints: &[&str]) -> Client {
 }
 
 /// Returns an endpoint with no listener.
-async fn nobody() -> String {
+async fn unreachable_endpoint() -> String {
     TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string()
 }
 
@@ -147,18 +147,18 @@ fn range(keys: &[&'static str], count: i64, more: bool) -> pb::RangeResponse {
 
 #[tokio::test]
 async fn request_carries_the_api_version() {
-    let server = Server::start(vec![Play::message(&range(&["k"], 1, false))]).await;
+    let server = Server::start(vec![MockAction::message(&range(&["k"], 1, false))]).await;
     let response = connect(&[&server.endpoint]).range(get()).await.unwrap();
     assert_eq!(response, range(&["k"], 1, false));
-    assert_eq!(server.asked(), ["/etcdserverpb.KV/Range 3.7"]);
+    assert_eq!(server.requests(), ["/etcdserverpb.KV/Range 3.7"]);
 }
 
 #[tokio::test]
 async fn reads_are_retried_while_unavailable() {
     let script = vec![
-        Play::Refuse(Known::NoLeader),
-        Play::Fail(Code::Unavailable, "going away"),
-        Play::message(&range(&[], 0, false)),
+        MockAction::Reject(Known::NoLeader),
+        MockAction::Fail(Code::Unavailable, "going away"),
+        MockAction::message(&range(&[], 0, false)),
     ];
     let server = Server::start(script).await;
     let failures = Arc::new(Mutex::new(Vec::new()));
@@ -169,7 +169,7 @@ async fn reads_are_retried_while_unavailable() {
     });
     let options = Options { observer: Some(observer), ..options(&[&server.endpoint]) };
     Client::connect(options).unwrap().range(get()).await.unwrap();
-    assert_eq!(server.asked().len(), 3);
+    assert_eq!(server.requests().len(), 3);
     let expected = [
         (0, "rpc error: code = Unavailable desc = etcdserver: no leader".to_owned()),
         (1, "rpc error: code = Unavailable desc = going away".to_owned()),
@@ -179,24 +179,25 @@ async fn reads_are_retried_while_unavailable() {
 
 #[tokio::test]
 async fn writes_are_not_retried_once_sent() {
-    let script = vec![Play::Refuse(Known::NoLeader), Play::Fail(Code::Unavailable, "x")];
+    let script =
+        vec![MockAction::Reject(Known::NoLeader), MockAction::Fail(Code::Unavailable, "x")];
     let server = Server::start(script).await;
     let client = connect(&[&server.endpoint]);
     assert_eq!(client.put(put()).await, Err(Error::Server(Known::NoLeader)));
     let error = client.delete_range(pb::DeleteRangeRequest::default()).await.unwrap_err();
     assert_eq!(error.to_string(), "rpc error: code = Unavailable desc = x");
-    assert_eq!(server.asked().len(), 2);
+    assert_eq!(server.requests().len(), 2);
 }
 
 #[tokio::test]
 async fn write_rejected_by_a_learner_is_retried_on_another_endpoint() {
-    let learner = Server::start(vec![Play::Refuse(Known::NotSupportedForLearner)]).await;
+    let learner = Server::start(vec![MockAction::Reject(Known::NotSupportedForLearner)]).await;
     let client = connect(&[&learner.endpoint]);
     let error = client.put(put()).await.unwrap_err();
     assert_eq!(error, Error::Server(Known::NotSupportedForLearner));
     for (endpoints, allowed) in [(1, false), (2, true)] {
         let left = Duration::from_secs(1);
-        assert_eq!(Repeat::IfRefused.allows(&error, endpoints, left), allowed);
+        assert_eq!(RetryPolicy::IfUnprocessed.allows(&error, endpoints, left), allowed);
     }
 }
 
@@ -205,34 +206,39 @@ async fn write_rejected_by_a_learner_is_retried_on_another_endpoint() {
 /// deadline.
 #[tokio::test]
 async fn write_is_retried_after_the_server_times_out_without_a_leader() {
-    let gave_up = || Play::Refuse(Known::ContextDeadlineExceeded);
-    let script = vec![gave_up(), gave_up(), Play::message(&pb::PutResponse::default())];
+    let server_timeout = || MockAction::Reject(Known::ContextDeadlineExceeded);
+    let script =
+        vec![server_timeout(), server_timeout(), MockAction::message(&pb::PutResponse::default())];
     let server = Server::start(script).await;
     connect(&[&server.endpoint]).put(put()).await.unwrap();
-    assert_eq!(server.asked().len(), 3);
+    assert_eq!(server.requests().len(), 3);
 
-    let server = Server::start(vec![gave_up(), Play::Hang]).await;
+    let server = Server::start(vec![server_timeout(), MockAction::Hang]).await;
     let soon = Some(Duration::from_millis(300));
     let options = Options { command_timeout: soon, ..options(&[&server.endpoint]) };
     let error = Client::connect(options).unwrap().put(put()).await.unwrap_err();
     assert_eq!(error, Error::Deadline { unreachable: None });
     // After a timeout from an intermediary, the write may have been proposed.
-    let script = vec![Play::Fail(Code::DeadlineExceeded, "upstream timeout")];
+    let script = vec![MockAction::Fail(Code::DeadlineExceeded, "upstream timeout")];
     let server = Server::start(script).await;
     connect(&[&server.endpoint]).put(put()).await.unwrap_err();
-    assert_eq!(server.asked().len(), 1);
+    assert_eq!(server.requests().len(), 1);
     // Close to the deadline, the server's timeout may be the RPC's own deadline.
     let error = Error::Server(Known::ContextDeadlineExceeded);
-    assert!(!Repeat::IfRefused.allows(&error, 1, Duration::from_millis(50)));
+    assert!(!RetryPolicy::IfUnprocessed.allows(&error, 1, Duration::from_millis(50)));
 }
 
 /// clientv3 behind a proxy would send the write again after either code.
 #[tokio::test]
 async fn a_forwarded_write_never_fails_with_a_retryable_code() {
-    let plays = [Play::Fail(Code::DeadlineExceeded, "late"), Play::Fail(Code::Cancelled, "gone")];
-    for play in plays.into_iter().chain([Play::Hang]) {
-        let timeout = Duration::from_millis(if matches!(play, Play::Hang) { 50 } else { 60_000 });
-        let server = Server::start(vec![play]).await;
+    let actions = [
+        MockAction::Fail(Code::DeadlineExceeded, "late"),
+        MockAction::Fail(Code::Cancelled, "gone"),
+    ];
+    for action in actions.into_iter().chain([MockAction::Hang]) {
+        let timeout =
+            Duration::from_millis(if matches!(action, MockAction::Hang) { 50 } else { 60_000 });
+        let server = Server::start(vec![action]).await;
         let call = crate::ForwardedCall {
             path: http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Put"),
             token: None,
@@ -243,24 +249,24 @@ async fn a_forwarded_write_never_fails_with_a_retryable_code() {
         let client = connect(&[&server.endpoint]);
         let status = client.forward(&call, Bytes::new()).await.unwrap_err();
         assert_eq!(Error::from(status), Error::Server(Known::Timeout));
-        assert!(server.asked().len() <= 1);
+        assert!(server.requests().len() <= 1);
     }
 }
 
 #[tokio::test]
 async fn unreachable_endpoints_are_skipped() {
-    let answers = || Play::message(&pb::PutResponse::default());
-    let server = Server::start(vec![answers(), answers()]).await;
-    let (down, wrong) = (nobody().await, "no-port");
+    let responses = || MockAction::message(&pb::PutResponse::default());
+    let server = Server::start(vec![responses(), responses()]).await;
+    let (down, wrong) = (unreachable_endpoint().await, "no-port");
     let client = connect(&[&down, wrong, &server.endpoint]);
     client.put(put()).await.unwrap();
     client.put(put()).await.unwrap();
-    assert_eq!(server.asked(), ["/etcdserverpb.KV/Put 3.7"; 2]);
+    assert_eq!(server.requests(), ["/etcdserverpb.KV/Put 3.7"; 2]);
 }
 
 #[tokio::test]
 async fn requests_are_balanced_round_robin() {
-    let script = || vec![Play::message(&pb::PutResponse::default())];
+    let script = || vec![MockAction::message(&pb::PutResponse::default())];
     let (one, two) = (Server::start(script()).await, Server::start(script()).await);
     let client = connect(&[&one.endpoint, &two.endpoint]);
     // Wait until both connections are ready.
@@ -269,7 +275,7 @@ async fn requests_are_balanced_round_robin() {
     }
     client.put(put()).await.unwrap();
     client.put(put()).await.unwrap();
-    assert_eq!((one.asked().len(), two.asked().len()), (1, 1));
+    assert_eq!((one.requests().len(), two.requests().len()), (1, 1));
 }
 
 /// A write that races with a graceful shutdown is reported as unprocessed by `GOAWAY`. Each write
@@ -279,25 +285,25 @@ async fn writes_survive_graceful_connection_shutdown() {
     const CHANGES: usize = 30;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
-    let answers = (0..CHANGES).map(|_| Play::message(&pb::PutResponse::default()));
-    let script: Arc<Mutex<VecDeque<Play>>> = Arc::new(Mutex::new(answers.collect()));
+    let responses = (0..CHANGES).map(|_| MockAction::message(&pb::PutResponse::default()));
+    let script: Arc<Mutex<VecDeque<MockAction>>> = Arc::new(Mutex::new(responses.collect()));
     let notes = Arc::new(Mutex::new(Vec::new()));
     let seen = notes.clone();
     let server = tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             let (script, seen) = (script.clone(), seen.clone());
-            let asked = Arc::new(tokio::sync::Notify::new());
-            let first = asked.clone();
+            let requests = Arc::new(tokio::sync::Notify::new());
+            let first = requests.clone();
             let service = service_fn(move |request| {
                 first.notify_one();
-                answer(request, script.clone(), seen.clone())
+                respond(request, script.clone(), seen.clone())
             });
             let builder = http2::Builder::new(TokioExecutor::new());
             let mut connection =
                 std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
             tokio::select! {
-                () = asked.notified() => connection.as_mut().graceful_shutdown(),
+                () = requests.notified() => connection.as_mut().graceful_shutdown(),
                 ended = connection.as_mut() => panic!("{ended:?}"),
             }
             // The result for the last connection depends on when the client disconnects.
@@ -314,7 +320,7 @@ async fn writes_survive_graceful_connection_shutdown() {
 
 #[tokio::test]
 async fn unreachable_cluster_reports_a_deadline_with_the_dial_error() {
-    let endpoint = nobody().await;
+    let endpoint = unreachable_endpoint().await;
     let soon = Some(Duration::from_millis(100));
     let options = Options { command_timeout: soon, ..options(&[&endpoint]) };
     let error = Client::connect(options).unwrap().put(put()).await.unwrap_err();
@@ -326,7 +332,7 @@ async fn unreachable_cluster_reports_a_deadline_with_the_dial_error() {
 
 #[tokio::test]
 async fn unresponsive_server_reports_a_deadline() {
-    let server = Server::start(vec![Play::Hang]).await;
+    let server = Server::start(vec![MockAction::Hang]).await;
     let soon = Some(Duration::from_millis(200));
     let options = Options { command_timeout: soon, ..options(&[&server.endpoint]) };
     let error = Client::connect(options).unwrap().range(get()).await.unwrap_err();
@@ -341,7 +347,7 @@ async fn expired_request_is_not_sent() {
     let client = Client::connect(options).unwrap();
     client.pool.next().await;
     assert_eq!(client.put(put()).await, Err(Error::Deadline { unreachable: None }));
-    assert_eq!(server.asked(), Vec::<String>::new());
+    assert_eq!(server.requests(), Vec::<String>::new());
 }
 
 #[tokio::test]
@@ -368,7 +374,7 @@ async fn size_limit_errors_match_etcd() {
         kvs: vec![mvccpb::KeyValue { value: vec![0; 100].into(), ..mvccpb::KeyValue::default() }],
         ..pb::RangeResponse::default()
     };
-    let server = Server::start(vec![Play::message(&large)]).await;
+    let server = Server::start(vec![MockAction::message(&large)]).await;
     let options = Options {
         max_send_bytes: Some(5),
         max_recv_bytes: Some(50),
@@ -396,7 +402,7 @@ async fn streamed_range_chunks_are_merged() {
         let chunk = pb::RangeStreamResponse { range_response: Some(response) };
         Bytes::from(chunk.encode_to_vec())
     });
-    let server = Server::start(vec![Play::Answer(chunks.to_vec())]).await;
+    let server = Server::start(vec![MockAction::Respond(chunks.to_vec())]).await;
     let whole = connect(&[&server.endpoint]).range_stream(get()).await.unwrap();
     let mut expected = range(&["a", "b", "c"], 9, true);
     expected.header = Some(header);
@@ -418,8 +424,10 @@ async fn maintenance_rpcs_go_to_the_named_endpoint() {
         version: version.to_owned(),
         ..pb::StatusResponse::default()
     };
-    let one = Server::start(vec![Play::message(&status("1"))]).await;
-    let two = Server::start(vec![Play::message(&status("2")), Play::message(&status("2"))]).await;
+    let one = Server::start(vec![MockAction::message(&status("1"))]).await;
+    let two =
+        Server::start(vec![MockAction::message(&status("2")), MockAction::message(&status("2"))])
+            .await;
     let client = connect(&[&one.endpoint, &two.endpoint]);
     assert_eq!(client.status(&two.endpoint).await.unwrap().version, "2");
     assert_eq!(client.status(&one.endpoint).await.unwrap().version, "1");

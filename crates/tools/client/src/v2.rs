@@ -85,7 +85,7 @@ pub type Deadline = Option<Instant>;
 
 /// The failover policy of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tries {
+enum Failover {
     /// Try every endpoint. A write stops failing over once it has been sent.
     All,
     /// Try only one endpoint, because a failed attempt may have taken effect.
@@ -103,13 +103,13 @@ struct Call {
     /// The escaped query string.
     query: String,
     body: Option<(&'static str, String)>,
-    waits: bool,
+    is_long_poll: bool,
 }
 
 impl Call {
     fn new(method: &'static str, path: impl Into<Vec<u8>>) -> Self {
         let (query, body) = (String::new(), None);
-        Self { method, path: path.into(), keeps_slash: false, query, body, waits: false }
+        Self { method, path: path.into(), keeps_slash: false, query, body, is_long_poll: false }
     }
 
     fn json(mut self, body: String) -> Self {
@@ -173,7 +173,7 @@ impl Client {
     async fn call(
         &mut self,
         call: &Call,
-        tries: Tries,
+        failover: Failover,
         deadline: Deadline,
     ) -> Result<Response, Error> {
         let count = self.endpoints.len();
@@ -191,11 +191,11 @@ impl Client {
                     self.pinned = index;
                     return Ok(response);
                 }
-                Ok(response) => failed(&self.endpoints[index], response.status),
+                Ok(response) => server_error(&self.endpoints[index], response.status),
                 Err(Error::Deadline) => return Err(Error::Deadline),
                 Err(error) => error,
             };
-            if tries == Tries::One {
+            if failover == Failover::One {
                 self.pinned = (index + 1) % count;
                 return Err(error);
             }
@@ -238,7 +238,7 @@ impl Client {
                 body: call.body.clone(),
                 authorization: self.authorization.clone(),
                 tls: self.tls.clone(),
-                waits: call.waits,
+                waits: call.is_long_poll,
             };
             self.show(&request);
             let response = round_trip(request, &name, limits, sent).await?;
@@ -304,7 +304,7 @@ pub async fn fetch_page(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<
 }
 
 /// Converts a 5xx status to an error.
-fn failed(endpoint: &Url, status: u16) -> Error {
+fn server_error(endpoint: &Url, status: u16) -> Error {
     const INTERNAL: u16 = 500;
     const UNAVAILABLE: u16 = 503;
     if matches!(status, INTERNAL | UNAVAILABLE) {

@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::connection::Connection;
-use crate::stream::{Broken, Inbound, REQUESTS_WAITING};
+use crate::stream::{Inbound, REQUEST_QUEUE_CAPACITY, StreamFailure};
 use crate::{Client, Error};
 
 use table::{Delivery, Table};
@@ -137,7 +137,7 @@ struct Task {
 enum Ended {
     /// No watches remain.
     Idle,
-    Broken(Broken),
+    Broken(StreamFailure),
 }
 
 impl Task {
@@ -157,8 +157,8 @@ impl Task {
             match self.serve(connection).await {
                 None => return,
                 Some(Ended::Idle) => {}
-                Some(Ended::Broken(Broken::Lost)) => sleep(PAUSE).await,
-                Some(Ended::Broken(Broken::Halted(error))) => {
+                Some(Ended::Broken(StreamFailure::Transient)) => sleep(PAUSE).await,
+                Some(Ended::Broken(StreamFailure::Permanent(error))) => {
                     let last = self.table.end_all(&error);
                     self.deliver(last).await;
                 }
@@ -187,14 +187,14 @@ impl Task {
     /// Serves the watches on one stream until it breaks or becomes idle. Returns `None` if all
     /// handles were dropped.
     async fn serve(&mut self, connection: Connection) -> Option<Ended> {
-        let (requests, waiting) = mpsc::channel(REQUESTS_WAITING);
+        let (requests, waiting) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let mut inbound: Inbound<pb::WatchResponse> =
             self.client.open(connection, WATCH, waiting, true);
         self.table.begin();
         while !self.table.is_empty() {
             while let Some(request) = self.table.next_request() {
                 if requests.send(request).await.is_err() {
-                    return Some(Ended::Broken(Broken::Lost));
+                    return Some(Ended::Broken(StreamFailure::Transient));
                 }
             }
             tokio::select! {
@@ -203,8 +203,8 @@ impl Task {
                         let deliveries = self.table.accept(response);
                         self.deliver(deliveries).await;
                     }
-                    Some(Err(status)) => return Some(Ended::Broken(Broken::new(status))),
-                    None => return Some(Ended::Broken(Broken::Lost)),
+                    Some(Err(status)) => return Some(Ended::Broken(StreamFailure::new(status))),
+                    None => return Some(Ended::Broken(StreamFailure::Transient)),
                 },
                 command = self.commands.recv() => self.obey(command?),
             }

@@ -3,8 +3,8 @@
 use super::*;
 use crate::Credentials;
 
-fn token(text: &str) -> Play {
-    Play::message(&pb::AuthenticateResponse { token: text.to_owned(), ..Default::default() })
+fn token(text: &str) -> MockAction {
+    MockAction::message(&pb::AuthenticateResponse { token: text.to_owned(), ..Default::default() })
 }
 
 fn client(server: &Server, credentials: Credentials) -> Client {
@@ -16,8 +16,8 @@ fn password() -> Credentials {
     Credentials::Password { user: "root".to_owned(), password: "secret".to_owned() }
 }
 
-fn put_response() -> Play {
-    Play::message(&pb::PutResponse::default())
+fn put_response() -> MockAction {
+    MockAction::message(&pb::PutResponse::default())
 }
 
 #[tokio::test]
@@ -26,7 +26,7 @@ async fn invalid_token_is_renewed_and_the_write_retried() {
         let script = vec![
             token("one"),
             put_response(),
-            Play::Refuse(forgotten),
+            MockAction::Reject(forgotten),
             token("two"),
             put_response(),
         ];
@@ -42,33 +42,34 @@ async fn invalid_token_is_renewed_and_the_write_retried() {
             "/etcdserverpb.Auth/Authenticate 3.7 one",
             "/etcdserverpb.KV/Put 3.7 two",
         ];
-        assert_eq!(server.asked(), expected);
+        assert_eq!(server.requests(), expected);
     }
 }
 
 #[tokio::test]
 async fn a_server_without_authentication_needs_no_token() {
-    let server = Server::start(vec![Play::Refuse(Known::AuthNotEnabled), put_response()]).await;
+    let server =
+        Server::start(vec![MockAction::Reject(Known::AuthNotEnabled), put_response()]).await;
     let client = client(&server, password());
     client.authenticate().await.unwrap();
     client.put(put()).await.unwrap();
-    assert_eq!(server.asked()[1], "/etcdserverpb.KV/Put 3.7");
+    assert_eq!(server.requests()[1], "/etcdserverpb.KV/Put 3.7");
 }
 
 #[tokio::test]
 async fn wrong_password_is_not_retried() {
-    let server = Server::start(vec![Play::Refuse(Known::AuthFailed)]).await;
+    let server = Server::start(vec![MockAction::Reject(Known::AuthFailed)]).await;
     let refused = client(&server, password()).authenticate().await;
     assert_eq!(refused, Err(Error::Server(Known::AuthFailed)));
 }
 
 #[tokio::test]
 async fn external_token_is_never_renewed() {
-    let server = Server::start(vec![Play::Refuse(Known::InvalidAuthToken)]).await;
+    let server = Server::start(vec![MockAction::Reject(Known::InvalidAuthToken)]).await;
     let client = client(&server, Credentials::Token("given".to_owned()));
     client.authenticate().await.unwrap();
     assert_eq!(client.put(put()).await, Err(Error::Server(Known::InvalidAuthToken)));
-    assert_eq!(server.asked(), ["/etcdserverpb.KV/Put 3.7 given"]);
+    assert_eq!(server.requests(), ["/etcdserverpb.KV/Put 3.7 given"]);
 }
 
 #[test]

@@ -212,26 +212,26 @@ async fn lease_is_renewed_until_it_expires() {
     let mut server = Server::start().await;
     let client = connect(&[&server.endpoint]);
     let mut keep_alive = client.lease_keep_alive(7);
-    let answer = |ttl| pb::LeaseKeepAliveResponse { header: None, id: 7, ttl };
-    let play = async {
+    let renewal = |ttl| pb::LeaseKeepAliveResponse { header: None, id: 7, ttl };
+    let serve = async {
         let mut stream = server.stream().await;
         let request: pb::LeaseKeepAliveRequest = stream.request().await.unwrap();
         assert_eq!(request.id, 7);
-        stream.send(&answer(1)).await;
+        stream.send(&renewal(1)).await;
         // The client reopens a broken stream before the lease expires.
         stream.request::<pb::LeaseKeepAliveRequest>().await.unwrap();
         stream.end(Code::Unavailable, "going away").await;
         let mut stream = server.stream().await;
         stream.request::<pb::LeaseKeepAliveRequest>().await.unwrap();
-        stream.send(&answer(0)).await;
+        stream.send(&renewal(0)).await;
         stream
     };
     let renewed = async {
         let first = keep_alive.next().await;
         (first, keep_alive.next().await)
     };
-    let (_stream, (first, last)) = tokio::join!(play, renewed);
-    assert_eq!(first, Some(answer(1)));
+    let (_stream, (first, last)) = tokio::join!(serve, renewed);
+    assert_eq!(first, Some(renewal(1)));
     assert_eq!(last, None);
 }
 
@@ -239,13 +239,13 @@ async fn lease_is_renewed_until_it_expires() {
 async fn renewing_an_unknown_lease_fails() {
     let mut server = Server::start().await;
     let client = connect(&[&server.endpoint]);
-    let play = async {
+    let serve = async {
         let mut stream = server.stream().await;
         stream.request::<pb::LeaseKeepAliveRequest>().await.unwrap();
         stream.send(&pb::LeaseKeepAliveResponse::default()).await;
         stream
     };
-    let (_stream, renewed) = tokio::join!(play, client.lease_keep_alive_once(7));
+    let (_stream, renewed) = tokio::join!(serve, client.lease_keep_alive_once(7));
     assert_eq!(renewed, Err(Error::Server(Known::LeaseNotFound)));
 }
 
@@ -256,7 +256,7 @@ async fn snapshot_checksum_is_verified() {
     let pages = vec![3; 512];
     let sum = Sha256::digest(&pages).to_vec();
     for (sum, expected) in [(sum, Ok(())), (vec![0; 32], Err(Error::ChecksumMismatch))] {
-        let play = async {
+        let serve = async {
             let stream = server.stream().await;
             for blob in [pages.clone(), sum] {
                 let version = "3.7.0".to_owned();
@@ -275,7 +275,7 @@ async fn snapshot_checksum_is_verified() {
             assert_eq!(bytes, 544);
             Ok(())
         };
-        let ((), received) = tokio::join!(play, receive);
+        let ((), received) = tokio::join!(serve, receive);
         assert_eq!(received, expected);
     }
 }

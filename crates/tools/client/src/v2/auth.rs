@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::members::check;
-use super::{Call, Client, Deadline, Error, Response, Tries};
+use super::{Call, Client, Deadline, Error, Failover, Response};
 
 const USERS: &str = "/v2/auth/users";
 const ROLES: &str = "/v2/auth/roles";
@@ -152,7 +152,7 @@ impl Client {
     /// # Errors
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn roles(&mut self, deadline: Deadline) -> Result<Vec<String>, Error> {
-        let response = self.call(&Call::new("GET", ROLES), Tries::All, deadline).await?;
+        let response = self.call(&Call::new("GET", ROLES), Failover::All, deadline).await?;
         check(&response, &[OK])?;
         Ok(names(&read::<Value>(&response)?["roles"], "role"))
     }
@@ -211,14 +211,14 @@ impl Client {
 
     /// Sends `call` and returns its JSON response body.
     async fn found(&mut self, call: &Call, deadline: Deadline) -> Result<Value, Error> {
-        let response = self.call(call, Tries::All, deadline).await?;
+        let response = self.call(call, Failover::All, deadline).await?;
         accept(&response, &[OK])?;
         read(&response)
     }
 
     /// Sends `call` and checks only that it succeeded.
     async fn done(&mut self, call: &Call, deadline: Deadline) -> Result<(), Error> {
-        let response = self.call(call, Tries::All, deadline).await?;
+        let response = self.call(call, Failover::All, deadline).await?;
         accept(&response, &[OK, CREATED])
     }
 }

@@ -5,7 +5,7 @@ mod json;
 use serde::Deserialize;
 
 use super::url::escape_query;
-use super::{Call, Client, Deadline, Error, Response, Tries};
+use super::{Call, Client, Deadline, Error, Failover, Response};
 
 const PREFIX: &str = "/v2/keys";
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -110,7 +110,7 @@ impl Client {
         let mut call = key_call("GET", key);
         let Reading { recursive, sorted, quorum } = reading;
         call.query = format!("quorum={quorum}&recursive={recursive}&sorted={sorted}");
-        event(&self.call(&call, Tries::All, deadline).await?)
+        event(&self.call(&call, Failover::All, deadline).await?)
     }
 
     /// Sets a key or directory.
@@ -142,7 +142,7 @@ impl Client {
         }
         call.query = query.join("&");
         call.body = Some((FORM, form((!change.dir).then_some(&change.value), change.ttl_s)));
-        let tries = if change.prev_exist == Some(false) { Tries::One } else { Tries::All };
+        let tries = if change.prev_exist == Some(false) { Failover::One } else { Failover::All };
         event(&self.call(&call, tries, deadline).await?)
     }
 
@@ -160,7 +160,7 @@ impl Client {
     ) -> Result<Event, Error> {
         let mut call = key_call("POST", dir);
         call.body = Some((FORM, form(Some(value), ttl_s)));
-        event(&self.call(&call, Tries::All, deadline).await?)
+        event(&self.call(&call, Failover::All, deadline).await?)
     }
 
     /// Deletes a key or directory. The request is not retried on another endpoint.
@@ -188,7 +188,7 @@ impl Client {
             query.push("recursive=true".to_owned());
         }
         call.query = query.join("&");
-        event(&self.call(&call, Tries::One, deadline).await?)
+        event(&self.call(&call, Failover::One, deadline).await?)
     }
 
     /// Long-polls for the next event on `key`, and advances `waiting.index` past that event.
@@ -200,8 +200,8 @@ impl Client {
             let mut call = key_call("GET", key);
             let (recursive, index) = (waiting.recursive, waiting.index);
             call.query = format!("recursive={recursive}&wait=true&waitIndex={index}");
-            call.waits = true;
-            match event(&self.call(&call, Tries::All, None).await?) {
+            call.is_long_poll = true;
+            match event(&self.call(&call, Failover::All, None).await?) {
                 // A server that shuts down closes its watches with an empty body. Watch again.
                 Err(Error::EmptyBody) => {}
                 Err(error) => return Err(error),

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::auth::json_fault;
-use super::{Call, Client, Deadline, Error, Response, Tries, Url, fetch};
+use super::{Call, Client, Deadline, Error, Failover, Response, Url, fetch};
 use crate::Tls;
 
 const PATH: &str = "/v2/members";
@@ -51,7 +51,7 @@ impl Client {
     /// # Errors
     /// Fails if no endpoint responds or the response is not a member list.
     pub async fn members(&mut self, deadline: Deadline) -> Result<Vec<Member>, Error> {
-        let response = self.call(&Call::new("GET", PATH), Tries::All, deadline).await?;
+        let response = self.call(&Call::new("GET", PATH), Failover::All, deadline).await?;
         check(&response, &[OK])?;
         let list: Members = read(&response)?;
         Ok(list.members.unwrap_or_default())
@@ -63,7 +63,7 @@ impl Client {
     /// Fails if no endpoint responds or none has a leader.
     pub async fn leader(&mut self, deadline: Deadline) -> Result<Member, Error> {
         let call = Call::new("GET", format!("{PATH}/leader"));
-        let response = self.call(&call, Tries::All, deadline).await?;
+        let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[OK])?;
         read(&response)
     }
@@ -74,7 +74,7 @@ impl Client {
     /// Fails if the URL is invalid, the server rejects the request, or no endpoint responds.
     pub async fn add_member(&mut self, url: &str, deadline: Deadline) -> Result<Member, Error> {
         let call = Call::new("POST", PATH).json(body(&peer_urls(&[url])?));
-        let response = self.call(&call, Tries::All, deadline).await?;
+        let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[CREATED, CONFLICT])?;
         if response.status != CREATED {
             return Err(Error::Refused(read::<Refusal>(&response)?.message));
@@ -93,7 +93,7 @@ impl Client {
         deadline: Deadline,
     ) -> Result<(), Error> {
         let call = Call::new("PUT", format!("{PATH}/{id}")).json(body(&peer_urls(urls)?));
-        let response = self.call(&call, Tries::All, deadline).await?;
+        let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[NO_CONTENT, NOT_FOUND, CONFLICT])?;
         if response.status != NO_CONTENT {
             return Err(Error::Refused(read::<Refusal>(&response)?.message));
@@ -107,7 +107,7 @@ impl Client {
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn remove_member(&mut self, id: &str, deadline: Deadline) -> Result<(), Error> {
         let call = Call::new("DELETE", format!("{PATH}/{id}"));
-        let response = self.call(&call, Tries::All, deadline).await?;
+        let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[NO_CONTENT, GONE])
     }
 }
