@@ -106,7 +106,7 @@ where
             }
             path if config.enable_console && quoin_console::owns(path) => {
                 let writable = config.console_writable;
-                let settings = quoin_console::Settings { writable, ..Default::default() };
+                let settings = quoin_console::ConsoleSettings { writable, ..Default::default() };
                 quoin_console::handle(&settings, request).await
             }
             b"/config/local/log" => log_level::handle(services, request).await.map(Body::new),

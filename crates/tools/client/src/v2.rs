@@ -238,7 +238,7 @@ impl Client {
                 body: call.body.clone(),
                 authorization: self.authorization.clone(),
                 tls: self.tls.clone(),
-                waits: call.is_long_poll,
+                is_long_poll: call.is_long_poll,
             };
             self.show(&request);
             let response = round_trip(request, &name, limits, sent).await?;
@@ -295,7 +295,7 @@ pub async fn fetch_page(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<
         body: None,
         authorization: None,
         tls: tls.clone(),
-        waits: false,
+        is_long_poll: false,
     };
     let limits =
         Limits { dial: dial_timeout, header: None, deadline: None, body_bytes: MAX_PAGE_BYTES };

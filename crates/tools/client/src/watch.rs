@@ -29,15 +29,15 @@ use crate::connection::Connection;
 use crate::stream::{Inbound, REQUEST_QUEUE_CAPACITY, StreamFailure};
 use crate::{Client, Error};
 
-use table::{Delivery, Table};
+use table::{Delivery, WatchTable};
 
 const WATCH: &str = Rpc::Watch.path();
 /// The capacity of each watch's update channel.
-const UPDATES_WAITING: usize = 16;
+const UPDATE_QUEUE_CAPACITY: usize = 16;
 /// The capacity of the channel from the handles to the watcher task.
-const COMMANDS_WAITING: usize = 16;
+const COMMAND_QUEUE_CAPACITY: usize = 16;
 /// The delay before reopening a broken stream.
-const PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// An update delivered to a watch.
 #[derive(Clone, Debug, PartialEq)]
@@ -81,9 +81,9 @@ impl Client {
     /// Creates a watcher, which opens its stream on the first watch. Its watches are canceled if
     /// the connected server loses its leader.
     pub fn watcher(&self) -> Watcher {
-        let (commands, waiting) = mpsc::channel(COMMANDS_WAITING);
+        let (commands, waiting) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let limit = self.options.recv_limit();
-        let task = Task { client: self.clone(), commands: waiting, table: Table::new(limit) };
+        let task = Task { client: self.clone(), commands: waiting, table: WatchTable::new(limit) };
         let task = tokio::spawn(task.run());
         Watcher { shared: Arc::new(Shared { commands, next_key: AtomicU64::new(0), task }) }
     }
@@ -93,7 +93,7 @@ impl Watcher {
     /// Starts a watch. Dropping the returned handle cancels it.
     pub async fn watch(&self, request: pb::WatchCreateRequest) -> Watch {
         let key = self.shared.next_key.fetch_add(1, Ordering::Relaxed);
-        let (sender, updates) = mpsc::channel(UPDATES_WAITING);
+        let (sender, updates) = mpsc::channel(UPDATE_QUEUE_CAPACITY);
         // If the task has exited, the failed send drops `sender`, which closes the watch.
         self.shared.commands.send(Command::Create(key, request, sender)).await.ok();
         Watch { key, updates, shared: Arc::clone(&self.shared) }
@@ -130,11 +130,11 @@ impl Drop for Watch {
 struct Task {
     client: Client,
     commands: mpsc::Receiver<Command>,
-    table: Table,
+    table: WatchTable,
 }
 
 /// The reason that the task stopped serving a stream.
-enum Ended {
+enum WatchStreamExit {
     /// No watches remain.
     Idle,
     Broken(StreamFailure),
@@ -147,7 +147,7 @@ impl Task {
         loop {
             while self.table.is_empty() {
                 match self.commands.recv().await {
-                    Some(command) => self.obey(command),
+                    Some(command) => self.handle_command(command),
                     None => return,
                 }
             }
@@ -156,21 +156,23 @@ impl Task {
             };
             match self.serve(connection).await {
                 None => return,
-                Some(Ended::Idle) => {}
-                Some(Ended::Broken(StreamFailure::Transient)) => sleep(PAUSE).await,
-                Some(Ended::Broken(StreamFailure::Permanent(error))) => {
-                    let last = self.table.end_all(&error);
+                Some(WatchStreamExit::Idle) => {}
+                Some(WatchStreamExit::Broken(StreamFailure::Transient)) => {
+                    sleep(RECONNECT_DELAY).await
+                }
+                Some(WatchStreamExit::Broken(StreamFailure::Permanent(error))) => {
+                    let last = self.table.cancel_all(&error);
                     self.deliver(last).await;
                 }
             }
         }
     }
 
-    fn obey(&mut self, command: Command) {
+    fn handle_command(&mut self, command: Command) {
         match command {
             Command::Create(key, request, updates) => self.table.add(key, request, updates),
             Command::Cancel(key) => self.table.remove(key),
-            Command::Progress => self.table.ask_progress(),
+            Command::Progress => self.table.request_progress(),
         }
     }
 
@@ -179,22 +181,22 @@ impl Task {
         loop {
             tokio::select! {
                 connection = pool.next() => return Some(connection),
-                command = self.commands.recv() => self.obey(command?),
+                command = self.commands.recv() => self.handle_command(command?),
             }
         }
     }
 
     /// Serves the watches on one stream until it breaks or becomes idle. Returns `None` if all
     /// handles were dropped.
-    async fn serve(&mut self, connection: Connection) -> Option<Ended> {
+    async fn serve(&mut self, connection: Connection) -> Option<WatchStreamExit> {
         let (requests, waiting) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let mut inbound: Inbound<pb::WatchResponse> =
             self.client.open(connection, WATCH, waiting, true);
-        self.table.begin();
+        self.table.reset_for_new_stream();
         while !self.table.is_empty() {
             while let Some(request) = self.table.next_request() {
                 if requests.send(request).await.is_err() {
-                    return Some(Ended::Broken(StreamFailure::Transient));
+                    return Some(WatchStreamExit::Broken(StreamFailure::Transient));
                 }
             }
             tokio::select! {
@@ -203,13 +205,13 @@ impl Task {
                         let deliveries = self.table.accept(response);
                         self.deliver(deliveries).await;
                     }
-                    Some(Err(status)) => return Some(Ended::Broken(StreamFailure::new(status))),
-                    None => return Some(Ended::Broken(StreamFailure::Transient)),
+                    Some(Err(status)) => return Some(WatchStreamExit::Broken(StreamFailure::new(status))),
+                    None => return Some(WatchStreamExit::Broken(StreamFailure::Transient)),
                 },
-                command = self.commands.recv() => self.obey(command?),
+                command = self.commands.recv() => self.handle_command(command?),
             }
         }
-        Some(Ended::Idle)
+        Some(WatchStreamExit::Idle)
     }
 
     async fn deliver(&mut self, deliveries: Vec<Delivery>) {

@@ -24,12 +24,12 @@ static REQUESTS: Semaphore = Semaphore::const_new(REQUESTS_MAX);
 static DECODER: Semaphore = Semaphore::const_new(1);
 
 /// A response body that counts toward [`REQUESTS_MAX`] until it has been sent.
-struct Counted {
+struct PermitBody {
     yaml: String,
     _permit: SemaphorePermit<'static>,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for PermitBody {
     fn as_ref(&self) -> &[u8] {
         self.yaml.as_bytes()
     }
@@ -44,18 +44,18 @@ where
     let busy = |_| Status::resource_exhausted("too many values are being decoded; try again");
     let permit = REQUESTS.try_acquire().map_err(busy)?;
     let value = read_body(body, VALUE_BYTES_MAX).await?;
-    let turn = DECODER.acquire().await;
+    let decoder_permit = DECODER.acquire().await;
     // The blocking task owns both permits because it keeps running if the client disconnects.
     let decoded = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _decoder_permit = decoder_permit;
         let yaml = to_yaml(&value).map_err(Status::invalid_argument)?;
-        Ok(Bytes::from_owner(Counted { yaml, _permit: permit }))
+        Ok(Bytes::from_owner(PermitBody { yaml, _permit: permit }))
     });
     decoded.await.map_err(|error| Status::internal(error.to_string()))?
 }
 
 fn to_yaml(value: &[u8]) -> Result<String, String> {
-    let content = quoin_kubernetes::open(value).map_err(|refusal| refusal.to_string())?;
+    let content = quoin_kubernetes::open(value).map_err(|error| error.to_string())?;
     let Content::Object { node, has_unknown_fields } = content else {
         return Err("the value is not a Kubernetes object".to_owned());
     };

@@ -1,12 +1,12 @@
 //! The console's static files, embedded unmodified in the binary.
 
 /// An embedded static file.
-pub(crate) struct File {
+pub(crate) struct StaticFile {
     name: &'static str,
     pub(crate) text: &'static str,
 }
 
-impl File {
+impl StaticFile {
     pub(crate) fn content_type(&self) -> &'static str {
         match self.name.rsplit('.').next() {
             Some("html") => "text/html; charset=utf-8",
@@ -18,18 +18,18 @@ impl File {
 }
 
 /// Returns the file at `name`, a path relative to `/console/`.
-pub(crate) fn find(name: &str) -> Option<&'static File> {
+pub(crate) fn find(name: &str) -> Option<&'static StaticFile> {
     let name = if name.is_empty() { "index.html" } else { name };
     FILES.iter().find(|file| file.name == name)
 }
 
 macro_rules! embed {
     ($($name:literal,)*) => {
-        &[$(File { name: $name, text: include_str!(concat!("../page/", $name)) }),*]
+        &[$(StaticFile { name: $name, text: include_str!(concat!("../page/", $name)) }),*]
     };
 }
 
-static FILES: &[File] = embed! {
+static FILES: &[StaticFile] = embed! {
     "api.js",
     "bytes.js",
     "chart.js",

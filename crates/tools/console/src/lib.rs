@@ -22,13 +22,13 @@ use serde::Serialize;
 use tonic::Status;
 use tonic::body::Body;
 
-use message::{BoxError, JSON, TEXT, refuse, respond};
+use message::{BoxError, JSON, TEXT, error_response, respond};
 
-pub use remote::{Endpoint, Remote};
+pub use remote::{ConsoleEndpoint, RemoteConsole};
 
 /// Settings that the server passes to the page.
 #[derive(Debug, Default, Serialize)]
-pub struct Settings {
+pub struct ConsoleSettings {
     /// Whether the page offers to change keys and to revoke leases.
     pub writable: bool,
     /// The endpoints to choose from; empty if a member serves the page.
@@ -43,7 +43,7 @@ pub fn owns(path: &[u8]) -> bool {
 }
 
 /// Handles a request for a console path.
-pub async fn handle<B>(settings: &Settings, request: Request<B>) -> Response<Body>
+pub async fn handle<B>(settings: &ConsoleSettings, request: Request<B>) -> Response<Body>
 where
     B: HttpBody<Data = Bytes>,
     B::Error: Into<BoxError>,
@@ -59,7 +59,7 @@ where
     match (name, head.method) {
         ("decode", Method::POST) => match decode::handle(body).await {
             Ok(yaml) => respond(TEXT, yaml),
-            Err(status) => refuse(&status),
+            Err(status) => error_response(&status),
         },
         ("decode", _) => wrong_method("POST"),
         ("settings", Method::GET | Method::HEAD) => {
@@ -67,7 +67,7 @@ where
         }
         (_, Method::GET | Method::HEAD) => match files::find(name) {
             Some(file) => respond(file.content_type(), file.text),
-            None => refuse(&Status::not_found("Not Found")),
+            None => error_response(&Status::not_found("Not Found")),
         },
         _ => wrong_method("GET, HEAD"),
     }

@@ -41,7 +41,7 @@ pub(crate) fn respond(content_type: &'static str, body: impl Into<Bytes>) -> Res
 }
 
 /// Builds an error response in the JSON gateway's format, so the page parses only one format.
-pub(crate) fn refuse(status: &Status) -> Response<Body> {
+pub(crate) fn error_response(status: &Status) -> Response<Body> {
     let code = status.code().into();
     let mut response = respond(JSON, status_json(code, status.message()));
     *response.status_mut() = http_status(code).try_into().expect("the gateway's codes are valid");

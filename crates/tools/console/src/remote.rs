@@ -24,35 +24,39 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::message::refuse;
-use crate::{Settings, files};
+use crate::message::error_response;
+use crate::{ConsoleSettings, files};
 use guard::Secret;
 use upstream::Upstream;
 
-pub use upstream::Endpoint;
+pub use upstream::ConsoleEndpoint;
 
 /// Maximum number of concurrent connections; further ones wait. A browser opens six.
 const CONNECTIONS_MAX: usize = 64;
 /// Timeout for a connection to send the headers of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay after a failed accept, which usually means that file descriptors are exhausted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The request header that selects the target endpoint by its index.
 const ENDPOINT: &str = "x-console-endpoint";
 
 /// A local console server for a remote cluster.
-pub struct Remote {
-    settings: Settings,
+pub struct RemoteConsole {
+    settings: ConsoleSettings,
     secret: Secret,
     upstreams: Vec<Upstream>,
 }
 
-impl Remote {
+impl RemoteConsole {
     /// Creates the server and starts connecting to each endpoint with `options`.
     ///
     /// # Errors
     /// Fails if the options are invalid or the system's random number generator fails.
-    pub fn new(endpoints: &[Endpoint], options: &Options, writable: bool) -> io::Result<Self> {
+    pub fn new(
+        endpoints: &[ConsoleEndpoint],
+        options: &Options,
+        writable: bool,
+    ) -> io::Result<Self> {
         let upstreams = endpoints.iter().map(|endpoint| Upstream::connect(endpoint, options));
         let upstreams = upstreams.collect::<Result<_, _>>().map_err(io::Error::other)?;
         let user = match &options.credentials {
@@ -60,7 +64,7 @@ impl Remote {
             Some(Credentials::Token(_)) | None => String::new(),
         };
         let endpoints = endpoints.iter().map(|endpoint| endpoint.label.clone()).collect();
-        let settings = Settings { writable, endpoints, user };
+        let settings = ConsoleSettings { writable, endpoints, user };
         Ok(Self { settings, secret: Secret::generate()?, upstreams })
     }
 
@@ -77,7 +81,7 @@ impl Remote {
         loop {
             let permit = Arc::clone(&connections).acquire_owned().await;
             let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             let remote = Arc::clone(&remote);
@@ -85,7 +89,7 @@ impl Remote {
                 let _permit = permit;
                 let service = service_fn(|request| async {
                     let response = remote.handle(request).await;
-                    Ok::<_, Infallible>(response.unwrap_or_else(|status| refuse(&status)))
+                    Ok::<_, Infallible>(response.unwrap_or_else(|status| error_response(&status)))
                 });
                 let mut server = http1::Builder::new();
                 server.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);

@@ -9,14 +9,14 @@ const SEPARATOR: u8 = b'/';
 
 impl Observed {
     /// Returns the observation with every key anonymized.
-    pub(crate) fn without_names(mut self) -> Self {
-        let mut names = Names::default();
+    pub(crate) fn anonymized(mut self) -> Self {
+        let mut names = KeyAnonymizer::default();
         let hot = self.writes.as_mut().and_then(|writes| writes.hot.as_mut());
         if let Some(hot) = hot {
-            hot.prefix = names.hide(&hot.prefix);
+            hot.prefix = names.anonymize(&hot.prefix);
         }
         for value in self.values.iter_mut().flat_map(|values| &mut values.largest) {
-            value.key = names.hide(&value.key);
+            value.key = names.anonymize(&value.key);
         }
         self
     }
@@ -24,11 +24,11 @@ impl Observed {
 
 /// The number assigned to each key segment seen so far.
 #[derive(Default)]
-struct Names(BTreeMap<Vec<u8>, usize>);
+struct KeyAnonymizer(BTreeMap<Vec<u8>, usize>);
 
-impl Names {
+impl KeyAnonymizer {
     /// Returns `key` with each segment replaced by its number.
-    fn hide(&mut self, key: &[u8]) -> Vec<u8> {
+    fn anonymize(&mut self, key: &[u8]) -> Vec<u8> {
         let parts = key.split(|byte| *byte == SEPARATOR).map(|part| {
             if part.is_empty() {
                 return String::new();
@@ -46,10 +46,10 @@ mod tests {
 
     #[test]
     fn equal_segments_get_equal_numbers() {
-        let mut names = Names::default();
-        assert_eq!(names.hide(b"/secrets/bob/token"), b"/1/2/3");
-        assert_eq!(names.hide(b"/secrets/alice/"), b"/1/4/");
-        assert_eq!(names.hide(b"bob"), b"2");
-        assert_eq!(names.hide(b""), b"");
+        let mut names = KeyAnonymizer::default();
+        assert_eq!(names.anonymize(b"/secrets/bob/token"), b"/1/2/3");
+        assert_eq!(names.anonymize(b"/secrets/alice/"), b"/1/4/");
+        assert_eq!(names.anonymize(b"bob"), b"2");
+        assert_eq!(names.anonymize(b""), b"");
     }
 }

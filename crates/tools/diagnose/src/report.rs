@@ -58,7 +58,7 @@ impl Diagnosis {
     /// Returns the observations and findings as JSON for a bug report. The bundle contains no
     /// values, and key segments are replaced consistently with numbers.
     pub fn bundle(&self, version: &str) -> String {
-        let anonymous = Self::new(self.observed.clone().without_names());
+        let anonymous = Self::new(self.observed.clone().anonymized());
         let Self { observed, findings } = &anonymous;
         json(serde_json::to_string_pretty(&Bundle { version, findings, observed }))
     }

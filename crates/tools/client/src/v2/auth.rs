@@ -91,7 +91,7 @@ impl Client {
         password: &str,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let call = Call::new("PUT", named(USERS, user)).json(password_of(user, password));
+        let call = Call::new("PUT", named(USERS, user)).json(user_body(user, password));
         self.done(&call, deadline).await
     }
 
@@ -143,7 +143,7 @@ impl Client {
         password: &str,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let call = Call::new("PUT", named(USERS, user)).json(password_of(user, password));
+        let call = Call::new("PUT", named(USERS, user)).json(user_body(user, password));
         self.found(&call, deadline).await.map(drop)
     }
 
@@ -229,7 +229,7 @@ fn named(path: &str, name: &str) -> String {
 
 // Request bodies are formatted manually to keep etcd's field order, which `--debug` prints.
 
-fn password_of(user: &str, password: &str) -> String {
+fn user_body(user: &str, password: &str) -> String {
     let password = if password.is_empty() {
         String::new()
     } else {
@@ -258,12 +258,12 @@ fn accept(response: &Response, wanted: &[u16]) -> Result<(), Error> {
 }
 
 fn read<T: for<'a> Deserialize<'a>>(response: &Response) -> Result<T, Error> {
-    serde_json::from_slice(&response.body).map_err(|error| json_fault(&response.body, &error))
+    serde_json::from_slice(&response.body).map_err(|error| json_error(&response.body, &error))
 }
 
 /// Converts a JSON parse error to Go's message, for the bodies that servers without the v2 API
 /// typically return.
-pub(super) fn json_fault(body: &[u8], error: &serde_json::Error) -> Error {
+pub(super) fn json_error(body: &[u8], error: &serde_json::Error) -> Error {
     let Some(start) = body.iter().position(|byte| !byte.is_ascii_whitespace()) else {
         return Error::Text("unexpected end of JSON input".to_owned());
     };

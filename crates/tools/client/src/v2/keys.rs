@@ -142,8 +142,8 @@ impl Client {
         }
         call.query = query.join("&");
         call.body = Some((FORM, form((!change.dir).then_some(&change.value), change.ttl_s)));
-        let tries = if change.prev_exist == Some(false) { Failover::One } else { Failover::All };
-        event(&self.call(&call, tries, deadline).await?)
+        let failover = if change.prev_exist == Some(false) { Failover::One } else { Failover::All };
+        event(&self.call(&call, failover, deadline).await?)
     }
 
     /// Stores `value` under a new, server-generated key in `dir`. The generated keys sort in
@@ -232,7 +232,7 @@ fn form(value: Option<impl AsRef<[u8]>>, ttl_s: i64) -> String {
 /// The JSON body of an error response.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Refusal {
+struct KeysErrorBody {
     error_code: i64,
     message: String,
     cause: String,
@@ -241,8 +241,8 @@ struct Refusal {
 
 fn event(response: &Response) -> Result<Event, Error> {
     if !matches!(response.status, OK | CREATED) {
-        let refusal: Result<Refusal, _> = serde_json::from_slice(&response.body);
-        let Refusal { error_code: code, message, cause, index } =
+        let refusal: Result<KeysErrorBody, _> = serde_json::from_slice(&response.body);
+        let KeysErrorBody { error_code: code, message, cause, index } =
             refusal.map_err(|_| Error::InvalidJson)?;
         return Err(Error::Keys { code, message, cause, index });
     }

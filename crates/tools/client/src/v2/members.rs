@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::auth::json_fault;
+use super::auth::json_error;
 use super::{Call, Client, Deadline, Error, Failover, Response, Url, fetch};
 use crate::Tls;
 
@@ -41,7 +41,7 @@ struct Members {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Refusal {
+struct MembersErrorBody {
     message: String,
 }
 
@@ -77,7 +77,7 @@ impl Client {
         let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[CREATED, CONFLICT])?;
         if response.status != CREATED {
-            return Err(Error::Refused(read::<Refusal>(&response)?.message));
+            return Err(Error::Refused(read::<MembersErrorBody>(&response)?.message));
         }
         read(&response)
     }
@@ -96,7 +96,7 @@ impl Client {
         let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[NO_CONTENT, NOT_FOUND, CONFLICT])?;
         if response.status != NO_CONTENT {
-            return Err(Error::Refused(read::<Refusal>(&response)?.message));
+            return Err(Error::Refused(read::<MembersErrorBody>(&response)?.message));
         }
         Ok(())
     }
@@ -121,7 +121,7 @@ pub async fn health(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<bool
     let body = fetch(&url, tls, dial_timeout)
         .await
         .map_err(|error| Error::Text(format!("Get {url:?}: {error}")))?;
-    let health: Value = serde_json::from_slice(&body).map_err(|error| json_fault(&body, &error))?;
+    let health: Value = serde_json::from_slice(&body).map_err(|error| json_error(&body, &error))?;
     // Servers before etcd 3.0 report a boolean instead of a string.
     Ok(health["health"] == "true" || health["health"] == true)
 }
@@ -163,5 +163,5 @@ pub(super) fn check(response: &Response, wanted: &[u16]) -> Result<(), Error> {
 }
 
 fn read<T: for<'a> Deserialize<'a>>(response: &Response) -> Result<T, Error> {
-    serde_json::from_slice(&response.body).map_err(|error| json_fault(&response.body, &error))
+    serde_json::from_slice(&response.body).map_err(|error| json_error(&response.body, &error))
 }

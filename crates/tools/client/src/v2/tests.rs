@@ -10,18 +10,18 @@ use super::*;
 /// Starts a server that sends one of `answers` per connection. Returns its URL and a task that
 /// yields the requests it received.
 async fn server(
-    answers: &'static [&'static str],
+    responses: &'static [&'static str],
 ) -> (String, tokio::task::JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let served = tokio::spawn(async move {
         let mut requests = Vec::new();
-        for answer in answers {
+        for response in responses {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut buffer = vec![0; 4096];
             let length = stream.read(&mut buffer).await.unwrap();
             requests.push(String::from_utf8_lossy(&buffer[..length]).into_owned());
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
         }
         requests
     });
@@ -111,12 +111,13 @@ async fn redirects_are_followed_and_require_a_location() {
     let target = format!(
         "HTTP/1.1 307 Temporary Redirect\r\nLocation: {good}/v2/keys/b\r\nContent-Length: 0\r\n\r\n"
     );
-    let answers: &'static [&'static str] = vec![&*target.leak()].leak();
-    let (first, _served) = server(answers).await;
+    let responses: &'static [&'static str] = vec![&*target.leak()].leak();
+    let (first, _served) = server(responses).await;
     client(&[first]).get(b"a", Reading::default(), None).await.unwrap();
     assert!(served.await.unwrap()[0].starts_with("GET /v2/keys/b HTTP/1.1\r\n"));
-    const ROUND: &str = "HTTP/1.1 307 Temporary Redirect\r\nContent-Length: 0\r\n\r\n";
-    let (first, _served) = server(&[ROUND]).await;
+    const REDIRECT_WITHOUT_LOCATION: &str =
+        "HTTP/1.1 307 Temporary Redirect\r\nContent-Length: 0\r\n\r\n";
+    let (first, _served) = server(&[REDIRECT_WITHOUT_LOCATION]).await;
     let error = client(&[first]).members(None).await.unwrap_err();
     assert_eq!(error, Error::Cluster(vec![Error::Text("location header not set".to_owned())]));
 }
@@ -125,7 +126,7 @@ async fn redirects_are_followed_and_require_a_location() {
 fn non_json_bodies_produce_go_error_messages() {
     let fault = |body: &[u8]| {
         let error = serde_json::from_slice::<serde_json::Value>(body).unwrap_err();
-        auth::json_fault(body, &error).to_string()
+        auth::json_error(body, &error).to_string()
     };
     assert_eq!(fault(b""), "unexpected end of JSON input");
     assert_eq!(fault(b"404 page not found\n"), "invalid character 'p' after top-level value");

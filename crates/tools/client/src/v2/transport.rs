@@ -40,7 +40,7 @@ pub(super) struct Request {
     /// TLS settings, used if the URL is `https`.
     pub(super) tls: Tls,
     /// Whether the request is a long poll, which is exempt from the header timeout.
-    pub(super) waits: bool,
+    pub(super) is_long_poll: bool,
 }
 
 /// A complete HTTP response.
@@ -79,8 +79,9 @@ pub(super) async fn round_trip(
     limits: Limits,
     sent: &AtomicBool,
 ) -> Result<Response, Error> {
-    let header_end = limits.header.filter(|_| !request.waits).map(|limit| Instant::now() + limit);
-    let late = || {
+    let header_end =
+        limits.header.filter(|_| !request.is_long_poll).map(|limit| Instant::now() + limit);
+    let timeout_error = || {
         let is_over = limits.deadline.is_some_and(|deadline| deadline <= Instant::now());
         if is_over { Error::Deadline } else { Error::HeaderTimeout(endpoint.to_owned()) }
     };
@@ -89,8 +90,8 @@ pub(super) async fn round_trip(
         None => head.await,
         // Check explicitly: the timer has millisecond resolution, so a nearby server could respond
         // before an expired timer fires.
-        Some(end) if end <= Instant::now() => Err(late()),
-        Some(end) => timeout_at(end, head).await.unwrap_or_else(|_| Err(late())),
+        Some(end) if end <= Instant::now() => Err(timeout_error()),
+        Some(end) => timeout_at(end, head).await.unwrap_or_else(|_| Err(timeout_error())),
     }?;
     let (parts, body) = response.into_parts();
     let body = read_body(body, limits.body_bytes);
@@ -141,9 +142,10 @@ async fn send(
     local: SocketAddr,
     remote: SocketAddr,
 ) -> Result<http::Response<Incoming>, Error> {
-    let broken = |error: hyper::Error| broken(&error, local, remote);
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+    let connection_error = |error: hyper::Error| connection_error(&error, local, remote);
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(connection_error)?;
     // The connection closes after its single response. Connection errors also surface through the
     // response.
     tokio::spawn(async move { connection.await.ok() });
@@ -151,7 +153,7 @@ async fn send(
     if request.url.scheme == "http" {
         quoin_tls::prepare_request(&mut message, &address(&request.url)?);
     }
-    sender.send_request(message).await.map_err(broken)
+    sender.send_request(message).await.map_err(connection_error)
 }
 
 fn message(request: &Request) -> Result<http::Request<Full<Bytes>>, Error> {
@@ -206,7 +208,7 @@ fn system_call(call: &str, error: &io::Error) -> String {
 }
 
 /// Converts the error of a connection that produced no response to Go's message.
-fn broken(error: &hyper::Error, local: SocketAddr, remote: SocketAddr) -> Error {
+fn connection_error(error: &hyper::Error, local: SocketAddr, remote: SocketAddr) -> Error {
     let source = std::error::Error::source(error);
     if let Some(error) = source.and_then(|source| source.downcast_ref::<io::Error>()) {
         if let Some(reason) = quoin_tls::tls_reason(error) {

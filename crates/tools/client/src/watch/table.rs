@@ -37,12 +37,12 @@ struct Entry {
     /// The server-assigned watch ID, or `None` until the watch is created on the current stream.
     id: Option<i64>,
     /// The fragments of the current response, merged so far.
-    parts: Option<pb::WatchResponse>,
+    fragments: Option<pb::WatchResponse>,
 }
 
 /// The state of all watches on one stream.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct WatchTable {
     watches: BTreeMap<u64, Entry>,
     /// Maps server-assigned watch IDs to keys of `watches`.
     keys: BTreeMap<i64, u64>,
@@ -55,7 +55,7 @@ pub(super) struct Table {
     limit: usize,
 }
 
-impl Table {
+impl WatchTable {
     pub(super) fn new(limit: usize) -> Self {
         Self {
             watches: BTreeMap::new(),
@@ -77,7 +77,7 @@ impl Table {
         request: pb::WatchCreateRequest,
         updates: mpsc::Sender<WatchUpdate>,
     ) {
-        self.watches.insert(key, Entry { request, updates, id: None, parts: None });
+        self.watches.insert(key, Entry { request, updates, id: None, fragments: None });
         self.queue.push_back(key);
         if self.queue.len() == 1 {
             self.create_first();
@@ -95,25 +95,25 @@ impl Table {
 
     /// Requests a progress notification. The request is deferred until all watches are created,
     /// because the response reaches only existing watches.
-    pub(super) fn ask_progress(&mut self) {
+    pub(super) fn request_progress(&mut self) {
         self.progress_wanted = !self.is_empty();
-        self.ask_wanted_progress();
+        self.flush_progress_request();
     }
 
-    fn ask_wanted_progress(&mut self) {
+    fn flush_progress_request(&mut self) {
         if self.progress_wanted && self.queue.is_empty() {
             self.progress_wanted = false;
             let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-            self.ask(progress);
+            self.enqueue_request(progress);
         }
     }
 
     /// Resets the state for a new stream and queues all watches for creation.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn reset_for_new_stream(&mut self) {
         self.keys.clear();
         self.requests.clear();
         for entry in self.watches.values_mut() {
-            (entry.id, entry.parts) = (None, None);
+            (entry.id, entry.fragments) = (None, None);
         }
         self.queue = self.watches.keys().copied().collect();
         self.create_first();
@@ -125,7 +125,7 @@ impl Table {
     }
 
     /// Removes all watches and returns a final update with `error` for each.
-    pub(super) fn end_all(&mut self, error: &Error) -> Vec<Delivery> {
+    pub(super) fn cancel_all(&mut self, error: &Error) -> Vec<Delivery> {
         self.queue.clear();
         self.keys.clear();
         let end = |(key, entry): (u64, Entry)| {
@@ -200,21 +200,21 @@ impl Table {
     /// fragments are expected.
     fn update(&mut self, key: u64, response: pb::WatchResponse) -> Option<Delivery> {
         let entry = self.watches.get_mut(&key)?;
-        let is_part = response.fragment;
-        let response = match entry.parts.take() {
+        let is_fragment = response.fragment;
+        let response = match entry.fragments.take() {
             None => response,
-            Some(mut parts) => {
-                parts.events.extend(response.events);
-                parts.fragment = is_part;
-                parts
+            Some(mut fragments) => {
+                fragments.events.extend(response.events);
+                fragments.fragment = is_fragment;
+                fragments
             }
         };
-        if is_part {
+        if is_fragment {
             let size = response.encoded_len();
             if size > self.limit {
-                return self.refuse(key, response, size);
+                return self.cancel_oversized(key, response, size);
             }
-            entry.parts = Some(response);
+            entry.fragments = Some(response);
             return None;
         }
         let last = response.events.last().and_then(|event| event.kv.as_ref());
@@ -228,12 +228,17 @@ impl Table {
     }
 
     /// Cancels a watch whose reassembled response exceeds the size limit.
-    fn refuse(&mut self, key: u64, parts: pb::WatchResponse, size: usize) -> Option<Delivery> {
+    fn cancel_oversized(
+        &mut self,
+        key: u64,
+        fragments: pb::WatchResponse,
+        size: usize,
+    ) -> Option<Delivery> {
         let updates = self.watches.get(&key)?.updates.clone();
         self.remove(key);
         let message = format!("grpc: received message larger than max ({size} vs. {})", self.limit);
         let error = Error::Status { code: Code::ResourceExhausted, message };
-        let response = pb::WatchResponse { canceled: true, events: Vec::new(), ..parts };
+        let response = pb::WatchResponse { canceled: true, events: Vec::new(), ..fragments };
         Some(Delivery { key, updates, update: WatchUpdate { response, error: Some(error) } })
     }
 
@@ -242,18 +247,18 @@ impl Table {
         while let Some(key) = self.queue.front() {
             if let Some(entry) = self.watches.get(key) {
                 let create = RequestUnion::CreateRequest(entry.request.clone());
-                return self.ask(create);
+                return self.enqueue_request(create);
             }
             self.queue.pop_front();
         }
-        self.ask_wanted_progress();
+        self.flush_progress_request();
     }
 
     fn cancel(&mut self, watch_id: i64) {
-        self.ask(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
+        self.enqueue_request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
     }
 
-    fn ask(&mut self, request: RequestUnion) {
+    fn enqueue_request(&mut self, request: RequestUnion) {
         self.requests.push_back(pb::WatchRequest { request_union: Some(request) });
     }
 }

@@ -49,7 +49,7 @@ const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// A member that the console can show.
 #[derive(Debug)]
-pub struct Endpoint {
+pub struct ConsoleEndpoint {
     /// The member's address, in the client's endpoint syntax.
     pub address: String,
     /// The name that the page displays for the member.
@@ -69,7 +69,7 @@ pub(super) struct Upstream {
 }
 
 impl Upstream {
-    pub(super) fn connect(endpoint: &Endpoint, options: &Options) -> Result<Self, Error> {
+    pub(super) fn connect(endpoint: &ConsoleEndpoint, options: &Options) -> Result<Self, Error> {
         let client = Client::connect(Options {
             endpoints: vec![endpoint.address.clone()],
             max_recv_bytes: options.max_recv_bytes.or(Some(RESPONSE_BYTES_MAX)),
@@ -87,7 +87,8 @@ impl Upstream {
     /// Fetches the member's metrics. Keeps the member's `Date` header, which the page uses to
     /// compute ages.
     pub(super) async fn metrics(&self) -> Result<Response<Body>, Status> {
-        let page = self.in_time(fetch_page(&self.metrics_url, &self.tls, self.timeout)).await?;
+        let page =
+            self.with_timeout(fetch_page(&self.metrics_url, &self.tls, self.timeout)).await?;
         let page = page.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut response = respond(TEXT, page.body);
         if let Ok(date) = page.date.parse() {
@@ -114,14 +115,16 @@ impl Upstream {
             is_read: READS.contains(&head.uri.path()),
         };
         match call.token {
-            Some(_) => self.in_time(self.forward(method, &call, message)).await?,
-            None => self.in_time(self.forward_as_tool(method, call, message)).await?,
+            Some(_) => self.with_timeout(self.forward(method, &call, message)).await?,
+            None => {
+                self.with_timeout(self.forward_with_cli_credentials(method, call, message)).await?
+            }
         }
     }
 
     /// Forwards a call with the command line's credentials. Retries once with a new token if the
     /// token has expired.
-    async fn forward_as_tool(
+    async fn forward_with_cli_credentials(
         &self,
         method: &'static GatewayMethod,
         mut call: ForwardedCall,
@@ -165,7 +168,7 @@ impl Upstream {
         Ok(respond(JSON, "").map(|_| Body::new(StreamBody::new(lines))))
     }
 
-    async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, Status> {
+    async fn with_timeout<T>(&self, work: impl Future<Output = T>) -> Result<T, Status> {
         let late = |_| Status::deadline_exceeded("no response within --command-timeout");
         tokio::time::timeout(self.timeout, work).await.map_err(late)
     }
@@ -188,7 +191,7 @@ fn from_json(method: &'static GatewayMethod, json: &[u8]) -> Result<Bytes, Statu
     match reader.next_request() {
         Ok(Some(message)) => Ok(Bytes::from(message).slice(PREFIX_BYTES..)),
         Ok(None) => Err(Status::invalid_argument("the request is not a complete JSON object")),
-        Err(refused) => Err(Status::invalid_argument(refused.to_string())),
+        Err(error) => Err(Status::invalid_argument(error.to_string())),
     }
 }
 

@@ -3,7 +3,7 @@
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_console::{Endpoint, Remote};
+use quoin_console::{ConsoleEndpoint, RemoteConsole};
 use quoin_tls::BoundSocket;
 
 use super::diagnose::without_user;
@@ -33,13 +33,13 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     // Connect first, so that a wrong password or certificate file fails as in any other command.
     globals.client().await?;
-    let endpoint = |address: &String| Endpoint {
+    let endpoint = |address: &String| ConsoleEndpoint {
         address: address.clone(),
         label: without_user(address),
         metrics_url: metric::url(address, globals.tls().as_ref()),
     };
-    let endpoints: Vec<Endpoint> = globals.endpoints.iter().map(endpoint).collect();
-    let remote = Remote::new(&endpoints, &globals.options, globals.flags.bool("writable"))?;
+    let endpoints: Vec<ConsoleEndpoint> = globals.endpoints.iter().map(endpoint).collect();
+    let remote = RemoteConsole::new(&endpoints, &globals.options, globals.flags.bool("writable"))?;
     let listen = globals.flags.text("listen");
     let listener = BoundSocket::tcp(&listen).and_then(BoundSocket::attach_tcp);
     let listener =

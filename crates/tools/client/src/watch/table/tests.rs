@@ -5,14 +5,14 @@ use quoin_api::mvccpb::{Event, KeyValue};
 use super::*;
 
 /// A watch table and the receivers of its watches.
-struct Play {
-    table: Table,
+struct WatchTableFixture {
+    table: WatchTable,
     received: BTreeMap<u64, mpsc::Receiver<WatchUpdate>>,
 }
 
-impl Play {
+impl WatchTableFixture {
     fn new() -> Self {
-        Self { table: Table::new(1000), received: BTreeMap::new() }
+        Self { table: WatchTable::new(1000), received: BTreeMap::new() }
     }
 
     fn add(&mut self, key: u64, start_revision: i64) {
@@ -83,39 +83,39 @@ fn revisions(update: &WatchUpdate) -> Vec<i64> {
 
 #[test]
 fn watches_are_created_one_at_a_time() {
-    let mut play = Play::new();
-    play.table.begin();
-    play.add(1, 0);
-    play.add(2, 5);
-    play.add(3, 0);
-    play.sends(&["+k1@0"]);
-    play.created(70, 9);
-    play.sends(&["+k2@5"]);
-    play.table.remove(3);
-    play.created(71, 9);
-    play.sends(&[]);
-    assert_eq!(play.accept(response(71, 10, &[5, 10])), [2]);
-    assert_eq!(revisions(&play.next(2)), [5, 10]);
+    let mut fixture = WatchTableFixture::new();
+    fixture.table.reset_for_new_stream();
+    fixture.add(1, 0);
+    fixture.add(2, 5);
+    fixture.add(3, 0);
+    fixture.sends(&["+k1@0"]);
+    fixture.created(70, 9);
+    fixture.sends(&["+k2@5"]);
+    fixture.table.remove(3);
+    fixture.created(71, 9);
+    fixture.sends(&[]);
+    assert_eq!(fixture.accept(response(71, 10, &[5, 10])), [2]);
+    assert_eq!(revisions(&fixture.next(2)), [5, 10]);
 }
 
 #[test]
 fn new_stream_resumes_each_watch_at_its_revision() {
-    let mut play = Play::new();
+    let mut fixture = WatchTableFixture::new();
     for (key, start) in [(1, 0), (2, 5), (3, 0), (4, 99)] {
-        play.add(key, start);
+        fixture.add(key, start);
     }
-    play.table.begin();
+    fixture.table.reset_for_new_stream();
     for id in 0..4 {
-        play.created(id, 20);
+        fixture.created(id, 20);
     }
-    play.accept(response(1, 31, &[25, 30]));
-    assert_eq!(play.accept(response(ALL, 40, &[])), [1, 2, 3, 4]);
-    play.accept(response(2, 41, &[41]));
-    while play.table.next_request().is_some() {}
-    play.table.begin();
+    fixture.accept(response(1, 31, &[25, 30]));
+    assert_eq!(fixture.accept(response(ALL, 40, &[])), [1, 2, 3, 4]);
+    fixture.accept(response(2, 41, &[41]));
+    while fixture.table.next_request().is_some() {}
+    fixture.table.reset_for_new_stream();
     for (id, expected) in ["+k1@41", "+k2@41", "+k3@42", "+k4@99"].iter().enumerate() {
-        play.sends(&[expected]);
-        play.created(id as i64, 50);
+        fixture.sends(&[expected]);
+        fixture.created(id as i64, 50);
     }
 }
 
@@ -123,110 +123,110 @@ fn new_stream_resumes_each_watch_at_its_revision() {
 /// disconnected.
 #[test]
 fn watch_without_events_resumes_after_its_creation_revision() {
-    let mut play = Play::new();
-    play.add(1, 0);
-    play.table.begin();
-    play.created(0, 20);
-    while play.table.next_request().is_some() {}
-    play.table.begin();
-    play.sends(&["+k1@21"]);
+    let mut fixture = WatchTableFixture::new();
+    fixture.add(1, 0);
+    fixture.table.reset_for_new_stream();
+    fixture.created(0, 20);
+    while fixture.table.next_request().is_some() {}
+    fixture.table.reset_for_new_stream();
+    fixture.sends(&["+k1@21"]);
 }
 
 #[test]
 fn fragments_are_reassembled() {
-    let mut play = Play::new();
-    play.add(1, 0);
-    play.table.begin();
-    play.created(0, 1);
+    let mut fixture = WatchTableFixture::new();
+    fixture.add(1, 0);
+    fixture.table.reset_for_new_stream();
+    fixture.created(0, 1);
     let part = pb::WatchResponse { fragment: true, ..response(0, 9, &[2, 3]) };
-    assert_eq!(play.accept(part.clone()), Vec::<u64>::new());
-    assert_eq!(play.accept(response(0, 9, &[4])), [1]);
-    let update = play.next(1);
+    assert_eq!(fixture.accept(part.clone()), Vec::<u64>::new());
+    assert_eq!(fixture.accept(response(0, 9, &[4])), [1]);
+    let update = fixture.next(1);
     assert_eq!((revisions(&update), update.response.fragment), (vec![2, 3, 4], false));
     // Fragments from a broken stream are discarded, because the server resends them.
-    play.accept(part);
-    play.table.begin();
-    play.created(0, 9);
-    assert_eq!(play.accept(response(0, 9, &[5])), [1]);
-    assert_eq!(revisions(&play.next(1)), [5]);
+    fixture.accept(part);
+    fixture.table.reset_for_new_stream();
+    fixture.created(0, 9);
+    assert_eq!(fixture.accept(response(0, 9, &[5])), [1]);
+    assert_eq!(revisions(&fixture.next(1)), [5]);
 }
 
 #[test]
 fn oversized_fragments_cancel_the_watch() {
-    let mut play = Play::new();
-    play.add(1, 0);
-    play.table.begin();
-    play.created(0, 1);
+    let mut fixture = WatchTableFixture::new();
+    fixture.add(1, 0);
+    fixture.table.reset_for_new_stream();
+    fixture.created(0, 1);
     let part = pb::WatchResponse { fragment: true, ..response(0, 9, &[2; 100]) };
-    while play.accept(part.clone()).is_empty() {}
-    let error = play.next(1).error.unwrap();
+    while fixture.accept(part.clone()).is_empty() {}
+    let error = fixture.next(1).error.unwrap();
     assert_eq!(error.code(), Some(Code::ResourceExhausted));
-    assert!(play.table.is_empty());
-    play.sends(&["+k1@0", "-0"]);
+    assert!(fixture.table.is_empty());
+    fixture.sends(&["+k1@0", "-0"]);
 }
 
 #[test]
 fn canceled_watch_reports_the_reason() {
-    let mut play = Play::new();
+    let mut fixture = WatchTableFixture::new();
     let reason = Known::PermissionDenied.message().to_owned();
     for key in 1..=3 {
-        play.add(key, 2);
+        fixture.add(key, 2);
     }
-    play.table.begin();
-    play.created(0, 9);
+    fixture.table.reset_for_new_stream();
+    fixture.created(0, 9);
     let refused = pb::WatchResponse {
         created: true,
         canceled: true,
         cancel_reason: reason,
         ..response(ALL, 9, &[])
     };
-    assert_eq!(play.accept(refused), [2]);
-    assert_eq!(play.next(2).error, Some(Error::Server(Known::PermissionDenied)));
-    play.created(1, 9);
+    assert_eq!(fixture.accept(refused), [2]);
+    assert_eq!(fixture.next(2).error, Some(Error::Server(Known::PermissionDenied)));
+    fixture.created(1, 9);
     let compacted =
         pb::WatchResponse { canceled: true, compact_revision: 5, ..response(0, 0, &[]) };
-    assert_eq!(play.accept(compacted), [1]);
-    assert_eq!(play.next(1).error, Some(Error::Server(Known::Compacted)));
+    assert_eq!(fixture.accept(compacted), [1]);
+    assert_eq!(fixture.next(1).error, Some(Error::Server(Known::Compacted)));
     let canceled = pb::WatchResponse { canceled: true, ..response(1, 0, &[]) };
-    assert_eq!(play.accept(canceled), [3]);
-    assert_eq!(play.next(3).error, Some(Error::Server(Known::FutureRevision)));
-    assert!(play.table.is_empty());
+    assert_eq!(fixture.accept(canceled), [3]);
+    assert_eq!(fixture.next(3).error, Some(Error::Server(Known::FutureRevision)));
+    assert!(fixture.table.is_empty());
 }
 
 #[test]
 fn dropped_watches_are_canceled() {
-    let mut play = Play::new();
-    play.add(1, 0);
-    play.add(2, 0);
-    play.table.begin();
-    play.created(7, 1);
-    while play.table.next_request().is_some() {}
-    play.table.remove(1);
-    play.table.remove(2);
-    play.sends(&["-7"]);
+    let mut fixture = WatchTableFixture::new();
+    fixture.add(1, 0);
+    fixture.add(2, 0);
+    fixture.table.reset_for_new_stream();
+    fixture.created(7, 1);
+    while fixture.table.next_request().is_some() {}
+    fixture.table.remove(1);
+    fixture.table.remove(2);
+    fixture.sends(&["-7"]);
     // The second watch was dropped while its create request was in flight.
-    play.created(8, 1);
-    play.sends(&["-8"]);
-    assert_eq!(play.accept(response(8, 2, &[2])), Vec::<u64>::new());
-    assert!(play.table.is_empty());
+    fixture.created(8, 1);
+    fixture.sends(&["-8"]);
+    assert_eq!(fixture.accept(response(8, 2, &[2])), Vec::<u64>::new());
+    assert!(fixture.table.is_empty());
 }
 
 /// The server may handle a progress request before an earlier create request. The new watch would
 /// then miss the notification.
 #[test]
 fn progress_request_waits_until_all_watches_are_created() {
-    let mut play = Play::new();
-    play.table.ask_progress();
-    play.sends(&[]);
-    play.table.begin();
-    play.add(1, 0);
-    play.add(2, 0);
-    play.table.ask_progress();
-    play.sends(&["+k1@0"]);
-    play.created(0, 1);
-    play.sends(&["+k2@0"]);
-    play.created(1, 1);
-    play.sends(&["?"]);
-    play.table.ask_progress();
-    play.sends(&["?"]);
+    let mut fixture = WatchTableFixture::new();
+    fixture.table.request_progress();
+    fixture.sends(&[]);
+    fixture.table.reset_for_new_stream();
+    fixture.add(1, 0);
+    fixture.add(2, 0);
+    fixture.table.request_progress();
+    fixture.sends(&["+k1@0"]);
+    fixture.created(0, 1);
+    fixture.sends(&["+k2@0"]);
+    fixture.created(1, 1);
+    fixture.sends(&["?"]);
+    fixture.table.request_progress();
+    fixture.sends(&["?"]);
 }
