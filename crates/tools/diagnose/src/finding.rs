@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The machine-readable type of the problem.
-    pub kind: Kind,
+    pub kind: FindingKind,
     /// How urgently an operator must act.
     pub severity: Severity,
     /// A short summary of the problem.
@@ -15,9 +15,9 @@ pub struct Finding {
     /// The observations that support the finding.
     pub why: Vec<String>,
     /// The remediation steps, in order.
-    pub fix: Vec<Step>,
+    pub fix: Vec<RemediationStep>,
     /// The kinds of other findings that probably caused this one.
-    pub follows_from: Vec<Kind>,
+    pub follows_from: Vec<FindingKind>,
 }
 
 impl Serialize for Finding {
@@ -36,21 +36,21 @@ impl Serialize for Finding {
 }
 
 impl Finding {
-    pub(crate) fn new(kind: Kind, what: impl Into<String>, why: Vec<String>) -> Self {
+    pub(crate) fn new(kind: FindingKind, what: impl Into<String>, why: Vec<String>) -> Self {
         let (severity, what) = (kind.severity(), what.into());
         Self { kind, severity, what, why, fix: Vec::new(), follows_from: Vec::new() }
     }
 
     /// Appends a remediation step. `command` is empty if the step is only a note.
     pub(crate) fn fix(mut self, command: impl Into<String>, note: impl Into<String>) -> Self {
-        self.fix.push(Step { command: command.into(), note: note.into() });
+        self.fix.push(RemediationStep { command: command.into(), note: note.into() });
         self
     }
 }
 
 /// One remediation step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Step {
+pub struct RemediationStep {
     /// A shell command to run, or empty if the step has none.
     pub command: String,
     /// The purpose of the step, or where to run the command.
@@ -72,7 +72,7 @@ pub enum Severity {
 /// The type of a finding. Findings of equal urgency are reported in declaration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum FindingKind {
     /// The given endpoints belong to more than one cluster.
     ForeignEndpoint,
     /// The members' clocks are not synchronized.
@@ -137,7 +137,7 @@ pub enum Kind {
     TwoMembers,
 }
 
-impl Kind {
+impl FindingKind {
     fn severity(self) -> Severity {
         match self {
             Self::ForeignEndpoint

@@ -8,7 +8,7 @@ use crate::shell::word;
 
 /// The writes seen during the observation period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Writes {
+pub struct WriteStats {
     /// The length of the observation period.
     pub seconds: f64,
     /// The number of key changes.
@@ -29,7 +29,7 @@ pub struct HotPrefix {
     pub writer: String,
 }
 
-impl Writes {
+impl WriteStats {
     /// Finds the hot prefix, given the number of writes to each key.
     pub fn new(keys: &BTreeMap<Vec<u8>, u64>, seconds: f64) -> Self {
         let count = keys.values().sum();
@@ -62,9 +62,9 @@ impl Writes {
             inside = below.map(|(_, writes)| writes).sum();
         }
         // A prefix made only of separators, such as `/`, identifies nothing.
-        let is_place = prefix.iter().any(u8::is_ascii_alphanumeric);
+        let is_meaningful = prefix.iter().any(u8::is_ascii_alphanumeric);
         let hot = HotPrefix { prefix, count: inside, writer: String::new() };
-        Self { seconds, count, hot: is_place.then_some(hot) }
+        Self { seconds, count, hot: is_meaningful.then_some(hot) }
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
     #[track_caller]
     fn check(keys: &[(&str, u64)], expected: Option<(&str, u64)>) {
         let keys = keys.iter().map(|(key, writes)| (key.as_bytes().to_vec(), *writes)).collect();
-        let hot = Writes::new(&keys, 1.0).hot;
+        let hot = WriteStats::new(&keys, 1.0).hot;
         let found = hot.map(|hot| (String::from_utf8(hot.prefix).unwrap(), hot.count));
         assert_eq!(found, expected.map(|(prefix, count)| (prefix.to_owned(), count)));
     }

@@ -10,14 +10,14 @@ mod quorum;
 mod space;
 mod times;
 
-use crate::{Finding, Kind, Observed};
+use crate::{Finding, FindingKind, Observed};
 
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
     const CHECKS: [fn(&Observed) -> Vec<Finding>; 24] = [
         members::foreign,
-        members::silent,
+        members::unresponsive,
         members::lagging,
         members::versions,
         members::learners,
@@ -42,7 +42,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         backups::stale,
     ];
     let mut findings: Vec<Finding> = CHECKS.iter().flat_map(|check| check(observed)).collect();
-    if findings.iter().any(|finding| finding.kind == Kind::QuorumLost) {
+    if findings.iter().any(|finding| finding.kind == FindingKind::QuorumLost) {
         for finding in &mut findings {
             finding.fix.retain(|step| !needs_quorum(&step.command));
         }

@@ -7,11 +7,11 @@ use crate::shell::word;
 /// The size at which a value counts as large. The default request size limit is 1.5 MiB.
 const LARGE_BYTES: u64 = 500_000;
 /// The number of large values kept for the report.
-const REMEMBERED_MAX: usize = 5;
+const LARGEST_MAX: usize = 5;
 
 /// Size statistics of the values examined.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Values {
+pub struct ValueStats {
     /// The number of values examined.
     pub count: u64,
     /// The number of values that are large.
@@ -30,7 +30,7 @@ pub struct LargeValue {
     pub bytes: u64,
 }
 
-impl Values {
+impl ValueStats {
     /// Records that the value of `key` has a size of `bytes`.
     pub fn add(&mut self, key: &[u8], bytes: usize) {
         self.count += 1;
@@ -39,10 +39,10 @@ impl Values {
             return;
         }
         self.large += 1;
-        let place = self.largest.partition_point(|other| other.bytes >= bytes);
-        if place < REMEMBERED_MAX {
-            self.largest.insert(place, LargeValue { key: key.to_vec(), bytes });
-            self.largest.truncate(REMEMBERED_MAX);
+        let position = self.largest.partition_point(|other| other.bytes >= bytes);
+        if position < LARGEST_MAX {
+            self.largest.insert(position, LargeValue { key: key.to_vec(), bytes });
+            self.largest.truncate(LARGEST_MAX);
         }
     }
 }
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn largest_values_are_kept() {
-        let mut values = Values::default();
+        let mut values = ValueStats::default();
         for size in [3, 499_999, 500_000, 700_000, 600_000, 900_000, 800_000, 650_000] {
             values.add(size.to_string().as_bytes(), size);
         }

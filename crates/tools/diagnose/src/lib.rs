@@ -26,9 +26,11 @@ mod words;
 #[cfg(test)]
 mod tests;
 
-pub use finding::{Finding, Kind, Severity, Step};
-pub use hot::{HotPrefix, Writes};
-pub use large::{LargeValue, Values};
-pub use metrics::Metrics;
-pub use observed::{Alarm, Certificate, Clock, Gap, Member, Observed, Status};
+pub use finding::{Finding, FindingKind, RemediationStep, Severity};
+pub use hot::{HotPrefix, WriteStats};
+pub use large::{LargeValue, ValueStats};
+pub use metrics::ScrapedMetrics;
+pub use observed::{
+    Alarm, CertificateValidity, ClockOffset, Gap, Observed, ObservedMember, ObservedStatus,
+};
 pub use report::Diagnosis;

@@ -10,9 +10,9 @@ const SERIES_MAX: usize = 20_000;
 /// Sample values by series name, including labels, such as `up{job="a"}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(transparent)]
-pub struct Metrics(BTreeMap<String, f64>);
+pub struct ScrapedMetrics(BTreeMap<String, f64>);
 
-impl Metrics {
+impl ScrapedMetrics {
     /// Parses a metrics page, ignoring lines that are not samples.
     pub fn read(text: &str) -> Self {
         let samples = text.lines().filter(|line| !line.starts_with('#'));
@@ -34,7 +34,7 @@ impl Metrics {
     }
 
     /// Returns the labels and the value of each series with this name.
-    pub(crate) fn labelled(&self, name: &str) -> impl Iterator<Item = (&str, f64)> {
+    pub(crate) fn labeled(&self, name: &str) -> impl Iterator<Item = (&str, f64)> {
         let start = format!("{name}{{");
         let found = self.0.range(start.clone()..);
         found.map_while(move |(series, value)| {
@@ -44,10 +44,10 @@ impl Metrics {
 
     /// Returns the total number of samples in a histogram and how many exceeded `limit_s`, rounded
     /// up to the next bucket bound. Only series whose labels contain `wanted` are used.
-    pub(crate) fn slow(&self, histogram: &str, wanted: &str, limit_s: f64) -> Slow {
-        let mut slow = Slow::default();
+    pub(crate) fn slow(&self, histogram: &str, wanted: &str, limit_s: f64) -> LatencyCounts {
+        let mut slow = LatencyCounts::default();
         let mut nearest = f64::INFINITY;
-        for (labels, count) in self.labelled(&format!("{histogram}_bucket")) {
+        for (labels, count) in self.labeled(&format!("{histogram}_bucket")) {
             let bound = label(labels, "le").and_then(|bound| bound.parse::<f64>().ok());
             let Some(bound) = bound.filter(|_| labels.contains(wanted)) else { continue };
             if bound.is_infinite() {
@@ -65,12 +65,12 @@ impl Metrics {
 
 /// A count of latency samples (`all`), and how many of them exceeded a threshold (`long`).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Slow {
+pub(crate) struct LatencyCounts {
     pub(crate) long: f64,
     pub(crate) all: f64,
 }
 
-impl Slow {
+impl LatencyCounts {
     /// Returns the counts accumulated since the earlier reading `before`.
     pub(crate) fn since(self, before: Self) -> Self {
         Self { long: self.long - before.long, all: self.all - before.all }
@@ -106,25 +106,25 @@ mod tests {
 
     #[test]
     fn values_are_found_by_exact_name() {
-        let metrics = Metrics::read(PAGE);
+        let metrics = ScrapedMetrics::read(PAGE);
         assert_eq!(metrics.value("process_resident_memory_bytes"), Some(23_109_632.0));
         assert_eq!(metrics.value("process"), None);
         assert_eq!(metrics.value("worse"), None);
-        let labelled: Vec<f64> = metrics.labelled("rtt_bucket").map(|(_, value)| value).collect();
-        assert_eq!(labelled, [5.0, 3.0, 4.0, 9.0, 9.0]);
-        assert!(Metrics::read("<html>404</html>").is_empty());
+        let labeled: Vec<f64> = metrics.labeled("rtt_bucket").map(|(_, value)| value).collect();
+        assert_eq!(labeled, [5.0, 3.0, 4.0, 9.0, 9.0]);
+        assert!(ScrapedMetrics::read("<html>404</html>").is_empty());
     }
 
     #[test]
     fn slow_samples_are_counted_from_the_next_bucket() {
-        let metrics = Metrics::read(PAGE);
+        let metrics = ScrapedMetrics::read(PAGE);
         let slow = |wanted, limit| metrics.slow("rtt", wanted, limit);
-        assert_eq!(slow("To=\"a\"", 0.1), Slow { long: 2.0, all: 5.0 });
-        assert_eq!(slow("To=\"a\"", 0.15), Slow { long: 1.0, all: 5.0 });
-        assert_eq!(slow("To=\"a\"", 0.3), Slow { long: 0.0, all: 5.0 });
+        assert_eq!(slow("To=\"a\"", 0.1), LatencyCounts { long: 2.0, all: 5.0 });
+        assert_eq!(slow("To=\"a\"", 0.15), LatencyCounts { long: 1.0, all: 5.0 });
+        assert_eq!(slow("To=\"a\"", 0.3), LatencyCounts { long: 0.0, all: 5.0 });
         assert_eq!(slow("To=\"b\"", 0.1).share(10.0), 0.0);
         assert_eq!(slow("To=\"a\"", 0.1).share(5.0), 0.4);
-        assert_eq!(metrics.slow("none", "", 0.1), Slow::default());
+        assert_eq!(metrics.slow("none", "", 0.1), LatencyCounts::default());
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use serde::{Serialize, Serializer};
 
-use crate::{Metrics, Values, Writes};
+use crate::{ScrapedMetrics, ValueStats, WriteStats};
 
 /// All data collected from a cluster for a diagnosis.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -14,7 +14,7 @@ pub struct Observed {
     pub time: f64,
     /// The members in the member list. If no server returned a list, one entry for each queried
     /// endpoint.
-    pub members: Vec<Member>,
+    pub members: Vec<ObservedMember>,
     /// Endpoints whose cluster ID differs from that of the other endpoints.
     pub foreign_endpoints: Vec<String>,
     /// The active alarms.
@@ -24,25 +24,25 @@ pub struct Observed {
     /// The number of leases, if known.
     pub leases: Option<u64>,
     /// The writes seen during the observation.
-    pub writes: Option<Writes>,
+    pub writes: Option<WriteStats>,
     /// Size statistics of the values examined.
-    pub values: Option<Values>,
+    pub values: Option<ValueStats>,
     /// The client certificate that the command presents to servers.
-    pub certificates: Vec<Certificate>,
+    pub certificates: Vec<CertificateValidity>,
     /// The data that could not be collected.
     pub gaps: Vec<Gap>,
 }
 
 impl Observed {
     /// Returns the members that responded, each with its reported status.
-    pub(crate) fn answering(&self) -> impl Iterator<Item = (&Member, &Status)> {
+    pub(crate) fn responding(&self) -> impl Iterator<Item = (&ObservedMember, &ObservedStatus)> {
         self.members.iter().filter_map(|member| Some((member, member.status.as_ref()?)))
     }
 }
 
 /// The data collected about one member.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Member {
+pub struct ObservedMember {
     /// The member ID, or zero if no server identified this member.
     #[serde(serialize_with = "hexadecimal")]
     pub id: u64,
@@ -58,12 +58,12 @@ pub struct Member {
     /// The error if the member did not respond, and empty otherwise.
     pub failure: String,
     /// The member's status at the end of the observation, or `None` if it did not respond.
-    pub status: Option<Status>,
+    pub status: Option<ObservedStatus>,
     /// The member's metrics at the start of the observation.
     #[serde(skip)]
-    pub before: Metrics,
+    pub before: ScrapedMetrics,
     /// The member's metrics at the end of the observation.
-    pub metrics: Metrics,
+    pub metrics: ScrapedMetrics,
     /// Latencies, in milliseconds, of small requests that the member serves without contacting its
     /// peers.
     pub round_trips_ms: Vec<f64>,
@@ -72,12 +72,12 @@ pub struct Member {
     /// The error of a failed linearizable read, or empty if none failed.
     pub read_failure: String,
     /// The offset of the member's clock from the client's clock.
-    pub clock: Option<Clock>,
+    pub clock: Option<ClockOffset>,
     /// The TLS certificates that the member presents.
-    pub certificates: Vec<Certificate>,
+    pub certificates: Vec<CertificateValidity>,
 }
 
-impl Member {
+impl ObservedMember {
     /// Returns the name to use for this member in reports.
     pub(crate) fn title(&self) -> String {
         match self.name.as_str() {
@@ -96,7 +96,7 @@ impl Member {
 
 /// The status that a member reports. Fields that it does not report are zero.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Status {
+pub struct ObservedStatus {
     /// The server version.
     pub version: String,
     /// The member ID that the server reports.
@@ -130,14 +130,14 @@ pub struct Alarm {
 /// Bounds on how many seconds a member's clock is ahead of the client's. The offset is a range
 /// because servers report whole seconds and responses take time.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Clock {
+pub struct ClockOffset {
     /// The lower bound of the offset.
     pub low_s: f64,
     /// The upper bound of the offset.
     pub high_s: f64,
 }
 
-impl Clock {
+impl ClockOffset {
     /// Returns the intersection of two measurements of the same clock.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
@@ -147,7 +147,7 @@ impl Clock {
 
 /// A certificate's holder and validity period.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Certificate {
+pub struct CertificateValidity {
     /// The member or client that presents the certificate.
     pub holder: String,
     /// The start of the validity period, in Unix seconds.

@@ -2,15 +2,15 @@
 
 use std::cmp::Reverse;
 
-use crate::{Finding, Kind, Severity};
+use crate::{Finding, FindingKind, Severity};
 
 /// Sorts the findings and fills in `follows_from` for each.
 pub(crate) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
-    let found: Vec<Kind> = findings.iter().map(|finding| finding.kind).collect();
+    let found: Vec<FindingKind> = findings.iter().map(|finding| finding.kind).collect();
     // A cause is as urgent as its most severe effect. Causes are declared before their effects, so
     // one pass in reverse order also propagates urgency to indirect causes.
     findings.sort_by_key(|finding| Reverse(finding.kind));
-    let mut urgency: Vec<(Kind, Severity)> = Vec::new();
+    let mut urgency: Vec<(FindingKind, Severity)> = Vec::new();
     for finding in &mut findings {
         let causes = finding.kind.causes().iter().filter(|cause| found.contains(cause));
         finding.follows_from = causes.copied().collect();
@@ -19,7 +19,7 @@ pub(crate) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
         urgency.push((finding.kind, urgent));
         urgency.extend(finding.follows_from.iter().map(|cause| (*cause, urgent)));
     }
-    let urgency = |kind: Kind| urgency.iter().filter(|it| it.0 == kind).map(|it| it.1).max();
+    let urgency = |kind: FindingKind| urgency.iter().filter(|it| it.0 == kind).map(|it| it.1).max();
     findings.sort_by_cached_key(|it| (Reverse(urgency(it.kind)), it.kind, it.what.clone()));
     findings
 }
@@ -28,7 +28,7 @@ pub(crate) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
 mod tests {
     use super::*;
 
-    fn order(kinds: &[Kind]) -> Vec<Kind> {
+    fn order(kinds: &[FindingKind]) -> Vec<FindingKind> {
         let findings = kinds.iter().map(|kind| Finding::new(*kind, "", Vec::new())).collect();
         arrange(findings).into_iter().map(|finding| finding.kind).collect()
     }
@@ -36,16 +36,21 @@ mod tests {
     #[test]
     fn causes_come_first_and_inherit_urgency_of_effects() {
         for expected in [
-            &[Kind::MemberDown, Kind::QuorumLost][..],
-            &[Kind::MemberDown, Kind::NoRedundancy, Kind::LeaderChanges],
-            &[Kind::NoSpace, Kind::FailingRequests],
-            &[Kind::SlowDisk, Kind::LeaderChanges, Kind::SlowRequests],
+            &[FindingKind::MemberDown, FindingKind::QuorumLost][..],
+            &[FindingKind::MemberDown, FindingKind::NoRedundancy, FindingKind::LeaderChanges],
+            &[FindingKind::NoSpace, FindingKind::FailingRequests],
+            &[FindingKind::SlowDisk, FindingKind::LeaderChanges, FindingKind::SlowRequests],
             // A slow disk is only a warning, unless it causes a critical finding such as
             // `NoLeader`.
-            &[Kind::NoSpace, Kind::SlowDisk],
-            &[Kind::NoSpace, Kind::SlowDisk, Kind::NoLeader, Kind::QuotaNear],
-            &[Kind::ClockSkew, Kind::CertificateExpired, Kind::MemberDown],
-            &[Kind::CertificateEnding, Kind::VersionsDiffer],
+            &[FindingKind::NoSpace, FindingKind::SlowDisk],
+            &[
+                FindingKind::NoSpace,
+                FindingKind::SlowDisk,
+                FindingKind::NoLeader,
+                FindingKind::QuotaNear,
+            ],
+            &[FindingKind::ClockSkew, FindingKind::CertificateExpired, FindingKind::MemberDown],
+            &[FindingKind::CertificateEnding, FindingKind::VersionsDiffer],
         ] {
             let mut given = expected.to_vec();
             given.reverse();
@@ -55,9 +60,9 @@ mod tests {
 
     #[test]
     fn finding_lists_its_causes() {
-        let kinds = [Kind::FailingRequests, Kind::SlowDisk, Kind::NoSpace];
+        let kinds = [FindingKind::FailingRequests, FindingKind::SlowDisk, FindingKind::NoSpace];
         let findings = kinds.map(|kind| Finding::new(kind, "", Vec::new()));
         let last = arrange(findings.to_vec()).pop().unwrap();
-        assert_eq!(last.follows_from, [Kind::NoSpace, Kind::SlowDisk]);
+        assert_eq!(last.follows_from, [FindingKind::NoSpace, FindingKind::SlowDisk]);
     }
 }

@@ -6,7 +6,7 @@ use quoin_gocompat::size;
 use serde::Serialize;
 
 use crate::words::{count, list};
-use crate::{Finding, Gap, Observed, Severity, Step, judge, order};
+use crate::{Finding, Gap, Observed, RemediationStep, Severity, judge, order};
 
 /// The findings for a cluster, in the order in which they should be fixed.
 #[derive(Clone, Debug)]
@@ -74,8 +74,8 @@ impl Diagnosis {
 
     fn first_line(&self) -> String {
         let members = &self.observed.members;
-        let answering = members.iter().filter(|member| member.status.is_some()).count();
-        let mut line = format!("{answering} of {} members responding", members.len());
+        let responding = members.iter().filter(|member| member.status.is_some()).count();
+        let mut line = format!("{responding} of {} members responding", members.len());
         if let Some(keys) = self.observed.keys {
             line += &format!(", {}", count(keys, "key", "keys"));
         }
@@ -109,27 +109,28 @@ impl fmt::Display for Diagnosis {
                 Severity::Warning => "warning",
                 Severity::Advice => "advice",
             };
-            let (number, what, follows) = (index + 1, plain(&finding.what), self.causes(finding));
+            let (number, what, follows) =
+                (index + 1, escape_control(&finding.what), self.causes(finding));
             writeln!(f, "\n{number}. {what} ({severity}{follows})")?;
             let heads = |first| std::iter::once(first).chain(std::iter::repeat("    "));
             for (why, head) in finding.why.iter().zip(heads("why ")) {
-                writeln!(f, "   {head}  {}", plain(why))?;
+                writeln!(f, "   {head}  {}", escape_control(why))?;
             }
             for (step, head) in finding.fix.iter().zip(heads("fix ")) {
-                writeln!(f, "   {head}  {}", plain(&line(step)))?;
+                writeln!(f, "   {head}  {}", escape_control(&line(step)))?;
             }
         }
         if !self.findings.is_empty() && !self.observed.gaps.is_empty() {
             writeln!(f)?;
         }
         for Gap { what, why } in &self.observed.gaps {
-            writeln!(f, "not checked: {} ({})", plain(what), plain(why))?;
+            writeln!(f, "not checked: {} ({})", escape_control(what), escape_control(why))?;
         }
         Ok(())
     }
 }
 
-fn line(step: &Step) -> String {
+fn line(step: &RemediationStep) -> String {
     match (step.command.as_str(), step.note.as_str()) {
         ("", note) => note.to_owned(),
         (command, note) => format!("{command}   # {note}"),
@@ -138,7 +139,7 @@ fn line(step: &Step) -> String {
 
 /// Escapes control characters, so that names and errors from a server cannot inject terminal escape
 /// sequences.
-fn plain(text: &str) -> String {
+fn escape_control(text: &str) -> String {
     let show =
         |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     text.chars().map(show).collect()

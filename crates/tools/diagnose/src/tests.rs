@@ -9,7 +9,7 @@ const NOW: f64 = 1_800_000_000.0;
 const DAY: u64 = 24 * 3600;
 
 /// Returns the metrics of a healthy member, overridden by the samples in `seen`.
-fn metrics(seen: &str) -> Metrics {
+fn metrics(seen: &str) -> ScrapedMetrics {
     let healthy = "quoin_build_info{version=\"1\"} 1\n\
         process_start_time_seconds 1799990000\n\
         etcd_server_leader_changes_seen_total 1\n\
@@ -21,11 +21,11 @@ fn metrics(seen: &str) -> Metrics {
         etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.256\"} 100\n\
         etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 100\n\
         grpc_server_handled_total{grpc_code=\"OK\",grpc_type=\"unary\"} 100\n";
-    Metrics::read(&format!("{healthy}{seen}"))
+    ScrapedMetrics::read(&format!("{healthy}{seen}"))
 }
 
-fn member(id: u64) -> Member {
-    let status = Status {
+fn member(id: u64) -> ObservedMember {
+    let status = ObservedStatus {
         version: "3.7.1".to_owned(),
         member_id: id,
         leader: 1,
@@ -35,7 +35,7 @@ fn member(id: u64) -> Member {
         db_used_bytes: 1_000_000,
         quota_bytes: 2_000_000_000,
     };
-    Member {
+    ObservedMember {
         id,
         name: format!("m{id}"),
         endpoint: format!("10.0.0.{id}:2379"),
@@ -45,15 +45,15 @@ fn member(id: u64) -> Member {
         metrics: metrics(""),
         round_trips_ms: vec![1.0; 10],
         reads_ms: vec![3.0; 3],
-        clock: Some(Clock { low_s: -0.9, high_s: 0.2 }),
+        clock: Some(ClockOffset { low_s: -0.9, high_s: 0.2 }),
         certificates: vec![certificate("m", 90)],
-        ..Member::default()
+        ..ObservedMember::default()
     }
 }
 
-fn certificate(holder: &str, days: i64) -> Certificate {
+fn certificate(holder: &str, days: i64) -> CertificateValidity {
     let ends = (NOW as u64).saturating_add_signed(days * DAY as i64);
-    Certificate { holder: holder.to_owned(), begins: 0, ends }
+    CertificateValidity { holder: holder.to_owned(), begins: 0, ends }
 }
 
 fn healthy() -> Observed {
@@ -62,13 +62,13 @@ fn healthy() -> Observed {
         members: (1..=3).map(member).collect(),
         keys: Some(120),
         leases: Some(3),
-        writes: Some(Writes::default()),
-        values: Some(Values::default()),
+        writes: Some(WriteStats::default()),
+        values: Some(ValueStats::default()),
         ..Observed::default()
     }
 }
 
-fn status(observed: &mut Observed, index: usize) -> &mut Status {
+fn status(observed: &mut Observed, index: usize) -> &mut ObservedStatus {
     observed.members[index].status.as_mut().unwrap()
 }
 
@@ -87,18 +87,18 @@ fn down(observed: &mut Observed, index: usize, takes_connections: bool, linked: 
 
 /// Applies `fault` to a healthy observation, and asserts the kinds and order of the findings.
 #[track_caller]
-fn check(fault: impl FnOnce(&mut Observed), expected: &[Kind]) -> Diagnosis {
+fn check(fault: impl FnOnce(&mut Observed), expected: &[FindingKind]) -> Diagnosis {
     let mut observed = healthy();
     fault(&mut observed);
     let diagnosis = Diagnosis::new(observed);
-    let found: Vec<Kind> = diagnosis.findings().iter().map(|finding| finding.kind).collect();
+    let found: Vec<FindingKind> = diagnosis.findings().iter().map(|finding| finding.kind).collect();
     assert_eq!(found, expected, "{diagnosis}");
     diagnosis
 }
 
 /// Like `check`, with the fault given as metric samples of the second member.
 #[track_caller]
-fn check_metrics(seen: &str, expected: &[Kind]) {
+fn check_metrics(seen: &str, expected: &[FindingKind]) {
     check(|observed| observed.members[1].metrics = metrics(seen), expected);
 }
 
@@ -117,8 +117,12 @@ fn missing_data_causes_no_findings() {
     check(
         |observed| {
             for member in &mut observed.members {
-                let told = Status { leader: 1, ..Status::default() };
-                *member = Member { id: member.id, name: "m".to_owned(), ..Member::default() };
+                let told = ObservedStatus { leader: 1, ..ObservedStatus::default() };
+                *member = ObservedMember {
+                    id: member.id,
+                    name: "m".to_owned(),
+                    ..ObservedMember::default()
+                };
                 member.status = Some(told);
             }
             (observed.keys, observed.leases) = (None, None);
@@ -130,7 +134,8 @@ fn missing_data_causes_no_findings() {
 
 #[test]
 fn unresponsive_members_are_reported() {
-    let one = check(|it| down(it, 2, false, 0), &[Kind::MemberDown, Kind::NoRedundancy]);
+    let one =
+        check(|it| down(it, 2, false, 0), &[FindingKind::MemberDown, FindingKind::NoRedundancy]);
     assert!(!one.is_healthy());
     let text = one.to_string();
     for expected in [
@@ -140,9 +145,10 @@ fn unresponsive_members_are_reported() {
     ] {
         assert!(text.contains(expected), "{text}");
     }
-    let hangs = check(|it| down(it, 2, true, 1), &[Kind::MemberDown, Kind::NoRedundancy]);
+    let hangs =
+        check(|it| down(it, 2, true, 1), &[FindingKind::MemberDown, FindingKind::NoRedundancy]);
     assert!(hangs.to_string().contains("m3 is not responding"), "{hangs}");
-    check(|it| down(it, 2, false, 1), &[Kind::MemberUnreachable]);
+    check(|it| down(it, 2, false, 1), &[FindingKind::MemberUnreachable]);
     check(
         |it| {
             down(it, 1, false, 0);
@@ -150,21 +156,26 @@ fn unresponsive_members_are_reported() {
             it.members[0].read_failure = "no leader".to_owned();
             status(it, 0).leader = 0;
         },
-        &[Kind::MemberDown, Kind::MemberDown, Kind::QuorumLost, Kind::FailingRequests],
+        &[
+            FindingKind::MemberDown,
+            FindingKind::MemberDown,
+            FindingKind::QuorumLost,
+            FindingKind::FailingRequests,
+        ],
     );
     check(
         |it| {
             down(it, 2, true, 1);
             it.members[2].failure = "transport: authentication handshake failed".to_owned();
         },
-        &[Kind::MemberUnreachable],
+        &[FindingKind::MemberUnreachable],
     );
     check(
         |it| {
             down(it, 2, false, 0);
             it.members[2].name.clear();
         },
-        &[Kind::MemberNotStarted, Kind::NoRedundancy],
+        &[FindingKind::MemberNotStarted, FindingKind::NoRedundancy],
     );
 }
 
@@ -176,26 +187,30 @@ fn member_is_reported_down_without_a_member_list() {
             observed.members.truncate(1);
             observed.members[0].id = 0;
         },
-        &[Kind::MemberDown],
+        &[FindingKind::MemberDown],
     );
     assert!(diagnosis.to_string().starts_with("0 of 1 members responding"), "{diagnosis}");
 }
 
 #[test]
 fn lag_version_learner_and_endpoint_problems_are_reported() {
-    check(|it| status(it, 1).leader = 0, &[Kind::NoLeader]);
-    check(|it| status(it, 1).applied_index = 30_000, &[Kind::MemberLagging]);
+    check(|it| status(it, 1).leader = 0, &[FindingKind::NoLeader]);
+    check(|it| status(it, 1).applied_index = 30_000, &[FindingKind::MemberLagging]);
     check(|it| status(it, 1).version = "3.7.2".to_owned(), &[]);
-    let versions = check(|it| status(it, 1).version = "3.6.1".to_owned(), &[Kind::VersionsDiffer]);
+    let versions =
+        check(|it| status(it, 1).version = "3.6.1".to_owned(), &[FindingKind::VersionsDiffer]);
     assert!(versions.is_healthy(), "an upgrade is not a fault");
-    check(|it| it.members[2].is_learner = true, &[Kind::LearnerReady, Kind::TwoMembers]);
-    check(|it| it.foreign_endpoints = vec!["h:1".to_owned()], &[Kind::ForeignEndpoint]);
+    check(
+        |it| it.members[2].is_learner = true,
+        &[FindingKind::LearnerReady, FindingKind::TwoMembers],
+    );
+    check(|it| it.foreign_endpoints = vec!["h:1".to_owned()], &[FindingKind::ForeignEndpoint]);
 }
 
 #[test]
 fn frequent_leader_changes_are_reported() {
     let changes = |count| format!("etcd_server_leader_changes_seen_total {count}\n");
-    check_metrics(&changes(2), &[Kind::LeaderChanges]);
+    check_metrics(&changes(2), &[FindingKind::LeaderChanges]);
     // The member has been running for less than three hours.
     let before = |count: u32| {
         let changes = changes(count);
@@ -205,25 +220,25 @@ fn frequent_leader_changes_are_reported() {
         }
     };
     check(before(20), &[]);
-    check(before(50), &[Kind::LeaderChanges]);
+    check(before(50), &[FindingKind::LeaderChanges]);
 }
 
 #[test]
 fn alarms_and_quota_usage_are_reported() {
     let alarm = |name: &str| Alarm { member_id: 2, name: name.to_owned() };
-    let full = check(|it| it.alarms = vec![alarm("NOSPACE")], &[Kind::NoSpace]);
+    let full = check(|it| it.alarms = vec![alarm("NOSPACE")], &[FindingKind::NoSpace]);
     assert!(full.to_string().contains("etcdctl compaction --physical 1000"), "{full}");
     assert!(!full.to_string().contains(" defrag"), "quoin reclaims space automatically");
-    check(|it| it.alarms = vec![alarm("CORRUPT")], &[Kind::Corrupt]);
+    check(|it| it.alarms = vec![alarm("CORRUPT")], &[FindingKind::Corrupt]);
     check(|it| status(it, 1).db_bytes = 1_490_000_000, &[]);
-    check(|it| status(it, 1).db_bytes = 1_510_000_000, &[Kind::QuotaNear]);
+    check(|it| status(it, 1).db_bytes = 1_510_000_000, &[FindingKind::QuotaNear]);
     let of_etcd = check(
         |it| {
             status(it, 1).db_bytes = 1_510_000_000;
             status(it, 1).db_used_bytes = 1_000_000;
-            it.members[1].metrics = Metrics::default();
+            it.members[1].metrics = ScrapedMetrics::default();
         },
-        &[Kind::QuotaNear, Kind::FreeSpace],
+        &[FindingKind::QuotaNear, FindingKind::FreeSpace],
     );
     assert!(of_etcd.to_string().contains("defrag"), "{of_etcd}");
 }
@@ -231,18 +246,18 @@ fn alarms_and_quota_usage_are_reported() {
 #[test]
 fn full_database_is_listed_before_failing_requests() {
     let seen = "grpc_server_handled_total{grpc_code=\"ResourceExhausted\",grpc_type=\"unary\"} 9\n";
-    check_metrics(seen, &[Kind::FailingRequests]);
+    check_metrics(seen, &[FindingKind::FailingRequests]);
     let alarm = Alarm { member_id: 2, name: "NOSPACE".to_owned() };
     let fault = |it: &mut Observed| {
         it.members[1].metrics = metrics(seen);
         it.alarms = vec![alarm];
     };
-    check(fault, &[Kind::NoSpace, Kind::FailingRequests]);
+    check(fault, &[FindingKind::NoSpace, FindingKind::FailingRequests]);
 }
 
 #[test]
 fn long_history_leaked_leases_and_large_values_are_reported() {
-    check(|it| status(it, 1).revision = 200_000, &[Kind::LongHistory]);
+    check(|it| status(it, 1).revision = 200_000, &[FindingKind::LongHistory]);
     check(
         |it| {
             status(it, 1).revision = 200_000;
@@ -250,12 +265,12 @@ fn long_history_leaked_leases_and_large_values_are_reported() {
         },
         &[],
     );
-    check(|it| it.leases = Some(5000), &[Kind::ForgottenLeases]);
+    check(|it| it.leases = Some(5000), &[FindingKind::ForgottenLeases]);
     let large = |it: &mut Observed| {
         it.values.as_mut().unwrap().add(b"/secrets/bob's", 1 << 20);
         it.values.as_mut().unwrap().add(b"/small", 10);
     };
-    let diagnosis = check(large, &[Kind::LargeValue]);
+    let diagnosis = check(large, &[FindingKind::LargeValue]);
     assert!(diagnosis.to_string().contains("$'/secrets/bob\\047s' is 1.0 MB"), "{diagnosis}");
 }
 
@@ -268,17 +283,17 @@ fn slow_disk_is_listed_before_its_effects() {
              etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"+Inf\"}} {all}\n"
         )
     };
-    check_metrics(&syncs(101, 106), &[Kind::SlowDisk]);
+    check_metrics(&syncs(101, 106), &[FindingKind::SlowDisk]);
     check_metrics(&syncs(100, 103), &[]);
     check_metrics(&syncs(140, 141), &[]);
     let seen = syncs(100, 110) + "etcd_server_leader_changes_seen_total 3\n";
-    check_metrics(&seen, &[Kind::SlowDisk, Kind::LeaderChanges]);
+    check_metrics(&seen, &[FindingKind::SlowDisk, FindingKind::LeaderChanges]);
     check(
         |it| {
             it.members[1].metrics = metrics(&syncs(100, 110));
             it.members[1].reads_ms = vec![900.0, 700.0];
         },
-        &[Kind::SlowDisk, Kind::SlowRequests],
+        &[FindingKind::SlowDisk, FindingKind::SlowRequests],
     );
 }
 
@@ -289,20 +304,20 @@ fn hung_disk_is_reported() {
         let waiting = metrics("etcd_server_proposals_pending 3\n");
         (it.members[1].before, it.members[1].metrics) = (waiting.clone(), waiting);
     };
-    check(writes_wait, &[Kind::SlowDisk]);
+    check(writes_wait, &[FindingKind::SlowDisk]);
     let leaderless = |it: &mut Observed| {
         writes_wait(it);
         status(it, 1).leader = 0;
     };
-    check(leaderless, &[Kind::NoLeader]);
+    check(leaderless, &[FindingKind::NoLeader]);
 }
 
 #[test]
 fn full_disks_are_reported() {
     let available = |dir, bytes| format!("quoin_disk_available_bytes{{dir=\"{dir}\"}} {bytes}\n");
-    check_metrics(&available("wal", 0), &[Kind::DiskFull]);
+    check_metrics(&available("wal", 0), &[FindingKind::DiskFull]);
     check_metrics(&available("wal", 128_500_000), &[]);
-    check_metrics(&available("data", 128_500_000), &[Kind::DiskFull]);
+    check_metrics(&available("data", 128_500_000), &[FindingKind::DiskFull]);
 }
 
 #[test]
@@ -318,15 +333,15 @@ fn stale_backups_are_reported() {
     };
     let (fresh, stale) = (backup(3600.0, 5.0, 2), backup(3600.0, 3600.0, 0));
     check_metrics(&fresh, &[]);
-    check_metrics(&stale, &[Kind::BackupStale]);
-    check_metrics(&backup(200_000.0, 5.0, 0), &[Kind::BackupStale]);
+    check_metrics(&stale, &[FindingKind::BackupStale]);
+    check_metrics(&backup(200_000.0, 5.0, 0), &[FindingKind::BackupStale]);
     let unverified = format!("{fresh}quoin_backup_last_verified_timestamp_seconds 1\n");
-    check_metrics(&unverified, &[Kind::BackupStale]);
+    check_metrics(&unverified, &[FindingKind::BackupStale]);
     let never = format!("{fresh}quoin_backup_last_verified_timestamp_seconds 0\n");
-    check_metrics(&never, &[Kind::BackupStale]);
+    check_metrics(&never, &[FindingKind::BackupStale]);
     // The first snapshot is either in progress or has failed.
     check_metrics(&backup(NOW, NOW, 0), &[]);
-    check_metrics(&backup(NOW, NOW, 1), &[Kind::BackupStale]);
+    check_metrics(&backup(NOW, NOW, 1), &[FindingKind::BackupStale]);
     let another_took_over = |it: &mut Observed| {
         (it.members[0].metrics, it.members[1].metrics) = (metrics(&stale), metrics(&fresh));
     };
@@ -336,14 +351,14 @@ fn stale_backups_are_reported() {
 #[test]
 fn unexplained_stalled_reads_indicate_packet_loss() {
     let stalls = || vec![2.0, 210.0, 2.0, 100.0, 420.0, 2.0, 205.0];
-    let check_stalled = |other: &dyn Fn(&mut Observed), expected: &[Kind]| {
+    let check_stalled = |other: &dyn Fn(&mut Observed), expected: &[FindingKind]| {
         let fault = |it: &mut Observed| {
             it.members[0].reads_ms = stalls();
             other(it);
         };
         check(fault, expected);
     };
-    check_stalled(&|_| {}, &[Kind::SlowNetwork]);
+    check_stalled(&|_| {}, &[FindingKind::SlowNetwork]);
     check_stalled(&|it| it.members[1].round_trips_ms.push(900.0), &[]);
     check_stalled(&|it| it.members.truncate(1), &[]);
     let long_sync = "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 101\n\
@@ -351,14 +366,17 @@ fn unexplained_stalled_reads_indicate_packet_loss() {
     check_stalled(&|it| it.members[1].metrics = metrics(long_sync), &[]);
     // Members count a stalled read as a slow apply.
     let applies = || metrics("etcd_server_slow_apply_total 9\n");
-    let both = [Kind::SlowNetwork, Kind::SlowRequests];
+    let both = [FindingKind::SlowNetwork, FindingKind::SlowRequests];
     check_stalled(&|it| it.members[0].metrics = applies(), &both);
     check_stalled(&|it| it.members.iter_mut().for_each(|it| it.metrics = applies()), &both[1..]);
     let cut_off = |it: &mut Observed| {
         status(it, 2).leader = 0;
         it.members[2].read_failure = "no response in 3 s".to_owned();
     };
-    check(cut_off, &[Kind::SlowNetwork, Kind::NoLeader, Kind::FailingRequests]);
+    check(
+        cut_off,
+        &[FindingKind::SlowNetwork, FindingKind::NoLeader, FindingKind::FailingRequests],
+    );
     check(|it| it.members[0].reads_ms = vec![2100.0], &both);
     // Uniformly slow reads indicate distant members, not packet loss.
     check(|it| it.members[0].reads_ms = vec![70.0; 25], &[]);
@@ -366,43 +384,43 @@ fn unexplained_stalled_reads_indicate_packet_loss() {
 
 #[test]
 fn slow_networks_are_reported() {
-    check(|it| it.members[1].round_trips_ms = vec![80.0; 10], &[Kind::SlowNetwork]);
+    check(|it| it.members[1].round_trips_ms = vec![80.0; 10], &[FindingKind::SlowNetwork]);
     // Equal latency to all members means that the client is distant.
     check(|it| it.members.iter_mut().for_each(|it| it.round_trips_ms = vec![80.0; 10]), &[]);
     let lossy = vec![1.0, 1.0, 201.0, 1.0, 202.0, 1.0, 1.0, 210.0, 1.0, 1.0];
-    check(|it| it.members[1].round_trips_ms = lossy, &[Kind::SlowNetwork]);
+    check(|it| it.members[1].round_trips_ms = lossy, &[FindingKind::SlowNetwork]);
     let peer = "etcd_network_peer_round_trip_time_seconds_bucket{To=\"3\",le=\"0.1024\"} 5\n\
         etcd_network_peer_round_trip_time_seconds_bucket{To=\"3\",le=\"+Inf\"} 9\n";
-    check_metrics(peer, &[Kind::SlowNetwork]);
+    check_metrics(peer, &[FindingKind::SlowNetwork]);
 }
 
 #[test]
 fn limits_slow_watchers_and_hot_prefixes_are_reported() {
-    check_metrics("process_open_fds 900\nprocess_max_fds 1024\n", &[Kind::LimitNear]);
+    check_metrics("process_open_fds 900\nprocess_max_fds 1024\n", &[FindingKind::LimitNear]);
     check(
         |it| {
             let behind = "etcd_debugging_mvcc_slow_watcher_total 2\n";
             it.members[1].before = metrics(behind);
             it.members[1].metrics = metrics(behind);
         },
-        &[Kind::WatchersBehind],
+        &[FindingKind::WatchersBehind],
     );
     // A watcher that is slow only in the second sample has just been created.
     check_metrics("etcd_debugging_mvcc_slow_watcher_total 2\n", &[]);
     let writes = |count| {
         let keys: BTreeMap<Vec<u8>, u64> =
             (0..10).map(|number| (format!("/jobs/{number}").into_bytes(), count)).collect();
-        move |it: &mut Observed| it.writes = Some(Writes::new(&keys, 2.0))
+        move |it: &mut Observed| it.writes = Some(WriteStats::new(&keys, 2.0))
     };
     check(writes(2), &[]);
-    let hot = check(writes(100), &[Kind::HotPrefix]);
+    let hot = check(writes(100), &[FindingKind::HotPrefix]);
     assert!(hot.to_string().contains("most writes go to /jobs/ (warning)"), "{hot}");
 }
 
 #[test]
 fn clock_skew_and_certificate_expiry_are_reported() {
-    let clock = |low_s| Some(Clock { low_s, high_s: low_s + 1.1 });
-    let skewed = check(|it| it.members[2].clock = clock(30.0), &[Kind::ClockSkew]);
+    let clock = |low_s| Some(ClockOffset { low_s, high_s: low_s + 1.1 });
+    let skewed = check(|it| it.members[2].clock = clock(30.0), &[FindingKind::ClockSkew]);
     assert!(
         skewed.to_string().contains("the clock of m3 is at least 30 s ahead of m1"),
         "{skewed}"
@@ -410,14 +428,20 @@ fn clock_skew_and_certificate_expiry_are_reported() {
     check(|it| it.members[2].clock = clock(1.5), &[]);
     // An equal offset on all members means that the client's clock is wrong.
     check(|it| it.members.iter_mut().for_each(|it| it.clock = clock(30.0)), &[]);
-    check(|it| it.members[1].certificates = vec![certificate("m2", 3)], &[Kind::CertificateEnding]);
-    check(|it| it.certificates = vec![certificate("client.pem", 13)], &[Kind::CertificateEnding]);
+    check(
+        |it| it.members[1].certificates = vec![certificate("m2", 3)],
+        &[FindingKind::CertificateEnding],
+    );
+    check(
+        |it| it.certificates = vec![certificate("client.pem", 13)],
+        &[FindingKind::CertificateEnding],
+    );
     check(
         |it| {
             down(it, 2, true, 0);
             it.members[2].certificates = vec![certificate("m3", -2)];
         },
-        &[Kind::CertificateExpired, Kind::MemberDown, Kind::NoRedundancy],
+        &[FindingKind::CertificateExpired, FindingKind::MemberDown, FindingKind::NoRedundancy],
     );
 }
 
@@ -426,7 +450,7 @@ fn bundle_contains_no_key_names() {
     let mut observed = healthy();
     observed.values.as_mut().unwrap().add(b"/secrets/bob", 1 << 20);
     let keys = BTreeMap::from([(b"/secrets/alice".to_vec(), 900)]);
-    observed.writes = Some(Writes::new(&keys, 2.0));
+    observed.writes = Some(WriteStats::new(&keys, 2.0));
     let bundle = Diagnosis::new(observed).bundle("1.2.3");
     for hidden in ["secrets", "bob", "alice"] {
         assert!(!bundle.contains(hidden), "{bundle}");
@@ -444,7 +468,7 @@ fn control_characters_from_servers_are_escaped() {
             it.members[2].name = name;
             it.members[2].read_failure = "no leader".to_owned();
         },
-        &[Kind::FailingRequests],
+        &[FindingKind::FailingRequests],
     );
     let text = diagnosis.to_string();
     assert!(text.contains("   why   \\u{1b}[2Jm\\n: a read failed"), "{text}");

@@ -1,6 +1,6 @@
 //! Checks for missing or stale backups.
 
-use crate::{Finding, Kind, Observed};
+use crate::{Finding, FindingKind, Observed};
 
 const SNAPSHOT: &str = "quoin_backup_last_snapshot_timestamp_seconds";
 const SHIPPED: &str = "quoin_backup_last_shipped_timestamp_seconds";
@@ -19,7 +19,7 @@ const AGES_MAX: [(&str, u64, &str); 3] = [
 pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
     // One member with a recent backup is enough.
     let highest = |name| {
-        let values = observed.answering().filter_map(|(member, _)| member.metrics.value(name));
+        let values = observed.responding().filter_map(|(member, _)| member.metrics.value(name));
         values.reduce(f64::max)
     };
     let Some(failures) = highest(FAILURES) else { return Vec::new() };
@@ -41,7 +41,7 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
     }
     why.extend((failures > 0.0).then(|| format!("failed attempts: {failures}")));
     vec![
-        Finding::new(Kind::BackupStale, "the backup is stale or missing", why)
+        Finding::new(FindingKind::BackupStale, "the backup is stale or missing", why)
             .fix("etcdctl snapshot save backup.db", "takes a manual backup now")
             .fix(
                 "journalctl -u etcd -g backup",

@@ -1,8 +1,8 @@
 //! Checks for slow disks, slow networks, overload, and slow or failing requests.
 
-use crate::metrics::{Slow, label};
+use crate::metrics::{LatencyCounts, label};
 use crate::shell::word;
-use crate::{Finding, Kind, Member, Metrics, Observed};
+use crate::{Finding, FindingKind, Observed, ObservedMember, ScrapedMetrics};
 
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 const PEER_ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
@@ -23,16 +23,16 @@ const PEER_ROUND_TRIP_S: f64 = 0.1;
 const PEER_SHARE: f64 = 0.25;
 const PEER_ROUND_TRIPS_MIN: f64 = 4.0;
 /// A request delayed by this much, among otherwise fast requests, suggests a TCP retransmission.
-const REPEATED_MS: f64 = 190.0;
-const REPEATED_REQUESTS_MIN: f64 = 2.0;
+const RETRANSMIT_MS: f64 = 190.0;
+const RETRANSMITS_MIN: f64 = 2.0;
 /// A member counts any request that takes this long as a slow apply, even a read.
 const SLOW_APPLY_MS: f64 = 100.0;
 /// Maximum total stall time for one member's reads: just under two TCP retransmission timeouts.
 const STALLED_MS_MAX: f64 = 380.0;
 /// A member has high latency if its fastest response takes at least `FAR_MS`, and at least
 /// `FAR_TIMES` as long as another member's.
-const FAR_MS: f64 = 50.0;
-const FAR_TIMES: f64 = 10.0;
+const HIGH_LATENCY_MS: f64 = 50.0;
+const HIGH_LATENCY_FACTOR: f64 = 10.0;
 
 /// The fraction of a limit at which usage is reported as near the limit.
 const LIMIT_SHARE: f64 = 0.8;
@@ -51,7 +51,7 @@ const FAILED_SHARE: f64 = 0.05;
 
 /// Reports members whose WAL syncs are slow or hung.
 pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
-    let why = observed.answering().filter_map(|(member, status)| {
+    let why = observed.responding().filter_map(|(member, status)| {
         // Without a leader, pending proposals wait for an election, not for the disk.
         let hung = if status.leader == 0 { None } else { hung_disk(member) };
         hung.or_else(|| slow_disk(member))
@@ -61,7 +61,7 @@ pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     vec![
-        Finding::new(Kind::SlowDisk, "a disk is slow to sync writes", why)
+        Finding::new(FindingKind::SlowDisk, "a disk is slow to sync writes", why)
             .fix("iostat -x 1 5", "on the member's host: is another process using the disk?")
             .fix("", "put --data-dir (or --wal-dir) on a dedicated local SSD"),
     ]
@@ -69,18 +69,18 @@ pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
 
 /// Returns evidence of a hung disk: proposals stayed pending while no sync completed. The sync
 /// histogram alone misses this, because it records only completed syncs.
-fn hung_disk(member: &Member) -> Option<String> {
+fn hung_disk(member: &ObservedMember) -> Option<String> {
     const WAITING: &str = "etcd_server_proposals_pending";
     let waiting = member.metrics.value(WAITING)?.min(member.before.value(WAITING)?);
-    let syncs = |metrics: &Metrics| metrics.slow(SYNCS, "", SYNC_S).all;
+    let syncs = |metrics: &ScrapedMetrics| metrics.slow(SYNCS, "", SYNC_S).all;
     let is_hung = waiting > 0.0 && syncs(&member.metrics) == syncs(&member.before);
     is_hung.then(|| {
         format!("{}: no sync has completed while {waiting} writes are pending", member.title())
     })
 }
 
-fn slow_disk(member: &Member) -> Option<String> {
-    let look = |limit_s: f64, share: f64| {
+fn slow_disk(member: &ObservedMember) -> Option<String> {
+    let check = |limit_s: f64, share: f64| {
         let all = member.metrics.slow(SYNCS, "", limit_s);
         let recent = all.since(member.before.slow(SYNCS, "", limit_s));
         let (syncs, when) = match recent.all >= RECENT_SYNCS_MIN {
@@ -89,23 +89,23 @@ fn slow_disk(member: &Member) -> Option<String> {
         };
         let least = if syncs == all { ALL_SYNCS_MIN } else { RECENT_SYNCS_MIN };
         (syncs.share(least) >= share).then(|| {
-            let (Slow { long, all }, limit_ms) = (syncs, limit_s * 1000.0);
+            let (LatencyCounts { long, all }, limit_ms) = (syncs, limit_s * 1000.0);
             format!("{}: {long} of {all} syncs took over {limit_ms} ms {when}", member.title())
         })
     };
-    look(LONG_SYNC_S, LONG_SYNC_SHARE).or_else(|| look(SYNC_S, SYNC_SHARE))
+    check(LONG_SYNC_S, LONG_SYNC_SHARE).or_else(|| check(SYNC_S, SYNC_SHARE))
 }
 
 /// Reports high latency or packet loss on the network to a member.
 pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
     let mut why = Vec::new();
-    let members: Vec<&Member> = observed.answering().map(|(member, _)| member).collect();
+    let members: Vec<&ObservedMember> = observed.responding().map(|(member, _)| member).collect();
     for member in &members {
         for peer in &members {
             let wanted = format!("To=\"{:x}\"", peer.id);
             let slow = member.metrics.slow(PEER_ROUND_TRIPS, &wanted, PEER_ROUND_TRIP_S);
             if slow.share(PEER_ROUND_TRIPS_MIN) >= PEER_SHARE {
-                let (from, to, Slow { long, all }) = (member.title(), peer.title(), slow);
+                let (from, to, LatencyCounts { long, all }) = (member.title(), peer.title(), slow);
                 why.push(format!("{from} to {to}: {long} of {all} round trips took over 100 ms"));
             }
         }
@@ -115,14 +115,14 @@ pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
         if let Some(seen) = others.filter_map(|other| slower_than(member, other)).next() {
             why.push(seen);
         }
-        why.extend(cut_off(member, &members).or_else(|| stalled_reads(member, &members)));
+        why.extend(partitioned(member, &members).or_else(|| stalled_reads(member, &members)));
     }
     if why.is_empty() {
         return Vec::new();
     }
     vec![
         Finding::new(
-            Kind::SlowNetwork,
+            FindingKind::SlowNetwork,
             "the network to a member is slow or is losing packets",
             why,
         )
@@ -134,24 +134,24 @@ pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
 /// Returns evidence of packet loss between members, inferred from stalled linearizable reads. Peer
 /// probes are too infrequent to show loss within seconds, but every linearizable read uses the peer
 /// connections.
-fn stalled_reads(member: &Member, members: &[&Member]) -> Option<String> {
+fn stalled_reads(member: &ObservedMember, members: &[&ObservedMember]) -> Option<String> {
     // Take the baseline from all members, because every read on this member may have stalled.
     let all_reads = members.iter().flat_map(|member| &member.reads_ms);
     let fastest = all_reads.copied().reduce(f64::min)?;
     let stalled_ms = |times: &[f64]| -> f64 {
-        times.iter().map(|time| time - fastest).filter(|extra| *extra >= REPEATED_MS).sum()
+        times.iter().map(|time| time - fastest).filter(|extra| *extra >= RETRANSMIT_MS).sum()
     };
     let reads_ms = stalled_ms(&member.reads_ms);
     // A paused process or a slow sync on any member also delays reads.
-    let was_held_up = |member: &&Member| {
-        let long_syncs = |metrics: &Metrics| metrics.slow(SYNCS, "", SYNC_S).long;
+    let was_held_up = |member: &&ObservedMember| {
+        let long_syncs = |metrics: &ScrapedMetrics| metrics.slow(SYNCS, "", SYNC_S).long;
         let has_long_syncs = long_syncs(&member.metrics) > long_syncs(&member.before);
         let sync_s = member.growth(&format!("{SYNCS}_sum")).filter(|_| has_long_syncs);
         let held_ms = stalled_ms(&member.round_trips_ms) + sync_s.unwrap_or(0.0) * 1000.0;
         held_ms >= reads_ms / 2.0 || slow_disk(member).is_some()
     };
     // An election or an expensive entry also delays reads, and affects all members.
-    let was_busy = |member: &&Member| {
+    let was_busy = |member: &&ObservedMember| {
         let own = member.reads_ms.iter().filter(|time| **time >= SLOW_APPLY_MS).count() as f64;
         let slow_applies = member.growth("etcd_server_slow_apply_total").unwrap_or(0.0);
         slow_applies > own || has_lost_leader(member)
@@ -164,8 +164,8 @@ fn stalled_reads(member: &Member, members: &[&Member]) -> Option<String> {
 }
 
 /// Returns evidence of severe packet loss: `member` lost the leader while another voter kept it.
-fn cut_off(member: &Member, members: &[&Member]) -> Option<String> {
-    let reads = |member: &Member| member.read_failure.is_empty();
+fn partitioned(member: &ObservedMember, members: &[&ObservedMember]) -> Option<String> {
+    let reads = |member: &ObservedMember| member.read_failure.is_empty();
     let other = members.iter().find(|it| !it.is_learner && reads(it) && !has_lost_leader(it))?;
     (!reads(member) && has_lost_leader(member)).then(|| {
         format!(
@@ -177,31 +177,31 @@ fn cut_off(member: &Member, members: &[&Member]) -> Option<String> {
 }
 
 /// Returns whether the member has no leader, or saw a leader change during the observation.
-fn has_lost_leader(member: &Member) -> bool {
+fn has_lost_leader(member: &ObservedMember) -> bool {
     member.status.as_ref().is_some_and(|status| status.leader == 0)
         || member.growth("etcd_server_leader_changes_seen_total").is_some_and(|more| more > 0.0)
 }
 
 /// Returns evidence that this client has higher latency or more packet loss to `member` than to
 /// `other`.
-fn slower_than(member: &Member, other: &Member) -> Option<String> {
-    let fastest = |member: &Member| member.round_trips_ms.iter().copied().reduce(f64::min);
-    let repeated = |member: &Member| {
-        let long = member.round_trips_ms.iter().filter(|time| **time >= REPEATED_MS).count();
-        Slow { long: long as f64, all: member.round_trips_ms.len() as f64 }
+fn slower_than(member: &ObservedMember, other: &ObservedMember) -> Option<String> {
+    let fastest = |member: &ObservedMember| member.round_trips_ms.iter().copied().reduce(f64::min);
+    let retransmits = |member: &ObservedMember| {
+        let long = member.round_trips_ms.iter().filter(|time| **time >= RETRANSMIT_MS).count();
+        LatencyCounts { long: long as f64, all: member.round_trips_ms.len() as f64 }
     };
     let (own, others) = (fastest(member)?, fastest(other)?);
     let title = member.title();
-    if own >= FAR_MS && own >= others * FAR_TIMES {
+    if own >= HIGH_LATENCY_MS && own >= others * HIGH_LATENCY_FACTOR {
         let other = other.title();
         return Some(format!(
             "round trips from this host to {title} take at least {own:.0} ms, but \
              {others:.1} ms to {other}"
         ));
     }
-    let Slow { long, all } = repeated(member);
-    let is_lossy = own < REPEATED_MS / 2.0 && long >= REPEATED_REQUESTS_MIN;
-    (is_lossy && repeated(other).long == 0.0).then(|| {
+    let LatencyCounts { long, all } = retransmits(member);
+    let is_lossy = own < RETRANSMIT_MS / 2.0 && long >= RETRANSMITS_MIN;
+    (is_lossy && retransmits(other).long == 0.0).then(|| {
         format!(
             "{title}: {long} of {all} requests from this host were delayed, which suggests \
             packet loss"
@@ -210,35 +210,35 @@ fn slower_than(member: &Member, other: &Member) -> Option<String> {
 }
 
 /// A resource limit: the names of the metrics for its usage and its maximum, and the report texts.
-struct Limit {
+struct ResourceLimit {
     used: &'static str,
-    most: &'static str,
+    max: &'static str,
     what: &'static str,
     note: &'static str,
 }
 
-const LIMITS: [Limit; 4] = [
-    Limit {
+const LIMITS: [ResourceLimit; 4] = [
+    ResourceLimit {
         used: "process_open_fds",
-        most: "process_max_fds",
+        max: "process_max_fds",
         what: "file descriptors are open",
         note: "raise LimitNOFILE= in the service unit, or close idle connections",
     },
-    Limit {
+    ResourceLimit {
         used: "quoin_client_connections",
-        most: "quoin_client_connections_max",
+        max: "quoin_client_connections_max",
         what: "client connections are open",
         note: "raise LimitNOFILE= in the service unit; reuse one client per application",
     },
-    Limit {
+    ResourceLimit {
         used: "quoin_client_calls",
-        most: "quoin_client_calls_max",
+        max: "quoin_client_calls_max",
         what: "client RPCs are in flight",
         note: "share watches between clients, or spread clients across members",
     },
-    Limit {
+    ResourceLimit {
         used: "quoin_requests_waiting",
-        most: "quoin_requests_waiting_max",
+        max: "quoin_requests_waiting_max",
         what: "requests are queued",
         note: "reduce the request rate; `etcdctl top` shows what is being written",
     },
@@ -247,15 +247,15 @@ const LIMITS: [Limit; 4] = [
 /// Reports members that are close to a resource limit.
 pub(super) fn limits(observed: &Observed) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for Limit { used, most, what, note } in LIMITS {
-        let near = observed.answering().filter_map(|(member, _)| {
-            let (used, most) = (member.metrics.value(used)?, member.metrics.value(most)?);
-            let is_near = most > 0.0 && used >= most * LIMIT_SHARE;
-            is_near.then(|| format!("{}: {used} of {most} {what}", member.title()))
+    for ResourceLimit { used, max, what, note } in LIMITS {
+        let near = observed.responding().filter_map(|(member, _)| {
+            let (used, max) = (member.metrics.value(used)?, member.metrics.value(max)?);
+            let is_near = max > 0.0 && used >= max * LIMIT_SHARE;
+            is_near.then(|| format!("{}: {used} of {max} {what}", member.title()))
         });
         let why: Vec<String> = near.collect();
         if !why.is_empty() {
-            let finding = Finding::new(Kind::LimitNear, "a member is close to a limit", why);
+            let finding = Finding::new(FindingKind::LimitNear, "a member is close to a limit", why);
             findings.push(finding.fix("", note));
         }
     }
@@ -278,7 +278,7 @@ pub(super) fn hot_prefix(observed: &Observed) -> Vec<Finding> {
     let (prefix, percent) = (word(&hot.prefix), share * 100.0);
     let why = vec![format!("{rate:.0} writes per second, {percent:.0}% of all writes{by}")];
     vec![
-        Finding::new(Kind::HotPrefix, format!("most writes go to {prefix}"), why)
+        Finding::new(FindingKind::HotPrefix, format!("most writes go to {prefix}"), why)
             .fix(format!("etcdctl watch --prefix -- {prefix}"), "shows the writes to this prefix")
             .fix("", "change the application to write less often, or only when a value changes"),
     ]
@@ -288,7 +288,7 @@ pub(super) fn hot_prefix(observed: &Observed) -> Vec<Finding> {
 pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
     const SLOW: &str = "etcd_debugging_mvcc_slow_watcher_total";
     const WAITING: &str = "etcd_debugging_mvcc_pending_events_total";
-    let behind = observed.answering().filter_map(|(member, _)| {
+    let behind = observed.responding().filter_map(|(member, _)| {
         // Use the lower of both samples, because every new watcher is briefly unsynced.
         let slow = member.metrics.value(SLOW)?.min(member.before.value(SLOW)?);
         let waiting = member.metrics.value(WAITING).unwrap_or(0.0);
@@ -300,7 +300,7 @@ pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     vec![
-        Finding::new(Kind::WatchersBehind, "watchers are not keeping up with writes", why)
+        Finding::new(FindingKind::WatchersBehind, "watchers are not keeping up with writes", why)
             .fix(
                 "ss -tn state established '( sport = :2379 )'",
                 "on the member's host: clients with bytes in Send-Q are not reading",
@@ -312,7 +312,7 @@ pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
 /// Reports slow and failing requests.
 pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
     let (mut slow, mut failing) = (Vec::new(), Vec::new());
-    for (member, _) in observed.answering() {
+    for (member, _) in observed.responding() {
         let title = member.title();
         let fastest = member.reads_ms.iter().copied().reduce(f64::min);
         if let Some(fastest) = fastest.filter(|fastest| *fastest >= READ_MS) {
@@ -336,11 +336,11 @@ pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
     }
     let mut findings = Vec::new();
     if !slow.is_empty() {
-        let finding = Finding::new(Kind::SlowRequests, "requests are slow", slow);
+        let finding = Finding::new(FindingKind::SlowRequests, "requests are slow", slow);
         findings.push(finding.fix("etcdctl top", "shows what is being written, and by whom"));
     }
     if !failing.is_empty() {
-        let finding = Finding::new(Kind::FailingRequests, "requests are failing", failing);
+        let finding = Finding::new(FindingKind::FailingRequests, "requests are failing", failing);
         findings.push(
             finding.fix("journalctl -u etcd -n 50", "on the member's host: shows the errors"),
         );
@@ -349,13 +349,13 @@ pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
 }
 
 /// Returns evidence if a significant share of a member's unary RPCs failed during the observation.
-fn failed_calls(member: &Member) -> Option<String> {
+fn failed_calls(member: &ObservedMember) -> Option<String> {
     const CALLS: &str = "grpc_server_handled_total";
     const FAULTS: [&str; 5] =
         ["Unavailable", "ResourceExhausted", "DeadlineExceeded", "Internal", "DataLoss"];
     let count = |is_meant: &dyn Fn(&str) -> bool| {
-        let sum = |metrics: &Metrics| -> f64 {
-            let calls = metrics.labelled(CALLS).filter(|(labels, _)| is_meant(labels));
+        let sum = |metrics: &ScrapedMetrics| -> f64 {
+            let calls = metrics.labeled(CALLS).filter(|(labels, _)| is_meant(labels));
             calls.map(|(_, calls)| calls).sum()
         };
         sum(&member.metrics) - sum(&member.before)

@@ -3,7 +3,7 @@
 use crate::metrics::label;
 use crate::shell::word;
 use crate::words::{count, list};
-use crate::{Finding, Kind, Member, Observed};
+use crate::{Finding, FindingKind, Observed, ObservedMember};
 
 /// A member is lagging if it is this many entries behind. Under heavy write load, a few hundred are
 /// always in flight.
@@ -12,7 +12,7 @@ const LAG_ENTRIES: u64 = 10_000;
 const LEARNER_LAG_ENTRIES: u64 = 1_000;
 
 /// Fragments of client errors that indicate a TLS or protocol mismatch with a running server.
-const DISTRUST: [&str; 4] = ["handshake", "x509:", "tls:", "server preface"];
+const HANDSHAKE_ERRORS: [&str; 4] = ["handshake", "x509:", "tls:", "server preface"];
 
 /// Reports endpoints that belong to a different cluster.
 pub(super) fn foreign(observed: &Observed) -> Vec<Finding> {
@@ -23,36 +23,44 @@ pub(super) fn foreign(observed: &Observed) -> Vec<Finding> {
     let why =
         format!("the cluster ID of {} differs from that of the other endpoints", list(endpoints));
     let what = "the endpoints belong to different clusters";
-    vec![Finding::new(Kind::ForeignEndpoint, what, vec![why]).fix(
+    vec![Finding::new(FindingKind::ForeignEndpoint, what, vec![why]).fix(
         "etcdctl endpoint status -w json",
         "shows each cluster ID; remove the wrong endpoints from --endpoints",
     )]
 }
 
 /// Reports members that do not respond.
-pub(super) fn silent(observed: &Observed) -> Vec<Finding> {
-    let silent = observed.members.iter().filter(|member| member.status.is_none());
-    silent.map(|member| why_silent(observed, member)).collect()
+pub(super) fn unresponsive(observed: &Observed) -> Vec<Finding> {
+    let unresponsive = observed.members.iter().filter(|member| member.status.is_none());
+    unresponsive.map(|member| diagnose_unresponsive(observed, member)).collect()
 }
 
-fn why_silent(observed: &Observed, member: &Member) -> Finding {
+fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Finding {
     let title = member.title();
     if member.id != 0 && member.name.is_empty() {
         let why = vec!["it is in the member list but has not published its name".to_owned()];
-        return Finding::new(Kind::MemberNotStarted, format!("{title} was never started"), why)
-            .fix("", "start it with the settings printed by `etcdctl member add`")
-            .fix(format!("etcdctl member remove {:x}", member.id), "if it will never be started");
+        return Finding::new(
+            FindingKind::MemberNotStarted,
+            format!("{title} was never started"),
+            why,
+        )
+        .fix("", "start it with the settings printed by `etcdctl member add`")
+        .fix(format!("etcdctl member remove {:x}", member.id), "if it will never be started");
     }
     let mut why = vec![format!("{}: {}", member.endpoint, member.failure)];
-    if is_distrusted(member) {
-        return Finding::new(Kind::MemberUnreachable, format!("{title} cannot be queried"), why)
-            .fix("", "pass the correct certificates with --cacert, --cert and --key");
+    if has_handshake_error(member) {
+        return Finding::new(
+            FindingKind::MemberUnreachable,
+            format!("{title} cannot be queried"),
+            why,
+        )
+        .fix("", "pass the correct certificates with --cacert, --cert and --key");
     }
     let (linked, unlinked) = connected(observed, member.id);
-    if is_linked(observed, member) {
+    if is_connected_to_peers(observed, member) {
         why.push(format!("but these members are connected to it: {}", list(&linked)));
         let what = format!("{title} is running but is unreachable from this host");
-        return Finding::new(Kind::MemberUnreachable, what, why)
+        return Finding::new(FindingKind::MemberUnreachable, what, why)
             .fix("", "set --endpoints to an address at which this host can reach the member")
             .fix("etcdctl member list", "shows the member's advertised client URLs");
     }
@@ -63,7 +71,7 @@ fn why_silent(observed: &Observed, member: &Member) -> Finding {
         true => (format!("{title} is not responding"), "systemctl restart etcd"),
         false => (format!("{title} is down"), "systemctl start etcd"),
     };
-    let finding = Finding::new(Kind::MemberDown, what, why)
+    let finding = Finding::new(FindingKind::MemberDown, what, why)
         .fix("journalctl -u etcd -n 50; df -h", "on its host: why did it stop? Is the disk full?")
         .fix(remedy, "on its host");
     if member.id == 0 {
@@ -74,19 +82,21 @@ fn why_silent(observed: &Observed, member: &Member) -> Finding {
 }
 
 /// Returns whether a member is running, even if it does not respond to this client.
-pub(super) fn is_alive(observed: &Observed, member: &Member) -> bool {
-    member.status.is_some() || is_distrusted(member) || is_linked(observed, member)
+pub(super) fn is_alive(observed: &Observed, member: &ObservedMember) -> bool {
+    member.status.is_some()
+        || has_handshake_error(member)
+        || is_connected_to_peers(observed, member)
 }
 
 /// Returns whether a member accepts connections, but the TLS or HTTP/2 handshake with this client
 /// fails.
-fn is_distrusted(member: &Member) -> bool {
-    member.takes_connections && DISTRUST.iter().any(|text| member.failure.contains(text))
+fn has_handshake_error(member: &ObservedMember) -> bool {
+    member.takes_connections && HANDSHAKE_ERRORS.iter().any(|text| member.failure.contains(text))
 }
 
 /// Returns whether a member is connected to its peers and is unreachable only from this client. A
 /// hung member also keeps its peer connections for a while, but it still accepts TCP connections.
-fn is_linked(observed: &Observed, member: &Member) -> bool {
+fn is_connected_to_peers(observed: &Observed, member: &ObservedMember) -> bool {
     let (linked, unlinked) = connected(observed, member.id);
     !member.takes_connections && !linked.is_empty() && unlinked.is_empty()
 }
@@ -96,8 +106,8 @@ fn is_linked(observed: &Observed, member: &Member) -> bool {
 fn connected(observed: &Observed, id: u64) -> (Vec<String>, Vec<String>) {
     let id = format!("{id:x}");
     let (mut linked, mut unlinked) = (Vec::new(), Vec::new());
-    for (member, _) in observed.answering() {
-        let peers = member.metrics.labelled("etcd_network_active_peers");
+    for (member, _) in observed.responding() {
+        let peers = member.metrics.labeled("etcd_network_active_peers");
         for (_, active) in peers.filter(|(labels, _)| label(labels, "Remote") == Some(&id)) {
             if active > 0.0 { &mut linked } else { &mut unlinked }.push(member.title());
         }
@@ -113,30 +123,31 @@ pub(super) fn lagging(observed: &Observed) -> Vec<Finding> {
     if why.is_empty() {
         return Vec::new();
     }
-    let finding = Finding::new(Kind::MemberLagging, "a member is far behind the others", why);
+    let finding =
+        Finding::new(FindingKind::MemberLagging, "a member is far behind the others", why);
     vec![finding.fix("", "check its CPU, disk and network; it catches up automatically")]
 }
 
 /// Returns how far each responding member is behind the highest applied index.
-fn lags(observed: &Observed) -> impl Iterator<Item = (&Member, u64)> {
-    let newest = observed.answering().map(|(_, status)| status.applied_index).max().unwrap_or(0);
-    observed.answering().map(move |(member, status)| (member, newest - status.applied_index))
+fn lags(observed: &Observed) -> impl Iterator<Item = (&ObservedMember, u64)> {
+    let newest = observed.responding().map(|(_, status)| status.applied_index).max().unwrap_or(0);
+    observed.responding().map(move |(member, status)| (member, newest - status.applied_index))
 }
 
 /// Reports members that run different minor versions.
 pub(super) fn versions(observed: &Observed) -> Vec<Finding> {
     let minor = |version: &str| version.split('.').take(2).collect::<Vec<_>>().join(".");
-    let told = observed.answering().filter(|(_, status)| !status.version.is_empty());
-    let told: Vec<_> = told.collect();
-    let mut versions: Vec<String> = told.iter().map(|(_, it)| minor(&it.version)).collect();
+    let reported = observed.responding().filter(|(_, status)| !status.version.is_empty());
+    let reported: Vec<_> = reported.collect();
+    let mut versions: Vec<String> = reported.iter().map(|(_, it)| minor(&it.version)).collect();
     versions.sort();
     versions.dedup();
     if versions.len() < 2 {
         return Vec::new();
     }
-    let why = told.iter().map(|(member, it)| format!("{} runs {}", member.title(), it.version));
+    let why = reported.iter().map(|(member, it)| format!("{} runs {}", member.title(), it.version));
     let finding =
-        Finding::new(Kind::VersionsDiffer, "members run different versions", why.collect());
+        Finding::new(FindingKind::VersionsDiffer, "members run different versions", why.collect());
     vec![
         finding.fix(
             "",
@@ -152,13 +163,13 @@ pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
         let why = vec![format!("it is {} behind", count(lag, "entry", "entries"))];
         let what = format!("{} is a learner that has caught up", member.title());
         let promote = format!("etcdctl member promote {:x}", member.id);
-        Finding::new(Kind::LearnerReady, what, why).fix(promote, "makes it a voting member")
+        Finding::new(FindingKind::LearnerReady, what, why).fix(promote, "makes it a voting member")
     });
     ready.collect()
 }
 
 /// Returns the endpoints of the responding members as a shell-quoted `--endpoints` value.
 pub(super) fn endpoints(observed: &Observed) -> String {
-    let endpoints: Vec<&str> = observed.answering().map(|(it, _)| it.endpoint.as_str()).collect();
+    let endpoints: Vec<&str> = observed.responding().map(|(it, _)| it.endpoint.as_str()).collect();
     word(endpoints.join(",").as_bytes())
 }

@@ -2,20 +2,20 @@
 
 use super::members::is_alive;
 use crate::words::count;
-use crate::{Finding, Kind, Observed};
+use crate::{Finding, FindingKind, Observed};
 
 /// The number of leader changes per 15 minutes that triggers a finding, as in etcd's alerting rule.
 const LEADER_CHANGES: f64 = 4.0;
 const QUARTER_OF_AN_HOUR_S: f64 = 900.0;
 
 /// The number of voters, how many of them are alive, and the quorum size.
-struct Votes {
+struct VoterCount {
     voters: u64,
     alive: u64,
     needed: u64,
 }
 
-impl Votes {
+impl VoterCount {
     /// Counts the voters. Returns `None` if the member list is unknown.
     fn count(observed: &Observed) -> Option<Self> {
         let voters = observed.members.iter().filter(|member| member.id != 0 && !member.is_learner);
@@ -27,7 +27,7 @@ impl Votes {
 
 /// Reports a lost quorum, or a cluster that cannot tolerate another failure.
 pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
-    let Some(Votes { voters, alive, needed }) = Votes::count(observed) else {
+    let Some(VoterCount { voters, alive, needed }) = VoterCount::count(observed) else {
         return Vec::new();
     };
     let live = count(alive, "is up", "are up");
@@ -37,20 +37,23 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
         let note =
             "only if the other members are permanently lost: run on one member with intact data";
         return vec![
-            Finding::new(Kind::QuorumLost, what, why)
+            Finding::new(FindingKind::QuorumLost, what, why)
                 .fix("", format!("start {}", count(needed - alive, "member", "members")))
                 .fix("etcd --force-new-cluster ...", note),
         ];
     }
     if alive == needed && alive < voters {
-        let finding =
-            Finding::new(Kind::NoRedundancy, "one more member failure would lose the quorum", why);
+        let finding = Finding::new(
+            FindingKind::NoRedundancy,
+            "one more member failure would lose the quorum",
+            why,
+        );
         return vec![finding.fix("", "bring the missing members back online")];
     }
     if voters == 2 {
         let why = vec!["every write needs both members".to_owned()];
         let what = "a two-member cluster is unavailable if either member fails";
-        let finding = Finding::new(Kind::TwoMembers, what, why);
+        let finding = Finding::new(FindingKind::TwoMembers, what, why);
         return vec![finding.fix("etcdctl member add NAME --peer-urls=URL", "adds a third member")];
     }
     Vec::new()
@@ -58,14 +61,14 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
 
 /// Reports members that have no leader even though a quorum of voters is alive.
 pub(super) fn leader(observed: &Observed) -> Vec<Finding> {
-    let is_possible = Votes::count(observed).is_none_or(|votes| votes.alive >= votes.needed);
-    let lost = observed.answering().filter(|(_, status)| is_possible && status.leader == 0);
+    let is_possible = VoterCount::count(observed).is_none_or(|votes| votes.alive >= votes.needed);
+    let lost = observed.responding().filter(|(_, status)| is_possible && status.leader == 0);
     let why: Vec<String> =
         lost.map(|(member, _)| format!("{} has no leader", member.title())).collect();
     if why.is_empty() {
         return Vec::new();
     }
-    let finding = Finding::new(Kind::NoLeader, "some members have no leader", why);
+    let finding = Finding::new(FindingKind::NoLeader, "some members have no leader", why);
     vec![
         finding
             .fix("", "check the network: can the members reach each other's peer URLs?")
@@ -77,16 +80,18 @@ pub(super) fn leader(observed: &Observed) -> Vec<Finding> {
 pub(super) fn leader_changes(observed: &Observed) -> Vec<Finding> {
     const CHANGES: &str = "etcd_server_leader_changes_seen_total";
     let mut why = Vec::new();
-    for (member, _) in observed.answering() {
+    for (member, _) in observed.responding() {
         if let Some(changes) = member.growth(CHANGES).filter(|changes| *changes > 0.0) {
             why.push(format!("{} saw {changes} leader changes during the check", member.title()));
             continue;
         }
-        let begun = member.metrics.value("process_start_time_seconds");
-        let (Some(changes), Some(begun)) = (member.metrics.value(CHANGES), begun) else { continue };
-        let quarters = ((observed.time - begun) / QUARTER_OF_AN_HOUR_S).max(1.0);
+        let started = member.metrics.value("process_start_time_seconds");
+        let (Some(changes), Some(started)) = (member.metrics.value(CHANGES), started) else {
+            continue;
+        };
+        let quarters = ((observed.time - started) / QUARTER_OF_AN_HOUR_S).max(1.0);
         if changes / quarters >= LEADER_CHANGES {
-            let hours = (observed.time - begun) / 3600.0;
+            let hours = (observed.time - started) / 3600.0;
             why.push(format!("{} saw {changes} leader changes in {hours:.1} h", member.title()));
         }
     }
@@ -94,5 +99,8 @@ pub(super) fn leader_changes(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     let note = "for distant members, raise --heartbeat-interval and --election-timeout";
-    vec![Finding::new(Kind::LeaderChanges, "the leader changes frequently", why).fix("", note)]
+    vec![
+        Finding::new(FindingKind::LeaderChanges, "the leader changes frequently", why)
+            .fix("", note),
+    ]
 }

@@ -6,7 +6,7 @@ use super::members::endpoints;
 use crate::metrics::label;
 use crate::shell::word;
 use crate::words::count;
-use crate::{Finding, Kind, Member, Observed, Status};
+use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus};
 
 /// The percentage of the quota that triggers a finding. The server warns at the same level.
 const QUOTA_NEAR_PERCENT: u64 = 75;
@@ -27,10 +27,10 @@ pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
     let raised = raised.map(|alarm| {
         let id = alarm.member_id;
         let member = observed.members.iter().find(|member| member.id == id);
-        let title = member.map_or_else(|| format!("member {id:x}"), Member::title);
+        let title = member.map_or_else(|| format!("member {id:x}"), ObservedMember::title);
         let why = vec![format!("{title} has an active CORRUPT alarm")];
-        let finding = Finding::new(Kind::Corrupt, "the members' data is inconsistent", why);
-        if member.is_some_and(is_ours) {
+        let finding = Finding::new(FindingKind::Corrupt, "the members' data is inconsistent", why);
+        if member.is_some_and(is_quoin) {
             return finding
                 .fix("", "wait a few minutes: the member is rebuilt from its peers automatically")
                 .fix("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");
@@ -48,8 +48,8 @@ pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
 
 /// Reports disks that are full or nearly full.
 pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
-    let short = observed.answering().filter_map(|(member, status)| {
-        member.metrics.labelled("quoin_disk_available_bytes").find_map(|(labels, available)| {
+    let short = observed.responding().filter_map(|(member, status)| {
+        member.metrics.labeled("quoin_disk_available_bytes").find_map(|(labels, available)| {
             let (dir, available) = (label(labels, "dir")?, available as u64);
             // A snapshot from the leader is stored alongside the state that it replaces.
             let snapshot_bytes = if dir == "data" { status.db_bytes } else { 0 };
@@ -66,7 +66,7 @@ pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
     }
     let what = "a disk is full or nearly full; the member exits if a write fails";
     vec![
-        Finding::new(Kind::DiskFull, what, why)
+        Finding::new(FindingKind::DiskFull, what, why)
             .fix("df -h", "on the member's host: shows which file system is full")
             .fix(
                 "",
@@ -78,7 +78,7 @@ pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
 /// Reports a database that has reached its quota or is close to it.
 pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     let is_full = observed.alarms.iter().any(|alarm| alarm.name == "NOSPACE");
-    let used = observed.answering().filter(|(_, status)| status.quota_bytes > 0);
+    let used = observed.responding().filter(|(_, status)| status.quota_bytes > 0);
     let used = used.map(|(member, status)| {
         let percent = status.db_bytes.saturating_mul(100) / status.quota_bytes;
         (percent, member, status)
@@ -95,17 +95,17 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
         why.push(usage(percent, member, status));
     }
     let (kind, what) = match is_full {
-        true => (Kind::NoSpace, "the database has reached its quota"),
+        true => (FindingKind::NoSpace, "the database has reached its quota"),
         false if percent >= QUOTA_NEAR_PERCENT => {
-            (Kind::QuotaNear, "the database has nearly reached its quota")
+            (FindingKind::QuotaNear, "the database has nearly reached its quota")
         }
         false => return Vec::new(),
     };
-    let revision = observed.answering().map(|(_, status)| status.revision).max().unwrap_or(0);
+    let revision = observed.responding().map(|(_, status)| status.revision).max().unwrap_or(0);
     let mut finding = Finding::new(kind, what, why)
         .fix("etcdctl du", "shows which keys use the space")
         .fix(format!("etcdctl compaction --physical {revision}"), "discards old revisions");
-    if observed.answering().any(|(member, _)| !is_ours(member)) {
+    if observed.responding().any(|(member, _)| !is_quoin(member)) {
         let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
         finding = finding.fix(defrag, "reclaims the space; blocks each member while it runs");
     }
@@ -120,7 +120,7 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     ]
 }
 
-fn usage(percent: u64, member: &Member, status: &Status) -> String {
+fn usage(percent: u64, member: &ObservedMember, status: &ObservedStatus) -> String {
     let (bytes, quota) = (size(status.db_bytes), size(status.quota_bytes));
     let title = member.title();
     let free = status.db_bytes.saturating_sub(status.db_used_bytes);
@@ -133,17 +133,17 @@ fn usage(percent: u64, member: &Member, status: &Status) -> String {
 
 /// Returns whether a member runs quoin rather than etcd. etcd keeps free space in its database file
 /// until it is defragmented.
-fn is_ours(member: &Member) -> bool {
-    member.metrics.labelled("quoin_build_info").next().is_some()
+fn is_quoin(member: &ObservedMember) -> bool {
+    member.metrics.labeled("quoin_build_info").next().is_some()
 }
 
 /// Reports a long history that is not being compacted.
 pub(super) fn history(observed: &Observed) -> Vec<Finding> {
-    let told = observed.answering().filter_map(|(member, status)| {
+    let reported = observed.responding().filter_map(|(member, status)| {
         let compacted = member.metrics.value("etcd_debugging_mvcc_compact_revision")?;
         Some((status.revision.saturating_sub(compacted.max(0.0) as u64), status.revision))
     });
-    let Some((kept, revision)) = told.max() else { return Vec::new() };
+    let Some((kept, revision)) = reported.max() else { return Vec::new() };
     let Some(keys) = observed.keys else { return Vec::new() };
     if kept < HISTORY_MIN || kept < keys.saturating_mul(HISTORY_PER_KEY) {
         return Vec::new();
@@ -152,7 +152,7 @@ pub(super) fn history(observed: &Observed) -> Vec<Finding> {
     let why = vec![format!("{kept} revisions since the last compaction, for {keys}")];
     let note = "start the members with this flag to compact automatically";
     vec![
-        Finding::new(Kind::LongHistory, "the revision history needs compaction", why)
+        Finding::new(FindingKind::LongHistory, "the revision history needs compaction", why)
             .fix(format!("etcdctl compaction {revision}"), "discards old revisions")
             .fix("etcd --auto-compaction-retention=1h ...", note),
     ]
@@ -160,9 +160,9 @@ pub(super) fn history(observed: &Observed) -> Vec<Finding> {
 
 /// Reports etcd members whose database files are mostly unused space.
 pub(super) fn free(observed: &Observed) -> Vec<Finding> {
-    let wasteful = observed.answering().filter(|(member, status)| {
+    let wasteful = observed.responding().filter(|(member, status)| {
         let is_large = status.db_bytes >= FREE_MIN_BYTES;
-        is_large && status.db_used_bytes < status.db_bytes / 2 && !is_ours(member)
+        is_large && status.db_used_bytes < status.db_bytes / 2 && !is_quoin(member)
     });
     let why: Vec<String> = wasteful
         .map(|(member, status)| {
@@ -174,7 +174,7 @@ pub(super) fn free(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
-    let finding = Finding::new(Kind::FreeSpace, "much of the database file is unused", why);
+    let finding = Finding::new(FindingKind::FreeSpace, "much of the database file is unused", why);
     vec![finding.fix(defrag, "reclaims the space; blocks each member while it runs")]
 }
 
@@ -185,12 +185,12 @@ pub(super) fn large_values(observed: &Observed) -> Vec<Finding> {
     let largest = values.largest.iter();
     let mut why: Vec<String> =
         largest.map(|value| format!("{} is {}", word(&value.key), size(value.bytes))).collect();
-    let (large, looked_at) = (values.large, count(values.count, "value", "values"));
-    why.push(format!("larger than 500 kB: {large} of the {looked_at} examined"));
+    let (large, examined) = (values.large, count(values.count, "value", "values"));
+    why.push(format!("larger than 500 kB: {large} of the {examined} examined"));
     let delete = format!("etcdctl del -- {}", word(&first.key));
     let what = "some values are too large; every write replicates them to all members";
     vec![
-        Finding::new(Kind::LargeValue, what, why)
+        Finding::new(FindingKind::LargeValue, what, why)
             .fix("", "move them to an object store and keep only references here")
             .fix(delete, "if the key is not needed"),
     ]
@@ -205,7 +205,7 @@ pub(super) fn leases(observed: &Observed) -> Vec<Finding> {
     let why = vec![format!("{leases} leases, but only {}", count(keys, "key", "keys"))];
     let what = "clients are granting leases that they do not use";
     vec![
-        Finding::new(Kind::ForgottenLeases, what, why)
+        Finding::new(FindingKind::ForgottenLeases, what, why)
             .fix(
                 "etcdctl lease list",
                 "lists them; `lease timetolive --keys ID` shows attached keys",

@@ -4,7 +4,7 @@ use time::OffsetDateTime;
 use time::macros::format_description;
 
 use crate::words::list;
-use crate::{Certificate, Clock, Finding, Kind, Observed};
+use crate::{CertificateValidity, ClockOffset, Finding, FindingKind, Observed};
 
 /// The clock skew, in seconds, that triggers a finding. Servers report time in whole seconds.
 const CLOCK_DIFFERENCE_S: f64 = 2.0;
@@ -14,12 +14,12 @@ const DAY_S: u64 = 24 * 3600;
 
 /// Reports clock skew that exceeds the measurement uncertainty.
 pub(super) fn clocks(observed: &Observed) -> Vec<Finding> {
-    let told = observed.members.iter().filter_map(|it| Some((it.title(), it.clock?)));
-    let mut clocks: Vec<(String, Clock)> = told.collect();
+    let reported = observed.members.iter().filter_map(|it| Some((it.title(), it.clock?)));
+    let mut clocks: Vec<(String, ClockOffset)> = reported.collect();
     // Compare a single member with the local clock. With several members, only the skew between
     // them matters.
     if clocks.len() == 1 {
-        clocks.push(("this host".to_owned(), Clock { low_s: 0.0, high_s: 0.0 }));
+        clocks.push(("this host".to_owned(), ClockOffset { low_s: 0.0, high_s: 0.0 }));
     }
     let last = clocks.iter().max_by(|a, b| a.1.low_s.total_cmp(&b.1.low_s));
     let first = clocks.iter().min_by(|a, b| a.1.high_s.total_cmp(&b.1.high_s));
@@ -30,7 +30,7 @@ pub(super) fn clocks(observed: &Observed) -> Vec<Finding> {
     }
     let why = vec![format!("the clock of {ahead} is at least {difference:.0} s ahead of {behind}")];
     vec![
-        Finding::new(Kind::ClockSkew, "the hosts' clocks are not synchronized", why)
+        Finding::new(FindingKind::ClockSkew, "the hosts' clocks are not synchronized", why)
             .fix("timedatectl", "on each host: shows whether the clock is synchronized")
             .fix("systemctl restart chrony", "or whichever time service the host uses"),
     ]
@@ -41,18 +41,27 @@ pub(super) fn certificates(observed: &Observed) -> Vec<Finding> {
     let now = observed.time.max(0.0) as u64;
     let shown = observed.members.iter().flat_map(|member| &member.certificates);
     let shown = || shown.clone().chain(&observed.certificates);
-    let ended: Vec<&Certificate> = shown().filter(|it| it.ends <= now).collect();
-    let ending = shown().filter(|it| it.ends > now && it.ends - now < CERTIFICATE_DAYS * DAY_S);
-    let ending: Vec<&Certificate> = ending.collect();
+    let expired: Vec<&CertificateValidity> = shown().filter(|it| it.ends <= now).collect();
+    let expiring = shown().filter(|it| it.ends > now && it.ends - now < CERTIFICATE_DAYS * DAY_S);
+    let expiring: Vec<&CertificateValidity> = expiring.collect();
     let found = [
-        (Kind::CertificateExpired, "a certificate has expired and is no longer trusted", ended),
-        (Kind::CertificateEnding, "a certificate expires soon", ending),
+        (
+            FindingKind::CertificateExpired,
+            "a certificate has expired and is no longer trusted",
+            expired,
+        ),
+        (FindingKind::CertificateEnding, "a certificate expires soon", expiring),
     ];
     let found = found.into_iter().filter(|(_, _, certificates)| !certificates.is_empty());
     found.map(|(kind, what, certificates)| finding(kind, what, &certificates, now)).collect()
 }
 
-fn finding(kind: Kind, what: &str, certificates: &[&Certificate], now: u64) -> Finding {
+fn finding(
+    kind: FindingKind,
+    what: &str,
+    certificates: &[&CertificateValidity],
+    now: u64,
+) -> Finding {
     let mut ends: Vec<u64> = certificates.iter().map(|it| it.ends).collect();
     ends.sort_unstable();
     ends.dedup();

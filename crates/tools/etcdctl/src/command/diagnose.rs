@@ -15,7 +15,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::Validity;
-use quoin_diagnose::{Certificate, Diagnosis};
+use quoin_diagnose::{CertificateValidity, Diagnosis};
 
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;
@@ -80,9 +80,9 @@ fn seconds(time: SystemTime) -> f64 {
     time.duration_since(UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64())
 }
 
-fn certificate(holder: String, validity: Validity) -> Certificate {
+fn certificate(holder: String, validity: Validity) -> CertificateValidity {
     let (begins, ends) = (seconds(validity.begins) as u64, seconds(validity.ends) as u64);
-    Certificate { holder, begins, ends }
+    CertificateValidity { holder, begins, ends }
 }
 
 /// Strips the user and password from an endpoint URL.

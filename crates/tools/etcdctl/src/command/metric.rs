@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quoin_client::Tls;
 use quoin_client::v2::{Page, fetch_page};
-use quoin_diagnose::Metrics;
+use quoin_diagnose::ScrapedMetrics;
 use tokio::time::timeout;
 
 /// The timeout for fetching the metrics page.
@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// absent.
 pub(super) async fn ask(endpoint: &str, tls: Option<Tls>, name: &str) -> Option<f64> {
     let page = page(endpoint, tls, PATIENCE).await?;
-    Metrics::read(&String::from_utf8_lossy(&page.body)).value(name)
+    ScrapedMetrics::read(&String::from_utf8_lossy(&page.body)).value(name)
 }
 
 /// Fetches the metrics page, or returns `None` on an error or timeout.

@@ -9,7 +9,7 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_cli::exit::Exit;
 use quoin_client::{Client, certificate_of_file};
-use quoin_diagnose::{Alarm, Gap, Member, Observed, Values, Writes};
+use quoin_diagnose::{Alarm, Gap, Observed, ObservedMember, ValueStats, WriteStats};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -66,7 +66,7 @@ pub(super) async fn observe(globals: &Globals) -> Observed {
         looks.spawn(async move { (index, member::observe(&globals, target).await) });
     }
     let members = async {
-        let mut members: Vec<(usize, Member)> = Vec::new();
+        let mut members: Vec<(usize, ObservedMember)> = Vec::new();
         while let Some(member) = looks.join_next().await {
             members.extend(member.ok());
         }
@@ -116,7 +116,7 @@ fn targets(newest: Option<&Answer>, answers: &[&Answer]) -> Vec<Target> {
     let Some(list) = newest.and_then(|answer| answer.list.as_ref()) else {
         let endpoints = answers.iter().map(|answer| {
             let name = without_user(&answer.endpoint);
-            let member = Member { name, ..Member::default() };
+            let member = ObservedMember { name, ..ObservedMember::default() };
             Target { member, endpoints: vec![answer.endpoint.clone()], peer_urls: Vec::new() }
         });
         return endpoints.collect();
@@ -127,11 +127,11 @@ fn targets(newest: Option<&Answer>, answers: &[&Answer]) -> Vec<Target> {
         let given = answers.iter().filter(|answer| answer.header().member_id == listed.id);
         let given = given.map(|answer| answer.endpoint.clone());
         Target {
-            member: Member {
+            member: ObservedMember {
                 id: listed.id,
                 name: listed.name.clone(),
                 is_learner: listed.is_learner,
-                ..Member::default()
+                ..ObservedMember::default()
             },
             endpoints: given.chain(listed.client_ur_ls.iter().cloned()).collect(),
             peer_urls: listed.peer_ur_ls.clone(),
@@ -151,7 +151,7 @@ async fn look_inside(globals: &Globals, endpoints: Vec<String>, observed: &mut O
     };
     let (key, range_end) = (Bytes::from_static(ZERO), Bytes::from_static(ZERO));
     let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    let mut values = Values::default();
+    let mut values = ValueStats::default();
     let (alarms, leases, keys, writes, searched) = tokio::join!(
         client.alarm_list(),
         client.lease_list(),
@@ -201,7 +201,7 @@ fn gap(what: &str, why: &str) -> Gap {
 }
 
 /// Samples write activity by watching all keys for `WINDOW`.
-async fn writes(client: &Client) -> Result<Writes, Exit> {
+async fn writes(client: &Client) -> Result<WriteStats, Exit> {
     let (key, range_end) = (Bytes::from_static(ZERO), Bytes::from_static(ZERO));
     let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut watch = client.watcher().watch(request).await;
@@ -212,7 +212,7 @@ async fn writes(client: &Client) -> Result<Writes, Exit> {
     sample.take(&mut watch, begun + WINDOW).await?;
     let activities = sample.activities.iter();
     let keys = activities.map(|(key, (_, activity))| (key.to_vec(), activity.writes)).collect();
-    let mut writes = Writes::new(&keys, begun.elapsed().as_secs_f64());
+    let mut writes = WriteStats::new(&keys, begun.elapsed().as_secs_f64());
     if let Some(hot) = writes.hot.as_mut() {
         let mut writers: BTreeMap<&String, u64> = BTreeMap::new();
         let inside = sample.activities.iter().filter(|(key, _)| key.starts_with(&hot.prefix));
@@ -226,7 +226,7 @@ async fn writes(client: &Client) -> Result<Writes, Exit> {
 }
 
 /// Scans value sizes up to the byte budget. Returns whether the scan covered all keys.
-async fn search(client: &Client, values: &mut Values) -> Result<bool, Exit> {
+async fn search(client: &Client, values: &mut ValueStats) -> Result<bool, Exit> {
     let mut scan = Scan::of_prefix(client, &[], 0);
     scan.page_keys = FIRST_PAGE_KEYS;
     let mut read = 0;

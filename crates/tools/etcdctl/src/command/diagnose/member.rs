@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use quoin_api::etcdserverpb::{RangeRequest, StatusResponse};
 use quoin_client::{Client, Code, Error, certificate_of};
-use quoin_diagnose::{Clock, Member, Metrics, Status};
+use quoin_diagnose::{ClockOffset, ObservedMember, ObservedStatus, ScrapedMetrics};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,7 +23,7 @@ const PLACES_MAX: usize = 3;
 /// A member to probe.
 pub(super) struct Target {
     /// The member's identity from the member list.
-    pub(super) member: Member,
+    pub(super) member: ObservedMember,
     /// The client addresses to try, most preferred first.
     pub(super) endpoints: Vec<String>,
     /// The member's peer URLs.
@@ -31,7 +31,7 @@ pub(super) struct Target {
 }
 
 /// Probes a member and returns the observations.
-pub(super) async fn observe(globals: &Globals, target: Target) -> Member {
+pub(super) async fn observe(globals: &Globals, target: Target) -> ObservedMember {
     let mut member = target.member.clone();
     // Keep the partial observations on a timeout.
     let is_over = timeout(WHOLE, look(globals, &target, &mut member)).await.is_err();
@@ -41,7 +41,7 @@ pub(super) async fn observe(globals: &Globals, target: Target) -> Member {
     member
 }
 
-async fn look(globals: &Globals, target: &Target, member: &mut Member) {
+async fn look(globals: &Globals, target: &Target, member: &mut ObservedMember) {
     let tls = globals.tls();
     "no address is known".clone_into(&mut member.failure);
     let mut reached = None;
@@ -72,7 +72,7 @@ async fn look(globals: &Globals, target: &Target, member: &mut Member) {
         }
     };
     member.failure.clear();
-    member.status = Some(status_of(&status, &Metrics::default()));
+    member.status = Some(status_of(&status, &ScrapedMetrics::default()));
 
     (member.before, member.clock) = metrics(globals, endpoint).await;
     let begun = Instant::now();
@@ -99,7 +99,7 @@ async fn look(globals: &Globals, target: &Target, member: &mut Member) {
 
     let clock;
     (member.metrics, clock) = metrics(globals, endpoint).await;
-    member.clock = member.clock.into_iter().chain(clock).reduce(Clock::and);
+    member.clock = member.clock.into_iter().chain(clock).reduce(ClockOffset::and);
     let status = client.status(endpoint).await.unwrap_or(status);
     member.status = Some(status_of(&status, &member.metrics));
 }
@@ -118,11 +118,11 @@ fn reason(error: Error) -> String {
 }
 
 /// Converts a status response. Older servers report the quota only as a metric.
-fn status_of(status: &StatusResponse, metrics: &Metrics) -> Status {
+fn status_of(status: &StatusResponse, metrics: &ScrapedMetrics) -> ObservedStatus {
     let size = |bytes: i64| u64::try_from(bytes).unwrap_or(0);
     let header = status.header.unwrap_or_default();
     let quota = metrics.value("etcd_server_quota_backend_bytes").unwrap_or(0.0);
-    Status {
+    ObservedStatus {
         version: status.version.clone(),
         member_id: header.member_id,
         leader: status.leader,
@@ -140,22 +140,22 @@ fn status_of(status: &StatusResponse, metrics: &Metrics) -> Status {
 }
 
 /// Fetches a member's metrics, and estimates its clock offset from the `Date` header.
-async fn metrics(globals: &Globals, endpoint: &str) -> (Metrics, Option<Clock>) {
+async fn metrics(globals: &Globals, endpoint: &str) -> (ScrapedMetrics, Option<ClockOffset>) {
     let asked = seconds(SystemTime::now());
     let Some(page) = metric::page(endpoint, globals.tls(), CALL).await else {
-        return (Metrics::default(), None);
+        return (ScrapedMetrics::default(), None);
     };
     let answered = seconds(SystemTime::now());
     let clock = clock(&page.date, asked, answered);
-    (Metrics::read(&String::from_utf8_lossy(&page.body)), clock)
+    (ScrapedMetrics::read(&String::from_utf8_lossy(&page.body)), clock)
 }
 
 /// Bounds a server's clock offset from its HTTP `Date` header, given the local times at which the
 /// request was sent and the response arrived.
-fn clock(date: &str, asked: f64, answered: f64) -> Option<Clock> {
+fn clock(date: &str, asked: f64, answered: f64) -> Option<ClockOffset> {
     let date = OffsetDateTime::parse(date, &Rfc2822).ok()?.unix_timestamp() as f64;
     // The header is truncated to whole seconds.
-    Some(Clock { low_s: date - answered, high_s: date + 1.0 - asked })
+    Some(ClockOffset { low_s: date - answered, high_s: date + 1.0 - asked })
 }
 
 /// Measures round-trip times in milliseconds until `end`, using `Status` RPCs, which the member
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn clock_offset_is_bounded_by_date_resolution() {
         let date = "Thu, 01 Jan 1970 00:01:40 GMT";
-        assert_eq!(clock(date, 97.5, 98.0), Some(Clock { low_s: 2.0, high_s: 3.5 }));
+        assert_eq!(clock(date, 97.5, 98.0), Some(ClockOffset { low_s: 2.0, high_s: 3.5 }));
         assert_eq!(clock("", 97.5, 98.0), None);
     }
 
