@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Serialize, Serializer};
 
-use crate::shell::word;
+use crate::shell::shell_quote;
 
 /// The writes seen during the observation period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -69,7 +69,7 @@ impl WriteStats {
 }
 
 fn shown<S: Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&word(key))
+    serializer.serialize_str(&shell_quote(key))
 }
 
 #[cfg(test)]

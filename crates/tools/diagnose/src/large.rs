@@ -2,7 +2,7 @@
 
 use serde::{Serialize, Serializer};
 
-use crate::shell::word;
+use crate::shell::shell_quote;
 
 /// The size at which a value counts as large. The default request size limit is 1.5 MiB.
 const LARGE_BYTES: u64 = 500_000;
@@ -48,7 +48,7 @@ impl ValueStats {
 }
 
 fn shown<S: Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&word(key))
+    serializer.serialize_str(&shell_quote(key))
 }
 
 #[cfg(test)]

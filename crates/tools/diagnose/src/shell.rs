@@ -2,7 +2,7 @@
 //! commands into a shell.
 
 /// Quotes `bytes` as a single shell word that contains only printable ASCII.
-pub(crate) fn word(bytes: &[u8]) -> String {
+pub(crate) fn shell_quote(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._-:=@%+,".contains(byte);
     let is_shown = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'\'';
     let text: String = bytes.iter().map(|&byte| char::from(byte)).collect();
@@ -35,7 +35,7 @@ mod tests {
             (b"it's\\", "$'it\\047s\\\\'"),
             (b"\x1b[2J\xc3\xa4\n1", "$'\\033[2J\\303\\244\\0121'"),
         ] {
-            assert_eq!(word(bytes), expected);
+            assert_eq!(shell_quote(bytes), expected);
         }
     }
 }

@@ -117,13 +117,13 @@ fn missing_data_causes_no_findings() {
     check(
         |observed| {
             for member in &mut observed.members {
-                let told = ObservedStatus { leader: 1, ..ObservedStatus::default() };
+                let reported = ObservedStatus { leader: 1, ..ObservedStatus::default() };
                 *member = ObservedMember {
                     id: member.id,
                     name: "m".to_owned(),
                     ..ObservedMember::default()
                 };
-                member.status = Some(told);
+                member.status = Some(reported);
             }
             (observed.keys, observed.leases) = (None, None);
             (observed.writes, observed.values) = (None, None);

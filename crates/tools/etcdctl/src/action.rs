@@ -89,7 +89,7 @@ pub(crate) type Invocation = program::Invocation<Action>;
 /// The headings that group the commands in the top-level help.
 pub(crate) mod group {
     pub(crate) const KEY_VALUE: &str = "Key-value commands";
-    pub(crate) const LOOKING: &str = "Inspection and recovery commands (not in etcd)";
+    pub(crate) const INSPECTION: &str = "Inspection and recovery commands (not in etcd)";
     pub(crate) const CLUSTER: &str = "Cluster maintenance commands";
     pub(crate) const CONCURRENCY: &str = "Concurrency commands";
     pub(crate) const AUTHENTICATION: &str = "Authentication commands";

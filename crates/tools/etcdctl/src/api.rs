@@ -9,7 +9,7 @@ use quoin_cli::flags::{Argument, Flag, FlagKind};
 use crate::{command, globals};
 
 /// Connection and credential environment variables that only the v2 tool reads.
-const OWN_VARIABLES: [&str; 6] = [
+const V2_ENV_VARS: [&str; 6] = [
     "ETCDCTL_PEERS",
     "ETCDCTL_ENDPOINT",
     "ETCDCTL_CA_FILE",
@@ -21,14 +21,14 @@ const OWN_VARIABLES: [&str; 6] = [
 /// Returns whether `arguments` invoke a v2-only command or request its help.
 pub(crate) fn is_v2(arguments: &[Argument]) -> bool {
     let mut words = words(arguments);
-    let is_own = |word: &Argument| LISTED.iter().any(|(name, _)| name.as_bytes() == word);
+    let is_v2_only = |word: &Argument| LISTED.iter().any(|(name, _)| name.as_bytes() == word);
     match words.next() {
-        Some(word) if word == b"help" => words.next().is_some_and(is_own),
+        Some(word) if word == b"help" => words.next().is_some_and(is_v2_only),
         Some(word) if word == b"ls" => {
             let is_set = |name: &&str| std::env::var_os(name).is_some_and(|text| !text.is_empty());
-            OWN_VARIABLES.iter().any(is_set) || !command::is_readable(arguments)
+            V2_ENV_VARS.iter().any(is_set) || !command::parses_as_v3(arguments)
         }
-        Some(word) => is_own(word),
+        Some(word) => is_v2_only(word),
         None => false,
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn meant(line: &str, expected: bool) {
+    fn assert_v2(line: &str, expected: bool) {
         let words: Vec<Argument> =
             line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect();
         assert_eq!(is_v2(&words), expected, "{line}");
@@ -69,20 +69,20 @@ mod tests {
 
     #[test]
     fn command_selects_the_api() {
-        meant("set k v", true);
-        meant("--endpoints http://h:1 -o json ls", true);
-        meant("ls --sort /a", true);
-        meant("ls -r /a", false);
-        meant("help ls", false);
-        meant("--debug cluster-health", true);
-        meant("-u bob:x --no-sync mk k v", true);
-        meant("help exec-watch", true);
-        meant("get set", false);
-        meant("member list", false);
-        meant("put set set", false);
-        meant("--endpoints set", false);
-        meant("-- set", false);
-        meant("help get", false);
-        meant("", false);
+        assert_v2("set k v", true);
+        assert_v2("--endpoints http://h:1 -o json ls", true);
+        assert_v2("ls --sort /a", true);
+        assert_v2("ls -r /a", false);
+        assert_v2("help ls", false);
+        assert_v2("--debug cluster-health", true);
+        assert_v2("-u bob:x --no-sync mk k v", true);
+        assert_v2("help exec-watch", true);
+        assert_v2("get set", false);
+        assert_v2("member list", false);
+        assert_v2("put set set", false);
+        assert_v2("--endpoints set", false);
+        assert_v2("-- set", false);
+        assert_v2("help get", false);
+        assert_v2("", false);
     }
 }

@@ -66,7 +66,7 @@ pub(crate) static ROOT: Command = Command {
     shared_flags: globals::FLAGS,
     headings: &[
         group::KEY_VALUE,
-        group::LOOKING,
+        group::INSPECTION,
         group::CLUSTER,
         group::CONCURRENCY,
         group::AUTHENTICATION,
@@ -147,70 +147,72 @@ const MANUAL: Command = Command {
 pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
     match invocation.action() {
         Action::Group => output::print(&usage::help(&invocation.path)),
-        Action::Get => wait(get::run(invocation)),
-        Action::Put => wait(put::run(invocation)),
-        Action::Del => wait(del::run(invocation)),
-        Action::Txn => wait(transaction::run(invocation)),
-        Action::Compaction => wait(compaction::run(invocation)),
+        Action::Get => block_on(get::run(invocation)),
+        Action::Put => block_on(put::run(invocation)),
+        Action::Del => block_on(del::run(invocation)),
+        Action::Txn => block_on(transaction::run(invocation)),
+        Action::Compaction => block_on(compaction::run(invocation)),
         Action::Ls => ls(invocation),
-        Action::Tree => wait(list::tree(invocation)),
-        Action::Find => wait(find::run(invocation)),
-        Action::Du => wait(du::run(invocation)),
-        Action::History => wait(history::run(invocation)),
-        Action::Diff => wait(diff::run(invocation)),
-        Action::Undo => wait(undo::run(invocation)),
-        Action::Edit => wait(edit::run(invocation)),
-        Action::Top => wait(top::run(invocation)),
-        Action::Diagnose => wait(diagnose::run(invocation)),
-        Action::Console => wait(console::run(invocation)),
-        Action::MemberAdd => wait(member::add(invocation)),
-        Action::MemberRemove => wait(member::remove(invocation)),
-        Action::MemberUpdate => wait(member::update(invocation)),
-        Action::MemberList => wait(member::list(invocation)),
-        Action::MemberPromote => wait(member::promote(invocation)),
-        Action::EndpointHealth => wait(endpoint::health(invocation)),
-        Action::EndpointStatus => wait(endpoint::status(invocation)),
-        Action::EndpointHashKv => wait(endpoint::hash_kv(invocation)),
-        Action::Watch => wait(watch::run(invocation)),
-        Action::LeaseGrant => wait(lease::grant(invocation)),
-        Action::LeaseRevoke => wait(lease::revoke(invocation)),
-        Action::LeaseTimeToLive => wait(lease::time_to_live(invocation)),
-        Action::LeaseList => wait(lease::list(invocation)),
-        Action::LeaseKeepAlive => wait(lease::keep_alive(invocation)),
-        Action::AlarmList => wait(alarm::list(invocation)),
-        Action::AlarmDisarm => wait(alarm::disarm(invocation)),
+        Action::Tree => block_on(list::tree(invocation)),
+        Action::Find => block_on(find::run(invocation)),
+        Action::Du => block_on(du::run(invocation)),
+        Action::History => block_on(history::run(invocation)),
+        Action::Diff => block_on(diff::run(invocation)),
+        Action::Undo => block_on(undo::run(invocation)),
+        Action::Edit => block_on(edit::run(invocation)),
+        Action::Top => block_on(top::run(invocation)),
+        Action::Diagnose => block_on(diagnose::run(invocation)),
+        Action::Console => block_on(console::run(invocation)),
+        Action::MemberAdd => block_on(member::add(invocation)),
+        Action::MemberRemove => block_on(member::remove(invocation)),
+        Action::MemberUpdate => block_on(member::update(invocation)),
+        Action::MemberList => block_on(member::list(invocation)),
+        Action::MemberPromote => block_on(member::promote(invocation)),
+        Action::EndpointHealth => block_on(endpoint::health(invocation)),
+        Action::EndpointStatus => block_on(endpoint::status(invocation)),
+        Action::EndpointHashKv => block_on(endpoint::hash_kv(invocation)),
+        Action::Watch => block_on(watch::run(invocation)),
+        Action::LeaseGrant => block_on(lease::grant(invocation)),
+        Action::LeaseRevoke => block_on(lease::revoke(invocation)),
+        Action::LeaseTimeToLive => block_on(lease::time_to_live(invocation)),
+        Action::LeaseList => block_on(lease::list(invocation)),
+        Action::LeaseKeepAlive => block_on(lease::keep_alive(invocation)),
+        Action::AlarmList => block_on(alarm::list(invocation)),
+        Action::AlarmDisarm => block_on(alarm::disarm(invocation)),
         Action::Offline => offline::run(invocation),
-        Action::LimitSet => wait(limit::set(invocation)),
-        Action::LimitList => wait(limit::list(invocation)),
-        Action::LimitRemove => wait(limit::remove(invocation)),
+        Action::LimitSet => block_on(limit::set(invocation)),
+        Action::LimitList => block_on(limit::list(invocation)),
+        Action::LimitRemove => block_on(limit::remove(invocation)),
         Action::Defrag if !invocation.flags.text("data-dir").is_empty() => offline::run(invocation),
-        Action::Defrag => wait(defrag::run(invocation)),
-        Action::SnapshotSave => wait(snapshot::save(invocation)),
-        Action::CheckPerf => wait(check::perf(invocation)),
-        Action::CheckDatascale => wait(check::datascale(invocation)),
-        Action::MoveLeader => wait(move_leader::run(invocation)),
-        Action::DowngradeValidate => wait(downgrade::run(invocation, DowngradeAction::Validate)),
-        Action::DowngradeEnable => wait(downgrade::run(invocation, DowngradeAction::Enable)),
-        Action::DowngradeCancel => wait(downgrade::run(invocation, DowngradeAction::Cancel)),
-        Action::MakeMirror => wait(make_mirror::run(invocation)),
-        Action::Lock => wait(lock::lock(invocation)),
-        Action::Elect => wait(lock::elect(invocation)),
-        Action::AuthEnable => wait(auth::enable(invocation)),
-        Action::AuthDisable => wait(auth::disable(invocation)),
-        Action::AuthStatus => wait(auth::status(invocation)),
-        Action::UserAdd => wait(user::add(invocation)),
-        Action::UserDelete => wait(user::delete(invocation)),
-        Action::UserGet => wait(user::get(invocation)),
-        Action::UserList => wait(user::list(invocation)),
-        Action::UserPasswd => wait(user::passwd(invocation)),
-        Action::UserGrantRole => wait(user::grant_role(invocation)),
-        Action::UserRevokeRole => wait(user::revoke_role(invocation)),
-        Action::RoleAdd => wait(role::add(invocation)),
-        Action::RoleDelete => wait(role::delete(invocation)),
-        Action::RoleGet => wait(role::get(invocation)),
-        Action::RoleList => wait(role::list(invocation)),
-        Action::RoleGrantPermission => wait(role::grant_permission(invocation)),
-        Action::RoleRevokePermission => wait(role::revoke_permission(invocation)),
+        Action::Defrag => block_on(defrag::run(invocation)),
+        Action::SnapshotSave => block_on(snapshot::save(invocation)),
+        Action::CheckPerf => block_on(check::perf(invocation)),
+        Action::CheckDatascale => block_on(check::datascale(invocation)),
+        Action::MoveLeader => block_on(move_leader::run(invocation)),
+        Action::DowngradeValidate => {
+            block_on(downgrade::run(invocation, DowngradeAction::Validate))
+        }
+        Action::DowngradeEnable => block_on(downgrade::run(invocation, DowngradeAction::Enable)),
+        Action::DowngradeCancel => block_on(downgrade::run(invocation, DowngradeAction::Cancel)),
+        Action::MakeMirror => block_on(make_mirror::run(invocation)),
+        Action::Lock => block_on(lock::lock(invocation)),
+        Action::Elect => block_on(lock::elect(invocation)),
+        Action::AuthEnable => block_on(auth::enable(invocation)),
+        Action::AuthDisable => block_on(auth::disable(invocation)),
+        Action::AuthStatus => block_on(auth::status(invocation)),
+        Action::UserAdd => block_on(user::add(invocation)),
+        Action::UserDelete => block_on(user::delete(invocation)),
+        Action::UserGet => block_on(user::get(invocation)),
+        Action::UserList => block_on(user::list(invocation)),
+        Action::UserPasswd => block_on(user::passwd(invocation)),
+        Action::UserGrantRole => block_on(user::grant_role(invocation)),
+        Action::UserRevokeRole => block_on(user::revoke_role(invocation)),
+        Action::RoleAdd => block_on(role::add(invocation)),
+        Action::RoleDelete => block_on(role::delete(invocation)),
+        Action::RoleGet => block_on(role::get(invocation)),
+        Action::RoleList => block_on(role::list(invocation)),
+        Action::RoleGrantPermission => block_on(role::grant_permission(invocation)),
+        Action::RoleRevokePermission => block_on(role::revoke_permission(invocation)),
         Action::Completion => completion::run(&invocation.path, &invocation.arguments),
         Action::Version => version::run(),
         Action::Options => options::run(),
@@ -236,15 +238,15 @@ fn manual() -> Result<(), Exit> {
 
 /// Runs `ls`. If v3 has no such directory and `ETCDCTL_API` is unset, falls back to the v2 store.
 fn ls(invocation: &Invocation) -> Result<(), Exit> {
-    let found = wait(list::ls(invocation))?;
+    let found = block_on(list::ls(invocation))?;
     // v2 has no equivalent of these flags.
-    let is_known = !["separator", "depth", "name", "limit", "rev", "write-out"]
+    let is_v2_compatible = !["separator", "depth", "name", "limit", "rev", "write-out"]
         .iter()
         .any(|flag| invocation.flags.is_set(flag));
     if found.is_empty
         && get::fallback::is_api_open()
-        && is_known
-        && wait(async { Ok(found.servers.has_entries(&found.directory).await) })?
+        && is_v2_compatible
+        && block_on(async { Ok(found.servers.has_entries(&found.directory).await) })?
     {
         return v2::ls(&found.servers, found.directory, invocation.flags.bool("recursive"));
     }
@@ -252,13 +254,13 @@ fn ls(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 /// Returns whether `arguments` parse as a v3 command with valid flags.
-pub(crate) fn is_readable(arguments: &[Argument]) -> bool {
+pub(crate) fn parses_as_v3(arguments: &[Argument]) -> bool {
     tree::find(&ROOT, arguments.to_vec())
         .is_ok_and(|found| flags::parse(tree::flags_of(&found.path), found.rest).is_ok())
 }
 
 /// Runs an async command to completion on a new runtime.
-fn wait<T>(work: impl Future<Output = Result<T, Exit>>) -> Result<T, Exit> {
+fn block_on<T>(work: impl Future<Output = Result<T, Exit>>) -> Result<T, Exit> {
     // Commands mostly wait for the network, so one thread is enough.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(work);

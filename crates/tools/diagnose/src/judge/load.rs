@@ -1,7 +1,7 @@
 //! Checks for slow disks, slow networks, overload, and slow or failing requests.
 
 use crate::metrics::{LatencyCounts, label};
-use crate::shell::word;
+use crate::shell::shell_quote;
 use crate::{Finding, FindingKind, Observed, ObservedMember, ScrapedMetrics};
 
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
@@ -275,7 +275,7 @@ pub(super) fn hot_prefix(observed: &Observed) -> Vec<Finding> {
         "" => String::new(),
         writer => format!(", mostly by {writer}"),
     };
-    let (prefix, percent) = (word(&hot.prefix), share * 100.0);
+    let (prefix, percent) = (shell_quote(&hot.prefix), share * 100.0);
     let why = vec![format!("{rate:.0} writes per second, {percent:.0}% of all writes{by}")];
     vec![
         Finding::new(FindingKind::HotPrefix, format!("most writes go to {prefix}"), why)

@@ -1,7 +1,7 @@
 //! Checks of individual members: reachability, lag, version and learner status.
 
 use crate::metrics::label;
-use crate::shell::word;
+use crate::shell::shell_quote;
 use crate::words::{count, list};
 use crate::{Finding, FindingKind, Observed, ObservedMember};
 
@@ -171,5 +171,5 @@ pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
 /// Returns the endpoints of the responding members as a shell-quoted `--endpoints` value.
 pub(super) fn endpoints(observed: &Observed) -> String {
     let endpoints: Vec<&str> = observed.responding().map(|(it, _)| it.endpoint.as_str()).collect();
-    word(endpoints.join(",").as_bytes())
+    shell_quote(endpoints.join(",").as_bytes())
 }

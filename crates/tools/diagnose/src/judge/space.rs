@@ -4,7 +4,7 @@ use quoin_gocompat::size;
 
 use super::members::endpoints;
 use crate::metrics::label;
-use crate::shell::word;
+use crate::shell::shell_quote;
 use crate::words::count;
 use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus};
 
@@ -183,11 +183,12 @@ pub(super) fn large_values(observed: &Observed) -> Vec<Finding> {
     let Some(values) = observed.values.as_ref() else { return Vec::new() };
     let Some(first) = values.largest.first() else { return Vec::new() };
     let largest = values.largest.iter();
-    let mut why: Vec<String> =
-        largest.map(|value| format!("{} is {}", word(&value.key), size(value.bytes))).collect();
+    let mut why: Vec<String> = largest
+        .map(|value| format!("{} is {}", shell_quote(&value.key), size(value.bytes)))
+        .collect();
     let (large, examined) = (values.large, count(values.count, "value", "values"));
     why.push(format!("larger than 500 kB: {large} of the {examined} examined"));
-    let delete = format!("etcdctl del -- {}", word(&first.key));
+    let delete = format!("etcdctl del -- {}", shell_quote(&first.key));
     let what = "some values are too large; every write replicates them to all members";
     vec![
         Finding::new(FindingKind::LargeValue, what, why)

@@ -36,7 +36,7 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 pub(super) async fn enable(invocation: &Invocation) -> Result<(), Exit> {
-    refuse_arguments(invocation, "enable")?;
+    reject_arguments(invocation, "enable")?;
     let client = Globals::read(invocation).await?.client().await?;
     let mut enabled = client.auth(AuthEnableRequest {}).await;
     if matches!(&enabled, Err(Error::Server(Known::RootRoleNotExist))) {
@@ -52,20 +52,20 @@ pub(super) async fn enable(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 pub(super) async fn disable(invocation: &Invocation) -> Result<(), Exit> {
-    refuse_arguments(invocation, "disable")?;
+    reject_arguments(invocation, "disable")?;
     let client = Globals::read(invocation).await?.client().await?;
     client.auth(AuthDisableRequest {}).await.map_err(refused)?;
     output::print("Authentication Disabled\n")
 }
 
 pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
-    refuse_arguments(invocation, "status")?;
+    reject_arguments(invocation, "status")?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.auth(AuthStatusRequest {}).await.map_err(refused)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
-fn refuse_arguments(invocation: &Invocation, name: &str) -> Result<(), Exit> {
+fn reject_arguments(invocation: &Invocation, name: &str) -> Result<(), Exit> {
     if invocation.arguments.is_empty() {
         return Ok(());
     }

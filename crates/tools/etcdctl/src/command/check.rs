@@ -103,7 +103,7 @@ pub(crate) const COMMAND: Command = Command {
 
 const PERF_SECONDS: u64 = 60;
 /// The timeout for deleting the check's keys.
-const CLEANUP: Duration = Duration::from_secs(30);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The workload size selected by `--load`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,12 +159,12 @@ pub(super) async fn perf(invocation: &Invocation) -> Result<(), Exit> {
     process::raise_file_limit();
     let size = Size::read(&invocation.flags)?;
     let check = Check::new(invocation, size).await?;
-    check.refuse_keys("'").await?;
-    let pace = Pace::Rate { each_second: size.rate(), seconds: PERF_SECONDS };
+    check.ensure_prefix_is_empty("'").await?;
+    let pace = Pace::Rate { per_second: size.rate(), seconds: PERF_SECONDS };
     let report = check.run(pace, 256, 1024).await?;
     // Clean up before printing the result, so that no keys remain even if printing fails.
     check.clean_up().await?;
-    let (text, passed) = report.judge(size.rate());
+    let (text, passed) = report.evaluate(size.rate());
     output::print(&text)?;
     if passed { Ok(()) } else { Err(Exit::silent()) }
 }
@@ -173,7 +173,7 @@ pub(super) async fn datascale(invocation: &Invocation) -> Result<(), Exit> {
     process::raise_file_limit();
     let size = Size::read(&invocation.flags)?;
     let check = Check::new(invocation, size).await?;
-    check.refuse_keys("").await?;
+    check.ensure_prefix_is_empty("").await?;
     let endpoint = check.globals.endpoints.first().cloned().unwrap_or_default();
     let before = check.memory(&endpoint, "before").await?;
     let (keys, workers) = (size.keys(), size.workers());
@@ -213,7 +213,7 @@ impl Check {
     }
 
     /// Fails if any key has the check's prefix. `mark` quotes the suggested command in the message.
-    async fn refuse_keys(&self, mark: &str) -> Result<(), Exit> {
+    async fn ensure_prefix_is_empty(&self, mark: &str) -> Result<(), Exit> {
         let (key, range_end) = self.keys();
         let request = RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() };
         if self.clients[0].range(request).await.map_err(refused)?.kvs.is_empty() {
@@ -267,7 +267,7 @@ impl Check {
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         // The load may have exhausted a rate limit.
         let delete = throttle::retry(|| client.delete_range(request.clone()));
-        let deleted = match tokio::time::timeout(CLEANUP, delete).await {
+        let deleted = match tokio::time::timeout(CLEANUP_TIMEOUT, delete).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("context deadline exceeded".to_owned()),

@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 use quoin_gocompat::{quote, system_error};
 
 /// Describes an exit status as Go does, such as `exit status 1` or `signal: killed`.
-pub(super) fn ending(status: ExitStatus) -> String {
+pub(super) fn describe_exit(status: ExitStatus) -> String {
     let Some(signal) = status.signal() else {
         return format!("exit status {}", status.code().unwrap_or(0));
     };
@@ -26,7 +26,7 @@ pub(super) fn ending(status: ExitStatus) -> String {
 }
 
 /// Describes a failure to spawn `program` as Go does.
-pub(super) fn not_started(program: &[u8], error: &io::Error) -> String {
+pub(super) fn describe_spawn_error(program: &[u8], error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::NotFound && !program.contains(&b'/') {
         return format!("exec: {}: executable file not found in $PATH", quote(program));
     }

@@ -20,7 +20,7 @@ static FLAGS: &[Flag] = &[
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options]",
     short: "Serves a web console for the cluster and prints its URL",
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
     ..Command::new("console", Action::Console)

@@ -31,9 +31,9 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
             globals.client_of(vec![endpoint.clone()], "etcd-client").await.map_err(unmade)?;
         let _progress = Progress::start("defragmenting", Measure::Time);
         let start = Instant::now();
-        let answer = client.defragment(&endpoint).await;
+        let result = client.defragment(&endpoint).await;
         let took = GoDuration::from(start.elapsed());
-        match answer {
+        match result {
             Ok(_) => {
                 let what = "Finished defragmenting etcd member";
                 output::print(&format!("{what}[{endpoint}]. took {took}\n"))?;

@@ -59,12 +59,12 @@ pub(crate) const IN_TXN: Command = Command { flags: REQUEST_FLAGS, ..COMMAND };
 pub(crate) const ASK_VARIABLE: &str = "ETCDCTL_ASK";
 
 /// The delay that lets the user cancel a range delete given without `--range`.
-const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
+const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
-    let is_asked = is_asked(flags)? && confirm::is_possible();
-    let (request, is_unsure) = read(flags, &invocation.arguments)?;
+    let should_confirm = should_confirm(flags)? && confirm::is_possible();
+    let (request, is_implicit_range) = read(flags, &invocation.arguments)?;
     if flags.bool("dry-run") {
         let globals = Globals::read(invocation).await?;
         let client = globals.client().await?;
@@ -82,12 +82,12 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         }
         return output::with(|output| globals.printer.print(output, &response));
     }
-    if is_unsure && !is_asked {
-        pause(&invocation.arguments);
+    if is_implicit_range && !should_confirm {
+        warn_and_delay(&invocation.arguments);
     }
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
-    if is_asked && !request.range_end.is_empty() {
+    if should_confirm && !request.range_end.is_empty() {
         let counted = DeleteRangeRequest { prev_kv: false, ..request.clone() };
         let count = would_delete(&client, counted).await?.deleted;
         let mut what = confirm::keys(u64::try_from(count).unwrap_or(0));
@@ -109,7 +109,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 /// Returns whether the flags or the environment request a confirmation prompt.
-fn is_asked(flags: &FlagValues) -> Result<bool, Exit> {
+fn should_confirm(flags: &FlagValues) -> Result<bool, Exit> {
     if flags.bool("yes") || flags.is_set("ask") {
         return Ok(flags.bool("ask") && !flags.bool("yes"));
     }
@@ -140,9 +140,9 @@ pub(crate) fn request(
     flags: &FlagValues,
     arguments: &[Argument],
 ) -> Result<DeleteRangeRequest, Exit> {
-    let (request, is_unsure) = read(flags, arguments)?;
-    if is_unsure {
-        pause(arguments);
+    let (request, is_implicit_range) = read(flags, arguments)?;
+    if is_implicit_range {
+        warn_and_delay(arguments);
     }
     Ok(request)
 }
@@ -157,12 +157,12 @@ fn read(flags: &FlagValues, arguments: &[Argument]) -> Result<(DeleteRangeReques
     };
     check_choice(flags)?;
     let Keys { key, range_end } = Keys::read(key, more, flags)?;
-    let is_unsure = !more.is_empty() && !flags.bool("range");
-    Ok((DeleteRangeRequest { key, range_end, prev_kv: flags.bool("prev-kv") }, is_unsure))
+    let is_implicit_range = !more.is_empty() && !flags.bool("range");
+    Ok((DeleteRangeRequest { key, range_end, prev_kv: flags.bool("prev-kv") }, is_implicit_range))
 }
 
 /// Warns that a range will be deleted, then sleeps so that the user can interrupt.
-fn pause(arguments: &[Argument]) {
+fn warn_and_delay(arguments: &[Argument]) {
     let [key, end] = arguments else {
         return;
     };
@@ -172,5 +172,5 @@ fn pause(arguments: &[Argument]) {
         quote(key),
         quote(end)
     ));
-    std::thread::sleep(SECOND_THOUGHTS);
+    std::thread::sleep(RANGE_DELETE_DELAY);
 }

@@ -42,18 +42,18 @@ pub(crate) const COMMAND: Command = Command {
     arguments: "[options]",
     short: "Finds problems in the cluster and suggests fixes",
     long: HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
     ..Command::new("diagnose", Action::Diagnose)
 };
 
 /// The timeout for one RPC.
-const CALL: Duration = Duration::from_secs(3);
+const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for probing one member, or for inspecting the cluster's data.
-const WHOLE: Duration = Duration::from_millis(6500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(6500);
 /// The sampling window for metric counters and watched writes.
-const WINDOW: Duration = Duration::from_secs(2);
+const SAMPLE_WINDOW: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {

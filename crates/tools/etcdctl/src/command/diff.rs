@@ -51,7 +51,7 @@ pub(crate) const COMMAND: Command = Command {
     arguments: "(--rev=<revision> | --dest=<endpoint>) [options] [prefix]",
     short: "Shows which keys differ between two revisions or clusters",
     long: HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
     ..Command::new("diff", Action::Diff)
@@ -133,20 +133,20 @@ impl Row for Difference {
 
 /// An async iterator over the differences between two states, in key order.
 pub(super) struct Differences<'a, S> {
-    old: Keys<'a, S>,
-    new: Keys<'a, S>,
+    old: KeyCursor<'a, S>,
+    new: KeyCursor<'a, S>,
 }
 
 impl<'a, S: Store> Differences<'a, S> {
     pub(super) fn new(old: Scan<'a, S>, new: Scan<'a, S>) -> Self {
-        Self { old: Keys::new(old), new: Keys::new(new) }
+        Self { old: KeyCursor::new(old), new: KeyCursor::new(new) }
     }
 
     /// Compares values instead of `mod_revision`, for states of two different clusters.
     fn of_values(old: Scan<'a, S>, new: Scan<'a, S>) -> Self {
         let [old, new] = [old, new].map(|mut scan| {
             scan.page_keys = 1;
-            Keys { has_values: true, ..Keys::new(scan) }
+            KeyCursor { has_values: true, ..KeyCursor::new(scan) }
         });
         Self { old, new }
     }
@@ -180,14 +180,14 @@ impl<'a, S: Store> Differences<'a, S> {
 }
 
 /// A peekable cursor over the keys of a paginated scan.
-struct Keys<'a, S> {
+struct KeyCursor<'a, S> {
     scan: Scan<'a, S>,
     page: IntoIter<KeyValue>,
     head: Option<KeyValue>,
     has_values: bool,
 }
 
-impl<'a, S: Store> Keys<'a, S> {
+impl<'a, S: Store> KeyCursor<'a, S> {
     fn new(scan: Scan<'a, S>) -> Self {
         Self { scan, page: Vec::new().into_iter(), head: None, has_values: false }
     }
@@ -209,9 +209,9 @@ impl<'a, S: Store> Keys<'a, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::fake::Fake;
+    use crate::command::fake::FakeStore;
 
-    async fn lines(store: &Fake, prefix: &str, from: i64, to: i64) -> String {
+    async fn lines(store: &FakeStore, prefix: &str, from: i64, to: i64) -> String {
         let old = Scan::of_prefix(store, prefix.as_bytes(), from);
         let mut differences = Differences::new(old, Scan::of_prefix(store, prefix.as_bytes(), to));
         let mut lines = Vec::new();
@@ -223,7 +223,7 @@ mod tests {
 
     #[tokio::test]
     async fn added_changed_and_deleted_keys_are_listed() {
-        let store = Fake::default();
+        let store = FakeStore::default();
         for i in 0..2500 {
             store.put(&format!("k{i:04}"), "");
         }

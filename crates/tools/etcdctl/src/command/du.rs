@@ -49,7 +49,7 @@ pub(crate) const COMMAND: Command = Command {
     arguments: "[options] [directory]",
     short: "Shows the key count and size of each entry of a directory",
     long: HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
     ..Command::new("du", Action::Du)
@@ -123,17 +123,17 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let client = globals.silent_client().await?;
     let prefix = directory(&given, &separator);
     let paths = Paths { prefix_len: prefix.len(), separator, depth };
-    let mut count = Count::new(&client, &prefix, paths, flags.int("rev"), is_human);
+    let mut count = UsageCounter::new(&client, &prefix, paths, flags.int("rev"), is_human);
     let _progress = rows.progress("counting", Measure::Keys);
-    let mut is_begun = false;
+    let mut has_started = false;
     while let Some(usages) = count.next().await? {
         output::with(|output| {
-            if !is_begun {
+            if !has_started {
                 rows.begin(output, count.revision)?;
             }
             rows.write(output, &usages)
         })?;
-        is_begun = true;
+        has_started = true;
     }
     output::with(|output| {
         if !rows.is_json {
@@ -143,7 +143,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     })
 }
 
-struct Count<'a, S> {
+struct UsageCounter<'a, S> {
     scan: Scan<'a, S>,
     paths: Paths,
     /// The entry that the client-side scan is accumulating.
@@ -153,10 +153,10 @@ struct Count<'a, S> {
     server_start: Option<Bytes>,
     /// The revision of the latest page.
     revision: i64,
-    is_over: bool,
+    is_done: bool,
 }
 
-impl Count<'_, Client> {
+impl UsageCounter<'_, Client> {
     /// Returns the next batch of entries, or `None` after the last one.
     async fn next(&mut self) -> Result<Option<Vec<Usage>>, Exit> {
         let Some(start) = self.server_start.take() else { return self.scan_page().await };
@@ -176,11 +176,11 @@ impl Count<'_, Client> {
             }
             Err(error) => return Err(refused(error)),
         };
-        self.is_over = page.next.is_empty();
-        if !self.is_over && page.next <= start {
+        self.is_done = page.next.is_empty();
+        if !self.is_done && page.next <= start {
             return Err(Exit::failure("the server sent keys outside of the range"));
         }
-        self.server_start = (!self.is_over).then_some(page.next);
+        self.server_start = (!self.is_done).then_some(page.next);
         self.revision = page.header.map_or(0, |header| header.revision);
         self.total.history_bytes.get_or_insert(0);
         let usages = page.entries.iter().map(|entry| {
@@ -195,26 +195,26 @@ impl Count<'_, Client> {
     }
 }
 
-impl<'a, S: Store> Count<'a, S> {
+impl<'a, S: Store> UsageCounter<'a, S> {
     fn new(store: &'a S, prefix: &[u8], paths: Paths, revision: i64, is_human: bool) -> Self {
         let mut scan = Scan::of_prefix(store, prefix, revision);
         scan.page_keys = FIRST_PAGE_KEYS;
         let path = Bytes::copy_from_slice(prefix);
         let total = Usage { path, is_human, ..Usage::default() };
         let server_start = (revision <= 0).then(Bytes::new);
-        Self { scan, paths, current: None, total, server_start, revision, is_over: false }
+        Self { scan, paths, current: None, total, server_start, revision, is_done: false }
     }
 
     /// Scans one page of keys and returns the entries that it completed, or `None` after the last
     /// page.
     async fn scan_page(&mut self) -> Result<Option<Vec<Usage>>, Exit> {
-        if self.is_over {
+        if self.is_done {
             return Ok(None);
         }
         let pairs = self.scan.page(false).await?;
         self.revision = self.scan.revision();
         progress::advance(pairs.len() as u64);
-        let mut ended = Vec::new();
+        let mut completed = Vec::new();
         let mut bytes = 0;
         for pair in &pairs {
             bytes += (pair.key.len() + pair.value.len()) as u64;
@@ -229,14 +229,14 @@ impl<'a, S: Store> Count<'a, S> {
             let (path, is_human) = (entry.path, self.total.is_human);
             let mut usage = Usage { path, is_human, ..Usage::default() };
             usage.add(pair);
-            ended.extend(self.current.replace(usage));
+            completed.extend(self.current.replace(usage));
         }
         if pairs.is_empty() {
-            self.is_over = true;
-            ended.extend(self.current.take());
+            self.is_done = true;
+            completed.extend(self.current.take());
         }
         self.scan.page_keys = next_page_keys(pairs.len() as u64, bytes);
-        Ok(Some(ended))
+        Ok(Some(completed))
     }
 }
 
@@ -250,11 +250,11 @@ pub(super) fn next_page_keys(keys: u64, bytes: u64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::fake::Fake;
+    use crate::command::fake::FakeStore;
 
-    async fn lines(store: &Fake, prefix: &str, depth: usize) -> String {
+    async fn lines(store: &FakeStore, prefix: &str, depth: usize) -> String {
         let paths = Paths { prefix_len: prefix.len(), separator: b"/".to_vec(), depth };
-        let mut count = Count::new(store, prefix.as_bytes(), paths, 0, false);
+        let mut count = UsageCounter::new(store, prefix.as_bytes(), paths, 0, false);
         let mut lines = Vec::new();
         while let Some(usages) = count.scan_page().await.unwrap() {
             lines.extend(usages.iter().flat_map(|usage| usage.line(false)));
@@ -265,7 +265,7 @@ mod tests {
 
     #[tokio::test]
     async fn usage_is_summed_per_entry() {
-        let store = Fake::default();
+        let store = FakeStore::default();
         for i in 0..100 {
             store.put(&format!("/a/{i:02}"), "12345");
         }

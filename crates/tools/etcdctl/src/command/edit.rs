@@ -23,7 +23,7 @@ use quoin_kubernetes::Editable;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::child::ending;
+use super::child::describe_exit;
 use super::key::is_at;
 use super::scan::read_one;
 use crate::action::{Action, Command, Invocation, group};
@@ -46,7 +46,7 @@ pub(crate) const COMMAND: Command = Command {
     arguments: "<key>",
     short: "Opens the value of a key in an editor",
     long: HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     exact_match_only: true,
     ..Command::new("edit", Action::Edit)
 };
@@ -150,7 +150,10 @@ fn edit(path: &PathBuf) -> Result<Vec<u8>, Exit> {
     let status = Program::new("sh").args(["-c", &script, "sh"]).arg(path).status()?;
     if !status.success() {
         fs::remove_file(path).ok();
-        return Err(Exit::failure(format!("nothing was stored: {editor}: {}", ending(status))));
+        return Err(Exit::failure(format!(
+            "nothing was stored: {editor}: {}",
+            describe_exit(status)
+        )));
     }
     let edited = read_file(path, EDITED_BYTES_MAX);
     edited

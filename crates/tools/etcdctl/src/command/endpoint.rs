@@ -83,9 +83,9 @@ async fn check_health(globals: &Globals, endpoint: String) -> Health {
         key: "health".into(),
         ..quoin_api::etcdserverpb::RangeRequest::default()
     };
-    let answer = client.range(request).await;
+    let result = client.range(request).await;
     let took = GoDuration::from(start.elapsed()).to_string();
-    let error = match answer {
+    let error = match result {
         // A permission error still shows that the request reached a working cluster.
         Ok(_) | Err(Error::Server(Known::PermissionDenied)) => alarms(&client).await,
         Err(error) => error.to_string(),

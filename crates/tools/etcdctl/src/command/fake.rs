@@ -26,7 +26,7 @@ struct Change {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Fake {
+pub(super) struct FakeStore {
     changes: RefCell<Vec<Change>>,
     compacted: Cell<i64>,
     /// The leases that have not expired.
@@ -37,10 +37,10 @@ pub(super) struct Fake {
     /// The total number of keys counted at past revisions. A real server must visit each of them.
     pub(super) counted_in_past: Cell<usize>,
     /// Concurrent writes to inject before the next transaction that has comparisons.
-    pub(super) rivals: RefCell<Vec<(String, String)>>,
+    pub(super) concurrent_writes: RefCell<Vec<(String, String)>>,
 }
 
-impl Fake {
+impl FakeStore {
     /// Returns the latest revision. An empty store is at revision 1.
     pub(super) fn revision(&self) -> i64 {
         self.changes.borrow().last().map_or(1, |change| change.revision)
@@ -93,7 +93,7 @@ impl Fake {
     }
 }
 
-impl Store for Fake {
+impl Store for FakeStore {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         self.requests.set(self.requests.get() + 1);
         let newest = self.revision();
@@ -104,13 +104,13 @@ impl Store for Fake {
         if revision > newest {
             return Err(Error::Server(Known::FutureRevision));
         }
-        let is_meant = |key: &Bytes| match &request.range_end[..] {
+        let in_range = |key: &Bytes| match &request.range_end[..] {
             b"" => *key == request.key,
             b"\0" => *key >= request.key,
             end => *key >= request.key && &key[..] < end,
         };
         let mut kvs: Vec<KeyValue> =
-            self.at(revision).into_values().filter(|pair| is_meant(&pair.key)).collect();
+            self.at(revision).into_values().filter(|pair| in_range(&pair.key)).collect();
         let count = kvs.len();
         if revision < newest {
             self.counted_in_past.set(self.counted_in_past.get() + count);
@@ -140,7 +140,7 @@ impl Store for Fake {
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         // Inject the concurrent writes between the command's last read and its first write.
         if !request.compare.is_empty() {
-            for (key, value) in self.rivals.take() {
+            for (key, value) in self.concurrent_writes.take() {
                 self.put(&key, &value);
             }
         }

@@ -31,7 +31,7 @@ pub(crate) const COMMAND: Command = Command {
     arguments: "[options] [pattern]",
     short: "Lists the keys that match a pattern",
     long: HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: &[SEPARATOR, NAME, LIMIT, REV],
     exact_match_only: true,
     ..Command::new("find", Action::Find)
@@ -51,7 +51,9 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| rows.begin(output, search.scan.revision()))?;
     let mut left = limit.unwrap_or(usize::MAX);
     while let Some(mut keys) = page {
-        keys.retain(|key| is_like(parts(key, &separator).last().unwrap_or(key), name.as_bytes()));
+        keys.retain(|key| {
+            is_like(segments(key, &separator).last().unwrap_or(key), name.as_bytes())
+        });
         let entry = |path| Entry { path, is_directory: false };
         let entries: Vec<Entry> = keys.into_iter().take(left).map(entry).collect();
         output::with(|output| rows.write(output, &entries))?;
@@ -69,9 +71,9 @@ struct Search<'a, S> {
 
 impl<'a, S: Store> Search<'a, S> {
     fn new(store: &'a S, pattern: &'a [u8], separator: &'a [u8], revision: i64) -> Self {
-        let mut scan = Scan::of_prefix(store, literal_head(pattern), revision);
+        let mut scan = Scan::of_prefix(store, literal_prefix(pattern), revision);
         scan.page_keys = FIRST_PAGE_KEYS;
-        let mut pattern: Vec<&[u8]> = parts(pattern, separator).collect();
+        let mut pattern: Vec<&[u8]> = segments(pattern, separator).collect();
         if let Some(last @ []) = pattern.last_mut() {
             *last = b"*";
         }
@@ -88,10 +90,10 @@ impl<'a, S: Store> Search<'a, S> {
         let (mut keys, mut needed) = (Vec::new(), 0);
         for pair in page {
             match self.compare(&pair.key) {
-                Verdict::Match => keys.push(pair.key),
-                Verdict::Mismatch => needed += 1,
-                Verdict::Seek(key) => self.scan.seek(key.into()),
-                Verdict::Skip(length) => self.scan.skip(&pair.key[..length]),
+                KeyMatch::Match => keys.push(pair.key),
+                KeyMatch::Mismatch => needed += 1,
+                KeyMatch::Seek(key) => self.scan.seek(key.into()),
+                KeyMatch::Skip(length) => self.scan.skip(&pair.key[..length]),
             }
         }
         // Size the next page by the number of keys in this one that a seek could not have skipped.
@@ -100,32 +102,32 @@ impl<'a, S: Store> Search<'a, S> {
         Ok(Some(keys))
     }
 
-    fn compare(&self, key: &[u8]) -> Verdict {
-        let (mut names, mut start) = (parts(key, self.separator), 0);
+    fn compare(&self, key: &[u8]) -> KeyMatch {
+        let (mut names, mut start) = (segments(key, self.separator), 0);
         for pattern in &self.pattern {
-            let Some(name) = names.next() else { return Verdict::Mismatch };
+            let Some(name) = names.next() else { return KeyMatch::Mismatch };
             let end = start + name.len() + self.separator.len();
             if is_like(name, pattern) {
                 start = end;
                 continue;
             }
-            let (head, rest) = (literal_head(pattern), &key[start..]);
+            let (head, rest) = (literal_prefix(pattern), &key[start..]);
             return if rest < head {
-                Verdict::Seek([&key[..start], head].concat())
+                KeyMatch::Seek([&key[..start], head].concat())
             } else if !rest.starts_with(head) {
-                Verdict::Skip(start)
+                KeyMatch::Skip(start)
             } else if end <= key.len() {
-                Verdict::Skip(end)
+                KeyMatch::Skip(end)
             } else {
-                Verdict::Mismatch
+                KeyMatch::Mismatch
             };
         }
-        Verdict::Match
+        KeyMatch::Match
     }
 }
 
 /// The result of matching a key, including how far the scan can skip ahead.
-enum Verdict {
+enum KeyMatch {
     Match,
     Mismatch,
     /// A mismatch. The next possible match is at or after this key.
@@ -135,11 +137,11 @@ enum Verdict {
 }
 
 /// Returns the part of `pattern` before the first wildcard.
-fn literal_head(pattern: &[u8]) -> &[u8] {
+fn literal_prefix(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| b"*?".contains(byte)).next().unwrap_or_default()
 }
 
-fn parts<'a>(path: &'a [u8], separator: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+fn segments<'a>(path: &'a [u8], separator: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
     let mut rest = Some(path);
     std::iter::from_fn(move || {
         let path = rest?;
@@ -152,10 +154,10 @@ fn parts<'a>(path: &'a [u8], separator: &'a [u8]) -> impl Iterator<Item = &'a [u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::fake::Fake;
+    use crate::command::fake::FakeStore;
 
     /// Returns the matching keys and the number of pages read.
-    async fn find(store: &Fake, pattern: &str) -> (Vec<Bytes>, usize) {
+    async fn find(store: &FakeStore, pattern: &str) -> (Vec<Bytes>, usize) {
         let mut search = Search::new(store, pattern.as_bytes(), b"/", 0);
         let mut pages = Vec::new();
         while let Some(keys) = search.next().await.unwrap() {
@@ -171,7 +173,7 @@ mod tests {
             let length = random.usize(1..7);
             (0..length).map(|_| char::from(*random.choice(letters).unwrap())).collect()
         };
-        let store = Fake::default();
+        let store = FakeStore::default();
         for _ in 0..300 {
             store.put(&word(b"ab-//"), "");
         }
@@ -193,7 +195,7 @@ mod tests {
 
     #[tokio::test]
     async fn non_matching_directories_are_skipped() {
-        let store = Fake::default();
+        let store = FakeStore::default();
         for number in 0..600 {
             store.put(&format!("/{}/{:03}/k", number % 2, number / 2), "");
         }

@@ -32,7 +32,7 @@ pub(crate) const COMMAND: Command = Command {
     arguments: "[options] <key>",
     short: "Shows the changes of a key, newest first",
     long: HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
     ..Command::new("history", Action::History)
@@ -149,9 +149,9 @@ impl<'a, S: Store> History<'a, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::fake::Fake;
+    use crate::command::fake::FakeStore;
 
-    async fn lines(store: &Fake, revision: i64) -> String {
+    async fn lines(store: &FakeStore, revision: i64) -> String {
         let mut history = History::new(store, "k".into(), revision).await.unwrap();
         let mut lines = Vec::new();
         while let Some(change) = history.next().await.unwrap() {
@@ -162,7 +162,7 @@ mod tests {
 
     #[tokio::test]
     async fn history_spans_all_generations_of_a_key() {
-        let store = Fake::default();
+        let store = FakeStore::default();
         for value in ["one", "two"] {
             store.put("k", value);
         }
@@ -186,6 +186,6 @@ mod tests {
 
     #[tokio::test]
     async fn unknown_key_has_no_history() {
-        assert_eq!(lines(&Fake::default(), 0).await, "");
+        assert_eq!(lines(&FakeStore::default(), 0).await, "");
     }
 }

@@ -79,7 +79,7 @@ pub(crate) const LS: Command = Command {
     arguments: "[options] [directory]",
     short: "Lists the keys and subdirectories in a directory",
     long: LS_HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: LS_FLAGS,
     exact_match_only: true,
     ..Command::new("ls", Action::Ls)
@@ -89,7 +89,7 @@ pub(crate) const TREE: Command = Command {
     arguments: "[options] [directory]",
     short: "Shows keys as a tree of directories",
     long: TREE_HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: TREE_FLAGS,
     exact_match_only: true,
     ..Command::new("tree", Action::Tree)

@@ -18,7 +18,7 @@ use quoin_cli::process::Signal::{Interrupt, Terminate};
 use quoin_client::{Client, Owned, Session};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::child::{ending, not_started};
+use super::child::{describe_exit, describe_spawn_error};
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;
 use crate::globals::Globals;
@@ -179,9 +179,9 @@ async fn run(program: &[Argument], owned: &Owned) -> Result<(), Exit> {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => {
             let code = status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(NO_CODE);
-            Err(Exit::with_code(code, format!("Error: {}\n", ending(status))))
+            Err(Exit::with_code(code, format!("Error: {}\n", describe_exit(status))))
         }
-        Err(error) => Err(Exit::failure(not_started(&program[0], &error))),
+        Err(error) => Err(Exit::failure(describe_spawn_error(&program[0], &error))),
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) const COMMAND: Command = Command {
     arguments: "[options] [directory]",
     short: "Shows the directories with the most writes",
     long: HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
     ..Command::new("top", Action::Top)

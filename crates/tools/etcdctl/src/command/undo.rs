@@ -63,7 +63,7 @@ pub(crate) const COMMAND: Command = Command {
     arguments: "--rev=<revision> [options] <key>",
     short: "Restores keys to their state at an earlier revision",
     long: HELP,
-    group: group::LOOKING,
+    group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
     ..Command::new("undo", Action::Undo)
@@ -382,15 +382,15 @@ impl<S: Store> Steps<'_, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::fake::Fake;
+    use crate::command::fake::FakeStore;
 
-    fn undo<'a>(store: &'a Fake, prefix: &'static str, revision: i64) -> Undo<'a, Fake> {
+    fn undo<'a>(store: &'a FakeStore, prefix: &'static str, revision: i64) -> Undo<'a, FakeStore> {
         let range = Range { key: prefix.into(), is_prefix: true };
         let leases = Box::leak(Box::default());
         Undo { store, leases, range, revision, seen: store.revision(), ops_max: 128 }
     }
 
-    async fn lines(undo: &Undo<'_, Fake>) -> String {
+    async fn lines(undo: &Undo<'_, FakeStore>) -> String {
         use crate::printer::rows::Row;
         let mut steps = undo.steps();
         let mut lines = Vec::new();
@@ -402,7 +402,7 @@ mod tests {
 
     #[tokio::test]
     async fn all_differences_are_restored_in_one_transaction() {
-        let store = Fake::default();
+        let store = FakeStore::default();
         for key in ["a/changed", "a/deleted", "a/same", "b"] {
             store.put(key, "old");
         }
@@ -423,7 +423,7 @@ mod tests {
 
     #[tokio::test]
     async fn single_key_is_restored_without_its_prefix() {
-        let store = Fake::default();
+        let store = FakeStore::default();
         store.put("a", "old");
         store.put("ab", "old");
         store.put("a", "new");
@@ -442,7 +442,7 @@ mod tests {
         let seed = fastrand::u64(..);
         let mut random = fastrand::Rng::with_seed(seed);
         for _ in 0..30 {
-            let store = Fake::default();
+            let store = FakeStore::default();
             let key = |random: &mut fastrand::Rng| format!("k{:02}", random.usize(..40));
             for _ in 0..60 {
                 store.put(&key(&mut random), "old");
@@ -455,7 +455,7 @@ mod tests {
             let undo = Undo { ops_max: random.usize(1..20), ..undo(&store, "k", before) };
             let total = lines(&undo).await.lines().count() as u64;
             let rival = key(&mut random);
-            store.rivals.borrow_mut().push((rival.clone(), "rival".to_owned()));
+            store.concurrent_writes.borrow_mut().push((rival.clone(), "rival".to_owned()));
             let applied = undo.apply(total).await;
             let now = store.values(store.revision());
             if total > 0 {
@@ -496,7 +496,7 @@ mod tests {
             (GONE, None, true, Some(0)),
             (0, Some(NEW), false, Some(0)),
         ] {
-            let store = Fake::default();
+            let store = FakeStore::default();
             store.leases.replace(vec![LIVE, NEW]);
             store.put_with_lease("k", "old", old);
             match now {
@@ -515,7 +515,7 @@ mod tests {
     /// A key restored without its expired lease must not appear in the next diff.
     #[tokio::test]
     async fn restore_without_the_lease_is_idempotent() {
-        let store = Fake::default();
+        let store = FakeStore::default();
         store.put_with_lease("a/k", "old", 7);
         let before = store.revision();
         store.put("a/k", "new");

@@ -18,7 +18,7 @@ use quoin_cli::output;
 use quoin_client::{Watch, WatchUpdate};
 use quoin_gocompat::quote;
 
-use super::child::{ending, not_started};
+use super::child::{describe_exit, describe_spawn_error};
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;
 use crate::printer::kv::event_name;
@@ -122,8 +122,8 @@ async fn run_for_each(response: &WatchResponse, program: &[Argument]) -> Result<
         let status = tokio::task::spawn_blocking(move || command.status()).await;
         let failure = match status.map_err(Exit::failure)? {
             Ok(status) if status.success() => continue,
-            Ok(status) => ending(status),
-            Err(error) => not_started(&program[0], &error),
+            Ok(status) => describe_exit(status),
+            Err(error) => describe_spawn_error(&program[0], &error),
         };
         let words: Vec<String> = program.iter().map(quote).collect();
         let words = words.join(" ");

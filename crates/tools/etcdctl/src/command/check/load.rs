@@ -14,11 +14,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 /// The fraction of the target rate that throughput must exceed to pass.
-const ENOUGH: f64 = 0.9;
+const MIN_THROUGHPUT_RATIO: f64 = 0.9;
 /// The maximum request latency to pass, in seconds.
-const SLOWEST: f64 = 0.5;
+const MAX_LATENCY_S: f64 = 0.5;
 /// The maximum standard deviation of the latency to pass, in seconds.
-const DEVIATION: f64 = 0.1;
+const MAX_STDDEV_S: f64 = 0.1;
 
 /// The number and schedule of the writes.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub(super) enum Pace {
     /// A fixed number of writes, sent as fast as possible.
     Count(u64),
     /// A fixed rate of writes for a fixed duration.
-    Rate { each_second: u32, seconds: u64 },
+    Rate { per_second: u32, seconds: u64 },
 }
 
 impl Pace {
@@ -35,8 +35,8 @@ impl Pace {
     fn due(self, number: u64) -> Option<Duration> {
         match self {
             Self::Count(count) => (number < count).then_some(Duration::ZERO),
-            Self::Rate { each_second, seconds } => {
-                let due = Duration::from_secs_f64(number as f64 / f64::from(each_second));
+            Self::Rate { per_second, seconds } => {
+                let due = Duration::from_secs_f64(number as f64 / f64::from(per_second));
                 (due < Duration::from_secs(seconds)).then_some(due)
             }
         }
@@ -68,7 +68,7 @@ impl Load {
     pub(super) async fn run(&self, clients: &[Client]) -> Result<Report, Exit> {
         let writes = match self.pace {
             Pace::Count(count) => count,
-            Pace::Rate { each_second, seconds } => u64::from(each_second) * seconds,
+            Pace::Rate { per_second, seconds } => u64::from(per_second) * seconds,
         };
         let _progress = Progress::start("writing", Measure::KeysOf(writes));
         let start = Instant::now();
@@ -100,9 +100,9 @@ impl Load {
             }
             let put = (self.put)(fastrand::u64(..));
             progress::advance(1);
-            let began = Instant::now();
+            let started = Instant::now();
             match client.put(put).await {
-                Ok(_) => report.seconds.push(began.elapsed().as_secs_f64()),
+                Ok(_) => report.seconds.push(started.elapsed().as_secs_f64()),
                 Err(error) => *report.errors.entry(error.to_string()).or_default() += 1,
             }
         }
@@ -142,7 +142,7 @@ impl Report {
     }
 
     /// Returns the report text and whether the cluster passed, given the target `rate`.
-    pub(super) fn judge(&self, rate: u32) -> (String, bool) {
+    pub(super) fn evaluate(&self, rate: u32) -> (String, bool) {
         let count = self.seconds.len().max(1) as f64;
         let throughput =
             if self.total > 0.0 { self.seconds.len() as f64 / self.total } else { 0.0 };
@@ -161,18 +161,18 @@ impl Report {
         // As in etcdctl, round up by adding one, even to a whole number.
         let writes = throughput as u64 + 1;
         line(
-            throughput / f64::from(rate) > ENOUGH,
+            throughput / f64::from(rate) > MIN_THROUGHPUT_RATIO,
             format!("PASS: Throughput is {writes} writes/s"),
             format!("FAIL: Throughput too low: {writes} writes/s"),
         );
         // etcdctl prefixes only the throughput line with `FAIL`.
         line(
-            slowest <= SLOWEST,
+            slowest <= MAX_LATENCY_S,
             format!("PASS: Slowest request took {slowest:.6}s"),
             format!("Slowest request took too long: {slowest:.6}s"),
         );
         line(
-            deviation <= DEVIATION,
+            deviation <= MAX_STDDEV_S,
             format!("PASS: Stddev is {deviation:.6}s"),
             format!("Stddev too high: {deviation:.6}s"),
         );
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn writes_are_scheduled_at_the_target_rate() {
-        let pace = Pace::Rate { each_second: 2, seconds: 3 };
+        let pace = Pace::Rate { per_second: 2, seconds: 3 };
         assert_eq!(pace.due(0), Some(Duration::ZERO));
         assert_eq!(pace.due(5), Some(Duration::from_millis(2500)));
         assert_eq!(pace.due(6), None);
@@ -200,7 +200,7 @@ mod tests {
         let report = Report { seconds: vec![0.25; 145], total: 1.0, ..Report::default() };
         let text = "PASS: Throughput is 146 writes/s\nPASS: Slowest request took 0.250000s\n\
                     PASS: Stddev is 0.000000s\nPASS\n";
-        assert_eq!(report.judge(150), (text.to_owned(), true));
+        assert_eq!(report.evaluate(150), (text.to_owned(), true));
     }
 
     #[test]
@@ -211,11 +211,11 @@ mod tests {
                     FAIL: Throughput too low: 3 writes/s\n\
                     Slowest request took too long: 1.000000s\n\
                     Stddev too high: 0.500000s\nFAIL\n";
-        assert_eq!(report.judge(150), (text.to_owned(), false));
+        assert_eq!(report.evaluate(150), (text.to_owned(), false));
     }
 
     #[test]
     fn load_without_writes_fails() {
-        assert!(!Report::default().judge(150).1);
+        assert!(!Report::default().evaluate(150).1);
     }
 }

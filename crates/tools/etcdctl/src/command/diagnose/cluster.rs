@@ -13,8 +13,8 @@ use quoin_diagnose::{Alarm, Gap, Observed, ObservedMember, ValueStats, WriteStat
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::member::{self, Target};
-use super::{CALL, WHOLE, WINDOW, certificate, seconds, without_user};
+use super::member::{self, ProbeTarget};
+use super::{PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, seconds, without_user};
 use crate::command::du::next_page_keys;
 use crate::command::key::ZERO;
 use crate::command::list::Paths;
@@ -23,21 +23,21 @@ use crate::command::top::Sample;
 use crate::globals::Globals;
 
 /// The timeout for one endpoint's member list.
-const LIST: Duration = Duration::from_secs(2);
+const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of endpoints to query and of members to probe.
 const MEMBERS_MAX: usize = 32;
 /// The time and byte budgets of the scan for large values.
-const SEARCH: Duration = Duration::from_secs(3);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const SEARCH_BYTES: u64 = 64 << 20;
 const FIRST_PAGE_KEYS: i64 = 16;
 
 /// A configured endpoint and the member list that it returned, if any.
-struct Answer {
+struct EndpointMemberList {
     endpoint: String,
     list: Option<MemberListResponse>,
 }
 
-impl Answer {
+impl EndpointMemberList {
     fn header(&self) -> ResponseHeader {
         self.list.as_ref().and_then(|list| list.header).unwrap_or_default()
     }
@@ -51,33 +51,35 @@ pub(super) async fn observe(globals: &Globals) -> Observed {
     observed.certificates =
         certificates.map(|validity| certificate(own, validity)).into_iter().collect();
 
-    let answers = ask_for_members(globals).await;
+    let replies = fetch_member_lists(globals).await;
     // A partitioned member may have a stale list, so use the one with the highest term.
-    let newest = answers.iter().filter(|answer| answer.list.is_some());
-    let newest = newest.max_by_key(|answer| answer.header().raft_term);
-    let cluster_id = newest.map_or(0, |answer| answer.header().cluster_id);
-    let (of_cluster, others): (Vec<&Answer>, Vec<&Answer>) =
-        answers.iter().partition(|it| it.list.is_none() || it.header().cluster_id == cluster_id);
+    let newest = replies.iter().filter(|reply| reply.list.is_some());
+    let newest = newest.max_by_key(|reply| reply.header().raft_term);
+    let cluster_id = newest.map_or(0, |reply| reply.header().cluster_id);
+    let (of_cluster, others): (Vec<&EndpointMemberList>, Vec<&EndpointMemberList>) =
+        replies.iter().partition(|it| it.list.is_none() || it.header().cluster_id == cluster_id);
     observed.foreign_endpoints = others.iter().map(|it| without_user(&it.endpoint)).collect();
 
-    let mut looks = JoinSet::new();
+    let mut probes = JoinSet::new();
     for (index, target) in targets(newest, &of_cluster).into_iter().enumerate() {
         let globals = globals.clone();
-        looks.spawn(async move { (index, member::observe(&globals, target).await) });
+        probes.spawn(async move { (index, member::observe(&globals, target).await) });
     }
     let members = async {
         let mut members: Vec<(usize, ObservedMember)> = Vec::new();
-        while let Some(member) = looks.join_next().await {
+        while let Some(member) = probes.join_next().await {
             members.extend(member.ok());
         }
         members.sort_by_key(|(index, _)| *index);
         members.into_iter().map(|(_, member)| member).collect()
     };
-    let answering = of_cluster.iter().filter(|answer| answer.list.is_some());
-    let answering: Vec<String> = answering.map(|answer| answer.endpoint.clone()).collect();
+    let responsive = of_cluster.iter().filter(|reply| reply.list.is_some());
+    let responsive: Vec<String> = responsive.map(|reply| reply.endpoint.clone()).collect();
     let contents = async {
-        if !answering.is_empty()
-            && timeout(WHOLE, look_inside(globals, answering, &mut observed)).await.is_err()
+        if !responsive.is_empty()
+            && timeout(PROBE_TIMEOUT, inspect_data(globals, responsive, &mut observed))
+                .await
+                .is_err()
         {
             observed.gaps.push(gap("keys, alarms and leases", "timed out"));
         }
@@ -89,44 +91,48 @@ pub(super) async fn observe(globals: &Globals) -> Observed {
 
 /// Requests the member list from all endpoints concurrently. Each response header also identifies
 /// the member behind the endpoint.
-async fn ask_for_members(globals: &Globals) -> Vec<Answer> {
+async fn fetch_member_lists(globals: &Globals) -> Vec<EndpointMemberList> {
     let mut asked = JoinSet::new();
     for (index, endpoint) in globals.endpoints.iter().take(MEMBERS_MAX).enumerate() {
         let (globals, endpoint) = (globals.clone(), endpoint.clone());
         asked.spawn(async move {
             let ask = async {
-                let client = globals.status_client(&endpoint, Some(LIST), None).await;
+                let client =
+                    globals.status_client(&endpoint, Some(MEMBER_LIST_TIMEOUT), None).await;
                 client.ok()?.member_list(false).await.ok()
             };
-            let list = timeout(LIST, ask).await.ok().flatten();
-            (index, Answer { endpoint, list })
+            let list = timeout(MEMBER_LIST_TIMEOUT, ask).await.ok().flatten();
+            (index, EndpointMemberList { endpoint, list })
         });
     }
-    let mut answers: Vec<(usize, Answer)> = Vec::new();
-    while let Some(answer) = asked.join_next().await {
-        answers.extend(answer.ok());
+    let mut replies: Vec<(usize, EndpointMemberList)> = Vec::new();
+    while let Some(reply) = asked.join_next().await {
+        replies.extend(reply.ok());
     }
-    answers.sort_by_key(|(index, _)| *index);
-    answers.into_iter().map(|(_, answer)| answer).collect()
+    replies.sort_by_key(|(index, _)| *index);
+    replies.into_iter().map(|(_, reply)| reply).collect()
 }
 
 /// Returns the members to probe: those in the newest member list, or the endpoints themselves if
 /// there is no list.
-fn targets(newest: Option<&Answer>, answers: &[&Answer]) -> Vec<Target> {
-    let Some(list) = newest.and_then(|answer| answer.list.as_ref()) else {
-        let endpoints = answers.iter().map(|answer| {
-            let name = without_user(&answer.endpoint);
+fn targets(
+    newest: Option<&EndpointMemberList>,
+    replies: &[&EndpointMemberList],
+) -> Vec<ProbeTarget> {
+    let Some(list) = newest.and_then(|reply| reply.list.as_ref()) else {
+        let endpoints = replies.iter().map(|reply| {
+            let name = without_user(&reply.endpoint);
             let member = ObservedMember { name, ..ObservedMember::default() };
-            Target { member, endpoints: vec![answer.endpoint.clone()], peer_urls: Vec::new() }
+            ProbeTarget { member, endpoints: vec![reply.endpoint.clone()], peer_urls: Vec::new() }
         });
         return endpoints.collect();
     };
     let members = list.members.iter().take(MEMBERS_MAX).map(|listed| {
         // Prefer a configured endpoint that reached the member over its advertised client URLs,
         // which may belong to another network.
-        let given = answers.iter().filter(|answer| answer.header().member_id == listed.id);
-        let given = given.map(|answer| answer.endpoint.clone());
-        Target {
+        let given = replies.iter().filter(|reply| reply.header().member_id == listed.id);
+        let given = given.map(|reply| reply.endpoint.clone());
+        ProbeTarget {
             member: ObservedMember {
                 id: listed.id,
                 name: listed.name.clone(),
@@ -141,8 +147,8 @@ fn targets(newest: Option<&Answer>, answers: &[&Answer]) -> Vec<Target> {
 }
 
 /// Inspects the cluster's alarms, leases, key count and value sizes, and samples its writes.
-async fn look_inside(globals: &Globals, endpoints: Vec<String>, observed: &mut Observed) {
-    let client = match globals.silent_client_of(endpoints, Some(CALL)).await {
+async fn inspect_data(globals: &Globals, endpoints: Vec<String>, observed: &mut Observed) {
+    let client = match globals.silent_client_of(endpoints, Some(RPC_TIMEOUT)).await {
         Ok(client) => client,
         Err(error) => {
             observed.gaps.push(gap("keys, alarms and leases", &error.to_string()));
@@ -157,7 +163,7 @@ async fn look_inside(globals: &Globals, endpoints: Vec<String>, observed: &mut O
         client.lease_list(),
         client.range(count),
         writes(&client),
-        timeout(SEARCH, search(&client, &mut values)),
+        timeout(SEARCH_TIMEOUT, search(&client, &mut values)),
     );
     let gaps = &mut observed.gaps;
     match alarms {
@@ -208,11 +214,11 @@ async fn writes(client: &Client) -> Result<WriteStats, Exit> {
     // Count each key separately; `Writes::new` finds the common prefixes.
     let paths = Paths { prefix_len: 0, separator: b"/".to_vec(), depth: usize::MAX };
     let mut sample = Sample::new(&paths, 0);
-    let begun = Instant::now();
-    sample.take(&mut watch, begun + WINDOW).await?;
+    let started = Instant::now();
+    sample.take(&mut watch, started + SAMPLE_WINDOW).await?;
     let activities = sample.activities.iter();
     let keys = activities.map(|(key, (_, activity))| (key.to_vec(), activity.writes)).collect();
-    let mut writes = WriteStats::new(&keys, begun.elapsed().as_secs_f64());
+    let mut writes = WriteStats::new(&keys, started.elapsed().as_secs_f64());
     if let Some(hot) = writes.hot.as_mut() {
         let mut writers: BTreeMap<&String, u64> = BTreeMap::new();
         let inside = sample.activities.iter().filter(|(key, _)| key.starts_with(&hot.prefix));

@@ -9,19 +9,19 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{CALL, WHOLE, WINDOW, certificate, seconds, without_user};
+use super::{PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, seconds, without_user};
 use crate::command::metric;
 use crate::globals::Globals;
 
 /// The dial timeout. It allows for one lost SYN, which is retransmitted after 1 s.
-const DIAL: Duration = Duration::from_millis(1500);
+const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The interval between latency probes. Detecting packet loss takes many samples.
-const PROBE_PAUSE: Duration = Duration::from_millis(10);
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of addresses to try per member.
-const PLACES_MAX: usize = 3;
+const ADDRESSES_MAX: usize = 3;
 
 /// A member to probe.
-pub(super) struct Target {
+pub(super) struct ProbeTarget {
     /// The member's identity from the member list.
     pub(super) member: ObservedMember,
     /// The client addresses to try, most preferred first.
@@ -31,23 +31,23 @@ pub(super) struct Target {
 }
 
 /// Probes a member and returns the observations.
-pub(super) async fn observe(globals: &Globals, target: Target) -> ObservedMember {
+pub(super) async fn observe(globals: &Globals, target: ProbeTarget) -> ObservedMember {
     let mut member = target.member.clone();
     // Keep the partial observations on a timeout.
-    let is_over = timeout(WHOLE, look(globals, &target, &mut member)).await.is_err();
-    if is_over && member.status.is_none() {
+    let timed_out = timeout(PROBE_TIMEOUT, probe(globals, &target, &mut member)).await.is_err();
+    if timed_out && member.status.is_none() {
         member.failure = "timed out".to_owned();
     }
     member
 }
 
-async fn look(globals: &Globals, target: &Target, member: &mut ObservedMember) {
+async fn probe(globals: &Globals, target: &ProbeTarget, member: &mut ObservedMember) {
     let tls = globals.tls();
     "no address is known".clone_into(&mut member.failure);
     let mut reached = None;
-    for endpoint in target.endpoints.iter().take(PLACES_MAX) {
+    for endpoint in target.endpoints.iter().take(ADDRESSES_MAX) {
         member.endpoint = without_user(endpoint);
-        match certificate_of(endpoint, tls.as_ref(), DIAL).await {
+        match certificate_of(endpoint, tls.as_ref(), DIAL_TIMEOUT).await {
             Ok(shown) => {
                 let holder = format!("{} for clients", member.endpoint);
                 member.certificates.extend(shown.map(|validity| certificate(holder, validity)));
@@ -59,12 +59,12 @@ async fn look(globals: &Globals, target: &Target, member: &mut ObservedMember) {
     }
     let Some(endpoint) = reached else { return };
     member.takes_connections = true;
-    let client = globals.status_client(endpoint, Some(CALL), None).await;
-    let answer = match &client {
+    let client = globals.status_client(endpoint, Some(RPC_TIMEOUT), None).await;
+    let result = match &client {
         Ok(client) => client.status(endpoint).await,
         Err(error) => Err(error.clone()),
     };
-    let (client, status) = match (client, answer) {
+    let (client, status) = match (client, result) {
         (Ok(client), Ok(status)) => (client, status),
         (_, Err(error)) | (Err(error), _) => {
             member.failure = reason(error);
@@ -75,12 +75,12 @@ async fn look(globals: &Globals, target: &Target, member: &mut ObservedMember) {
     member.status = Some(status_of(&status, &ScrapedMetrics::default()));
 
     (member.before, member.clock) = metrics(globals, endpoint).await;
-    let begun = Instant::now();
-    let has_vote = !status.is_learner;
+    let started = Instant::now();
+    let is_voter = !status.is_learner;
     let peers = async {
         let mut found = Vec::new();
         for url in target.peer_urls.iter().filter(|url| url.starts_with("https://")).take(1) {
-            let shown = certificate_of(url, tls.as_ref(), DIAL).await.ok().flatten();
+            let shown = certificate_of(url, tls.as_ref(), DIAL_TIMEOUT).await.ok().flatten();
             let holder = format!("{} for members", without_user(url));
             found.extend(shown.map(|validity| certificate(holder, validity)));
         }
@@ -89,8 +89,12 @@ async fn look(globals: &Globals, target: &Target, member: &mut ObservedMember) {
     let (round_trips_ms, reads, certificates) = tokio::join!(
         // Skip these probes without a leader: each request may then need a password check, which
         // would look like network latency.
-        round_trips(&client, endpoint, if status.leader == 0 { begun } else { begun + WINDOW }),
-        reads(&client, has_vote, begun + WINDOW),
+        round_trips(
+            &client,
+            endpoint,
+            if status.leader == 0 { started } else { started + SAMPLE_WINDOW }
+        ),
+        reads(&client, is_voter, started + SAMPLE_WINDOW),
         peers
     );
     member.round_trips_ms = round_trips_ms;
@@ -112,7 +116,9 @@ fn reason(error: Error) -> String {
                 reason.split_once("desc = \"").map(|(_, plain)| plain.trim_end_matches('"'));
             plain.unwrap_or(&reason).to_owned()
         }
-        Error::Deadline { unreachable: None } => format!("no response within {} s", CALL.as_secs()),
+        Error::Deadline { unreachable: None } => {
+            format!("no response within {} s", RPC_TIMEOUT.as_secs())
+        }
         other => other.to_string(),
     }
 }
@@ -141,21 +147,21 @@ fn status_of(status: &StatusResponse, metrics: &ScrapedMetrics) -> ObservedStatu
 
 /// Fetches a member's metrics, and estimates its clock offset from the `Date` header.
 async fn metrics(globals: &Globals, endpoint: &str) -> (ScrapedMetrics, Option<ClockOffset>) {
-    let asked = seconds(SystemTime::now());
-    let Some(page) = metric::page(endpoint, globals.tls(), CALL).await else {
+    let sent_at = seconds(SystemTime::now());
+    let Some(page) = metric::page(endpoint, globals.tls(), RPC_TIMEOUT).await else {
         return (ScrapedMetrics::default(), None);
     };
-    let answered = seconds(SystemTime::now());
-    let clock = clock(&page.date, asked, answered);
+    let received_at = seconds(SystemTime::now());
+    let clock = clock(&page.date, sent_at, received_at);
     (ScrapedMetrics::read(&String::from_utf8_lossy(&page.body)), clock)
 }
 
 /// Bounds a server's clock offset from its HTTP `Date` header, given the local times at which the
 /// request was sent and the response arrived.
-fn clock(date: &str, asked: f64, answered: f64) -> Option<ClockOffset> {
+fn clock(date: &str, sent_at: f64, received_at: f64) -> Option<ClockOffset> {
     let date = OffsetDateTime::parse(date, &Rfc2822).ok()?.unix_timestamp() as f64;
     // The header is truncated to whole seconds.
-    Some(ClockOffset { low_s: date - answered, high_s: date + 1.0 - asked })
+    Some(ClockOffset { low_s: date - received_at, high_s: date + 1.0 - sent_at })
 }
 
 /// Measures round-trip times in milliseconds until `end`, using `Status` RPCs, which the member
@@ -163,24 +169,24 @@ fn clock(date: &str, asked: f64, answered: f64) -> Option<ClockOffset> {
 async fn round_trips(client: &Client, endpoint: &str, end: Instant) -> Vec<f64> {
     let mut times = Vec::new();
     while Instant::now() < end {
-        sleep(PROBE_PAUSE).await;
-        let asked = Instant::now();
+        sleep(PROBE_INTERVAL).await;
+        let sent_at = Instant::now();
         if client.status(endpoint).await.is_err() {
             break;
         }
-        times.push(asked.elapsed().as_secs_f64() * 1000.0);
+        times.push(sent_at.elapsed().as_secs_f64() * 1000.0);
     }
     times
 }
 
 /// Measures linearizable read latencies in milliseconds until `end`. Also returns the reason if a
 /// read timed out or was unavailable.
-async fn reads(client: &Client, has_vote: bool, end: Instant) -> (Vec<f64>, String) {
+async fn reads(client: &Client, is_voter: bool, end: Instant) -> (Vec<f64>, String) {
     let mut times = Vec::new();
     // Learners reject linearizable reads.
-    while has_vote && Instant::now() < end {
-        sleep(PROBE_PAUSE).await;
-        let asked = Instant::now();
+    while is_voter && Instant::now() < end {
+        sleep(PROBE_INTERVAL).await;
+        let sent_at = Instant::now();
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
         if let Err(error) = client.range(request).await {
             let is_fault = matches!(error, Error::Deadline { .. })
@@ -189,7 +195,7 @@ async fn reads(client: &Client, has_vote: bool, end: Instant) -> (Vec<f64>, Stri
             // faults.
             return (times, if is_fault { reason(error) } else { String::new() });
         }
-        times.push(asked.elapsed().as_secs_f64() * 1000.0);
+        times.push(sent_at.elapsed().as_secs_f64() * 1000.0);
     }
     (times, String::new())
 }

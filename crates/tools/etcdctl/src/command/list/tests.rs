@@ -1,17 +1,17 @@
 //! Tests the output of `ls` and `tree`, and the number of keys that they read.
 
-use crate::command::fake::Fake;
+use crate::command::fake::FakeStore;
 
 use super::*;
 
-fn store(keys: &[&str]) -> Fake {
-    let store = Fake::default();
+fn store(keys: &[&str]) -> FakeStore {
+    let store = FakeStore::default();
     keys.iter().for_each(|key| store.put(key, "value"));
     store
 }
 
 /// Collects all entries of a listing.
-async fn entries(store: &Fake, directory: &str, depth: usize) -> Vec<Entry> {
+async fn entries(store: &FakeStore, directory: &str, depth: usize) -> Vec<Entry> {
     let mut listing = Listing::new(store, directory.as_bytes(), b"/".to_vec(), depth, 0);
     let mut all = Vec::new();
     loop {
@@ -23,7 +23,7 @@ async fn entries(store: &Fake, directory: &str, depth: usize) -> Vec<Entry> {
     }
 }
 
-async fn lines(store: &Fake, directory: &str, depth: usize) -> String {
+async fn lines(store: &FakeStore, directory: &str, depth: usize) -> String {
     let entries = entries(store, directory, depth).await;
     let lines: Vec<Vec<u8>> = entries.iter().map(|entry| entry.line(false)).collect();
     String::from_utf8(lines.concat()).unwrap()
@@ -60,7 +60,7 @@ async fn skipping_misses_no_entry() {
     let seed = fastrand::u64(..);
     let mut random = fastrand::Rng::with_seed(seed);
     for _ in 0..200 {
-        let store = Fake::default();
+        let store = FakeStore::default();
         for _ in 0..random.usize(..80) {
             let letters = ["/", "/", "a", "b", "\u{7f}", "0"];
             let length = random.usize(1..8);
@@ -82,7 +82,7 @@ async fn listing_ignores_concurrent_writes() {
     let seed = fastrand::u64(..);
     let mut random = fastrand::Rng::with_seed(seed);
     for _ in 0..200 {
-        let store = Fake::default();
+        let store = FakeStore::default();
         let key = |random: &mut fastrand::Rng| {
             format!("{}/{}", random.usize(..20), random.usize(..4)).repeat(random.usize(1..3))
         };
