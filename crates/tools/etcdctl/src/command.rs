@@ -244,7 +244,7 @@ fn ls(invocation: &Invocation) -> Result<(), Exit> {
         .iter()
         .any(|flag| invocation.flags.is_set(flag));
     if found.is_empty
-        && get::fallback::is_api_open()
+        && get::fallback::is_api_unset()
         && is_v2_compatible
         && block_on(async { Ok(found.servers.has_entries(&found.directory).await) })?
     {

@@ -16,7 +16,7 @@ use quoin_log::{fatal, warn};
 
 use crate::action::{Action, Invocation};
 use crate::command::del::ASK_VARIABLE;
-use crate::errors::unmade;
+use crate::errors::connect_error;
 use crate::log;
 use crate::printer::{Format, Printer, Style};
 
@@ -24,7 +24,7 @@ const PREFIX: &str = "ETCDCTL_";
 /// The variable that selects the API version. etcd's own etcdctl honored it until 3.5.
 const API: &str = "ETCDCTL_API";
 /// Environment variables that `watch` reads itself.
-const OF_WATCH: &[&str] = &["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+const WATCH_VARIABLES: &[&str] = &["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
 pub(crate) static FLAGS: &[Flag] = &[
     Flag::list("endpoints", "127.0.0.1:2379", "comma-separated server endpoints"),
@@ -92,10 +92,11 @@ impl Globals {
         let mut flags = invocation.flags.clone();
         let inherited = inherited(invocation);
         let is_watch = invocation.path.last().is_some_and(|last| last.action == Action::Watch);
-        let own = |name: &str| name == ASK_VARIABLE || (is_watch && OF_WATCH.contains(&name));
+        let own =
+            |name: &str| name == ASK_VARIABLE || (is_watch && WATCH_VARIABLES.contains(&name));
         // `complete` warns about any other unknown `ETCDCTL_` variable, as a likely typo.
         let environment = std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(own));
-        complete(&mut flags, &inherited, environment)?;
+        fill_from_env(&mut flags, &inherited, environment)?;
         if flags.bool("debug") {
             show(&flags, &inherited);
         }
@@ -134,14 +135,14 @@ impl Globals {
     /// Creates an authenticated client of all endpoints.
     pub(crate) async fn client(&self) -> Result<Client, Exit> {
         let client = self.client_of(self.endpoints.clone(), "etcd-client").await;
-        client.map_err(unmade)
+        client.map_err(connect_error)
     }
 
     /// Creates a client of all endpoints that does not log failed attempts, for commands that
     /// expect failures.
     pub(crate) async fn silent_client(&self) -> Result<Client, Exit> {
         let client = self.silent_client_of(self.endpoints.clone(), self.options.command_timeout);
-        client.await.map_err(unmade)
+        client.await.map_err(connect_error)
     }
 
     /// Like `silent_client`, but with the given endpoints and RPC timeout.
@@ -185,7 +186,7 @@ impl Globals {
     }
 
     /// Creates a client without an RPC timeout, unless the user set `--command-timeout`.
-    pub(crate) async fn patient_client(&self) -> Result<Client, quoin_client::Error> {
+    pub(crate) async fn client_without_timeout(&self) -> Result<Client, quoin_client::Error> {
         let mut globals = self.clone();
         if !self.flags.is_set("command-timeout") {
             globals.options.command_timeout = None;
@@ -212,7 +213,7 @@ impl Globals {
         );
         let options = Options { credentials, tls, command_timeout, ..self.options.clone() };
         let globals = Self { options, ..self.clone() };
-        globals.client_of(vec![endpoint], "client").await.map_err(unmade)
+        globals.client_of(vec![endpoint], "client").await.map_err(connect_error)
     }
 
     /// Creates an authenticated client of `endpoints`. Failed attempts are logged under `logger`.
@@ -246,7 +247,7 @@ fn variable_of(flag: &Flag) -> String {
 
 /// Fills unset flags from their environment variables. Fails if a flag and its variable are both
 /// set.
-fn complete(
+fn fill_from_env(
     flags: &mut FlagValues,
     inherited: &[&'static Flag],
     environment: impl Iterator<Item = (impl AsRef<OsStr>, impl AsRef<OsStr>)>,
@@ -382,7 +383,7 @@ mod tests {
         let flags: Vec<&Flag> = FLAGS.iter().collect();
         let words = line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect();
         let mut values = parse(flags.clone(), words).unwrap().flags;
-        complete(&mut values, &flags, environment.iter().copied())?;
+        fill_from_env(&mut values, &flags, environment.iter().copied())?;
         Ok(values)
     }
 

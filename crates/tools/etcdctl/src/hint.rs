@@ -64,7 +64,7 @@ const HINTS: &[(&[Error], &str)] = &[
 ];
 
 /// Returns the hint for the error message `text`, if there is one.
-pub(crate) fn of(text: &str) -> Option<&'static str> {
+pub(crate) fn for_message(text: &str) -> Option<&'static str> {
     let occurs = |error: &Error| text.contains(error.message());
     HINTS.iter().find(|(errors, _)| errors.iter().any(occurs)).map(|(_, hint)| *hint)
 }
@@ -77,7 +77,7 @@ mod tests {
     fn no_hint_shadows_a_later_one() {
         for (errors, hint) in HINTS {
             for error in *errors {
-                assert_eq!(of(error.message()), Some(*hint), "{error:?}");
+                assert_eq!(for_message(error.message()), Some(*hint), "{error:?}");
             }
         }
     }

@@ -36,7 +36,7 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(exit) => {
             v2::cause::explain(&exit);
-            let hint = hint::of(exit.text());
+            let hint = hint::for_message(exit.text());
             exit.with_hint(hint).report()
         }
     }

@@ -5,7 +5,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 
 pub(crate) const COMMAND: Command = Command {
@@ -24,7 +24,7 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("alarm list command accepts no arguments"));
     }
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.alarm_list().await.map_err(refused)?;
+    let response = globals.client().await?.alarm_list().await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
@@ -36,8 +36,8 @@ pub(super) async fn disarm(invocation: &Invocation) -> Result<(), Exit> {
     let client = globals.client().await?;
     // Merge the responses without a header, because no single header describes the result.
     let mut whole = AlarmResponse::default();
-    for alarm in client.alarm_list().await.map_err(refused)?.alarms {
-        whole.alarms.extend(client.alarm_disarm(alarm).await.map_err(refused)?.alarms);
+    for alarm in client.alarm_list().await.map_err(rpc_error)?.alarms {
+        whole.alarms.extend(client.alarm_disarm(alarm).await.map_err(rpc_error)?.alarms);
     }
     output::with(|output| globals.printer.print(output, &whole))
 }

@@ -10,7 +10,7 @@ use quoin_cli::output;
 use quoin_client::Error;
 
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 
 /// The name of the user and the role that must exist before authentication can be enabled.
@@ -42,26 +42,26 @@ pub(super) async fn enable(invocation: &Invocation) -> Result<(), Exit> {
     if matches!(&enabled, Err(Error::Server(Known::RootRoleNotExist))) {
         // The root user exists but lacks the root role. Create and grant the role, then retry.
         let root = || ROOT.to_owned();
-        client.auth(AuthRoleAddRequest { name: root() }).await.map_err(refused)?;
+        client.auth(AuthRoleAddRequest { name: root() }).await.map_err(rpc_error)?;
         let grant = AuthUserGrantRoleRequest { user: root(), role: root() };
-        client.auth(grant).await.map_err(refused)?;
+        client.auth(grant).await.map_err(rpc_error)?;
         enabled = client.auth(AuthEnableRequest {}).await;
     }
-    enabled.map_err(refused)?;
+    enabled.map_err(rpc_error)?;
     output::print("Authentication Enabled\n")
 }
 
 pub(super) async fn disable(invocation: &Invocation) -> Result<(), Exit> {
     reject_arguments(invocation, "disable")?;
     let client = Globals::read(invocation).await?.client().await?;
-    client.auth(AuthDisableRequest {}).await.map_err(refused)?;
+    client.auth(AuthDisableRequest {}).await.map_err(rpc_error)?;
     output::print("Authentication Disabled\n")
 }
 
 pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
     reject_arguments(invocation, "status")?;
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.auth(AuthStatusRequest {}).await.map_err(refused)?;
+    let response = globals.client().await?.auth(AuthStatusRequest {}).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 

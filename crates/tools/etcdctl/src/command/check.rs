@@ -23,7 +23,7 @@ use quoin_gocompat::quote;
 use super::key::ZERO;
 use super::{metric, throttle};
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::{refused, unmade};
+use crate::errors::{connect_error, rpc_error};
 use crate::globals::Globals;
 
 use load::{Load, Pace, Report};
@@ -216,7 +216,7 @@ impl Check {
     async fn ensure_prefix_is_empty(&self, mark: &str) -> Result<(), Exit> {
         let (key, range_end) = self.keys();
         let request = RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() };
-        if self.clients[0].range(request).await.map_err(refused)?.kvs.is_empty() {
+        if self.clients[0].range(request).await.map_err(rpc_error)?.kvs.is_empty() {
             return Ok(());
         }
         let (quoted, prefix) = (quote(self.prefix.as_bytes()), &self.prefix);
@@ -253,7 +253,7 @@ impl Check {
     }
 
     async fn memory(&self, endpoint: &str, when: &str) -> Result<f64, Exit> {
-        if let Some(bytes) = metric::ask(endpoint, self.globals.tls(), MEMORY).await {
+        if let Some(bytes) = metric::fetch_value(endpoint, self.globals.tls(), MEMORY).await {
             return Ok(bytes);
         }
         let what = "FAIL: Could not read process_resident_memory_bytes";
@@ -262,7 +262,7 @@ impl Check {
     }
 
     async fn clean_up(&self) -> Result<(), Exit> {
-        let client = self.globals.patient_client().await.map_err(unmade)?;
+        let client = self.globals.client_without_timeout().await.map_err(connect_error)?;
         let (key, range_end) = self.keys();
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         // The load may have exhausted a rate limit.
@@ -284,14 +284,14 @@ impl Check {
             client
                 .compact(CompactionRequest { revision, physical: true })
                 .await
-                .map_err(refused)?;
+                .map_err(rpc_error)?;
             output::print(&format!("Compacted with revision {revision}\n"))?;
         }
         if self.globals.flags.bool("auto-defrag") {
             for endpoint in &self.globals.endpoints {
                 let quoted = quote(endpoint.as_bytes());
                 output::print(&format!("Defragmenting {quoted}\n"))?;
-                client.defragment(endpoint).await.map_err(refused)?;
+                client.defragment(endpoint).await.map_err(rpc_error)?;
                 output::print(&format!("Defragmented {quoted}\n"))?;
             }
         }

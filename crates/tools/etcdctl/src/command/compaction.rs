@@ -8,7 +8,7 @@ use quoin_cli::progress::{Measure, Progress};
 use quoin_gocompat::{Base, parse_int};
 
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 
 static FLAGS: &[Flag] = &[Flag::bool("physical", "wait until old revisions are removed from disk")];
@@ -30,6 +30,6 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let physical = invocation.flags.bool("physical");
     let client = Globals::read(invocation).await?.client().await?;
     let _progress = Progress::start("compacting", Measure::Time);
-    client.compact(CompactionRequest { revision, physical }).await.map_err(refused)?;
+    client.compact(CompactionRequest { revision, physical }).await.map_err(rpc_error)?;
     output::print(&format!("compacted revision {revision}\n"))
 }

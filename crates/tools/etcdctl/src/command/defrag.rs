@@ -12,7 +12,7 @@ use quoin_gocompat::GoDuration;
 
 use super::endpoint::endpoints;
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::unmade;
+use crate::errors::connect_error;
 use crate::globals::Globals;
 
 pub(crate) const COMMAND: Command = Command {
@@ -27,8 +27,10 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let mut failed = false;
     for endpoint in endpoints(&globals).await? {
-        let client =
-            globals.client_of(vec![endpoint.clone()], "etcd-client").await.map_err(unmade)?;
+        let client = globals
+            .client_of(vec![endpoint.clone()], "etcd-client")
+            .await
+            .map_err(connect_error)?;
         let _progress = Progress::start("defragmenting", Measure::Time);
         let start = Instant::now();
         let result = client.defragment(&endpoint).await;

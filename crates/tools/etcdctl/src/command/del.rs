@@ -11,10 +11,10 @@ use quoin_cli::output;
 use quoin_client::Client;
 use quoin_gocompat::{parse_bool, quote};
 
-use super::key::{Keys, check_choice};
+use super::key::{KeySelection, check_range_flags};
 use super::{confirm, limit};
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::Format;
 
@@ -71,7 +71,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
         let mut response = would_delete(&client, request).await?;
         if limits > 0 {
-            output::eprint(&format!("Warning: this includes {}.\n", limit::in_words(limits)));
+            output::eprint(&format!("Warning: this includes {}.\n", limit::format_count(limits)));
         }
         // Escape newlines, so that a key or value cannot forge an entry in the preview.
         if globals.printer.format == Format::Simple && !globals.printer.style.hex {
@@ -93,14 +93,14 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         let mut what = confirm::keys(u64::try_from(count).unwrap_or(0));
         let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
         if limits > 0 {
-            what = format!("{what}, including {}", limit::in_words(limits));
+            what = format!("{what}, including {}", limit::format_count(limits));
         }
         if count > 0 && !confirm::confirm(&format!("Delete {what}?")).await? {
             return Err(Exit::failure("nothing was deleted"));
         }
     }
     let may_delete_limits = limit::may_contain_limits(&request.key, &request.range_end);
-    let response = client.delete_range(request).await.map_err(refused)?;
+    let response = client.delete_range(request).await.map_err(rpc_error)?;
     if may_delete_limits && response.deleted > 0 {
         let revision = response.header.unwrap_or_default().revision;
         limit::warn_if_deleted(&client, revision - 1, revision).await;
@@ -130,7 +130,7 @@ async fn would_delete(
 ) -> Result<DeleteRangeResponse, Exit> {
     let DeleteRangeRequest { key, range_end, prev_kv } = request;
     let range = RangeRequest { key, range_end, count_only: !prev_kv, ..RangeRequest::default() };
-    let RangeResponse { header, kvs, count, .. } = client.range(range).await.map_err(refused)?;
+    let RangeResponse { header, kvs, count, .. } = client.range(range).await.map_err(rpc_error)?;
     Ok(DeleteRangeResponse { header, deleted: count, prev_kvs: kvs })
 }
 
@@ -155,8 +155,8 @@ fn read(flags: &FlagValues, arguments: &[Argument]) -> Result<(DeleteRangeReques
             "del command needs one argument as key and an optional argument as range_end",
         ));
     };
-    check_choice(flags)?;
-    let Keys { key, range_end } = Keys::read(key, more, flags)?;
+    check_range_flags(flags)?;
+    let KeySelection { key, range_end } = KeySelection::read(key, more, flags)?;
     let is_implicit_range = !more.is_empty() && !flags.bool("range");
     Ok((DeleteRangeRequest { key, range_end, prev_kv: flags.bool("prev-kv") }, is_implicit_range))
 }

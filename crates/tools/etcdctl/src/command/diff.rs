@@ -14,7 +14,7 @@ use quoin_cli::output;
 use quoin_cli::progress::Measure;
 
 use super::du::next_page_keys;
-use super::scan::{Scan, Store};
+use super::scan::{ClusterStore, Scan};
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::{Globals, destination};
 use crate::printer::json::{Object, base64};
@@ -137,7 +137,7 @@ pub(super) struct Differences<'a, S> {
     new: KeyCursor<'a, S>,
 }
 
-impl<'a, S: Store> Differences<'a, S> {
+impl<'a, S: ClusterStore> Differences<'a, S> {
     pub(super) fn new(old: Scan<'a, S>, new: Scan<'a, S>) -> Self {
         Self { old: KeyCursor::new(old), new: KeyCursor::new(new) }
     }
@@ -187,7 +187,7 @@ struct KeyCursor<'a, S> {
     has_values: bool,
 }
 
-impl<'a, S: Store> KeyCursor<'a, S> {
+impl<'a, S: ClusterStore> KeyCursor<'a, S> {
     fn new(scan: Scan<'a, S>) -> Self {
         Self { scan, page: Vec::new().into_iter(), head: None, has_values: false }
     }

@@ -5,7 +5,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::cluster::Downgrade;
 
@@ -39,7 +39,7 @@ pub(super) async fn run(invocation: &Invocation, action: DowngradeAction) -> Res
         DowngradeAction::Validate | DowngradeAction::Enable => target(invocation)?,
     };
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.downgrade(action, &version).await.map_err(refused)?;
+    let response = globals.client().await?.downgrade(action, &version).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &Downgrade { action, response }))
 }
 

@@ -15,10 +15,10 @@ use quoin_cli::progress::{self, Measure};
 use quoin_client::{Client, Code};
 use quoin_gocompat::size;
 
-use super::list::{Paths, directory, level, place};
-use super::scan::{PAGE_KEYS_MAX, Scan, Store};
+use super::list::{PathSplitter, directory, directory_and_separator, parse_depth};
+use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan};
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows, shown};
@@ -113,16 +113,16 @@ impl Row for Usage {
 }
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
-    let (given, separator) = place(invocation)?;
+    let (given, separator) = directory_and_separator(invocation)?;
     let flags = &invocation.flags;
-    let depth = level(flags)?.max(1);
+    let depth = parse_depth(flags)?.max(1);
     let is_human = flags.bool("human-readable");
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("entries", globals.printer)?;
     // etcd does not implement the `Usage` RPC, so do not log that failure as a warning.
     let client = globals.silent_client().await?;
     let prefix = directory(&given, &separator);
-    let paths = Paths { prefix_len: prefix.len(), separator, depth };
+    let paths = PathSplitter { prefix_len: prefix.len(), separator, depth };
     let mut count = UsageCounter::new(&client, &prefix, paths, flags.int("rev"), is_human);
     let _progress = rows.progress("counting", Measure::Keys);
     let mut has_started = false;
@@ -145,7 +145,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 
 struct UsageCounter<'a, S> {
     scan: Scan<'a, S>,
-    paths: Paths,
+    paths: PathSplitter,
     /// The entry that the client-side scan is accumulating.
     current: Option<Usage>,
     total: Usage,
@@ -174,7 +174,7 @@ impl UsageCounter<'_, Client> {
                 self.scan.seek(start);
                 return self.scan_page().await;
             }
-            Err(error) => return Err(refused(error)),
+            Err(error) => return Err(rpc_error(error)),
         };
         self.is_done = page.next.is_empty();
         if !self.is_done && page.next <= start {
@@ -195,8 +195,14 @@ impl UsageCounter<'_, Client> {
     }
 }
 
-impl<'a, S: Store> UsageCounter<'a, S> {
-    fn new(store: &'a S, prefix: &[u8], paths: Paths, revision: i64, is_human: bool) -> Self {
+impl<'a, S: ClusterStore> UsageCounter<'a, S> {
+    fn new(
+        store: &'a S,
+        prefix: &[u8],
+        paths: PathSplitter,
+        revision: i64,
+        is_human: bool,
+    ) -> Self {
         let mut scan = Scan::of_prefix(store, prefix, revision);
         scan.page_keys = FIRST_PAGE_KEYS;
         let path = Bytes::copy_from_slice(prefix);
@@ -253,7 +259,7 @@ mod tests {
     use crate::command::fake::FakeStore;
 
     async fn lines(store: &FakeStore, prefix: &str, depth: usize) -> String {
-        let paths = Paths { prefix_len: prefix.len(), separator: b"/".to_vec(), depth };
+        let paths = PathSplitter { prefix_len: prefix.len(), separator: b"/".to_vec(), depth };
         let mut count = UsageCounter::new(store, prefix.as_bytes(), paths, 0, false);
         let mut lines = Vec::new();
         while let Some(usages) = count.scan_page().await.unwrap() {

@@ -24,10 +24,10 @@ use quoin_kubernetes::Editable;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::child::describe_exit;
-use super::key::is_at;
+use super::key::mod_revision_equals;
 use super::scan::read_one;
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 
 const HELP: &str = "\
@@ -62,7 +62,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let (key, name) = (Bytes::copy_from_slice(key), one_line(key));
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
-    let pair = read_one(&client, key.clone(), 0, false).await.map_err(refused)?;
+    let pair = read_one(&client, key.clone(), 0, false).await.map_err(rpc_error)?;
     let pair = pair.ok_or_else(|| Exit::failure(format!("{name}: key not found")))?;
     let shown = Editable::new(&name, &pair.value);
     let shown = shown.map_err(|refusal| Exit::failure(format!("{name}: {refusal}")))?;
@@ -90,7 +90,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         ..PutRequest::default()
     };
     let txn = TxnRequest {
-        compare: vec![is_at(&key, pair.mod_revision)],
+        compare: vec![mod_revision_equals(&key, pair.mod_revision)],
         success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
         failure: Vec::new(),
     };

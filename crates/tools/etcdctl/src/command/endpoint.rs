@@ -14,7 +14,7 @@ use quoin_gocompat::GoDuration;
 use tokio::task::JoinSet;
 
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::unmade;
+use crate::errors::connect_error;
 use crate::globals::Globals;
 use crate::printer::endpoint::{Hash, Health, Status};
 
@@ -119,7 +119,7 @@ pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
     for endpoint in endpoints(&globals).await? {
         let client =
             globals.status_client(&endpoint, globals.command_timeout(), Some("etcd-client"));
-        let client = client.await.map_err(unmade)?;
+        let client = client.await.map_err(connect_error)?;
         match client.status(&endpoint).await {
             Ok(response) => list.push(Status { endpoint, response }),
             Err(error) => {
@@ -142,8 +142,10 @@ pub(super) async fn hash_kv(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let (mut list, mut failure) = (Vec::new(), None);
     for endpoint in endpoints(&globals).await? {
-        let client =
-            globals.client_of(vec![endpoint.clone()], "etcd-client").await.map_err(unmade)?;
+        let client = globals
+            .client_of(vec![endpoint.clone()], "etcd-client")
+            .await
+            .map_err(connect_error)?;
         match client.hash_kv(&endpoint, revision).await {
             Ok(response) => list.push(Hash { endpoint, response }),
             Err(error) => {

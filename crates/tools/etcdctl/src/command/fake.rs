@@ -14,7 +14,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::mvccpb::KeyValue;
 use quoin_client::Error;
 
-use super::scan::Store;
+use super::scan::ClusterStore;
 
 /// A put, or a delete if `value` is `None`.
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ impl FakeStore {
     }
 }
 
-impl Store for FakeStore {
+impl ClusterStore for FakeStore {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         self.requests.set(self.requests.get() + 1);
         let newest = self.revision();

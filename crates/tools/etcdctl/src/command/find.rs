@@ -8,8 +8,10 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_cli::progress::{self, Measure};
 
-use super::list::{Entry, FIRST_PAGE_KEYS, LIMIT, NAME, REV, SEPARATOR, is_like, place};
-use super::scan::{PAGE_KEYS_MAX, Scan, Store};
+use super::list::{
+    Entry, FIRST_PAGE_KEYS, LIMIT, NAME, REV, SEPARATOR, directory_and_separator, glob_matches,
+};
+use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan};
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;
 use crate::printer::json::Object;
@@ -38,7 +40,7 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
-    let (pattern, separator) = place(invocation)?;
+    let (pattern, separator) = directory_and_separator(invocation)?;
     let flags = &invocation.flags;
     let name = if flags.is_set("name") { flags.text("name") } else { "*".to_owned() };
     let limit = usize::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0);
@@ -52,7 +54,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let mut left = limit.unwrap_or(usize::MAX);
     while let Some(mut keys) = page {
         keys.retain(|key| {
-            is_like(segments(key, &separator).last().unwrap_or(key), name.as_bytes())
+            glob_matches(segments(key, &separator).last().unwrap_or(key), name.as_bytes())
         });
         let entry = |path| Entry { path, is_directory: false };
         let entries: Vec<Entry> = keys.into_iter().take(left).map(entry).collect();
@@ -69,7 +71,7 @@ struct Search<'a, S> {
     separator: &'a [u8],
 }
 
-impl<'a, S: Store> Search<'a, S> {
+impl<'a, S: ClusterStore> Search<'a, S> {
     fn new(store: &'a S, pattern: &'a [u8], separator: &'a [u8], revision: i64) -> Self {
         let mut scan = Scan::of_prefix(store, literal_prefix(pattern), revision);
         scan.page_keys = FIRST_PAGE_KEYS;
@@ -107,7 +109,7 @@ impl<'a, S: Store> Search<'a, S> {
         for pattern in &self.pattern {
             let Some(name) = names.next() else { return KeyMatch::Mismatch };
             let end = start + name.len() + self.separator.len();
-            if is_like(name, pattern) {
+            if glob_matches(name, pattern) {
                 start = end;
                 continue;
             }
@@ -185,7 +187,7 @@ mod tests {
             let expected = all.keys().filter(|key| {
                 let mut names = key.split(|byte| *byte == b'/');
                 let is_next =
-                    |part: &str| names.next().is_some_and(|it| is_like(it, part.as_bytes()));
+                    |part: &str| names.next().is_some_and(|it| glob_matches(it, part.as_bytes()));
                 whole.split('/').all(is_next)
             });
             let expected: Vec<Bytes> = expected.cloned().collect();

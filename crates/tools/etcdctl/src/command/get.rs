@@ -10,13 +10,13 @@ use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 use quoin_gocompat::quote;
 
-use super::key::{Keys, check_choice};
+use super::key::{KeySelection, check_range_flags};
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::{Format, Printer, Style};
 
-use documents::Form;
+use documents::DocumentFormat;
 
 static FLAGS: &[Flag] = &[
     Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)")
@@ -52,23 +52,23 @@ pub(crate) const IN_TXN: Command = Command { shared_flags: &[], ..COMMAND };
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
     let request = request(flags, &invocation.arguments)?;
-    let form = Form::read(flags)?;
+    let form = DocumentFormat::read(flags)?;
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let key = request.range_end.is_empty().then(|| request.key.clone());
     let may_be_v2 = form.is_none() && fallback::applies(&globals, &request);
     let response = if flags.bool("stream") {
-        client.range_stream(request).await.map_err(refused)?
+        client.range_stream(request).await.map_err(rpc_error)?
     } else if may_be_v2 {
         let silent = client.without_observer();
         tokio::select! {
-            response = client.range(request.clone()) => response.map_err(refused)?,
+            response = client.range(request.clone()) => response.map_err(rpc_error)?,
             value = fallback::without_quorum(&globals, &silent, &request) => {
                 return output::print(&format!("{value}\n"));
             }
         }
     } else {
-        client.range(request).await.map_err(refused)?
+        client.range(request).await.map_err(rpc_error)?
     };
     if let Some(form) = form {
         return form.print(&response.kvs);
@@ -108,14 +108,14 @@ pub(crate) fn request(flags: &FlagValues, arguments: &[Argument]) -> Result<Rang
             "get command needs one argument as key and an optional argument as range_end",
         ));
     };
-    check_choice(flags)?;
+    check_range_flags(flags)?;
     if flags.bool("keys-only") && flags.bool("count-only") {
         return Err(Exit::bad_arguments(
             "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         ));
     }
     let serializable = is_serializable(flags)?;
-    let Keys { key, range_end } = Keys::read(key, more, flags)?;
+    let KeySelection { key, range_end } = KeySelection::read(key, more, flags)?;
     let (sort_target, sort_order) = sorting(flags)?;
     let (min_create_revision, max_create_revision) =
         bounds(flags, "min-create-rev", "max-create-rev", "CreateRev")?;

@@ -10,7 +10,7 @@ use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_gocompat::{hex_escape, quote};
 
-use super::scan::{Store, is_compacted, newest, read_one, unreadable};
+use super::scan::{ClusterStore, is_compacted, newest, read_error, read_one};
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;
 use crate::printer::json::{self, Object};
@@ -103,12 +103,12 @@ struct History<'a, S> {
     deletions: Option<Vec<i64>>,
 }
 
-impl<'a, S: Store> History<'a, S> {
+impl<'a, S: ClusterStore> History<'a, S> {
     /// Starts at `revision`, or at the latest revision if it is 0.
     async fn new(store: &'a S, key: Bytes, revision: i64) -> Result<Self, Exit> {
         let revision = revision.max(0);
         let newest = newest(store, key.clone(), revision).await;
-        let newest = newest.map_err(|error| unreadable(error, revision))?;
+        let newest = newest.map_err(|error| read_error(error, revision))?;
         let next = if revision > 0 { revision } else { newest };
         Ok(Self { store, key, next, deletions: None })
     }
@@ -122,7 +122,7 @@ impl<'a, S: Store> History<'a, S> {
             Ok(Some(pair)) => Some(Change { pair, is_deletion: false }),
             Ok(None) => self.deletion().await?,
             Err(error) if is_compacted(&error) => None,
-            Err(error) => return Err(unreadable(error, self.next)),
+            Err(error) => return Err(read_error(error, self.next)),
         };
         // Always move backward, so that the walk terminates even if a server returns a later
         // revision.
@@ -135,7 +135,7 @@ impl<'a, S: Store> History<'a, S> {
     async fn deletion(&mut self) -> Result<Option<Change>, Exit> {
         if self.deletions.is_none() {
             let found = self.store.deletions(self.key.clone(), self.next).await;
-            self.deletions = Some(found.map_err(|error| unreadable(error, self.next))?);
+            self.deletions = Some(found.map_err(|error| read_error(error, self.next))?);
         }
         let deletions = self.deletions.iter().flatten().copied();
         let last = deletions.filter(|&revision| revision <= self.next).max();

@@ -12,13 +12,13 @@ pub(super) const ZERO: &[u8] = b"\0";
 
 /// A single key or a key range, in the form that requests use.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Keys {
+pub(crate) struct KeySelection {
     pub(crate) key: Bytes,
     /// Empty for a single key.
     pub(crate) range_end: Bytes,
 }
 
-impl Keys {
+impl KeySelection {
     /// Parses `key [range_end]` together with `--prefix` or `--from-key`. `more` holds the
     /// arguments after `key`.
     pub(crate) fn read(
@@ -56,7 +56,7 @@ impl Keys {
 
 /// Returns a comparison that succeeds if `key` has this `mod_revision`. With 0, it succeeds if the
 /// key does not exist.
-pub(super) fn is_at(key: &Bytes, mod_revision: i64) -> Compare {
+pub(super) fn mod_revision_equals(key: &Bytes, mod_revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
@@ -67,7 +67,7 @@ pub(super) fn is_at(key: &Bytes, mod_revision: i64) -> Compare {
 }
 
 /// Fails if both `--prefix` and `--from-key` are set.
-pub(crate) fn check_choice(flags: &FlagValues) -> Result<(), Exit> {
+pub(crate) fn check_range_flags(flags: &FlagValues) -> Result<(), Exit> {
     if flags.bool("prefix") && flags.bool("from-key") {
         return Err(Exit::bad_arguments(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",

@@ -11,7 +11,7 @@ use quoin_gocompat::{parse_size, quote};
 use quoin_limits::{Limit, RULES_END, RULES_PREFIX, Rule, Subject};
 
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::Object;
 use crate::printer::rows::{Row, Rows};
@@ -72,7 +72,7 @@ pub(super) async fn set(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let (key, value) = (subject.key(), limit.to_json().into());
     let request = PutRequest { key, value, ..PutRequest::default() };
-    let response = globals.client().await?.put(request).await.map_err(refused)?;
+    let response = globals.client().await?.put(request).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     let subject = subject(invocation)?;
     let globals = Globals::read(invocation).await?;
     let request = DeleteRangeRequest { key: subject.key(), ..DeleteRangeRequest::default() };
-    let response = globals.client().await?.delete_range(request).await.map_err(refused)?;
+    let response = globals.client().await?.delete_range(request).await.map_err(rpc_error)?;
     if response.deleted == 0 {
         return Err(Exit::failure(format!("{subject} has no limit; see `etcdctl limit list`")));
     }
@@ -95,7 +95,7 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
     let mut rows = Rows::new("limits", globals.printer)?;
     let (key, range_end) = (RULES_PREFIX.into(), RULES_END.into());
     let request = RangeRequest { key, range_end, ..RangeRequest::default() };
-    let response = globals.client().await?.range(request).await.map_err(refused)?;
+    let response = globals.client().await?.range(request).await.map_err(rpc_error)?;
     let (mut rules, mut faults) = (Vec::new(), Vec::new());
     for pair in &response.kvs {
         match Rule::parse(&pair.key, &pair.value) {
@@ -138,12 +138,12 @@ pub(super) async fn warn_if_deleted(client: &Client, before: i64, after: i64) {
         output::eprint(&format!(
             "Warning: this also deleted {}. To restore: etcdctl undo --prefix --rev={before} \
              {prefix}\n",
-            in_words(deleted)
+            format_count(deleted)
         ));
     }
 }
 
-pub(super) fn in_words(count: i64) -> String {
+pub(super) fn format_count(count: i64) -> String {
     if count == 1 { "1 limit".to_owned() } else { format!("{count} limits") }
 }
 

@@ -13,13 +13,13 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 
-use super::scan::{PAGE_KEYS_MAX, Scan, Store, read_one, unreadable};
+use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan, read_error, read_one};
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;
 use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows, shown};
 
-pub(super) use path::{Paths, directory, is_like};
+pub(super) use path::{PathSplitter, directory, glob_matches};
 
 pub(super) const SEPARATOR: Flag =
     Flag::text("separator", "separator between the path segments of a key").with_default("/");
@@ -104,38 +104,40 @@ pub(super) const FIRST_PAGE_KEYS: i64 = 4;
 
 /// The result of `ls`, with the settings needed to fall back to v2 if the listing was empty.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct LsOutcome {
     pub(super) servers: crate::v2::Servers,
     pub(super) directory: Argument,
     pub(super) is_empty: bool,
 }
 
-pub(super) async fn ls(invocation: &Invocation) -> Result<Found, Exit> {
+pub(super) async fn ls(invocation: &Invocation) -> Result<LsOutcome, Exit> {
     let flags = &invocation.flags;
-    let depth = match level(flags)? {
+    let depth = match parse_depth(flags)? {
         _ if flags.bool("recursive") => usize::MAX,
         0 => 1,
         depth => depth,
     };
-    run(invocation, depth, Form::Paths).await
+    run(invocation, depth, ListLayout::Paths).await
 }
 
 pub(super) async fn tree(invocation: &Invocation) -> Result<(), Exit> {
-    let depth = match level(&invocation.flags)? {
+    let depth = match parse_depth(&invocation.flags)? {
         0 => TREE_DEPTH_MAX,
         depth => depth.min(TREE_DEPTH_MAX),
     };
-    run(invocation, depth, Form::Tree).await.map(drop)
+    run(invocation, depth, ListLayout::Tree).await.map(drop)
 }
 
 /// Parses `--depth`.
-pub(super) fn level(flags: &FlagValues) -> Result<usize, Exit> {
+pub(super) fn parse_depth(flags: &FlagValues) -> Result<usize, Exit> {
     usize::try_from(flags.int("depth"))
         .map_err(|_| Exit::bad_arguments("`--depth` must not be negative"))
 }
 
 /// Returns the directory argument and the value of `--separator`.
-pub(super) fn place(invocation: &Invocation) -> Result<(Argument, Vec<u8>), Exit> {
+pub(super) fn directory_and_separator(
+    invocation: &Invocation,
+) -> Result<(Argument, Vec<u8>), Exit> {
     let separator = invocation.flags.text("separator").into_bytes();
     if separator.is_empty() {
         return Err(Exit::bad_arguments("`--separator` must not be empty"));
@@ -147,13 +149,13 @@ pub(super) fn place(invocation: &Invocation) -> Result<(Argument, Vec<u8>), Exit
     }
 }
 
-async fn run(invocation: &Invocation, depth: usize, form: Form) -> Result<Found, Exit> {
-    let (given, separator) = place(invocation)?;
+async fn run(invocation: &Invocation, depth: usize, form: ListLayout) -> Result<LsOutcome, Exit> {
+    let (given, separator) = directory_and_separator(invocation)?;
     let flags = &invocation.flags;
     let limit = usize::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0);
     let pattern = match form {
-        Form::Paths if flags.is_set("name") => Some(flags.text("name").into_bytes()),
-        Form::Paths | Form::Tree => None,
+        ListLayout::Paths if flags.is_set("name") => Some(flags.text("name").into_bytes()),
+        ListLayout::Paths | ListLayout::Tree => None,
     };
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("entries", globals.printer)?;
@@ -166,14 +168,14 @@ async fn run(invocation: &Invocation, depth: usize, form: Form) -> Result<Found,
     output::with(|output| rows.begin(output, listing.revision()))?;
     while !page.is_empty() {
         page.retain(|entry| {
-            pattern.as_ref().is_none_or(|name| is_like(listing.paths.name(entry), name))
+            pattern.as_ref().is_none_or(|name| glob_matches(listing.paths.name(entry), name))
         });
         more = page.len() > left;
         page.truncate(left);
         left -= page.len();
         output::with(|output| match form {
-            Form::Paths => rows.write(output, &page),
-            Form::Tree => page.drain(..).try_for_each(|entry| {
+            ListLayout::Paths => rows.write(output, &page),
+            ListLayout::Tree => page.drain(..).try_for_each(|entry| {
                 let branch = Branch { paths: &listing.paths, before: &before, entry: &entry };
                 rows.write(output, &[branch])?;
                 before = entry.path;
@@ -187,11 +189,11 @@ async fn run(invocation: &Invocation, depth: usize, form: Form) -> Result<Found,
         page = listing.next().await?;
     }
     output::with(|output| rows.end(output, Object::new().bool("more", more)))?;
-    Ok(Found { servers: globals.servers(), directory: given, is_empty })
+    Ok(LsOutcome { servers: globals.servers(), directory: given, is_empty })
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Form {
+enum ListLayout {
     Paths,
     Tree,
 }
@@ -216,7 +218,7 @@ impl Row for Entry {
 
 /// An entry in tree output, printed with any parent directories that have not appeared yet.
 struct Branch<'a> {
-    paths: &'a Paths,
+    paths: &'a PathSplitter,
     /// The path of the previous entry.
     before: &'a [u8],
     entry: &'a Entry,
@@ -227,9 +229,9 @@ impl Row for Branch<'_> {
         let path = &self.entry.path;
         let mut lines = Vec::new();
         let mut start = 0;
-        for (level, end) in self.paths.ends(path).into_iter().enumerate() {
+        for (parse_depth, end) in self.paths.ends(path).into_iter().enumerate() {
             if end == path.len() || !self.before.starts_with(&path[..end]) {
-                lines.extend(b"  ".repeat(level));
+                lines.extend(b"  ".repeat(parse_depth));
                 lines.extend(shown(&path[start..end], hex));
                 lines.push(b'\n');
             }
@@ -246,13 +248,13 @@ impl Row for Branch<'_> {
 /// A paginated listing of a directory.
 pub(super) struct Listing<'a, S> {
     scan: Scan<'a, S>,
-    paths: Paths,
+    paths: PathSplitter,
     /// The argument as a plain key, without the trailing separator. It is listed if the directory
     /// is empty.
-    itself: Option<Bytes>,
+    exact_key: Option<Bytes>,
 }
 
-impl<'a, S: Store> Listing<'a, S> {
+impl<'a, S: ClusterStore> Listing<'a, S> {
     pub(super) fn new(
         store: &'a S,
         given: &[u8],
@@ -261,10 +263,10 @@ impl<'a, S: Store> Listing<'a, S> {
         revision: i64,
     ) -> Self {
         let prefix = directory(given, &separator);
-        let itself = (prefix != given).then(|| Bytes::copy_from_slice(given));
+        let exact_key = (prefix != given).then(|| Bytes::copy_from_slice(given));
         let mut scan = Scan::of_prefix(store, &prefix, revision);
         scan.page_keys = FIRST_PAGE_KEYS;
-        Self { scan, paths: Paths { prefix_len: prefix.len(), separator, depth }, itself }
+        Self { scan, paths: PathSplitter { prefix_len: prefix.len(), separator, depth }, exact_key }
     }
 
     pub(super) fn revision(&self) -> i64 {
@@ -291,17 +293,17 @@ impl<'a, S: Store> Listing<'a, S> {
         // directories and grow quickly among plain keys.
         let useful = i64::try_from(entries.len()).unwrap_or(PAGE_KEYS_MAX);
         self.scan.page_keys = useful.saturating_mul(4).clamp(FIRST_PAGE_KEYS, PAGE_KEYS_MAX);
-        match self.itself.take() {
-            Some(key) if entries.is_empty() => self.alone(key).await,
+        match self.exact_key.take() {
+            Some(key) if entries.is_empty() => self.read_exact_key(key).await,
             Some(_) | None => Ok(entries),
         }
     }
 
     /// Looks up the directory argument as a plain key.
-    async fn alone(&mut self, key: Bytes) -> Result<Vec<Entry>, Exit> {
+    async fn read_exact_key(&mut self, key: Bytes) -> Result<Vec<Entry>, Exit> {
         let revision = self.scan.revision();
         let found = read_one(self.scan.store, key, revision, true).await;
-        let found = found.map_err(|error| unreadable(error, revision))?;
+        let found = found.map_err(|error| read_error(error, revision))?;
         Ok(found.map(|pair| Entry { path: pair.key, is_directory: false }).into_iter().collect())
     }
 }

@@ -20,7 +20,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::child::{describe_exit, describe_spawn_error};
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::Printer;
 
@@ -91,15 +91,15 @@ pub(super) async fn lock(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let mut signals = Signals::new()?;
-    let mut session = Session::begin(&client, ttl).await.map_err(refused)?;
-    let done = match own(&session, name, Bytes::new(), &mut signals).await {
+    let mut session = Session::begin(&client, ttl).await.map_err(rpc_error)?;
+    let done = match acquire(&session, name, Bytes::new(), &mut signals).await {
         Err(exit) => Err(exit),
         Ok(owned) if program.is_empty() => {
             hold(&globals.printer, &owned, &mut session, &mut signals, "session expired").await
         }
         Ok(owned) => run(program, &owned).await,
     };
-    end(session, done).await
+    close_session(session, done).await
 }
 
 pub(super) async fn elect(invocation: &Invocation) -> Result<(), Exit> {
@@ -124,26 +124,26 @@ pub(super) async fn elect(invocation: &Invocation) -> Result<(), Exit> {
     let Some(proposal) = proposal else {
         return listen(&client, name, &globals.printer, &mut signals).await;
     };
-    let mut session = Session::begin(&client, TTL_S).await.map_err(refused)?;
-    let done = match own(&session, name, proposal, &mut signals).await {
+    let mut session = Session::begin(&client, TTL_S).await.map_err(rpc_error)?;
+    let done = match acquire(&session, name, proposal, &mut signals).await {
         Err(exit) => Err(exit),
         Ok(owned) => {
             let lost = "elect: session expired";
             hold(&globals.printer, &owned, &mut session, &mut signals, lost).await
         }
     };
-    end(session, done).await
+    close_session(session, done).await
 }
 
 /// Acquires the lock or leadership `name`, failing if a signal arrives first.
-async fn own(
+async fn acquire(
     session: &Session,
     name: &[u8],
     value: Bytes,
     signals: &mut Signals,
 ) -> Result<Owned, Exit> {
     tokio::select! {
-        owned = session.own(name, value) => owned.map_err(refused),
+        owned = session.own(name, value) => owned.map_err(rpc_error),
         () = signals.any() => Err(Exit::failure("context canceled")),
     }
 }
@@ -186,9 +186,9 @@ async fn run(program: &[Argument], owned: &Owned) -> Result<(), Exit> {
 }
 
 /// Revokes the session's lease. An error in `done` takes precedence over a revoke error.
-async fn end(session: Session, done: Result<(), Exit>) -> Result<(), Exit> {
-    let ended = session.end().await;
-    done.and_then(|()| ended.map_err(refused))
+async fn close_session(session: Session, done: Result<(), Exit>) -> Result<(), Exit> {
+    let revoked = session.end().await;
+    done.and_then(|()| revoked.map_err(rpc_error))
 }
 
 /// Prints each leader of an election until a signal arrives.

@@ -30,12 +30,12 @@ use quoin_client::Error;
 use quoin_limits::RULES_PREFIX;
 use tokio::time::interval;
 
-use super::key::{ZERO, is_at};
-use super::scan::{Store as _, is_compacted, read_one};
+use super::key::{ZERO, mod_revision_equals};
+use super::scan::{ClusterStore as _, is_compacted, read_one};
 use super::throttle::Throttled;
-use super::user::one;
+use super::user::single_argument;
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::{refused, unmade};
+use crate::errors::{connect_error, rpc_error};
 use crate::globals::{Globals, destination};
 
 use position::Position;
@@ -85,7 +85,8 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
-    let destination = one(&invocation.arguments, "make-mirror takes one destination argument")?;
+    let destination =
+        single_argument(&invocation.arguments, "make-mirror takes one destination argument")?;
     let flags = &invocation.flags;
     let text = |name: &str| Bytes::from(flags.text(name));
     let (prefix, given) = (text("prefix"), text("dest-prefix"));
@@ -100,14 +101,14 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     };
     let globals = Globals::read(invocation).await?;
     let target = Throttled(globals.destination(destination, None).await?);
-    let source = Throttled(globals.patient_client().await.map_err(unmade)?);
+    let source = Throttled(globals.client_without_timeout().await.map_err(connect_error)?);
     let ops_max = usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1);
     let written = Arc::default();
     let report = report(Arc::clone(&written));
     let mut mirror = Mirror { source, target, prefix, new_prefix, ops_max, written, resume: None };
     let saved = match text("resume-key") {
         key if key.is_empty() => None,
-        key => mirror.resume_by(key).await?,
+        key => mirror.load_position(key).await?,
     };
     let position = saved.unwrap_or(match flags.int("rev") {
         // With `--rev`, assume that the destination already has the earlier keys.
@@ -115,7 +116,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         _ => Position::Copy { revision: 0, key: Bytes::new() },
     });
     tokio::select! {
-        ended = mirror.run(position) => ended,
+        finished = mirror.run(position) => finished,
         failed = report => failed,
     }
 }
@@ -153,16 +154,16 @@ struct ResumeKey {
 impl Mirror {
     /// Enables position tracking under `key`, and returns the validated position already stored
     /// there, if any.
-    async fn resume_by(&mut self, key: Bytes) -> Result<Option<Position>, Exit> {
+    async fn load_position(&mut self, key: Bytes) -> Result<Option<Position>, Exit> {
         if self.ops_max < 2 {
             return Err(Exit::bad_arguments("`--resume-key` needs `--max-txn-ops` of 2 or more"));
         }
         self.ops_max -= 1;
         let (first, _) = prefix_range(&self.prefix);
         let probe = RangeRequest { key: first, count_only: true, ..RangeRequest::default() };
-        let source = self.source.range(probe).await.map_err(refused)?.header.unwrap_or_default();
+        let source = self.source.range(probe).await.map_err(rpc_error)?.header.unwrap_or_default();
         let identity = position::identity(source.cluster_id, &self.prefix, &self.new_prefix);
-        let saved = read_one(&self.target, key.clone(), 0, false).await.map_err(refused)?;
+        let saved = read_one(&self.target, key.clone(), 0, false).await.map_err(rpc_error)?;
         let mod_revision = saved.as_ref().map_or(0, |pair| pair.mod_revision);
         let position = saved.map(|pair| Position::decode(&pair.value, &identity));
         self.resume = Some(ResumeKey { key, identity, mod_revision });
@@ -180,7 +181,7 @@ impl Mirror {
                 // compacted revision, but omit its deletions.
                 let (key, _) = prefix_range(&self.prefix);
                 let read = read_one(&self.source, key, position.source_revision(), true).await;
-                read.map(|_| Some(position)).map_err(|error| self.unreadable(error))
+                read.map(|_| Some(position)).map_err(|error| self.source_error(error))
             }
         }
     }
@@ -202,7 +203,8 @@ impl Mirror {
         loop {
             let (limit, range_end) = (PAGE_KEYS, range_end.clone());
             let page = RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() };
-            let mut page = self.source.range(page).await.map_err(|error| self.unreadable(error))?;
+            let mut page =
+                self.source.range(page).await.map_err(|error| self.source_error(error))?;
             let keys = Measure::KeysOf(page.count.unsigned_abs());
             progress.get_or_insert_with(|| Progress::start("copying", keys));
             if revision == 0 {
@@ -250,7 +252,7 @@ impl Mirror {
         let mut next = start_revision;
         while let Some(update) = watch.next().await {
             if let Some(error) = update.error {
-                return Err(self.unreadable(error));
+                return Err(self.source_error(error));
             }
             let response = update.response;
             let mut revision = response.header.map_or(0, |header| header.revision);
@@ -288,7 +290,7 @@ impl Mirror {
         let count = batch.len() as u64;
         let mut compare = Vec::new();
         if let Some(resume) = &self.resume {
-            compare.push(is_at(&resume.key, resume.mod_revision));
+            compare.push(mod_revision_equals(&resume.key, resume.mod_revision));
             let (key, value) = (resume.key.clone(), next.encode(&resume.identity).into());
             batch.push(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() }));
         }
@@ -297,7 +299,7 @@ impl Mirror {
         }
         let success = batch.into_iter().map(|request| RequestOp { request: Some(request) });
         let txn = TxnRequest { compare, success: success.collect(), failure: Vec::new() };
-        let response = self.target.txn(txn).await.map_err(refused)?;
+        let response = self.target.txn(txn).await.map_err(rpc_error)?;
         if !response.succeeded {
             return Err(Exit::failure(
                 "the resume key was changed by another client: make sure that only one mirror \
@@ -333,11 +335,11 @@ impl Mirror {
         self.resume.as_ref().is_some_and(|own| own.key == key || own.key == self.renamed(key))
     }
 
-    fn unreadable(&self, error: Error) -> Exit {
+    fn source_error(&self, error: Error) -> Exit {
         if self.resume.is_some() && is_compacted(&error) {
             return cannot_resume("the source has compacted changes that were not mirrored");
         }
-        refused(error)
+        rpc_error(error)
     }
 
     fn put(&self, key: &[u8], value: Bytes) -> Request {

@@ -8,7 +8,7 @@ use quoin_gocompat::{Base, Url, parse_uint, quote};
 
 use super::get::is_serializable;
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::Format;
 use crate::printer::member::{Change, Changed};
@@ -67,7 +67,7 @@ pub(crate) const COMMAND: Command = Command {
 pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
     let linearizable = !is_serializable(&invocation.flags)?;
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.member_list(linearizable).await.map_err(refused)?;
+    let response = globals.client().await?.member_list(linearizable).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     let client = globals.client().await?;
     let peer_ur_ls = checked(&urls)?;
     let request = MemberAddRequest { peer_ur_ls, is_learner: invocation.flags.bool("learner") };
-    let response = client.member_add(request).await.map_err(refused)?;
+    let response = client.member_add(request).await.map_err(rpc_error)?;
     let new = response.member.as_ref().map_or(0, |member| member.id);
     let settings = match globals.printer.format {
         Format::Simple => settings(&name, &urls, new, &response.members),
@@ -122,7 +122,7 @@ fn settings(name: &str, urls: &str, new: u64, members: &[Member]) -> String {
 pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     let id = member_id(&invocation.arguments)?;
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.member_remove(id).await.map_err(refused)?;
+    let response = globals.client().await?.member_remove(id).await.map_err(rpc_error)?;
     let changed = Changed { id, change: Change::Removed(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
@@ -133,7 +133,7 @@ pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let request = MemberUpdateRequest { id, peer_ur_ls: checked(&urls)? };
-    let response = client.member_update(request).await.map_err(refused)?;
+    let response = client.member_update(request).await.map_err(rpc_error)?;
     let changed = Changed { id, change: Change::Updated(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
@@ -141,7 +141,7 @@ pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
 pub(super) async fn promote(invocation: &Invocation) -> Result<(), Exit> {
     let id = member_id(&invocation.arguments)?;
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.member_promote(id).await.map_err(refused)?;
+    let response = globals.client().await?.member_promote(id).await.map_err(rpc_error)?;
     let changed = Changed { id, change: Change::Promoted(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }

@@ -8,20 +8,20 @@ use quoin_diagnose::ScrapedMetrics;
 use tokio::time::timeout;
 
 /// The timeout for fetching the metrics page.
-const PATIENCE: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the value of an unlabeled metric, or `None` if the request fails or the metric is
 /// absent.
-pub(super) async fn ask(endpoint: &str, tls: Option<Tls>, name: &str) -> Option<f64> {
-    let page = page(endpoint, tls, PATIENCE).await?;
+pub(super) async fn fetch_value(endpoint: &str, tls: Option<Tls>, name: &str) -> Option<f64> {
+    let page = page(endpoint, tls, FETCH_TIMEOUT).await?;
     ScrapedMetrics::read(&String::from_utf8_lossy(&page.body)).value(name)
 }
 
 /// Fetches the metrics page, or returns `None` on an error or timeout.
-pub(super) async fn page(endpoint: &str, tls: Option<Tls>, patience: Duration) -> Option<Page> {
+pub(super) async fn page(endpoint: &str, tls: Option<Tls>, time_limit: Duration) -> Option<Page> {
     let url = url(endpoint, tls.as_ref());
     let tls = tls.unwrap_or_default();
-    timeout(patience, fetch_page(&url, &tls, patience)).await.ok()?.ok()
+    timeout(time_limit, fetch_page(&url, &tls, time_limit)).await.ok()?.ok()
 }
 
 /// Returns the URL of an endpoint's metrics page.

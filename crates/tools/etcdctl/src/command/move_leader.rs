@@ -4,9 +4,9 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_gocompat::{Base, parse_uint};
 
-use super::user::one;
+use super::user::single_argument;
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::{refused, unmade};
+use crate::errors::{connect_error, rpc_error};
 use crate::globals::Globals;
 use crate::printer::cluster::Transfer;
 
@@ -19,16 +19,16 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
-    let target = one(&invocation.arguments, "move-leader command needs 1 argument")?;
+    let target = single_argument(&invocation.arguments, "move-leader command needs 1 argument")?;
     let to = parse_uint(&target, Base::Sixteen).map_err(Exit::bad_arguments)?;
     let globals = Globals::read(invocation).await?;
     for endpoint in &globals.endpoints {
         let client = globals.client_of(vec![endpoint.clone()], "etcd-client").await;
-        let client = client.map_err(unmade)?;
-        let status = client.status(endpoint).await.map_err(refused)?;
+        let client = client.map_err(connect_error)?;
+        let status = client.status(endpoint).await.map_err(rpc_error)?;
         let from = status.header.map_or(0, |header| header.member_id);
         if from == status.leader {
-            let response = client.move_leader(to).await.map_err(refused)?;
+            let response = client.move_leader(to).await.map_err(rpc_error)?;
             let transfer = Transfer { from, to, response };
             return output::with(|output| globals.printer.print(output, &transfer));
         }

@@ -20,21 +20,21 @@ pub(super) const RESTORE: Command = Command {
     arguments: "<filename> [options]",
     short: "Runs `etcdutl snapshot restore`",
     flags: &[
-        Flag::text("data-dir", AS_THERE),
-        Flag::text("wal-dir", AS_THERE),
-        Flag::text("initial-cluster", AS_THERE),
-        Flag::text("initial-cluster-token", AS_THERE),
-        Flag::text("initial-advertise-peer-urls", AS_THERE),
-        Flag::text("name", AS_THERE),
-        Flag::bool("skip-hash-check", AS_THERE),
-        Flag::int("bump-revision", AS_THERE),
-        Flag::bool("mark-compacted", AS_THERE),
+        Flag::text("data-dir", SEE_ETCDUTL_HELP),
+        Flag::text("wal-dir", SEE_ETCDUTL_HELP),
+        Flag::text("initial-cluster", SEE_ETCDUTL_HELP),
+        Flag::text("initial-cluster-token", SEE_ETCDUTL_HELP),
+        Flag::text("initial-advertise-peer-urls", SEE_ETCDUTL_HELP),
+        Flag::text("name", SEE_ETCDUTL_HELP),
+        Flag::bool("skip-hash-check", SEE_ETCDUTL_HELP),
+        Flag::int("bump-revision", SEE_ETCDUTL_HELP),
+        Flag::bool("mark-compacted", SEE_ETCDUTL_HELP),
     ],
     exact_match_only: true,
     ..Command::new("restore", Action::Offline)
 };
 
-const AS_THERE: &str = "see `etcdutl snapshot restore --help`";
+const SEE_ETCDUTL_HELP: &str = "see `etcdutl snapshot restore --help`";
 
 /// Runs the `etcdutl` command of the same name, forwarding the command's own flags.
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {

@@ -10,7 +10,7 @@ use quoin_cli::output;
 use quoin_gocompat::{Base, parse_int};
 
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 
 static FLAGS: &[Flag] = &[
@@ -44,7 +44,7 @@ pub(crate) const COMMAND: Command = Command {
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let request = request(&invocation.flags, &invocation.arguments, &mut std::io::stdin())?;
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.put(request).await.map_err(refused)?;
+    let response = globals.client().await?.put(request).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 

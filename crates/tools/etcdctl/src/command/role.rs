@@ -11,10 +11,10 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 
-use super::key::{Keys, ZERO};
-use super::user::{change, one};
+use super::key::{KeySelection, ZERO};
+use super::user::{change, single_argument};
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::auth::Role;
 
@@ -63,23 +63,29 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
-    let name = one(&invocation.arguments, "role add command requires role name as its argument")?;
+    let name = single_argument(
+        &invocation.arguments,
+        "role add command requires role name as its argument",
+    )?;
     let request = AuthRoleAddRequest { name: name.clone() };
     change(invocation, request, format!("Role {name} created"), |response| response.header).await
 }
 
 pub(super) async fn delete(invocation: &Invocation) -> Result<(), Exit> {
     let missing = "role delete command requires role name as its argument";
-    let role = one(&invocation.arguments, missing)?;
+    let role = single_argument(&invocation.arguments, missing)?;
     let request = AuthRoleDeleteRequest { role: role.clone() };
     change(invocation, request, format!("Role {role} deleted"), |response| response.header).await
 }
 
 pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
-    let name = one(&invocation.arguments, "role get command requires role name as its argument")?;
+    let name = single_argument(
+        &invocation.arguments,
+        "role get command requires role name as its argument",
+    )?;
     let globals = Globals::read(invocation).await?;
     let request = AuthRoleGetRequest { role: name.clone() };
-    let response = globals.client().await?.auth(request).await.map_err(refused)?;
+    let response = globals.client().await?.auth(request).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &Role { name, response }))
 }
 
@@ -88,7 +94,7 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("role list command requires no arguments"));
     }
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.auth(AuthRoleListRequest {}).await.map_err(refused)?;
+    let response = globals.client().await?.auth(AuthRoleListRequest {}).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
@@ -152,6 +158,6 @@ fn keys(key: &Argument, end: &[Argument], flags: &FlagValues) -> Result<(Bytes, 
         }
         _ if prefix && from_key => refuse("--from-key and --prefix flags are mutually exclusive"),
         _ if key.is_empty() => Ok((zero.clone(), if is_range { zero } else { Bytes::new() })),
-        _ => Keys::read(key, end, flags).map(|keys| (keys.key, keys.range_end)),
+        _ => KeySelection::read(key, end, flags).map(|keys| (keys.key, keys.range_end)),
     }
 }

@@ -24,7 +24,7 @@ use quoin_client::{Client, Error, WatchUpdate, prefix_end};
 use tokio::time::timeout;
 
 use super::key::ZERO;
-use crate::errors::refused;
+use crate::errors::rpc_error;
 
 /// The maximum number of keys per page. Keys rarely exceed 200 bytes, so a keys-only page stays
 /// well under a megabyte.
@@ -39,7 +39,7 @@ const PROGRESS_PERIOD: Duration = Duration::from_millis(50);
 const PROGRESS_COUNT: usize = 5;
 
 /// The cluster operations that scanning commands use. Tests substitute an in-memory store.
-pub(super) trait Store {
+pub(super) trait ClusterStore {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error>;
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error>;
     /// Returns the uncompacted revisions at which `key` was deleted. The list is complete up to
@@ -49,7 +49,7 @@ pub(super) trait Store {
     async fn has_lease(&self, id: i64) -> Result<bool, Error>;
 }
 
-impl Store for Client {
+impl ClusterStore for Client {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         Self::range(self, request).await
     }
@@ -136,7 +136,7 @@ pub(super) struct Scan<'a, S> {
     pub(super) page_keys: i64,
 }
 
-impl<'a, S: Store> Scan<'a, S> {
+impl<'a, S: ClusterStore> Scan<'a, S> {
     /// Creates a scan of the keys with `prefix`. Revision 0 means the latest.
     pub(super) fn of_prefix(store: &'a S, prefix: &[u8], revision: i64) -> Self {
         let (key, end) = prefix_range(prefix);
@@ -202,7 +202,7 @@ impl<'a, S: Store> Scan<'a, S> {
         let request =
             RangeRequest { key, range_end, limit, revision, keys_only, ..RangeRequest::default() };
         let response = self.store.range(request).await;
-        let response = response.map_err(|error| unreadable(error, revision))?;
+        let response = response.map_err(|error| read_error(error, revision))?;
         if response.kvs.last().is_some_and(|last| last.key < first) {
             return Err(Exit::failure("the server sent keys outside of the range"));
         }
@@ -216,9 +216,9 @@ impl<'a, S: Store> Scan<'a, S> {
 
     /// Skips the remaining keys with `prefix`. The previous page must have contained such a key.
     pub(super) fn skip(&mut self, prefix: &[u8]) {
-        let behind = prefix_end(prefix);
-        let is_last = behind == ZERO || (self.end != ZERO && behind >= self.end);
-        self.next = self.next.take().filter(|_| !is_last).map(|next| next.max(behind));
+        let after_prefix = prefix_end(prefix);
+        let is_last = after_prefix == ZERO || (self.end != ZERO && after_prefix >= self.end);
+        self.next = self.next.take().filter(|_| !is_last).map(|next| next.max(after_prefix));
     }
 }
 
@@ -230,7 +230,7 @@ fn next_key(page: &RangeResponse) -> Option<Bytes> {
 
 /// Reads one key at `revision`. Returns `None` if the key does not exist.
 pub(super) async fn read_one(
-    store: &impl Store,
+    store: &impl ClusterStore,
     key: Bytes,
     revision: i64,
     keys_only: bool,
@@ -241,7 +241,7 @@ pub(super) async fn read_one(
 
 /// Reads each key at its own revision, in one transaction. Missing keys yield `None`.
 pub(super) async fn read_all(
-    store: &impl Store,
+    store: &impl ClusterStore,
     keys: Vec<(Bytes, i64)>,
 ) -> Result<Vec<Option<KeyValue>>, Error> {
     if keys.is_empty() {
@@ -262,21 +262,25 @@ pub(super) async fn read_all(
 
 /// Returns the store's latest revision. Reads `key` at `revision` to do so, which fails if that
 /// revision is unavailable.
-pub(super) async fn newest(store: &impl Store, key: Bytes, revision: i64) -> Result<i64, Error> {
+pub(super) async fn newest(
+    store: &impl ClusterStore,
+    key: Bytes,
+    revision: i64,
+) -> Result<i64, Error> {
     let request = RangeRequest { key, revision, keys_only: true, ..RangeRequest::default() };
     Ok(store.range(request).await?.header.map_or(0, |header| header.revision))
 }
 
 /// Converts a read error to a command failure. A compaction error names the revision, because the
 /// user may not have specified one.
-pub(super) fn unreadable(error: Error, revision: i64) -> Exit {
+pub(super) fn read_error(error: Error, revision: i64) -> Exit {
     if is_compacted(&error) {
         return Exit::failure(format!(
             "{error}: revision {revision} is gone; run the command again, or specify a \
              newer revision"
         ));
     }
-    refused(error)
+    rpc_error(error)
 }
 
 pub(super) fn is_compacted(error: &Error) -> bool {

@@ -59,7 +59,7 @@ pub(super) async fn save(invocation: &Invocation) -> Result<(), Exit> {
             "snapshot must be requested to one selected node, not multiple [{endpoints}]"
         )));
     };
-    let client = globals.patient_client().await.map_err(Exit::interrupted)?;
+    let client = globals.client_without_timeout().await.map_err(Exit::interrupted)?;
     let path = Path::new(OsStr::from_bytes(path));
     let mut part = path.as_os_str().to_owned();
     part.push(".part");

@@ -11,10 +11,10 @@ use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnRespon
 use quoin_cli::output;
 use quoin_client::{Client, Error};
 
-use super::scan::Store;
+use super::scan::ClusterStore;
 
-const PAUSE_MIN: Duration = Duration::from_millis(25);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(25);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of retries per request, about ten minutes in total.
 const RETRIES_MAX: u32 = 600;
 
@@ -22,7 +22,7 @@ const RETRIES_MAX: u32 = 600;
 #[derive(Debug)]
 pub(super) struct Throttled(pub(super) Client);
 
-impl Store for Throttled {
+impl ClusterStore for Throttled {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         retry(|| self.0.range(request.clone())).await
     }
@@ -46,7 +46,7 @@ where
     F: Future<Output = Result<T, Error>>,
 {
     static WARNING: Once = Once::new();
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF_MIN;
     for _ in 0..RETRIES_MAX {
         match request().await {
             Err(Error::Server(Known::TooManyRequests)) => {}
@@ -58,8 +58,8 @@ where
                  `etcdctl limit list`.\n",
             );
         });
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
     request().await
 }

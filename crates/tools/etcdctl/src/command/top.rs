@@ -26,10 +26,10 @@ use quoin_gocompat::{json_string, size};
 use quoin_kubernetes::last_writer;
 use tokio::time::{Instant, timeout_at};
 
-use super::list::{Entry, Listing, Paths, directory, level, place};
+use super::list::{Entry, Listing, PathSplitter, directory, directory_and_separator, parse_depth};
 use super::metric;
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows};
@@ -68,16 +68,16 @@ const DIRECTORIES_MAX: usize = 200;
 /// The number of keys sampled to estimate a directory's size.
 const MEASURED_KEYS: i64 = 8;
 /// The maximum number of values per sample that are decoded to identify their writer.
-const OPENED_MAX: u64 = 1000;
+const DECODED_MAX: u64 = 1000;
 /// The metric for a server's watcher count.
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
-    let (given, separator) = place(invocation)?;
+    let (given, separator) = directory_and_separator(invocation)?;
     let flags = &invocation.flags;
     let limit = usize::try_from(flags.int("limit")).unwrap_or(0).max(1);
     let interval = Duration::from_nanos(u64::try_from(flags.int("interval")).unwrap_or(0));
-    let depth = level(flags)?.max(1);
+    let depth = parse_depth(flags)?.max(1);
     let is_once = flags.bool("once") || !is_screen();
     let globals = Globals::read(invocation).await?;
     let prefix = directory(&given, &separator);
@@ -102,13 +102,13 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let (key, range_end) = prefix_range(&prefix);
     let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut watch = client.watcher().watch(request).await;
-    let paths = Paths { prefix_len: prefix.len(), separator, depth };
+    let paths = PathSplitter { prefix_len: prefix.len(), separator, depth };
     let mut revision = listing.revision();
     loop {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut sample = Sample::new(&paths, revision);
-        sample.take(&mut watch, begun + interval).await?;
-        let seconds = begun.elapsed().as_secs_f64();
+        sample.take(&mut watch, started + interval).await?;
+        let seconds = started.elapsed().as_secs_f64();
         revision = sample.revision;
         let mut lines = sample.lines(&known, seconds);
         lines.truncate(limit);
@@ -144,7 +144,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 async fn watchers(globals: &Globals) -> Option<u64> {
     let mut all = 0;
     for endpoint in &globals.endpoints {
-        all += metric::ask(endpoint, globals.tls(), WATCHERS).await? as u64;
+        all += metric::fetch_value(endpoint, globals.tls(), WATCHERS).await? as u64;
     }
     Some(all)
 }
@@ -173,7 +173,7 @@ impl Usage {
             serializable: true,
             ..RangeRequest::default()
         };
-        let response = client.range(request).await.map_err(refused)?;
+        let response = client.range(request).await.map_err(rpc_error)?;
         let bytes = response.kvs.iter().map(|pair| (pair.key.len() + pair.value.len()) as u64);
         let (bytes, measured) = (bytes.sum::<u64>(), response.kvs.len().max(1) as u64);
         let keys = u64::try_from(response.count).unwrap_or(0);
@@ -192,23 +192,23 @@ pub(super) struct Activity {
 
 /// The writes observed during one sampling interval.
 pub(super) struct Sample<'a> {
-    paths: &'a Paths,
+    paths: &'a PathSplitter,
     /// The activity of each directory or plain key. The boolean is true for a directory.
     pub(super) activities: BTreeMap<Bytes, (bool, Activity)>,
     revision: i64,
-    opened: u64,
+    decoded: u64,
 }
 
 impl<'a> Sample<'a> {
-    pub(super) fn new(paths: &'a Paths, revision: i64) -> Self {
-        Self { paths, activities: BTreeMap::new(), revision, opened: 0 }
+    pub(super) fn new(paths: &'a PathSplitter, revision: i64) -> Self {
+        Self { paths, activities: BTreeMap::new(), revision, decoded: 0 }
     }
 
     pub(super) async fn take(&mut self, watch: &mut Watch, end: Instant) -> Result<(), Exit> {
         while let Ok(update) = timeout_at(end, watch.next()).await {
             let update = update.ok_or_else(|| Exit::failure("the watch was closed"))?;
             if let Some(error) = update.error {
-                return Err(refused(error));
+                return Err(rpc_error(error));
             }
             self.revision = update.response.header.map_or(self.revision, |header| header.revision);
             update.response.events.iter().for_each(|event| self.add(event));
@@ -223,8 +223,8 @@ impl<'a> Sample<'a> {
             self.activities.entry(path).or_insert_with(|| (is_directory, Activity::default()));
         activity.writes += 1;
         activity.bytes += (pair.key.len() + pair.value.len()) as u64;
-        if self.opened < OPENED_MAX {
-            self.opened += 1;
+        if self.decoded < DECODED_MAX {
+            self.decoded += 1;
             if let Some(writer) = last_writer(&pair.value) {
                 *activity.writers.entry(writer).or_default() += 1;
             }
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn changes_are_counted_by_directory_and_writer() {
-        let paths = Paths { prefix_len: 0, separator: b"/".to_vec(), depth: 1 };
+        let paths = PathSplitter { prefix_len: 0, separator: b"/".to_vec(), depth: 1 };
         let mut sample = Sample::new(&paths, 1);
         let object = r#"{"metadata":{"managedFields":[
             {"manager":"old","time":"2020-01-01T00:00:00Z"},

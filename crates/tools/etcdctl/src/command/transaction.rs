@@ -11,7 +11,7 @@ use quoin_cli::output;
 
 use super::limit;
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::txn;
 
@@ -52,7 +52,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let request = read(invocation.flags.bool("interactive"), &mut std::io::stdin().lock())?;
-    let response = client.txn(request.clone()).await.map_err(refused)?;
+    let response = client.txn(request.clone()).await.map_err(rpc_error)?;
     if may_have_deleted_limits(&request, &response) {
         let revision = response.header.unwrap_or_default().revision;
         limit::warn_if_deleted(&client, revision - 1, revision).await;

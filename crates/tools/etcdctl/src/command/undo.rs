@@ -24,12 +24,12 @@ use quoin_cli::progress::{self, Measure};
 
 use super::diff::{Difference, Differences};
 use super::du::next_page_keys;
-use super::key::is_at;
-use super::scan::{Scan, Store, read_all, unreadable};
+use super::key::mod_revision_equals;
+use super::scan::{ClusterStore, Scan, read_all, read_error};
 use super::throttle::Throttled;
 use super::{confirm, limit};
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::Object;
 use crate::printer::rows::Rows;
@@ -85,7 +85,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("undo command needs `--rev`, the revision to restore"));
     }
     let ops_max = usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1);
-    let (dry_run, agreed) = (flags.bool("dry-run"), flags.bool("yes"));
+    let (dry_run, confirmed) = (flags.bool("dry-run"), flags.bool("yes"));
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("changes", globals.printer)?;
     let client = Throttled(globals.client().await?);
@@ -115,11 +115,13 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let mut restored = 0;
     if total > 0 && !dry_run {
         let what = confirm::keys(total);
-        if !agreed && !confirm::is_possible() {
+        if !confirmed && !confirm::is_possible() {
             let message = "nothing was changed: pass `--yes` to confirm without a terminal";
             return Err(Exit::bad_arguments(message));
         }
-        if !agreed && !confirm::confirm(&format!("Restore {what} to revision {revision}?")).await? {
+        if !confirmed
+            && !confirm::confirm(&format!("Restore {what} to revision {revision}?")).await?
+        {
             return Err(Exit::failure("nothing was changed"));
         }
         let _progress = rows.progress("restoring", Measure::KeysOf(total));
@@ -146,7 +148,7 @@ struct Range {
 }
 
 impl Range {
-    fn scan<'a, S: Store>(&self, store: &'a S, revision: i64) -> Scan<'a, S> {
+    fn scan<'a, S: ClusterStore>(&self, store: &'a S, revision: i64) -> Scan<'a, S> {
         if self.is_prefix {
             return Scan::of_prefix(store, &self.key, revision);
         }
@@ -167,7 +169,7 @@ impl Leases {
     /// if the key is deleted). Returns `None` if the key must stay deleted.
     async fn choose(
         &self,
-        store: &impl Store,
+        store: &impl ClusterStore,
         old: i64,
         now: Option<i64>,
     ) -> Result<Option<i64>, Exit> {
@@ -180,7 +182,7 @@ impl Leases {
         let known = self.is_live.borrow().get(&old).copied();
         let is_live = match known {
             Some(is_live) => is_live,
-            None => store.has_lease(old).await.map_err(refused)?,
+            None => store.has_lease(old).await.map_err(rpc_error)?,
         };
         self.is_live.borrow_mut().insert(old, is_live);
         // A lock or registration restored without a lease would never be released.
@@ -199,7 +201,7 @@ struct Undo<'a, S> {
     ops_max: usize,
 }
 
-impl<'a, S: Store> Undo<'a, S> {
+impl<'a, S: ClusterStore> Undo<'a, S> {
     /// Returns an iterator over the changes needed, in key order.
     fn steps(&self) -> Steps<'a, S> {
         let old = self.range.scan(self.store, self.revision);
@@ -243,7 +245,7 @@ impl<'a, S: Store> Undo<'a, S> {
                 "At least {done} of {total} keys are restored; run the command again to see what \
                  is left.\n"
             ));
-            refused(error)
+            rpc_error(error)
         })?;
         if !response.succeeded {
             return Err(Exit::failure(format!(
@@ -274,7 +276,7 @@ impl Step {
     }
 
     fn guard(&self) -> Compare {
-        is_at(&self.key, self.mod_revision)
+        mod_revision_equals(&self.key, self.mod_revision)
     }
 
     fn request(self) -> RequestOp {
@@ -316,7 +318,7 @@ struct Steps<'a, S> {
     keys_max: usize,
 }
 
-impl<S: Store> Steps<'_, S> {
+impl<S: ClusterStore> Steps<'_, S> {
     async fn next(&mut self) -> Result<Option<Step>, Exit> {
         loop {
             if let Some(step) = self.ready.pop_front() {
@@ -341,7 +343,7 @@ impl<S: Store> Steps<'_, S> {
         let known = differences.iter().filter_map(|difference| difference.old.as_ref());
         let keys = known.flat_map(|pair| revisions.map(|revision| (pair.key.clone(), revision)));
         let pairs = read_all(self.store, keys.collect()).await;
-        let pairs = pairs.map_err(|error| unreadable(error, self.revision))?;
+        let pairs = pairs.map_err(|error| read_error(error, self.revision))?;
         let bytes = pairs.iter().flatten().map(|pair| pair.value.len() as u64).sum();
         let next = next_page_keys(differences.len() as u64, bytes);
         self.keys = usize::try_from(next).unwrap_or(1).clamp(1, self.keys_max);
@@ -482,18 +484,18 @@ mod tests {
     /// `undo`.
     #[tokio::test]
     async fn leased_key_does_not_become_permanent() {
-        const GONE: i64 = 1;
+        const EXPIRED: i64 = 1;
         const LIVE: i64 = 2;
         const NEW: i64 = 3;
         // Columns: old lease, current lease, `--restore-expired`, resulting lease. `None` means
         // that the key does not exist.
         for (old, now, restores_expired, expected) in [
-            (GONE, Some(NEW), false, Some(NEW)),
+            (EXPIRED, Some(NEW), false, Some(NEW)),
             (LIVE, Some(NEW), false, Some(NEW)),
             (LIVE, Some(0), false, Some(LIVE)),
             (LIVE, None, false, Some(LIVE)),
-            (GONE, None, false, None),
-            (GONE, None, true, Some(0)),
+            (EXPIRED, None, false, None),
+            (EXPIRED, None, true, Some(0)),
             (0, Some(NEW), false, Some(0)),
         ] {
             let store = FakeStore::default();

@@ -15,9 +15,9 @@ use quoin_cli::output;
 use quoin_client::AuthRequest;
 
 use crate::action::{Action, Command, Invocation, group};
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::auth::{Changed, Role, User};
+use crate::printer::auth::{AuthChangeOutput, Role, User};
 
 const INTERACTIVE: Flag =
     Flag::bool("interactive", "prompt for the password; if false, read it from standard input")
@@ -78,7 +78,10 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
-    let name = one(&invocation.arguments, "user add command requires user name as its argument")?;
+    let name = single_argument(
+        &invocation.arguments,
+        "user add command requires user name as its argument",
+    )?;
     let (flags, given) = (&invocation.flags, invocation.flags.text("new-user-password"));
     let no_password = flags.bool("no-password");
     let (name, password) = match name.split_once(':') {
@@ -99,17 +102,20 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
 
 pub(super) async fn delete(invocation: &Invocation) -> Result<(), Exit> {
     let missing = "user delete command requires user name as its argument";
-    let name = one(&invocation.arguments, missing)?;
+    let name = single_argument(&invocation.arguments, missing)?;
     let request = AuthUserDeleteRequest { name: name.clone() };
     change(invocation, request, format!("User {name} deleted"), |response| response.header).await
 }
 
 pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
-    let name = one(&invocation.arguments, "user get command requires user name as its argument")?;
+    let name = single_argument(
+        &invocation.arguments,
+        "user get command requires user name as its argument",
+    )?;
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let request = AuthUserGetRequest { name: name.clone() };
-    let response = client.auth(request).await.map_err(refused)?;
+    let response = client.auth(request).await.map_err(rpc_error)?;
     if !invocation.flags.bool("detail") {
         let user = User { name, response };
         return output::with(|output| globals.printer.print(output, &user));
@@ -118,7 +124,7 @@ pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
     for name in response.roles {
         output::print("\n")?;
         let request = AuthRoleGetRequest { role: name.clone() };
-        let response = client.auth(request).await.map_err(refused)?;
+        let response = client.auth(request).await.map_err(rpc_error)?;
         output::with(|output| globals.printer.print(output, &Role { name, response }))?;
     }
     Ok(())
@@ -129,13 +135,13 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("user list command requires no arguments"));
     }
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.auth(AuthUserListRequest {}).await.map_err(refused)?;
+    let response = globals.client().await?.auth(AuthUserListRequest {}).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
 pub(super) async fn passwd(invocation: &Invocation) -> Result<(), Exit> {
     let missing = "user passwd command requires user name as its argument";
-    let name = one(&invocation.arguments, missing)?;
+    let name = single_argument(&invocation.arguments, missing)?;
     let password = new_password(&name, invocation.flags.bool("interactive")).await?;
     let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
     change(invocation, request, "Password updated".to_owned(), |response| response.header).await
@@ -143,7 +149,7 @@ pub(super) async fn passwd(invocation: &Invocation) -> Result<(), Exit> {
 
 pub(super) async fn grant_role(invocation: &Invocation) -> Result<(), Exit> {
     let missing = "user grant command requires user name and role name as its argument";
-    let (user, role) = two(&invocation.arguments, missing)?;
+    let (user, role) = two_arguments(&invocation.arguments, missing)?;
     let text = format!("Role {role} is granted to user {user}");
     let request = AuthUserGrantRoleRequest { user, role };
     change(invocation, request, text, |response| response.header).await
@@ -151,7 +157,7 @@ pub(super) async fn grant_role(invocation: &Invocation) -> Result<(), Exit> {
 
 pub(super) async fn revoke_role(invocation: &Invocation) -> Result<(), Exit> {
     let missing = "user revoke-role requires user name and role name as its argument";
-    let (name, role) = two(&invocation.arguments, missing)?;
+    let (name, role) = two_arguments(&invocation.arguments, missing)?;
     let text = format!("Role {role} is revoked from user {name}");
     let request = AuthUserRevokeRoleRequest { name, role };
     change(invocation, request, text, |response| response.header).await
@@ -165,13 +171,13 @@ async fn new_password(user: &str, is_interactive: bool) -> Result<String, Exit> 
         let line = String::from_utf8_lossy(&line).into_owned();
         return Ok(line.split_whitespace().next().unwrap_or_default().to_owned());
     }
-    let refuse = |reason| Exit::bad_arguments(format!("failed to ask password: {reason}"));
-    let first = password::ask(&format!("Password of {user}: "), refuse).await?;
+    let on_error = |reason| Exit::bad_arguments(format!("failed to ask password: {reason}"));
+    let first = password::ask(&format!("Password of {user}: "), on_error).await?;
     if first.is_empty() {
         return Err(Exit::bad_arguments("empty password"));
     }
     let again = format!("Type password of {user} again for confirmation: ");
-    if password::ask(&again, refuse).await? != first {
+    if password::ask(&again, on_error).await? != first {
         return Err(Exit::bad_arguments("given passwords are different"));
     }
     Ok(first)
@@ -186,20 +192,20 @@ pub(super) async fn change<R: AuthRequest>(
     header: fn(R::Response) -> Option<ResponseHeader>,
 ) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.auth(request).await.map_err(refused)?;
-    let changed = Changed { text, header: header(response) };
+    let response = globals.client().await?.auth(request).await.map_err(rpc_error)?;
+    let changed = AuthChangeOutput { text, header: header(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 
 /// Returns the only argument as a string, or fails with the message `missing`.
-pub(super) fn one(arguments: &[Argument], missing: &str) -> Result<String, Exit> {
+pub(super) fn single_argument(arguments: &[Argument], missing: &str) -> Result<String, Exit> {
     match arguments {
         [argument] => Ok(String::from_utf8_lossy(argument).into_owned()),
         _ => Err(Exit::bad_arguments(missing)),
     }
 }
 
-fn two(arguments: &[Argument], missing: &str) -> Result<(String, String), Exit> {
+fn two_arguments(arguments: &[Argument], missing: &str) -> Result<(String, String), Exit> {
     let text = |argument| String::from_utf8_lossy(argument).into_owned();
     match arguments {
         [first, second] => Ok((text(first), text(second))),

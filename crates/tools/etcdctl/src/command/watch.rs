@@ -24,7 +24,7 @@ use crate::globals::Globals;
 use crate::printer::kv::event_name;
 use crate::printer::{Format, Printer};
 
-use line::{Line, Variables};
+use line::{Variables, WatchArgs};
 
 static FLAGS: &[Flag] = &[
     Flag::bool("interactive", "read watch commands from standard input").letter('i'),
@@ -68,7 +68,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         return interactive::run(&Globals::read(invocation).await?, &variables).await;
     }
     let (arguments, dash) = (invocation.arguments.clone(), invocation.dash);
-    let Line { keys, program } =
+    let WatchArgs { keys, program } =
         line::read(arguments, dash, &variables).map_err(Exit::bad_arguments)?;
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;

@@ -17,7 +17,7 @@ const ROOT: &str = "root";
 
 /// The result of a user or role change, whose response contains at most a header.
 #[derive(Debug)]
-pub(crate) struct Changed {
+pub(crate) struct AuthChangeOutput {
     /// The message for the simple format, without a trailing newline.
     pub(crate) text: String,
     pub(crate) header: Option<pb::ResponseHeader>,
@@ -37,7 +37,7 @@ pub(crate) struct User {
     pub(crate) response: pb::AuthUserGetResponse,
 }
 
-impl Print for Changed {
+impl Print for AuthChangeOutput {
     fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
         Ok(writeln!(output, "{}", self.text)?)
     }
@@ -70,9 +70,9 @@ impl Print for Role {
             if is_root {
                 writeln!(output, "\t[, <open ended>")?;
             }
-            let has_right =
+            let grants_access =
                 |perm: &&Permission| [right, Type::Readwrite].contains(&perm.perm_type());
-            for permission in response.perm.iter().filter(has_right) {
+            for permission in response.perm.iter().filter(grants_access) {
                 output.write_all(&[b"\t", range(permission).as_slice(), b"\n"].concat())?;
             }
         }

@@ -17,7 +17,7 @@ use super::member::{self, ProbeTarget};
 use super::{PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, seconds, without_user};
 use crate::command::du::next_page_keys;
 use crate::command::key::ZERO;
-use crate::command::list::Paths;
+use crate::command::list::PathSplitter;
 use crate::command::scan::Scan;
 use crate::command::top::Sample;
 use crate::globals::Globals;
@@ -212,7 +212,7 @@ async fn writes(client: &Client) -> Result<WriteStats, Exit> {
     let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut watch = client.watcher().watch(request).await;
     // Count each key separately; `Writes::new` finds the common prefixes.
-    let paths = Paths { prefix_len: 0, separator: b"/".to_vec(), depth: usize::MAX };
+    let paths = PathSplitter { prefix_len: 0, separator: b"/".to_vec(), depth: usize::MAX };
     let mut sample = Sample::new(&paths, 0);
     let started = Instant::now();
     sample.take(&mut watch, started + SAMPLE_WINDOW).await?;

@@ -16,16 +16,17 @@ pub(super) const FLAG: Flag =
         .letter('o');
 
 /// The flags that conflict with `--output`.
-const OTHERS: [&str; 5] = ["write-out", "hex", "keys-only", "count-only", "print-value-only"];
+const CONFLICTING_FLAGS: [&str; 5] =
+    ["write-out", "hex", "keys-only", "count-only", "print-value-only"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum DocumentFormat {
     Yaml,
     /// One line of JSON per value.
     Json,
 }
 
-impl Form {
+impl DocumentFormat {
     /// Parses `--output`. Returns `None` if the flag is unset.
     pub(super) fn read(flags: &FlagValues) -> Result<Option<Self>, Exit> {
         let form = match flags.text(FLAG.name).as_str() {
@@ -39,7 +40,7 @@ impl Form {
                 )));
             }
         };
-        if let Some(other) = OTHERS.iter().find(|other| flags.is_set(other)) {
+        if let Some(other) = CONFLICTING_FLAGS.iter().find(|other| flags.is_set(other)) {
             let message = format!("`--output` and `--{other}` cannot be set at the same time");
             return Err(Exit::bad_arguments(message));
         }
@@ -49,7 +50,7 @@ impl Form {
     /// Prints each value as a document. Values that cannot be decoded are reported on stderr, and
     /// make the command fail after printing the rest.
     pub(super) fn print(self, pairs: &[KeyValue]) -> Result<(), Exit> {
-        let mut is_whole = true;
+        let mut all_decoded = true;
         for pair in pairs {
             let key = one_line(&pair.key);
             match open(&pair.value) {
@@ -70,11 +71,11 @@ impl Form {
                     })?;
                 }
                 Err(refusal) => {
-                    is_whole = false;
+                    all_decoded = false;
                     output::eprint(&format!("{key}: {refusal}\n"));
                 }
             }
         }
-        if is_whole { Ok(()) } else { Err(Exit::silent()) }
+        if all_decoded { Ok(()) } else { Err(Exit::silent()) }
     }
 }

@@ -15,7 +15,7 @@ use crate::printer::Format;
 const LEADER_POLL: Duration = Duration::from_millis(200);
 
 /// Returns whether `ETCDCTL_API` is unset or empty.
-pub(crate) fn is_api_open() -> bool {
+pub(crate) fn is_api_unset() -> bool {
     std::env::var_os("ETCDCTL_API").is_none_or(|version| version.is_empty())
 }
 
@@ -26,7 +26,7 @@ pub(super) fn applies(globals: &Globals, request: &RangeRequest) -> bool {
     *request == RangeRequest { key, serializable, ..RangeRequest::default() }
         && globals.printer.format == Format::Simple
         && !globals.printer.style.hex
-        && is_api_open()
+        && is_api_unset()
 }
 
 /// Waits until the server has no leader, then returns the v2 value if the server's local v3 data

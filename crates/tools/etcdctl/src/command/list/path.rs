@@ -7,7 +7,7 @@ use super::Entry;
 
 /// The rules for splitting the keys under a prefix into directory entries.
 #[derive(Clone, Debug)]
-pub(in crate::command) struct Paths {
+pub(in crate::command) struct PathSplitter {
     pub(in crate::command) prefix_len: usize,
     /// The path separator. Never empty.
     pub(in crate::command) separator: Vec<u8>,
@@ -24,7 +24,7 @@ pub(in crate::command) fn directory(given: &[u8], separator: &[u8]) -> Vec<u8> {
     prefix
 }
 
-impl Paths {
+impl PathSplitter {
     /// Returns the entry for `key`: the key itself, or its directory at the depth limit.
     pub(in crate::command) fn entry(&self, key: &Bytes) -> Entry {
         let level = self.depth.saturating_sub(1);
@@ -57,7 +57,7 @@ impl Paths {
 }
 
 /// Returns whether `name` matches a glob `pattern`, where `*` matches any bytes and `?` one byte.
-pub(in crate::command) fn is_like(name: &[u8], pattern: &[u8]) -> bool {
+pub(in crate::command) fn glob_matches(name: &[u8], pattern: &[u8]) -> bool {
     let (mut at, mut next) = (0, 0);
     // The backtracking point: the index of the last `*`, and the offset in `name` up to which it
     // has matched.
@@ -73,11 +73,11 @@ pub(in crate::command) fn is_like(name: &[u8], pattern: &[u8]) -> bool {
                 next += 1;
             }
             Some(_) | None => {
-                let Some((behind, used)) = star else {
+                let Some((star_index, used)) = star else {
                     return false;
                 };
-                star = Some((behind, used + 1));
-                (at, next) = (used + 1, behind + 1);
+                star = Some((star_index, used + 1));
+                (at, next) = (used + 1, star_index + 1);
             }
         }
     }

@@ -68,7 +68,7 @@ async fn skipping_misses_no_entry() {
             store.put(&key, "");
         }
         let depth = random.usize(1..4);
-        let paths = Paths { prefix_len: 0, separator: b"/".to_vec(), depth };
+        let paths = PathSplitter { prefix_len: 0, separator: b"/".to_vec(), depth };
         let mut expected: Vec<Entry> =
             store.at(store.revision()).keys().map(|key| paths.entry(key)).collect();
         expected.dedup();
@@ -160,7 +160,7 @@ async fn all_pages_use_the_same_revision() {
 
 #[test]
 fn tree_prints_each_directory_once() {
-    let paths = Paths { prefix_len: 3, separator: b"/".to_vec(), depth: TREE_DEPTH_MAX };
+    let paths = PathSplitter { prefix_len: 3, separator: b"/".to_vec(), depth: TREE_DEPTH_MAX };
     let (mut before, mut text) = (Bytes::new(), Vec::new());
     for path in ["/r/", "/r/a", "/r/a/b/c", "/r/a/b/d", "/r/a/e/", "/r/a/e/f", "/r/b/c/"] {
         let entry = Entry { path: path.into(), is_directory: false };
@@ -173,7 +173,7 @@ fn tree_prints_each_directory_once() {
 
 #[test]
 fn name_is_the_last_segment() {
-    let paths = Paths { prefix_len: 0, separator: b"::".to_vec(), depth: 1 };
+    let paths = PathSplitter { prefix_len: 0, separator: b"::".to_vec(), depth: 1 };
     let entry = |path: &'static str| Entry { path: path.into(), is_directory: false };
     assert_eq!(paths.name(&entry("a::b:c")), b"b:c");
     assert_eq!(paths.name(&entry("a::b::")), b"b");
@@ -194,7 +194,7 @@ fn glob_patterns_match_names() {
         ("a", "", false),
         ("abcabd", "*ab?", true),
     ] {
-        let found = is_like(name.as_bytes(), pattern.as_bytes());
+        let found = glob_matches(name.as_bytes(), pattern.as_bytes());
         assert_eq!(found, expected, "{name} {pattern}");
     }
 }

@@ -11,7 +11,7 @@ use quoin_client::{Code, prefix_end};
 use quoin_gocompat::one_line;
 
 use crate::command::key::ZERO;
-use crate::errors::refused;
+use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::Object;
 use crate::printer::rows::{Row, Rows};
@@ -24,7 +24,7 @@ pub(super) async fn run(globals: &Globals, prefix: Bytes, limit: usize) -> Resul
     for endpoint in &globals.endpoints {
         let response = client.watched(endpoint, prefix.clone()).await.map_err(|error| {
             if error.code() != Some(Code::Unimplemented) {
-                return refused(error);
+                return rpc_error(error);
             }
             Exit::failure(format!(
                 "{endpoint} does not report watched ranges: use only quoin members in --endpoints"

@@ -25,14 +25,17 @@ pub(super) async fn follow(watch: &mut Watch) -> Result<(), Exit> {
             super::report_cancel(&response, &error);
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let text: String =
-            response.events.iter().map(|event| shown(event, now.as_secs().cast_signed())).collect();
+        let text: String = response
+            .events
+            .iter()
+            .map(|event| format_event(event, now.as_secs().cast_signed()))
+            .collect();
         output::print(&text)?;
     }
     Ok(())
 }
 
-fn shown(event: &Event, seconds: i64) -> String {
+fn format_event(event: &Event, seconds: i64) -> String {
     let pair = event.kv.clone().unwrap_or_default();
     let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let (hour, minute, second) = time.to_hms();
@@ -69,7 +72,7 @@ mod tests {
             prev_kv: old.map(|value| pair(value, 1)),
         };
         let line = "2023-11-14T22:13:20Z revision 7: ";
-        assert_eq!(shown(&event, 1_700_000_000), format!("{line}{expected}"));
+        assert_eq!(format_event(&event, 1_700_000_000), format!("{line}{expected}"));
     }
 
     #[test]

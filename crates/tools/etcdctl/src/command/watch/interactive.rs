@@ -10,13 +10,13 @@ use quoin_cli::output;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::line::{self, Line, Variables};
+use super::line::{self, Variables, WatchArgs};
 use super::{FLAGS, follow};
 use crate::globals::Globals;
 use crate::txn;
 
 /// The number of input lines to read ahead.
-const LINES_WAITING: usize = 1;
+const LINE_QUEUE_CAPACITY: usize = 1;
 
 pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), Exit> {
     let watcher = globals.client().await?.watcher();
@@ -26,8 +26,8 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
         let line = tokio::select! {
             // As in etcdctl, EOF is an error even after a complete line.
             line = lines.recv() => line.unwrap_or_else(|| Err("EOF".to_owned())),
-            Some(ended) = watches.join_next() => {
-                ended.map_err(Exit::failure)??;
+            Some(finished) = watches.join_next() => {
+                finished.map_err(Exit::failure)??;
                 continue;
             }
         };
@@ -35,16 +35,16 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
             Exit::invalid_input(format!("error reading watch request line: {error}"))
         })?;
         let words = txn::words(&line).ok_or_else(|| Exit::invalid_input("invalid syntax"))?;
-        let refuse = |colon: &str, reason: &str| {
+        let report_invalid = |colon: &str, reason: &str| {
             let line = String::from_utf8_lossy(&line);
             output::eprint(&format!("Invalid command{colon} {line} ({reason})\n"));
         };
         match words.split_first() {
-            None => refuse(":", "watch and progress supported"),
+            None => report_invalid(":", "watch and progress supported"),
             Some((name, _)) if name == b"progress" => watcher.request_progress().await,
             Some((name, rest)) if name == b"watch" => {
                 if rest.is_empty() && variables.key.is_empty() {
-                    refuse("", "command type or key is not provided");
+                    report_invalid("", "command type or key is not provided");
                     continue;
                 }
                 let (line, flags) = read(rest.to_vec(), variables)?;
@@ -54,16 +54,19 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
                         watches
                             .spawn(async move { follow(&mut watch, printer, &line.program).await });
                     }
-                    Err(reason) => refuse("", &reason),
+                    Err(reason) => report_invalid("", &reason),
                 }
             }
-            Some(_) => refuse("", "only support watch"),
+            Some(_) => report_invalid("", "only support watch"),
         }
     }
 }
 
 /// Parses the words after `watch`. An error terminates the program.
-fn read(words: Vec<Argument>, variables: &Variables) -> Result<(Line, flags::FlagValues), Exit> {
+fn read(
+    words: Vec<Argument>,
+    variables: &Variables,
+) -> Result<(WatchArgs, flags::FlagValues), Exit> {
     let ParsedArgs { flags, arguments, dash } =
         flags::parse(FLAGS.iter().collect(), words).map_err(Exit::bad_arguments)?;
     let line = line::read(arguments, dash, variables).map_err(Exit::bad_arguments)?;
@@ -73,7 +76,7 @@ fn read(words: Vec<Argument>, variables: &Variables) -> Result<(Line, flags::Fla
 /// Reads lines from stdin on a dedicated thread, because reading blocks. A final line without a
 /// newline is discarded.
 fn lines() -> mpsc::Receiver<Result<Vec<u8>, String>> {
-    let (sender, receiver) = mpsc::channel(LINES_WAITING);
+    let (sender, receiver) = mpsc::channel(LINE_QUEUE_CAPACITY);
     std::thread::spawn(move || {
         let mut input = std::io::stdin().lock();
         loop {
@@ -84,8 +87,8 @@ fn lines() -> mpsc::Receiver<Result<Vec<u8>, String>> {
                 Ok(_) => Err("EOF".to_owned()),
                 Err(error) => Err(error),
             };
-            let ended = item.is_err();
-            if sender.blocking_send(item).is_err() || ended {
+            let finished = item.is_err();
+            if sender.blocking_send(item).is_err() || finished {
                 return;
             }
         }

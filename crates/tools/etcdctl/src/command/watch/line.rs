@@ -42,7 +42,7 @@ impl Variables {
 
 /// The parsed arguments of one watch.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Line {
+pub(super) struct WatchArgs {
     /// The key, optionally followed by the range end.
     pub(super) keys: Vec<Argument>,
     /// The command to run and its arguments. Empty if there is none.
@@ -54,7 +54,7 @@ pub(super) fn read(
     mut arguments: Vec<Argument>,
     dash: Option<usize>,
     variables: &Variables,
-) -> Result<Line, &'static str> {
+) -> Result<WatchArgs, &'static str> {
     let program = match dash {
         Some(dash) => arguments.split_off(dash.min(arguments.len())),
         None => Vec::new(),
@@ -64,14 +64,14 @@ pub(super) fn read(
     }
     if variables.key.is_empty() {
         let missing = arguments.is_empty() && program.is_empty();
-        return if missing { Err(MISSING) } else { Ok(Line { keys: arguments, program }) };
+        return if missing { Err(MISSING) } else { Ok(WatchArgs { keys: arguments, program }) };
     }
     if !arguments.is_empty() {
         return Err(CONFLICT);
     }
     let mut keys = vec![variables.key.clone()];
     keys.extend(Some(&variables.range_end).filter(|end| !end.is_empty()).cloned());
-    Ok(Line { keys, program })
+    Ok(WatchArgs { keys, program })
 }
 
 /// Builds a watch request from keys and flags.
@@ -118,8 +118,8 @@ mod tests {
             key: variables.next().unwrap_or_default(),
             range_end: variables.next().unwrap_or_default(),
         };
-        let expected =
-            expected.map(|(keys, program)| Line { keys: words(keys), program: words(program) });
+        let expected = expected
+            .map(|(keys, program)| WatchArgs { keys: words(keys), program: words(program) });
         assert_eq!(read(arguments, dash, &variables), expected);
     }
 

@@ -4,7 +4,7 @@ use quoin_api::authpb::Permission;
 use quoin_api::authpb::permission::Type;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 
-use super::super::auth::{Changed, Role, User};
+use super::super::auth::{AuthChangeOutput, Role, User};
 use super::super::cluster::{Downgrade, Transfer};
 use super::*;
 
@@ -88,7 +88,7 @@ fn users_and_lists() {
 
 #[test]
 fn auth_change_and_status() {
-    let changed = Changed { text: "Role r created".to_owned(), header: header(5) };
+    let changed = AuthChangeOutput { text: "Role r created".to_owned(), header: header(5) };
     check(|output| printer("simple", false).print(output, &changed), "Role r created\n");
     check(|output| printer("json", false).print(output, &changed), format!("{HEADER}}}\n"));
     refused(printer("table", false).print(&mut Vec::new(), &changed), "table");
