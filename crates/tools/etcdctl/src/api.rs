@@ -3,7 +3,7 @@
 //! A v2-only command selects v2, and a command that exists in both APIs selects v3. `ls` selects v2
 //! if it is used with v2-only flags or environment variables.
 
-use crate::v2::{LISTED, shared_flags};
+use crate::v2::{V2_ONLY_COMMANDS, shared_flags};
 use quoin_cli::flags::{Argument, Flag, FlagKind};
 
 use crate::{command, globals};
@@ -21,7 +21,8 @@ const V2_ENV_VARS: [&str; 6] = [
 /// Returns whether `arguments` invoke a v2-only command or request its help.
 pub(crate) fn is_v2(arguments: &[Argument]) -> bool {
     let mut words = words(arguments);
-    let is_v2_only = |word: &Argument| LISTED.iter().any(|(name, _)| name.as_bytes() == word);
+    let is_v2_only =
+        |word: &Argument| V2_ONLY_COMMANDS.iter().any(|(name, _)| name.as_bytes() == word);
     match words.next() {
         Some(word) if word == b"help" => words.next().is_some_and(is_v2_only),
         Some(word) if word == b"ls" => {

@@ -76,7 +76,7 @@ pub(crate) static ROOT: Command = Command {
              commands).\n",
     external: Some(&tree::ExternalCommands {
         heading: "v2 API commands (run ETCDCTL_API=2 etcdctl --help for the full list)",
-        commands: v2::LISTED,
+        commands: v2::V2_ONLY_COMMANDS,
     }),
     subcommands: &[
         get::COMMAND,

@@ -49,7 +49,7 @@ pub(crate) fn read_block<T>(
 
 /// The parts of a comparison. They are kept even if incomplete, for the error message.
 #[derive(Default)]
-struct Parts {
+struct ComparisonParts {
     key: Vec<u8>,
     operator: Vec<u8>,
     value: Vec<u8>,
@@ -65,7 +65,7 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<Compare, Exit> {
         return malformed("");
     };
     let target = String::from_utf8_lossy(&line[..parenthesis]);
-    let Parts { key, operator, value, complete } = parts(&line[parenthesis + 1..]);
+    let ComparisonParts { key, operator, value, complete } = parts(&line[parenthesis + 1..]);
     if !complete {
         let (key, value) = (quote(&key), quote(&value));
         let operator = String::from_utf8_lossy(&operator);
@@ -104,8 +104,8 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<Compare, Exit> {
 }
 
 /// Parses as much of `"key") operator "value"` as possible. Text after the value is ignored.
-fn parts(text: &[u8]) -> Parts {
-    let mut parts = Parts::default();
+fn parts(text: &[u8]) -> ComparisonParts {
+    let mut parts = ComparisonParts::default();
     let Some(Quoted { value, rest }) = split_quoted(text.trim_ascii_start()) else {
         return parts;
     };

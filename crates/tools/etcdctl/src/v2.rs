@@ -34,7 +34,7 @@ use table::{ROOT, Verb};
 
 pub(crate) use backup::run_etcdutl;
 pub(crate) use servers::Servers;
-pub(crate) use table::LISTED;
+pub(crate) use table::V2_ONLY_COMMANDS;
 
 /// Returns the global flags of v2 mode.
 pub(crate) fn shared_flags() -> &'static [Flag] {
@@ -63,13 +63,13 @@ pub(crate) fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
         return Ok(());
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(work(&invocation));
+    let done = runtime.block_on(dispatch(&invocation));
     // An interrupted password prompt leaves a thread blocked on stdin, so do not wait for it.
     runtime.shutdown_background();
     done
 }
 
-async fn work(invocation: &Invocation) -> Result<(), Exit> {
+async fn dispatch(invocation: &Invocation) -> Result<(), Exit> {
     match invocation.verb {
         Verb::Group | Verb::Help => Ok(()),
         Verb::Backup => backup::run(invocation),

@@ -10,7 +10,7 @@ use quoin_store::{Member, cluster_id, member_id};
 
 /// The ID and membership of a restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Cluster {
+pub(crate) struct RestoredCluster {
     pub(crate) id: u64,
     /// The ID of the member being restored.
     pub(crate) local: u64,
@@ -18,7 +18,7 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
 }
 
-impl Cluster {
+impl RestoredCluster {
     /// Parses an `--initial-cluster` value (`name=url,name=url`). `name` is the member being
     /// restored, and `peer_urls` are its advertised URLs.
     pub(crate) fn read(
@@ -124,12 +124,12 @@ fn check_advertised(name: &str, own: &[String], advertised: &[String]) -> Result
 mod tests {
     use super::*;
 
-    fn read(cluster: &str, name: &str, peer_urls: &str) -> Result<Cluster, String> {
-        Cluster::read(cluster, "etcd-cluster", name, peer_urls)
+    fn read(cluster: &str, name: &str, peer_urls: &str) -> Result<RestoredCluster, String> {
+        RestoredCluster::read(cluster, "etcd-cluster", name, peer_urls)
     }
 
     #[track_caller]
-    fn refused(cluster: &str, name: &str, peer_urls: &str, expected: &str) {
+    fn assert_rejected(cluster: &str, name: &str, peer_urls: &str, expected: &str) {
         assert_eq!(read(cluster, name, peer_urls), Err(expected.to_owned()));
     }
 
@@ -158,23 +158,23 @@ mod tests {
     fn error_messages_match_etcdutl() {
         let local = "http://localhost:2380";
         let missing = "couldn't find local name \"m1\" in the initial cluster configuration";
-        refused("default=http://localhost:2380", "m1", local, missing);
-        refused("", "m1", local, missing);
+        assert_rejected("default=http://localhost:2380", "m1", local, missing);
+        assert_rejected("", "m1", local, missing);
         let scheme = "URL scheme must be http, https, unix, or unixs:";
-        refused("a=b", "a", local, &format!("{scheme} b"));
-        refused("a=ftp://h:1", "a", local, &format!("{scheme} ftp://h:1"));
-        refused("a", "a", local, &format!("{scheme} "));
-        refused("a=http://h:1", "a", "x", &format!("{scheme} x"));
-        refused("a=http://h:1/x", "a", local, "URL must not contain a path: http://h:1/x");
+        assert_rejected("a=b", "a", local, &format!("{scheme} b"));
+        assert_rejected("a=ftp://h:1", "a", local, &format!("{scheme} ftp://h:1"));
+        assert_rejected("a", "a", local, &format!("{scheme} "));
+        assert_rejected("a=http://h:1", "a", "x", &format!("{scheme} x"));
+        assert_rejected("a=http://h:1/x", "a", local, "URL must not contain a path: http://h:1/x");
         let form = "URL address does not have the form \"host:port\": http://h";
-        refused("a=http://h", "a", local, form);
-        refused(
+        assert_rejected("a=http://h", "a", local, form);
+        assert_rejected(
             "default=http://h:1,b=http://h:1",
             "b",
             "http://h:1",
             "initial cluster b=http://h:1,default=http://h:1 has duplicate url",
         );
-        refused(
+        assert_rejected(
             "m1=http://10.0.0.1:2380",
             "m1",
             local,

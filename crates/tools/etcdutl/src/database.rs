@@ -36,7 +36,7 @@ pub(crate) fn rewrite(
     let db = Db::open(fs, path).map_err(|error| error.to_string())?;
     let mut meta = Meta::new();
     for row in bucket_rows(&db, META) {
-        let Row { key, value, .. } = row.map_err(|Failure(text)| text)?;
+        let Row { key, value, .. } = row.map_err(|DatabaseError(text)| text)?;
         meta.insert(key, value);
     }
     if !change(&mut meta)? {
@@ -45,17 +45,18 @@ pub(crate) fn rewrite(
     let names = buckets(&db)?;
     let refs: Vec<&str> = names.iter().map(String::as_str).collect();
     let rows = || names.iter().flat_map(|name| changed_rows(&db, name, &meta));
-    let layout = Layout::of(&refs, rows()).map_err(|Failure(text)| text)?;
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".tmp");
-    let draft = PathBuf::from(draft);
-    let chunks = layout.write(rows()).map(|chunk| chunk.map_err(|Failure(text)| text));
-    let _draft_lock = fs.lock(&draft).map_err(|error| failed("lock", &draft, &error))?;
-    let written = write_file(fs, &draft, chunks)
-        .and_then(|()| fs.rename(&draft, path).map_err(|error| failed("rename", &draft, &error)));
+    let layout = Layout::of(&refs, rows()).map_err(|DatabaseError(text)| text)?;
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".tmp");
+    let temp_path = PathBuf::from(temp_path);
+    let chunks = layout.write(rows()).map(|chunk| chunk.map_err(|DatabaseError(text)| text));
+    let _draft_lock = fs.lock(&temp_path).map_err(|error| failed("lock", &temp_path, &error))?;
+    let written = write_file(fs, &temp_path, chunks).and_then(|()| {
+        fs.rename(&temp_path, path).map_err(|error| failed("rename", &temp_path, &error))
+    });
     if written.is_err() {
         // Ignore cleanup errors and report the original failure.
-        fs.remove(&draft).ok();
+        fs.remove(&temp_path).ok();
     }
     written?;
     sync_dir(fs, &parent_of(path))?;
@@ -70,7 +71,7 @@ fn changed_rows<'a>(
     db: &'a Db,
     name: &'a str,
     meta: &'a Meta,
-) -> Box<dyn Iterator<Item = Result<Row<String>, Failure>> + 'a> {
+) -> Box<dyn Iterator<Item = Result<Row<String>, DatabaseError>> + 'a> {
     if name != META {
         return Box::new(bucket_rows(db, name));
     }
@@ -97,7 +98,7 @@ pub(crate) fn buckets(db: &Db) -> Result<Vec<String>, String> {
 pub(crate) fn bucket_rows<'a>(
     db: &'a Db,
     name: &str,
-) -> impl Iterator<Item = Result<Row<String>, Failure>> + 'a {
+) -> impl Iterator<Item = Result<Row<String>, DatabaseError>> + 'a {
     let owned = name.to_owned();
     let (found, error) = match db.bucket(name.as_bytes()) {
         Ok(bucket) => (bucket, None),
@@ -112,15 +113,15 @@ pub(crate) fn bucket_rows<'a>(
 
 /// The message of an error from either reading or writing a database.
 #[derive(Debug)]
-pub(crate) struct Failure(pub(crate) String);
+pub(crate) struct DatabaseError(pub(crate) String);
 
-impl From<BoltError> for Failure {
+impl From<BoltError> for DatabaseError {
     fn from(error: BoltError) -> Self {
         Self(error.to_string())
     }
 }
 
-impl From<WriteError> for Failure {
+impl From<WriteError> for DatabaseError {
     fn from(error: WriteError) -> Self {
         Self(error.to_string())
     }

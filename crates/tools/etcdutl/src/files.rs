@@ -23,7 +23,7 @@ const CHUNK: usize = 64 * 1024;
 /// The interval between attempts to lock a database.
 const LOCK_RETRY: Duration = Duration::from_millis(100);
 /// After waiting this long for a lock, the tool prints a notice, as etcdutl does.
-const LOCK_QUIET: Duration = Duration::from_secs(1);
+const LOCK_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Converts a raw command-line argument to a path.
 pub(crate) fn path_of(argument: &[u8]) -> PathBuf {
@@ -54,11 +54,11 @@ pub(crate) enum Checksum {
     /// There is no checksum: the file did not come from the snapshot API, or is truncated.
     Missing,
     /// The checksum is present and correct.
-    Right,
+    Valid,
 }
 
 /// Verifies a file's trailing SHA-256 checksum, if it has one. A mismatch is an error.
-pub(crate) fn check_sum(fs: &dyn FileSystem, path: &Path) -> Result<Checksum, String> {
+pub(crate) fn verify_checksum(fs: &dyn FileSystem, path: &Path) -> Result<Checksum, String> {
     let file = fs.open(path, OpenMode::Read).map_err(|error| failed("open", path, &error))?;
     let read = |error: io::Error| failed("read", path, &error);
     let bytes = file.len().map_err(read)?;
@@ -70,7 +70,7 @@ pub(crate) fn check_sum(fs: &dyn FileSystem, path: &Path) -> Result<Checksum, St
     file.read_exact_at(&mut expected, end).map_err(read)?;
     let found = sum_of(file.as_ref(), end).map_err(read)?;
     if found == expected {
-        return Ok(Checksum::Right);
+        return Ok(Checksum::Valid);
     }
     let (expected, found) = (decimal(&expected), decimal(&found));
     Err(format!("expected sha256 {expected}, got {found}: {} is corrupt", path.display()))
@@ -159,7 +159,7 @@ pub(crate) fn wait_for_lock(
             let path = path.to_owned();
             return Err(ExportDirError::InUse { path }.to_string());
         }
-        if is_quiet && begin.elapsed() >= LOCK_QUIET {
+        if is_quiet && begin.elapsed() >= LOCK_NOTICE_DELAY {
             is_quiet = false;
             eprint(&capnslog_line(&format!("waiting to acquire lock on {}", path.display())));
         }
@@ -183,8 +183,8 @@ mod tests {
     fn checksum_detects_corruption() {
         let pages = vec![7; 1024];
         let sum = Sha256::digest(&pages);
-        let check = |bytes: &[u8]| check_sum(&written(bytes), Path::new("f"));
-        assert_eq!(check(&[pages.as_slice(), &sum].concat()), Ok(Checksum::Right));
+        let check = |bytes: &[u8]| verify_checksum(&written(bytes), Path::new("f"));
+        assert_eq!(check(&[pages.as_slice(), &sum].concat()), Ok(Checksum::Valid));
         assert_eq!(check(&pages), Ok(Checksum::Missing));
         assert_eq!(check(&[]), Ok(Checksum::Missing));
         let mut flipped = [pages.as_slice(), &sum].concat();
@@ -199,6 +199,6 @@ mod tests {
         let path = Path::new("no/file");
         let missing = "no/file: no such file or directory";
         assert_eq!(check_exists(&fs, path), Err(format!("stat {missing}")));
-        assert_eq!(check_sum(&fs, path), Err(format!("open {missing}")));
+        assert_eq!(verify_checksum(&fs, path), Err(format!("open {missing}")));
     }
 }

@@ -27,7 +27,7 @@ use quoin_store::Store;
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalMetadata, WalOptions};
 
-use crate::cluster::Cluster;
+use crate::cluster::RestoredCluster;
 use crate::created::{Created, LOST_AND_FOUND};
 use crate::files::failed;
 
@@ -37,11 +37,11 @@ pub(crate) const FIRST_TERM: Term = Term(1);
 pub(crate) struct NewMember {
     pub(crate) data_dir: PathBuf,
     pub(crate) wal_dir: PathBuf,
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: RestoredCluster,
 }
 
 impl NewMember {
-    pub(crate) fn check_free(&self, fs: &dyn FileSystem) -> Result<(), String> {
+    pub(crate) fn check_destination_empty(&self, fs: &dyn FileSystem) -> Result<(), String> {
         let quoted = |path: &Path| quote(path.to_string_lossy().as_bytes());
         let exists = |path: &Path| fs.exists(path).map_err(|error| failed("stat", path, &error));
         let (data_dir, wal_dir) = (&self.data_dir, &self.wal_dir);
@@ -59,7 +59,7 @@ impl NewMember {
     pub(crate) fn write(&self, fs: &Arc<dyn FileSystem>, store: &mut Store) -> Result<(), String> {
         // Check again: reading the snapshot takes a while, and cleanup must remove only files that
         // this restore created.
-        self.check_free(fs.as_ref())?;
+        self.check_destination_empty(fs.as_ref())?;
         self.write_files(fs, store)
     }
 
@@ -117,7 +117,7 @@ impl NewMember {
     }
 
     fn write_log(&self, fs: &Arc<dyn FileSystem>) -> Result<(), RecoverError> {
-        let Cluster { id, local, members } = &self.cluster;
+        let RestoredCluster { id, local, members } = &self.cluster;
         for member in members {
             info!(
                 "added member",

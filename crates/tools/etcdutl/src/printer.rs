@@ -9,7 +9,7 @@ use quoin_gocompat::{json_string, size};
 
 /// The result of `snapshot status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Status {
+pub(crate) struct SnapshotFileStatus {
     /// The CRC over all rows of all buckets.
     pub(crate) hash: u32,
     pub(crate) revision: i64,
@@ -58,12 +58,16 @@ const HASH_COLUMNS: &[&str] = &["HASH", "HASH REVISION", "COMPACT REVISION"];
 
 type Output<'a> = &'a mut dyn Write;
 
-pub(crate) fn status(format: Format, status: &Status) -> Result<(), Exit> {
+pub(crate) fn status(format: Format, status: &SnapshotFileStatus) -> Result<(), Exit> {
     output::with(|output| write_status(format, output, status))
 }
 
-fn write_status(format: Format, output: Output<'_>, status: &Status) -> Result<(), Exit> {
-    let Status { hash, revision, total_keys, total_bytes, version } = status;
+fn write_status(
+    format: Format,
+    output: Output<'_>,
+    status: &SnapshotFileStatus,
+) -> Result<(), Exit> {
+    let SnapshotFileStatus { hash, revision, total_keys, total_bytes, version } = status;
     let row = || {
         let (hash, bytes) = (format!("{hash:x}"), size(*total_bytes));
         vec![hash, revision.to_string(), total_keys.to_string(), bytes, version.clone()]
@@ -139,7 +143,7 @@ mod tests {
 
     #[test]
     fn results_print_in_every_format() {
-        let status = Status {
+        let status = SnapshotFileStatus {
             hash: 0x2078_023b,
             revision: 9,
             total_keys: 1,

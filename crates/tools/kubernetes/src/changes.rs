@@ -10,13 +10,13 @@ use crate::{Content, open};
 /// Lines of context around each change.
 const CONTEXT_LINES: usize = 2;
 /// Time limit for finding a minimal diff.
-const PATIENCE: Duration = Duration::from_millis(200);
+const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Returns a line diff of two values, with objects rendered as YAML. `None` means that the key does
 /// not exist.
 pub fn difference(old: Option<&[u8]>, new: Option<&[u8]>) -> String {
     let (old, new) = (document(old), document(new));
-    let difference = TextDiff::configure().timeout(PATIENCE).diff_lines(&old, &new);
+    let difference = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
     let mut text = String::new();
     for (index, group) in difference.grouped_ops(CONTEXT_LINES).iter().enumerate() {
         text.push_str(if index == 0 { "" } else { "  ...\n" });
@@ -49,7 +49,7 @@ fn document(value: Option<&[u8]>) -> String {
             node.to_yaml()
         }
         Ok(Content::Text(text)) => text,
-        Err(refusal) => format!("({} bytes; {refusal})", value.len()),
+        Err(error) => format!("({} bytes; {error})", value.len()),
     }
 }
 
@@ -91,8 +91,8 @@ mod tests {
         assert_eq!(found, "  c: 3\n  metadata: {}\n- size: 4\n+ size: 5\n");
         assert_eq!(last_writer(new.as_bytes()), Some("m5".to_owned()));
         assert_eq!(last_writer(b"{}"), None);
-        let damaged = difference(None, Some(b"\xff"));
+        let binary_diff = difference(None, Some(b"\xff"));
         let expected = "+ (1 bytes; the value is neither text nor a Kubernetes object)\n";
-        assert_eq!(damaged, expected);
+        assert_eq!(binary_diff, expected);
     }
 }

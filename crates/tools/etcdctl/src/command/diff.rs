@@ -18,7 +18,7 @@ use super::scan::{ClusterStore, Scan};
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::{Globals, destination};
 use crate::printer::json::{Object, base64};
-use crate::printer::rows::{Row, Rows, shown};
+use crate::printer::rows::{Row, Rows, format_key};
 
 static FLAGS: &[Flag] = &[
     Flag::int("rev", "revision to compare from"),
@@ -117,7 +117,7 @@ impl Difference {
 
 impl Row for Difference {
     fn line(&self, hex: bool) -> Vec<u8> {
-        [self.kind().0.as_bytes(), b" ", &shown(self.key(), hex), b"\n"].concat()
+        [self.kind().0.as_bytes(), b" ", &format_key(self.key(), hex), b"\n"].concat()
     }
 
     fn json(&self) -> String {

@@ -21,7 +21,7 @@ use crate::action::{Action, Command, Invocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::{Object, base64};
-use crate::printer::rows::{Row, Rows, shown};
+use crate::printer::rows::{Row, Rows, format_key};
 
 static FLAGS: &[Flag] = &[
     Flag::text("separator", "separator between the path segments of a key").with_default("/"),
@@ -104,7 +104,7 @@ impl Row for Usage {
         let live = text(self.key_bytes.saturating_add(self.value_bytes));
         let history = self.history_bytes.map_or_else(|| "-".to_owned(), text);
         let counts = format!("{live}\t{history}\t{}\t", self.keys);
-        [counts.as_bytes(), &shown(&self.path, hex), b"\n"].concat()
+        [counts.as_bytes(), &format_key(&self.path, hex), b"\n"].concat()
     }
 
     fn json(&self) -> String {

@@ -17,7 +17,7 @@ use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan, read_error, read_one};
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;
 use crate::printer::json::{Object, base64};
-use crate::printer::rows::{Row, Rows, shown};
+use crate::printer::rows::{Row, Rows, format_key};
 
 pub(super) use path::{PathSplitter, directory, glob_matches};
 
@@ -208,7 +208,7 @@ pub(super) struct Entry {
 
 impl Row for Entry {
     fn line(&self, hex: bool) -> Vec<u8> {
-        [&shown(&self.path, hex)[..], b"\n"].concat()
+        [&format_key(&self.path, hex)[..], b"\n"].concat()
     }
 
     fn json(&self) -> String {
@@ -232,7 +232,7 @@ impl Row for Branch<'_> {
         for (parse_depth, end) in self.paths.ends(path).into_iter().enumerate() {
             if end == path.len() || !self.before.starts_with(&path[..end]) {
                 lines.extend(b"  ".repeat(parse_depth));
-                lines.extend(shown(&path[start..end], hex));
+                lines.extend(format_key(&path[start..end], hex));
                 lines.push(b'\n');
             }
             start = end;

@@ -11,7 +11,7 @@ use crate::action::{Action, Command, Invocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::Format;
-use crate::printer::member::{Change, Changed};
+use crate::printer::member::{Change, MemberChangeResult};
 
 static FLAGS: &[Flag] =
     &[Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)")
@@ -89,7 +89,9 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
         Format::Fields | Format::Json | Format::Protobuf | Format::Table => String::new(),
     };
     output::with(|output| {
-        globals.printer.print(output, &Changed { id: new, change: Change::Added(response) })?;
+        globals
+            .printer
+            .print(output, &MemberChangeResult { id: new, change: Change::Added(response) })?;
         Ok(output.write_all(settings.as_bytes())?)
     })
 }
@@ -123,7 +125,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     let id = member_id(&invocation.arguments)?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.member_remove(id).await.map_err(rpc_error)?;
-    let changed = Changed { id, change: Change::Removed(response) };
+    let changed = MemberChangeResult { id, change: Change::Removed(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 
@@ -134,7 +136,7 @@ pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
     let client = globals.client().await?;
     let request = MemberUpdateRequest { id, peer_ur_ls: checked(&urls)? };
     let response = client.member_update(request).await.map_err(rpc_error)?;
-    let changed = Changed { id, change: Change::Updated(response) };
+    let changed = MemberChangeResult { id, change: Change::Updated(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 
@@ -142,7 +144,7 @@ pub(super) async fn promote(invocation: &Invocation) -> Result<(), Exit> {
     let id = member_id(&invocation.arguments)?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.member_promote(id).await.map_err(rpc_error)?;
-    let changed = Changed { id, change: Change::Promoted(response) };
+    let changed = MemberChangeResult { id, change: Change::Promoted(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 

@@ -73,7 +73,7 @@ impl Print for LiveLease {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(header_alone(self.parts().0))
+        Some(encode_header_only(self.parts().0))
     }
 
     fn table(&self) -> Option<Table> {
@@ -139,7 +139,7 @@ impl Print for TimeToLive {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(header_alone(self.response.header.as_ref()))
+        Some(encode_header_only(self.response.header.as_ref()))
     }
 
     fn table(&self) -> Option<Table> {
@@ -168,7 +168,7 @@ impl Print for pb::LeaseLeasesResponse {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(header_alone(self.header.as_ref()))
+        Some(encode_header_only(self.header.as_ref()))
     }
 
     fn table(&self) -> Option<Table> {
@@ -188,6 +188,6 @@ fn lease_fields(
     field(output, "TTL", ttl)
 }
 
-fn header_alone(header: Option<&pb::ResponseHeader>) -> Vec<u8> {
+fn encode_header_only(header: Option<&pb::ResponseHeader>) -> Vec<u8> {
     header.copied().unwrap_or_default().encode_to_vec()
 }

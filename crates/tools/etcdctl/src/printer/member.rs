@@ -8,7 +8,7 @@ use super::cluster::members_json;
 use super::{Output, Print, Style, Table, unsupported};
 
 /// The result of adding, removing, updating or promoting a member.
-pub(crate) struct Changed {
+pub(crate) struct MemberChangeResult {
     pub(crate) id: u64,
     pub(crate) change: Change,
 }
@@ -49,7 +49,7 @@ impl Change {
     }
 }
 
-impl Print for Changed {
+impl Print for MemberChangeResult {
     fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
         let done = match &self.change {
             Change::Added(response) if response.member.as_ref().is_some_and(|it| it.is_learner) => {

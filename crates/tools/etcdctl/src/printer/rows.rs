@@ -82,6 +82,6 @@ impl Rows {
 
 /// Formats a key for one line of output: in hexadecimal with `hex`, otherwise quoted if it is not
 /// plain text.
-pub(crate) fn shown(key: &[u8], hex: bool) -> Vec<u8> {
+pub(crate) fn format_key(key: &[u8], hex: bool) -> Vec<u8> {
     if hex { hex_escape(key) } else { one_line(key) }.into_bytes()
 }

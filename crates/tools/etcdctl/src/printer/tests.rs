@@ -49,7 +49,7 @@ fn check(print: impl FnOnce(Output<'_>) -> Result<(), Exit>, expected: impl AsRe
 
 /// Asserts that printing failed because `format` is unsupported.
 #[track_caller]
-fn refused(printed: Result<(), Exit>, format: &str) {
+fn assert_unsupported(printed: Result<(), Exit>, format: &str) {
     let message = format!("{format} not supported as output format");
     assert_eq!(printed, Err(Exit::bad_feature(message)));
 }
@@ -87,7 +87,7 @@ fn get() {
          \"Lease\" : 0\n\"Key\" : \"l\"\n\"CreateRevision\" : 5\n\"ModRevision\" : 6\n\
          \"Version\" : 2\n\"Value\" : \"x\"\n\"Lease\" : 127\n\"More\" : true\n\"Count\" : 3\n",
     );
-    refused(printer("table", false).print(&mut Vec::new(), &r), "table");
+    assert_unsupported(printer("table", false).print(&mut Vec::new(), &r), "table");
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn health() {
 |     127.0.0.1:1 |  false | 1.003476328s | context deadline exceeded |
 [-----------------+--------+--------------+---------------------------]";
     check(|output| printer("table", false).print(output, &list), drawn(table));
-    refused(printer("protobuf", false).print(&mut Vec::new(), &list), "protobuf");
+    assert_unsupported(printer("protobuf", false).print(&mut Vec::new(), &list), "protobuf");
 }
 
 #[test]
@@ -445,7 +445,7 @@ fn watch() {
         |output| printer("fields", false).print(output, &r),
         format!("{head}\"Type\" : PUT\n{before}{after}\"Type\" : DELETE\n{gone}"),
     );
-    refused(printer("table", false).print(&mut Vec::new(), &r), "table");
+    assert_unsupported(printer("table", false).print(&mut Vec::new(), &r), "table");
 }
 
 #[test]
@@ -487,7 +487,7 @@ fn leases() {
     // etcdctl prints only the header.
     let wire = header(1).unwrap().encode_to_vec();
     check(|output| printer("protobuf", false).print(output, &r), wire);
-    refused(printer("table", false).print(&mut Vec::new(), &r), "table");
+    assert_unsupported(printer("table", false).print(&mut Vec::new(), &r), "table");
 
     let r = pb::LeaseKeepAliveResponse { header: header(1), id: LEASE, ttl: 60 };
     let r = LiveLease::Renewed(r);
@@ -500,7 +500,7 @@ fn leases() {
     check(|output| simple.print(output, &r), "lease 0000000000000077 revoked\n");
     let expected = format!("{{\"header\":{json_head}}}}}\n");
     check(|output| printer("json", false).print(output, &r), expected);
-    refused(printer("protobuf", false).print(&mut Vec::new(), &r), "protobuf");
+    assert_unsupported(printer("protobuf", false).print(&mut Vec::new(), &r), "protobuf");
 
     let leases = vec![pb::LeaseStatus { id: LEASE }, pb::LeaseStatus { id: 0x77 }];
     let r = pb::LeaseLeasesResponse { header: header(1), leases };

@@ -14,7 +14,7 @@ use super::fail;
 /// The executable name of the offline tool.
 const PROGRAM: &str = "etcdutl";
 /// The exit status of a process killed by a signal is this base plus the signal number.
-const SIGNALLED: i32 = 128;
+const SIGNALED: i32 = 128;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     run_etcdutl(&options(&invocation.flags))
@@ -42,7 +42,7 @@ pub(crate) fn run_etcdutl(options: &[OsString]) -> Result<(), Exit> {
         let name = program.display();
         fail::plain(format!("this command needs the program etcdutl: {name}: {error}"))
     })?;
-    let by_signal = status.signal().map(|signal| SIGNALLED + signal);
+    let by_signal = status.signal().map(|signal| SIGNALED + signal);
     match status.code().or(by_signal).and_then(|code| u8::try_from(code).ok()) {
         Some(0) => Ok(()),
         code => Err(Exit::with_code(code.unwrap_or(u8::MAX), String::new())),
@@ -53,8 +53,8 @@ pub(crate) fn run_etcdutl(options: &[OsString]) -> Result<(), Exit> {
 /// build, over the one on `PATH`.
 fn program() -> PathBuf {
     let own = std::env::current_exe().ok();
-    let beside = own.and_then(|own| Some(own.parent()?.join(PROGRAM)));
-    beside.filter(|path| path.is_file()).unwrap_or_else(|| PROGRAM.into())
+    let sibling = own.and_then(|own| Some(own.parent()?.join(PROGRAM)));
+    sibling.filter(|path| path.is_file()).unwrap_or_else(|| PROGRAM.into())
 }
 
 #[cfg(test)]

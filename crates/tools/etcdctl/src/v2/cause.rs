@@ -71,7 +71,7 @@ async fn find(url: String, tls: &Tls) -> Option<String> {
         // Go servers respond to plain HTTP on a TLS port with a plain-text error.
         Ok(text) | Err(text) => text,
     };
-    if let Some(cause) = of_handshake(address, &error, tls) {
+    if let Some(cause) = explain_handshake_error(address, &error, tls) {
         return Some(cause);
     }
     if scheme == "https" {
@@ -86,7 +86,7 @@ async fn find(url: String, tls: &Tls) -> Option<String> {
 }
 
 /// Explains a TLS handshake error. Returns `None` if `error` is not one.
-fn of_handshake(address: &str, error: &str, tls: &Tls) -> Option<String> {
+fn explain_handshake_error(address: &str, error: &str, tls: &Tls) -> Option<String> {
     if let Some(at) = error.find("x509: ") {
         let remedy = match error.contains("unknown authority") {
             true => "name the CA that signed it with --cacert",

@@ -39,7 +39,7 @@ pub(super) fn read(
 ) -> Result<Option<Invocation>, Exit> {
     let mut path = vec![root];
     let parsed = classic::parse(usage::flags(&path), arguments)
-        .map_err(|error| misused(&error, ".", &usage::program(&path)))?;
+        .map_err(|error| usage_error(&error, ".", &usage::program(&path)))?;
     let globals = parsed.flags;
     if globals.bool(HELP.name) {
         return show(&usage::program(&path));
@@ -59,7 +59,7 @@ pub(super) fn read(
             return leaf(&path, rest, globals);
         }
         let parsed = classic::parse(usage::flags(&path), rest)
-            .map_err(|error| misused(&error, ".", &usage::group(&path)))?;
+            .map_err(|error| usage_error(&error, ".", &usage::group(&path)))?;
         if parsed.flags.bool(HELP.name) {
             return show(&usage::group(&path));
         }
@@ -81,14 +81,14 @@ fn leaf(
     let late: Vec<&Flag> = v3_flags().filter(|_| is_mixed).collect();
     flags.extend(&late);
     let ParsedArgs { flags, arguments, dash } = classic::parse_gathered(flags, arguments)
-        .map_err(|error| misused(&error, ":", &usage::command(path)))?;
+        .map_err(|error| usage_error(&error, ":", &usage::command(path)))?;
     if flags.bool(HELP.name) {
         return show(&usage::command(path));
     }
     for flag in late.into_iter().filter(|flag| flags.is_set(flag.name)) {
         globals.set(flag, &flags.value(flag.name).to_string()).map_err(Exit::bad_arguments)?;
     }
-    read_variables(&mut globals)?;
+    read_env_vars(&mut globals)?;
     match (command.action, arguments.first()) {
         (Verb::Help, None) => show(&usage::program(above)),
         (Verb::Help, word) => help(above, word),
@@ -97,7 +97,7 @@ fn leaf(
 }
 
 /// Fills unset v3 flags from their `ETCDCTL_` environment variables.
-fn read_variables(globals: &mut FlagValues) -> Result<(), Exit> {
+fn read_env_vars(globals: &mut FlagValues) -> Result<(), Exit> {
     for flag in v3_flags() {
         let name = format!("ETCDCTL_{}", flag.name.to_ascii_uppercase().replace('-', "_"));
         let value = std::env::var(&name).unwrap_or_default();
@@ -139,7 +139,7 @@ fn show(text: &str) -> Result<Option<Invocation>, Exit> {
 
 /// Reports a flag error as etcd's v2 tool does: the error and the help on stdout, and the error
 /// again on stderr.
-fn misused(error: &FlagError, mark: &str, help: &str) -> Exit {
+fn usage_error(error: &FlagError, mark: &str, help: &str) -> Exit {
     match output::print(&format!("Incorrect Usage{mark} {error}\n\n{help}")) {
         Ok(()) => Exit::with_code(FAILURE, format!("{error}\n")),
         Err(exit) => exit,
@@ -151,13 +151,13 @@ mod tests {
     use super::super::table::ROOT;
     use super::*;
 
-    fn called(line: &str) -> Result<Option<Invocation>, Exit> {
+    fn parse_line(line: &str) -> Result<Option<Invocation>, Exit> {
         read(&ROOT, line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect())
     }
 
     #[test]
     fn global_flags_precede_the_command() {
-        let found = called("-o json --no-sync ls /a -o -r").unwrap().unwrap();
+        let found = parse_line("-o json --no-sync ls /a -o -r").unwrap().unwrap();
         assert_eq!(found.verb, Verb::Ls);
         assert_eq!(found.globals.text("output"), "json");
         assert!(found.globals.bool("no-sync") && found.flags.bool("recursive"));
@@ -166,13 +166,13 @@ mod tests {
 
     #[test]
     fn subcommands_resolve_and_unknown_ones_fail() {
-        assert_eq!(called("user add bob:x").unwrap().unwrap().verb, Verb::UserAdd);
+        assert_eq!(parse_line("user add bob:x").unwrap().unwrap().verb, Verb::UserAdd);
         let unknown = |word| Exit::with_code(3, format!("No help topic for '{word}'\n"));
-        assert_eq!(called("bogus").unwrap_err(), unknown("bogus"));
-        assert_eq!(called("member bogus").unwrap_err(), unknown("bogus"));
-        assert_eq!(called("help bogus").unwrap_err(), unknown("bogus"));
-        assert!(called("help set").unwrap().is_none());
-        assert!(called("member").unwrap().is_none());
-        assert!(called("h").unwrap().is_none());
+        assert_eq!(parse_line("bogus").unwrap_err(), unknown("bogus"));
+        assert_eq!(parse_line("member bogus").unwrap_err(), unknown("bogus"));
+        assert_eq!(parse_line("help bogus").unwrap_err(), unknown("bogus"));
+        assert!(parse_line("help set").unwrap().is_none());
+        assert!(parse_line("member").unwrap().is_none());
+        assert!(parse_line("h").unwrap().is_none());
     }
 }

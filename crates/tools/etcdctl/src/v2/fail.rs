@@ -31,7 +31,7 @@ impl Code {
 
 /// Returns a failure in the format of the key commands, with an `Error:` prefix. As in etcd, a
 /// cluster error appears twice: in the message, then with one line per endpoint.
-pub(super) fn framed(code: Code, error: &Error) -> Exit {
+pub(super) fn prefixed(code: Code, error: &Error) -> Exit {
     let detail = error.detail().map(|detail| format!("{detail}\n")).unwrap_or_default();
     Exit::with_code(code.number(), format!("Error:  {error}\n{detail}"))
 }
@@ -43,7 +43,7 @@ pub(super) fn no_password(reason: String) -> Exit {
 
 /// Returns the failure for a missing argument, in the format of the key commands.
 pub(super) fn missing(what: &str) -> Exit {
-    framed(Code::BadArguments, &Error::Text(format!("{what} required")))
+    prefixed(Code::BadArguments, &Error::Text(format!("{what} required")))
 }
 
 /// Returns a failure in the format of the member, user and role commands: only the reason.
@@ -52,7 +52,7 @@ pub(super) fn plain(reason: impl Display) -> Exit {
 }
 
 /// Returns a failure that prints `text` without adding a newline.
-pub(super) fn unended(text: String) -> Exit {
+pub(super) fn without_newline(text: String) -> Exit {
     Exit::with_code(Code::BadArguments.number(), text)
 }
 
@@ -71,7 +71,7 @@ mod tests {
         let text = "Error:  client: etcd cluster is unavailable or misconfigured; \
                     error #0: dial tcp h:1: connect: connection refused\n\n\
                     error #0: dial tcp h:1: connect: connection refused\n\n";
-        let exit = framed(Code::BadConnection, &Error::Cluster(vec![refused]));
+        let exit = prefixed(Code::BadConnection, &Error::Cluster(vec![refused]));
         assert_eq!(exit, Exit::with_code(2, text.to_owned()));
         assert_eq!(missing("key"), Exit::with_code(1, "Error:  key required\n".to_owned()));
         assert_eq!(plain("no"), Exit::with_code(1, "no\n".to_owned()));

@@ -26,13 +26,13 @@ const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The parsed global flags.
 #[derive(Debug)]
-pub(super) struct Globals<'a> {
+pub(super) struct V2Globals<'a> {
     flags: &'a FlagValues,
     pub(super) format: Format,
     pub(super) debug: bool,
 }
 
-impl<'a> Globals<'a> {
+impl<'a> V2Globals<'a> {
     pub(super) fn of(invocation: &'a Invocation) -> Self {
         let flags = &invocation.globals;
         let format = Format::parse(&flags.text("output"));
@@ -138,7 +138,7 @@ impl<'a> Globals<'a> {
     }
 
     /// Creates a client for the configured endpoints, without syncing or debug output.
-    async fn unshown_client(&self) -> Result<Client, Exit> {
+    async fn new_client(&self) -> Result<Client, Exit> {
         let (endpoints, is_given) = match self.discovered().await? {
             found if found.is_empty() => self.endpoints()?,
             found => (found, true),
@@ -166,14 +166,14 @@ impl<'a> Globals<'a> {
 
     /// Creates a client without syncing its endpoints with the member list.
     pub(super) async fn client_without_sync(&self) -> Result<Client, Exit> {
-        let client = self.unshown_client().await?;
+        let client = self.new_client().await?;
         self.show_endpoints(&client);
         Ok(client)
     }
 
     /// Creates a client and, unless `--no-sync` is set, syncs its endpoints with the member list.
     pub(super) async fn client(&self) -> Result<Client, Exit> {
-        let mut client = self.unshown_client().await?;
+        let mut client = self.new_client().await?;
         if !self.flags.bool("no-sync") {
             self.sync(&mut client).await?;
         }
@@ -197,10 +197,10 @@ impl<'a> Globals<'a> {
                     "etcd cluster has no published client endpoints.\nTry '--no-sync' if you want \
                      to access non-published client endpoints({list}).\n"
                 ));
-                return Err(fail::framed(Code::Server, &error));
+                return Err(fail::prefixed(Code::Server, &error));
             }
             Err(error) if error.is_connection() => {
-                return Err(fail::framed(Code::BadConnection, &error));
+                return Err(fail::prefixed(Code::BadConnection, &error));
             }
             Err(_) => {}
         }

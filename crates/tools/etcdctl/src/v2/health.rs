@@ -9,21 +9,21 @@ use quoin_client::v2::{Member, health};
 
 use super::command_line::Invocation;
 use super::fail::{self, Code};
-use super::globals::Globals;
+use super::globals::V2Globals;
 use super::watch::until_interrupted;
 
 /// The interval between checks with `--forever`.
-const PAUSE: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
-    let globals = Globals::of(invocation);
+    let globals = V2Globals::of(invocation);
     // Skip the endpoint sync, because this command lists the members itself.
     let mut client = globals.client_without_sync().await?;
     let members = match client.members(None).await {
         Ok(members) => members,
         Err(error) => {
             output::print("cluster may be unhealthy: failed to list members\n")?;
-            return Err(fail::framed(Code::Server, &error));
+            return Err(fail::prefixed(Code::Server, &error));
         }
     };
     let round = async || {
@@ -45,7 +45,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         loop {
             round().await?;
             output::print("\nnext check after 10 second...\n\n")?;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     })
     .await

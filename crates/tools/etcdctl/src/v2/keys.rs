@@ -10,19 +10,19 @@ use quoin_client::v2::{Change, Client, Error, Event, Reading, Removal};
 
 use super::command_line::Invocation;
 use super::fail::{self, Code};
-use super::globals::Globals;
+use super::globals::V2Globals;
 use super::print::{self, Format};
 
 /// The context of a command on one key: the global flags, the client and the key.
-struct Work<'a> {
-    globals: Globals<'a>,
+struct KeyCommand<'a> {
+    globals: V2Globals<'a>,
     client: Client,
     key: &'a [u8],
 }
 
-impl<'a> Work<'a> {
+impl<'a> KeyCommand<'a> {
     async fn begin(invocation: &'a Invocation) -> Result<Self, Exit> {
-        let globals = Globals::of(invocation);
+        let globals = V2Globals::of(invocation);
         let client = globals.client().await?;
         let key = invocation.arguments.first().ok_or_else(|| fail::missing("key"))?;
         Ok(Self { globals, client, key })
@@ -31,7 +31,7 @@ impl<'a> Work<'a> {
     /// Applies `change` to the key and returns the resulting event.
     async fn change(&mut self, change: &Change) -> Result<Event, Exit> {
         let deadline = self.globals.deadline();
-        self.client.set(self.key, change, deadline).await.map_err(|error| refused(&error))
+        self.client.set(self.key, change, deadline).await.map_err(|error| server_error(&error))
     }
 
     /// Prints the result of a directory operation. The simple format prints nothing.
@@ -43,8 +43,8 @@ impl<'a> Work<'a> {
     }
 }
 
-fn refused(error: &Error) -> Exit {
-    fail::framed(Code::Server, error)
+fn server_error(error: &Error) -> Exit {
+    fail::prefixed(Code::Server, error)
 }
 
 /// Returns the second argument, or all of stdin if there is none.
@@ -71,25 +71,25 @@ fn reading(invocation: &Invocation) -> Reading {
 }
 
 pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
-    let mut work = Work::begin(invocation).await?;
+    let mut command = KeyCommand::begin(invocation).await?;
     let reading = reading(invocation);
-    let deadline = work.globals.deadline();
-    let event = work.client.get(work.key, reading, deadline).await;
-    let event = event.map_err(|error| refused(&error))?;
+    let deadline = command.globals.deadline();
+    let event = command.client.get(command.key, reading, deadline).await;
+    let event = event.map_err(|error| server_error(&error))?;
     if let Some(node) = event.node.as_ref().filter(|node| node.dir) {
         return Err(fail::plain(format!("{}: is a directory", node.key)));
     }
-    print::show(&event, &work.globals.format)
+    print::show(&event, &command.globals.format)
 }
 
 pub(super) async fn ls(invocation: &Invocation) -> Result<(), Exit> {
-    let globals = Globals::of(invocation);
+    let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let key = invocation.arguments.first().map_or(b"/".as_slice(), Vec::as_slice);
     let flags = &invocation.flags;
     let reading = Reading { recursive: flags.bool("recursive"), ..reading(invocation) };
     let event = client.get(key, reading, globals.deadline()).await;
-    let event = event.map_err(|error| refused(&error))?;
+    let event = event.map_err(|error| server_error(&error))?;
     match (&globals.format, &event.node) {
         (Format::Simple, Some(node)) => output::print(&print::listing(node, flags.bool("p"))),
         (format, _) => print::show(&event, format),
@@ -97,7 +97,7 @@ pub(super) async fn ls(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 pub(super) async fn set(invocation: &Invocation) -> Result<(), Exit> {
-    let mut work = Work::begin(invocation).await?;
+    let mut command = KeyCommand::begin(invocation).await?;
     let change = Change {
         value: value(invocation)?,
         prev_value: invocation.flags.text("swap-with-value"),
@@ -105,40 +105,41 @@ pub(super) async fn set(invocation: &Invocation) -> Result<(), Exit> {
         ttl_s: invocation.flags.int("ttl"),
         ..Change::default()
     };
-    let event = work.change(&change).await?;
-    print::show(&event, &work.globals.format)
+    let event = command.change(&change).await?;
+    print::show(&event, &command.globals.format)
 }
 
 pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
-    let mut work = Work::begin(invocation).await?;
+    let mut command = KeyCommand::begin(invocation).await?;
     let value = value(invocation)?;
     let ttl_s = invocation.flags.int("ttl");
     let change = Change { value, ttl_s, prev_exist: Some(true), ..Change::default() };
-    let event = work.change(&change).await?;
-    print::show(&event, &work.globals.format)
+    let event = command.change(&change).await?;
+    print::show(&event, &command.globals.format)
 }
 
 pub(super) async fn mk(invocation: &Invocation) -> Result<(), Exit> {
-    let mut work = Work::begin(invocation).await?;
+    let mut command = KeyCommand::begin(invocation).await?;
     let value = value(invocation)?;
     let ttl_s = invocation.flags.int("ttl");
     let event = if invocation.flags.bool("in-order") {
-        let deadline = work.globals.deadline();
-        let created = work.client.create_in_order(work.key, &value, ttl_s, deadline).await;
-        created.map_err(|error| refused(&error))?
+        let deadline = command.globals.deadline();
+        let created = command.client.create_in_order(command.key, &value, ttl_s, deadline).await;
+        created.map_err(|error| server_error(&error))?
     } else {
         let change = Change { value, ttl_s, prev_exist: Some(false), ..Change::default() };
-        work.change(&change).await?
+        command.change(&change).await?
     };
-    print::show(&event, &work.globals.format)
+    print::show(&event, &command.globals.format)
 }
 
 /// Runs `mkdir`, `setdir` or `updatedir`, which differ only in `prev_exist`.
 pub(super) async fn set_dir(invocation: &Invocation, prev_exist: Option<bool>) -> Result<(), Exit> {
-    let mut work = Work::begin(invocation).await?;
+    let mut command = KeyCommand::begin(invocation).await?;
     let ttl_s = invocation.flags.int("ttl");
-    let event = work.change(&Change { dir: true, ttl_s, prev_exist, ..Change::default() }).await?;
-    work.show_dir(&event)
+    let event =
+        command.change(&Change { dir: true, ttl_s, prev_exist, ..Change::default() }).await?;
+    command.show_dir(&event)
 }
 
 pub(super) async fn rm(invocation: &Invocation) -> Result<(), Exit> {
@@ -157,12 +158,12 @@ pub(super) async fn rmdir(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 async fn remove(invocation: &Invocation, removal: &Removal) -> Result<(), Exit> {
-    let mut work = Work::begin(invocation).await?;
-    let deadline = work.globals.deadline();
-    let event = work.client.delete(work.key, removal, deadline).await;
-    let event = event.map_err(|error| refused(&error))?;
+    let mut command = KeyCommand::begin(invocation).await?;
+    let deadline = command.globals.deadline();
+    let event = command.client.delete(command.key, removal, deadline).await;
+    let event = event.map_err(|error| server_error(&error))?;
     if event.node.as_ref().is_some_and(|node| node.dir) {
-        return work.show_dir(&event);
+        return command.show_dir(&event);
     }
-    print::show(&event, &work.globals.format)
+    print::show(&event, &command.globals.format)
 }

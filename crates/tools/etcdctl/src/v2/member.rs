@@ -7,7 +7,7 @@ use quoin_gocompat::quote;
 
 use super::command_line::Invocation;
 use super::fail;
-use super::globals::Globals;
+use super::globals::V2Globals;
 
 /// The documentation link that `member remove` prints when given a name instead of an ID.
 const GUIDE: &str = "https://github.com/etcd-io/etcd/blob/master/Documentation/\
@@ -17,7 +17,7 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(fail::plain("No arguments accepted"));
     }
-    let globals = Globals::of(invocation);
+    let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let deadline = globals.deadline();
     let members = client.members(deadline).await.map_err(fail::plain)?;
@@ -42,7 +42,7 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     let [name, url] = arguments.as_slice() else {
         return Err(fail::plain("Provide a name and a single member peerURL"));
     };
-    let globals = Globals::of(invocation);
+    let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let deadline = globals.deadline();
     let added = client.add_member(url, deadline).await.map_err(fail::plain)?;
@@ -73,7 +73,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     let [id] = arguments.as_slice() else {
         return Err(fail::plain("Provide a single member ID"));
     };
-    let globals = Globals::of(invocation);
+    let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let deadline = globals.deadline();
     let members = client.members(deadline).await.map_err(|error| {
@@ -93,7 +93,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
         )));
     }
     client.remove_member(id, deadline).await.map_err(|error| {
-        fail::unended(format!("Received an error trying to remove member {id}: {error}"))
+        fail::without_newline(format!("Received an error trying to remove member {id}: {error}"))
     })?;
     output::print(&format!("Removed member {id} from cluster\n"))
 }
@@ -106,7 +106,7 @@ pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
              (0xabcd http://example.com,http://example1.com)",
         ));
     };
-    let globals = Globals::of(invocation);
+    let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let urls: Vec<&str> = urls.split(',').collect();
     client.update_member(id, &urls, globals.deadline()).await.map_err(fail::plain)?;

@@ -21,11 +21,11 @@ const MAX_PASSWORD_BYTES: usize = 64 * 1024;
 pub(crate) async fn credentials(
     prompt: &str,
     text: &str,
-    refuse: fn(String) -> Exit,
+    on_error: fn(String) -> Exit,
 ) -> Result<(String, String), Exit> {
     match text.split_once(':') {
         Some((user, password)) => Ok((user.to_owned(), password.to_owned())),
-        None => Ok((text.to_owned(), ask(prompt, refuse).await?)),
+        None => Ok((text.to_owned(), ask(prompt, on_error).await?)),
     }
 }
 
@@ -33,10 +33,10 @@ pub(crate) async fn credentials(
 ///
 /// # Errors
 /// Returns `refuse(reason)` if stdin cannot be read, or exit code 255 if the user interrupts.
-pub(crate) async fn ask(prompt: &str, refuse: fn(String) -> Exit) -> Result<String, Exit> {
+pub(crate) async fn ask(prompt: &str, on_error: fn(String) -> Exit) -> Result<String, Exit> {
     output::print(prompt)?;
     let _intercepted = quoin_cli::process::Signal::Interrupt.intercept();
-    let silence = Silence::begin();
+    let echo_guard = EchoGuard::begin();
     let line = tokio::task::spawn_blocking(read_line);
     let line = tokio::select! {
         line = line => line.unwrap_or_else(|error| Err(io::Error::other(error))),
@@ -45,9 +45,9 @@ pub(crate) async fn ask(prompt: &str, refuse: fn(String) -> Exit) -> Result<Stri
             return Err(Exit::with_code(INTERRUPTED, String::new()));
         }
     };
-    drop(silence);
+    drop(echo_guard);
     output::print("\n")?;
-    let line = line.map_err(|error| refuse(format!("failed during password entry: {error}")))?;
+    let line = line.map_err(|error| on_error(format!("failed during password entry: {error}")))?;
     Ok(String::from_utf8_lossy(&line).trim().to_owned())
 }
 
@@ -66,11 +66,11 @@ pub(crate) fn read_line() -> io::Result<Vec<u8>> {
 }
 
 /// A guard that disables terminal echo until it is dropped.
-struct Silence {
+struct EchoGuard {
     before: Termios,
 }
 
-impl Silence {
+impl EchoGuard {
     /// Disables echo. Returns `None` if stdin is not a terminal.
     fn begin() -> Option<Self> {
         let input = io::stdin();
@@ -85,7 +85,7 @@ impl Silence {
     }
 }
 
-impl Drop for Silence {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
         // Ignore errors: there is no other way to restore the terminal.
         tcsetattr(io::stdin().as_fd(), OptionalActions::Now, &self.before).ok();

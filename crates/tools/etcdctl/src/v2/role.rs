@@ -6,10 +6,10 @@ use quoin_client::v2::{Access, Client, Role, canonical_path};
 
 use super::command_line::Invocation;
 use super::fail;
-use super::globals::Globals;
+use super::globals::V2Globals;
 use super::user::client;
 
-async fn named(invocation: &Invocation) -> Result<(Globals<'_>, Client, String), Exit> {
+async fn named(invocation: &Invocation) -> Result<(V2Globals<'_>, Client, String), Exit> {
     let arguments = invocation.texts();
     let [name] = arguments.as_slice() else {
         return Err(fail::plain("Please provide a role name"));
@@ -32,10 +32,10 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
 pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     let role = client.role(&name, globals.deadline()).await.map_err(fail::plain)?;
-    output::print(&shown(&role))
+    output::print(&format_role(&role))
 }
 
-fn shown(role: &Role) -> String {
+fn format_role(role: &Role) -> String {
     let paths = |list: &Option<Vec<String>>| {
         list.iter().flatten().map(|path| format!("\t{path}\n")).collect::<String>()
     };

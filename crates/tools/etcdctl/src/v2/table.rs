@@ -113,7 +113,7 @@ pub(super) static ROOT: Command = Command {
 };
 
 /// The names and descriptions of the v2-only commands, which work without `ETCDCTL_API=2`.
-pub(crate) static LISTED: &[(&str, &str)] = &[
+pub(crate) static V2_ONLY_COMMANDS: &[(&str, &str)] = &[
     line(BACKUP),
     line(HEALTH),
     line(MK),

@@ -6,11 +6,11 @@ use quoin_client::v2::{Client, User};
 
 use super::command_line::Invocation;
 use super::fail::{self, no_password};
-use super::globals::Globals;
+use super::globals::V2Globals;
 use crate::v2::password;
 
 /// Returns the global flags, a client, and the user name given as the only argument.
-async fn named<'a>(invocation: &'a Invocation) -> Result<(Globals<'a>, Client, String), Exit> {
+async fn named<'a>(invocation: &'a Invocation) -> Result<(V2Globals<'a>, Client, String), Exit> {
     let arguments = invocation.texts();
     let [name] = arguments.as_slice() else {
         return Err(fail::plain("Please provide a username"));
@@ -20,8 +20,8 @@ async fn named<'a>(invocation: &'a Invocation) -> Result<(Globals<'a>, Client, S
 }
 
 /// Creates the client for the user, role and auth commands.
-pub(super) async fn client(invocation: &Invocation) -> Result<(Globals<'_>, Client), Exit> {
-    let globals = Globals::of(invocation);
+pub(super) async fn client(invocation: &Invocation) -> Result<(V2Globals<'_>, Client), Exit> {
+    let globals = V2Globals::of(invocation);
     let client = globals.client().await?;
     globals.show_endpoints(&client);
     Ok((globals, client))
@@ -38,10 +38,10 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
 pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     let user = client.user(&name, globals.deadline()).await.map_err(fail::plain)?;
-    output::print(&shown(&user))
+    output::print(&format_user(&user))
 }
 
-fn shown(user: &User) -> String {
+fn format_user(user: &User) -> String {
     // If the server returns full role objects, etcd's tool prints one leading space per role.
     let spaces = if user.has_whole_roles { user.roles.len() } else { 0 };
     format!("User: {}\nRoles: {}{}\n", user.user, " ".repeat(spaces), user.roles.join(" "))
@@ -90,7 +90,7 @@ mod tests {
     fn user_output_matches_etcd() {
         let roles = |roles: &[&str], has_whole_roles| {
             let roles = roles.iter().map(|&role| role.to_owned()).collect();
-            shown(&User { user: "bob".to_owned(), roles, has_whole_roles })
+            format_user(&User { user: "bob".to_owned(), roles, has_whole_roles })
         };
         assert_eq!(roles(&[], false), "User: bob\nRoles: \n");
         assert_eq!(roles(&["r1"], true), "User: bob\nRoles:  r1\n");

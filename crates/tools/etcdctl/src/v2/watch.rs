@@ -13,7 +13,7 @@ use quoin_gocompat::system_error;
 
 use super::command_line::Invocation;
 use super::fail::{self, Code};
-use super::globals::Globals;
+use super::globals::V2Globals;
 use super::keys::index;
 use super::print;
 
@@ -36,14 +36,14 @@ fn waiting(invocation: &Invocation) -> Waiting {
 }
 
 pub(super) async fn watch(invocation: &Invocation) -> Result<(), Exit> {
-    let globals = Globals::of(invocation);
+    let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let key = invocation.arguments.first().ok_or_else(|| fail::missing("key"))?;
     let mut waiting = waiting(invocation);
     until_interrupted(async {
         loop {
             let event = client.next_event(key, &mut waiting).await;
-            let event = event.map_err(|error| fail::framed(Code::Server, &error))?;
+            let event = event.map_err(|error| fail::prefixed(Code::Server, &error))?;
             let Some(node) = event.node.as_ref().filter(|node| !node.dir) else {
                 continue;
             };
@@ -60,7 +60,7 @@ pub(super) async fn watch(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 pub(super) async fn exec_watch(invocation: &Invocation) -> Result<(), Exit> {
-    let globals = Globals::of(invocation);
+    let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let (key, program) = key_and_program(&invocation.arguments, invocation.dash)
         .ok_or_else(|| fail::missing("key and command to exec"))?;
@@ -68,7 +68,7 @@ pub(super) async fn exec_watch(invocation: &Invocation) -> Result<(), Exit> {
     until_interrupted(async {
         loop {
             let event = client.next_event(key, &mut waiting).await;
-            let event = event.map_err(|error| fail::framed(Code::Server, &error))?;
+            let event = event.map_err(|error| fail::prefixed(Code::Server, &error))?;
             match &event.node {
                 Some(node) if !node.dir => start(program, &event, node)?,
                 Some(node) => output::eprint(&format!("Ignored dir {} change\n", node.key)),
@@ -127,7 +127,7 @@ fn start(program: &[Argument], event: &Event, node: &Node) -> Result<(), Exit> {
                 }
                 _ => format!("fork/exec {name}: {}", system_error(&error)),
             };
-            Err(fail::unended(text))
+            Err(fail::without_newline(text))
         }
     }
 }

@@ -44,7 +44,7 @@ use crate::action::{Action, Command, Invocation};
 use crate::files::{create_dir_durably, failed, parent_of, path_of, sync_dir, write_file};
 use database::Database;
 use members::NewCluster;
-use source::Contents;
+use source::CopyContents;
 
 const HELP: &str = "\
 With --to, continuously backs up a running etcd: periodic snapshots, plus the log between them.
@@ -92,12 +92,12 @@ pub(super) const COMMAND: Command = Command {
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     invocation.require(&["backup-dir", "data-dir"])?;
-    let backup = Backup::read(&invocation.flags, NewCluster::random());
+    let backup = DataDirCopy::read(&invocation.flags, NewCluster::random());
     backup.run(&invocation.fs).map_err(|message| Exit::line(capnslog_line(&message)))
 }
 
 /// The source, destination and options of a data directory copy.
-struct Backup {
+struct DataDirCopy {
     source: DataDir,
     snap: PathBuf,
     wal: PathBuf,
@@ -107,7 +107,7 @@ struct Backup {
     cluster: NewCluster,
 }
 
-impl Backup {
+impl DataDirCopy {
     fn read(flags: &FlagValues, cluster: NewCluster) -> Self {
         let path = |name| path_of(flags.text(name).as_bytes());
         let given = |name| {
@@ -126,8 +126,8 @@ impl Backup {
     }
 
     fn run(&self, fs: &Arc<dyn FileSystem>) -> Result<(), String> {
-        self.check_free(fs.as_ref())?;
-        let contents = Contents::read(fs, &self.source, self)?;
+        self.check_destination_empty(fs.as_ref())?;
+        let contents = CopyContents::read(fs, &self.source, self)?;
         create_dir_durably(fs.as_ref(), &self.snap)?;
         let database = self.snap.join("db");
         let _lock = fs.lock(&database).map_err(|error| failed("lock", &database, &error))?;
@@ -143,7 +143,7 @@ impl Backup {
     }
 
     /// Fails with etcd's error message if the destination already has a snapshot or WAL.
-    fn check_free(&self, fs: &dyn FileSystem) -> Result<(), String> {
+    fn check_destination_empty(&self, fs: &dyn FileSystem) -> Result<(), String> {
         let exists = |path: &Path| fs.exists(path).map_err(|error| failed("stat", path, &error));
         if exists(&self.snap)? {
             let names = fs.list(&self.snap).map_err(|error| failed("open", &self.snap, &error))?;
@@ -159,7 +159,7 @@ impl Backup {
         if exists(&self.wal)? { Err("file already exists".to_owned()) } else { Ok(()) }
     }
 
-    fn write_database(&self, fs: &dyn FileSystem, contents: &Contents) -> Result<(), String> {
+    fn write_database(&self, fs: &dyn FileSystem, contents: &CopyContents) -> Result<(), String> {
         let path = self.snap.join("db");
         match &contents.database {
             Database::Empty => {
@@ -170,20 +170,20 @@ impl Backup {
                 database::copy(fs, source, &self.cluster, |chunks| write_file(fs, &path, chunks))
             }
             Database::State(view) => {
-                write_file(fs, &path, database::of_state(view, &self.cluster)?)
+                write_file(fs, &path, database::from_view(view, &self.cluster)?)
             }
         }
     }
 
-    fn write_log(&self, fs: &Arc<dyn FileSystem>, contents: &Contents) -> Result<(), String> {
+    fn write_log(&self, fs: &Arc<dyn FileSystem>, contents: &CopyContents) -> Result<(), String> {
         let parent = parent_of(&self.wal);
         create_dir_durably(fs.as_ref(), &parent)?;
-        let mut draft = self.wal.clone().into_os_string();
-        draft.push(".unfinished");
-        let draft = PathBuf::from(draft);
+        let mut temp_path = self.wal.clone().into_os_string();
+        temp_path.push(".unfinished");
+        let temp_path = PathBuf::from(temp_path);
         let write = || -> Result<(), WalError> {
             let (metadata, options) = (self.cluster.metadata(), WalOptions::default());
-            let mut wal = Wal::create(Arc::clone(fs), &draft, &metadata, &options)?;
+            let mut wal = Wal::create(Arc::clone(fs), &temp_path, &metadata, &options)?;
             if let Some(snap) = &contents.snap {
                 wal.append_snapshot(&snap::meta(snap))?;
             }
@@ -191,7 +191,7 @@ impl Backup {
             wal.sync()
         };
         write().map_err(|error| error.to_string())?;
-        fs.rename(&draft, &self.wal).map_err(|error| failed("rename", &draft, &error))?;
+        fs.rename(&temp_path, &self.wal).map_err(|error| failed("rename", &temp_path, &error))?;
         sync_dir(fs.as_ref(), &parent)
     }
 }

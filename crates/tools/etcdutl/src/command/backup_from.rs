@@ -33,7 +33,7 @@ pub(super) const VERIFY: Command = Command {
 };
 
 /// The opened and listed backup that `--from` specifies.
-pub(super) struct Backup {
+pub(super) struct BackupListing {
     pub(super) repository: Repository,
     /// All timelines, oldest first, or only the one selected with `--timeline`.
     pub(super) timelines: Vec<Timeline>,
@@ -43,7 +43,7 @@ pub(super) struct Backup {
     pub(super) highest_revision: i64,
 }
 
-impl Backup {
+impl BackupListing {
     pub(super) fn open(invocation: &Invocation) -> Result<Self, Exit> {
         invocation.require(&["from"])?;
         if !invocation.arguments.is_empty() {
@@ -120,7 +120,7 @@ impl Backup {
 }
 
 pub(super) fn list(invocation: &Invocation) -> Result<(), Exit> {
-    let backup = Backup::open(invocation)?;
+    let backup = BackupListing::open(invocation)?;
     match invocation.flags.text("write-out").as_str() {
         "simple" => output::print(&format!("{}\n", backup.describe())),
         "json" => output::print(&format!("{}\n", backup.json())),
@@ -129,7 +129,7 @@ pub(super) fn list(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 pub(super) fn verify(invocation: &Invocation) -> Result<(), Exit> {
-    let backup = Backup::open(invocation)?;
+    let backup = BackupListing::open(invocation)?;
     output::print(&format!("{}\n", backup.describe()))?;
     let name = format!("backup-verify-{}.tmp", std::process::id());
     let scratch = Path::new(&invocation.flags.text("scratch-dir")).join(name);

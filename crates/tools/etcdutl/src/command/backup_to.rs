@@ -26,7 +26,7 @@ use crate::action::Invocation;
 use crate::files::{check_exists, failed};
 
 /// The timeout for a response, or for the next chunk of a snapshot.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -66,7 +66,7 @@ async fn ship(
     repository: Repository,
     settings: BackupSettings,
 ) -> Result<(), Exit> {
-    let server = Box::new(Server::connect(flags)?);
+    let server = Box::new(RemoteSource::connect(flags)?);
     let shipper = Shipper::start(repository, server, settings).map_err(Exit::failure)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Exit::failure)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Exit::failure)?;
@@ -90,15 +90,15 @@ async fn ship(
 
 /// Replaces a file with an atomic rename, so that readers never see partial content.
 fn replace_file(path: &str, text: &str) -> Result<(), String> {
-    let draft = format!("{path}.tmp");
-    let written = std::fs::write(&draft, text).and_then(|()| std::fs::rename(&draft, path));
+    let temp_path = format!("{path}.tmp");
+    let written = std::fs::write(&temp_path, text).and_then(|()| std::fs::rename(&temp_path, path));
     written.map_err(|error| failed("write", Path::new(path), &error))
 }
 
 const PASSWORD_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// A backup source that queries a member over gRPC.
-struct Server {
+struct RemoteSource {
     endpoint: String,
     client: Client,
     /// A separate client without a request timeout, for streaming snapshots.
@@ -106,7 +106,7 @@ struct Server {
     runtime: Handle,
 }
 
-impl Server {
+impl RemoteSource {
     fn connect(flags: &FlagValues) -> Result<Self, Exit> {
         let endpoint = flags.text("endpoint");
         let tls = Tls {
@@ -160,16 +160,16 @@ impl Server {
         call: impl Future<Output = Result<T, quoin_client::Error>>,
     ) -> Result<T, Error> {
         let endpoint = &self.endpoint;
-        match self.runtime.block_on(async { tokio::time::timeout(SILENCE_MAX, call).await }) {
+        match self.runtime.block_on(async { tokio::time::timeout(RESPONSE_TIMEOUT, call).await }) {
             Ok(response) => response.map_err(|error| Error::Local(format!("{endpoint}: {error}"))),
             Err(_) => {
-                Err(Error::Local(format!("{endpoint} did not respond within {SILENCE_MAX:?}")))
+                Err(Error::Local(format!("{endpoint} did not respond within {RESPONSE_TIMEOUT:?}")))
             }
         }
     }
 }
 
-impl BackupSource for Server {
+impl BackupSource for RemoteSource {
     fn observe(&self) -> Result<Observation, Error> {
         // The fields of one status response are not read atomically. Separate calls order them: the
         // revision is read before the index, and the term after it.

@@ -10,10 +10,10 @@ use quoin_node::DataDir;
 use quoin_node::export::{Exported, export};
 use quoin_store::ClusterVersion;
 
-use super::salvage::with_remedy;
+use super::salvage::with_salvage_hint;
 use crate::action::{Action, Command, Invocation};
 use crate::files::{check_exists, create_dir_durably, path_of};
-use crate::version::{self, Version};
+use crate::version::{self, TargetVersion};
 
 const HELP: &str = "\
 Creates an etcd data directory from the data directory of a stopped quoin member.
@@ -40,12 +40,12 @@ pub(super) const COMMAND: Command = Command {
 };
 
 /// The first etcd version that refuses to start if there is v2 data.
-const WITHOUT_V2: Version = Version { major: 3, minor: 6 };
+const WITHOUT_V2: TargetVersion = TargetVersion { major: 3, minor: 6 };
 const NO_V2: &str = "Warning: the directory has v2 keys, users or roles, so etcd 3.6 and later \
     refuse to start on it. Use --target-version=3.5 or 3.4, with an etcd of that version.\n";
 
 /// The oldest etcd version that can start on an exported directory.
-const OLDEST: Version = Version { major: 3, minor: 4 };
+const OLDEST: TargetVersion = TargetVersion { major: 3, minor: 4 };
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     invocation.require(&["data-dir", "output-dir"])?;
@@ -53,7 +53,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     let version = match flags.text("target-version") {
         none if none.is_empty() => None,
         text => {
-            let Version { major, minor } = version::read(&text, OLDEST)?;
+            let TargetVersion { major, minor } = version::read(&text, OLDEST)?;
             Some(ClusterVersion { major, minor, patch: 0 })
         }
     };
@@ -67,10 +67,10 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     let target = path_of(flags.text("output-dir").as_bytes());
     create_dir_durably(invocation.fs.as_ref(), &target).map_err(Exit::failure)?;
     let exported = export(&invocation.fs, &source, &target, version);
-    let exported = exported.map_err(|error| Exit::failure(with_remedy(&error)))?;
+    let exported = exported.map_err(|error| Exit::failure(with_salvage_hint(&error)))?;
     let Exported { metadata, index, revision, version, is_v2_used, .. } = exported;
     let refuses_v2 = |version: ClusterVersion| {
-        Version { major: version.major, minor: version.minor } >= WITHOUT_V2
+        TargetVersion { major: version.major, minor: version.minor } >= WITHOUT_V2
     };
     if is_v2_used && version.is_none_or(refuses_v2) {
         output::eprint(NO_V2);

@@ -14,7 +14,7 @@ use quoin_log::{error, info, warn};
 use crate::action::{Action, Command, Invocation};
 use crate::database::{Meta, path_in, rewrite};
 use crate::files::{check_exists, path_of};
-use crate::version::{self, Version};
+use crate::version::{self, TargetVersion};
 
 const HELP: &str = "\
 Migrates the database in an etcd data directory to the schema of another etcd version.
@@ -42,11 +42,11 @@ const STORAGE_VERSION: &[u8] = b"storageVersion";
 const TERM: &[u8] = b"term";
 
 /// The oldest supported target version.
-const OLDEST: Version = Version { major: 3, minor: 5 };
+const OLDEST: TargetVersion = TargetVersion { major: 3, minor: 5 };
 /// The first version that stores `storageVersion` in its database.
-const FIRST_NAMED: Version = Version { major: 3, minor: 6 };
+const FIRST_WITH_STORAGE_VERSION: TargetVersion = TargetVersion { major: 3, minor: 6 };
 /// The newest version that this tool knows.
-const NEWEST: Version = Version { major: 3, minor: 7 };
+const NEWEST: TargetVersion = TargetVersion { major: 3, minor: 7 };
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     invocation.require(&["data-dir", "target-version"])?;
@@ -70,7 +70,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
 
 /// Updates the `meta` rows to the target version. Returns false if the database is already at that
 /// version.
-fn migrate(meta: &mut Meta, target: Version, force: bool) -> Result<bool, String> {
+fn migrate(meta: &mut Meta, target: TargetVersion, force: bool) -> Result<bool, String> {
     let current = version_of(meta).inspect_err(|_| {
         error!(
             "failed to detect storage version. Please make sure you are using data dir from \
@@ -81,7 +81,7 @@ fn migrate(meta: &mut Meta, target: Version, force: bool) -> Result<bool, String
         info!("storage version up-to-date", "storage-version" => current.to_string());
         return Ok(false);
     }
-    match check_way(current, target) {
+    match check_migration_path(current, target) {
         Ok(()) => {
             let is_upgrade = current < target;
             let mut version = current;
@@ -96,7 +96,7 @@ fn migrate(meta: &mut Meta, target: Version, force: bool) -> Result<bool, String
         }
         Err(reason) => return Err(format!("cannot create migration plan: {reason}")),
     }
-    if target < FIRST_NAMED {
+    if target < FIRST_WITH_STORAGE_VERSION {
         meta.remove(STORAGE_VERSION);
     } else {
         meta.insert(STORAGE_VERSION.into(), format!("{target}.0").into());
@@ -105,12 +105,12 @@ fn migrate(meta: &mut Meta, target: Version, force: bool) -> Result<bool, String
 }
 
 /// Detects the storage version from the `meta` rows.
-fn version_of(meta: &Meta) -> Result<Version, String> {
+fn version_of(meta: &Meta) -> Result<TargetVersion, String> {
     if let Some(text) = meta.get(STORAGE_VERSION) {
         let text = String::from_utf8_lossy(text);
         let mut numbers = text.split('.').map(|number| number.parse().ok());
         let (major, minor) = (numbers.next().flatten(), numbers.next().flatten());
-        let version = major.zip(minor).map(|(major, minor)| Version { major, minor });
+        let version = major.zip(minor).map(|(major, minor)| TargetVersion { major, minor });
         return version.ok_or_else(|| format!("invalid storage version {text:?}"));
     }
     match meta.get(TERM) {
@@ -120,7 +120,7 @@ fn version_of(meta: &Meta) -> Result<Version, String> {
 }
 
 /// Fails if the migration path from `current` to `target` includes an unknown version.
-fn check_way(current: Version, target: Version) -> Result<(), String> {
+fn check_migration_path(current: TargetVersion, target: TargetVersion) -> Result<(), String> {
     if current.major != target.major {
         return Err("changing major storage version is not supported".to_owned());
     }
@@ -129,7 +129,7 @@ fn check_way(current: Version, target: Version) -> Result<(), String> {
     let unknown = if current > NEWEST {
         current
     } else if target > NEWEST {
-        Version { minor: NEWEST.minor + 1, ..NEWEST }
+        TargetVersion { minor: NEWEST.minor + 1, ..NEWEST }
     } else {
         return Ok(());
     };
@@ -150,7 +150,7 @@ mod tests {
     #[track_caller]
     fn check(before: &str, target: u64, after: Result<&str, &str>) {
         let mut rows = meta(before);
-        let target = Version { major: 3, minor: target };
+        let target = TargetVersion { major: 3, minor: target };
         let migrated = migrate(&mut rows, target, false);
         let found = migrated.map(|is_changed| {
             assert_eq!(is_changed, rows != meta(before));
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn force_sets_an_unsupported_version() {
         let mut rows = meta("3.7.0");
-        assert_eq!(migrate(&mut rows, Version { major: 3, minor: 9 }, true), Ok(true));
+        assert_eq!(migrate(&mut rows, TargetVersion { major: 3, minor: 9 }, true), Ok(true));
         assert_eq!(rows, meta("3.9.0"));
     }
 

@@ -14,8 +14,8 @@ use quoin_store::{DbImport, Store};
 use quoin_vfs::FileSystem;
 
 use crate::action::{Action, Command, Invocation};
-use crate::cluster::Cluster;
-use crate::files::{Checksum, check_sum, path_of};
+use crate::cluster::RestoredCluster;
+use crate::files::{Checksum, path_of, verify_checksum};
 use crate::new_member::{FIRST_TERM, NewMember};
 
 const HELP: &str = "\
@@ -95,7 +95,7 @@ impl Restore {
             none if none.is_empty() => data_dir.join("member").join("wal"),
             wal_dir => PathBuf::from(wal_dir),
         };
-        let cluster = Cluster::read(
+        let cluster = RestoredCluster::read(
             &flags.text("initial-cluster"),
             &flags.text("initial-cluster-token"),
             &name,
@@ -108,7 +108,7 @@ impl Restore {
     }
 
     fn run(&self, fs: &Arc<dyn FileSystem>) -> Result<(), String> {
-        self.member.check_free(fs.as_ref())?;
+        self.member.check_destination_empty(fs.as_ref())?;
         self.log("restoring snapshot");
         let store = self.load(fs.as_ref())?;
         info!("read snapshot; later revisions are not restored",
@@ -139,9 +139,9 @@ impl Restore {
             // The steps below report an unreadable file.
             Ok(Origin::Other) | Err(_) => {}
         }
-        let sum = check_sum(fs, &self.snapshot);
+        let sum = verify_checksum(fs, &self.snapshot);
         match sum {
-            Ok(Checksum::Right) => {}
+            Ok(Checksum::Valid) => {}
             _ if self.skip_hash_check => {}
             Ok(Checksum::Missing) => {
                 let path = self.snapshot.display();

@@ -19,9 +19,9 @@ use quoin_node::DataDir;
 use quoin_store::Store;
 use quoin_vfs::FileSystem;
 
-use super::backup_from::{Backup, FROM, KEY_FILE, TIMELINE};
+use super::backup_from::{BackupListing, FROM, KEY_FILE, TIMELINE};
 use crate::action::{Action, Command, Invocation};
-use crate::cluster::{Cluster, url_map};
+use crate::cluster::{RestoredCluster, url_map};
 use crate::files::{create_dir_durably, failed, sync_dir};
 use crate::new_member::NewMember;
 
@@ -80,7 +80,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("--bump-revision must not be negative"));
     }
     let members = Destination::all(flags).map_err(Exit::bad_arguments)?;
-    let backup = Backup::open(invocation)?;
+    let backup = BackupListing::open(invocation)?;
     let explain = |error| {
         let hint = "Nothing was restored. --timeline and --at select another source or point.";
         Exit::failure(format!("{error}\n{hint}\nThe backup has:\n{}", backup.describe()))
@@ -124,7 +124,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 /// Returns the report lines that state which revisions are restored and which are omitted.
-fn report(backup: &Backup, plan: &RestorePlan<'_>, restored: Point) -> Vec<String> {
+fn report(backup: &BackupListing, plan: &RestorePlan<'_>, restored: Point) -> Vec<String> {
     let (timeline, revision) = (plan.timeline, restored.revision);
     let mut lines = vec![format!("Restored revision {revision} from timeline {}", timeline.id)];
     lines.extend(plan.complete.map(|at| format!("It has every write acknowledged before {at}")));
@@ -172,8 +172,8 @@ impl Destination {
         urls.into_iter().map(member).collect()
     }
 
-    fn cluster(&self, token: &str) -> Result<Cluster, String> {
-        Cluster::read(&self.initial_cluster, token, &self.name, &self.peer_urls)
+    fn cluster(&self, token: &str) -> Result<RestoredCluster, String> {
+        RestoredCluster::read(&self.initial_cluster, token, &self.name, &self.peer_urls)
     }
 
     /// Creates the data directory, checks that it is empty, and creates the scratch directory
@@ -205,9 +205,9 @@ impl Destination {
     }
 
     fn publish(&self, fs: &dyn FileSystem, scratch: &Scratch) -> Result<(), String> {
-        let draft = &scratch.path().join(MEMBER);
-        let renamed = fs.rename(draft, &self.data_dir.join(MEMBER));
-        renamed.map_err(|error| failed("rename", draft, &error))?;
+        let temp_path = &scratch.path().join(MEMBER);
+        let renamed = fs.rename(temp_path, &self.data_dir.join(MEMBER));
+        renamed.map_err(|error| failed("rename", temp_path, &error))?;
         sync_dir(fs, &self.data_dir)
     }
 }

@@ -87,7 +87,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
 
 /// Formats an error from reading a member, and suggests `etcdutl salvage` if the cause is
 /// corruption.
-pub(super) fn with_remedy(error: &ExportDirError) -> String {
+pub(super) fn with_salvage_hint(error: &ExportDirError) -> String {
     let text = error.to_string();
     let is_corruption = matches!(error, ExportDirError::Source(source) if source.is_corruption())
         || matches!(error, ExportDirError::Wal(source) if source.is_corruption());
@@ -125,9 +125,9 @@ fn describe(report: &SalvageReport, store: &Store) -> String {
 
 /// Writes a database and its checksum, as `etcdctl snapshot save` does.
 fn write_snapshot(fs: &dyn FileSystem, path: &Path, store: &Store) -> Result<(), String> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".part");
-    let draft = PathBuf::from(draft);
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".part");
+    let temp_path = PathBuf::from(temp_path);
     let view = store.view();
     let conf = view.conf();
     let mut export = DbExport::with_v2(view, &conf).map_err(|error| error.to_string())?;
@@ -140,11 +140,12 @@ fn write_snapshot(fs: &dyn FileSystem, path: &Path, store: &Store) -> Result<(),
         Some(Err(error)) => Some(Err(error.to_string())),
         None => hash.take().map(|hash| Ok(Bytes::copy_from_slice(&hash.finalize()))),
     });
-    let written = write_file(fs, &draft, chunks)
-        .and_then(|()| fs.rename(&draft, path).map_err(|error| failed("rename", &draft, &error)));
+    let written = write_file(fs, &temp_path, chunks).and_then(|()| {
+        fs.rename(&temp_path, path).map_err(|error| failed("rename", &temp_path, &error))
+    });
     if written.is_err() {
         // Ignore cleanup errors and report the original failure.
-        fs.remove(&draft).ok();
+        fs.remove(&temp_path).ok();
     }
     written.and_then(|()| sync_dir(fs, &parent_of(path)))
 }

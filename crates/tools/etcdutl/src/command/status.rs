@@ -13,8 +13,8 @@ use quoin_cli::exit::Exit;
 use quoin_vfs::FileSystem;
 
 use crate::action::{Action, Command, Invocation};
-use crate::files::{check_exists, check_sum, path_of};
-use crate::printer::{self, Format, Status};
+use crate::files::{check_exists, path_of, verify_checksum};
+use crate::printer::{self, Format, SnapshotFileStatus};
 
 const HELP: &str = "\
 Prints the status of a snapshot file.
@@ -45,10 +45,10 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     printer::status(format, &status)
 }
 
-fn status(fs: &dyn FileSystem, path: &Path) -> Result<Status, String> {
-    check_sum(fs, path)?;
+fn status(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotFileStatus, String> {
+    verify_checksum(fs, path)?;
     let db = Db::open(fs, path).map_err(|error| error.to_string())?;
-    let mut count = Count::default();
+    let mut count = StatusAccumulator::default();
     for bucket in db.buckets() {
         let (name, bucket) = bucket.map_err(|error| error.to_string())?;
         // Like etcdutl, compute one CRC over bucket names, keys and values in file order.
@@ -57,7 +57,7 @@ fn status(fs: &dyn FileSystem, path: &Path) -> Result<Status, String> {
             count.add(&name, &pair.map_err(|error| error.to_string())?, path)?;
         }
     }
-    Ok(Status {
+    Ok(SnapshotFileStatus {
         hash: count.hash,
         revision: count.revision,
         total_keys: count.keys.len() as u64,
@@ -67,14 +67,14 @@ fn status(fs: &dyn FileSystem, path: &Path) -> Result<Status, String> {
 }
 
 #[derive(Default)]
-struct Count {
+struct StatusAccumulator {
     hash: u32,
     revision: i64,
     keys: BTreeSet<Bytes>,
     version: String,
 }
 
-impl Count {
+impl StatusAccumulator {
     fn add(&mut self, bucket: &[u8], pair: &Pair, path: &Path) -> Result<(), String> {
         let Pair { key, value, .. } = pair;
         self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);

@@ -74,7 +74,7 @@ fn users_and_lists() {
     check(|output| printer("simple", false).print(output, &user), "User: u\nRoles: r1 r2\n");
     let json = format!("{HEADER},\"roles\":[\"r1\",\"r2\"]}}\n");
     check(|output| printer("json", false).print(output, &user), &json);
-    refused(printer("fields", false).print(&mut Vec::new(), &user), "fields");
+    assert_unsupported(printer("fields", false).print(&mut Vec::new(), &user), "fields");
     let list = pb::AuthRoleListResponse { header: header(5), roles: roles.clone() };
     check(|output| printer("simple", false).print(output, &list), "r1\nr2\n");
     check(|output| printer("json", false).print(output, &list), &json);
@@ -83,7 +83,7 @@ fn users_and_lists() {
     assert!(fields.ends_with(b"\"Roles\" : \"r1\" \"r2\"\n"));
     let list = pb::AuthUserListResponse { header: header(5), users: roles };
     check(|output| printer("simple", false).print(output, &list), "r1\nr2\n");
-    refused(printer("fields", false).print(&mut Vec::new(), &list), "fields");
+    assert_unsupported(printer("fields", false).print(&mut Vec::new(), &list), "fields");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn auth_change_and_status() {
     let changed = AuthChangeOutput { text: "Role r created".to_owned(), header: header(5) };
     check(|output| printer("simple", false).print(output, &changed), "Role r created\n");
     check(|output| printer("json", false).print(output, &changed), format!("{HEADER}}}\n"));
-    refused(printer("table", false).print(&mut Vec::new(), &changed), "table");
+    assert_unsupported(printer("table", false).print(&mut Vec::new(), &changed), "table");
     let off = pb::AuthStatusResponse { header: header(5), enabled: false, auth_revision: 1 };
     check(
         |output| printer("simple", false).print(output, &off),
@@ -99,7 +99,7 @@ fn auth_change_and_status() {
     );
     let json = format!("{HEADER},\"authRevision\":1}}\n");
     check(|output| printer("json", false).print(output, &off), json);
-    refused(printer("fields", false).print(&mut Vec::new(), &off), "fields");
+    assert_unsupported(printer("fields", false).print(&mut Vec::new(), &off), "fields");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn leaders_and_downgrades() {
         "Leadership transferred from a to bdae9bbc\n",
     );
     check(|output| printer("json", false).print(output, &transfer), "{}\n");
-    refused(printer("fields", false).print(&mut Vec::new(), &transfer), "fields");
+    assert_unsupported(printer("fields", false).print(&mut Vec::new(), &transfer), "fields");
     let response = pb::DowngradeResponse { header: header(5), version: "3.7".to_owned() };
     let downgrade = Downgrade { action: DowngradeAction::Validate, response };
     check(
@@ -119,5 +119,5 @@ fn leaders_and_downgrades() {
     );
     let json = format!("{HEADER},\"version\":\"3.7\"}}\n");
     check(|output| printer("json", false).print(output, &downgrade), json);
-    refused(printer("fields", false).print(&mut Vec::new(), &downgrade), "fields");
+    assert_unsupported(printer("fields", false).print(&mut Vec::new(), &downgrade), "fields");
 }

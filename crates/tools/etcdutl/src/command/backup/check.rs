@@ -11,7 +11,7 @@ use quoin_raft::EntryKind;
 use quoin_store::V2Store;
 use quoin_vfs::FileSystem;
 
-use super::source::{is_ours, newest_snap};
+use super::source::{is_quoin_dir, newest_snap};
 use super::{entries, snap};
 use crate::action::{Action, Command, Invocation};
 use crate::files::path_of;
@@ -54,7 +54,7 @@ pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
 fn find(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<(bool, bool), String> {
     // For a quoin directory only the store matters: an export applies the WAL, so etcd never
     // replays its entries.
-    if is_ours(fs.as_ref(), source)? {
+    if is_quoin_dir(fs.as_ref(), source)? {
         let settled = committed_v2_state(fs, source).map_err(|error| error.to_string())?;
         return Ok((settled.view.v2().has_content(), false));
     }

@@ -17,7 +17,7 @@ use quoin_store::{DbExport, View};
 use quoin_vfs::{FileSystem, Lock};
 
 use super::members::NewCluster;
-use crate::database::{Failure, META, bucket_rows, buckets};
+use crate::database::{DatabaseError, META, bucket_rows, buckets};
 
 const CLUSTER: &str = "cluster";
 const KEY: &str = "key";
@@ -86,14 +86,15 @@ pub(super) fn copy(
     let db = Db::open(fs, path).map_err(|error| error.to_string())?;
     let names = names(&db)?;
     let refs: Vec<&str> = names.iter().map(String::as_str).collect();
-    let layout = Layout::of(&refs, rows(&db, &names, cluster)).map_err(|Failure(text)| text)?;
+    let layout =
+        Layout::of(&refs, rows(&db, &names, cluster)).map_err(|DatabaseError(text)| text)?;
     let chunks = layout.write(rows(&db, &names, cluster));
-    write(&mut chunks.map(|chunk| chunk.map_err(|Failure(text)| text)))
+    write(&mut chunks.map(|chunk| chunk.map_err(|DatabaseError(text)| text)))
 }
 
 /// Returns the chunks of a database exported from a quoin member's state, with its membership
 /// replaced.
-pub(super) fn of_state(
+pub(super) fn from_view(
     view: &View,
     cluster: &NewCluster,
 ) -> Result<impl Iterator<Item = Result<Bytes, String>> + use<>, String> {
@@ -116,9 +117,9 @@ fn rows<'a>(
     db: &'a Db,
     names: &'a [String],
     cluster: &'a NewCluster,
-) -> impl Iterator<Item = Result<Row<String>, Failure>> + 'a {
+) -> impl Iterator<Item = Result<Row<String>, DatabaseError>> + 'a {
     names.iter().flat_map(
-        move |name| -> Box<dyn Iterator<Item = Result<Row<String>, Failure>> + 'a> {
+        move |name| -> Box<dyn Iterator<Item = Result<Row<String>, DatabaseError>> + 'a> {
             match name.as_str() {
                 MEMBERS => Box::new(std::iter::once(Ok(member_row(cluster)))),
                 CLUSTER | MEMBERS_REMOVED => Box::new(std::iter::empty()),
@@ -132,7 +133,7 @@ fn rows<'a>(
     )
 }
 
-fn meta(db: &Db, cluster: &NewCluster) -> Result<Vec<Row<String>>, Failure> {
+fn meta(db: &Db, cluster: &NewCluster) -> Result<Vec<Row<String>>, DatabaseError> {
     let mut rows = BTreeMap::new();
     for row in bucket_rows(db, META) {
         let Row { key, value, .. } = row?;

@@ -83,7 +83,7 @@ fn is_attributes(path: &str) -> bool {
 
 /// Returns whether `node` is the only voter after applying the membership changes in `entries`. If
 /// so, its whole log is committed, regardless of the stored commit index.
-pub(super) fn is_alone(
+pub(super) fn is_sole_voter(
     node: NodeId,
     conf: &ConfState,
     entries: &[Entry],

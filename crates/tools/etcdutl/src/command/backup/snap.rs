@@ -51,7 +51,7 @@ pub(super) fn meta(snap: &SnapFile) -> SnapshotMeta {
 
 /// Returns the snapshot with its membership replaced by that of `cluster`, and without a cluster
 /// version.
-pub(super) fn given_to(snap: SnapFile, cluster: &NewCluster) -> Result<SnapFile, String> {
+pub(super) fn with_new_cluster(snap: SnapFile, cluster: &NewCluster) -> Result<SnapFile, String> {
     let v2_store = with_members(&snap.v2_store, cluster)
         .map_err(|error| format!("the v2 store in the snapshot cannot be read: {error}"))?;
     Ok(SnapFile { conf: cluster.conf(), v2_store: Bytes::from(v2_store), ..snap })

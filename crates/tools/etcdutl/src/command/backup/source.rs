@@ -19,15 +19,15 @@ use quoin_store::{Checkpoint, SnapFile};
 use quoin_vfs::{FileSystem, Lock};
 use quoin_wal::{Replay, Wal};
 
-use super::Backup;
+use super::DataDirCopy;
 use super::database::{self, Database};
 use super::entries;
 use super::snap;
-use crate::command::salvage::with_remedy;
+use crate::command::salvage::with_salvage_hint;
 use crate::files::{failed, wait_for_lock};
 
 /// The data to write to the copy.
-pub(super) struct Contents {
+pub(super) struct CopyContents {
     /// The snap file with the v2 store, with its membership already replaced.
     pub(super) snap: Option<SnapFile>,
     pub(super) hard_state: HardState,
@@ -35,18 +35,18 @@ pub(super) struct Contents {
     pub(super) database: Database,
 }
 
-impl Contents {
+impl CopyContents {
     pub(super) fn read(
         fs: &Arc<dyn FileSystem>,
         source: &DataDir,
-        backup: &Backup,
+        backup: &DataDirCopy,
     ) -> Result<Self, String> {
-        if is_ours(fs.as_ref(), source)? {
+        if is_quoin_dir(fs.as_ref(), source)? {
             let read = if backup.with_v3 { committed_state } else { committed_v2_state };
-            let settled = read(fs, source).map_err(|error| with_remedy(&error))?;
-            return Self::of_member(settled, backup);
+            let settled = read(fs, source).map_err(|error| with_salvage_hint(&error))?;
+            return Self::from_quoin(settled, backup);
         }
-        Self::of_etcd(fs.as_ref(), source, backup)
+        Self::from_etcd(fs.as_ref(), source, backup)
     }
 
     /// Returns the index and term of the last entry known to be committed.
@@ -60,9 +60,9 @@ impl Contents {
     }
 
     /// Builds the contents from a quoin member's recovered state, which needs no log entries.
-    fn of_member(settled: CommittedState, backup: &Backup) -> Result<Self, String> {
+    fn from_quoin(settled: CommittedState, backup: &DataDirCopy) -> Result<Self, String> {
         let CommittedState { hard_state, view, snap_file, .. } = &settled;
-        let snap = snap::given_to(snap_file.clone(), &backup.cluster)?;
+        let snap = snap::with_new_cluster(snap_file.clone(), &backup.cluster)?;
         let hard_state = HardState { vote: NodeId::NONE, ..*hard_state };
         let database = match backup.with_v3 {
             true => Database::State(Box::new(view.clone())),
@@ -71,10 +71,14 @@ impl Contents {
         Ok(Self { snap: Some(snap), hard_state, entries: Vec::new(), database })
     }
 
-    fn of_etcd(fs: &dyn FileSystem, source: &DataDir, backup: &Backup) -> Result<Self, String> {
+    fn from_etcd(
+        fs: &dyn FileSystem,
+        source: &DataDir,
+        backup: &DataDirCopy,
+    ) -> Result<Self, String> {
         let wal = source.wal();
-        check_there(fs, &source.snap())?;
-        check_there(fs, &wal)?;
+        check_readable_dir(fs, &source.snap())?;
+        check_readable_dir(fs, &wal)?;
         if !Wal::exists(fs, &wal).map_err(|error| error.to_string())? {
             return Err("wal: file not found".to_owned());
         }
@@ -92,7 +96,7 @@ impl Contents {
         entries::translate(&mut entries, snap.is_some(), backup.with_v3, cluster)?;
         entries.retain(|entry| entry.index <= commit);
         Ok(Self {
-            snap: snap.map(|snap| snap::given_to(snap, cluster)).transpose()?,
+            snap: snap.map(|snap| snap::with_new_cluster(snap, cluster)).transpose()?,
             hard_state: HardState { vote: NodeId::NONE, commit, ..hard_state },
             entries,
             database: database.map_or(Database::Empty, |found| Database::File {
@@ -103,7 +107,7 @@ impl Contents {
     }
 }
 
-pub(super) fn is_ours(fs: &dyn FileSystem, source: &DataDir) -> Result<bool, String> {
+pub(super) fn is_quoin_dir(fs: &dyn FileSystem, source: &DataDir) -> Result<bool, String> {
     let exists = |path: &Path| fs.exists(path).map_err(|error| failed("stat", path, &error));
     if !exists(&source.store())? {
         return Ok(false);
@@ -119,7 +123,7 @@ pub(super) fn is_ours(fs: &dyn FileSystem, source: &DataDir) -> Result<bool, Str
 }
 
 /// Fails with a Go-style error message if the directory cannot be read.
-fn check_there(fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
+fn check_readable_dir(fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
     fs.list(path).map(drop).map_err(|error| failed("open", path, &error))
 }
 
@@ -151,7 +155,7 @@ pub(super) fn newest_snap(
 }
 
 /// A locked etcd database file and its consistent index.
-struct Found {
+struct LockedDatabase {
     path: PathBuf,
     lock: Box<dyn Lock>,
     index: Index,
@@ -164,7 +168,7 @@ fn find_database(
     source: &DataDir,
     newest: Index,
     timeout: Duration,
-) -> Result<Found, String> {
+) -> Result<LockedDatabase, String> {
     let mut path = source.snap().join("db");
     if !fs.exists(&path).map_err(|error| failed("stat", &path, &error))? {
         return Err(failed("open", &path, &io::ErrorKind::NotFound.into()));
@@ -182,18 +186,18 @@ fn find_database(
         index = Index(database::index(fs, &received)?).max(newest);
         path = received;
     }
-    Ok(Found { path, lock, index })
+    Ok(LockedDatabase { path, lock, index })
 }
 
 /// Returns the index of the last entry known to be committed.
 fn committed(
     replay: &Replay,
     start: &SnapshotMeta,
-    database: Option<&Found>,
+    database: Option<&LockedDatabase>,
 ) -> Result<Index, String> {
     let Replay { metadata, hard_state, entries, .. } = replay;
     let last = entries.last().map_or(start.index, |entry| entry.index);
-    let alone = entries::is_alone(metadata.node, &start.conf, entries);
+    let alone = entries::is_sole_voter(metadata.node, &start.conf, entries);
     if alone.map_err(|error| format!("failed to decode a membership change: {error}"))? {
         return Ok(last);
     }

@@ -27,7 +27,7 @@ fn backup(fs: &MemFs, line: &str) -> Result<(), String> {
     known.extend(crate::command::ROOT.shared_flags);
     let parsed = flags::parse(known, words).unwrap();
     let fs: Arc<dyn FileSystem> = Arc::new(fs.clone());
-    Backup::read(&parsed.flags, NEW).run(&fs)
+    DataDirCopy::read(&parsed.flags, NEW).run(&fs)
 }
 
 fn addition(id: u64) -> Bytes {
@@ -251,7 +251,7 @@ fn corrupt_snap_file_is_skipped() {
 }
 
 /// Builds the data directory of a single-member quoin cluster, whose whole log counts as committed.
-fn ours() -> MemFs {
+fn quoin() -> MemFs {
     let fs = MemFs::new();
     let shared: Arc<dyn FileSystem> = Arc::new(fs.clone());
     fs.create_dir_all(Path::new("d/member/store")).unwrap();
@@ -278,7 +278,7 @@ fn ours() -> MemFs {
 #[test]
 fn quoin_directory_is_copied_in_etcd_format() {
     for with_v3 in [false, true] {
-        let fs = ours();
+        let fs = quoin();
         let flag = if with_v3 { "--with-v3" } else { "" };
         backup(&fs, &format!("--data-dir d --backup-dir b {flag}")).unwrap();
         let name = SnapFile::name(4, TERM.0);
@@ -311,7 +311,7 @@ fn copy_survives_power_loss() {
 }
 
 #[track_caller]
-fn refused(fs: &MemFs, line: &str, expected: &str) {
+fn assert_rejected(fs: &MemFs, line: &str, expected: &str) {
     assert_eq!(backup(fs, line), Err(expected.to_owned()));
 }
 
@@ -319,20 +319,20 @@ fn refused(fs: &MemFs, line: &str, expected: &str) {
 fn error_messages_match_etcd() {
     let fs = etcd(true);
     let line = "--data-dir nope --backup-dir b";
-    refused(&fs, line, "open nope/member/snap: no such file or directory");
+    assert_rejected(&fs, line, "open nope/member/snap: no such file or directory");
     assert!(!fs.exists(Path::new("b")).unwrap(), "nothing is created");
     fs.create_dir_all(Path::new("no-log/member/snap")).unwrap();
     let line = "--data-dir no-log --backup-dir b";
-    refused(&fs, line, "open no-log/member/wal: no such file or directory");
+    assert_rejected(&fs, line, "open no-log/member/wal: no such file or directory");
     fs.create_dir_all(Path::new("no-log/member/wal")).unwrap();
-    refused(&fs, line, "wal: file not found");
+    assert_rejected(&fs, line, "wal: file not found");
     let line = "--data-dir d --backup-dir b --backup-wal-dir d/member/wal";
-    refused(&fs, line, "file already exists");
+    assert_rejected(&fs, line, "file already exists");
     let line = "--data-dir d --backup-dir b";
     backup(&fs, line).unwrap();
     let expected = "failed creating backup snapshot dir b/member/snap: expected \"b/member/snap\" \
                     to be empty, got [\"0000000000000002-0000000000000003.snap\" \"db\"]";
-    refused(&fs, line, expected);
+    assert_rejected(&fs, line, expected);
 }
 
 #[test]
