@@ -1,17 +1,17 @@
 //! Fuzzes the decoding of untrusted values as Kubernetes objects.
 
 use quoin_gocompat::yaml::YamlNode;
-use quoin_kubernetes::{Content, open, replace};
+use quoin_kubernetes::{DecodedValue, open, replace};
 
 /// Decodes the input as a Kubernetes value. An unmodified object must re-encode to the same bytes.
 /// After a field is removed, encoding must either fail or produce a decodable value.
 pub fn kubernetes(data: &[u8]) {
-    let Ok(Content::Object { node, .. }) = open(data) else { return };
+    let Ok(DecodedValue::Object { node, .. }) = open(data) else { return };
     assert_eq!(replace(data, &node).as_deref(), Ok(data));
     let YamlNode::Map(mut fields) = node else { return };
     fields.remove("metadata");
     if let Ok(value) = replace(data, &YamlNode::Map(fields)) {
-        assert!(matches!(open(&value), Ok(Content::Object { .. })), "{value:?}");
+        assert!(matches!(open(&value), Ok(DecodedValue::Object { .. })), "{value:?}");
     }
 }
 

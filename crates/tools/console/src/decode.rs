@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use hyper::body::Body as HttpBody;
-use quoin_kubernetes::Content;
+use quoin_kubernetes::DecodedValue;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
@@ -56,7 +56,7 @@ where
 
 fn to_yaml(value: &[u8]) -> Result<String, String> {
     let content = quoin_kubernetes::open(value).map_err(|error| error.to_string())?;
-    let Content::Object { node, has_unknown_fields } = content else {
+    let DecodedValue::Object { node, has_unknown_fields } = content else {
         return Err("the value is not a Kubernetes object".to_owned());
     };
     let mut yaml = node.to_yaml();

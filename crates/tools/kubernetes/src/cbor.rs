@@ -81,14 +81,14 @@ fn value_of(node: &YamlNode) -> Result<Value, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Content, Refusal, YamlNode, open, replace};
+    use crate::{DecodedValue, UnreadableValue, YamlNode, open, replace};
 
     const STORED: &[u8] =
         b"\xd9\xd9\xf7\xa3\x41n\x82\x21\xf9\x3e\x00\x44kind\x41W\x4aapiVersion\x42v1";
 
     #[test]
     fn custom_resource_round_trips_as_cbor() {
-        let Ok(Content::Object { node, .. }) = open(STORED) else { panic!("no object") };
+        let Ok(DecodedValue::Object { node, .. }) = open(STORED) else { panic!("no object") };
         let json = r#"{"apiVersion":"v1","kind":"W","n":[-2,1.5]}"#;
         assert_eq!(node.to_json(), json);
         let edited = YamlNode::from_json(json.replace('W', "X").as_bytes()).unwrap();
@@ -101,7 +101,7 @@ mod tests {
     fn truncated_and_deeply_nested_values_are_rejected() {
         let deep = [&STORED[..3], &[0x81; 100_000]].concat();
         for value in (3..STORED.len()).map(|length| &STORED[..length]).chain([&deep[..]]) {
-            assert!(matches!(open(value), Err(Refusal::Damaged(_))), "{}", value.len());
+            assert!(matches!(open(value), Err(UnreadableValue::Malformed(_))), "{}", value.len());
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quoin_gocompat::yaml::YamlNode;
 use similar::{ChangeTag, TextDiff};
 
-use crate::{Content, open};
+use crate::{DecodedValue, open};
 
 /// Lines of context around each change.
 const CONTEXT_LINES: usize = 2;
@@ -39,7 +39,7 @@ fn document(value: Option<&[u8]>) -> String {
         return String::new();
     };
     match open(value) {
-        Ok(Content::Object { mut node, .. }) => {
+        Ok(DecodedValue::Object { mut node, .. }) => {
             // `managedFields` changes on every write and would bury the real change.
             if let YamlNode::Map(fields) = &mut node
                 && let Some(YamlNode::Map(metadata)) = fields.get_mut("metadata")
@@ -48,14 +48,14 @@ fn document(value: Option<&[u8]>) -> String {
             }
             node.to_yaml()
         }
-        Ok(Content::Text(text)) => text,
+        Ok(DecodedValue::Text(text)) => text,
         Err(error) => format!("({} bytes; {error})", value.len()),
     }
 }
 
 /// Returns the field manager that last changed a Kubernetes object, if `managedFields` records one.
 pub fn last_writer(value: &[u8]) -> Option<String> {
-    let Ok(Content::Object { node: YamlNode::Map(mut object), .. }) = open(value) else {
+    let Ok(DecodedValue::Object { node: YamlNode::Map(mut object), .. }) = open(value) else {
         return None;
     };
     let Some(YamlNode::Map(mut metadata)) = object.remove("metadata") else { return None };

@@ -2,7 +2,7 @@
 
 use quoin_gocompat::yaml::YamlNode;
 
-use crate::{Content, Refusal, cbor, open, replace};
+use crate::{DecodedValue, UnreadableValue, cbor, open, replace};
 
 /// A stored value, rendered for a text editor.
 #[derive(Debug)]
@@ -18,18 +18,20 @@ impl Editable {
     ///
     /// # Errors
     /// Fails if the value cannot be shown as text.
-    pub fn new(name: &str, value: &[u8]) -> Result<Self, Refusal> {
+    pub fn new(name: &str, value: &[u8]) -> Result<Self, UnreadableValue> {
         let (node, has_unknown_fields) = match open(value) {
             // JSON that is not a Kubernetes object is edited as is, keeping its formatting and
             // order.
-            Ok(Content::Object { node, .. })
-                if !is_of_kubernetes(&node) && !value.starts_with(cbor::PREFIX) =>
+            Ok(DecodedValue::Object { node, .. })
+                if !is_kubernetes_object(&node) && !value.starts_with(cbor::PREFIX) =>
             {
                 return Ok(Self { text: value.into(), is_object: false });
             }
-            Ok(Content::Object { node, has_unknown_fields }) => (node, has_unknown_fields),
-            Ok(Content::Text(text)) => return Ok(Self { text: text.into(), is_object: false }),
-            Err(refusal) => return Err(refusal),
+            Ok(DecodedValue::Object { node, has_unknown_fields }) => (node, has_unknown_fields),
+            Ok(DecodedValue::Text(text)) => {
+                return Ok(Self { text: text.into(), is_object: false });
+            }
+            Err(error) => return Err(error),
         };
         let newer = match has_unknown_fields {
             true => "# Fields newer than this etcdctl are not shown and stay as they are.\n",
@@ -65,7 +67,7 @@ impl Editable {
     }
 }
 
-fn is_of_kubernetes(node: &YamlNode) -> bool {
+fn is_kubernetes_object(node: &YamlNode) -> bool {
     match node {
         YamlNode::Map(fields) => {
             ["apiVersion", "kind"].iter().all(|name| fields.contains_key(*name))

@@ -8,29 +8,29 @@
 //! | field 3 | content encoding (compression); always empty |
 //! | field 4 | content type; empty for protobuf |
 
-use crate::wire::{Value, fields, put_bytes};
+use crate::wire::{WireValue, fields, put_bytes};
 
-const MARK: &[u8] = b"k8s\0";
+const MAGIC: &[u8] = b"k8s\0";
 
 /// An encoded object with its API version and kind.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Envelope {
+pub(crate) struct ObjectEnvelope {
     pub(crate) api_version: String,
     pub(crate) kind: String,
     pub(crate) raw: Vec<u8>,
 }
 
-impl Envelope {
+impl ObjectEnvelope {
     /// Parses an envelope. Returns `None` if `value` lacks the magic prefix.
-    pub(crate) fn open(value: &[u8]) -> Result<Option<Self>, String> {
-        let Some(message) = value.strip_prefix(MARK) else {
+    pub(crate) fn parse(value: &[u8]) -> Result<Option<Self>, String> {
+        let Some(message) = value.strip_prefix(MAGIC) else {
             return Ok(None);
         };
         let mut envelope =
             Self { api_version: String::new(), kind: String::new(), raw: Vec::new() };
         for field in fields(message)? {
             match (field.number, field.value) {
-                (1, Value::Bytes(types)) => {
+                (1, WireValue::Bytes(types)) => {
                     for field in fields(types)? {
                         let text = String::from_utf8_lossy(field.value.bytes()?).into_owned();
                         match field.number {
@@ -44,9 +44,9 @@ impl Envelope {
                         }
                     }
                 }
-                (2, Value::Bytes(raw)) => envelope.raw = raw.to_vec(),
-                (3 | 4, Value::Bytes(b"")) => {}
-                (3 | 4, Value::Bytes(other)) => {
+                (2, WireValue::Bytes(raw)) => envelope.raw = raw.to_vec(),
+                (3 | 4, WireValue::Bytes(b"")) => {}
+                (3 | 4, WireValue::Bytes(other)) => {
                     let other = String::from_utf8_lossy(other);
                     return Err(format!("unsupported object encoding {other:?}"));
                 }
@@ -57,11 +57,11 @@ impl Envelope {
     }
 
     /// Encodes the envelope as a stored value.
-    pub(crate) fn close(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut types = Vec::new();
         put_bytes(&mut types, 1, self.api_version.as_bytes());
         put_bytes(&mut types, 2, self.kind.as_bytes());
-        let mut value = MARK.to_vec();
+        let mut value = MAGIC.to_vec();
         put_bytes(&mut value, 1, &types);
         put_bytes(&mut value, 2, &self.raw);
         put_bytes(&mut value, 3, b"");

@@ -25,8 +25,8 @@ use std::fmt;
 
 use quoin_gocompat::yaml::YamlNode;
 
-use decode::Seen;
-use envelope::Envelope;
+use decode::DecodeState;
+use envelope::ObjectEnvelope;
 
 pub use changes::{difference, last_writer};
 pub use editable::Editable;
@@ -36,7 +36,7 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 /// A decoded value.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Content {
+pub enum DecodedValue {
     /// A Kubernetes object, or any other JSON object.
     Object {
         /// The object's fields.
@@ -50,23 +50,23 @@ pub enum Content {
 
 /// The reason that a stored value cannot be shown as a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum UnreadableValue {
     /// Kubernetes encrypted the value. Holds the provider, version and key name.
     Encrypted(String),
     /// The kind is unknown to this release.
     UnknownKind(String),
     /// The value has a Kubernetes prefix but is malformed.
-    Damaged(String),
+    Malformed(String),
     /// The value is neither text nor a Kubernetes object.
     Binary,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for UnreadableValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Encrypted(how) => write!(f, "the value is encrypted by Kubernetes ({how})"),
             Self::UnknownKind(kind) => write!(f, "unknown kind {kind}"),
-            Self::Damaged(reason) => write!(f, "the value is malformed: {reason}"),
+            Self::Malformed(reason) => write!(f, "the value is malformed: {reason}"),
             Self::Binary => f.write_str("the value is neither text nor a Kubernetes object"),
         }
     }
@@ -76,37 +76,39 @@ impl fmt::Display for Refusal {
 ///
 /// # Errors
 /// Fails if the value is encrypted, malformed, binary or of an unknown kind.
-pub fn open(value: &[u8]) -> Result<Content, Refusal> {
+pub fn open(value: &[u8]) -> Result<DecodedValue, UnreadableValue> {
     if let Some(rest) = value.strip_prefix(ENCRYPTED) {
         // Keep the provider, version and key name; the rest is ciphertext.
         let parts: Vec<&[u8]> = rest.splitn(4, |&byte| byte == b':').take(3).collect();
-        return Err(Refusal::Encrypted(String::from_utf8_lossy(&parts.join(&b':')).into_owned()));
+        return Err(UnreadableValue::Encrypted(
+            String::from_utf8_lossy(&parts.join(&b':')).into_owned(),
+        ));
     }
-    if let Some(envelope) = Envelope::open(value).map_err(Refusal::Damaged)? {
+    if let Some(envelope) = ObjectEnvelope::parse(value).map_err(UnreadableValue::Malformed)? {
         let Some(message) = schema::of_kind(&envelope.api_version, &envelope.kind) else {
-            let Envelope { api_version, kind, .. } = envelope;
-            return Err(Refusal::UnknownKind(format!("{api_version} {kind}")));
+            let ObjectEnvelope { api_version, kind, .. } = envelope;
+            return Err(UnreadableValue::UnknownKind(format!("{api_version} {kind}")));
         };
-        let mut seen = Seen::default();
-        let mut fields =
-            decode::message(&envelope.raw, message, &mut seen).map_err(Refusal::Damaged)?;
+        let mut state = DecodeState::default();
+        let mut fields = decode::message(&envelope.raw, message, &mut state)
+            .map_err(UnreadableValue::Malformed)?;
         fields.insert("apiVersion".to_owned(), YamlNode::Text(envelope.api_version));
         fields.insert("kind".to_owned(), YamlNode::Text(envelope.kind));
-        let has_unknown_fields = seen.has_unknown;
-        return Ok(Content::Object { node: YamlNode::Map(fields), has_unknown_fields });
+        let has_unknown_fields = state.has_unknown;
+        return Ok(DecodedValue::Object { node: YamlNode::Map(fields), has_unknown_fields });
     }
     if let Some(rest) = value.strip_prefix(cbor::PREFIX) {
-        let node = cbor::decode(rest).map_err(Refusal::Damaged)?;
-        return Ok(Content::Object { node, has_unknown_fields: false });
+        let node = cbor::decode(rest).map_err(UnreadableValue::Malformed)?;
+        return Ok(DecodedValue::Object { node, has_unknown_fields: false });
     }
     if value.trim_ascii_start().starts_with(b"{")
         && let Ok(node) = YamlNode::from_json(value)
     {
-        return Ok(Content::Object { node, has_unknown_fields: false });
+        return Ok(DecodedValue::Object { node, has_unknown_fields: false });
     }
     match String::from_utf8(value.to_vec()) {
-        Ok(text) => Ok(Content::Text(text)),
-        Err(_) => Err(Refusal::Binary),
+        Ok(text) => Ok(DecodedValue::Text(text)),
+        Err(_) => Err(UnreadableValue::Binary),
     }
 }
 
@@ -116,7 +118,7 @@ pub fn open(value: &[u8]) -> Result<Content, Refusal> {
 /// Fails if the object does not match its schema or cannot be encoded.
 pub fn replace(stored: &[u8], object: &YamlNode) -> Result<Vec<u8>, String> {
     let mut object = object.clone();
-    if let Ok(Content::Object { node, .. }) = open(stored) {
+    if let Ok(DecodedValue::Object { node, .. }) = open(stored) {
         object = object.with_digits_of(&node);
         if object == node {
             return Ok(stored.to_vec());
@@ -128,7 +130,7 @@ pub fn replace(stored: &[u8], object: &YamlNode) -> Result<Vec<u8>, String> {
     if stored.starts_with(cbor::PREFIX) {
         return cbor::encode(&object);
     }
-    let Some(mut envelope) = Envelope::open(stored)? else {
+    let Some(mut envelope) = ObjectEnvelope::parse(stored)? else {
         // Keep the trailing newline that the Kubernetes JSON encoder writes.
         let end = &stored[stored.trim_ascii_end().len()..];
         return Ok([object.to_json().as_bytes(), end].concat());
@@ -142,7 +144,7 @@ pub fn replace(stored: &[u8], object: &YamlNode) -> Result<Vec<u8>, String> {
     let message = schema::of_kind(&envelope.api_version, &envelope.kind);
     let message = message.ok_or_else(|| format!("unknown kind {}", envelope.kind))?;
     envelope.raw = encode::message(&fields, message, &envelope.raw)?;
-    Ok(envelope.close())
+    Ok(envelope.encode())
 }
 
 #[cfg(test)]

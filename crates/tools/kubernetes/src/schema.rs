@@ -14,11 +14,11 @@ use std::sync::OnceLock;
 static TABLE: &str = include_str!("types.txt");
 
 /// The schema of a message: its fields.
-pub(crate) type Message = Vec<Field>;
+pub(crate) type MessageSchema = Vec<FieldSchema>;
 
 /// The schema of one field.
 #[derive(Debug)]
-pub(crate) struct Field {
+pub(crate) struct FieldSchema {
     /// The JSON name; empty for an inlined message.
     pub(crate) name: &'static str,
     pub(crate) number: u32,
@@ -26,13 +26,13 @@ pub(crate) struct Field {
     pub(crate) omits_empty: bool,
     /// Whether the JSON omits a zero value, including a zero struct (`omitzero`).
     pub(crate) omits_zero: bool,
-    pub(crate) shape: Shape,
-    pub(crate) kind: Kind,
+    pub(crate) shape: Cardinality,
+    pub(crate) kind: FieldType,
 }
 
 /// The cardinality of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum Cardinality {
     /// Always present, possibly as the zero value.
     Value,
     /// Optional.
@@ -44,7 +44,7 @@ pub(crate) enum Shape {
 
 /// The type of a field's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FieldType {
     Text,
     Bool,
     Int32,
@@ -58,27 +58,27 @@ pub(crate) enum Kind {
     /// Arbitrary JSON, stored as text.
     Json,
     /// A list of strings wrapped in its own message.
-    Texts,
+    StringList,
     /// Another message, identified by group and name.
-    Message(&'static str, &'static str),
+    MessageSchema(&'static str, &'static str),
 }
 
 struct Schema {
     /// The message group of each API version.
     groups: BTreeMap<&'static str, &'static str>,
     /// Message schemas by group, then by name.
-    messages: BTreeMap<&'static str, BTreeMap<&'static str, Message>>,
+    messages: BTreeMap<&'static str, BTreeMap<&'static str, MessageSchema>>,
 }
 
 /// Returns the schema of a kind, or `None` if the kind is unknown.
-pub(crate) fn of_kind(api_version: &str, kind: &str) -> Option<&'static Message> {
+pub(crate) fn of_kind(api_version: &str, kind: &str) -> Option<&'static MessageSchema> {
     let schema = schema();
     let group = schema.groups.get(api_version)?;
     message(group, kind)
 }
 
 /// Returns the schema of the message `name` in `group`.
-pub(crate) fn message(group: &str, name: &str) -> Option<&'static Message> {
+pub(crate) fn message(group: &str, name: &str) -> Option<&'static MessageSchema> {
     schema().messages.get(group)?.get(name)
 }
 
@@ -106,34 +106,34 @@ fn split_name(text: &'static str, group: &'static str) -> Option<(&'static str, 
     Some((if own.is_empty() { group } else { own }, name))
 }
 
-fn field(text: &'static str, group: &'static str) -> Option<Field> {
+fn field(text: &'static str, group: &'static str) -> Option<FieldSchema> {
     let (name, rest) = text.split_once(':')?;
     let (number, kind) = rest.split_once(':')?;
-    let shapes = [("*", Shape::Pointer), ("[]", Shape::List), ("{}", Shape::Map)];
+    let shapes = [("*", Cardinality::Pointer), ("[]", Cardinality::List), ("{}", Cardinality::Map)];
     let shaped = shapes.iter().find_map(|(mark, shape)| Some((kind.strip_prefix(mark)?, *shape)));
-    let (kind, shape) = shaped.unwrap_or((kind, Shape::Value));
-    Some(Field {
+    let (kind, shape) = shaped.unwrap_or((kind, Cardinality::Value));
+    Some(FieldSchema {
         name: name.trim_end_matches(['?', '~']),
         number: number.parse().ok()?,
         omits_empty: name.contains('?'),
         omits_zero: name.contains('~'),
         shape,
         kind: match kind {
-            "string" => Kind::Text,
-            "bool" => Kind::Bool,
-            "int32" => Kind::Int32,
-            "int64" => Kind::Int64,
-            "bytes" => Kind::Bytes,
-            "time" => Kind::Time,
-            "microtime" => Kind::MicroTime,
-            "duration" => Kind::Duration,
-            "quantity" => Kind::Quantity,
-            "intorstring" => Kind::IntOrString,
-            "json" => Kind::Json,
-            "texts" => Kind::Texts,
+            "string" => FieldType::Text,
+            "bool" => FieldType::Bool,
+            "int32" => FieldType::Int32,
+            "int64" => FieldType::Int64,
+            "bytes" => FieldType::Bytes,
+            "time" => FieldType::Time,
+            "microtime" => FieldType::MicroTime,
+            "duration" => FieldType::Duration,
+            "quantity" => FieldType::Quantity,
+            "intorstring" => FieldType::IntOrString,
+            "json" => FieldType::Json,
+            "texts" => FieldType::StringList,
             other => {
                 let (group, name) = split_name(other, group)?;
-                Kind::Message(group, name)
+                FieldType::MessageSchema(group, name)
             }
         },
     })
@@ -155,7 +155,7 @@ mod tests {
         );
         assert!(fields > 3000, "{fields}");
         for field in schema.messages.values().flat_map(BTreeMap::values).flatten() {
-            if let Kind::Message(group, name) = field.kind {
+            if let FieldType::MessageSchema(group, name) = field.kind {
                 assert!(message(group, name).is_some(), "{group}.{name}");
             }
         }

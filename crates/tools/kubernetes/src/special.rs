@@ -5,25 +5,25 @@ use quoin_gocompat::yaml::YamlNode;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::schema::Kind;
+use crate::schema::FieldType;
 use crate::wire::{fields, put_bytes, put_int};
 
 /// Go's zero time, the start of year 1, in Unix seconds.
-const NO_TIME: i64 = -62_135_596_800;
+const ZERO_TIME: i64 = -62_135_596_800;
 
 const MICRO: i64 = 1000;
 
 /// The fields that these types use: up to two integers and a string.
 #[derive(Debug, Default)]
-struct Parts<'a> {
+struct SpecialFields<'a> {
     /// The values of fields 1 and 2.
     ints: [i64; 2],
     text: Option<&'a [u8]>,
 }
 
 /// Decodes the message of a special type into its JSON form.
-pub(crate) fn node(kind: Kind, message: &[u8]) -> Result<YamlNode, String> {
-    if kind == Kind::Texts {
+pub(crate) fn node(kind: FieldType, message: &[u8]) -> Result<YamlNode, String> {
+    if kind == FieldType::StringList {
         let texts = fields(message)?.into_iter().map(|field| {
             let text = String::from_utf8_lossy(field.value.bytes()?).into_owned();
             Ok(YamlNode::Text(text))
@@ -31,7 +31,7 @@ pub(crate) fn node(kind: Kind, message: &[u8]) -> Result<YamlNode, String> {
         let texts: Vec<YamlNode> = texts.collect::<Result<_, String>>()?;
         return Ok(if texts.is_empty() { YamlNode::Null } else { YamlNode::List(texts) });
     }
-    let mut parts = Parts::default();
+    let mut parts = SpecialFields::default();
     for field in fields(message)? {
         match (field.number, field.value.int()) {
             (number @ 1..=2, Ok(value)) => parts.ints[number as usize - 1] = value,
@@ -40,32 +40,36 @@ pub(crate) fn node(kind: Kind, message: &[u8]) -> Result<YamlNode, String> {
     }
     let text = || String::from_utf8_lossy(parts.text.unwrap_or_default()).into_owned();
     Ok(match kind {
-        Kind::Time | Kind::MicroTime if message.is_empty() || parts.ints == [NO_TIME, 0] => {
+        FieldType::Time | FieldType::MicroTime
+            if message.is_empty() || parts.ints == [ZERO_TIME, 0] =>
+        {
             YamlNode::Null
         }
-        Kind::Time => YamlNode::Text(format!("{}Z", date(parts.ints[0])?)),
-        Kind::MicroTime => {
+        FieldType::Time => YamlNode::Text(format!("{}Z", date(parts.ints[0])?)),
+        FieldType::MicroTime => {
             let micros = parts.ints[1] / MICRO;
             YamlNode::Text(format!("{}.{micros:06}Z", date(parts.ints[0])?))
         }
-        Kind::Duration => YamlNode::Text(GoDuration::from_nanos(parts.ints[0]).to_string()),
-        Kind::Quantity if parts.text.is_none() => YamlNode::Text("0".to_owned()),
-        Kind::Quantity => YamlNode::Text(text()),
-        Kind::IntOrString if parts.ints[0] == 0 => YamlNode::Number(parts.ints[1].to_string()),
-        Kind::IntOrString => YamlNode::Text(text()),
-        Kind::Json => match parts.text {
+        FieldType::Duration => YamlNode::Text(GoDuration::from_nanos(parts.ints[0]).to_string()),
+        FieldType::Quantity if parts.text.is_none() => YamlNode::Text("0".to_owned()),
+        FieldType::Quantity => YamlNode::Text(text()),
+        FieldType::IntOrString if parts.ints[0] == 0 => YamlNode::Number(parts.ints[1].to_string()),
+        FieldType::IntOrString => YamlNode::Text(text()),
+        FieldType::Json => match parts.text {
             None | Some(b"") => YamlNode::Null,
             Some(json) => {
                 YamlNode::from_json(json).map_err(|error| format!("invalid JSON: {error}"))?
             }
         },
-        Kind::Text
-        | Kind::Bool
-        | Kind::Int32
-        | Kind::Int64
-        | Kind::Bytes
-        | Kind::Texts
-        | Kind::Message(..) => return Err("not a type with a custom JSON form".to_owned()),
+        FieldType::Text
+        | FieldType::Bool
+        | FieldType::Int32
+        | FieldType::Int64
+        | FieldType::Bytes
+        | FieldType::StringList
+        | FieldType::MessageSchema(..) => {
+            return Err("not a type with a custom JSON form".to_owned());
+        }
     })
 }
 
@@ -79,31 +83,34 @@ fn date(seconds: i64) -> Result<String, String> {
 }
 
 /// Encodes the JSON form of a special type as its message.
-pub(crate) fn message(kind: Kind, node: &YamlNode) -> Result<Vec<u8>, String> {
+pub(crate) fn message(kind: FieldType, node: &YamlNode) -> Result<Vec<u8>, String> {
     let mut message = Vec::new();
     match (kind, node) {
-        (Kind::Time | Kind::MicroTime | Kind::Json | Kind::Texts, YamlNode::Null) => {}
-        (Kind::Time | Kind::MicroTime, YamlNode::Text(text)) => {
+        (
+            FieldType::Time | FieldType::MicroTime | FieldType::Json | FieldType::StringList,
+            YamlNode::Null,
+        ) => {}
+        (FieldType::Time | FieldType::MicroTime, YamlNode::Text(text)) => {
             let time = OffsetDateTime::parse(text, &Rfc3339);
             let time =
                 time.map_err(|_| format!(": {text:?} is not a time like 2006-01-02T15:04:05Z"))?;
-            let micros = if kind == Kind::Time { 0 } else { i64::from(time.microsecond()) };
+            let micros = if kind == FieldType::Time { 0 } else { i64::from(time.microsecond()) };
             put_int(&mut message, 1, time.unix_timestamp());
             put_int(&mut message, 2, micros * MICRO);
         }
-        (Kind::Duration, YamlNode::Null) => put_int(&mut message, 1, 0),
-        (Kind::Duration, YamlNode::Text(text)) => {
+        (FieldType::Duration, YamlNode::Null) => put_int(&mut message, 1, 0),
+        (FieldType::Duration, YamlNode::Text(text)) => {
             let duration = GoDuration::parse(text).map_err(|error| format!(": {error}"))?;
             put_int(&mut message, 1, duration.nanos());
         }
-        (Kind::Quantity, YamlNode::Null) => put_bytes(&mut message, 1, b"0"),
-        (Kind::Quantity, YamlNode::Text(text) | YamlNode::Number(text)) => {
+        (FieldType::Quantity, YamlNode::Null) => put_bytes(&mut message, 1, b"0"),
+        (FieldType::Quantity, YamlNode::Text(text) | YamlNode::Number(text)) => {
             if !is_quantity(text) {
                 return Err(format!(": {text:?} is not a quantity like 500m or 2Gi"));
             }
             put_bytes(&mut message, 1, text.as_bytes());
         }
-        (Kind::IntOrString, YamlNode::Null | YamlNode::Number(_) | YamlNode::Text(_)) => {
+        (FieldType::IntOrString, YamlNode::Null | YamlNode::Number(_) | YamlNode::Text(_)) => {
             let (number, text) = match node {
                 YamlNode::Number(digits) => {
                     (digits.parse::<i32>().map_err(|_| out_of_range(digits))?, "")
@@ -117,8 +124,8 @@ pub(crate) fn message(kind: Kind, node: &YamlNode) -> Result<Vec<u8>, String> {
             put_int(&mut message, 2, i64::from(number));
             put_bytes(&mut message, 3, text.as_bytes());
         }
-        (Kind::Json, any) => put_bytes(&mut message, 1, any.to_json().as_bytes()),
-        (Kind::Texts, YamlNode::List(items)) => {
+        (FieldType::Json, any) => put_bytes(&mut message, 1, any.to_json().as_bytes()),
+        (FieldType::StringList, YamlNode::List(items)) => {
             for item in items {
                 let YamlNode::Text(text) = item else {
                     return Err(format!(": expected a string, found {}", item.type_name()));

@@ -17,12 +17,12 @@ fn pod() -> Vec<u8> {
     let mut raw = Vec::new();
     put_bytes(&mut raw, 1, &metadata);
     put_bytes(&mut raw, 2, &spec);
-    Envelope { api_version: "v1".to_owned(), kind: "Pod".to_owned(), raw }.close()
+    ObjectEnvelope { api_version: "v1".to_owned(), kind: "Pod".to_owned(), raw }.encode()
 }
 
 fn object(value: &[u8]) -> (YamlNode, bool) {
     match open(value) {
-        Ok(Content::Object { node, has_unknown_fields }) => (node, has_unknown_fields),
+        Ok(DecodedValue::Object { node, has_unknown_fields }) => (node, has_unknown_fields),
         other => panic!("{other:?}"),
     }
 }
@@ -91,12 +91,13 @@ fn json_text_binary_and_encrypted_values_are_recognized() {
     let changed = YamlNode::from_json(br#"{"spec":{"size":4},"kind":"Widget"}"#).unwrap();
     let expected = b"{\"kind\":\"Widget\",\"spec\":{\"size\":4}}\n";
     assert_eq!(replace(resource, &changed), Ok(expected.to_vec()));
-    assert_eq!(open(b"plain"), Ok(Content::Text("plain".to_owned())));
-    assert_eq!(open(b"\xff"), Err(Refusal::Binary));
+    assert_eq!(open(b"plain"), Ok(DecodedValue::Text("plain".to_owned())));
+    assert_eq!(open(b"\xff"), Err(UnreadableValue::Binary));
     let encrypted = open(b"k8s:enc:aescbc:v1:key1:\x01\xff:\x02");
-    assert_eq!(encrypted, Err(Refusal::Encrypted("aescbc:v1:key1".to_owned())));
-    let foreign = Envelope { api_version: "x/v1".to_owned(), kind: "Y".to_owned(), raw: vec![] };
-    assert_eq!(open(&foreign.close()), Err(Refusal::UnknownKind("x/v1 Y".to_owned())));
+    assert_eq!(encrypted, Err(UnreadableValue::Encrypted("aescbc:v1:key1".to_owned())));
+    let foreign =
+        ObjectEnvelope { api_version: "x/v1".to_owned(), kind: "Y".to_owned(), raw: vec![] };
+    assert_eq!(open(&foreign.encode()), Err(UnreadableValue::UnknownKind("x/v1 Y".to_owned())));
 }
 
 /// Any client with write access can store arbitrary bytes.
@@ -106,10 +107,10 @@ fn corrupt_values_never_panic() {
     for length in 0..whole.len() {
         drop(open(&whole[..length]));
         for bit in 0..8 {
-            let mut damaged = whole.clone();
-            damaged[length] ^= 1 << bit;
-            if let Ok(Content::Object { node, .. }) = open(&damaged) {
-                assert_eq!(replace(&damaged, &node), Ok(damaged));
+            let mut corrupt = whole.clone();
+            corrupt[length] ^= 1 << bit;
+            if let Ok(DecodedValue::Object { node, .. }) = open(&corrupt) {
+                assert_eq!(replace(&corrupt, &node), Ok(corrupt));
             }
         }
     }
@@ -127,9 +128,9 @@ fn deeply_nested_messages_are_rejected() {
         let template = (0..depth).fold(Vec::new(), |inner, _| wrapped(9, &inner));
         let raw = wrapped(2, &wrapped(3, &template));
         let api_version = "scheduling.k8s.io/v1beta1".to_owned();
-        Envelope { api_version, kind: "Workload".to_owned(), raw }.close()
+        ObjectEnvelope { api_version, kind: "Workload".to_owned(), raw }.encode()
     };
     assert!(open(&value(20)).is_ok());
-    let refusal = Refusal::Damaged("messages are nested too deeply".to_owned());
-    assert_eq!(open(&value(10_000)), Err(refusal));
+    let error = UnreadableValue::Malformed("messages are nested too deeply".to_owned());
+    assert_eq!(open(&value(10_000)), Err(error));
 }

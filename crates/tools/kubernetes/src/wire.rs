@@ -4,22 +4,22 @@ use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_va
 
 /// One field occurrence in an encoded message.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Field<'a> {
+pub(crate) struct WireField<'a> {
     pub(crate) number: u32,
-    pub(crate) value: Value<'a>,
+    pub(crate) value: WireValue<'a>,
     /// The whole encoded field, including its key.
     pub(crate) bytes: &'a [u8],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Value<'a> {
+pub(crate) enum WireValue<'a> {
     Int(u64),
     Bytes(&'a [u8]),
     /// A fixed-width number, which no Kubernetes message uses.
     Fixed,
 }
 
-impl<'a> Value<'a> {
+impl<'a> WireValue<'a> {
     pub(crate) fn bytes(self) -> Result<&'a [u8], String> {
         match self {
             Self::Bytes(bytes) => Ok(bytes),
@@ -36,25 +36,25 @@ impl<'a> Value<'a> {
 }
 
 /// Splits an encoded message into its fields.
-pub(crate) fn fields(message: &[u8]) -> Result<Vec<Field<'_>>, String> {
+pub(crate) fn fields(message: &[u8]) -> Result<Vec<WireField<'_>>, String> {
     let mut rest = message;
     let mut fields = Vec::new();
     while !rest.is_empty() {
         let begin = rest;
         let (number, wire_type) = decode_key(&mut rest).map_err(|error| error.to_string())?;
         let value = match wire_type {
-            WireType::Varint => Value::Int(varint(&mut rest)?),
+            WireType::Varint => WireValue::Int(varint(&mut rest)?),
             WireType::LengthDelimited => {
                 let length = usize::try_from(varint(&mut rest)?).unwrap_or(usize::MAX);
-                Value::Bytes(take(&mut rest, length)?)
+                WireValue::Bytes(take(&mut rest, length)?)
             }
-            WireType::ThirtyTwoBit => take(&mut rest, 4).map(|_| Value::Fixed)?,
-            WireType::SixtyFourBit => take(&mut rest, 8).map(|_| Value::Fixed)?,
+            WireType::ThirtyTwoBit => take(&mut rest, 4).map(|_| WireValue::Fixed)?,
+            WireType::SixtyFourBit => take(&mut rest, 8).map(|_| WireValue::Fixed)?,
             WireType::StartGroup | WireType::EndGroup => {
                 return Err("protobuf groups are not supported".to_owned());
             }
         };
-        fields.push(Field { number, value, bytes: &begin[..begin.len() - rest.len()] });
+        fields.push(WireField { number, value, bytes: &begin[..begin.len() - rest.len()] });
     }
     Ok(fields)
 }

@@ -30,15 +30,15 @@ fn main() -> ExitCode {
     }
     let arguments: Vec<OsString> = arguments.collect();
     // Without /proc, fall back to `argv[0]`.
-    let own = std::env::current_exe().unwrap_or_else(|_| called.into());
+    let executable = std::env::current_exe().unwrap_or_else(|_| called.into());
     let done = match arguments.as_slice() {
         // Re-execute with a new `argv[0]` instead of calling `main`: the programs read their
         // arguments in several places, and a corrupt member re-executes itself with them.
         [name, rest @ ..] if program(name).is_some() => {
-            let error = Command::new(&own).arg0(name).args(rest).exec();
-            Err(io::Error::other(format!("cannot execute {}: {error}", own.display())))
+            let error = Command::new(&executable).arg0(name).args(rest).exec();
+            Err(io::Error::other(format!("cannot execute {}: {error}", executable.display())))
         }
-        [word] if word == "link" => link(&own),
+        [word] if word == "link" => link(&executable),
         [word] if word == "--version" => {
             writeln!(io::stdout(), "quoin Version: {}", env!("CARGO_PKG_VERSION"))
         }
@@ -56,12 +56,12 @@ fn program(name: &OsStr) -> Option<Main> {
 
 /// Creates symlinks named after the programs next to the binary, for images that have no `ln`.
 /// Never overwrites an existing file.
-fn link(own: &Path) -> io::Result<()> {
-    let Some(target) = own.file_name().filter(|_| own.is_file()) else {
+fn link(executable: &Path) -> io::Result<()> {
+    let Some(target) = executable.file_name().filter(|_| executable.is_file()) else {
         return Err(io::Error::other("cannot locate this binary; run it by its full path"));
     };
     for (name, _) in PROGRAMS {
-        let path = own.with_file_name(name);
+        let path = executable.with_file_name(name);
         if path.read_link().is_ok_and(|existing| existing == target) {
             continue;
         }

@@ -41,7 +41,7 @@ use crate::grpc::upstream::Upstream;
 
 pub(crate) const WATCH: &str = Rpc::Watch.path();
 /// Delay before a failed upstream watch is reopened.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A broadcast with at least this many receivers is never merged into another, as in etcd.
 const MERGED_RECEIVERS_MAX: usize = 5;
 /// The protobuf key of `WatchResponse.watch_id` (field 2, varint).
@@ -57,7 +57,7 @@ pub(crate) const NO_WATCH: i64 = -1;
 
 /// The key that groups broadcasts: only watches with equal values can share one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Watched {
+pub(crate) struct WatchKey {
     pub(crate) range: KeyRange,
     /// Whether events include the previous key-value pair.
     pub(crate) prev_kv: bool,
@@ -68,7 +68,7 @@ pub(crate) type ReceiverId = (u64, i64);
 
 /// The position and options of one client watch.
 #[derive(Clone, Debug)]
-pub(crate) struct Receiver {
+pub(crate) struct ClientWatch {
     pub(crate) next_revision: i64,
     pub(crate) wants_progress: bool,
     pub(crate) wants_fragments: bool,
@@ -87,7 +87,7 @@ struct Broadcast {
     /// was already delivered, whose events are then filtered out, because a server reports no
     /// progress for a watch that starts in the future.
     start_revision: i64,
-    receivers: BTreeMap<ReceiverId, Receiver>,
+    receivers: BTreeMap<ReceiverId, ClientWatch>,
     /// Whether the cluster has confirmed the watch. Receivers join only open broadcasts.
     is_open: bool,
     task: Option<AbortHandle>,
@@ -99,7 +99,7 @@ struct Broadcast {
 
 impl Broadcast {
     /// Sends a progress request upstream if the watch is open and has progress waiters.
-    fn ask_progress(&self) {
+    fn request_progress(&self) {
         let Some(requests) = self.requests.as_ref().filter(|_| self.is_open) else { return };
         if !self.progress.is_empty() {
             let ask = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -108,11 +108,11 @@ impl Broadcast {
     }
 }
 
-type Group = BTreeMap<u64, Broadcast>;
+type BroadcastGroup = BTreeMap<u64, Broadcast>;
 
 #[derive(Debug, Default)]
-struct Table {
-    groups: HashMap<Watched, Group>,
+struct BroadcastTable {
+    groups: HashMap<WatchKey, BroadcastGroup>,
     next_id: u64,
     last_header: pb::ResponseHeader,
 }
@@ -124,17 +124,17 @@ pub(crate) struct Broadcasts {
     namespace: Namespace,
     /// Number of upstream responses saved by sharing watches.
     pub(crate) events_coalescing: Counter,
-    table: Mutex<Table>,
+    table: Mutex<BroadcastTable>,
 }
 
 /// Resolves to the revision up to which a watch is synced.
-pub(crate) type Progress = oneshot::Receiver<i64>;
+pub(crate) type ProgressReceiver = oneshot::Receiver<i64>;
 
 /// Whether a broadcast's task should exit or continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
-    Over,
-    Again,
+enum BroadcastStep {
+    Stop,
+    Continue,
 }
 
 impl Broadcasts {
@@ -143,7 +143,7 @@ impl Broadcasts {
         Self { upstream, namespace, events_coalescing, table: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, BroadcastTable> {
         // Ignore poisoning: no critical section panics partway through an update.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -164,9 +164,9 @@ impl Broadcasts {
     /// current revision. If `start` is `None`, the watch starts after that revision.
     pub(crate) fn add(
         self: &Arc<Self>,
-        watched: &Watched,
+        watched: &WatchKey,
         id: ReceiverId,
-        mut receiver: Receiver,
+        mut receiver: ClientWatch,
         start: Option<i64>,
         header: pb::ResponseHeader,
     ) {
@@ -193,44 +193,44 @@ impl Broadcasts {
             }
             None => {
                 let start = start.unwrap_or(receiver.next_revision - 1);
-                self.begin(&mut table, watched, BTreeMap::from([(id, receiver)]), start);
+                self.start_broadcast(&mut table, watched, BTreeMap::from([(id, receiver)]), start);
             }
         }
     }
 
     /// Requests the progress of a client watch. The result is a revision up to which all events
     /// have been queued for the client, unless its outbox was full.
-    pub(crate) fn progress(&self, watched: &Watched, id: ReceiverId) -> Option<Progress> {
+    pub(crate) fn progress(&self, watched: &WatchKey, id: ReceiverId) -> Option<ProgressReceiver> {
         let mut table = self.lock();
         let mut group = table.groups.get_mut(watched)?.values_mut();
         let broadcast = group.find(|broadcast| broadcast.receivers.contains_key(&id))?;
-        let (answered, answer) = oneshot::channel();
-        broadcast.progress.push(answered);
-        broadcast.ask_progress();
-        Some(answer)
+        let (progress_tx, progress_rx) = oneshot::channel();
+        broadcast.progress.push(progress_tx);
+        broadcast.request_progress();
+        Some(progress_rx)
     }
 
     /// Resends the progress request for a client watch if it is still pending.
-    pub(crate) fn repeat_progress(&self, watched: &Watched, id: ReceiverId) {
+    pub(crate) fn repeat_progress(&self, watched: &WatchKey, id: ReceiverId) {
         let table = self.lock();
         let Some(group) = table.groups.get(watched) else { return };
         let own = group.values().filter(|broadcast| broadcast.receivers.contains_key(&id));
-        own.for_each(Broadcast::ask_progress);
+        own.for_each(Broadcast::request_progress);
     }
 
     /// Returns the first revision that has not been delivered to a client watch.
-    pub(crate) fn next_revision(&self, watched: &Watched, id: ReceiverId) -> Option<i64> {
+    pub(crate) fn next_revision(&self, watched: &WatchKey, id: ReceiverId) -> Option<i64> {
         let table = self.lock();
         let mut receivers = table.groups.get(watched)?.values();
         receivers.find_map(|broadcast| Some(broadcast.receivers.get(&id)?.next_revision))
     }
 
     /// Starts a new broadcast for `receivers`.
-    fn begin(
+    fn start_broadcast(
         self: &Arc<Self>,
-        table: &mut Table,
-        watched: &Watched,
-        receivers: BTreeMap<ReceiverId, Receiver>,
+        table: &mut BroadcastTable,
+        watched: &WatchKey,
+        receivers: BTreeMap<ReceiverId, ClientWatch>,
         start_revision: i64,
     ) {
         let id = table.next_id;
@@ -252,7 +252,7 @@ impl Broadcasts {
     }
 
     /// Removes a client watch, and stops its broadcast if no receivers remain.
-    pub(crate) fn remove(&self, watched: &Watched, id: ReceiverId) {
+    pub(crate) fn remove(&self, watched: &WatchKey, id: ReceiverId) {
         let mut table = self.lock();
         let Some(group) = table.groups.get_mut(watched) else { return };
         let found = group.iter_mut().find_map(|(number, broadcast)| {
@@ -268,7 +268,7 @@ impl Broadcasts {
     }
 
     /// Runs one broadcast, reopening its upstream watch after failures.
-    async fn run(self: Arc<Self>, watched: Watched, id: u64) {
+    async fn run(self: Arc<Self>, watched: WatchKey, id: u64) {
         loop {
             let first = self.with(&watched, id, |broadcast| {
                 broadcast.is_open = false;
@@ -283,20 +283,20 @@ impl Broadcasts {
             if is_only {
                 first.outbox.has_room().await;
             }
-            let next = match self.follow(&watched, id, start, first.token).await {
+            let next = match self.watch_upstream(&watched, id, start, first.token).await {
                 Ok(next) => next,
-                Err(status) => self.failed(&watched, id, first_id, status),
+                Err(status) => self.handle_failure(&watched, id, first_id, status),
             };
-            if next == Next::Over {
+            if next == BroadcastStep::Stop {
                 return;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     fn with<T>(
         &self,
-        watched: &Watched,
+        watched: &WatchKey,
         id: u64,
         work: impl FnOnce(&mut Broadcast) -> T,
     ) -> Option<T> {
@@ -304,13 +304,13 @@ impl Broadcasts {
     }
 
     /// Opens the upstream watch and delivers its responses until it fails or is no longer needed.
-    async fn follow(
+    async fn watch_upstream(
         self: &Arc<Self>,
-        watched: &Watched,
+        watched: &WatchKey,
         id: u64,
         start_revision: i64,
         token: Option<MetadataValue<Ascii>>,
-    ) -> Result<Next, Status> {
+    ) -> Result<BroadcastStep, Status> {
         let create = pb::WatchCreateRequest {
             key: watched.range.key.clone(),
             range_end: watched.range.end.clone(),
@@ -321,10 +321,10 @@ impl Broadcasts {
         };
         let create = Some(RequestUnion::CreateRequest(create));
         let create = encode(&pb::WatchRequest { request_union: create });
-        let (asked, mut requests) = mpsc::channel(REQUESTS_MAX);
+        let (request_tx, mut requests) = mpsc::channel(REQUESTS_MAX);
         let requests = stream::poll_fn(move |context| requests.poll_recv(context));
-        asked.try_send(create).ok();
-        self.with(watched, id, |broadcast| broadcast.requests = Some(asked));
+        request_tx.try_send(create).ok();
+        self.with(watched, id, |broadcast| broadcast.requests = Some(request_tx));
         let call = ForwardedCall {
             path: PathAndQuery::from_static(WATCH),
             token,
@@ -341,42 +341,42 @@ impl Broadcasts {
             if response.created {
                 self.with(watched, id, |broadcast| {
                     broadcast.is_open = true;
-                    broadcast.ask_progress();
+                    broadcast.request_progress();
                 });
-            } else if self.deliver(watched, id, response) == Next::Over {
-                return Ok(Next::Over);
+            } else if self.deliver(watched, id, response) == BroadcastStep::Stop {
+                return Ok(BroadcastStep::Stop);
             }
         }
-        Ok(Next::Again)
+        Ok(BroadcastStep::Continue)
     }
 
     /// Delivers an upstream response to all receivers, splits off slow ones and tries to merge the
     /// broadcast.
     fn deliver(
         self: &Arc<Self>,
-        watched: &Watched,
+        watched: &WatchKey,
         id: u64,
         mut response: pb::WatchResponse,
-    ) -> Next {
+    ) -> BroadcastStep {
         response.events.iter_mut().for_each(|event| self.namespace.leave_event(event));
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         let header = response.header.unwrap_or_default();
         // In a response with events, the header revision may be ahead of the last event.
         let seen = last.map_or(header.revision, |pair| pair.mod_revision);
         // A requested progress response goes only to the streams that requested it.
-        let is_answer = response.watch_id == NO_WATCH;
+        let is_progress_response = response.watch_id == NO_WATCH;
         response.watch_id = 0;
         let shared = encode(&response);
 
         let mut table = self.lock();
         table.last_header = header;
-        let Some(group) = table.groups.get_mut(watched) else { return Next::Over };
-        let Some(broadcast) = group.get_mut(&id) else { return Next::Over };
+        let Some(group) = table.groups.get_mut(watched) else { return BroadcastStep::Stop };
+        let Some(broadcast) = group.get_mut(&id) else { return BroadcastStep::Stop };
         broadcast.next_revision = broadcast.next_revision.max(seen.saturating_add(1));
         broadcast.start_revision = broadcast.start_revision.max(seen);
         let mut slow = Vec::new();
         for (id, receiver) in &mut broadcast.receivers {
-            if is_answer || receiver.send(&response, &shared, id.1) {
+            if is_progress_response || receiver.send(&response, &shared, id.1) {
                 receiver.next_revision = receiver.next_revision.max(seen.saturating_add(1));
             } else {
                 slow.push(*id);
@@ -396,20 +396,20 @@ impl Broadcasts {
             .collect();
         let next = if broadcast.receivers.is_empty() || self.merge(group, id) {
             group.remove(&id);
-            Next::Over
+            BroadcastStep::Stop
         } else {
-            Next::Again
+            BroadcastStep::Continue
         };
         for (id, receiver) in slow {
             let start = receiver.next_revision;
-            self.begin(&mut table, watched, BTreeMap::from([(id, receiver)]), start);
+            self.start_broadcast(&mut table, watched, BTreeMap::from([(id, receiver)]), start);
         }
         next
     }
 
     /// Moves the receivers of broadcast `id` to an open broadcast that is not ahead of it. Returns
     /// whether it did.
-    fn merge(&self, group: &mut Group, id: u64) -> bool {
+    fn merge(&self, group: &mut BroadcastGroup, id: u64) -> bool {
         let Some(broadcast) = group.get(&id) else { return false };
         if broadcast.receivers.len() >= MERGED_RECEIVERS_MAX {
             return false;
@@ -423,7 +423,7 @@ impl Broadcasts {
         if let Some(other) = group.get_mut(&other) {
             other.receivers.extend(merged.receivers);
             other.progress.extend(merged.progress);
-            other.ask_progress();
+            other.request_progress();
         }
         true
     }
@@ -432,10 +432,10 @@ impl Broadcasts {
     /// compacted revisions. Returns any other reason as an error.
     fn canceled(
         &self,
-        watched: &Watched,
+        watched: &WatchKey,
         id: u64,
         response: &pb::WatchResponse,
-    ) -> Result<Next, Status> {
+    ) -> Result<BroadcastStep, Status> {
         let compacted = response.compact_revision;
         if compacted == 0 {
             // The reason is only text, so match on it. These errors concern only the token that
@@ -450,16 +450,22 @@ impl Broadcasts {
             let known = own.into_iter().find(|error| reason.contains(error.message()));
             return Err(known.map_or_else(|| Status::failed_precondition(reason), Status::from));
         }
-        self.end(watched, id, |_, receiver| {
+        self.cancel_receivers(watched, id, |_, receiver| {
             let is_lost = receiver.next_revision < compacted;
             is_lost.then(|| pb::WatchResponse { created: false, ..response.clone() })
         });
-        Ok(Next::Again)
+        Ok(BroadcastStep::Continue)
     }
 
     /// Handles a failed upstream watch by canceling the receivers that caused the failure or cannot
     /// tolerate it.
-    fn failed(&self, watched: &Watched, id: u64, first: ReceiverId, status: Status) -> Next {
+    fn handle_failure(
+        &self,
+        watched: &WatchKey,
+        id: u64,
+        first: ReceiverId,
+        status: Status,
+    ) -> BroadcastStep {
         let error = Error::from(status.clone());
         let header = Some(self.last_header());
         let canceled = |text: &str| pb::WatchResponse {
@@ -469,38 +475,38 @@ impl Broadcasts {
             ..pb::WatchResponse::default()
         };
         if error == Error::Server(Known::NoLeader) {
-            self.end(watched, id, |_, receiver| {
+            self.cancel_receivers(watched, id, |_, receiver| {
                 receiver.requires_leader.then(|| {
                     receiver.outbox.fail(status.clone());
                     canceled(status.message())
                 })
             });
-            return Next::Again;
+            return BroadcastStep::Continue;
         }
         let text = error.wire_text();
         match status.code() {
             Code::Unavailable | Code::Internal | Code::Cancelled | Code::Unknown => {}
             // Cancel only the receiver whose token was used; the next one may have a valid token.
             Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument => {
-                self.end(watched, id, |id, _| (id == first).then(|| canceled(&text)));
+                self.cancel_receivers(watched, id, |id, _| (id == first).then(|| canceled(&text)));
             }
-            _ => self.end(watched, id, |_, _| Some(canceled(&text))),
+            _ => self.cancel_receivers(watched, id, |_, _| Some(canceled(&text))),
         }
-        Next::Again
+        BroadcastStep::Continue
     }
 
     /// Removes each receiver for which `last_word` returns a response, and sends it that response.
-    fn end(
+    fn cancel_receivers(
         &self,
-        watched: &Watched,
+        watched: &WatchKey,
         id: u64,
-        last_word: impl Fn(ReceiverId, &Receiver) -> Option<pb::WatchResponse>,
+        final_response: impl Fn(ReceiverId, &ClientWatch) -> Option<pb::WatchResponse>,
     ) {
         let mut table = self.lock();
         let Some(group) = table.groups.get_mut(watched) else { return };
         let Some(broadcast) = group.get_mut(&id) else { return };
         broadcast.receivers.retain(|id, receiver| {
-            let Some(response) = last_word(*id, receiver) else { return true };
+            let Some(response) = final_response(*id, receiver) else { return true };
             receiver.outbox.announce(encode(&pb::WatchResponse { watch_id: id.1, ..response }));
             false
         });
@@ -515,11 +521,11 @@ impl Broadcasts {
     }
 }
 
-fn earliest(receivers: &BTreeMap<ReceiverId, Receiver>) -> i64 {
+fn earliest(receivers: &BTreeMap<ReceiverId, ClientWatch>) -> i64 {
     receivers.values().map(|receiver| receiver.next_revision).min().unwrap_or(0)
 }
 
-impl Receiver {
+impl ClientWatch {
     /// Queues the part of an upstream response that this watch needs, if any. `shared` is the
     /// encoded response without a watch ID. Returns false if the client's outbox is full.
     fn send(&self, response: &pb::WatchResponse, shared: &Bytes, id: i64) -> bool {

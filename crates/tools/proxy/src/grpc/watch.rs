@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 
-use crate::grpc::broadcasts::{NO_WATCH, Progress, Receiver, WATCH, Watched};
+use crate::grpc::broadcasts::{ClientWatch, NO_WATCH, ProgressReceiver, WATCH, WatchKey};
 use crate::grpc::cache::KeyRange;
 use crate::grpc::messages::{decode, encode};
 use crate::grpc::outbox::Outbox;
@@ -47,7 +47,7 @@ struct WatchStream {
     call: ForwardedCall,
     number: u64,
     outbox: Arc<Outbox>,
-    watches: BTreeMap<i64, Watched>,
+    watches: BTreeMap<i64, WatchKey>,
     next_id: i64,
     /// The task that is responding to a progress request, if any.
     progress: Option<JoinHandle<()>>,
@@ -130,7 +130,7 @@ impl WatchStream {
         let broadcasts = Arc::clone(&self.proxy.broadcasts);
         let watches = self.watches.clone();
         let ask = |(&id, of)| Some((id, broadcasts.progress(of, (number, id))?));
-        let asked: Vec<(i64, Progress)> = watches.iter().filter_map(ask).collect();
+        let asked: Vec<(i64, ProgressReceiver)> = watches.iter().filter_map(ask).collect();
         if asked.is_empty() {
             return;
         }
@@ -213,8 +213,8 @@ impl WatchStream {
             }
         };
         let filters = create.filters.into_iter();
-        let watched = Watched { range, prev_kv: create.prev_kv };
-        let receiver = Receiver {
+        let watched = WatchKey { range, prev_kv: create.prev_kv };
+        let receiver = ClientWatch {
             next_revision: 0,
             wants_progress: create.progress_notify,
             wants_fragments: create.fragment,

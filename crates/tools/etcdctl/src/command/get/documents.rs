@@ -9,7 +9,7 @@ use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
 use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{one_line, quote};
-use quoin_kubernetes::{Content, open};
+use quoin_kubernetes::{DecodedValue, open};
 
 pub(super) const FLAG: Flag =
     Flag::text("output", "decode values, including Kubernetes objects, as yaml or json")
@@ -57,13 +57,13 @@ impl DocumentFormat {
                 Ok(content) => {
                     let heading =
                         if pairs.len() > 1 { format!("---\n# {key}\n") } else { String::new() };
-                    if matches!(content, Content::Object { has_unknown_fields: true, .. }) {
+                    if matches!(content, DecodedValue::Object { has_unknown_fields: true, .. }) {
                         let what = "has fields newer than this etcdctl, which are not shown";
                         output::eprint(&format!("{key} {what}\n"));
                     }
                     let node = match content {
-                        Content::Object { node, .. } => node,
-                        Content::Text(text) => YamlNode::Text(text),
+                        DecodedValue::Object { node, .. } => node,
+                        DecodedValue::Text(text) => YamlNode::Text(text),
                     };
                     output::print(&match self {
                         Self::Yaml => format!("{heading}{}", node.to_yaml()),
