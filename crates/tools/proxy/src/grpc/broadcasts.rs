@@ -33,10 +33,10 @@ use tokio::time::sleep;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
-use crate::grpc::cache::KeyRange;
+use crate::grpc::cache::ProxyKeyRange;
 use crate::grpc::messages::{decode, encode};
 use crate::grpc::namespace::Namespace;
-use crate::grpc::outbox::Outbox;
+use crate::grpc::outbox::WatchOutbox;
 use crate::grpc::upstream::Upstream;
 
 pub(crate) const WATCH: &str = Rpc::Watch.path();
@@ -58,7 +58,7 @@ pub(crate) const NO_WATCH: i64 = -1;
 /// The key that groups broadcasts: only watches with equal values can share one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct WatchKey {
-    pub(crate) range: KeyRange,
+    pub(crate) range: ProxyKeyRange,
     /// Whether events include the previous key-value pair.
     pub(crate) prev_kv: bool,
 }
@@ -75,7 +75,7 @@ pub(crate) struct ClientWatch {
     pub(crate) filters: Vec<FilterType>,
     pub(crate) requires_leader: bool,
     pub(crate) token: Option<MetadataValue<Ascii>>,
-    pub(crate) outbox: Arc<Outbox>,
+    pub(crate) outbox: Arc<WatchOutbox>,
 }
 
 /// One upstream watch and the client watches that it serves.
@@ -181,7 +181,7 @@ impl Broadcasts {
         });
         let joined = joinable.max_by_key(|broadcast| broadcast.next_revision);
         let (header, watch_id) = (Some(header), id.1);
-        receiver.outbox.announce(encode(&pb::WatchResponse {
+        receiver.outbox.push_control(encode(&pb::WatchResponse {
             header,
             watch_id,
             created: true,
@@ -281,7 +281,7 @@ impl Broadcasts {
             // Only a sole receiver applies backpressure. A slow receiver of a shared broadcast is
             // split off instead.
             if is_only {
-                first.outbox.has_room().await;
+                first.outbox.wait_for_capacity().await;
             }
             let next = match self.watch_upstream(&watched, id, start, first.token).await {
                 Ok(next) => next,
@@ -358,7 +358,7 @@ impl Broadcasts {
         id: u64,
         mut response: pb::WatchResponse,
     ) -> BroadcastStep {
-        response.events.iter_mut().for_each(|event| self.namespace.leave_event(event));
+        response.events.iter_mut().for_each(|event| self.namespace.strip_prefix_from_event(event));
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         let header = response.header.unwrap_or_default();
         // In a response with events, the header revision may be ahead of the last event.
@@ -507,7 +507,7 @@ impl Broadcasts {
         let Some(broadcast) = group.get_mut(&id) else { return };
         broadcast.receivers.retain(|id, receiver| {
             let Some(response) = final_response(*id, receiver) else { return true };
-            receiver.outbox.announce(encode(&pb::WatchResponse { watch_id: id.1, ..response }));
+            receiver.outbox.push_control(encode(&pb::WatchResponse { watch_id: id.1, ..response }));
             false
         });
         broadcast.next_revision = earliest(&broadcast.receivers);

@@ -29,17 +29,17 @@ const WRITES_MAX: usize = 256;
 /// The keys in `key..end`. An empty `end` means the single key, and a zero byte means no upper
 /// bound.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct KeyRange {
+pub(crate) struct ProxyKeyRange {
     pub(crate) key: Bytes,
     pub(crate) end: Bytes,
 }
 
-impl KeyRange {
+impl ProxyKeyRange {
     fn overlaps(&self, other: &Self) -> bool {
-        self.begins_before_end_of(other) && other.begins_before_end_of(self)
+        self.starts_before_end_of(other) && other.starts_before_end_of(self)
     }
 
-    fn begins_before_end_of(&self, other: &Self) -> bool {
+    fn starts_before_end_of(&self, other: &Self) -> bool {
         match &other.end[..] {
             [] => self.key <= other.key,
             [0] => true,
@@ -50,39 +50,39 @@ impl KeyRange {
 
 /// Range responses, keyed by the encoded request.
 #[derive(Debug, Default)]
-pub(crate) struct Cache {
-    entries: HashMap<Bytes, Entry>,
+pub(crate) struct RangeCache {
+    entries: HashMap<Bytes, CacheEntry>,
     /// The cached requests in LRU order, keyed by the `clock` value of their last use.
     by_use: BTreeMap<u64, Bytes>,
     bytes: usize,
     /// A logical clock that advances on every lookup, insert and write.
     clock: u64,
-    writes: VecDeque<(u64, KeyRange)>,
+    writes: VecDeque<(u64, ProxyKeyRange)>,
     /// The `clock` value of the newest write evicted from `writes`.
-    forgotten: u64,
+    last_evicted_write: u64,
     compacted: i64,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CacheEntry {
     response: Bytes,
     /// The range whose writes invalidate this entry; `None` for a read at a fixed revision.
-    range: Option<KeyRange>,
-    made_at: Instant,
+    range: Option<ProxyKeyRange>,
+    created_at: Instant,
     used: u64,
 }
 
 /// The result of a cache lookup.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum CacheLookup {
     Response(Bytes),
     /// The requested revision has been compacted.
     Compacted,
     /// A miss. Holds the logical time at which the read starts, to pass to `Cache::add`.
-    Nothing(u64),
+    Miss(u64),
 }
 
-impl Cache {
+impl RangeCache {
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -94,22 +94,24 @@ impl Cache {
 
     /// Looks up the response to `request`. `revision` is the requested revision, or 0 for the
     /// latest.
-    pub(crate) fn find(&mut self, request: &Bytes, revision: i64, now: Instant) -> Found {
+    pub(crate) fn find(&mut self, request: &Bytes, revision: i64, now: Instant) -> CacheLookup {
         if revision > 0 && revision < self.compacted {
             self.remove(request);
-            return Found::Compacted;
+            return CacheLookup::Compacted;
         }
-        let is_old = |entry: &Entry| now.saturating_duration_since(entry.made_at) > AGE_MAX;
+        let is_old = |entry: &CacheEntry| now.saturating_duration_since(entry.created_at) > AGE_MAX;
         if self.entries.get(request).is_some_and(is_old) {
             self.remove(request);
         }
         self.clock += 1;
-        let Some(entry) = self.entries.get_mut(request) else { return Found::Nothing(self.clock) };
+        let Some(entry) = self.entries.get_mut(request) else {
+            return CacheLookup::Miss(self.clock);
+        };
         if let Some(request) = self.by_use.remove(&entry.used) {
             self.by_use.insert(self.clock, request);
         }
         entry.used = self.clock;
-        Found::Response(entry.response.clone())
+        CacheLookup::Response(entry.response.clone())
     }
 
     /// Caches the response to a read that started at logical time `began`, unless it is too large
@@ -118,12 +120,14 @@ impl Cache {
         &mut self,
         request: Bytes,
         response: Bytes,
-        range: Option<KeyRange>,
-        began: u64,
+        range: Option<ProxyKeyRange>,
+        started_at: u64,
         now: Instant,
     ) {
         let bytes = request.len() + response.len();
-        if bytes > ENTRY_BYTES_MAX || range.as_ref().is_some_and(|range| self.wrote(range, began)) {
+        if bytes > ENTRY_BYTES_MAX
+            || range.as_ref().is_some_and(|range| self.written_since(range, started_at))
+        {
             return;
         }
         self.remove(&request);
@@ -134,19 +138,21 @@ impl Cache {
         self.clock += 1;
         self.bytes += bytes;
         self.by_use.insert(self.clock, request.clone());
-        let entry = Entry { response, range, made_at: now, used: self.clock };
+        let entry = CacheEntry { response, range, created_at: now, used: self.clock };
         self.entries.insert(request, entry);
     }
 
     /// Returns whether keys in `range` may have been written after logical time `since`.
-    fn wrote(&self, range: &KeyRange, since: u64) -> bool {
+    fn written_since(&self, range: &ProxyKeyRange, since: u64) -> bool {
         let writes = self.writes.iter().rev().take_while(|(at, _)| *at > since);
-        self.forgotten > since || writes.into_iter().any(|(_, written)| written.overlaps(range))
+        self.last_evicted_write > since
+            || writes.into_iter().any(|(_, written)| written.overlaps(range))
     }
 
     /// Records a write to `range` and evicts the entries that overlap it.
-    pub(crate) fn written(&mut self, range: KeyRange) {
-        let changed = |entry: &Entry| entry.range.as_ref().is_some_and(|of| of.overlaps(&range));
+    pub(crate) fn written(&mut self, range: ProxyKeyRange) {
+        let changed =
+            |entry: &CacheEntry| entry.range.as_ref().is_some_and(|of| of.overlaps(&range));
         let stale = self.entries.iter().filter(|(_, entry)| changed(entry));
         let stale: Vec<Bytes> = stale.map(|(request, _)| request.clone()).collect();
         for request in stale {
@@ -157,7 +163,7 @@ impl Cache {
         if self.writes.len() > WRITES_MAX
             && let Some((at, _)) = self.writes.pop_front()
         {
-            self.forgotten = at;
+            self.last_evicted_write = at;
         }
     }
 
@@ -178,15 +184,17 @@ impl Cache {
 mod tests {
     use super::*;
 
-    fn range(key: &'static str, end: &'static str) -> KeyRange {
-        KeyRange { key: key.into(), end: end.into() }
+    fn range(key: &'static str, end: &'static str) -> ProxyKeyRange {
+        ProxyKeyRange { key: key.into(), end: end.into() }
     }
 
-    fn filled(of: KeyRange) -> (Cache, Instant) {
-        let (mut cache, now) = (Cache::default(), Instant::now());
-        let Found::Nothing(began) = cache.find(&"r".into(), 0, now) else { panic!("empty") };
-        cache.add("r".into(), "1".into(), Some(of), began, now);
-        assert_eq!(cache.find(&"r".into(), 0, now), Found::Response("1".into()));
+    fn filled(of: ProxyKeyRange) -> (RangeCache, Instant) {
+        let (mut cache, now) = (RangeCache::default(), Instant::now());
+        let CacheLookup::Miss(started_at) = cache.find(&"r".into(), 0, now) else {
+            panic!("empty")
+        };
+        cache.add("r".into(), "1".into(), Some(of), started_at, now);
+        assert_eq!(cache.find(&"r".into(), 0, now), CacheLookup::Response("1".into()));
         (cache, now)
     }
 
@@ -205,7 +213,7 @@ mod tests {
         ] {
             let (mut cache, now) = filled(read.clone());
             cache.written(written.clone());
-            let found = matches!(cache.find(&"r".into(), 0, now), Found::Response(_));
+            let found = matches!(cache.find(&"r".into(), 0, now), CacheLookup::Response(_));
             assert_eq!(found, is_kept, "{read:?} {written:?}");
             assert_eq!(cache.len(), usize::from(is_kept));
         }
@@ -214,17 +222,19 @@ mod tests {
     /// A read that is in flight during a write may return the old value after the write completes.
     #[test]
     fn read_concurrent_with_a_write_is_not_cached() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
-        let Found::Nothing(began) = cache.find(&"r".into(), 0, now) else { panic!("empty") };
+        let (mut cache, now) = (RangeCache::default(), Instant::now());
+        let CacheLookup::Miss(started_at) = cache.find(&"r".into(), 0, now) else {
+            panic!("empty")
+        };
         cache.written(range("a", ""));
-        cache.add("r".into(), "old".into(), Some(range("a", "")), began, now);
+        cache.add("r".into(), "old".into(), Some(range("a", "")), started_at, now);
         assert_eq!(cache.len(), 0);
-        cache.add("r".into(), "other".into(), Some(range("b", "")), began, now);
+        cache.add("r".into(), "other".into(), Some(range("b", "")), started_at, now);
         assert_eq!(cache.len(), 1);
         for _ in 0..=WRITES_MAX {
             cache.written(range("z", ""));
         }
-        cache.add("s".into(), "late".into(), Some(range("a", "")), began, now);
+        cache.add("s".into(), "late".into(), Some(range("a", "")), started_at, now);
         assert_eq!(cache.len(), 1);
     }
 
@@ -232,25 +242,25 @@ mod tests {
     fn entries_expire_by_age_and_compaction() {
         let (mut cache, now) = filled(range("a", ""));
         let later = now + AGE_MAX + Duration::from_millis(1);
-        assert!(matches!(cache.find(&"r".into(), 0, later), Found::Nothing(_)));
+        assert!(matches!(cache.find(&"r".into(), 0, later), CacheLookup::Miss(_)));
         cache.add("p".into(), "3".into(), None, 0, now);
-        assert_eq!(cache.find(&"p".into(), 3, now), Found::Response("3".into()));
+        assert_eq!(cache.find(&"p".into(), 3, now), CacheLookup::Response("3".into()));
         cache.compact(4);
-        assert_eq!(cache.find(&"p".into(), 3, now), Found::Compacted);
+        assert_eq!(cache.find(&"p".into(), 3, now), CacheLookup::Compacted);
         assert_eq!((cache.len(), cache.bytes), (0, 0));
     }
 
     #[test]
     fn least_recently_used_entry_is_evicted() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let (mut cache, now) = (RangeCache::default(), Instant::now());
         let request = |number: usize| Bytes::from(number.to_string());
         for number in 0..ENTRIES_MAX {
             cache.add(request(number), Bytes::new(), None, 0, now);
         }
-        assert!(matches!(cache.find(&request(0), 0, now), Found::Response(_)));
+        assert!(matches!(cache.find(&request(0), 0, now), CacheLookup::Response(_)));
         cache.add(request(ENTRIES_MAX), Bytes::new(), None, 0, now);
         assert_eq!(cache.len(), ENTRIES_MAX);
-        assert!(matches!(cache.find(&request(0), 0, now), Found::Response(_)));
-        assert!(matches!(cache.find(&request(1), 0, now), Found::Nothing(_)));
+        assert!(matches!(cache.find(&request(0), 0, now), CacheLookup::Response(_)));
+        assert!(matches!(cache.find(&request(1), 0, now), CacheLookup::Miss(_)));
     }
 }

@@ -29,7 +29,7 @@ use tonic::server::Grpc;
 use tonic::{Status, Streaming};
 use tower_service::Service;
 
-use crate::grpc::proxy::Proxy;
+use crate::grpc::proxy::GrpcProxy;
 
 /// Maximum request size, as in etcd.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -37,7 +37,10 @@ const REQUEST_BYTES_MAX: usize = 4 << 20;
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
 /// Handles one gRPC call from a client.
-pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn handle_rpc(
+    proxy: Arc<GrpcProxy>,
+    request: Request<Incoming>,
+) -> Response<Body> {
     let headers = request.headers();
     let call = ForwardedCall {
         path: request.uri().path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")),
@@ -51,7 +54,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Res
     };
     let rpc =
         Rpc::from_path(call.path.path()).and_then(|rpc| CallMetrics::begin(&proxy.metrics, rpc));
-    let handler = Handler { proxy, call, rpc };
+    let handler = RpcHandler { proxy, call, rpc };
     let mut grpc = Grpc::new(BytesCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
     grpc.streaming(handler, request).await
 }
@@ -73,28 +76,29 @@ fn timeout(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// The service that tonic invokes with the request stream of one RPC.
-struct Handler {
-    proxy: Arc<Proxy>,
+struct RpcHandler {
+    proxy: Arc<GrpcProxy>,
     call: ForwardedCall,
     rpc: Option<CallMetrics>,
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<tonic::Response<Responses>, Status>> + Send>>;
+type ProxyResponseFuture =
+    Pin<Box<dyn Future<Output = Result<tonic::Response<Responses>, Status>> + Send>>;
 
-impl Service<tonic::Request<Streaming<Bytes>>> for Handler {
+impl Service<tonic::Request<Streaming<Bytes>>> for RpcHandler {
     type Response = tonic::Response<Responses>;
     type Error = Status;
-    type Future = Answer;
+    type Future = ProxyResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Answer {
+    fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> ProxyResponseFuture {
         let (proxy, call) = (Arc::clone(&self.proxy), self.call.clone());
         let rpc = self.rpc.take();
         Box::pin(async move {
-            match pass(proxy, call, request.into_inner()).await {
+            match dispatch(proxy, call, request.into_inner()).await {
                 Ok(responses) => Ok(tonic::Response::new(counted(responses, rpc))),
                 Err(status) => {
                     end(rpc, &status);
@@ -134,8 +138,8 @@ fn counted(responses: Responses, rpc: Option<CallMetrics>) -> Responses {
 }
 
 /// Dispatches an RPC by its method and returns the response stream.
-async fn pass(
-    proxy: Arc<Proxy>,
+async fn dispatch(
+    proxy: Arc<GrpcProxy>,
     call: ForwardedCall,
     mut requests: Streaming<Bytes>,
 ) -> Result<Responses, Status> {
@@ -163,27 +167,27 @@ async fn pass(
     let message = match requests.message().await {
         Ok(Some(message)) => message,
         Ok(None) => return Err(Status::internal("the request has no message")),
-        Err(status) => return Err(in_words_of_etcd(status)),
+        Err(status) => return Err(to_etcd_status(status)),
     };
-    let request_share = proxy.held.share(message.len())?;
+    let request_permit = proxy.budget.reserve(message.len())?;
     if rpc.streaming() == rpc::Streaming::Server {
         let message = stream::once(std::future::ready(message));
         return proxy.upstream.client().forward_stream(&call, message).await;
     }
     let response = proxy.unary(rpc, call, message).await?;
-    drop(request_share);
+    drop(request_permit);
     // "Too many requests" implies that the request had no effect, but a write is already applied.
     // Report a timeout for anything but a range read.
-    let share = proxy.held.share(response.len());
-    let share =
-        share.map_err(|full| if rpc == Rpc::Range { full } else { Known::Timeout.into() })?;
-    Ok(Box::pin(stream::unfold((Some(response), share), |(response, share)| async move {
-        response.map(|response| (Ok(response), (None, share)))
+    let permit = proxy.budget.reserve(response.len());
+    let permit =
+        permit.map_err(|full| if rpc == Rpc::Range { full } else { Known::Timeout.into() })?;
+    Ok(Box::pin(stream::unfold((Some(response), permit), |(response, permit)| async move {
+        response.map(|response| (Ok(response), (None, permit)))
     })))
 }
 
 /// Rewrites tonic's status for an oversized request to match etcd's.
-fn in_words_of_etcd(status: Status) -> Status {
+fn to_etcd_status(status: Status) -> Status {
     match Error::from(status.clone()) {
         Error::Status { code, message } => Status::new(code, message),
         _ => status,

@@ -7,30 +7,30 @@ use quoin_api::error::Error as Known;
 use tonic::Status;
 
 /// Maximum total size of buffered requests and responses.
-const HELD_BYTES_MAX: usize = 1 << 30;
+const BUDGET_BYTES: usize = 1 << 30;
 
 /// The number of bytes that in-flight RPCs have reserved.
 #[derive(Debug, Default)]
-pub(crate) struct Held(AtomicUsize);
+pub(crate) struct RpcMemoryBudget(AtomicUsize);
 
 /// A reservation of bytes, released on drop.
 #[derive(Debug)]
-pub(crate) struct Share {
-    held: Arc<Held>,
+pub(crate) struct RpcMemoryPermit {
+    budget: Arc<RpcMemoryBudget>,
     bytes: usize,
 }
 
-impl Held {
-    pub(crate) fn share(self: &Arc<Self>, bytes: usize) -> Result<Share, Status> {
-        let share = Share { held: Arc::clone(self), bytes };
+impl RpcMemoryBudget {
+    pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<RpcMemoryPermit, Status> {
+        let reserve = RpcMemoryPermit { budget: Arc::clone(self), bytes };
         let before = self.0.fetch_add(bytes, Ordering::Relaxed);
-        if before + bytes > HELD_BYTES_MAX { Err(Known::TooManyRequests.into()) } else { Ok(share) }
+        if before + bytes > BUDGET_BYTES { Err(Known::TooManyRequests.into()) } else { Ok(reserve) }
     }
 }
 
-impl Drop for Share {
+impl Drop for RpcMemoryPermit {
     fn drop(&mut self) {
-        self.held.0.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.0.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -40,11 +40,11 @@ mod tests {
 
     #[test]
     fn budget_is_enforced_and_released_on_drop() {
-        let held = Arc::new(Held::default());
-        let most = held.share(HELD_BYTES_MAX).unwrap();
-        assert_eq!(held.share(1).unwrap_err().message(), Known::TooManyRequests.message());
+        let budget = Arc::new(RpcMemoryBudget::default());
+        let most = budget.reserve(BUDGET_BYTES).unwrap();
+        assert_eq!(budget.reserve(1).unwrap_err().message(), Known::TooManyRequests.message());
         drop(most);
-        assert!(held.share(HELD_BYTES_MAX).is_ok());
-        assert_eq!(held.0.load(Ordering::Relaxed), 0);
+        assert!(budget.reserve(BUDGET_BYTES).is_ok());
+        assert_eq!(budget.0.load(Ordering::Relaxed), 0);
     }
 }

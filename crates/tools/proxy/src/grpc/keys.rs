@@ -13,9 +13,9 @@ use quoin_api::rpc::Rpc;
 use quoin_client::ForwardedCall;
 use tonic::Status;
 
-use crate::grpc::cache::{Found, KeyRange};
+use crate::grpc::cache::{CacheLookup, ProxyKeyRange};
 use crate::grpc::messages::{decode, encode};
-use crate::grpc::proxy::Proxy;
+use crate::grpc::proxy::GrpcProxy;
 
 /// The range end that means "no upper bound".
 const OPEN: Bytes = Bytes::from_static(b"\0");
@@ -25,11 +25,11 @@ const WRITTEN_MAX: usize = 256;
 
 /// Maximum attempts of an ordered read. Attempts are `ORDERED_PAUSE` apart.
 const ORDERED_ATTEMPTS_MAX: usize = 20;
-const ORDERED_PAUSE: Duration = Duration::from_millis(50);
+const ORDERED_RETRY_DELAY: Duration = Duration::from_millis(50);
 const NO_NEWER_MEMBER: &str = "etcdclient: no cluster members have a revision higher than the \
                                previously received revision";
 
-impl Proxy {
+impl GrpcProxy {
     pub(crate) async fn unary(
         &self,
         rpc: Rpc,
@@ -51,14 +51,14 @@ impl Proxy {
             Rpc::LeaseRevoke => {
                 let response = self.forward(&call, message).await;
                 // The proxy does not know the lease's keys, so invalidate everything.
-                self.written([KeyRange { key: OPEN, end: OPEN }]);
+                self.written([ProxyKeyRange { key: OPEN, end: OPEN }]);
                 response
             }
             Rpc::LeaseTimeToLive if !self.namespace.is_none() => {
                 let response = self.forward(&call, message).await?;
                 let mut response: pb::LeaseTimeToLiveResponse = decode(&response)?;
                 // A lease may also have keys in other namespaces; hide those.
-                response.keys.retain_mut(|key| self.namespace.leave(key));
+                response.keys.retain_mut(|key| self.namespace.strip_prefix(key));
                 Ok(encode(&response))
             }
             Rpc::MemberList => match self.members.list() {
@@ -81,11 +81,11 @@ impl Proxy {
         let mut request: pb::RangeRequest = decode(&message)?;
         call.is_read = true;
         self.check_key(&request.key)?;
-        self.namespace.enter(&mut request.key, &mut request.range_end);
+        self.namespace.add_prefix(&mut request.key, &mut request.range_end);
         // Authenticated reads bypass the cache because the cluster must authorize each one.
-        let may_share = call.token.is_none();
+        let is_cacheable = call.token.is_none();
         let cached = encode(&pb::RangeRequest { serializable: true, ..request.clone() });
-        let began = if !may_share {
+        let started_at = if !is_cacheable {
             None
         } else if !request.serializable {
             Some(self.with_cache(|cache| cache.now()))
@@ -93,12 +93,12 @@ impl Proxy {
             let found =
                 self.with_cache(|cache| cache.find(&cached, request.revision, Instant::now()));
             match found {
-                Found::Nothing(at) => Some(at),
-                Found::Response(response) => {
+                CacheLookup::Miss(at) => Some(at),
+                CacheLookup::Response(response) => {
                     self.counts.cache_hits.add(1);
                     return Ok(response);
                 }
-                Found::Compacted => {
+                CacheLookup::Compacted => {
                     self.counts.cache_hits.add(1);
                     return Err(Known::Compacted.into());
                 }
@@ -111,14 +111,14 @@ impl Proxy {
         let mut response = self.ordered_range(&call, message, request.serializable).await?;
         if !self.namespace.is_none() {
             let mut decoded: pb::RangeResponse = decode(&response)?;
-            self.namespace.leave_pairs(&mut decoded.kvs);
+            self.namespace.strip_prefix_from_pairs(&mut decoded.kvs);
             response = encode(&decoded);
         }
-        if let Some(began) = began {
-            let range = KeyRange { key: request.key, end: request.range_end };
+        if let Some(started_at) = started_at {
+            let range = ProxyKeyRange { key: request.key, end: request.range_end };
             let range = (request.revision <= 0).then_some(range);
             self.with_cache(|cache| {
-                cache.add(cached, response.clone(), range, began, Instant::now());
+                cache.add(cached, response.clone(), range, started_at, Instant::now());
             });
         }
         Ok(response)
@@ -141,7 +141,7 @@ impl Proxy {
                 return Ok(response);
             }
             // The retry may reach a server that has caught up.
-            tokio::time::sleep(ORDERED_PAUSE).await;
+            tokio::time::sleep(ORDERED_RETRY_DELAY).await;
         }
         Err(Status::unknown(NO_NEWER_MEMBER))
     }
@@ -149,8 +149,8 @@ impl Proxy {
     async fn put(&self, call: &ForwardedCall, mut message: Bytes) -> Result<Bytes, Status> {
         let mut request: pb::PutRequest = decode(&message)?;
         self.check_key(&request.key)?;
-        self.namespace.enter(&mut request.key, &mut Bytes::new());
-        let written = KeyRange { key: request.key.clone(), end: Bytes::new() };
+        self.namespace.add_prefix(&mut request.key, &mut Bytes::new());
+        let written = ProxyKeyRange { key: request.key.clone(), end: Bytes::new() };
         if !self.namespace.is_none() {
             message = encode(&request);
         }
@@ -162,7 +162,7 @@ impl Proxy {
             return Ok(response);
         }
         let mut response: pb::PutResponse = decode(&response)?;
-        self.namespace.leave_pairs(&mut response.prev_kv);
+        self.namespace.strip_prefix_from_pairs(&mut response.prev_kv);
         Ok(encode(&response))
     }
 
@@ -173,25 +173,25 @@ impl Proxy {
     ) -> Result<Bytes, Status> {
         let mut request: pb::DeleteRangeRequest = decode(&message)?;
         self.check_key(&request.key)?;
-        self.namespace.enter(&mut request.key, &mut request.range_end);
+        self.namespace.add_prefix(&mut request.key, &mut request.range_end);
         if !self.namespace.is_none() {
             message = encode(&request);
         }
         let response = self.forward(call, message).await;
-        self.written([KeyRange { key: request.key, end: request.range_end }]);
+        self.written([ProxyKeyRange { key: request.key, end: request.range_end }]);
         let response = response?;
         if self.namespace.is_none() {
             return Ok(response);
         }
         let mut response: pb::DeleteRangeResponse = decode(&response)?;
-        self.namespace.leave_pairs(&mut response.prev_kvs);
+        self.namespace.strip_prefix_from_pairs(&mut response.prev_kvs);
         Ok(encode(&response))
     }
 
     async fn txn(&self, call: &ForwardedCall, mut message: Bytes) -> Result<Bytes, Status> {
         let mut request: pb::TxnRequest = decode(&message)?;
         if !self.namespace.is_none() {
-            self.namespace.enter_txn(&mut request);
+            self.namespace.add_prefix_to_txn(&mut request);
             message = encode(&request);
         }
         let mut written = Vec::new();
@@ -203,7 +203,7 @@ impl Proxy {
             return Ok(response);
         }
         let mut response: pb::TxnResponse = decode(&response)?;
-        self.namespace.leave_txn(&mut response);
+        self.namespace.strip_prefix_from_txn(&mut response);
         Ok(encode(&response))
     }
 
@@ -213,11 +213,11 @@ impl Proxy {
         if is_empty { Err(Known::EmptyKey.into()) } else { Ok(()) }
     }
 
-    fn written(&self, ranges: impl IntoIterator<Item = KeyRange>) {
-        let mut ranges: Vec<KeyRange> = ranges.into_iter().collect();
+    fn written(&self, ranges: impl IntoIterator<Item = ProxyKeyRange>) {
+        let mut ranges: Vec<ProxyKeyRange> = ranges.into_iter().collect();
         // Each invalidation scans the whole cache under the lock, which blocks all reads.
         if ranges.len() > WRITTEN_MAX {
-            ranges = vec![KeyRange { key: OPEN, end: OPEN }];
+            ranges = vec![ProxyKeyRange { key: OPEN, end: OPEN }];
         }
         self.with_cache(|cache| ranges.into_iter().for_each(|range| cache.written(range)));
     }
@@ -225,20 +225,21 @@ impl Proxy {
 
 /// Collects the ranges to invalidate for a transaction: its writes, and also its compares, because
 /// a stale cached read may be the reason that a compare fails.
-fn collect_writes(txn: &pb::TxnRequest, written: &mut Vec<KeyRange>) {
+fn collect_writes(txn: &pb::TxnRequest, written: &mut Vec<ProxyKeyRange>) {
     written.extend(
-        txn.compare
-            .iter()
-            .map(|compare| KeyRange { key: compare.key.clone(), end: compare.range_end.clone() }),
+        txn.compare.iter().map(|compare| ProxyKeyRange {
+            key: compare.key.clone(),
+            end: compare.range_end.clone(),
+        }),
     );
     for operation in txn.success.iter().chain(&txn.failure) {
         match &operation.request {
             Some(Request::RequestPut(put)) => {
-                written.push(KeyRange { key: put.key.clone(), end: Bytes::new() });
+                written.push(ProxyKeyRange { key: put.key.clone(), end: Bytes::new() });
             }
             Some(Request::RequestDeleteRange(delete)) => {
                 let (key, end) = (delete.key.clone(), delete.range_end.clone());
-                written.push(KeyRange { key, end });
+                written.push(ProxyKeyRange { key, end });
             }
             Some(Request::RequestTxn(txn)) => collect_writes(txn, written),
             Some(Request::RequestRange(_)) | None => {}

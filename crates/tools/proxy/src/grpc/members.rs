@@ -20,13 +20,13 @@ use crate::grpc::namespace::Namespace;
 use crate::grpc::upstream::Upstream;
 
 /// Delay before retrying a lost registration or watch, as in etcd.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 const HOST_NAME: &str = "/proc/sys/kernel/hostname";
 
 /// An endpoint record in the format of etcd's client resolver.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Registered {
+struct EndpointRecord {
     #[serde(default)]
     op: u8,
     #[serde(default)]
@@ -44,14 +44,14 @@ struct Metadata {
 
 /// The proxies to advertise to clients in `MemberList`.
 #[derive(Clone, Debug)]
-pub(crate) struct Members {
+pub(crate) struct ProxyMembers {
     /// This proxy's advertised address; empty to advertise the cluster's members instead.
     address: String,
     host: String,
     registered: Arc<Mutex<BTreeMap<Bytes, pb::Member>>>,
 }
 
-impl Members {
+impl ProxyMembers {
     pub(crate) fn new(address: String) -> Self {
         let host = std::fs::read_to_string(HOST_NAME).unwrap_or_default().trim().to_owned();
         Self { address, host, registered: Arc::default() }
@@ -83,7 +83,7 @@ impl Members {
     ) {
         loop {
             let client = upstream.client();
-            match self.begin(&client, &namespace, &prefix, ttl_s).await {
+            match self.register_once(&client, &namespace, &prefix, ttl_s).await {
                 Ok(mut session) => {
                     let address = &self.address;
                     log::info!("registered session with lease",
@@ -95,11 +95,11 @@ impl Members {
                     log::warn!("failed to create a session", "error" => error.to_string());
                 }
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn begin(
+    async fn register_once(
         &self,
         client: &Client,
         namespace: &Namespace,
@@ -109,9 +109,9 @@ impl Members {
         let session = Session::begin(client, ttl_s).await?;
         let metadata = json(&Metadata { name: self.host.clone() });
         let value =
-            json(&Registered { op: 0, addr: self.address.clone(), metadata: Some(metadata) });
+            json(&EndpointRecord { op: 0, addr: self.address.clone(), metadata: Some(metadata) });
         let mut key = Bytes::from(format!("{prefix}/{}", self.address));
-        namespace.enter(&mut key, &mut Bytes::new());
+        namespace.add_prefix(&mut key, &mut Bytes::new());
         let lease = session.lease();
         let put = pb::PutRequest { key, value: value.into(), lease, ..pb::PutRequest::default() };
         client.put(put).await?;
@@ -127,13 +127,13 @@ impl Members {
     ) {
         let mut key = Bytes::from(format!("{prefix}/"));
         let mut range_end = prefix_end(&key);
-        namespace.enter(&mut key, &mut range_end);
+        namespace.add_prefix(&mut key, &mut range_end);
         loop {
             if let Err(error) = self.follow_once(&upstream.client(), &key, &range_end).await {
                 log::warn!("failed to establish endpoint watch",
                     "prefix" => &prefix, "error" => error.to_string());
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -156,10 +156,10 @@ impl Members {
             }
             let mut registered = self.lock();
             for event in update.response.events {
-                let is_gone = event.r#type() == EventType::Delete;
+                let is_deleted = event.r#type() == EventType::Delete;
                 let Some(pair) = event.kv else { continue };
                 registered.remove(&pair.key);
-                registered.extend(read(pair).filter(|_| !is_gone));
+                registered.extend(read(pair).filter(|_| !is_deleted));
             }
         }
         Ok(())
@@ -168,7 +168,7 @@ impl Members {
 
 /// Parses a proxy's registration. Returns `None` if the value is in another format.
 fn read(pair: KeyValue) -> Option<(Bytes, pb::Member)> {
-    let registered: Registered = serde_json::from_slice(&pair.value).ok()?;
+    let registered: EndpointRecord = serde_json::from_slice(&pair.value).ok()?;
     let metadata: Metadata = serde_json::from_str(&registered.metadata?).ok()?;
     Some((pair.key, member(metadata.name, registered.addr)))
 }
@@ -195,7 +195,7 @@ mod tests {
         let (key, found) = read(pair(value)).unwrap();
         assert_eq!((key, found), ("p/x".into(), member("h".into(), "127.0.0.1:1".into())));
         let metadata = Some(json(&Metadata { name: "h".into() }));
-        assert_eq!(json(&Registered { op: 0, addr: "127.0.0.1:1".into(), metadata }), value);
+        assert_eq!(json(&EndpointRecord { op: 0, addr: "127.0.0.1:1".into(), metadata }), value);
         for other in ["", "{}", r#"{"Addr":"x","Metadata":{"name":"h"}}"#, "[1]"] {
             assert_eq!(read(pair(other)), None, "{other}");
         }
@@ -203,8 +203,8 @@ mod tests {
 
     #[test]
     fn advertises_itself_until_proxies_register() {
-        assert_eq!(Members::new(String::new()).list(), None);
-        let members = Members::new("a:1".to_owned());
+        assert_eq!(ProxyMembers::new(String::new()).list(), None);
+        let members = ProxyMembers::new("a:1".to_owned());
         assert_eq!(members.list().unwrap().members[0].client_ur_ls, ["a:1"]);
         members.lock().insert("p/b".into(), member("b".into(), "b:1".into()));
         assert_eq!(members.list().unwrap().members[0].client_ur_ls, ["b:1"]);

@@ -26,71 +26,76 @@ impl Namespace {
     }
 
     /// Adds the prefix to a key range.
-    pub(crate) fn enter(&self, key: &mut Bytes, range_end: &mut Bytes) {
+    pub(crate) fn add_prefix(&self, key: &mut Bytes, range_end: &mut Bytes) {
         if self.is_none() {
             return;
         }
-        *key = self.below(key);
+        *key = self.prefixed(key);
         match &range_end[..] {
             [] => {}
             OPEN => *range_end = prefix_end(&self.0),
-            _ => *range_end = self.below(range_end),
+            _ => *range_end = self.prefixed(range_end),
         }
     }
 
-    fn below(&self, key: &[u8]) -> Bytes {
+    fn prefixed(&self, key: &[u8]) -> Bytes {
         [&self.0, key].concat().into()
     }
 
     /// Strips the prefix from a key. Returns false if the key is outside the namespace.
-    pub(crate) fn leave(&self, key: &mut Bytes) -> bool {
-        let is_here = key.starts_with(&self.0);
-        if is_here {
+    pub(crate) fn strip_prefix(&self, key: &mut Bytes) -> bool {
+        let has_prefix = key.starts_with(&self.0);
+        if has_prefix {
             *key = key.slice(self.0.len()..);
         }
-        is_here
+        has_prefix
     }
 
-    pub(crate) fn leave_pairs<'a>(&self, pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
+    pub(crate) fn strip_prefix_from_pairs<'a>(
+        &self,
+        pairs: impl IntoIterator<Item = &'a mut KeyValue>,
+    ) {
         for pair in pairs {
-            self.leave(&mut pair.key);
+            self.strip_prefix(&mut pair.key);
         }
     }
 
-    pub(crate) fn leave_event(&self, event: &mut Event) {
-        self.leave_pairs(event.kv.iter_mut().chain(event.prev_kv.iter_mut()));
+    pub(crate) fn strip_prefix_from_event(&self, event: &mut Event) {
+        self.strip_prefix_from_pairs(event.kv.iter_mut().chain(event.prev_kv.iter_mut()));
     }
 
     /// Adds the prefix to every key in a transaction.
-    pub(crate) fn enter_txn(&self, txn: &mut pb::TxnRequest) {
+    pub(crate) fn add_prefix_to_txn(&self, txn: &mut pb::TxnRequest) {
         for compare in &mut txn.compare {
-            self.enter(&mut compare.key, &mut compare.range_end);
+            self.add_prefix(&mut compare.key, &mut compare.range_end);
         }
         for operation in txn.success.iter_mut().chain(&mut txn.failure) {
             match &mut operation.request {
                 Some(Request::RequestRange(range)) => {
-                    self.enter(&mut range.key, &mut range.range_end);
+                    self.add_prefix(&mut range.key, &mut range.range_end);
                 }
-                Some(Request::RequestPut(put)) => self.enter(&mut put.key, &mut Bytes::new()),
+                Some(Request::RequestPut(put)) => self.add_prefix(&mut put.key, &mut Bytes::new()),
                 Some(Request::RequestDeleteRange(delete)) => {
-                    self.enter(&mut delete.key, &mut delete.range_end);
+                    self.add_prefix(&mut delete.key, &mut delete.range_end);
                 }
-                Some(Request::RequestTxn(txn)) => self.enter_txn(txn),
+                Some(Request::RequestTxn(txn)) => self.add_prefix_to_txn(txn),
                 None => {}
             }
         }
     }
 
     /// Strips the prefix from every key in a transaction response.
-    pub(crate) fn leave_txn(&self, txn: &mut pb::TxnResponse) {
+    pub(crate) fn strip_prefix_from_txn(&self, txn: &mut pb::TxnResponse) {
         for operation in &mut txn.responses {
             match &mut operation.response {
-                Some(Response::ResponseRange(range)) => self.leave_pairs(&mut range.kvs),
-                Some(Response::ResponsePut(put)) => self.leave_pairs(&mut put.prev_kv),
-                Some(Response::ResponseDeleteRange(delete)) => {
-                    self.leave_pairs(&mut delete.prev_kvs);
+                Some(Response::ResponseRange(range)) => {
+                    self.strip_prefix_from_pairs(&mut range.kvs)
                 }
-                Some(Response::ResponseTxn(txn)) => self.leave_txn(txn),
+                Some(Response::ResponsePut(put)) => self.strip_prefix_from_pairs(&mut put.prev_kv),
+                Some(Response::ResponseDeleteRange(delete)) => {
+                    self.strip_prefix_from_pairs(&mut delete.prev_kvs);
+                }
+                Some(Response::ResponseTxn(txn)) => self.strip_prefix_from_txn(txn),
                 None => {}
             }
         }
@@ -111,11 +116,11 @@ mod tests {
         ] {
             let (mut key, mut end) = (Bytes::from(key), Bytes::from(end));
             let namespace = Namespace::new(prefix.to_owned());
-            namespace.enter(&mut key, &mut end);
+            namespace.add_prefix(&mut key, &mut end);
             assert_eq!((&key[..], &end[..]), (entered_key.as_bytes(), entered_end.as_bytes()));
-            assert!(namespace.leave(&mut key));
+            assert!(namespace.strip_prefix(&mut key));
             assert!(!key.starts_with(b"p/"));
-            assert_eq!(namespace.leave(&mut Bytes::from("other")), prefix.is_empty());
+            assert_eq!(namespace.strip_prefix(&mut Bytes::from("other")), prefix.is_empty());
         }
     }
 }

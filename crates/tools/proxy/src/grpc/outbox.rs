@@ -19,37 +19,37 @@ const MESSAGE_BYTES: usize = 64;
 
 /// The sending side of a client's watch stream.
 #[derive(Debug)]
-pub(crate) struct Outbox {
+pub(crate) struct WatchOutbox {
     messages: mpsc::UnboundedSender<Result<Bytes, Status>>,
     /// Keeps the fragments of a response adjacent, because Go's client joins only adjacent
     /// fragments.
     sending: Mutex<()>,
-    waiting: Arc<Waiting>,
+    backlog: Arc<OutboxBacklog>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct OutboxBacklog {
     bytes: AtomicUsize,
-    room: Notify,
+    drained: Notify,
 }
 
-impl Outbox {
+impl WatchOutbox {
     /// Creates an outbox and the response stream that drains it.
     pub(crate) fn open() -> (Arc<Self>, Responses) {
         let (messages, taken) = mpsc::unbounded_channel();
-        let waiting = Arc::new(Waiting::default());
+        let backlog = Arc::new(OutboxBacklog::default());
         let outbox =
-            Arc::new(Self { messages, sending: Mutex::default(), waiting: Arc::clone(&waiting) });
-        let responses = stream::unfold((taken, waiting), |(mut taken, waiting)| async move {
+            Arc::new(Self { messages, sending: Mutex::default(), backlog: Arc::clone(&backlog) });
+        let responses = stream::unfold((taken, backlog), |(mut taken, backlog)| async move {
             let message = taken.recv().await?;
             if let Ok(message) = &message {
                 let size = message.len() + MESSAGE_BYTES;
-                let before = waiting.bytes.fetch_sub(size, Ordering::AcqRel);
+                let before = backlog.bytes.fetch_sub(size, Ordering::AcqRel);
                 if before > BYTES_MAX / 2 && before - size <= BYTES_MAX / 2 {
-                    waiting.room.notify_waiters();
+                    backlog.drained.notify_waiters();
                 }
             }
-            Some((message, (taken, waiting)))
+            Some((message, (taken, backlog)))
         });
         (outbox, Box::pin(responses))
     }
@@ -60,7 +60,7 @@ impl Outbox {
         // An outbox that is at most half full accepts any size, as `has_room` promises. Do not add
         // and then roll back: the reader could see the transient total and skip its wakeup.
         let added =
-            self.waiting.bytes.fetch_update(Ordering::AcqRel, Ordering::Acquire, |before| {
+            self.backlog.bytes.fetch_update(Ordering::AcqRel, Ordering::Acquire, |before| {
                 let fits = before <= BYTES_MAX / 2 || before + size <= BYTES_MAX;
                 fits.then_some(before + size)
             });
@@ -73,8 +73,8 @@ impl Outbox {
 
     /// Queues a short control response, even if the outbox is full. This stays bounded because the
     /// proxy stops reading requests from a client that does not read responses.
-    pub(crate) fn announce(&self, message: Bytes) {
-        self.waiting.bytes.fetch_add(message.len() + MESSAGE_BYTES, Ordering::AcqRel);
+    pub(crate) fn push_control(&self, message: Bytes) {
+        self.backlog.bytes.fetch_add(message.len() + MESSAGE_BYTES, Ordering::AcqRel);
         self.send(&[message]);
     }
 
@@ -87,16 +87,16 @@ impl Outbox {
     }
 
     /// Waits until the outbox is at most half full or the client disconnects.
-    pub(crate) async fn has_room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
             // Create the future before checking, so that a notification in between is not lost.
-            let room = self.waiting.room.notified();
-            if self.waiting.bytes.load(Ordering::Acquire) <= BYTES_MAX / 2 {
+            let drained = self.backlog.drained.notified();
+            if self.backlog.bytes.load(Ordering::Acquire) <= BYTES_MAX / 2 {
                 return;
             }
             tokio::select! {
-                () = room => {}
-                () = self.gone() => return,
+                () = drained => {}
+                () = self.closed() => return,
             }
         }
     }
@@ -107,7 +107,7 @@ impl Outbox {
     }
 
     /// Waits until the client disconnects.
-    pub(crate) async fn gone(&self) {
+    pub(crate) async fn closed(&self) {
         self.messages.closed().await;
     }
 }
@@ -120,15 +120,15 @@ mod tests {
 
     #[tokio::test]
     async fn outbox_rejects_responses_when_full() {
-        let (outbox, mut responses) = Outbox::open();
+        let (outbox, mut responses) = WatchOutbox::open();
         assert!(outbox.push(&[vec![0; BYTES_MAX * 2].into()]));
         assert!(!outbox.push(&[Bytes::new()]));
-        assert!(outbox.has_room().now_or_never().is_none());
-        let (taken, ()) = tokio::join!(responses.next(), outbox.has_room());
+        assert!(outbox.wait_for_capacity().now_or_never().is_none());
+        let (taken, ()) = tokio::join!(responses.next(), outbox.wait_for_capacity());
         assert_eq!(taken.unwrap().unwrap().len(), BYTES_MAX * 2);
         assert!(outbox.push(&[Bytes::new()]));
         assert!(outbox.push(&[vec![0; BYTES_MAX].into()]), "the outbox is less than half full");
         drop(responses);
-        outbox.gone().await;
+        outbox.closed().await;
     }
 }

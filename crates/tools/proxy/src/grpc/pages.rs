@@ -15,27 +15,27 @@ use quoin_metrics::CONTENT_TYPE as METRICS_TYPE;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::grpc::proxy::Proxy;
+use crate::grpc::proxy::GrpcProxy;
 
 /// Timeout of the health check's read. This and the watch timeout match etcd.
-const READ_TIME_MAX: Duration = Duration::from_secs(1);
-const WATCH_TIME_MAX: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The key that the health check reads and watches, as in etcd.
 const KEY: &[u8] = b"a";
 /// Timeout for connecting to a server to fetch its metrics.
-const DIAL_TIME_MAX: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The path prefix of the profiling endpoints.
 const PROFILES: &str = "/debug/pprof/";
 
 /// The state behind the HTTP endpoints.
 #[derive(Debug)]
-pub(crate) struct Pages {
-    pub(crate) proxy: Arc<Proxy>,
+pub(crate) struct HttpEndpoints {
+    pub(crate) proxy: Arc<GrpcProxy>,
     pub(crate) endpoints: Vec<String>,
     pub(crate) tls: Tls,
     /// A client connected to this proxy's advertised address, for `/proxy/health`.
-    pub(crate) own: Option<Client>,
+    pub(crate) self_client: Option<Client>,
     /// Whether `--enable-pprof` is set.
     pub(crate) has_profiles: bool,
 }
@@ -46,11 +46,11 @@ struct Health {
     reason: String,
 }
 
-type Page = Response<Full<Bytes>>;
+type HttpResponse = Response<Full<Bytes>>;
 
-impl Pages {
+impl HttpEndpoints {
     /// Handles a non-gRPC request. `is_secure` is true if the request arrived over TLS.
-    pub(crate) async fn answer<B>(&self, request: &Request<B>, is_secure: bool) -> Page {
+    pub(crate) async fn handle<B>(&self, request: &Request<B>, is_secure: bool) -> HttpResponse {
         let method = request.method();
         match request.uri().path() {
             "/metrics" => self.cluster_metrics(is_secure).await,
@@ -65,7 +65,7 @@ impl Pages {
     }
 
     /// Returns the metrics of the first endpoint that responds.
-    async fn cluster_metrics(&self, is_secure: bool) -> Page {
+    async fn cluster_metrics(&self, is_secure: bool) -> HttpResponse {
         for endpoint in &self.endpoints {
             let scheme = match (endpoint.contains("://"), is_secure) {
                 (true, _) => "",
@@ -73,7 +73,7 @@ impl Pages {
                 (false, false) => "http://",
             };
             let url = format!("{scheme}{endpoint}/metrics");
-            if let Ok(page) = v2::fetch(&url, &self.tls, DIAL_TIME_MAX).await {
+            if let Ok(page) = v2::fetch(&url, &self.tls, DIAL_TIMEOUT).await {
                 return metrics(page.into());
             }
         }
@@ -81,7 +81,7 @@ impl Pages {
     }
 
     async fn check_itself(&self) -> Result<(), String> {
-        let client = self.own.as_ref().ok_or("no connection to proxy")?;
+        let client = self.self_client.as_ref().ok_or("no connection to proxy")?;
         check(client).await?;
         let request =
             pb::WatchCreateRequest { key: KEY.into(), ..pb::WatchCreateRequest::default() };
@@ -92,7 +92,7 @@ impl Pages {
             watcher.request_progress().await;
             watch.next().await
         };
-        match timeout(WATCH_TIME_MAX, watch).await {
+        match timeout(WATCH_TIMEOUT, watch).await {
             Ok(_) => Ok(()),
             Err(_) => Err("WATCH TIMEOUT".to_owned()),
         }
@@ -102,7 +102,7 @@ impl Pages {
 /// Checks health with a read. Permission denied counts as healthy, since the server responded.
 async fn check(client: &Client) -> Result<(), String> {
     let request = pb::RangeRequest { key: KEY.into(), ..pb::RangeRequest::default() };
-    let reason = match timeout(READ_TIME_MAX, client.range(request)).await {
+    let reason = match timeout(READ_TIMEOUT, client.range(request)).await {
         Ok(Ok(_) | Err(Error::Server(Known::PermissionDenied))) => return Ok(()),
         Ok(Err(error)) => error.to_string(),
         Err(_) => Known::ContextDeadlineExceeded.message().to_owned(),
@@ -110,7 +110,7 @@ async fn check(client: &Client) -> Result<(), String> {
     Err(format!("GET ERROR:{reason}"))
 }
 
-fn health(method: &Method, checked: Result<(), String>) -> Page {
+fn health(method: &Method, checked: Result<(), String>) -> HttpResponse {
     if method != Method::GET {
         let mut page = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".to_owned());
         page.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
@@ -129,7 +129,7 @@ fn health(method: &Method, checked: Result<(), String>) -> Page {
     text(status, body)
 }
 
-async fn profile(name: String, query: Option<&str>) -> Page {
+async fn profile(name: String, query: Option<&str>) -> HttpResponse {
     let query = query.unwrap_or_default().to_owned();
     let made =
         tokio::task::spawn_blocking(move || quoin_telemetry::profile::page(&name, &query)).await;
@@ -143,13 +143,13 @@ async fn profile(name: String, query: Option<&str>) -> Page {
     page
 }
 
-fn metrics(page: Bytes) -> Page {
+fn metrics(page: Bytes) -> HttpResponse {
     let mut page = Response::new(Full::new(page));
     page.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(METRICS_TYPE));
     page
 }
 
-fn text(status: StatusCode, body: String) -> Page {
+fn text(status: StatusCode, body: String) -> HttpResponse {
     let mut page = Response::new(Full::new(body.into()));
     *page.status_mut() = status;
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");

@@ -6,25 +6,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quoin_metrics::{Counter, Metrics, MetricsPage, process};
 
 use crate::grpc::broadcasts::Broadcasts;
-use crate::grpc::cache::Cache;
-use crate::grpc::held::Held;
-use crate::grpc::members::Members;
+use crate::grpc::cache::RangeCache;
+use crate::grpc::held::RpcMemoryBudget;
+use crate::grpc::members::ProxyMembers;
 use crate::grpc::namespace::Namespace;
-use crate::grpc::renewals::Renewals;
+use crate::grpc::renewals::RenewalCoalescer;
 use crate::grpc::upstream::Upstream;
 
 /// The state that all client connections share.
 #[derive(Debug)]
-pub(crate) struct Proxy {
+pub(crate) struct GrpcProxy {
     pub(crate) upstream: Arc<Upstream>,
     pub(crate) namespace: Namespace,
-    cache: Mutex<Cache>,
-    pub(crate) held: Arc<Held>,
-    pub(crate) members: Members,
+    cache: Mutex<RangeCache>,
+    pub(crate) budget: Arc<RpcMemoryBudget>,
+    pub(crate) members: ProxyMembers,
     pub(crate) broadcasts: Arc<Broadcasts>,
-    pub(crate) renewals: Renewals,
+    pub(crate) renewals: RenewalCoalescer,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) counts: Counts,
+    pub(crate) counts: CacheCounters,
     /// The highest revision that a read has returned; `None` unless serializable ordering is
     /// enabled.
     pub(crate) newest_revision: Option<AtomicI64>,
@@ -32,35 +32,35 @@ pub(crate) struct Proxy {
 
 /// Range cache hit and miss counters.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct CacheCounters {
     pub(crate) cache_hits: Counter,
     pub(crate) cache_misses: Counter,
 }
 
-impl Proxy {
+impl GrpcProxy {
     /// Creates the proxy state. Must be called within a tokio runtime.
     pub(crate) fn new(
         upstream: Arc<Upstream>,
         namespace: Namespace,
-        members: Members,
+        members: ProxyMembers,
         orders_reads: bool,
     ) -> Self {
         let broadcasts = Broadcasts::new(Arc::clone(&upstream), namespace.clone());
         Self {
-            renewals: Renewals::begin(Arc::clone(&upstream)),
+            renewals: RenewalCoalescer::spawn(Arc::clone(&upstream)),
             broadcasts: Arc::new(broadcasts),
             upstream,
             namespace,
             cache: Mutex::default(),
-            held: Arc::default(),
+            budget: Arc::default(),
             members,
             metrics: Arc::new(Metrics::new(false)),
-            counts: Counts::default(),
+            counts: CacheCounters::default(),
             newest_revision: orders_reads.then(AtomicI64::default),
         }
     }
 
-    pub(crate) fn with_cache<T>(&self, work: impl FnOnce(&mut Cache) -> T) -> T {
+    pub(crate) fn with_cache<T>(&self, work: impl FnOnce(&mut RangeCache) -> T) -> T {
         // Ignore poisoning: the cache never panics partway through an update.
         work(&mut self.cache.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -24,74 +24,74 @@ use crate::grpc::upstream::Upstream;
 
 const KEEP_ALIVE: &str = Rpc::LeaseKeepAlive.path();
 /// Timeout of a renewal; the same as etcd's request timeout.
-const RENEWAL_TIME_MAX: Duration = Duration::from_secs(7);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
 /// Maximum in-flight renewals per client stream.
-const UNDER_WAY_MAX: usize = 1024;
+const IN_FLIGHT_MAX: usize = 1024;
 /// Capacity of the queue of renewals waiting for the upstream stream.
 const WAITING_MAX: usize = 1024;
 /// Delay before a failed upstream stream is reopened.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-type Renewed = Result<Bytes, Status>;
+type RenewalResult = Result<Bytes, Status>;
 
 /// A handle for submitting renewals to the background task.
 #[derive(Clone, Debug)]
-pub(crate) struct Renewals(mpsc::Sender<(i64, oneshot::Sender<Renewed>)>);
+pub(crate) struct RenewalCoalescer(mpsc::Sender<(i64, oneshot::Sender<RenewalResult>)>);
 
-impl Renewals {
+impl RenewalCoalescer {
     /// Spawns the renewal task. The task opens the upstream stream on the first renewal.
-    pub(crate) fn begin(upstream: Arc<Upstream>) -> Self {
-        let (asked, asking) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(Task { upstream, asking, under_way: BTreeMap::new() }.run());
-        Self(asked)
+    pub(crate) fn spawn(upstream: Arc<Upstream>) -> Self {
+        let (renewal, queue) = mpsc::channel(WAITING_MAX);
+        tokio::spawn(RenewalTask { upstream, queue, in_flight: BTreeMap::new() }.run());
+        Self(renewal)
     }
 
-    async fn renew(self, id: i64) -> Renewed {
-        let (answered, answer) = oneshot::channel();
-        let gone = || Status::from(Known::Stopped);
-        self.0.send((id, answered)).await.map_err(|_| gone())?;
-        answer.await.map_err(|_| gone())?
+    async fn renew(self, id: i64) -> RenewalResult {
+        let (reply_tx, reply) = oneshot::channel();
+        let stopped = || Status::from(Known::Stopped);
+        self.0.send((id, reply_tx)).await.map_err(|_| stopped())?;
+        reply.await.map_err(|_| stopped())?
     }
 }
 
 /// The clients waiting for one lease's renewal, and the time of the first request.
-struct Waiters {
+struct RenewalWaiters {
     since: Instant,
-    answers: Vec<oneshot::Sender<Renewed>>,
+    replies: Vec<oneshot::Sender<RenewalResult>>,
 }
 
-struct Task {
+struct RenewalTask {
     upstream: Arc<Upstream>,
-    asking: mpsc::Receiver<(i64, oneshot::Sender<Renewed>)>,
-    under_way: BTreeMap<i64, Waiters>,
+    queue: mpsc::Receiver<(i64, oneshot::Sender<RenewalResult>)>,
+    in_flight: BTreeMap<i64, RenewalWaiters>,
 }
 
-impl Task {
+impl RenewalTask {
     /// Processes renewals for the lifetime of the proxy, reopening the stream after failures.
     async fn run(mut self) {
         loop {
-            if self.under_way.is_empty() {
-                let Some((id, answer)) = self.asking.recv().await else { return };
-                self.add(id, answer);
+            if self.in_flight.is_empty() {
+                let Some((id, reply)) = self.queue.recv().await else { return };
+                self.add(id, reply);
             }
             let failure = self.serve().await;
-            self.under_way.retain(|_, waiters| {
-                let has_time = waiters.since.elapsed() < RENEWAL_TIME_MAX;
+            self.in_flight.retain(|_, waiters| {
+                let has_time = waiters.since.elapsed() < RENEWAL_TIMEOUT;
                 if !has_time {
-                    waiters.answer(&Err(failure.clone()));
+                    waiters.reply(&Err(failure.clone()));
                 }
                 has_time
             });
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Registers a waiter. Returns true if no renewal of this lease was in flight, so one must be
     /// sent.
-    fn add(&mut self, id: i64, answer: oneshot::Sender<Renewed>) -> bool {
-        let is_new = !self.under_way.contains_key(&id);
-        let new = || Waiters { since: Instant::now(), answers: Vec::new() };
-        self.under_way.entry(id).or_insert_with(new).answers.push(answer);
+    fn add(&mut self, id: i64, reply: oneshot::Sender<RenewalResult>) -> bool {
+        let is_new = !self.in_flight.contains_key(&id);
+        let new = || RenewalWaiters { since: Instant::now(), replies: Vec::new() };
+        self.in_flight.entry(id).or_insert_with(new).replies.push(reply);
         is_new
     }
 
@@ -99,32 +99,32 @@ impl Task {
     async fn serve(&mut self) -> Status {
         let (requests, waiting) = mpsc::unbounded_channel();
         let request = |id| encode(&pb::LeaseKeepAliveRequest { id });
-        for id in self.under_way.keys() {
+        for id in self.in_flight.keys() {
             requests.send(request(*id)).ok();
         }
-        let opened = tokio::time::timeout(RENEWAL_TIME_MAX, self.open(waiting)).await;
+        let opened = tokio::time::timeout(RENEWAL_TIMEOUT, self.open(waiting)).await;
         let mut responses = match opened {
             Ok(Ok(responses)) => responses,
             Ok(Err(status)) => return status,
             Err(_) => return Known::Timeout.into(),
         };
         loop {
-            let oldest = self.under_way.values().map(|waiters| waiters.since).min();
-            let late = oldest.map(|since| since + RENEWAL_TIME_MAX);
+            let oldest = self.in_flight.values().map(|waiters| waiters.since).min();
+            let deadline = oldest.map(|since| since + RENEWAL_TIMEOUT);
             tokio::select! {
                 response = responses.next() => match response {
                     Some(Ok(message)) => self.renewed(message),
                     Some(Err(status)) => return status,
                     None => return Status::unavailable("the upstream stream closed"),
                 },
-                asked = self.asking.recv() => {
-                    let Some((id, answer)) = asked else { return Known::Stopped.into() };
+                renewal = self.queue.recv() => {
+                    let Some((id, reply)) = renewal else { return Known::Stopped.into() };
                     // The channel is unbounded but holds at most one request per in-flight lease.
-                    if self.add(id, answer) {
+                    if self.add(id, reply) {
                         requests.send(request(id)).ok();
                     }
                 }
-                () = until(late) => return Known::Timeout.into(),
+                () = until(deadline) => return Known::Timeout.into(),
             }
         }
     }
@@ -142,17 +142,17 @@ impl Task {
 
     fn renewed(&mut self, message: Bytes) {
         let Ok(response) = decode::<pb::LeaseKeepAliveResponse>(&message) else { return };
-        if let Some(mut waiters) = self.under_way.remove(&response.id) {
-            waiters.answer(&Ok(message));
+        if let Some(mut waiters) = self.in_flight.remove(&response.id) {
+            waiters.reply(&Ok(message));
         }
     }
 }
 
-impl Waiters {
-    fn answer(&mut self, renewed: &Renewed) {
-        for answer in self.answers.drain(..) {
+impl RenewalWaiters {
+    fn reply(&mut self, renewed: &RenewalResult) {
+        for reply in self.replies.drain(..) {
             // The client may have disconnected.
-            answer.send(renewed.clone()).ok();
+            reply.send(renewed.clone()).ok();
         }
     }
 }
@@ -165,24 +165,24 @@ async fn until(moment: Option<Instant>) {
     }
 }
 
-impl Renewals {
+impl RenewalCoalescer {
     /// Serves one client's `LeaseKeepAlive` stream.
     pub(crate) fn serve(&self, requests: Streaming<Bytes>) -> Responses {
-        let under_way = FuturesUnordered::new();
-        let state = (self.clone(), Some(requests), under_way);
-        Box::pin(stream::unfold(state, |(renewals, mut requests, mut under_way)| async move {
+        let in_flight = FuturesUnordered::new();
+        let state = (self.clone(), Some(requests), in_flight);
+        Box::pin(stream::unfold(state, |(renewals, mut requests, mut in_flight)| async move {
             loop {
-                let may_ask = under_way.len() < UNDER_WAY_MAX;
+                let has_capacity = in_flight.len() < IN_FLIGHT_MAX;
                 tokio::select! {
-                    Some(renewed) = under_way.next() => {
-                        return Some((renewed, (renewals, requests, under_way)));
+                    Some(renewed) = in_flight.next() => {
+                        return Some((renewed, (renewals, requests, in_flight)));
                     }
-                    request = next(&mut requests), if may_ask && requests.is_some() => {
+                    request = next(&mut requests), if has_capacity && requests.is_some() => {
                         match request {
-                            Ok(Some(id)) => under_way.push(renewals.clone().renew(id)),
+                            Ok(Some(id)) => in_flight.push(renewals.clone().renew(id)),
                             Ok(None) => requests = None,
                             Err(status) => {
-                                return Some((Err(status), (renewals, None, under_way)));
+                                return Some((Err(status), (renewals, None, in_flight)));
                             }
                         }
                     }

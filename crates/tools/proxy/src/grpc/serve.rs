@@ -25,16 +25,16 @@ use tokio::time::sleep;
 use tonic::body::Body;
 
 use crate::grpc::calls;
-use crate::grpc::pages::Pages;
+use crate::grpc::pages::HttpEndpoints;
 
 /// Maximum number of concurrent connections, if the file descriptor limit allows that many.
 const CONNECTIONS_MAX: usize = 1 << 16;
 /// File descriptors reserved for upstream connections and log files.
 const RESERVED_FILES: usize = 150;
 /// Delay after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for reading the headers of an HTTP/1.1 request.
-const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of an HTTP/2 header list.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// HTTP/2 flow-control window of a connection; `STREAM_WINDOW_BYTES` is that of each stream.
@@ -42,16 +42,16 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
 /// A listening socket and its configuration.
-pub(crate) struct Listener {
+pub(crate) struct ProxyListener {
     pub(crate) socket: SocketListener,
     pub(crate) tls: Option<Arc<Acceptor>>,
     /// Whether the listener serves gRPC in addition to metrics and health.
-    pub(crate) takes_calls: bool,
+    pub(crate) serves_grpc: bool,
 }
 
 /// HTTP/2 settings for client connections.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct ProxyHttp2Settings {
     pub(crate) streams_max: u32,
     /// Idle time before a keepalive ping; `None` disables pings.
     pub(crate) keep_alive_interval: Option<Duration>,
@@ -59,10 +59,14 @@ pub(crate) struct Limits {
 }
 
 /// Accepts and serves connections on `listener`. Never returns.
-pub(crate) async fn accept_all(listener: Listener, pages: Arc<Pages>, limits: Limits) {
-    let places = Arc::new(Semaphore::new(connections_max()));
+pub(crate) async fn accept_all(
+    listener: ProxyListener,
+    pages: Arc<HttpEndpoints>,
+    limits: ProxyHttp2Settings,
+) {
+    let permits = Arc::new(Semaphore::new(connections_max()));
     let mut protocols = Builder::new(TokioExecutor::new());
-    protocols.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX);
+    protocols.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     protocols
         .http2()
         .timer(TokioTimer::new())
@@ -74,21 +78,21 @@ pub(crate) async fn accept_all(listener: Listener, pages: Arc<Pages>, limits: Li
         .keep_alive_timeout(limits.keep_alive_timeout);
     let protocols = Arc::new(protocols);
     loop {
-        let place = Arc::clone(&places).acquire_owned().await;
-        let place = place.expect("the semaphore is never closed");
+        let permit = Arc::clone(&permits).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
         let socket = match listener.socket.accept().await {
             Ok(socket) => socket,
             Err(error) => {
                 log::warn!("failed to accept a client connection", "error" => error.to_string());
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         let (tls, pages) = (listener.tls.clone(), Arc::clone(&pages));
-        let (protocols, takes_calls) = (Arc::clone(&protocols), listener.takes_calls);
+        let (protocols, serves_grpc) = (Arc::clone(&protocols), listener.serves_grpc);
         tokio::spawn(async move {
-            serve(socket, tls, pages, &protocols, takes_calls).await;
-            drop(place);
+            serve(socket, tls, pages, &protocols, serves_grpc).await;
+            drop(permit);
         });
     }
 }
@@ -103,9 +107,9 @@ fn connections_max() -> usize {
 async fn serve(
     socket: Socket,
     tls: Option<Arc<Acceptor>>,
-    pages: Arc<Pages>,
+    pages: Arc<HttpEndpoints>,
     protocols: &Builder<TokioExecutor>,
-    takes_calls: bool,
+    serves_grpc: bool,
 ) {
     if socket.set_nodelay().is_err() {
         // The client has already disconnected.
@@ -122,22 +126,22 @@ async fn serve(
             }
         },
     };
-    let answer = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |request: Request<Incoming>| {
         let pages = Arc::clone(&pages);
         async move {
-            Ok::<_, Infallible>(if takes_calls && is_call(&request) {
-                calls::answer(Arc::clone(&pages.proxy), request).await
+            Ok::<_, Infallible>(if serves_grpc && is_grpc(&request) {
+                calls::handle_rpc(Arc::clone(&pages.proxy), request).await
             } else {
-                pages.answer(&request, is_secure).await.map(Body::new)
+                pages.handle(&request, is_secure).await.map(Body::new)
             })
         }
     });
-    if let Err(error) = protocols.serve_connection(TokioIo::new(stream), answer).await {
+    if let Err(error) = protocols.serve_connection(TokioIo::new(stream), service).await {
         log::debug!("client connection closed with an error", "error" => error.to_string());
     }
 }
 
-fn is_call(request: &Request<Incoming>) -> bool {
+fn is_grpc(request: &Request<Incoming>) -> bool {
     let kind = request.headers().get(CONTENT_TYPE);
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }

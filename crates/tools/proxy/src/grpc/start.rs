@@ -13,11 +13,11 @@ use quoin_log as log;
 use quoin_tls::{Acceptor, BoundSocket, SocketListener};
 use tokio::time::sleep;
 
-use crate::grpc::members::Members;
+use crate::grpc::members::ProxyMembers;
 use crate::grpc::namespace::Namespace;
-use crate::grpc::pages::Pages;
-use crate::grpc::proxy::Proxy;
-use crate::grpc::serve::{Limits, Listener, accept_all};
+use crate::grpc::pages::HttpEndpoints;
+use crate::grpc::proxy::GrpcProxy;
+use crate::grpc::serve::{ProxyHttp2Settings, ProxyListener, accept_all};
 use crate::grpc::settings::{self, Served, duration};
 use crate::grpc::upstream::Upstream;
 
@@ -61,24 +61,24 @@ pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result
     };
     let upstream = Arc::new(Upstream::connect(options).map_err(failed)?);
     let advertised = flags.text("advertise-client-url");
-    let members = Members::new(advertised.clone());
+    let members = ProxyMembers::new(advertised.clone());
     let namespace = Namespace::new(flags.text("namespace"));
     let orders_reads = flags.bool("experimental-serializable-ordering");
     if orders_reads {
         await_leader(&upstream).await;
     }
     begin_upkeep(flags, &upstream, &namespace, &members);
-    let proxy = Arc::new(Proxy::new(upstream, namespace, members, orders_reads));
+    let proxy = Arc::new(GrpcProxy::new(upstream, namespace, members, orders_reads));
     let own = if advertised.is_empty() { None } else { Some(own_client(advertised, &served)?) };
     let has_profiles = flags.bool("enable-pprof");
     if has_profiles {
         log::info!("gRPC proxy enabled pprof", "path" => "/debug/pprof");
     }
     let tls = tls.unwrap_or_default();
-    let pages = Arc::new(Pages { proxy, endpoints, tls, own, has_profiles });
+    let pages = Arc::new(HttpEndpoints { proxy, endpoints, tls, self_client: own, has_profiles });
 
     let interval = duration(flags, "grpc-keepalive-interval");
-    let limits = Limits {
+    let limits = ProxyHttp2Settings {
         streams_max: settings::streams_max(flags),
         keep_alive_interval: Some(interval).filter(|interval| !interval.is_zero()),
         keep_alive_timeout: duration(flags, "grpc-keepalive-timeout"),
@@ -86,7 +86,7 @@ pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result
     if let Some(listener) = listen_for_metrics(&flags.text("metrics-addr"), acceptor.as_ref())? {
         tokio::spawn(accept_all(listener, Arc::clone(&pages), limits));
     }
-    let listener = Listener { socket, tls: acceptor, takes_calls: true };
+    let listener = ProxyListener { socket, tls: acceptor, serves_grpc: true };
     log::info!("started gRPC proxy", "address" => address);
     on_ready();
     accept_all(listener, pages, limits).await;
@@ -98,7 +98,7 @@ fn begin_upkeep(
     flags: &FlagValues,
     upstream: &Arc<Upstream>,
     namespace: &Namespace,
-    members: &Members,
+    members: &ProxyMembers,
 ) {
     let interval = duration(flags, "endpoints-auto-sync-interval");
     if !interval.is_zero() {
@@ -154,7 +154,10 @@ fn attach(bound: io::Result<BoundSocket>, what: &str) -> Result<SocketListener, 
 }
 
 /// Binds the `--metrics-addr` listener, which serves only metrics and health.
-fn listen_for_metrics(url: &str, tls: Option<&Arc<Acceptor>>) -> Result<Option<Listener>, Exit> {
+fn listen_for_metrics(
+    url: &str,
+    tls: Option<&Arc<Acceptor>>,
+) -> Result<Option<ProxyListener>, Exit> {
     if url.is_empty() {
         return Ok(None);
     }
@@ -174,5 +177,5 @@ fn listen_for_metrics(url: &str, tls: Option<&Arc<Acceptor>>) -> Result<Option<L
     }
     log::info!("gRPC proxy listening for metrics", "address" => url.to_owned());
     let tls = tls.filter(|_| is_secure).cloned();
-    Ok(Some(Listener { socket, tls, takes_calls: false }))
+    Ok(Some(ProxyListener { socket, tls, serves_grpc: false }))
 }

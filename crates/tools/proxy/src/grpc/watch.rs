@@ -23,10 +23,10 @@ use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 
 use crate::grpc::broadcasts::{ClientWatch, NO_WATCH, ProgressReceiver, WATCH, WatchKey};
-use crate::grpc::cache::KeyRange;
+use crate::grpc::cache::ProxyKeyRange;
 use crate::grpc::messages::{decode, encode};
-use crate::grpc::outbox::Outbox;
-use crate::grpc::proxy::Proxy;
+use crate::grpc::outbox::WatchOutbox;
+use crate::grpc::proxy::GrpcProxy;
 
 const RANGE: &str = Rpc::Range.path();
 /// Timeout of the linearizable read of the current revision. A serializable read is the fallback.
@@ -43,24 +43,24 @@ static NEXT_STREAM: AtomicU64 = AtomicU64::new(0);
 
 /// A client's watch stream and its watches.
 struct WatchStream {
-    proxy: Arc<Proxy>,
+    proxy: Arc<GrpcProxy>,
     call: ForwardedCall,
     number: u64,
-    outbox: Arc<Outbox>,
+    outbox: Arc<WatchOutbox>,
     watches: BTreeMap<i64, WatchKey>,
     next_id: i64,
     /// The task that is responding to a progress request, if any.
     progress: Option<JoinHandle<()>>,
 }
 
-impl Proxy {
+impl GrpcProxy {
     /// Spawns a task that serves a client's watch stream, and returns the response stream.
     pub(crate) fn watch(
         self: &Arc<Self>,
         call: ForwardedCall,
         requests: Streaming<Bytes>,
     ) -> Responses {
-        let (outbox, responses) = Outbox::open();
+        let (outbox, responses) = WatchOutbox::open();
         let number = NEXT_STREAM.fetch_add(1, Ordering::Relaxed);
         let (proxy, watches) = (Arc::clone(self), BTreeMap::new());
         let (next_id, progress) = (0, None);
@@ -75,15 +75,15 @@ impl WatchStream {
         let outbox = Arc::clone(&self.outbox);
         loop {
             // Backpressure: stop reading requests while the client is not reading responses.
-            outbox.has_room().await;
+            outbox.wait_for_capacity().await;
             let request = tokio::select! {
                 request = requests.message() => request,
-                () = outbox.gone() => return,
+                () = outbox.closed() => return,
             };
             let served = match request {
                 Ok(Some(request)) => self.serve(&request).await,
                 // The client closed its sending side; its watches continue.
-                Ok(None) => return outbox.gone().await,
+                Ok(None) => return outbox.closed().await,
                 Err(status) => Err(status),
             };
             if let Err(status) = served {
@@ -154,14 +154,14 @@ impl WatchStream {
                 let header = Some(pb::ResponseHeader { revision, ..broadcasts.last_header() });
                 let response =
                     pb::WatchResponse { header, watch_id: NO_WATCH, ..Default::default() };
-                outbox.announce(encode(&response));
+                outbox.push_control(encode(&response));
             }
         }));
     }
 
     fn respond(&self, response: pb::WatchResponse) {
         let header = Some(self.proxy.broadcasts.last_header());
-        self.outbox.announce(encode(&pb::WatchResponse { header, ..response }));
+        self.outbox.push_control(encode(&pb::WatchResponse { header, ..response }));
     }
 
     /// Creates a watch. The inner error is a cancel reason for this watch; the outer error fails
@@ -191,8 +191,8 @@ impl WatchStream {
             }
             id => id,
         };
-        self.proxy.namespace.enter(&mut create.key, &mut create.range_end);
-        let range = KeyRange { key: create.key, end: create.range_end };
+        self.proxy.namespace.add_prefix(&mut create.key, &mut create.range_end);
+        let range = ProxyKeyRange { key: create.key, end: create.range_end };
         let now = match self.ask_now(&range).await {
             Err(status) if status.message() == Known::TooManyRequests.message() => {
                 match self.probe(&range).await {
@@ -240,7 +240,7 @@ impl WatchStream {
     }
 
     /// Reads `range` with the client's token to check permission and get the current revision.
-    async fn ask_now(&self, range: &KeyRange) -> Result<pb::ResponseHeader, Status> {
+    async fn ask_now(&self, range: &ProxyKeyRange) -> Result<pb::ResponseHeader, Status> {
         let request = pb::RangeRequest {
             key: range.key.clone(),
             range_end: range.end.clone(),
@@ -268,7 +268,7 @@ impl WatchStream {
 
     /// Creates a watch on `range` with the client's token and returns the first response. Dropping
     /// the stream cancels the watch.
-    async fn probe(&self, range: &KeyRange) -> Result<pb::WatchResponse, Status> {
+    async fn probe(&self, range: &ProxyKeyRange) -> Result<pb::WatchResponse, Status> {
         let (key, range_end) = (range.key.clone(), range.end.clone());
         let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
         let request_union = Some(RequestUnion::CreateRequest(create));
