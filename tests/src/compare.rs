@@ -91,7 +91,7 @@ impl Reply {
 
 impl Reply {
     /// Returns whether this is a transport failure or timeout, which always fails a comparison.
-    fn is_no_answer(&self) -> bool {
+    fn is_transport_failure(&self) -> bool {
         let lack = [Code::Unavailable, Code::Cancelled, Code::DeadlineExceeded, Code::Unknown];
         matches!(self, Self::Error(code, _) if lack.contains(&Code::from_i32(*code)))
     }
@@ -185,7 +185,7 @@ pub const KNOWN: &[Known] = &[
         reason: "a transaction with several errors reported a different one",
         explains: |request, reference, subject| {
             let is_txn = matches!(request, Request::Txn(_));
-            is_txn && is_late_fault(reference) && is_late_fault(subject)
+            is_txn && is_apply_error(reference) && is_apply_error(subject)
         },
     },
     Known {
@@ -207,7 +207,7 @@ pub const KNOWN: &[Known] = &[
 
 /// Normalizes the timing-dependent parts of a response: a lease's remaining TTL, and the order of
 /// listed leases, which follows their expiry times. Also sorts a lease's keys.
-fn timeless(reply: &Reply) -> Reply {
+fn normalize_timing(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     match &mut reply {
         Reply::TimeToLive(lease) if lease.ttl > 0 => {
@@ -224,7 +224,7 @@ fn timeless(reply: &Reply) -> Reply {
 
 /// Returns whether the response is an error that depends on the store's contents, as opposed to a
 /// request validation error.
-fn is_late_fault(reply: &Reply) -> bool {
+fn is_apply_error(reply: &Reply) -> bool {
     let Reply::Error(_, text) = reply else { return false };
     let texts = [
         "etcdserver: key not found",
@@ -248,10 +248,10 @@ pub enum Verdict {
 
 /// Compares two responses. `version` is the version of the reference etcd.
 pub fn judge(version: Version, request: &Request, reference: &Reply, subject: &Reply) -> Verdict {
-    if reference.is_no_answer() || subject.is_no_answer() {
+    if reference.is_transport_failure() || subject.is_transport_failure() {
         return Verdict::Different;
     }
-    if reference == subject || timeless(reference) == timeless(subject) {
+    if reference == subject || normalize_timing(reference) == normalize_timing(subject) {
         return Verdict::Equal;
     }
     let mut known = KNOWN.iter().filter(|known| version < known.fixed_in);

@@ -18,7 +18,7 @@ use crate::frames::{
 const BATCH: u32 = 64;
 const PATIENCE: Duration = Duration::from_secs(600);
 /// How often a writer thread checks the stop flag.
-const LOOK: Duration = Duration::from_millis(100);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A set of connections that send RPCs continuously until dropped.
 #[derive(Debug)]
@@ -31,14 +31,14 @@ pub struct Flood {
 /// Flow-control state shared by a connection's reader and writer threads. Only the writer writes to
 /// the socket, so that frames never interleave.
 #[derive(Debug, Default)]
-struct Room {
+struct FlowControl {
     state: Mutex<State>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    under_way: u32,
+    in_flight: u32,
     window_bytes: i64,
     /// Control frames (ACKs and window updates) that the reader queued for the writer.
     replies: Vec<u8>,
@@ -57,7 +57,7 @@ impl Flood {
     ///
     /// # Panics
     /// If a connection cannot be opened.
-    pub fn start(url: &str, connections: u32, under_way: u32, path: &str, message: &[u8]) -> Self {
+    pub fn start(url: &str, connections: u32, in_flight: u32, path: &str, message: &[u8]) -> Self {
         let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
         let message: Arc<[u8]> = [&[0], &length[..], message].concat().into();
@@ -67,14 +67,14 @@ impl Flood {
             let reader = RawConnection { stream: writer.stream.try_clone().expect("a socket") };
             let window_bytes = 65_535;
             let state = State { window_bytes, ..State::default() };
-            let room = Arc::new(Room { state: Mutex::new(state), changed: Condvar::new() });
+            let room = Arc::new(FlowControl { state: Mutex::new(state), changed: Condvar::new() });
             let (other, counted) = (Arc::clone(&room), Arc::clone(&answered));
             threads.push(std::thread::spawn(move || read(reader, &other, &counted)));
             let (path, message, stop) = (path.to_owned(), Arc::clone(&message), Arc::clone(&stop));
             threads.push(std::thread::spawn(move || {
                 let mut stream = 1;
                 while !stop.load(Ordering::Relaxed)
-                    && let Some(mut turn) = room.next(under_way, message.len())
+                    && let Some(mut turn) = room.next(in_flight, message.len())
                 {
                     if turn.has_batch {
                         turn.replies.extend(batch(&mut stream, &path, &message));
@@ -105,21 +105,21 @@ impl Drop for Flood {
     }
 }
 
-impl Room {
+impl FlowControl {
     /// Waits until there is something to write, or for at most `LOOK`. Returns `None` once the
     /// connection is closed.
-    fn next(&self, under_way: u32, message_bytes: usize) -> Option<Turn> {
+    fn next(&self, in_flight: u32, message_bytes: usize) -> Option<Turn> {
         let bytes = i64::from(BATCH) * i64::try_from(message_bytes).expect("a short message");
         let has_room =
-            |state: &State| state.under_way + BATCH <= under_way && state.window_bytes >= bytes;
+            |state: &State| state.in_flight + BATCH <= in_flight && state.window_bytes >= bytes;
         let is_idle =
             |state: &mut State| !state.is_over && state.replies.is_empty() && !has_room(state);
         let state = self.state.lock().expect("the mutex is not poisoned");
-        let waited = self.changed.wait_timeout_while(state, LOOK, is_idle);
+        let waited = self.changed.wait_timeout_while(state, STOP_POLL_INTERVAL, is_idle);
         let mut state = waited.expect("the mutex is not poisoned").0;
         let has_batch = has_room(&state);
         if has_batch {
-            state.under_way += BATCH;
+            state.in_flight += BATCH;
             state.window_bytes -= bytes;
         }
         let replies = std::mem::take(&mut state.replies);
@@ -145,14 +145,14 @@ fn batch(stream: &mut u32, path: &str, message: &[u8]) -> Vec<u8> {
 
 /// Reads frames until the connection closes, counting completed RPCs and replenishing the
 /// flow-control window.
-fn read(mut from: RawConnection, room: &Room, answered: &AtomicU64) {
+fn read(mut from: RawConnection, room: &FlowControl, answered: &AtomicU64) {
     let mut taken_bytes = 0;
     while let Ok(Some(frame)) = from.next(PATIENCE) {
         let is_end = matches!(frame.kind, HEADERS | DATA) && frame.flags & END_STREAM != 0;
         let reply = match frame.kind {
             _ if is_end || frame.kind == RST_STREAM => {
                 answered.fetch_add(1, Ordering::Relaxed);
-                room.change(|state| state.under_way = state.under_way.saturating_sub(1));
+                room.change(|state| state.in_flight = state.in_flight.saturating_sub(1));
                 None
             }
             DATA => {

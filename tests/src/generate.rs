@@ -102,7 +102,7 @@ impl Generator {
             740..970 => {
                 let mut txn = self.txn(0);
                 if deletes(&txn) {
-                    keep_nothing(&mut txn);
+                    clear_ignore_flags(&mut txn);
                 }
                 Request::Txn(txn)
             }
@@ -433,11 +433,11 @@ fn deletes(txn: &TxnRequest) -> bool {
 /// Clears `ignore_value` and `ignore_lease` on all puts. Every etcd version panics on such a put if
 /// the same transaction deletes its key first, because the check before the transaction still sees
 /// the key.
-fn keep_nothing(txn: &mut TxnRequest) {
+fn clear_ignore_flags(txn: &mut TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {
             Some(Op::RequestPut(put)) => (put.ignore_value, put.ignore_lease) = (false, false),
-            Some(Op::RequestTxn(txn)) => keep_nothing(txn),
+            Some(Op::RequestTxn(txn)) => clear_ignore_flags(txn),
             Some(Op::RequestDeleteRange(_) | Op::RequestRange(_)) | None => {}
         }
     }

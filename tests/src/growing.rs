@@ -19,16 +19,16 @@ const NOT_YET: [&str; 3] = ["unhealthy cluster", "in sync with leader", "connect
 
 /// The running members of a resizable cluster.
 #[derive(Debug)]
-pub struct Growing {
+pub struct ResizableCluster {
     /// The configuration and process of each member.
     pub members: Vec<(Member, Server)>,
     // Declared last, so that the processes are killed before their files are removed.
     dir: TempDir,
 }
 
-impl Growing {
+impl ResizableCluster {
     /// Bootstraps a single-member cluster.
-    pub fn found(program: &Path, settings: &[(&'static str, &str)]) -> Self {
+    pub fn bootstrap(program: &Path, settings: &[(&'static str, &str)]) -> Self {
         let dir = TempDir::new("members");
         let mut member = Member::alone(dir.path(), "m1");
         member.settings.extend(settings.iter().map(|(key, value)| (*key, (*value).to_owned())));
@@ -56,7 +56,7 @@ impl Growing {
         let peers = format!("--peer-urls={}", member.advertised_peer_url);
         let mut args = vec!["member", "add", &member.name, &peers];
         args.extend(options);
-        let said = when_possible(&self.ctl(0), &args);
+        let said = retry_until_ready(&self.ctl(0), &args);
         let cluster = said.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
         let cluster = cluster.unwrap_or_else(|| panic!("{said}"));
         member.initial_cluster = cluster.trim_matches('"').to_owned();
@@ -114,7 +114,7 @@ impl Growing {
     /// If the process does not exit successfully on its own.
     pub fn shrink(&mut self, position: usize, asked: usize) {
         let id = self.id(position, asked);
-        let said = when_possible(&self.ctl(asked), &["member", "remove", &id]);
+        let said = retry_until_ready(&self.ctl(asked), &["member", "remove", &id]);
         assert!(said.contains("removed from cluster"), "{said}");
         let (_, mut server) = self.members.remove(position);
         let status = server.wait_exit(PATIENCE);
@@ -130,7 +130,7 @@ fn start(member: &Member, program: &Path, dir: &Path) -> Server {
 ///
 /// # Panics
 /// If the retries time out or the command fails with another error.
-pub fn when_possible(ctl: &Etcdctl, args: &[&str]) -> String {
+pub fn retry_until_ready(ctl: &Etcdctl, args: &[&str]) -> String {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let outcome = ctl.run(args);

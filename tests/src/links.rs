@@ -86,7 +86,7 @@ pub fn cut(from: usize, to: usize) {
 ///
 /// # Panics
 /// If the link was not cut.
-pub fn mend(from: usize, to: usize) {
+pub fn heal(from: usize, to: usize) {
     ip(&["rule", "del", "pref", CUT, "from", &address(from), "to", &address(to), "blackhole"]);
 }
 

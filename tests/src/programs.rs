@@ -80,7 +80,7 @@ pub fn etcd_version(program: &Path) -> Version {
 }
 
 /// Returns whether a server binary is upstream etcd rather than quoin, judging by `--version`.
-pub fn is_original(program: &Path) -> bool {
+pub fn is_upstream(program: &Path) -> bool {
     !output_of(program, "--version").contains("quoin")
 }
 

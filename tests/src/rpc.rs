@@ -27,7 +27,7 @@ pub type Lock = LockClient<Channel>;
 pub type Election = ElectionClient<Channel>;
 
 /// Maximum message size of the KV client, in both directions.
-const MAX_ANSWER_BYTES: usize = 64 << 20;
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Returns a channel that connects lazily, reconnects after failures, and limits each RPC to
 /// `timeout`.
@@ -42,8 +42,8 @@ pub fn channel(url: &str, timeout: Duration) -> Channel {
 /// Creates a KV client with raised message size limits.
 pub fn kv(channel: Channel) -> Kv {
     KvClient::new(channel)
-        .max_decoding_message_size(MAX_ANSWER_BYTES)
-        .max_encoding_message_size(MAX_ANSWER_BYTES)
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
 /// Creates a Maintenance client.

@@ -29,7 +29,7 @@ const TIME_TO_LIVE: Duration = Duration::from_secs(15);
 const RENEWAL_PAUSE: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Probability that a client abandons a lease in a given round.
-const GIVEN_UP_PERCENT: u64 = 20;
+const ABANDON_PERCENT: u64 = 20;
 /// How long an abandoned lease may linger. A new leader resets every lease's TTL.
 const END_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -39,7 +39,7 @@ pub struct Summary {
     /// Leases that were kept alive until the end.
     pub kept: usize,
     /// Leases that were abandoned and expired.
-    pub given_up: usize,
+    pub abandoned: usize,
     /// Leases that expired because the cluster was unavailable for longer than their TTL.
     pub out_of_reach: usize,
     /// Acknowledged renewals.
@@ -119,7 +119,7 @@ async fn settle(url: &str, mut tenants: Vec<Tenant>) -> Result<Summary, String> 
     end(url, &kept).await?;
     let mut summary = Summary { kept: kept.len(), ..Summary::default() };
     for tenant in &tenants {
-        summary.given_up += tenant.summary.given_up;
+        summary.abandoned += tenant.summary.abandoned;
         summary.out_of_reach += tenant.summary.out_of_reach;
         summary.renewals += tenant.summary.renewals;
     }
@@ -194,9 +194,9 @@ impl Tenant {
                 Err(_) => RENEWAL_PAUSE / 20,
             };
             let ids: Vec<i64> = self.leases.keys().copied().collect();
-            if !ids.is_empty() && self.rng.chance(GIVEN_UP_PERCENT) {
+            if !ids.is_empty() && self.rng.chance(ABANDON_PERCENT) {
                 self.leases.remove(self.rng.pick(&ids));
-                self.summary.given_up += 1;
+                self.summary.abandoned += 1;
             }
             tokio::time::sleep(pause).await;
         }

@@ -278,7 +278,7 @@ impl Line<'_> {
 
     async fn of_members(&self) -> Option<String> {
         let mut cluster = ClusterClient::new(self.channel.clone());
-        let mut upkeep = MaintenanceClient::new(self.channel.clone());
+        let mut maintenance = MaintenanceClient::new(self.channel.clone());
         Some(match self.what {
             "members" => {
                 let request = self.by(MemberListRequest { linearizable: true });
@@ -289,24 +289,24 @@ impl Line<'_> {
                 ask!(self cluster.member_remove(MemberRemoveRequest { id }))
             }
             "member-status" => {
-                let answer = upkeep.status(self.by(StatusRequest {})).await;
+                let answer = maintenance.status(self.by(StatusRequest {})).await;
                 show(answer, |answer| *answer = StatusResponse::default())
             }
-            "alarms" => ask!(self upkeep.alarm(AlarmRequest::default())),
+            "alarms" => ask!(self maintenance.alarm(AlarmRequest::default())),
             "alarm-clear" => {
-                ask!(self upkeep.alarm(AlarmRequest { action: 2, ..Default::default() }))
+                ask!(self maintenance.alarm(AlarmRequest { action: 2, ..Default::default() }))
             }
-            "defragment" => ask!(self upkeep.defragment(DefragmentRequest {})),
-            "hash" => show(upkeep.hash(self.by(HashRequest {})).await, |it| it.hash = 0),
-            "hash-kv" => ask!(self upkeep.hash_kv(HashKvRequest { revision: 0 })),
-            "snapshot" => match upkeep.snapshot(self.by(SnapshotRequest {})).await {
+            "defragment" => ask!(self maintenance.defragment(DefragmentRequest {})),
+            "hash" => show(maintenance.hash(self.by(HashRequest {})).await, |it| it.hash = 0),
+            "hash-kv" => ask!(self maintenance.hash_kv(HashKvRequest { revision: 0 })),
+            "snapshot" => match maintenance.snapshot(self.by(SnapshotRequest {})).await {
                 Ok(stream) => match stream.into_inner().message().await {
                     Ok(_) => "a snapshot".to_owned(),
                     Err(status) => refused(&status),
                 },
                 Err(status) => refused(&status),
             },
-            "move-leader" => ask!(self upkeep.move_leader(MoveLeaderRequest { target_id: 1 })),
+            "move-leader" => ask!(self maintenance.move_leader(MoveLeaderRequest { target_id: 1 })),
             _ => return None,
         })
     }

@@ -23,7 +23,7 @@ const LATE: Duration = Duration::from_secs(10);
 
 /// Everything that one watcher received.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Told {
+pub struct WatcherRecord {
     /// The assigned watch ID; negative if the server rejected the watcher.
     pub watch_id: i64,
     /// The cancel reason and compact revision, if the watcher was canceled.
@@ -37,7 +37,7 @@ pub struct Told {
 pub struct Watching {
     stream: WatchStream,
     /// One record per watcher, in creation order.
-    told: Vec<Told>,
+    records: Vec<WatcherRecord>,
     /// Maps a watch ID to its index in `told`.
     positions: BTreeMap<i64, usize>,
     fragments: Vec<bool>,
@@ -50,11 +50,11 @@ impl Watching {
     /// # Errors
     /// If the server does not respond.
     pub async fn open(channel: Channel, first: WatchCreateRequest) -> Result<Self, String> {
-        let (told, positions, fragments) = (Vec::new(), BTreeMap::new(), vec![first.fragment]);
+        let (records, positions, fragments) = (Vec::new(), BTreeMap::new(), vec![first.fragment]);
         let opened = tokio::time::timeout(PATIENCE, WatchStream::open(channel, first));
         let opened = opened.await.map_err(|_| "the stream does not open".to_owned())?;
         let stream = opened.map_err(|status| status.to_string())?;
-        let mut watching = Self { stream, told, positions, fragments };
+        let mut watching = Self { stream, records, positions, fragments };
         watching.answered().await?;
         Ok(watching)
     }
@@ -71,7 +71,7 @@ impl Watching {
 
     /// Waits until the server has responded to every create request.
     async fn answered(&mut self) -> Result<(), String> {
-        while self.told.len() < self.fragments.len() {
+        while self.records.len() < self.fragments.len() {
             let response = self.next(PATIENCE).await?.ok_or("no response")?;
             self.take(response)?;
         }
@@ -103,8 +103,8 @@ impl Watching {
     ///
     /// # Errors
     /// If the server violates the watch protocol.
-    pub async fn wait_for(&mut self, said: usize) -> Result<(), String> {
-        while self.said() < said {
+    pub async fn wait_for(&mut self, received: usize) -> Result<(), String> {
+        while self.received() < received {
             let Some(response) = self.next(LATE).await? else { return Ok(()) };
             self.take(response)?;
         }
@@ -112,18 +112,18 @@ impl Watching {
     }
 
     /// Returns the number of events and cancellations received.
-    pub fn said(&self) -> usize {
-        self.count() + self.told.iter().filter(|told| told.canceled.is_some()).count()
+    pub fn received(&self) -> usize {
+        self.count() + self.records.iter().filter(|records| records.canceled.is_some()).count()
     }
 
     /// Returns the number of events received.
     pub fn count(&self) -> usize {
-        self.told.iter().map(|told| told.events.len()).sum()
+        self.records.iter().map(|records| records.events.len()).sum()
     }
 
     /// Returns the record of each watcher, in creation order.
-    pub fn told(&self) -> &[Told] {
-        &self.told
+    pub fn records(&self) -> &[WatcherRecord] {
+        &self.records
     }
 
     /// Returns the next response, or `None` on timeout. A closed stream is an error.
@@ -134,11 +134,11 @@ impl Watching {
     fn take(&mut self, response: WatchResponse) -> Result<(), String> {
         if response.created {
             let watch_id = response.watch_id;
-            if watch_id >= 0 && self.positions.insert(watch_id, self.told.len()).is_some() {
+            if watch_id >= 0 && self.positions.insert(watch_id, self.records.len()).is_some() {
                 return Err(format!("watch ID {watch_id} was assigned twice"));
             }
             let canceled = cancellation(&response);
-            self.told.push(Told { watch_id, canceled, events: response.events });
+            self.records.push(WatcherRecord { watch_id, canceled, events: response.events });
             return Ok(());
         }
         if response.watch_id == -1 && response.events.is_empty() {
@@ -147,14 +147,14 @@ impl Watching {
         let position = self.positions.get(&response.watch_id).copied();
         let position =
             position.ok_or_else(|| format!("response for an unknown watcher: {response:?}"))?;
-        let told = &mut self.told[position];
+        let records = &mut self.records[position];
         if let Some(canceled) = cancellation(&response)
-            && told.canceled.replace(canceled).is_some()
+            && records.canceled.replace(canceled).is_some()
         {
             return Err(format!("canceled twice: {response:?}"));
         }
         let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        let joins = told.events.last().zip(response.events.first());
+        let joins = records.events.last().zip(response.events.first());
         let may_join = self.fragments[position];
         if joins.is_some_and(|(last, first)| {
             let (last, first) = (revision(last), revision(first));
@@ -162,7 +162,7 @@ impl Watching {
         }) {
             return Err(format!("out of order or cut within a revision: {response:?}"));
         }
-        told.events.extend(response.events);
+        records.events.extend(response.events);
         Ok(())
     }
 }
@@ -176,7 +176,11 @@ fn cancellation(response: &WatchResponse) -> Option<(String, i64)> {
 ///
 /// # Errors
 /// Describes the first watcher that differs.
-pub fn compare(reference: &[Told], subject: &[Told], compacted: bool) -> Result<(), String> {
+pub fn compare(
+    reference: &[WatcherRecord],
+    subject: &[WatcherRecord],
+    compacted: bool,
+) -> Result<(), String> {
     if reference.len() != subject.len() {
         return Err(format!("{} watchers and {}", reference.len(), subject.len()));
     }
@@ -187,7 +191,9 @@ pub fn compare(reference: &[Told], subject: &[Told], compacted: bool) -> Result<
             let (one, other) = (&one.events[first], &other.events[first]);
             return Err(format!("watcher {position}, event {first}: {one:?}\nsubject: {other:?}"));
         }
-        let heads = |told: &Told| (told.watch_id, told.canceled.clone(), told.events.len());
+        let heads = |records: &WatcherRecord| {
+            (records.watch_id, records.canceled.clone(), records.events.len())
+        };
         let (one_head, other_head) = (heads(one), heads(other));
         if one_head != other_head {
             let longer = if one.events.len() > other.events.len() { one } else { other };

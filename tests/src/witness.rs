@@ -41,11 +41,11 @@ impl Witnesses {
             runtime().block_on(async {
                 let watch = |number| watch(number, endpoints.clone(), Arc::clone(&until));
                 let watchers: Vec<_> = (0..WITNESSES).map(|it| tokio::spawn(watch(it))).collect();
-                let mut told = Vec::new();
+                let mut received = Vec::new();
                 for watcher in watchers {
-                    told.push(watcher.await.expect("a watcher does not panic"));
+                    received.push(watcher.await.expect("a watcher does not panic"));
                 }
-                told
+                received
             })
         });
         Self { last, thread }
@@ -64,14 +64,14 @@ impl Witnesses {
         let last = expected.last().map_or(1, |(revision, ..)| *revision);
         self.last.store(last, Ordering::Release);
         let all = self.thread.join().expect("the watchers do not panic");
-        for (number, told) in all.into_iter().enumerate() {
-            let mut told = told.map_err(|text| format!("watcher {number}: {text}"))?;
+        for (number, received) in all.into_iter().enumerate() {
+            let mut received = received.map_err(|text| format!("watcher {number}: {text}"))?;
             // Sort, because the order of events within a revision is unspecified.
-            told.sort_unstable();
-            let length = told.len().max(expected.len());
-            let differ = (0..length).find(|&at| told.get(at) != expected.get(at));
+            received.sort_unstable();
+            let length = received.len().max(expected.len());
+            let differ = (0..length).find(|&at| received.get(at) != expected.get(at));
             if let Some(at) = differ {
-                let (heard, happened) = (told.get(at), expected.get(at));
+                let (heard, happened) = (received.get(at), expected.get(at));
                 return Err(format!("watcher {number} received {heard:?}, expected {happened:?}"));
             }
         }
@@ -96,16 +96,16 @@ async fn watch(
     endpoints: Vec<String>,
     last: Arc<AtomicI64>,
 ) -> Result<Vec<Event>, String> {
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     let mut next = 2;
     let mut late = None;
     for attempt in number.. {
         let url = &endpoints[attempt % endpoints.len()];
-        follow(url, &mut next, &last, &mut told).await?;
+        follow(url, &mut next, &last, &mut received).await?;
         let until = last.load(Ordering::Acquire);
         if until > 0 {
             if next > until {
-                return Ok(told);
+                return Ok(received);
             }
             let since = late.get_or_insert_with(Instant::now);
             if since.elapsed() > PATIENCE {
@@ -123,7 +123,7 @@ async fn follow(
     url: &str,
     next: &mut i64,
     last: &AtomicI64,
-    told: &mut Vec<Event>,
+    received: &mut Vec<Event>,
 ) -> Result<(), String> {
     let mut end = PREFIX.as_bytes().to_vec();
     end.iter_mut().for_each(|byte| *byte += 1);
@@ -153,9 +153,9 @@ async fn follow(
             }
             let value = String::from_utf8_lossy(&kv.value).into_owned();
             let value = (!is_deletion).then_some(value);
-            told.push((revision, key, value));
+            received.push((revision, key, value));
         }
         // A revision's events are never split across responses, so resume at the next revision.
-        *next = told.last().map_or(*next, |(revision, ..)| revision + 1).max(*next);
+        *next = received.last().map_or(*next, |(revision, ..)| revision + 1).max(*next);
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quoin_api::etcdserverpb::PutRequest;
 use quoin_tests::cluster::{Cluster, leader_known_to};
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::growing::when_possible;
+use quoin_tests::growing::retry_until_ready;
 use quoin_tests::load::runtime;
 use quoin_tests::{programs, rpc};
 
@@ -33,7 +33,9 @@ fn catch_up(setting: &'static str, value: &str) -> (String, Duration) {
     let follower = (leader + 1) % 3;
     let count = || {
         let ctl = Etcdctl::new(&programs::subject_etcdctl(), &urls[follower..=follower]);
-        when_possible(&ctl, &["get", "key", "--prefix", "--keys-only"]).split_whitespace().count()
+        retry_until_ready(&ctl, &["get", "key", "--prefix", "--keys-only"])
+            .split_whitespace()
+            .count()
     };
     write(&urls[leader], 0..KEYS - 50);
     assert_eq!(count(), KEYS - 50);

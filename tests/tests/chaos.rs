@@ -32,10 +32,11 @@ const SNAPSHOT_COUNT: &str = "300";
 const SCRUB_INTERVAL: &str = "2000000000";
 /// Log messages that show a member is intact: a scrub found no corruption, or the member was
 /// rebuilt.
-const IS_WHOLE: [&str; 2] = ["scrub found no corruption", "rebuilt this member from its peers"];
+const INTACT_MESSAGES: [&str; 2] =
+    ["scrub found no corruption", "rebuilt this member from its peers"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Misfortune {
+enum ChaosFault {
     /// One member is killed, or occasionally two or all three.
     Killed,
     Paused,
@@ -48,7 +49,7 @@ enum Misfortune {
     /// Two members are partitioned from each other, but both can reach the third.
     Bridge,
     /// One byte is corrupted in one member's files.
-    Damaged,
+    Corrupted,
     /// A third of the packets to one member are dropped.
     Lossy,
     /// One member's file writes fail until it exits.
@@ -57,22 +58,22 @@ enum Misfortune {
 
 /// The repeating fault schedule. Every kind occurs early, and common faults dominate: 20 kills, 6
 /// partitions, 6 pauses, 2 corruptions, 1 period of packet loss and 1 full disk.
-const MISFORTUNES: [Misfortune; 36] = {
-    use Misfortune::{Bridge, Damaged, Deaf, Full, Killed, Lossy, Mute, Paused, Split};
+const FAULT_SCHEDULE: [ChaosFault; 36] = {
+    use ChaosFault::{Bridge, Corrupted, Deaf, Full, Killed, Lossy, Mute, Paused, Split};
     [
-        Killed, Split, Damaged, Paused, Mute, Killed, Bridge, Killed, Deaf, Lossy, Full, Killed,
-        Paused, Killed, Killed, Split, Killed, Killed, Paused, Killed, Killed, Killed, Damaged,
+        Killed, Split, Corrupted, Paused, Mute, Killed, Bridge, Killed, Deaf, Lossy, Full, Killed,
+        Paused, Killed, Killed, Split, Killed, Killed, Paused, Killed, Killed, Killed, Corrupted,
         Killed, Killed, Paused, Killed, Bridge, Killed, Killed, Paused, Killed, Killed, Killed,
         Paused, Killed,
     ]
 };
 
-impl Misfortune {
+impl ChaosFault {
     /// Returns the directed links, as (from, to), that this fault cuts.
     fn links(self, victim: usize) -> Vec<(usize, usize)> {
         let others = [(victim + 1) % MEMBERS, (victim + 2) % MEMBERS];
         match self {
-            Self::Killed | Self::Paused | Self::Damaged | Self::Lossy | Self::Full => Vec::new(),
+            Self::Killed | Self::Paused | Self::Corrupted | Self::Lossy | Self::Full => Vec::new(),
             Self::Split => {
                 others.iter().flat_map(|other| [(victim, *other), (*other, victim)]).collect()
             }
@@ -103,19 +104,19 @@ fn guarantees_hold_under_faults() {
     let load = Load::start(&cluster.endpoints(), &mut rng);
     let witnesses = Witnesses::start(&cluster.endpoints());
     let tenants = Tenants::start(&cluster.endpoints(), &mut rng);
-    let mut met: BTreeMap<Misfortune, usize> = BTreeMap::new();
+    let mut met: BTreeMap<ChaosFault, usize> = BTreeMap::new();
     for cycle in 0..cycles {
-        let misfortune = MISFORTUNES[cycle % MISFORTUNES.len()];
-        let changes_network = misfortune == Misfortune::Lossy || !misfortune.links(0).is_empty();
+        let fault = FAULT_SCHEDULE[cycle % FAULT_SCHEDULE.len()];
+        let changes_network = fault == ChaosFault::Lossy || !fault.links(0).is_empty();
         if changes_network && !links::is_inside() {
             continue;
         }
         let victim = usize::try_from(rng.below(3)).expect("small");
-        strike(&mut cluster, misfortune, victim, &mut rng)
+        inject(&mut cluster, fault, victim, &mut rng)
             .unwrap_or_else(|text| panic!("QUOIN_SEED={seed} cycle {cycle}: {text}"));
-        *met.entry(misfortune).or_default() += 1;
+        *met.entry(fault).or_default() += 1;
         pause(&mut rng, 0, 600);
-        if (cycle + 1) % MISFORTUNES.len() == 0 {
+        if (cycle + 1) % FAULT_SCHEDULE.len() == 0 {
             println!("{} of {cycles} faults", cycle + 1);
         }
     }
@@ -148,14 +149,14 @@ fn pause(rng: &mut Rng, low: i64, high: i64) {
 }
 
 /// Injects one fault at member `victim` and waits until the fault is over.
-fn strike(
+fn inject(
     cluster: &mut Cluster,
-    misfortune: Misfortune,
+    fault: ChaosFault,
     victim: usize,
     rng: &mut Rng,
 ) -> Result<(), String> {
-    match misfortune {
-        Misfortune::Killed => {
+    match fault {
+        ChaosFault::Killed => {
             let count = *rng.pick(&[1, 1, 1, 1, 1, 1, 1, 2, 2, MEMBERS]);
             let victims: Vec<usize> = (0..count).map(|step| (victim + step) % MEMBERS).collect();
             victims.iter().for_each(|victim| cluster.kill(*victim));
@@ -165,25 +166,25 @@ fn strike(
                 cluster.wait_ready(victim, RETURN_TIMEOUT)?;
             }
         }
-        Misfortune::Paused => {
+        ChaosFault::Paused => {
             cluster.server(victim).signal(Signal::STOP);
             pause(rng, 100, 3000);
             cluster.server(victim).signal(Signal::CONT);
         }
-        Misfortune::Damaged => {
+        ChaosFault::Corrupted => {
             cluster.kill(victim);
-            let file = damage(&cluster.members[victim].data_dir, rng);
+            let file = corrupt_random_byte(&cluster.members[victim].data_dir, rng);
             cluster.spawn(victim);
             let back = cluster.wait_ready(victim, RETURN_TIMEOUT);
-            let back = back.and_then(|()| wait_until_whole(cluster.server(victim)));
+            let back = back.and_then(|()| wait_until_intact(cluster.server(victim)));
             back.map_err(|text| format!("{} was corrupted: {text}", file.display()))?;
         }
-        Misfortune::Lossy => {
+        ChaosFault::Lossy => {
             links::lose_packets(victim, 33);
             pause(rng, 1000, 3000);
             links::lose_no_packets();
         }
-        Misfortune::Full => {
+        ChaosFault::Full => {
             let server = cluster.server(victim);
             let limit = Rlimit { current: Some(0), ..getrlimit(Resource::Fsize) };
             prlimit(Some(server.pid()), Resource::Fsize, limit).map_err(|it| it.to_string())?;
@@ -191,11 +192,11 @@ fn strike(
             cluster.spawn(victim);
             cluster.wait_ready(victim, RETURN_TIMEOUT)?;
         }
-        Misfortune::Split | Misfortune::Mute | Misfortune::Deaf | Misfortune::Bridge => {
-            let links = misfortune.links(victim);
+        ChaosFault::Split | ChaosFault::Mute | ChaosFault::Deaf | ChaosFault::Bridge => {
+            let links = fault.links(victim);
             links.iter().for_each(|(from, to)| links::cut(*from, *to));
             pause(rng, 300, 3000);
-            links.iter().for_each(|(from, to)| links::mend(*from, *to));
+            links.iter().for_each(|(from, to)| links::heal(*from, *to));
         }
     }
     Ok(())
@@ -203,9 +204,9 @@ fn strike(
 
 /// Waits until the member is free of corruption. If the next fault corrupted a second member first,
 /// data could be lost for good.
-fn wait_until_whole(server: &mut Server) -> Result<(), String> {
+fn wait_until_intact(server: &mut Server) -> Result<(), String> {
     let began = Instant::now();
-    while !IS_WHOLE.iter().any(|text| server.log_text().contains(text)) {
+    while !INTACT_MESSAGES.iter().any(|text| server.log_text().contains(text)) {
         if began.elapsed() > RETURN_TIMEOUT {
             return Err(format!(
                 "the member logged neither a clean scrub nor a rebuild\n{}",
@@ -219,7 +220,7 @@ fn wait_until_whole(server: &mut Server) -> Result<(), String> {
 }
 
 /// Flips one bit in a random WAL or store file of a stopped member. Returns the file's path.
-fn damage(data_dir: &Path, rng: &mut Rng) -> PathBuf {
+fn corrupt_random_byte(data_dir: &Path, rng: &mut Rng) -> PathBuf {
     let mut files = Vec::new();
     for dir in ["member/wal", "member/store"] {
         let entries = std::fs::read_dir(data_dir.join(dir)).expect("the member has run");

@@ -16,7 +16,7 @@ use quoin_tests::certificates::Authority;
 use quoin_tests::checker::check;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::growing::{Growing, when_possible};
+use quoin_tests::growing::{ResizableCluster, retry_until_ready};
 use quoin_tests::history::current_revision;
 use quoin_tests::load::{Load, read_everywhere, runtime};
 use quoin_tests::programs::{self, Version};
@@ -63,7 +63,7 @@ fn full_circle(with_tls: bool) {
     let everyone = founders.iter().chain([&first, &second, &third]).chain(&successors);
     let urls: Vec<String> = everyone.map(|member| member.client_url.clone()).collect();
 
-    let mut cluster = Growing::of(found(&mut founders, &etcd, dir.path()), dir);
+    let mut cluster = ResizableCluster::of(found(&mut founders, &etcd, dir.path()), dir);
     let load = Load::start(&urls, &mut Rng::new(seed));
     check_same(&cluster, "founded by etcd");
     join(&mut cluster, first, &ours);
@@ -103,7 +103,7 @@ fn settings(program: &Path) -> Vec<(&'static str, String)> {
         settings.push(("feature-gates", "InitialCorruptCheck=true"));
         settings.push(("corrupt-check-time", "3000000000"));
     }
-    if !programs::is_original(program) {
+    if !programs::is_upstream(program) {
         // Forces a joining member to need a snapshot.
         settings.push(("snapshot-catchup-entries", "5"));
     }
@@ -138,19 +138,19 @@ fn found(members: &mut [Member], program: &Path, dir: &Path) -> Vec<(Member, Ser
 }
 
 /// Adds a member as a learner and promotes it.
-fn join(cluster: &mut Growing, member: Member, program: &Path) {
+fn join(cluster: &mut ResizableCluster, member: Member, program: &Path) {
     let name = member.name.clone();
     let id = cluster.join(member, program, &["--learner"]);
-    when_possible(&cluster.ctl(0), &["member", "promote", &id]);
+    retry_until_ready(&cluster.ctl(0), &["member", "promote", &id]);
     check_same(cluster, &format!("{name} votes"));
 }
 
-fn position(cluster: &Growing, name: &str) -> usize {
+fn position(cluster: &ResizableCluster, name: &str) -> usize {
     let position = cluster.members.iter().position(|(member, _)| member.name == name);
     position.unwrap_or_else(|| panic!("{name} is not a member"))
 }
 
-fn lead(cluster: &Growing, name: &str) {
+fn lead(cluster: &ResizableCluster, name: &str) {
     let position = position(cluster, name);
     let id = cluster.id(position, 0);
     Etcdctl::new(&programs::reference_etcdctl(), &cluster.urls()).ok(&["move-leader", &id]);
@@ -158,7 +158,7 @@ fn lead(cluster: &Growing, name: &str) {
     check_same(cluster, &format!("{name} leads"));
 }
 
-fn remove(cluster: &mut Growing, name: &str) {
+fn remove(cluster: &mut ResizableCluster, name: &str) {
     let position = position(cluster, name);
     // Send the request to the next member, because the removed one may exit before it responds.
     cluster.shrink(position, (position + 1) % cluster.members.len());
@@ -167,7 +167,7 @@ fn remove(cluster: &mut Growing, name: &str) {
 
 /// Asserts that all members have the same hash at the current revision, and that no alarm is
 /// raised.
-fn check_same(cluster: &Growing, step: &str) {
+fn check_same(cluster: &ResizableCluster, step: &str) {
     let urls = cluster.urls();
     let (revision, hashes) = runtime().block_on(async {
         let revision = patiently(async || {
@@ -182,7 +182,7 @@ fn check_same(cluster: &Growing, step: &str) {
     });
     println!("{step}: {} members, revision {revision}, hashes {hashes:?}", urls.len());
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{step}: {hashes:?}");
-    assert_eq!(when_possible(&cluster.ctl(0), &["alarm", "list"]), "", "{step}");
+    assert_eq!(retry_until_ready(&cluster.ctl(0), &["alarm", "list"]), "", "{step}");
 }
 
 /// Retries `ask` until it succeeds, since a member may lag or have no leader.

@@ -20,7 +20,7 @@ const SOON: Duration = Duration::from_secs(20);
 /// Timeout for a whole test.
 const LONGEST: Duration = Duration::from_secs(90);
 /// An RPC that has not returned after this long is considered blocked.
-const WHILE: Duration = Duration::from_millis(300);
+const BLOCKED_AFTER: Duration = Duration::from_millis(300);
 
 fn run<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -34,14 +34,14 @@ struct Session {
     url: String,
     lock: rpc::Lock,
     election: rpc::Election,
-    said: Vec<String>,
+    transcript: Vec<String>,
 }
 
 impl Session {
     async fn new(cluster: &Cluster) -> Self {
         let url = cluster.endpoints().remove(0);
         let (lock, election) = (rpc::lock(rpc::streams(&url)), rpc::election(rpc::streams(&url)));
-        let session = Self { url, lock, election, said: Vec::new() };
+        let session = Self { url, lock, election, transcript: Vec::new() };
         for id in 1..=3 {
             let grant = LeaseGrantRequest { id, ttl: 600 };
             session.lease().lease_grant(grant).await.expect("a grant");
@@ -73,12 +73,12 @@ impl Session {
     }
 
     /// Appends a response to the transcript, without server-specific IDs.
-    fn say<T: std::fmt::Debug>(&mut self, what: &str, answer: Result<Response<T>, Status>) {
+    fn record<T: std::fmt::Debug>(&mut self, what: &str, answer: Result<Response<T>, Status>) {
         let text = match answer {
             Ok(answer) => without_ids(&format!("{:?}", answer.into_inner())),
             Err(status) => format!("{:?}: {}", status.code(), status.message()),
         };
-        self.said.push(format!("{what}: {text}"));
+        self.transcript.push(format!("{what}: {text}"));
     }
 }
 
@@ -106,71 +106,71 @@ fn leader_key(name: &str, key: &str, rev: i64, lease: i64) -> LeaderKey {
 async fn refusals(session: &mut Session) {
     let Session { lock: locks, election, .. } = &mut *session;
     let (mut locks, mut election) = (locks.clone(), election.clone());
-    session.say("unknown lease", locks.lock(lock("a", 77)).await);
-    session.say("negative lease", locks.lock(lock("a", -5)).await);
-    session.say("no key", locks.unlock(UnlockRequest::default()).await);
+    session.record("unknown lease", locks.lock(lock("a", 77)).await);
+    session.record("negative lease", locks.lock(lock("a", -5)).await);
+    session.record("no key", locks.unlock(UnlockRequest::default()).await);
     let key = b"none".to_vec().into();
-    session.say("another key", locks.unlock(UnlockRequest { key }).await);
-    session.say("unknown lease", election.campaign(campaign("e", 77, "v")).await);
-    session.say("no leader", election.leader(LeaderRequest::default()).await);
+    session.record("another key", locks.unlock(UnlockRequest { key }).await);
+    session.record("unknown lease", election.campaign(campaign("e", 77, "v")).await);
+    session.record("no leader", election.leader(LeaderRequest::default()).await);
     let leaders = [None, Some(LeaderKey::default()), Some(leader_key("e", "e/77", 3, 1))];
     for leader in leaders {
         let proclaim = ProclaimRequest { leader: leader.clone(), ..ProclaimRequest::default() };
-        session.say("proclaim", election.proclaim(proclaim).await);
-        session.say("resign", election.resign(ResignRequest { leader }).await);
+        session.record("proclaim", election.proclaim(proclaim).await);
+        session.record("resign", election.resign(ResignRequest { leader }).await);
     }
 }
 
 async fn locks(session: &mut Session) {
     let mut locks = session.lock.clone();
-    session.say("first", locks.lock(lock("a", 1)).await);
-    session.say("again", locks.lock(lock("a", 1)).await);
-    session.say("no name", locks.lock(lock("", 1)).await);
-    session.say("another name", locks.lock(lock("b", 2)).await);
+    session.record("first", locks.lock(lock("a", 1)).await);
+    session.record("again", locks.lock(lock("a", 1)).await);
+    session.record("no name", locks.lock(lock("", 1)).await);
+    session.record("another name", locks.lock(lock("b", 2)).await);
     let mut waiting = locks.clone();
     let mut second = Box::pin(waiting.lock(lock("a", 2)));
-    assert!(tokio::time::timeout(WHILE, &mut second).await.is_err(), "the lock is taken");
+    assert!(tokio::time::timeout(BLOCKED_AFTER, &mut second).await.is_err(), "the lock is taken");
     let mut waiting = locks.clone();
     let mut third = Box::pin(waiting.lock(lock("a", 3)));
-    assert!(tokio::time::timeout(WHILE, &mut third).await.is_err(), "the lock is taken");
+    assert!(tokio::time::timeout(BLOCKED_AFTER, &mut third).await.is_err(), "the lock is taken");
     let key = b"a/1".to_vec().into();
-    session.say("unlock", locks.unlock(UnlockRequest { key }).await);
-    session.say("second", second.await);
-    assert!(tokio::time::timeout(WHILE, &mut third).await.is_err(), "the lock is taken");
+    session.record("unlock", locks.unlock(UnlockRequest { key }).await);
+    session.record("second", second.await);
+    assert!(tokio::time::timeout(BLOCKED_AFTER, &mut third).await.is_err(), "the lock is taken");
     // Revoking a lease releases its locks.
     session.lease().lease_revoke(LeaseRevokeRequest { id: 2 }).await.expect("a lease");
-    session.say("third", third.await);
+    session.record("third", third.await);
     let keys = session.keys("a").await;
-    session.said.push(format!("{keys:?}"));
+    session.transcript.push(format!("{keys:?}"));
 }
 
 async fn elections(session: &mut Session) {
     let mut election = session.election.clone();
     let name = || LeaderRequest { name: b"e".to_vec().into() };
-    session.say("first", election.campaign(campaign("e", 1, "one")).await);
+    session.record("first", election.campaign(campaign("e", 1, "one")).await);
     // Observe only after a campaign: without a leader, the server does not even send response
     // headers.
     let mut seen = election.observe(name()).await.expect("a stream").into_inner();
-    session.say("leader", election.leader(name()).await);
+    session.record("leader", election.leader(name()).await);
     let mut next = async |what: &str, session: &mut Session| {
         let seen = tokio::time::timeout(SOON, seen.message()).await.expect("a response");
         let seen: LeaderResponse = seen.expect("no error").expect("no end");
-        session.say(what, Ok(Response::new(seen)));
+        session.record(what, Ok(Response::new(seen)));
     };
     next("observed", session).await;
-    session.say("another value", election.campaign(campaign("e", 1, "uno")).await);
+    session.record("another value", election.campaign(campaign("e", 1, "uno")).await);
     next("observed", session).await;
     let mut waiting = election.clone();
     let mut second = Box::pin(waiting.campaign(campaign("e", 3, "two")));
-    assert!(tokio::time::timeout(WHILE, &mut second).await.is_err(), "there is a leader");
+    assert!(tokio::time::timeout(BLOCKED_AFTER, &mut second).await.is_err(), "there is a leader");
     let leader = election.leader(name()).await.expect("a leader").into_inner().kv.expect("a key");
     let leader = leader_key("e", "e/1", leader.create_revision, 1);
     let proclaim = ProclaimRequest { leader: Some(leader.clone()), value: b"1".to_vec().into() };
-    session.say("proclaim", election.proclaim(proclaim.clone()).await);
+    session.record("proclaim", election.proclaim(proclaim.clone()).await);
     next("observed", session).await;
-    session.say("resign", election.resign(ResignRequest { leader: Some(leader) }).await);
-    session.say("proclaim", election.proclaim(proclaim).await);
-    session.say("second", second.await);
+    session.record("resign", election.resign(ResignRequest { leader: Some(leader) }).await);
+    session.record("proclaim", election.proclaim(proclaim).await);
+    session.record("second", second.await);
     next("observed", session).await;
 }
 
@@ -178,16 +178,16 @@ async fn elections(session: &mut Session) {
 fn locks_and_elections_match_etcd() {
     let ours = Cluster::start(&programs::subject_etcd(), 1, "concurrency");
     let etcd = Cluster::start(&programs::reference_etcd(), 1, "concurrency-etcd");
-    let said = [ours, etcd].map(|cluster| {
+    let transcript = [ours, etcd].map(|cluster| {
         run(async {
             let mut session = Session::new(&cluster).await;
             refusals(&mut session).await;
             locks(&mut session).await;
             elections(&mut session).await;
-            session.said
+            session.transcript
         })
     });
-    let [ours, etcd] = &said;
+    let [ours, etcd] = &transcript;
     for (ours, etcd) in ours.iter().zip(etcd) {
         assert_eq!(ours, etcd);
     }
@@ -204,7 +204,7 @@ fn canceled_lock_request_leaves_no_key() {
         // Once with the client's lease, and once with a lease that the server creates.
         for lease in [2, 0] {
             let mut waiting = locks.clone();
-            let waiting = tokio::time::timeout(WHILE, waiting.lock(lock("a", lease)));
+            let waiting = tokio::time::timeout(BLOCKED_AFTER, waiting.lock(lock("a", lease)));
             assert!(waiting.await.is_err(), "the lock is taken");
             session.keys_become("a", 1).await;
         }

@@ -267,7 +267,7 @@ fn check(program: &Path, leads_at_first: bool) {
         probes.extend([("/health?serializable=true", 200), ("/livez", 200)]);
     }
     // etcd blocks on these probes instead of responding.
-    if !programs::is_original(program) {
+    if !programs::is_upstream(program) {
         let own = [("/readyz", 503), ("/v2/keys", 200), ("/v2/keys?quorum=true", 500)];
         probes.extend(own);
     }

@@ -135,9 +135,9 @@ impl Watchers {
         let both = tokio::join!(self.reference.catch_up(), self.subject.catch_up());
         both.0.map_err(|text| format!("reference: {text}"))?;
         both.1.map_err(|text| format!("subject: {text}"))?;
-        self.reference.wait_for(self.subject.said()).await?;
-        self.subject.wait_for(self.reference.said()).await?;
-        watching::compare(self.reference.told(), self.subject.told(), compacted)?;
+        self.reference.wait_for(self.subject.received()).await?;
+        self.subject.wait_for(self.reference.received()).await?;
+        watching::compare(self.reference.records(), self.subject.records(), compacted)?;
         Ok(self)
     }
 

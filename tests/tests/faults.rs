@@ -104,7 +104,7 @@ fn second_process_does_not_touch_the_data_dir() {
     std::fs::create_dir(&home).expect("a new directory");
     let program = programs::subject_etcd();
     let launch = second.launch(&program, &home);
-    if programs::is_original(&program) {
+    if programs::is_upstream(&program) {
         let mut server = Server::spawn(&launch);
         let waits = server.wait_log("flocked by another process", REFUSAL_TIMEOUT);
         waits.unwrap_or_else(|text| panic!("{text}"));
@@ -161,7 +161,7 @@ fn corrupted_wal_is_rejected_and_left_unmodified() {
     let position = u64::try_from(key).expect("an offset");
     file.write_all_at(b"k", position + 1).expect("a byte can be written");
     let damaged = std::fs::read(&wal).expect("the log can be read");
-    if programs::is_original(&programs::subject_etcd()) {
+    if programs::is_upstream(&programs::subject_etcd()) {
         refuses(&victim.launch(), &["crc mismatch"]);
     } else {
         // The error names the file and the problem.
@@ -202,7 +202,7 @@ fn full_disk_stops_the_member_with_an_error() {
     let status = server.wait_exit(REFUSAL_TIMEOUT);
     let log = server.log_tail();
     let status = status.unwrap_or_else(|| panic!("still running on a full disk\n{log}"));
-    if !programs::is_original(&programs::subject_etcd()) {
+    if !programs::is_upstream(&programs::subject_etcd()) {
         assert_eq!(status.code(), Some(1), "{status}\n{log}");
         assert!(log.contains("File too large"), "{log}");
         assert!(!log.contains("panicked"), "{log}");
@@ -221,7 +221,7 @@ fn full_disk_at_first_start_does_not_block_the_next_start() {
     let program = launch.program.display().to_string();
     launch.args.splice(0..0, ["-c", script, "sh", &program].map(str::to_owned));
     launch.program = "/bin/sh".into();
-    if programs::is_original(&programs::subject_etcd()) {
+    if programs::is_upstream(&programs::subject_etcd()) {
         let mut server = Server::spawn(&launch);
         assert!(server.wait_exit(REFUSAL_TIMEOUT).is_some(), "{}", server.log_tail());
         println!("etcd cannot restart on its leftover files: nothing more to check");

@@ -15,7 +15,7 @@ use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::rng::Rng;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::v2::http::{ANSWER_TIMEOUT, Connection, Request, Response};
+use quoin_tests::v2::http::{Connection, RESPONSE_TIMEOUT, Request, Response};
 use serde_json::Value;
 use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};
@@ -320,7 +320,7 @@ fn gateway_responses_match_etcd() {
 
 /// Appends the stream's chunks to `lines` until they contain `text`.
 fn read_until(connection: &mut Connection, lines: &mut Vec<u8>, text: &str) {
-    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
     while !String::from_utf8_lossy(lines).contains(text) {
         assert!(Instant::now() < deadline, "no {text} in {}", String::from_utf8_lossy(lines));
         connection.poll().expect("the stream stays open");
@@ -334,7 +334,7 @@ fn watch_streams_json_lines() {
         let mut member = Alone::start(&program, &[]);
         let mut watch = Connection::new(&member.url);
         let json = "{\"create_request\":{\"key\":\"YQ==\"}}";
-        let head = watch.open(&post("watch", json), Instant::now() + ANSWER_TIMEOUT);
+        let head = watch.open(&post("watch", json), Instant::now() + RESPONSE_TIMEOUT);
         let head = head.expect("the watch is created");
         assert_eq!((head.status, head.header("Content-Type")), (200, Some("application/json")));
         let mut lines = Vec::new();
@@ -352,7 +352,7 @@ fn watch_streams_json_lines() {
 fn open_websocket(url: &str, path: &str) -> WebSocket<TcpStream> {
     let address = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(address).expect("the member listens");
-    stream.set_read_timeout(Some(ANSWER_TIMEOUT)).expect("a nonzero timeout");
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).expect("a nonzero timeout");
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: h\r\nConnection: keep-alive, Upgrade\r\n\
          Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
@@ -403,7 +403,7 @@ fn requests_over_the_stream_limit_wait() {
         let mut watches = [Connection::new(&member.url), Connection::new(&member.url)];
         for watch in &mut watches {
             let create = post("watch", "{\"create_request\":{\"key\":\"YQ==\"}}");
-            watch.open(&create, Instant::now() + ANSWER_TIMEOUT).expect("a stream is available");
+            watch.open(&create, Instant::now() + RESPONSE_TIMEOUT).expect("a stream is available");
         }
         let range = post("kv/range", "{\"key\":\"YQ==\"}");
         let waits = member.connection.send_within(&range, Duration::from_secs(1));

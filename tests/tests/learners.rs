@@ -3,20 +3,20 @@
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Member;
-use quoin_tests::growing::{Growing, when_possible};
+use quoin_tests::growing::{ResizableCluster, retry_until_ready};
 use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::server::Server;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn member(cluster: &Growing, name: &str, max_learners: &str) -> Member {
+fn member(cluster: &ResizableCluster, name: &str, max_learners: &str) -> Member {
     let mut member = Member::alone(cluster.dir(), name);
     member.settings.push(("max-learners", max_learners.to_owned()));
     member
 }
 
 /// Waits until all members list the same `count` members, and returns that list.
-fn agreed_list(cluster: &Growing, count: usize) -> String {
+fn agreed_list(cluster: &ResizableCluster, count: usize) -> String {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let list = |position| cluster.ctl(position).run(&["member", "list"]).stdout;
@@ -34,7 +34,7 @@ fn agreed_list(cluster: &Growing, count: usize) -> String {
 #[test]
 fn restart_without_max_learners_keeps_all_voters() {
     let program = subject_etcd();
-    let mut cluster = Growing::found(&program, &[("max-learners", "2")]);
+    let mut cluster = ResizableCluster::bootstrap(&program, &[("max-learners", "2")]);
     let ids = ["m2", "m3"].map(|name| {
         let learner = member(&cluster, name, "2");
         cluster.join(learner, &program, &["--learner"])
@@ -42,7 +42,7 @@ fn restart_without_max_learners_keeps_all_voters() {
     let third = ["member", "add", "m4", "--learner", "--peer-urls=http://127.0.0.1:1"];
     assert!(cluster.ctl(0).run(&third).stderr.contains("too many learner members"));
     for id in &ids {
-        when_possible(&cluster.ctl(0), &["member", "promote", id]);
+        retry_until_ready(&cluster.ctl(0), &["member", "promote", id]);
     }
     let before = agreed_list(&cluster, 3);
     let dir = cluster.dir().to_owned();
@@ -62,7 +62,7 @@ fn mixed_cluster_agrees_on_learners() {
     for (asked, limit) in [(0, 1), (0, 2), (1, 2)] {
         let setting = limit.to_string();
         let settings = [("max-learners", setting.as_str()), ("strict-reconfig-check", "false")];
-        let mut cluster = Growing::found(&reference_etcd(), &settings);
+        let mut cluster = ResizableCluster::bootstrap(&reference_etcd(), &settings);
         let mut ours = member(&cluster, "m2", &setting);
         ours.settings.push(("strict-reconfig-check", "false".to_owned()));
         cluster.join(ours, &subject_etcd(), &[]);

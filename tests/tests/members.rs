@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quoin_api::etcdserverpb::{DowngradeRequest, PutRequest, StatusRequest};
 use quoin_tests::cluster::{Cluster, Member, leader_known_to};
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::growing::{Growing, when_possible};
+use quoin_tests::growing::{ResizableCluster, retry_until_ready};
 use quoin_tests::load::runtime;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
@@ -70,7 +70,7 @@ impl Writer {
 #[test]
 fn cluster_grows_and_shrinks() {
     let program = programs::subject_etcd();
-    let mut cluster = Growing::found(&program, &[]);
+    let mut cluster = ResizableCluster::bootstrap(&program, &[]);
     let writer = Writer::start(cluster.urls());
     for name in ["m2", "m3"] {
         cluster.grow(&program, name, &[]);
@@ -87,7 +87,7 @@ fn cluster_grows_and_shrinks() {
     let leader = cluster.leader();
     cluster.shrink(leader, leader);
     *writer.urls.lock().unwrap() = cluster.urls();
-    when_possible(&cluster.ctl(0), &["put", "after", "all"]);
+    retry_until_ready(&cluster.ctl(0), &["put", "after", "all"]);
     let written = writer.stop();
     let kept = cluster.ctl(0).ok(&["get", "key", "--prefix", "--keys-only"]);
     assert!(written > 0 && kept.split_whitespace().count() >= written, "{written} keys: {kept}");
@@ -98,7 +98,7 @@ fn cluster_grows_and_shrinks() {
 #[test]
 fn learner_is_promoted_automatically() {
     let program = programs::subject_etcd();
-    let mut cluster = Growing::found(&program, &[("auto-promote", "true")]);
+    let mut cluster = ResizableCluster::bootstrap(&program, &[("auto-promote", "true")]);
     cluster.grow(&program, "m2", &["--learner"]);
     cluster.members[0].1.wait_log("promoted a learner that has caught up", PATIENCE).unwrap();
     let list = cluster.ctl(0).ok(&["member", "list"]);
@@ -108,7 +108,7 @@ fn learner_is_promoted_automatically() {
 #[test]
 fn learner_is_added_updated_and_promoted() {
     let program = programs::subject_etcd();
-    let mut cluster = Growing::found(&program, &[]);
+    let mut cluster = ResizableCluster::bootstrap(&program, &[]);
     let ctl = cluster.ctl(0);
     let taken = format!("--peer-urls={}", cluster.members[0].0.peer_url);
     refused(&ctl, &["member", "add", "m2", &taken], "Peer URLs already exists");
@@ -121,10 +121,10 @@ fn learner_is_added_updated_and_promoted() {
     ctl.ok(&["member", "update", &id, &format!("--peer-urls={elsewhere}")]);
     let list = ctl.ok(&["member", "list"]);
     assert!(list.contains(&elsewhere) && list.contains(", true"), "{list}");
-    when_possible(&ctl, &["member", "promote", &id]);
+    retry_until_ready(&ctl, &["member", "promote", &id]);
     refused(&ctl, &["member", "promote", &id], "can only promote a learner member");
     // As a voter, the member serves writes, which a learner rejects.
-    when_possible(&cluster.ctl(1), &["put", "from", "the second"]);
+    retry_until_ready(&cluster.ctl(1), &["put", "from", "the second"]);
     let list = ctl.ok(&["member", "list"]);
     assert!(list.contains(", started, m2, ") && !list.contains(", true"), "{list}");
 }
@@ -134,7 +134,7 @@ fn strict_reconfig_check_rejects_unsafe_changes() {
     const FEW: &str = "re-configuration failed due to not enough started members";
     for is_strict in [true, false] {
         let strict = ("strict-reconfig-check", if is_strict { "true" } else { "false" });
-        let cluster = Growing::found(&programs::subject_etcd(), &[strict]);
+        let cluster = ResizableCluster::bootstrap(&programs::subject_etcd(), &[strict]);
         let ctl = cluster.ctl(0);
         let list = ctl.ok(&["member", "list"]);
         refused(&ctl, &["member", "remove", list.split(',').next().unwrap_or_default()], FEW);
@@ -150,7 +150,7 @@ fn strict_reconfig_check_rejects_unsafe_changes() {
 #[test]
 fn member_that_was_not_added_cannot_join() {
     let program = programs::subject_etcd();
-    let cluster = Growing::found(&program, &[]);
+    let cluster = ResizableCluster::bootstrap(&program, &[]);
     let mut member = Member::alone(cluster.dir(), "m2");
     member.settings.push(("initial-cluster-state", "existing".to_owned()));
     let error = Server::start(&member.launch(&program, cluster.dir()));
@@ -192,7 +192,7 @@ fn force_new_cluster_keeps_data_and_can_grow() {
         member.settings.clear();
         let server = Server::start(&member.launch(&subject, cluster.dir()));
         let server = server.unwrap_or_else(|error| panic!("{error}"));
-        let mut growing = Growing::of(vec![(member, server)], TempDir::new("grown"));
+        let mut growing = ResizableCluster::of(vec![(member, server)], TempDir::new("grown"));
         growing.grow(&subject, "m4", &[]);
         assert_eq!(growing.ctl(1).ok(&["get", "key", "--print-value-only"]), "later\n");
     }
@@ -308,12 +308,12 @@ fn etcd_and_quoin_members_join_each_other() {
         pairs.push((&ours, &etcd));
     }
     for (first, second) in pairs {
-        let mut cluster = Growing::found(first, &[]);
+        let mut cluster = ResizableCluster::bootstrap(first, &[]);
         cluster.ctl(0).ok(&["put", "key", "value"]);
         cluster.grow(second, "m2", &[]);
         let id = cluster.grow(second, "m3", &["--learner"]);
         let follower = 1 - cluster.leader();
-        when_possible(&cluster.ctl(follower), &["member", "promote", &id]);
+        retry_until_ready(&cluster.ctl(follower), &["member", "promote", &id]);
         for position in 0..3 {
             assert_eq!(cluster.ctl(position).ok(&["get", "key"]), "key\nvalue\n");
         }

@@ -166,7 +166,7 @@ impl Scene {
             if authority.is_some() { tunnel("root", "h2") } else { member.client_url.clone() };
         let mut script = Script::new(&root_url);
         prepare(&mut script, name).await;
-        let has_proxy = !programs::is_original(program) && matches!(name, "off" | "simple" | "jwt");
+        let has_proxy = !programs::is_upstream(program) && matches!(name, "off" | "simple" | "jwt");
         let proxy = has_proxy.then(|| start_proxy(program, &home, &member.client_url));
         let mut callers = Vec::new();
         for &who in names {
@@ -404,7 +404,7 @@ fn differences<'a>(whose: &str, rows: impl Iterator<Item = (&'a str, &'a String)
 fn watch_continues_after_its_role_is_revoked() {
     let dir = TempDir::new("rights-watch");
     let seen = [programs::reference_etcd(), programs::subject_etcd()].map(|program| {
-        let original = programs::is_original(&program);
+        let original = programs::is_upstream(&program);
         let home = dir.join(if original { "reference" } else { "subject" });
         std::fs::create_dir(&home).expect("a new directory");
         let mut member = Member::alone(&home, "m");

@@ -50,7 +50,7 @@ fn session(tool: &Path, logger: &[(&'static str, &str)], alone: &[&[&str]]) {
     nobody_answers(tool);
     let program = programs::subject_etcd();
     let mut settings = logger.to_vec();
-    if programs::is_original(&program) {
+    if programs::is_upstream(&program) {
         // quoin enables the v2 API by default.
         settings.push(("enable-v2", "true"));
     }

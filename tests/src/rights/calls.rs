@@ -25,7 +25,8 @@ const LEADER: &str = r#"{"name":<k>,"key":<k/0>,"rev":"1","lease":"9"}"#;
 
 /// Returns all sample requests, at least one per method. Send [`leases`] before the lease requests.
 pub fn every_call() -> Vec<Call> {
-    [keys(), transactions(), of_leases(), sessions(), upkeep(), users(), roles()].concat()
+    [keys(), transactions(), of_leases(), sessions(), cluster_and_maintenance(), users(), roles()]
+        .concat()
 }
 
 /// Returns the requests with which `root` recreates the leases and their keys.
@@ -292,7 +293,7 @@ fn sessions() -> Vec<Call> {
 /// duplicate instead of changing the cluster.
 pub const PEER_URL: &str = "http://127.0.0.1:2";
 
-fn upkeep() -> Vec<Call> {
+fn cluster_and_maintenance() -> Vec<Call> {
     let add = |name, is_learner| {
         let peer_ur_ls = vec![PEER_URL.to_owned()];
         let json = format!("{{\"peerURLs\":[\"{PEER_URL}\"],\"isLearner\":{is_learner}}}");

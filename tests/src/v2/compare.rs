@@ -19,7 +19,7 @@ const CLOCK_TOLERANCE_S: u64 = 2;
 /// Bodies of at least this size may be framed differently.
 const BUFFERED_BYTES: usize = 2_000;
 /// Headers that are excluded from the plain equality check.
-const APART: [&str; 4] = ["Date", "X-Raft-Index", "Content-Length", "Transfer-Encoding"];
+const EXCLUDED_HEADERS: [&str; 4] = ["Date", "X-Raft-Index", "Content-Length", "Transfer-Encoding"];
 
 /// Compares responses and tracks the state needed across them.
 #[derive(Clone, Debug, Default)]
@@ -236,7 +236,8 @@ fn is_sorted(request: &Request) -> bool {
 
 /// Returns the headers that must be equal, sorted by name.
 fn comparable(head: &Head) -> Vec<(&str, &str)> {
-    let headers = head.headers.iter().filter(|(name, _)| !APART.contains(&name.as_str()));
+    let headers =
+        head.headers.iter().filter(|(name, _)| !EXCLUDED_HEADERS.contains(&name.as_str()));
     let mut headers: Vec<(&str, &str)> =
         headers.map(|(name, value)| (name.as_str(), value.as_str())).collect();
     headers.sort_unstable();

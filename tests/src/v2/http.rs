@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 /// Timeout for one response. etcd's own request timeout is 7 s.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response's status line and headers.
 const MAX_HEAD_BYTES: usize = 1 << 16;
 /// Size of the read buffer.
@@ -146,7 +146,7 @@ impl Connection {
     /// # Errors
     /// If no valid HTTP response arrives within [`ANSWER_TIMEOUT`].
     pub fn send(&mut self, request: &Request) -> Result<Response, String> {
-        self.send_within(request, ANSWER_TIMEOUT)
+        self.send_within(request, RESPONSE_TIMEOUT)
     }
 
     /// Like `send`, but with a custom timeout.

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use crate::v2::compare::{Judge, compare_events};
-use crate::v2::http::{ANSWER_TIMEOUT, Connection, Framing, Request, Response};
+use crate::v2::http::{Connection, Framing, RESPONSE_TIMEOUT, Request, Response};
 
 /// Timeout for the delivery of an event.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,7 +86,7 @@ impl Watches {
         request: &Request,
         judge: &mut Judge,
     ) -> Result<Option<Response>, String> {
-        let deadline = Instant::now() + ANSWER_TIMEOUT;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let mut one = Connection::new(&self.reference);
         let mut two = Connection::new(&self.subject);
         let expected = one.open(request, deadline).map_err(|text| format!("reference: {text}"))?;

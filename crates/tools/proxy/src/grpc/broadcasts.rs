@@ -37,7 +37,7 @@ use crate::grpc::cache::ProxyKeyRange;
 use crate::grpc::messages::{decode, encode};
 use crate::grpc::namespace::Namespace;
 use crate::grpc::outbox::WatchOutbox;
-use crate::grpc::upstream::Upstream;
+use crate::grpc::upstream::UpstreamClient;
 
 pub(crate) const WATCH: &str = Rpc::Watch.path();
 /// Delay before a failed upstream watch is reopened.
@@ -120,7 +120,7 @@ struct BroadcastTable {
 /// All broadcasts of the proxy, grouped by watched range.
 #[derive(Debug)]
 pub(crate) struct Broadcasts {
-    upstream: Arc<Upstream>,
+    upstream: Arc<UpstreamClient>,
     namespace: Namespace,
     /// Number of upstream responses saved by sharing watches.
     pub(crate) events_coalescing: Counter,
@@ -138,7 +138,7 @@ enum BroadcastStep {
 }
 
 impl Broadcasts {
-    pub(crate) fn new(upstream: Arc<Upstream>, namespace: Namespace) -> Self {
+    pub(crate) fn new(upstream: Arc<UpstreamClient>, namespace: Namespace) -> Self {
         let events_coalescing = Counter::default();
         Self { upstream, namespace, events_coalescing, table: Mutex::default() }
     }

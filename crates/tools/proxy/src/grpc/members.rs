@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::grpc::namespace::Namespace;
-use crate::grpc::upstream::Upstream;
+use crate::grpc::upstream::UpstreamClient;
 
 /// Delay before retrying a lost registration or watch, as in etcd.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -76,7 +76,7 @@ impl ProxyMembers {
     /// Keeps this proxy registered under `prefix`. Never returns.
     pub(crate) async fn register(
         self,
-        upstream: Arc<Upstream>,
+        upstream: Arc<UpstreamClient>,
         namespace: Namespace,
         prefix: String,
         ttl_s: i64,
@@ -121,7 +121,7 @@ impl ProxyMembers {
     /// Tracks the proxies registered under `prefix`. Never returns.
     pub(crate) async fn follow(
         self,
-        upstream: Arc<Upstream>,
+        upstream: Arc<UpstreamClient>,
         namespace: Namespace,
         prefix: String,
     ) {

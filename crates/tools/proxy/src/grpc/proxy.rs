@@ -11,12 +11,12 @@ use crate::grpc::held::RpcMemoryBudget;
 use crate::grpc::members::ProxyMembers;
 use crate::grpc::namespace::Namespace;
 use crate::grpc::renewals::RenewalCoalescer;
-use crate::grpc::upstream::Upstream;
+use crate::grpc::upstream::UpstreamClient;
 
 /// The state that all client connections share.
 #[derive(Debug)]
 pub(crate) struct GrpcProxy {
-    pub(crate) upstream: Arc<Upstream>,
+    pub(crate) upstream: Arc<UpstreamClient>,
     pub(crate) namespace: Namespace,
     cache: Mutex<RangeCache>,
     pub(crate) budget: Arc<RpcMemoryBudget>,
@@ -40,7 +40,7 @@ pub(crate) struct CacheCounters {
 impl GrpcProxy {
     /// Creates the proxy state. Must be called within a tokio runtime.
     pub(crate) fn new(
-        upstream: Arc<Upstream>,
+        upstream: Arc<UpstreamClient>,
         namespace: Namespace,
         members: ProxyMembers,
         orders_reads: bool,

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Status, Streaming};
 
 use crate::grpc::messages::{decode, encode, received};
-use crate::grpc::upstream::Upstream;
+use crate::grpc::upstream::UpstreamClient;
 
 const KEEP_ALIVE: &str = Rpc::LeaseKeepAlive.path();
 /// Timeout of a renewal; the same as etcd's request timeout.
@@ -40,7 +40,7 @@ pub(crate) struct RenewalCoalescer(mpsc::Sender<(i64, oneshot::Sender<RenewalRes
 
 impl RenewalCoalescer {
     /// Spawns the renewal task. The task opens the upstream stream on the first renewal.
-    pub(crate) fn spawn(upstream: Arc<Upstream>) -> Self {
+    pub(crate) fn spawn(upstream: Arc<UpstreamClient>) -> Self {
         let (renewal, queue) = mpsc::channel(WAITING_MAX);
         tokio::spawn(RenewalTask { upstream, queue, in_flight: BTreeMap::new() }.run());
         Self(renewal)
@@ -61,7 +61,7 @@ struct RenewalWaiters {
 }
 
 struct RenewalTask {
-    upstream: Arc<Upstream>,
+    upstream: Arc<UpstreamClient>,
     queue: mpsc::Receiver<(i64, oneshot::Sender<RenewalResult>)>,
     in_flight: BTreeMap<i64, RenewalWaiters>,
 }

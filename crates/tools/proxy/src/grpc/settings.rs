@@ -17,7 +17,7 @@ const SELF_SIGNED: &str = "fixtures/proxy";
 /// Hard cap on concurrent streams per connection, regardless of `--max-concurrent-streams`.
 const STREAMS_MAX: u32 = 1 << 17;
 
-fn refused(message: String) -> Exit {
+fn flag_error(message: String) -> Exit {
     Exit::line(format!("{message}\n"))
 }
 
@@ -25,18 +25,18 @@ fn refused(message: String) -> Exit {
 pub(crate) fn check(flags: &FlagValues) -> Result<(), Exit> {
     let (prefix, ttl) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
     if !prefix.is_empty() && ttl < 1 {
-        return Err(refused(format!("invalid resolver-ttl {ttl}")));
+        return Err(flag_error(format!("invalid resolver-ttl {ttl}")));
     }
     if prefix.is_empty() && ttl > 0 {
-        return Err(refused(format!("invalid resolver-prefix {}", quote(&prefix))));
+        return Err(flag_error(format!("invalid resolver-prefix {}", quote(&prefix))));
     }
     let address = flags.text("advertise-client-url");
     if !prefix.is_empty() && address.is_empty() {
-        return Err(refused(format!("invalid advertise-client-url {}", quote(&address))));
+        return Err(flag_error(format!("invalid advertise-client-url {}", quote(&address))));
     }
     if flags.bool("auto-tls") && flags.int("self-signed-cert-validity") <= 0 {
         let text = "selfSignedCertValidity is invalid,it should be greater than 0";
-        return Err(refused(text.to_owned()));
+        return Err(flag_error(text.to_owned()));
     }
     versions(flags).map(drop)
 }
@@ -48,7 +48,7 @@ fn versions(flags: &FlagValues) -> Result<EnabledTlsVersions, Exit> {
             "" => Ok(None),
             "TLS1.2" => Ok(Some(2)),
             "TLS1.3" => Ok(Some(3)),
-            other => Err(refused(format!(
+            other => Err(flag_error(format!(
                 "{name} is invalid: unexpected TLS version {} (must be one of: TLS1.2, TLS1.3)",
                 quote(other)
             ))),
@@ -58,13 +58,13 @@ fn versions(flags: &FlagValues) -> Result<EnabledTlsVersions, Exit> {
     if let (Some(min), Some(max)) = (min, max)
         && min > max
     {
-        return Err(refused(format!(
+        return Err(flag_error(format!(
             "min version (TLS1.{min}) is greater than max version (TLS1.{max})"
         )));
     }
     if min == Some(3) && !flags.list("listen-cipher-suites").is_empty() {
         let text = "cipher suites cannot be configured when only TLS1.3 is enabled";
-        return Err(refused(text.to_owned()));
+        return Err(flag_error(text.to_owned()));
     }
     Ok(match (min, max) {
         (Some(3), _) => EnabledTlsVersions::Tls13,
@@ -74,32 +74,33 @@ fn versions(flags: &FlagValues) -> Result<EnabledTlsVersions, Exit> {
 }
 
 /// The TLS settings of the client listener, and whether its certificate is self-signed.
-pub(crate) struct Served {
+pub(crate) struct ListenerTls {
     pub(crate) listener: Listener,
-    pub(crate) is_made: bool,
+    pub(crate) is_self_signed: bool,
 }
 
 /// Returns the TLS settings of the client listener, or `None` for plaintext.
-pub(crate) fn served(flags: &FlagValues) -> Result<Option<Served>, Exit> {
+pub(crate) fn listener_tls(flags: &FlagValues) -> Result<Option<ListenerTls>, Exit> {
     let mut listener = Listener {
         cert_file: flags.text("cert-file"),
         key_file: flags.text("key-file"),
         trusted_ca_file: flags.text("trusted-ca-file"),
         versions: versions(flags)?,
-        cipher_suites: CipherSuites::parse(&flags.list("listen-cipher-suites")).map_err(refused)?,
+        cipher_suites: CipherSuites::parse(&flags.list("listen-cipher-suites"))
+            .map_err(flag_error)?,
         ..Listener::default()
     };
     let has_files = [&listener.cert_file, &listener.key_file, &listener.trusted_ca_file]
         .into_iter()
         .any(|file| !file.is_empty());
-    let is_made = !has_files && flags.bool("auto-tls");
-    if is_made {
+    let is_self_signed = !has_files && flags.bool("auto-tls");
+    if is_self_signed {
         let address = flags.text("listen-addr");
         let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let dir = Path::new(&flags.text("data-dir")).join(SELF_SIGNED);
         let years = usize::try_from(flags.int("self-signed-cert-validity")).unwrap_or(1);
-        let pair = self_signed(&dir, &[host], years).map_err(refused)?;
+        let pair = self_signed(&dir, &[host], years).map_err(flag_error)?;
         (listener.cert_file, listener.key_file) = (pair.cert_file, pair.key_file);
     } else if !has_files {
         return Ok(None);
@@ -112,7 +113,7 @@ pub(crate) fn served(flags: &FlagValues) -> Result<Option<Served>, Exit> {
         "cert = {}, key = {}, client-cert=, client-key=, trusted-ca = {}, client-cert-auth = \
          false, crl-file = {}",
         listener.cert_file, listener.key_file, listener.trusted_ca_file, listener.crl_file));
-    Ok(Some(Served { listener, is_made }))
+    Ok(Some(ListenerTls { listener, is_self_signed }))
 }
 
 /// Returns the TLS settings for connecting to the cluster, or `None` if no such flag is set.
@@ -129,10 +130,10 @@ pub(crate) fn cluster_tls(flags: &FlagValues) -> Result<Option<Tls>, Exit> {
     }
     // Reject a common name: the cluster would authenticate every client as that user.
     if !tls.cert_file.is_empty() {
-        let name = common_name_of_file(&tls.cert_file).map_err(refused)?;
+        let name = common_name_of_file(&tls.cert_file).map_err(flag_error)?;
         if !name.is_empty() {
             let file = &tls.cert_file;
-            return Err(refused(format!("cert has non empty Common Name ({name}): {file}")));
+            return Err(flag_error(format!("cert has non empty Common Name ({name}): {file}")));
         }
     }
     if tls.trusts_all {

@@ -18,13 +18,13 @@ use crate::grpc::namespace::Namespace;
 use crate::grpc::pages::HttpEndpoints;
 use crate::grpc::proxy::GrpcProxy;
 use crate::grpc::serve::{ProxyHttp2Settings, ProxyListener, accept_all};
-use crate::grpc::settings::{self, Served, duration};
-use crate::grpc::upstream::Upstream;
+use crate::grpc::settings::{self, ListenerTls, duration};
+use crate::grpc::upstream::UpstreamClient;
 
 /// Timeout for connecting to a server, as in etcd.
-const DIAL_TIME_MAX: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between attempts of the initial linearizable read.
-const FIRST_READ_PAUSE: Duration = Duration::from_secs(1);
+const FIRST_READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 fn failed(error: impl std::fmt::Display) -> Exit {
     Exit::line(format!("{error}\n"))
@@ -36,11 +36,12 @@ fn failed(error: impl std::fmt::Display) -> Exit {
 /// Fails if the proxy cannot start.
 pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result<(), Exit> {
     settings::check(flags)?;
-    let served = settings::served(flags)?;
+    let listener_tls = settings::listener_tls(flags)?;
     let address = flags.text("listen-addr");
     let socket = listen(&address)?;
-    let acceptor =
-        served.as_ref().map(|served| Acceptor::new(served.listener.clone()).map(Arc::new));
+    let acceptor = listener_tls
+        .as_ref()
+        .map(|listener_tls| Acceptor::new(listener_tls.listener.clone()).map(Arc::new));
     let acceptor = acceptor.transpose().map_err(failed)?;
     log::info!("listening for gRPC proxy client requests", "address" => &address);
 
@@ -50,7 +51,7 @@ pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result
     let options = Options {
         endpoints: endpoints.clone(),
         tls: tls.clone(),
-        dial_timeout: DIAL_TIME_MAX,
+        dial_timeout: DIAL_TIMEOUT,
         // Each client sets its own deadline.
         command_timeout: None,
         keepalive_time: duration(flags, "dial-keepalive-time"),
@@ -59,7 +60,7 @@ pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result
         max_recv_bytes: settings::bytes(flags, "max-recv-bytes"),
         ..Options::default()
     };
-    let upstream = Arc::new(Upstream::connect(options).map_err(failed)?);
+    let upstream = Arc::new(UpstreamClient::connect(options).map_err(failed)?);
     let advertised = flags.text("advertise-client-url");
     let members = ProxyMembers::new(advertised.clone());
     let namespace = Namespace::new(flags.text("namespace"));
@@ -67,9 +68,13 @@ pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result
     if orders_reads {
         await_leader(&upstream).await;
     }
-    begin_upkeep(flags, &upstream, &namespace, &members);
+    spawn_background_tasks(flags, &upstream, &namespace, &members);
     let proxy = Arc::new(GrpcProxy::new(upstream, namespace, members, orders_reads));
-    let own = if advertised.is_empty() { None } else { Some(own_client(advertised, &served)?) };
+    let own = if advertised.is_empty() {
+        None
+    } else {
+        Some(connect_to_self(advertised, &listener_tls)?)
+    };
     let has_profiles = flags.bool("enable-pprof");
     if has_profiles {
         log::info!("gRPC proxy enabled pprof", "path" => "/debug/pprof");
@@ -94,16 +99,16 @@ pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result
 }
 
 /// Spawns the background tasks for endpoint sync and proxy registration.
-fn begin_upkeep(
+fn spawn_background_tasks(
     flags: &FlagValues,
-    upstream: &Arc<Upstream>,
+    upstream: &Arc<UpstreamClient>,
     namespace: &Namespace,
     members: &ProxyMembers,
 ) {
     let interval = duration(flags, "endpoints-auto-sync-interval");
     if !interval.is_zero() {
         let upstream = Arc::clone(upstream);
-        tokio::spawn(async move { upstream.follow_members(interval).await });
+        tokio::spawn(async move { upstream.sync_endpoints(interval).await });
     }
     let (prefix, ttl_s) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
     if !prefix.is_empty() {
@@ -121,18 +126,18 @@ fn begin_upkeep(
 
 /// Waits for a linearizable read to succeed, so that no ordered read returns an older revision than
 /// clients saw before this start.
-async fn await_leader(upstream: &Upstream) {
+async fn await_leader(upstream: &UpstreamClient) {
     log::info!("waiting for linearized read from cluster to recover ordering");
     let request = RangeRequest { key: "_".into(), keys_only: true, ..RangeRequest::default() };
     while let Err(error) = upstream.client().range(request.clone()).await {
         log::warn!("ordering recovery failed, retrying in 1s", "error" => error.to_string());
-        sleep(FIRST_READ_PAUSE).await;
+        sleep(FIRST_READ_RETRY_DELAY).await;
     }
 }
 
 /// Creates a client that connects to this proxy's advertised address.
-fn own_client(address: String, served: &Option<Served>) -> Result<Client, Exit> {
-    let tls = served.as_ref().map(|Served { listener, is_made }| Tls {
+fn connect_to_self(address: String, listener_tls: &Option<ListenerTls>) -> Result<Client, Exit> {
+    let tls = listener_tls.as_ref().map(|ListenerTls { listener, is_self_signed: is_made }| Tls {
         cert_file: listener.cert_file.clone(),
         key_file: listener.key_file.clone(),
         trusted_ca_file: listener.trusted_ca_file.clone(),
@@ -140,7 +145,7 @@ fn own_client(address: String, served: &Option<Served>) -> Result<Client, Exit> 
         trusts_all: *is_made,
     });
     let endpoints = vec![address];
-    let options = Options { endpoints, tls, dial_timeout: DIAL_TIME_MAX, ..Options::default() };
+    let options = Options { endpoints, tls, dial_timeout: DIAL_TIMEOUT, ..Options::default() };
     Client::connect(options).map_err(failed)
 }
 

@@ -12,12 +12,12 @@ use tokio::time::sleep;
 
 /// The cluster client, which is replaced when the endpoints change.
 #[derive(Debug)]
-pub(crate) struct Upstream {
+pub(crate) struct UpstreamClient {
     options: Options,
     client: RwLock<Client>,
 }
 
-impl Upstream {
+impl UpstreamClient {
     pub(crate) fn connect(options: Options) -> Result<Self, Error> {
         let client = RwLock::new(Client::connect(options.clone())?);
         Ok(Self { options, client })
@@ -31,7 +31,7 @@ impl Upstream {
 
     /// Polls the member list every `interval` and reconnects when the client URLs change. Never
     /// returns.
-    pub(crate) async fn follow_members(&self, interval: Duration) {
+    pub(crate) async fn sync_endpoints(&self, interval: Duration) {
         let mut endpoints: BTreeSet<String> = self.options.endpoints.iter().cloned().collect();
         loop {
             sleep(interval).await;

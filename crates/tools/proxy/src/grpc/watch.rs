@@ -30,9 +30,9 @@ use crate::grpc::proxy::GrpcProxy;
 
 const RANGE: &str = Rpc::Range.path();
 /// Timeout of the linearizable read of the current revision. A serializable read is the fallback.
-const NOW_TIME_MAX: Duration = Duration::from_secs(2);
+const CURRENT_REVISION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for creating the short-lived probe watch.
-const PROBE_TIME_MAX: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for resending a progress request, which etcd ignores while a watch is unsynced.
 const PROGRESS_REPEAT: Duration = Duration::from_millis(200);
 /// Maximum number of watches per stream.
@@ -42,7 +42,7 @@ const WATCHES_MAX: usize = 1 << 17;
 static NEXT_STREAM: AtomicU64 = AtomicU64::new(0);
 
 /// A client's watch stream and its watches.
-struct WatchStream {
+struct ProxyWatchStream {
     proxy: Arc<GrpcProxy>,
     call: ForwardedCall,
     number: u64,
@@ -64,13 +64,13 @@ impl GrpcProxy {
         let number = NEXT_STREAM.fetch_add(1, Ordering::Relaxed);
         let (proxy, watches) = (Arc::clone(self), BTreeMap::new());
         let (next_id, progress) = (0, None);
-        let stream = WatchStream { proxy, call, number, outbox, watches, next_id, progress };
+        let stream = ProxyWatchStream { proxy, call, number, outbox, watches, next_id, progress };
         tokio::spawn(stream.run(requests));
         responses
     }
 }
 
-impl WatchStream {
+impl ProxyWatchStream {
     async fn run(mut self, mut requests: Streaming<Bytes>) {
         let outbox = Arc::clone(&self.outbox);
         loop {
@@ -113,7 +113,7 @@ impl WatchStream {
                     self.respond(pb::WatchResponse { watch_id, canceled, ..Default::default() });
                 }
             }
-            Some(RequestUnion::ProgressRequest(_)) => self.answer_progress(),
+            Some(RequestUnion::ProgressRequest(_)) => self.handle_progress_request(),
             None => {}
         }
         Ok(())
@@ -121,30 +121,30 @@ impl WatchStream {
 
     /// Handles a progress request: queries the broadcast of every watch and responds with the
     /// lowest revision.
-    fn answer_progress(&mut self) {
+    fn handle_progress_request(&mut self) {
         // Requests that arrive while one is pending share its response.
-        if self.progress.as_ref().is_some_and(|answer| !answer.is_finished()) {
+        if self.progress.as_ref().is_some_and(|outcome| !outcome.is_finished()) {
             return;
         }
         let (number, outbox) = (self.number, Arc::clone(&self.outbox));
         let broadcasts = Arc::clone(&self.proxy.broadcasts);
         let watches = self.watches.clone();
         let ask = |(&id, of)| Some((id, broadcasts.progress(of, (number, id))?));
-        let asked: Vec<(i64, ProgressReceiver)> = watches.iter().filter_map(ask).collect();
-        if asked.is_empty() {
+        let requested: Vec<(i64, ProgressReceiver)> = watches.iter().filter_map(ask).collect();
+        if requested.is_empty() {
             return;
         }
         self.progress = Some(tokio::spawn(async move {
             let mut revision = i64::MAX;
-            for (id, mut progress) in asked {
-                let answer = loop {
+            for (id, mut progress) in requested {
+                let outcome = loop {
                     match timeout(PROGRESS_REPEAT, &mut progress).await {
-                        Ok(answer) => break answer,
+                        Ok(outcome) => break outcome,
                         Err(_) => broadcasts.repeat_progress(&watches[&id], (number, id)),
                     }
                 };
                 // A watch that was canceled in the meantime does not limit the revision.
-                revision = revision.min(answer.unwrap_or(i64::MAX));
+                revision = revision.min(outcome.unwrap_or(i64::MAX));
             }
             // A watch whose outbox was full may be behind its broadcast.
             let next =
@@ -193,7 +193,7 @@ impl WatchStream {
         };
         self.proxy.namespace.add_prefix(&mut create.key, &mut create.range_end);
         let range = ProxyKeyRange { key: create.key, end: create.range_end };
-        let now = match self.ask_now(&range).await {
+        let now = match self.read_current_revision(&range).await {
             Err(status) if status.message() == Known::TooManyRequests.message() => {
                 match self.probe(&range).await {
                     Ok(created) if created.canceled => return Ok(Err(created.cancel_reason)),
@@ -240,7 +240,10 @@ impl WatchStream {
     }
 
     /// Reads `range` with the client's token to check permission and get the current revision.
-    async fn ask_now(&self, range: &ProxyKeyRange) -> Result<pb::ResponseHeader, Status> {
+    async fn read_current_revision(
+        &self,
+        range: &ProxyKeyRange,
+    ) -> Result<pb::ResponseHeader, Status> {
         let request = pb::RangeRequest {
             key: range.key.clone(),
             range_end: range.end.clone(),
@@ -250,20 +253,20 @@ impl WatchStream {
         };
         let call = ForwardedCall {
             path: PathAndQuery::from_static(RANGE),
-            deadline: Some(Instant::now() + NOW_TIME_MAX),
+            deadline: Some(Instant::now() + CURRENT_REVISION_TIMEOUT),
             ..self.call.clone()
         };
-        let asked = self.proxy.forward(&call, encode(&request)).await;
-        let answer = match asked {
+        let requested = self.proxy.forward(&call, encode(&request)).await;
+        let outcome = match requested {
             // Watches work without a leader, so fall back to a serializable read.
-            Err(status) if is_for_now(&status) && !self.call.requires_leader => {
+            Err(status) if is_transient(&status) && !self.call.requires_leader => {
                 let request = pb::RangeRequest { serializable: true, ..request };
                 let call = ForwardedCall { deadline: None, ..call };
                 self.proxy.forward(&call, encode(&request)).await?
             }
-            asked => asked?,
+            requested => requested?,
         };
-        Ok(decode::<pb::RangeResponse>(&answer)?.header.unwrap_or_default())
+        Ok(decode::<pb::RangeResponse>(&outcome)?.header.unwrap_or_default())
     }
 
     /// Creates a watch on `range` with the client's token and returns the first response. Dropping
@@ -280,16 +283,16 @@ impl WatchStream {
                 self.proxy.upstream.client().forward_stream(&call, requests).await?;
             decode(&responses.next().await.ok_or(Known::WatchCanceled)??)
         };
-        timeout(PROBE_TIME_MAX, created).await.map_err(|_| Known::Timeout)?
+        timeout(PROBE_TIMEOUT, created).await.map_err(|_| Known::Timeout)?
     }
 }
 
 /// Returns whether the error is transient: the RPC was unavailable, timed out or was canceled.
-fn is_for_now(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
 }
 
-impl Drop for WatchStream {
+impl Drop for ProxyWatchStream {
     fn drop(&mut self) {
         if let Some(progress) = &self.progress {
             progress.abort();

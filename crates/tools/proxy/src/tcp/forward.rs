@@ -19,35 +19,35 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::tcp::servers::Servers;
+use crate::tcp::servers::BackendPool;
 
 /// Maximum number of concurrent client connections, if the file descriptor limit allows that many.
 const CONNECTIONS_MAX: usize = 1 << 15;
 /// File descriptors reserved for connection attempts, DNS lookups and log files.
 const RESERVED_FILES: usize = 50;
 /// How long one side may keep sending after the other has half-closed.
-const HALF_CLOSED_TIME_MAX: Duration = Duration::from_secs(30);
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The TCP keepalive idle time and probe interval, as in etcd.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// Delay after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum interval between warnings about the connection limit.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// Accepts connections and forwards each to a server. Never returns.
-pub(crate) async fn accept_all(listener: TcpListener, servers: Arc<Servers>) {
+pub(crate) async fn accept_all(listener: TcpListener, servers: Arc<BackendPool>) {
     let connections_max = connections_max();
-    let places = Arc::new(Semaphore::new(connections_max));
+    let permits = Arc::new(Semaphore::new(connections_max));
     let mut last_warning: Option<Instant> = None;
     loop {
         let is_due = last_warning.is_none_or(|last| last.elapsed() > LOG_PERIOD);
-        if places.available_permits() == 0 && is_due {
+        if permits.available_permits() == 0 && is_due {
             last_warning = Some(Instant::now());
             log::warn!("connection limit reached; new connections are waiting",
                 "max-connections" => connections_max);
         }
-        let place = Arc::clone(&places).acquire_owned().await;
-        let place = place.expect("the semaphore is never closed");
+        let permit = Arc::clone(&permits).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
         match listener.accept().await {
             Ok((client, _)) => {
                 let servers = Arc::clone(&servers);
@@ -55,12 +55,12 @@ pub(crate) async fn accept_all(listener: TcpListener, servers: Arc<Servers>) {
                     if let Some(server) = servers.connect().await {
                         forward(client, server).await;
                     }
-                    drop(place);
+                    drop(permit);
                 });
             }
             Err(error) => {
                 log::warn!("failed to accept a client connection", "error" => error.to_string());
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -85,10 +85,10 @@ pub(crate) async fn forward(mut client: TcpStream, mut server: TcpStream) {
     let mut responses = pin!(copy(from_server, to_client));
     tokio::select! {
         copied = &mut requests => if copied.is_ok() {
-            drop(timeout(HALF_CLOSED_TIME_MAX, responses).await);
+            drop(timeout(HALF_CLOSE_TIMEOUT, responses).await);
         },
         copied = &mut responses => if copied.is_ok() {
-            drop(timeout(HALF_CLOSED_TIME_MAX, requests).await);
+            drop(timeout(HALF_CLOSE_TIMEOUT, requests).await);
         },
     }
 }

@@ -15,13 +15,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// Timeout of one connection attempt.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry delay used when `--retry-delay` is zero, as in etcd.
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 
 /// A server's address, with its SRV priority and weight.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Endpoint {
+pub(crate) struct BackendEndpoint {
     /// `host:port`.
     pub(crate) address: String,
     /// Lower values are preferred. Higher ones are used only when all preferred servers have
@@ -34,25 +34,25 @@ pub(crate) struct Endpoint {
 
 /// The backend servers and their health.
 #[derive(Debug)]
-pub(crate) struct Servers {
-    all: Vec<Arc<Server>>,
-    turn: AtomicUsize,
+pub(crate) struct BackendPool {
+    all: Vec<Arc<BackendServer>>,
+    round_robin: AtomicUsize,
     retry_delay: Duration,
 }
 
 #[derive(Debug)]
-struct Server {
-    endpoint: Endpoint,
+struct BackendServer {
+    endpoint: BackendEndpoint,
     is_active: AtomicBool,
 }
 
-impl Servers {
+impl BackendPool {
     /// Creates the pool with all servers active. Failed servers are retried every `retry_delay`.
-    pub(crate) fn new(endpoints: Vec<Endpoint>, retry_delay: Duration) -> Self {
-        let new = |endpoint| Arc::new(Server { endpoint, is_active: AtomicBool::new(true) });
+    pub(crate) fn new(endpoints: Vec<BackendEndpoint>, retry_delay: Duration) -> Self {
+        let new = |endpoint| Arc::new(BackendServer { endpoint, is_active: AtomicBool::new(true) });
         let retry_delay = if retry_delay.is_zero() { DEFAULT_RETRY_DELAY } else { retry_delay };
         let all = endpoints.into_iter().map(new).collect();
-        Self { all, turn: AtomicUsize::new(0), retry_delay }
+        Self { all, round_robin: AtomicUsize::new(0), retry_delay }
     }
 
     /// Connects to the next active server, and fails over to others. Returns `None` if none is
@@ -76,14 +76,14 @@ impl Servers {
     }
 
     /// Chooses an active server by priority and weight.
-    fn choose(&self) -> Option<&Server> {
+    fn choose(&self) -> Option<&BackendServer> {
         let active = self.all.iter().filter(|server| server.is_active());
-        let mut active: Vec<&Server> = active.map(|server| &**server).collect();
+        let mut active: Vec<&BackendServer> = active.map(|server| &**server).collect();
         let first = active.iter().map(|server| server.endpoint.priority).min()?;
         active.retain(|server| server.endpoint.priority == first);
         if active.iter().all(|server| server.endpoint.weight == 0) {
-            let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-            return active.get(turn % active.len()).copied();
+            let round_robin = self.round_robin.fetch_add(1, Ordering::Relaxed);
+            return active.get(round_robin % active.len()).copied();
         }
         let all_shares: u64 = active.iter().map(|server| server.share()).sum();
         let mut left = fastrand::u64(0..all_shares);
@@ -113,7 +113,7 @@ impl Servers {
     }
 }
 
-impl Server {
+impl BackendServer {
     fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Relaxed)
     }
@@ -144,7 +144,7 @@ impl Server {
 /// # Errors
 /// Returns the dial error, worded as in Go.
 pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
-    let Ok(connected) = timeout(CONNECT_TIME_MAX, dial(address, ProxyMode::Direct, None)).await
+    let Ok(connected) = timeout(CONNECT_TIMEOUT, dial(address, ProxyMode::Direct, None)).await
     else {
         return Err(format!("dial tcp {address}: i/o timeout"));
     };

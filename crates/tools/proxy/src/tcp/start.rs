@@ -15,9 +15,9 @@ use quoin_log as log;
 use quoin_tls::BoundSocket;
 use tokio::net::{TcpListener, lookup_host};
 
-use crate::tcp::address::{Address, host_port};
+use crate::tcp::address::{HostPort, host_port};
 use crate::tcp::forward::accept_all;
-use crate::tcp::servers::{Endpoint, Servers, connect};
+use crate::tcp::servers::{BackendEndpoint, BackendPool, connect};
 
 /// Runs the gateway and calls `on_ready` once it is listening.
 ///
@@ -27,49 +27,49 @@ pub(crate) async fn start(flags: &FlagValues, on_ready: impl FnOnce()) -> Result
     let found = endpoints(flags).await?;
     let parse = |endpoint: &Discovered| {
         let text = host_port(&endpoint.url);
-        let wrong = || refused(format!("error parsing endpoint {}", quote(text)));
-        Address::parse(text).ok_or_else(wrong)
+        let wrong = || startup_error(format!("error parsing endpoint {}", quote(text)));
+        HostPort::parse(text).ok_or_else(wrong)
     };
-    let servers = found.iter().map(parse).collect::<Result<Vec<Address>, Exit>>()?;
+    let servers = found.iter().map(parse).collect::<Result<Vec<HostPort>, Exit>>()?;
     let listener = listen(&flags.text("listen-addr"), &servers).await?;
     on_ready();
 
-    let addresses: Vec<String> = servers.iter().map(Address::to_string).collect();
+    let addresses: Vec<String> = servers.iter().map(HostPort::to_string).collect();
     log::info!("ready to proxy client requests", "endpoints" => addresses.clone());
     let servers = addresses.into_iter().zip(found).map(|(address, found)| {
         let Discovered { priority, weight, url: _ } = found;
-        Endpoint { address, priority, weight }
+        BackendEndpoint { address, priority, weight }
     });
     // A negative duration is accepted and treated as zero, as in Go.
     let retry_delay = u64::try_from(flags.int("retry-delay")).unwrap_or(0);
-    let servers = Servers::new(servers.collect(), Duration::from_nanos(retry_delay));
+    let servers = BackendPool::new(servers.collect(), Duration::from_nanos(retry_delay));
     let servers = Arc::new(servers);
     tokio::join!(accept_all(listener, Arc::clone(&servers)), servers.retry_failed());
     Ok(())
 }
 
 /// Binds the listen address. Rejects it if an endpoint resolves to it, which would create a loop.
-async fn listen(text: &str, servers: &[Address]) -> Result<TcpListener, Exit> {
-    let Some(own) = Address::parse(text) else {
-        return Err(refused(format!("failed to validate listen address: {text}")));
+async fn listen(text: &str, servers: &[HostPort]) -> Result<TcpListener, Exit> {
+    let Some(own) = HostPort::parse(text) else {
+        return Err(startup_error(format!("failed to validate listen address: {text}")));
     };
     let Some(own_addresses) = resolve(&own).await else {
-        return Err(refused(format!("failed to resolve listen host: {}", own.host)));
+        return Err(startup_error(format!("failed to resolve listen host: {}", own.host)));
     };
     for server in servers {
         let Some(addresses) = resolve(server).await else {
-            return Err(refused(format!("failed to resolve endpoint host: {}", server.host)));
+            return Err(startup_error(format!("failed to resolve endpoint host: {}", server.host)));
         };
         let is_own = |address: &SocketAddr| own_addresses.iter().any(|own| reaches(*address, *own));
         if let Some(same) = addresses.into_iter().find(is_own) {
-            return Err(refused(format!(
+            return Err(startup_error(format!(
                 "SRV or endpoint ({server}->{same}) should not resolve to the gateway listen addr \
                  ({text})"
             )));
         }
     }
     if servers.is_empty() {
-        return Err(refused("no endpoints found".to_owned()));
+        return Err(startup_error("no endpoints found".to_owned()));
     }
     let listener = BoundSocket::tcp(&own.to_string()).and_then(BoundSocket::attach_tcp);
     listener.map_err(|error| {
@@ -94,7 +94,7 @@ fn reaches(address: SocketAddr, listener: SocketAddr) -> bool {
     address == listener || (is_wildcard && is_local() == Some(true))
 }
 
-async fn resolve(address: &Address) -> Option<Vec<SocketAddr>> {
+async fn resolve(address: &HostPort) -> Option<Vec<SocketAddr>> {
     if address.host.is_empty() {
         return None;
     }
@@ -158,7 +158,7 @@ fn urls(endpoints: &[Discovered]) -> Vec<String> {
 }
 
 /// Prints a startup error to standard output and returns a silent exit.
-fn refused(message: String) -> Exit {
+fn startup_error(message: String) -> Exit {
     match output::print(&format!("{message}\n")) {
         Ok(()) => Exit::silent(),
         Err(exit) => exit,

@@ -7,11 +7,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::tcp::address::{Address, host_port};
+use crate::tcp::address::{HostPort, host_port};
 use crate::tcp::forward::accept_all;
-use crate::tcp::servers::{Endpoint, Servers};
+use crate::tcp::servers::{BackendEndpoint, BackendPool};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const LONG: Duration = Duration::from_secs(3600);
 
 async fn listener() -> (TcpListener, String) {
@@ -21,10 +21,10 @@ async fn listener() -> (TcpListener, String) {
 }
 
 /// Builds a pool whose servers have no priorities or weights.
-fn servers(addresses: &[&String], retry_delay: Duration) -> Servers {
+fn servers(addresses: &[&String], retry_delay: Duration) -> BackendPool {
     let endpoint =
-        |address: &&String| Endpoint { address: (*address).clone(), priority: 0, weight: 0 };
-    Servers::new(addresses.iter().map(endpoint).collect(), retry_delay)
+        |address: &&String| BackendEndpoint { address: (*address).clone(), priority: 0, weight: 0 };
+    BackendPool::new(addresses.iter().map(endpoint).collect(), retry_delay)
 }
 
 #[test]
@@ -37,11 +37,11 @@ fn addresses_parse_with_or_without_a_scheme() {
         ("http://[::1]:2379/", "[::1]:2379"),
         (":1", ":1"),
     ] {
-        let read = Address::parse(host_port(endpoint)).map(|address| address.to_string());
+        let read = HostPort::parse(host_port(endpoint)).map(|address| address.to_string());
         assert_eq!(read.as_deref(), Some(address), "{endpoint}");
     }
     for endpoint in ["", "a", "http://a", "::1:2379", "[::1]", "[::1:1", "a]:1", "a:b", "a:65536"] {
-        assert_eq!(Address::parse(host_port(endpoint)), None, "{endpoint}");
+        assert_eq!(HostPort::parse(host_port(endpoint)), None, "{endpoint}");
     }
 }
 
@@ -72,7 +72,7 @@ async fn round_robin_skips_failed_servers_until_they_recover() {
     };
     tokio::select! {
         () = servers.retry_failed() => {}
-        back = timeout(PATIENCE, is_back) => back.expect("the server is tried again"),
+        back = timeout(TIMEOUT, is_back) => back.expect("the server is tried again"),
     }
     drop((one, two));
 }
@@ -83,12 +83,12 @@ async fn selection_follows_srv_priority_and_weight() {
     let (seldom, seldom_address) = listener().await;
     let (spare, spare_address) = listener().await;
     let all = [(&often_address, 1, 9), (&seldom_address, 1, 1), (&spare_address, 2, 9)];
-    let endpoint = |(address, priority, weight): (&String, u16, u16)| Endpoint {
+    let endpoint = |(address, priority, weight): (&String, u16, u16)| BackendEndpoint {
         address: address.clone(),
         priority,
         weight,
     };
-    let servers = Servers::new(all.map(endpoint).to_vec(), LONG);
+    let servers = BackendPool::new(all.map(endpoint).to_vec(), LONG);
     let mut counts = [0; 2];
     for _ in 0..100 {
         let reached = servers.connect().await.unwrap().peer_addr().unwrap().to_string();
@@ -110,7 +110,7 @@ async fn client_is_disconnected_when_no_server_is_reachable() {
     let (gateway, address) = listener().await;
     tokio::spawn(accept_all(gateway, Arc::new(servers(&[&lost_address], LONG))));
     let mut client = TcpStream::connect(address).await.unwrap();
-    let read = timeout(PATIENCE, client.read(&mut [0; 1])).await.unwrap();
+    let read = timeout(TIMEOUT, client.read(&mut [0; 1])).await.unwrap();
     assert_eq!(read.unwrap(), 0);
 }
 
@@ -120,7 +120,7 @@ async fn half_closed_client_still_receives_the_response() {
     let (server, server_address) = listener().await;
     let (gateway, address) = listener().await;
     tokio::spawn(accept_all(gateway, Arc::new(servers(&[&server_address], LONG))));
-    let answering = tokio::spawn(async move {
+    let responder = tokio::spawn(async move {
         let (mut connection, _) = server.accept().await.unwrap();
         let mut request = Vec::new();
         connection.read_to_end(&mut request).await.unwrap();
@@ -131,9 +131,9 @@ async fn half_closed_client_still_receives_the_response() {
     let mut client = TcpStream::connect(address).await.unwrap();
     client.write_all(&request).await.unwrap();
     client.shutdown().await.unwrap();
-    let mut answer = Vec::new();
-    timeout(PATIENCE, client.read_to_end(&mut answer)).await.unwrap().unwrap();
-    answering.await.unwrap();
-    answer.reverse();
-    assert!(answer == request, "{} of {} bytes", answer.len(), request.len());
+    let mut response = Vec::new();
+    timeout(TIMEOUT, client.read_to_end(&mut response)).await.unwrap().unwrap();
+    responder.await.unwrap();
+    response.reverse();
+    assert!(response == request, "{} of {} bytes", response.len(), request.len());
 }
