@@ -34,15 +34,15 @@ enum Needs {
 }
 use Needs::{Itself, Quorum};
 
-type Answered = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
-type Calls = Vec<(&'static str, Needs, Answered)>;
+type PendingRpc = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
+type Calls = Vec<(&'static str, Needs, PendingRpc)>;
 
 /// Timeout of one RPC. Local RPCs return immediately. The timeout exceeds an election, so that a
 /// member has enough time to wrongly serve an RPC that needs a quorum.
 const PATIENCE: Duration = Duration::from_secs(4);
 const LEASE: i64 = 7;
 
-fn answered<T>(call: impl Future<Output = Result<T, Status>> + Send + 'static) -> Answered {
+fn answered<T>(call: impl Future<Output = Result<T, Status>> + Send + 'static) -> PendingRpc {
     Box::pin(async move { call.await.map(drop) })
 }
 
@@ -193,8 +193,9 @@ async fn ask(url: &str, minor: u32, has_lost_leader: bool) -> Vec<(&'static str,
     calls.extend(lease_calls(&channel));
     calls.extend(cluster_calls(&channel, minor));
     calls.extend(maintenance_calls(&channel));
-    let is_known =
-        |call: &(&'static str, Needs, Answered)| has_lost_leader || call.0 != "watch with a leader";
+    let is_known = |call: &(&'static str, Needs, PendingRpc)| {
+        has_lost_leader || call.0 != "watch with a leader"
+    };
     calls.extend(watch_calls(&channel).into_iter().filter(is_known));
     let mut asked = tokio::task::JoinSet::new();
     for (name, needs, call) in calls {

@@ -531,11 +531,11 @@ fn member_command_output_matches_upstream() {
 /// still wait the full 9 s and report its own deadline.
 #[test]
 fn command_waits_for_its_full_timeout_without_a_quorum() {
-    const TOLD: Duration = Duration::from_secs(9);
+    const COMMAND_TIMEOUT: Duration = Duration::from_secs(9);
     let mut cluster = Cluster::start(&programs::subject_etcd(), 2, "ctl-quorum");
     let endpoints = cluster.endpoints();
     cluster.kill(1);
-    let waited = cluster.server(0).wait_log("lost leader", TOLD);
+    let waited = cluster.server(0).wait_log("lost leader", COMMAND_TIMEOUT);
     waited.unwrap_or_else(|error| panic!("{error}"));
     for program in [programs::subject_etcdctl(), programs::reference_etcdctl()] {
         let began = Instant::now();
@@ -545,6 +545,6 @@ fn command_waits_for_its_full_timeout_without_a_quorum() {
         assert_eq!(outcome.code, 1, "{program}: {outcome:?}");
         let last = outcome.stderr.lines().last();
         assert_eq!(last, Some("Error: context deadline exceeded"), "{program}: {outcome:?}");
-        assert!(began.elapsed() >= TOLD, "{program}: {outcome:?}");
+        assert!(began.elapsed() >= COMMAND_TIMEOUT, "{program}: {outcome:?}");
     }
 }

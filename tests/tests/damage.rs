@@ -54,7 +54,7 @@ fn file(cluster: &Cluster, position: usize, dir: &str, prefix: &str) -> PathBuf 
 }
 
 /// Flips one bit in the middle of a file's written data.
-fn damage(path: &Path) {
+fn corrupt(path: &Path) {
     let bytes = std::fs::read(path).expect("the file can be read");
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("the file is not empty");
     let file = std::fs::File::options().write(true).open(path).expect("the file can be opened");
@@ -67,7 +67,7 @@ fn corrupted_member_is_rebuilt_from_peers() {
     for (position, (dir, prefix)) in [("wal", "0"), ("store", "checkpoint")].into_iter().enumerate()
     {
         cluster.kill(position);
-        damage(&file(&cluster, position, dir, prefix));
+        corrupt(&file(&cluster, position, dir, prefix));
         cluster.spawn(position);
         let server = cluster.server(position);
         server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
@@ -87,7 +87,7 @@ fn corrupted_member_is_rebuilt_from_peers() {
 #[test]
 fn scrub_detects_corruption_in_unread_data() {
     let mut cluster = start("scrub", &[("scrub-interval", "2000000000")]);
-    damage(&file(&cluster, 1, "store", "segment"));
+    corrupt(&file(&cluster, 1, "store", "segment"));
     let server = cluster.server(1);
     server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
     server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
@@ -101,7 +101,7 @@ fn scrub_detects_corruption_in_unread_data() {
 fn offline_corruption_is_detected_soon_after_startup() {
     let mut cluster = start("scrub-first", &[]);
     cluster.kill(1);
-    damage(&file(&cluster, 1, "store", "segment"));
+    corrupt(&file(&cluster, 1, "store", "segment"));
     cluster.spawn(1);
     let server = cluster.server(1);
     server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
@@ -117,7 +117,7 @@ fn corrupted_member_needed_for_quorum_keeps_its_files() {
     cluster.kill(0);
     cluster.kill(1);
     let log = file(&cluster, 0, "wal", "0");
-    damage(&log);
+    corrupt(&log);
     let damaged = std::fs::read(&log).expect("the log can be read");
     cluster.spawn(0);
     let text = "waiting to rebuild: the other members have no quorum without this member";
@@ -136,10 +136,10 @@ fn corrupted_member_needed_for_quorum_keeps_its_files() {
 fn two_corrupted_members_are_rebuilt_in_turn() {
     let mut cluster = start("two", &[("scrub-interval", "2000000000")]);
     cluster.kill(2);
-    damage(&file(&cluster, 1, "store", "segment"));
+    corrupt(&file(&cluster, 1, "store", "segment"));
     let text = "the other members have no quorum without this member";
     cluster.server(1).wait_log(text, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    damage(&file(&cluster, 2, "wal", "0"));
+    corrupt(&file(&cluster, 2, "wal", "0"));
     cluster.spawn(2);
     for position in [2, 1] {
         let server = cluster.server(position);

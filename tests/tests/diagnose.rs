@@ -33,30 +33,30 @@ fn diagnose(endpoints: &[String], flags: &[&str]) -> (Vec<String>, i32, String) 
     let outcome = tool.run(&[&["diagnose", "-w", "json"], flags].concat());
     let took = begun.elapsed();
     assert!(took < LIMIT, "{took:?}: {outcome:?}");
-    let said: Value = serde_json::from_str(&outcome.stdout)
+    let report: Value = serde_json::from_str(&outcome.stdout)
         .unwrap_or_else(|error| panic!("{error}: {outcome:?}"));
-    let findings = said["findings"].as_array().expect("a list of findings");
+    let findings = report["findings"].as_array().expect("a list of findings");
     let kinds = findings.iter().map(|finding| finding["kind"].as_str().expect("a kind").to_owned());
     let kinds: Vec<String> = kinds.collect();
     println!("{kinds:?} in {took:.1?}");
-    (kinds, outcome.code, format!("{said:#}"))
+    (kinds, outcome.code, format!("{report:#}"))
 }
 
 /// Asserts that the first findings are `expected` and that the exit code is 1. Returns the report.
 #[track_caller]
 fn check(endpoints: &[String], flags: &[&str], expected: &[&str]) -> String {
-    let (kinds, code, said) = diagnose(endpoints, flags);
-    assert!(kinds.iter().zip(expected).all(|(found, expected)| found == expected), "{said}");
-    assert!(kinds.len() >= expected.len(), "{said}");
-    assert_eq!(code, 1, "{said}");
-    said
+    let (kinds, code, report) = diagnose(endpoints, flags);
+    assert!(kinds.iter().zip(expected).all(|(found, expected)| found == expected), "{report}");
+    assert!(kinds.len() >= expected.len(), "{report}");
+    assert_eq!(code, 1, "{report}");
+    report
 }
 
 #[track_caller]
 fn check_healthy(endpoints: &[String]) {
-    let (kinds, code, said) = diagnose(endpoints, &[]);
-    assert_eq!((kinds.len(), code), (0, 0), "{said}");
-    assert!(said.contains("\"gaps\": []"), "{said}");
+    let (kinds, code, report) = diagnose(endpoints, &[]);
+    assert_eq!((kinds.len(), code), (0, 0), "{report}");
+    assert!(report.contains("\"gaps\": []"), "{report}");
 }
 
 /// Returns the `unshare` arguments with which `probe` succeeds in a new namespace.
@@ -120,11 +120,14 @@ fn reports_hung_and_stopped_members() {
     check_healthy(&urls);
     cluster.server(2).signal(Signal::STOP);
     // If it was the leader, the others may still be electing a new one.
-    let said = check(&urls, &[], &["member-down"]);
-    assert!(said.contains("m3 is not responding") && said.contains("no-redundancy"), "{said}");
+    let report = check(&urls, &[], &["member-down"]);
+    assert!(
+        report.contains("m3 is not responding") && report.contains("no-redundancy"),
+        "{report}"
+    );
     cluster.kill(2);
-    let said = check(&urls, &[], &["member-down"]);
-    assert!(said.contains("m3 is down") && said.contains("no-redundancy"), "{said}");
+    let report = check(&urls, &[], &["member-down"]);
+    assert!(report.contains("m3 is down") && report.contains("no-redundancy"), "{report}");
     cluster.kill(1);
     check(&urls, &[], &["member-down", "member-down", "quorum-lost"]);
     cluster.kill(0);
@@ -156,8 +159,8 @@ fn reports_large_values_and_hot_keys() {
     assert_eq!(put.code, 0, "{put:?}");
     let bundle = cluster.dir().join("bundle.json");
     let flag = format!("--bundle={}", bundle.display());
-    let said = check(&urls, &[&flag], &["large-value"]);
-    assert!(said.contains("/secrets/bob"), "{said}");
+    let report = check(&urls, &[&flag], &["large-value"]);
+    assert!(report.contains("/secrets/bob"), "{report}");
     let bundle = std::fs::read_to_string(bundle).expect("the bundle was written");
     let bundle: Value = serde_json::from_str(&bundle).expect("JSON");
     assert_eq!(bundle["findings"][0]["kind"], "large-value");
@@ -166,8 +169,8 @@ fn reports_large_values_and_hot_keys() {
 
     tool.ok(&["del", "/secrets/bob"]);
     let writers = Writers::start(&urls[0], 16);
-    let said = check(&urls, &[], &["hot-prefix"]);
-    assert!(said.contains("most writes go to /hot/"), "{said}");
+    let report = check(&urls, &[], &["hot-prefix"]);
+    assert!(report.contains("most writes go to /hot/"), "{report}");
     drop(writers);
 }
 
@@ -209,8 +212,8 @@ fn reports_disk_filled_by_another_process() {
     let mut file = std::fs::File::create(other).expect("a new file");
     let full = std::io::copy(&mut std::io::repeat(0), &mut file).expect_err("the disk fills up");
     assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
-    let said = check(&urls, &[], &["disk-full"]);
-    assert!(said.contains("m1 has 0 B free in its --data-dir"), "{said}");
+    let report = check(&urls, &[], &["disk-full"]);
+    assert!(report.contains("m1 has 0 B free in its --data-dir"), "{report}");
 }
 
 #[test]
@@ -231,8 +234,8 @@ fn reports_packet_loss_between_members() {
     let mut diagnoses = (0..6).map(|_| diagnose(&urls, &[]));
     let named =
         diagnoses.find(|(kinds, _, _)| kinds.first().is_some_and(|it| it == "slow-network"));
-    let (_, _, said) = named.expect("slow-network is the first finding");
-    assert!(said.contains(&format!("m{}: reads", follower + 1)), "{said}");
+    let (_, _, report) = named.expect("slow-network is the first finding");
+    assert!(report.contains(&format!("m{}: reads", follower + 1)), "{report}");
 }
 
 #[test]
@@ -248,8 +251,8 @@ fn reports_clock_skew() {
     let launch = cluster.members[2].launch(&etcd, cluster.dir()).env("LD_PRELOAD", library.trim());
     let launch = launch.env("FAKETIME", "+30").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     let _ahead = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
-    let said = check(&cluster.endpoints(), &[], &["clock-skew"]);
-    assert!(said.contains("the clock of m3 is at least"), "{said}");
+    let report = check(&cluster.endpoints(), &[], &["clock-skew"]);
+    assert!(report.contains("the clock of m3 is at least"), "{report}");
 }
 
 #[test]

@@ -32,10 +32,10 @@ const SHOWN: usize = 5;
 const PROGRESS_IN_ORDER: Version = Version { major: 3, minor: 5 };
 /// Time for an older etcd to sync its watchers, which it does every 100 ms. A compaction would
 /// cancel an unsynced watcher, even one without pending events.
-const READS_PAST: Duration = Duration::from_millis(500);
+const WATCH_SYNC_DELAY: Duration = Duration::from_millis(500);
 
 /// Time for etcd to commit a change to its backend, which it does every 100 ms.
-const COMMITS: Duration = Duration::from_millis(500);
+const BACKEND_COMMIT_DELAY: Duration = Duration::from_millis(500);
 
 /// Both servers use the same name and advertised peer URL, so that even the cluster and member IDs
 /// in the headers are equal.
@@ -194,7 +194,7 @@ impl Run {
         }
         let mut watchers = watchers.catch_up(false).await?;
         if self.version < PROGRESS_IN_ORDER {
-            tokio::time::sleep(READS_PAST).await;
+            tokio::time::sleep(WATCH_SYNC_DELAY).await;
         }
         for ahead in 1..=WATCHERS_AHEAD {
             let start_revision = self.generator.revision() + 3 * ahead;
@@ -210,7 +210,7 @@ impl Run {
         // Retry a hash mismatch: until etcd commits a compaction, its hash includes the removed
         // revisions if no remaining key makes it skip them.
         if matches!(request, Request::HashKv(_)) && reference != subject {
-            tokio::time::sleep(COMMITS).await;
+            tokio::time::sleep(BACKEND_COMMIT_DELAY).await;
             (reference, subject) =
                 tokio::join!(self.reference.call(request), self.subject.call(request));
         }

@@ -36,7 +36,7 @@ const VALUES: [&str; 14] = [
     "99999999999999999999",
 ];
 /// Flags left out of the table: they print help or the version and exit, or the test sets them.
-const OTHERS: [&str; 4] = ["data-dir", "help", "h", "version"];
+const SKIPPED_FLAGS: [&str; 4] = ["data-dir", "help", "h", "version"];
 /// Flags whose results differ on purpose: `docs/differences.md` explains a different message, or
 /// quoin rejects an invalid value earlier than etcd does.
 const INTENDED: [&str; 2] = ["auth-token", "log-level"];
@@ -54,7 +54,7 @@ fn flags_of(program: &Path) -> Vec<String> {
     let mut flags: Vec<String> = named.collect();
     flags.sort();
     flags.dedup();
-    flags.retain(|flag| !OTHERS.contains(&flag.as_str()));
+    flags.retain(|flag| !SKIPPED_FLAGS.contains(&flag.as_str()));
     flags
 }
 
@@ -62,8 +62,8 @@ fn flags_of(program: &Path) -> Vec<String> {
 /// the program accepts the value.
 fn refusal(program: &Path, dir: &Path, flag: &str, value: &str) -> Option<String> {
     let mut command = Command::new(program);
-    let in_the_way = dir.join("file").display().to_string();
-    command.args([format!("--data-dir={in_the_way}"), format!("--{flag}={value}")]);
+    let not_a_directory = dir.join("file").display().to_string();
+    command.args([format!("--data-dir={not_a_directory}"), format!("--{flag}={value}")]);
     let path = std::env::var_os("PATH").unwrap_or_default();
     let output = command.current_dir(dir).env_clear().env("PATH", path).output();
     let output = output.expect("the program runs");

@@ -25,14 +25,14 @@ const REQUESTS: usize = 600;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A single-member cluster and an HTTP connection to it.
-struct Alone {
+struct SingleMember {
     url: String,
     connection: Connection,
     _server: Server,
     _dir: TempDir,
 }
 
-impl Alone {
+impl SingleMember {
     fn start(program: &std::path::Path, settings: &[(&'static str, &str)]) -> Self {
         let dir = TempDir::new("gateway");
         let mut member = Member::alone(dir.path(), "m");
@@ -59,7 +59,7 @@ fn post(path: &str, json: &str) -> Request {
 }
 
 /// Formats a response for comparison, without the fields that vary by cluster or over time.
-fn said(response: &Response) -> String {
+fn normalized(response: &Response) -> String {
     fn strip(value: &mut Value) {
         match value {
             Value::Object(fields) => {
@@ -80,19 +80,19 @@ fn said(response: &Response) -> String {
     }
     // Some builds of Go's protobuf library print a non-breaking space here.
     let text = response.text().replace("proto:\u{a0}", "proto: ");
-    let mut said = String::new();
+    let mut normalized = String::new();
     for line in text.lines() {
         match serde_json::from_str(line) {
             Ok(mut value) => {
                 strip(&mut value);
-                said.push_str(&format!("{value}\n"));
+                normalized.push_str(&format!("{value}\n"));
             }
-            Err(_) => said.push_str(&format!("{line}\n")),
+            Err(_) => normalized.push_str(&format!("{line}\n")),
         }
     }
     let header = |name| response.head.header(name).unwrap_or_default();
     let names = ["Content-Type", "Grpc-Metadata-Content-Type", "Location", "WWW-Authenticate"];
-    format!("{} {:?}\n{said}", response.head.status, names.map(header))
+    format!("{} {:?}\n{normalized}", response.head.status, names.map(header))
 }
 
 /// Candidate JSON values for a field: valid ones, then unusual or invalid ones.
@@ -239,7 +239,7 @@ fn draw(rng: &mut Rng, is_odd: bool) -> (&'static str, String) {
 }
 
 /// Edge cases of etcd 3.7's gateway, as (method, target, body).
-const PECULIAR: &[(&str, &str, &str)] = &[
+const EDGE_CASES: &[(&str, &str, &str)] = &[
     ("GET", "/v3/kv/range", ""),
     ("PUT", "/v3/kv/range", "{}"),
     ("HEAD", "/v3/kv/range", ""),
@@ -280,23 +280,23 @@ const PECULIAR: &[(&str, &str, &str)] = &[
 #[test]
 fn gateway_responses_match_etcd() {
     let program = reference_etcd();
-    let mut reference = Alone::start(&program, &[]);
-    let mut subject = Alone::start(&subject_etcd(), &[]);
+    let mut reference = SingleMember::start(&program, &[]);
+    let mut subject = SingleMember::start(&subject_etcd(), &[]);
     let mut rng = Rng::new(Rng::seed_of_run("gateway"));
     let mut answered = 0;
     for number in 0..REQUESTS {
         let (path, json) = draw(&mut rng, number % 2 == 1);
         let expected = reference.post(path, &json);
         answered += usize::from(expected.head.status == 200);
-        let found = said(&subject.post(path, &json));
-        assert_eq!(found, said(&expected), "{number}: {path} {json}");
+        let found = normalized(&subject.post(path, &json));
+        assert_eq!(found, normalized(&expected), "{number}: {path} {json}");
     }
     // Enough requests must be valid to exercise the store.
     assert!(answered > REQUESTS / 3, "{answered} of {REQUESTS}");
-    for &(method, target, json) in PECULIAR {
+    for &(method, target, json) in EDGE_CASES {
         let request = Request::new(method, target).body("application/json", json);
-        let expected = said(&reference.send(&request));
-        assert_eq!(said(&subject.send(&request)), expected, "{method} {target} {json}");
+        let expected = normalized(&reference.send(&request));
+        assert_eq!(normalized(&subject.send(&request)), expected, "{method} {target} {json}");
     }
     let range = |name, value| post("kv/range", "{\"key\":\"YQ==\"}").header(name, value);
     for (name, value) in [
@@ -307,14 +307,14 @@ fn gateway_responses_match_etcd() {
         ("X-HTTP-Method-Override", "GET"),
     ] {
         let request = range(name, value);
-        let expected = said(&reference.send(&request));
-        assert_eq!(said(&subject.send(&request)), expected, "{name}: {value}");
+        let expected = normalized(&reference.send(&request));
+        assert_eq!(normalized(&subject.send(&request)), expected, "{name}: {value}");
     }
     // The first size exceeds the request limit, and the second the gRPC message limit.
     for bytes in [1_800_000, 3_000_000] {
         let json = format!("{{\"key\":\"YQ==\",\"value\":\"{}\"}}", "AAAA".repeat(bytes / 3));
-        let expected = said(&reference.post("kv/put", &json));
-        assert_eq!(said(&subject.post("kv/put", &json)), expected, "{bytes} bytes");
+        let expected = normalized(&reference.post("kv/put", &json));
+        assert_eq!(normalized(&subject.post("kv/put", &json)), expected, "{bytes} bytes");
     }
 }
 
@@ -331,7 +331,7 @@ fn read_until(connection: &mut Connection, lines: &mut Vec<u8>, text: &str) {
 #[test]
 fn watch_streams_json_lines() {
     for program in [reference_etcd(), subject_etcd()] {
-        let mut member = Alone::start(&program, &[]);
+        let mut member = SingleMember::start(&program, &[]);
         let mut watch = Connection::new(&member.url);
         let json = "{\"create_request\":{\"key\":\"YQ==\"}}";
         let head = watch.open(&post("watch", json), Instant::now() + RESPONSE_TIMEOUT);
@@ -376,7 +376,7 @@ fn open_websocket(url: &str, path: &str) -> WebSocket<TcpStream> {
 #[test]
 fn websocket_watch_is_bidirectional() {
     for program in [reference_etcd(), subject_etcd()] {
-        let mut member = Alone::start(&program, &[]);
+        let mut member = SingleMember::start(&program, &[]);
         let mut socket = open_websocket(&member.url, "/v3/watch");
         let read = |socket: &mut WebSocket<_>| socket.read().expect("the stream stays open");
         for key in ["YQ==", "Yg=="] {
@@ -388,7 +388,7 @@ fn websocket_watch_is_bidirectional() {
         }
         socket.close(None).expect("the socket is open");
     }
-    let mut member = Alone::start(&subject_etcd(), &[]);
+    let mut member = SingleMember::start(&subject_etcd(), &[]);
     let refused = Request::new("GET", "/v3/watch").header("Connection", "upgrade");
     let refused = member.send(&refused.header("Upgrade", "websocket"));
     assert_eq!((refused.head.status, &refused.text()[..]), (400, "Bad Request\n"));
@@ -399,7 +399,7 @@ fn websocket_watch_is_bidirectional() {
 #[test]
 fn requests_over_the_stream_limit_wait() {
     for program in [subject_etcd(), reference_etcd()] {
-        let mut member = Alone::start(&program, &[("max-concurrent-streams", "2")]);
+        let mut member = SingleMember::start(&program, &[("max-concurrent-streams", "2")]);
         let mut watches = [Connection::new(&member.url), Connection::new(&member.url)];
         for watch in &mut watches {
             let create = post("watch", "{\"create_request\":{\"key\":\"YQ==\"}}");
@@ -414,7 +414,7 @@ fn requests_over_the_stream_limit_wait() {
 }
 
 /// Returns the current value of a metric.
-fn metric(member: &mut Alone, name: &str) -> f64 {
+fn metric(member: &mut SingleMember, name: &str) -> f64 {
     let page = member.send(&Request::new("GET", "/metrics")).text();
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("there is no {name}"))
@@ -424,7 +424,7 @@ fn metric(member: &mut Alone, name: &str) -> f64 {
 /// must still close the connection when the client disconnects.
 #[test]
 fn client_disconnect_frees_a_blocked_connection() {
-    let mut member = Alone::start(&subject_etcd(), &[]);
+    let mut member = SingleMember::start(&subject_etcd(), &[]);
     let before = metric(&mut member, "quoin_client_connections");
     let mut waiting: Vec<_> = (0..10).map(|_| Connection::new(&member.url)).collect();
     for connection in &mut waiting {
@@ -442,7 +442,7 @@ fn client_disconnect_frees_a_blocked_connection() {
 /// The gateway streams responses, so their size is not limited.
 #[test]
 fn large_responses_are_complete() {
-    let mut member = Alone::start(&subject_etcd(), &[]);
+    let mut member = SingleMember::start(&subject_etcd(), &[]);
     let value = "QUJD".repeat(250_000);
     for key in ["MA==", "MQ==", "Mg==", "Mw==", "NA=="] {
         let put = member.post("kv/put", &format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"));
@@ -476,7 +476,7 @@ fn gateway_serves_http1_and_http2_with_and_without_tls() {
     let plain = format!("http://127.0.0.1:{}", free_port());
     // One port can serve both TLS and plaintext.
     let both = secure.replace("https://", "http://");
-    let member = Alone::start(
+    let member = SingleMember::start(
         &subject_etcd(),
         &[
             ("cert-file", &authority.path("server.pem")),
@@ -512,7 +512,7 @@ fn gateway_serves_http1_and_http2_with_and_without_tls() {
 #[test]
 fn gateway_can_be_disabled() {
     for program in [subject_etcd(), reference_etcd()] {
-        let mut member = Alone::start(&program, &[("enable-grpc-gateway", "false")]);
+        let mut member = SingleMember::start(&program, &[("enable-grpc-gateway", "false")]);
         for path in ["/v3/kv/range", "/v3/", "/v3"] {
             let answer = member.send(&Request::new("POST", path));
             assert_eq!((answer.head.status, &answer.text()[..]), (404, "404 page not found\n"));
@@ -526,7 +526,7 @@ fn gateway_can_be_disabled() {
 fn http_can_use_separate_listeners() {
     for program in [subject_etcd(), reference_etcd()] {
         let http = format!("http://127.0.0.1:{}", free_port());
-        let mut member = Alone::start(&program, &[("listen-client-http-urls", &http)]);
+        let mut member = SingleMember::start(&program, &[("listen-client-http-urls", &http)]);
         let status = Connection::new(&http).send(&post("maintenance/status", "{}"));
         assert_eq!(status.expect("the HTTP listener responds").head.status, 200);
         let refused = member.connection.send(&Request::new("GET", "/version"));

@@ -26,17 +26,17 @@ const BOUND_ON_A_BUSY_MACHINE: Duration = Duration::from_secs(10);
 /// Interval between writes, and so the resolution of a measured gap.
 const PACE: Duration = Duration::from_millis(5);
 /// How long writes must succeed before the test takes its next step.
-const CALM: Duration = Duration::from_millis(500);
+const STABLE_PERIOD: Duration = Duration::from_millis(500);
 const PUT_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug)]
-enum End {
+enum LeaderFailure {
     Killed,
     Terminated,
     DiskHangs,
 }
 
-impl End {
+impl LeaderFailure {
     /// Returns the bound on the 99th percentile of write downtime.
     fn bound(self) -> Duration {
         match self {
@@ -49,20 +49,20 @@ impl End {
 
 #[test]
 fn writes_resume_after_leader_is_killed() {
-    hand_over(End::Killed);
+    hand_over(LeaderFailure::Killed);
 }
 
 #[test]
 fn writes_resume_after_leader_is_terminated() {
-    hand_over(End::Terminated);
+    hand_over(LeaderFailure::Terminated);
 }
 
 #[test]
 fn writes_resume_after_leader_disk_hangs() {
-    hand_over(End::DiskHangs);
+    hand_over(LeaderFailure::DiskHangs);
 }
 
-fn hand_over(end: End) {
+fn hand_over(end: LeaderFailure) {
     let times = match std::env::var("HANDOVERS") {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("HANDOVERS={text:?}")),
         Err(_) if programs::slow_tests() => MANY,
@@ -85,7 +85,7 @@ fn hand_over(end: End) {
 
 /// Injects the failure into the leader. Returns the longest interval in which the other members
 /// acknowledged no write.
-fn one_gap(cluster: &mut Cluster, end: End) -> Duration {
+fn one_gap(cluster: &mut Cluster, end: LeaderFailure) -> Duration {
     let urls = cluster.endpoints();
     let runtime = runtime();
     let leader = runtime.block_on(async {
@@ -100,18 +100,18 @@ fn one_gap(cluster: &mut Cluster, end: End) -> Duration {
     let mut hung = None;
     let gap = runtime.block_on(async {
         let pulse = Pulse::start(&others);
-        pulse.wait_for_calm().await;
+        pulse.wait_until_stable().await;
         let began = Instant::now();
         match end {
-            End::Killed => cluster.kill(leader),
-            End::Terminated => cluster.server(leader).signal(Signal::TERM),
-            End::DiskHangs => {
+            LeaderFailure::Killed => cluster.kill(leader),
+            LeaderFailure::Terminated => cluster.server(leader).signal(Signal::TERM),
+            LeaderFailure::DiskHangs => {
                 let pid = cluster.server(leader).pid();
                 hung = Some(HungDisk::under(pid, Duration::from_secs(60)));
             }
         }
         loop {
-            pulse.wait_for_calm().await;
+            pulse.wait_until_stable().await;
             // The old leader may keep leading for a while before the failure is detected.
             if leader_known_to(&others, 0).await.is_some() {
                 return pulse.longest_gap_since(began);
@@ -124,8 +124,8 @@ fn one_gap(cluster: &mut Cluster, end: End) -> Duration {
         }
     });
     drop(hung);
-    if !matches!(end, End::DiskHangs) {
-        if matches!(end, End::Terminated) {
+    if !matches!(end, LeaderFailure::DiskHangs) {
+        if matches!(end, LeaderFailure::Terminated) {
             let ended = cluster.server(leader).wait_exit(START_TIMEOUT);
             assert!(ended.is_some(), "the leader did not exit\n{}", cluster.logs());
         }
@@ -168,11 +168,12 @@ impl Pulse {
     }
 
     /// Waits until writes have succeeded steadily for `CALM`.
-    async fn wait_for_calm(&self) {
+    async fn wait_until_stable(&self) {
         let began = Instant::now();
         loop {
-            tokio::time::sleep(CALM).await;
-            let recent = self.acknowledged().iter().filter(|at| at.elapsed() < CALM).count();
+            tokio::time::sleep(STABLE_PERIOD).await;
+            let recent =
+                self.acknowledged().iter().filter(|at| at.elapsed() < STABLE_PERIOD).count();
             if recent > 10 {
                 return;
             }

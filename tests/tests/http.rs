@@ -39,13 +39,19 @@ const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "
 
 /// An HTTP response without the parts that differ between servers.
 #[derive(Debug, PartialEq)]
-struct Answer {
+struct NormalizedResponse {
     status: String,
     headers: BTreeMap<String, String>,
     body: String,
 }
 
-fn ask(url: &str, method: &str, path: &str, host: &str, extra: &[(&str, &str)]) -> Answer {
+fn ask(
+    url: &str,
+    method: &str,
+    path: &str,
+    host: &str,
+    extra: &[(&str, &str)],
+) -> NormalizedResponse {
     let address = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{url}: {error}"));
     stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a nonzero timeout");
@@ -70,7 +76,7 @@ fn ask(url: &str, method: &str, path: &str, host: &str, extra: &[(&str, &str)]) 
     let is_page = status.contains("200") && own_pages.iter().any(|page| path.starts_with(page));
     let is_own = is_page || status.contains("421");
     let body = if is_own { String::new() } else { body.to_owned() };
-    Answer { status: status.to_owned(), headers: headers.collect(), body }
+    NormalizedResponse { status: status.to_owned(), headers: headers.collect(), body }
 }
 
 /// Starts a server with extra flags. Returns the server, its client URL and its directory.

@@ -13,7 +13,7 @@ const HANG: Duration = Duration::from_secs(60);
 /// A generous bound on electing a new leader on a busy machine. The test prints the actual time.
 const HAND_OVER_BOUND: Duration = Duration::from_secs(10);
 /// How long the test writes through the other members while the disk hangs.
-const WRITES_GO_ON: Duration = Duration::from_secs(3);
+const WRITE_PERIOD: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -52,7 +52,7 @@ async fn leader_with_hung_disk_is_replaced_and_rejoins_as_follower() {
     acknowledged.push("handed-over".to_owned());
 
     let (began, mut slowest) = (Instant::now(), Duration::ZERO);
-    while began.elapsed() < WRITES_GO_ON {
+    while began.elapsed() < WRITE_PERIOD {
         let (key, asked) = (format!("during{}", acknowledged.len()), Instant::now());
         let written = put(&urls[survivor], &key, PATIENCE).await;
         written.unwrap_or_else(|status| panic!("{status}\n{}", cluster.logs()));

@@ -17,7 +17,7 @@ use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
 /// The magic prefix of protobuf-encoded built-in kinds.
-const MARK: &[u8] = b"k8s\0";
+const MAGIC: &[u8] = b"k8s\0";
 
 /// A Kubernetes object, as stored bytes and as Kubernetes' own JSON.
 struct Sample {
@@ -144,7 +144,7 @@ fn every_stable_kind_is_written_back_byte_for_byte() {
         assert_eq!(unchanged, "whole was not changed\n");
         assert_eq!(store.get("whole").mod_revision, revision, "{api_version} {kind}");
 
-        let types_end = MARK.len() + 2 + usize::from(stored[MARK.len() + 1]);
+        let types_end = MAGIC.len() + 2 + usize::from(stored[MAGIC.len() + 1]);
         store.put("empty", &stored[..types_end]);
         let file = dir.join("object.yaml");
         std::fs::write(&file, ctl.ok(&["get", "whole", "-o", "yaml"])).expect("a file");

@@ -99,7 +99,7 @@ async fn leader(urls: &[String], ask: usize) -> usize {
 }
 
 /// Waits until all leases are gone, and returns the time elapsed since `since`.
-async fn wait_for_the_end(url: &str, since: Instant) -> Duration {
+async fn wait_until_no_leases(url: &str, since: Instant) -> Duration {
     while !listed(url).await.expect("a list").is_empty() {
         assert!(since.elapsed() < SOON, "the lease did not expire");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -203,7 +203,7 @@ fn all_members_serve_leases(programs: &[PathBuf], label: &str) {
                 }
             }
             revoke(&urls[1], long).await.expect("the lease exists");
-            wait_for_the_end(&urls[leads], Instant::now()).await;
+            wait_until_no_leases(&urls[leads], Instant::now()).await;
             for url in &urls {
                 assert_eq!(keys(url, "short").await.expect("a count").0, 0);
             }
@@ -316,7 +316,7 @@ fn mass_expiry_does_not_block_puts() {
 }
 
 /// Wraps `message` in a request with the require-leader (`hasleader`) metadata.
-fn strict<T>(message: T) -> Request<T> {
+fn require_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", "true".parse().expect("a header value"));
     request
@@ -333,7 +333,8 @@ fn require_leader_calls_fail_without_a_leader() {
         let mut lease = rpc::lease(rpc::streams(&url));
         let renewals = tokio_stream::once(LeaseKeepAliveRequest { id: 7 });
         let renewals = renewals.chain(tokio_stream::pending());
-        let answers = lease.lease_keep_alive(strict(renewals)).await.expect("there is a leader");
+        let answers =
+            lease.lease_keep_alive(require_leader(renewals)).await.expect("there is a leader");
         let mut answers = answers.into_inner();
         assert_eq!(answers.message().await.expect("a response").expect("a response").ttl, 600);
         cluster.kill(1);
@@ -345,13 +346,15 @@ fn require_leader_calls_fail_without_a_leader() {
         };
         no_leader(end.expect_err("the stream fails"));
         let renewals = tokio_stream::pending::<LeaseKeepAliveRequest>();
-        no_leader(lease.lease_keep_alive(strict(renewals)).await.expect_err("a new stream"));
+        no_leader(
+            lease.lease_keep_alive(require_leader(renewals)).await.expect_err("a new stream"),
+        );
         let request = LeaseGrantRequest { ttl: 60, id: 8 };
-        no_leader(lease.lease_grant(strict(request)).await.expect_err("a grant"));
+        no_leader(lease.lease_grant(require_leader(request)).await.expect_err("a grant"));
         let range =
             RangeRequest { key: vec![b'a'].into(), serializable: true, ..RangeRequest::default() };
         let mut kv = rpc::kv(rpc::channel(&url, CALL_TIMEOUT));
-        no_leader(kv.range(strict(range.clone())).await.expect_err("a read"));
+        no_leader(kv.range(require_leader(range.clone())).await.expect_err("a read"));
         kv.range(range).await.expect("a read that does not require a leader");
     });
 }

@@ -95,7 +95,7 @@ fn capnslog_reports_a_lost_member() {
     let mut pair = Pair::start("log-old", &settings, id_of);
     let (own, other) = (pair.ids[pair.leader].clone(), pair.ids[1 - pair.leader].clone());
     let cluster = between(&pair.leader_log(), " in cluster ", "\n");
-    the_leader_has_told_of_its_start(&mut pair, &own, &other, &cluster);
+    assert_leader_startup_lines(&mut pair, &own, &other, &cluster);
 
     pair.cluster.kill(1 - pair.leader);
     let lost = |stream: &str| {
@@ -145,7 +145,7 @@ fn capnslog_reports_a_lost_member() {
     log.lines().for_each(assert_old_form);
 }
 
-fn the_leader_has_told_of_its_start(pair: &mut Pair, own: &str, other: &str, cluster: &str) {
+fn assert_leader_startup_lines(pair: &mut Pair, own: &str, other: &str, cluster: &str) {
     let own_member = pair.cluster.members[pair.leader].clone();
     let (name, url) = (&own_member.name, &own_member.client_url);
     pair.wait(&[", this is strongly discouraged!\n".to_owned()]);

@@ -31,7 +31,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The etcd version whose metric families `COUNTERS`, `GAUGES` and `HISTOGRAMS` list.
-const OF_THE_TABLE: Version = Version { major: 3, minor: 7 };
+const TABLE_VERSION: Version = Version { major: 3, minor: 7 };
 
 /// The metrics that etcd's alerts and dashboards use, with their label names.
 const READ_BY_ALERTS: &[(&str, &[&str])] = &[
@@ -54,7 +54,7 @@ const READ_BY_ALERTS: &[(&str, &[&str])] = &[
     ("process_resident_memory_bytes", &[]),
 ];
 /// Like `READ_BY_ALERTS`, for metrics that exist only on a member with peers.
-const READ_OF_PEERS: &[(&str, &[&str])] = &[
+const PEER_METRICS_READ_BY_ALERTS: &[(&str, &[&str])] = &[
     ("etcd_network_peer_sent_bytes_total", &["To"]),
     ("etcd_network_peer_received_bytes_total", &["From"]),
     ("etcd_network_peer_sent_failures_total", &["To"]),
@@ -111,7 +111,7 @@ fn metric_families_match_etcd() {
     let original = page(&original_url);
     let ours = page(&url);
     check_read(&ours, READ_BY_ALERTS);
-    assert_eq!(programs::etcd_version(&reference), OF_THE_TABLE);
+    assert_eq!(programs::etcd_version(&reference), TABLE_VERSION);
     for (name, family) in original.families.iter().filter(|(name, _)| !name.starts_with("go_")) {
         assert_eq!(kind_in_table(name), Some(family.kind.as_str()), "the table: {name}");
     }
@@ -159,7 +159,7 @@ fn members_report_peer_metrics() {
         .collect();
     assert_eq!(ids.len(), 3);
     for page in &pages {
-        check_read(page, READ_OF_PEERS);
+        check_read(page, PEER_METRICS_READ_BY_ALERTS);
         assert_eq!(page.values("etcd_network_known_peers", &[]), [1.0; 3]);
         assert_eq!(page.values("etcd_network_active_peers", &[]), [1.0; 2]);
         for name in ["etcd_network_peer_sent_bytes_total", "etcd_network_peer_received_bytes_total"]
@@ -339,7 +339,7 @@ fn counters_match_known_traffic() {
 #[test]
 fn etcd_counters_match_known_traffic() {
     let reference = programs::reference_etcd();
-    let since_3_7 = programs::etcd_version(&reference) >= OF_THE_TABLE;
+    let since_3_7 = programs::etcd_version(&reference) >= TABLE_VERSION;
     // etcd counts one more range, with which compaction reads the current revision.
     check_added(&reference, "metrics-counts-reference", (RANGES + 1.0, since_3_7));
 }

@@ -129,7 +129,7 @@ impl Mixed {
     }
 
     /// Replaces an etcd member with quoin, on the unchanged data directory.
-    fn move_to_ours(&mut self, member: usize) {
+    fn migrate_to_quoin(&mut self, member: usize) {
         self.stop(member);
         self.spawn(member, &programs::subject_etcd());
         self.wait_ready(member);
@@ -359,7 +359,7 @@ fn rolling_migration_and_rollback_under_load() {
     load.paused(|| cluster.check_same("all etcd"));
     // Migrate each member on its own, then two at once, with one of them leading.
     for member in 0..3 {
-        cluster.move_to_ours(member);
+        cluster.migrate_to_quoin(member);
         load.paused(|| cluster.check_same("one quoin"));
         cluster.move_leader(member);
         load.paused(|| cluster.check_same("one quoin, leading"));
@@ -368,7 +368,7 @@ fn rolling_migration_and_rollback_under_load() {
             load.paused(|| cluster.check_same("all etcd again"));
         }
     }
-    cluster.move_to_ours(1);
+    cluster.migrate_to_quoin(1);
     load.paused(|| cluster.check_same("two quoin"));
     cluster.move_leader(0);
     load.paused(|| cluster.check_same("two quoin, etcd leading"));
@@ -379,7 +379,7 @@ fn rolling_migration_and_rollback_under_load() {
     }
     // Once all members run quoin, the cluster version rises, and they can only roll back together.
     for member in 0..3 {
-        cluster.move_to_ours(member);
+        cluster.migrate_to_quoin(member);
         load.paused(|| cluster.check_same("final migration"));
     }
     let deadline = Instant::now() + START_TIMEOUT;
@@ -473,7 +473,7 @@ fn v2_writes_are_rejected_while_a_member_lacks_v2_support() {
     }
     ctl.ok(&["put", "a", "1"]);
     // After the last etcd member migrates, v2 writes succeed.
-    cluster.move_to_ours(2);
+    cluster.migrate_to_quoin(2);
     let deadline = Instant::now() + START_TIMEOUT;
     for url in &urls {
         loop {

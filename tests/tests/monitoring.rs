@@ -17,7 +17,7 @@ const ALERTS: &str = include_str!("../../contrib/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../contrib/monitoring/dashboard.json");
 const PATIENCE: Duration = Duration::from_secs(90);
 /// Prefix of the metrics that exist only when backups are enabled.
-const OF_BACKUPS: &str = "quoin_backup_";
+const BACKUP_METRIC_PREFIX: &str = "quoin_backup_";
 
 /// Returns the PromQL expression of each alert, by alert name.
 fn alerts() -> BTreeMap<&'static str, &'static str> {
@@ -55,7 +55,7 @@ fn members_export_the_metrics_of_alerts_and_panels() {
     let metrics = words.filter(|word| word.starts_with("quoin_") || word.starts_with("etcd_"));
     prometheus.wait_for("both members", "count(quoin_build_info) == 2", PATIENCE);
     for query in metrics.map(str::to_owned).chain(queries()) {
-        if query.contains(OF_BACKUPS) {
+        if query.contains(BACKUP_METRIC_PREFIX) {
             assert!(prometheus.query(&query).is_empty(), "{query}");
         } else {
             prometheus.wait_for("query", &query, PATIENCE);

@@ -39,11 +39,11 @@ fn alone(label: &str, settings: &[(&'static str, &str)]) -> (Cluster, String) {
 }
 
 /// Sends `PUTS` sequential puts on a new connection, and returns their p99 latency.
-async fn slowest_put(url: &str) -> Duration {
-    slowest_of(url, PUTS).await
+async fn put_p99(url: &str) -> Duration {
+    put_p99_of(url, PUTS).await
 }
 
-async fn slowest_of(url: &str, puts: usize) -> Duration {
+async fn put_p99_of(url: &str, puts: usize) -> Duration {
     let mut kv = rpc::kv(rpc::channel(url, PATIENCE));
     let mut times = Vec::new();
     for _ in 0..puts {
@@ -57,23 +57,25 @@ async fn slowest_of(url: &str, puts: usize) -> Duration {
 }
 
 /// Prints the unrelated client's latency before and during a load, and asserts `DISTURBED_MAX`.
-fn report(what: &str, calm: Duration, busy: Duration, cluster: &mut Cluster) {
+fn report(what: &str, baseline: Duration, busy: Duration, cluster: &mut Cluster) {
     let pid = cluster.server(0).pid().as_raw_nonzero();
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
-    let (ratio, memory) = (busy.div_duration_f64(calm), memory.trim());
-    println!("{what}: p99 of others' puts {calm:?} before, {busy:?} then ({ratio:.1}x); {memory}");
-    assert!(busy < DISTURBED_MAX, "{what}: others wait {busy:?}, and {calm:?} before");
+    let (ratio, memory) = (busy.div_duration_f64(baseline), memory.trim());
+    println!(
+        "{what}: p99 of others' puts {baseline:?} before, {busy:?} then ({ratio:.1}x); {memory}"
+    );
+    assert!(busy < DISTURBED_MAX, "{what}: others wait {busy:?}, and {baseline:?} before");
 }
 
 #[test]
 fn idle_connections_do_not_slow_other_clients() {
     let count = size(1_000, 10_000);
     let (mut cluster, url) = alone("idle", &[]);
-    let calm = load::runtime().block_on(slowest_put(&url));
+    let baseline = load::runtime().block_on(put_p99(&url));
     let connections: Vec<RawConnection> = (0..count).map(|_| RawConnection::open(&url)).collect();
-    let busy = load::runtime().block_on(slowest_put(&url));
-    report(&format!("{count} idle connections"), calm, busy, &mut cluster);
+    let busy = load::runtime().block_on(put_p99(&url));
+    report(&format!("{count} idle connections"), baseline, busy, &mut cluster);
     assert!(page(&url).value("quoin_client_connections", &[]) >= count as f64);
     drop(connections);
 }
@@ -86,7 +88,7 @@ fn many_watchers_do_not_slow_other_clients() {
     let count = size(10_000, 100_000);
     let (mut cluster, url) = alone("watchers", &[]);
     load::runtime().block_on(async {
-        let calm = slowest_put(&url).await;
+        let baseline = put_p99(&url).await;
         let key = |number: usize| WatchCreateRequest {
             key: if number.is_multiple_of(100) {
                 "other".into()
@@ -108,8 +110,8 @@ fn many_watchers_do_not_slow_other_clients() {
             streams.push(stream);
         }
         let watchers = page(&url).value("etcd_debugging_mvcc_watcher_total", &[]);
-        let busy = slowest_put(&url).await;
-        report(&format!("{watchers} watchers"), calm, busy, &mut cluster);
+        let busy = put_p99(&url).await;
+        report(&format!("{watchers} watchers"), baseline, busy, &mut cluster);
         assert!(watchers >= count as f64, "{watchers} watchers");
     });
 }
@@ -120,7 +122,7 @@ fn stalled_watchers_do_not_slow_other_clients() {
     const VALUE_BYTES: usize = 10_000;
     let count = size(200, 2_000);
     let (mut cluster, url) = alone("stalled", &[]);
-    let calm = load::runtime().block_on(slowest_put(&url));
+    let baseline = load::runtime().block_on(put_p99(&url));
     let create = WatchCreateRequest { key: "big".into(), ..WatchCreateRequest::default() };
     let create =
         WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
@@ -141,9 +143,9 @@ fn stalled_watchers_do_not_slow_other_clients() {
             let put = PutRequest { key: "big".into(), value, ..PutRequest::default() };
             kv.put(put).await.expect("a put of the watched key");
         }
-        slowest_put(&url).await
+        put_p99(&url).await
     });
-    report(&format!("{count} stalled readers"), calm, busy, &mut cluster);
+    report(&format!("{count} stalled readers"), baseline, busy, &mut cluster);
     drop(connections);
 }
 
@@ -153,11 +155,11 @@ fn stalled_watchers_do_not_slow_other_clients() {
 fn overloaded_member_serves_urgent_requests() {
     const TTL_S: i64 = 10;
     const TIME: Duration = Duration::from_secs(20);
-    let (connections, under_way) = (8, u32::try_from(size(4_000, 12_000)).expect("few"));
+    let (connections, in_flight) = (8, u32::try_from(size(4_000, 12_000)).expect("few"));
     let (mut cluster, url) = alone("overload", &[]);
     let put = PutRequest { key: "flood".into(), value: "v".into(), ..PutRequest::default() };
     load::runtime().block_on(async {
-        let calm = slowest_put(&url).await;
+        let baseline = put_p99(&url).await;
         let mut lease = rpc::lease(rpc::channel(&url, PATIENCE));
         // Lease 7 is kept alive, lease 8 expires, and lease 9 is revoked.
         for (id, ttl) in [(7, TTL_S), (8, TTL_S), (9, 600)] {
@@ -165,7 +167,7 @@ fn overloaded_member_serves_urgent_requests() {
             lease.lease_grant(grant).await.expect("a lease");
         }
         let path = "/etcdserverpb.KV/Put";
-        let flood = Flood::start(&url, connections, under_way, path, &put.encode_to_vec());
+        let flood = Flood::start(&url, connections, in_flight, path, &put.encode_to_vec());
         let began = Instant::now();
         let (mut count, mut renewals, mut probes) = (0, Duration::ZERO, Duration::ZERO);
         while began.elapsed() < TIME {
@@ -195,12 +197,12 @@ fn overloaded_member_serves_urgent_requests() {
         lease.lease_revoke(LeaseRevokeRequest { id: 9 }).await.expect("a lease can be revoked");
         let revoked = asked.elapsed() - compacted - disarmed;
         drop(flood);
-        let busy = slowest_put(&url).await;
+        let busy = put_p99(&url).await;
         println!(
             "{answered} calls in {TIME:?}; {count} renewals of up to {renewals:?}, probes of up to \
              {probes:?}; compaction {compacted:?}, alarm {disarmed:?}, revoke {revoked:?}"
         );
-        report("after an overload", calm, busy, &mut cluster);
+        report("after an overload", baseline, busy, &mut cluster);
         let ended = LeaseTimeToLiveRequest { id: 8, keys: false };
         let ended = lease.lease_time_to_live(ended).await.expect("a response").into_inner();
         assert_eq!(ended.ttl, -1, "the lease that was not renewed expires");
@@ -214,7 +216,7 @@ fn overload_backlog_does_not_delay_other_clients() {
     const CONNECTIONS: u32 = 4;
     let (mut cluster, url) = alone("tenfold", &[]);
     let put = PutRequest { key: "flood".into(), value: "v".into(), ..PutRequest::default() };
-    let idle = load::runtime().block_on(slowest_put(&url));
+    let idle = load::runtime().block_on(put_p99(&url));
     let [busy, overloaded] = [1_024, 10_240].map(|in_flight| {
         let (path, each) = ("/etcdserverpb.KV/Put", in_flight / CONNECTIONS);
         let began = Instant::now();
@@ -225,7 +227,7 @@ fn overload_backlog_does_not_delay_other_clients() {
             std::thread::sleep(Duration::from_millis(10));
         }
         let (before, puts) = (flood.answered(), size(30, 1_000));
-        let p99 = load::runtime().block_on(slowest_of(&url, puts));
+        let p99 = load::runtime().block_on(put_p99_of(&url, puts));
         let (answered, queued) = (flood.answered(), page(&url).value("quoin_writes_queued", &[]));
         let rate = answered as f64 / began.elapsed().as_secs_f64();
         println!(
@@ -266,13 +268,13 @@ fn frame_floods_affect_only_their_own_connection() {
     // Connections are assigned to threads round-robin, so on two cores one of two new connections
     // shares a thread with the flood.
     let slowest = || {
-        let [first, second] = [(); 2].map(|()| load::runtime().block_on(slowest_put(&url)));
+        let [first, second] = [(); 2].map(|()| load::runtime().block_on(put_p99(&url)));
         first.max(second)
     };
     for (name, frames) in floods {
         let all = (1..100_000).step_by(2).flat_map(frames);
         let bytes: Vec<u8> = all.flat_map(|frame| frame.bytes()).collect();
-        let calm = slowest();
+        let baseline = slowest();
         let socket = RawConnection::open(&url).stream;
         let began = Instant::now();
         let busy = std::thread::scope(|scope| {
@@ -283,7 +285,7 @@ fn frame_floods_affect_only_their_own_connection() {
             socket.shutdown(Shutdown::Both).ok();
             busy
         });
-        report(&format!("a flood of {name}"), calm, busy, &mut cluster);
+        report(&format!("a flood of {name}"), baseline, busy, &mut cluster);
     }
 }
 
@@ -309,14 +311,14 @@ fn concurrent_logins_do_not_slow_other_clients() {
             times.sort();
             times[PUTS * 99 / 100]
         };
-        let calm = times(&mut script).await;
+        let baseline = times(&mut script).await;
         let began = Instant::now();
         // Run the logins on their own thread, so that they do not delay the measuring client.
         let logins = std::thread::spawn(move || load::runtime().block_on(log_in(&url, count)));
         let busy = times(&mut script).await;
         let [right, wrong, refused] = logins.join().expect("the clients do not panic");
         println!("{right} right, {wrong} wrong, {refused} refused in {:?}", began.elapsed());
-        report(&format!("{count} logins"), calm, busy, &mut cluster);
+        report(&format!("{count} logins"), baseline, busy, &mut cluster);
         assert!(right > 0, "no login succeeded");
     });
 }

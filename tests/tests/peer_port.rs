@@ -21,9 +21,9 @@ const COMPARED: [&str; 5] =
 
 /// A request: the oldest etcd minor version with the current response, the request line and any
 /// headers, and the body.
-type Question = (u32, &'static str, &'static [u8]);
+type PeerRequest = (u32, &'static str, &'static [u8]);
 
-const QUESTIONS: &[Question] = &[
+const REQUESTS: &[PeerRequest] = &[
     (4, "GET /members", b""),
     (4, "POST /members", b""),
     (4, "GET /members/", b""),
@@ -104,7 +104,7 @@ fn answers(program: &Path, member: &Member, dir: &Path, since: Version) -> Vec<S
         ctl.ok(&["put", "key", value]);
     }
     ctl.ok(&["compact", "2"]);
-    let asked = QUESTIONS.iter().filter(|(minor, _, _)| *minor <= since.minor);
+    let asked = REQUESTS.iter().filter(|(minor, _, _)| *minor <= since.minor);
     let answers = asked.map(|(_, question, body)| {
         let body_text = String::from_utf8_lossy(body);
         format!("{question} {body_text:?}\n{}", ask(member, question, body))

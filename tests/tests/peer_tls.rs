@@ -231,7 +231,7 @@ impl Fixture {
     }
 
     /// Returns true if a client with the named certificate, or without one, gets a response.
-    fn is_answered(&self, client: Option<&str>, options: &[&str]) -> bool {
+    fn gets_response(&self, client: Option<&str>, options: &[&str]) -> bool {
         let status = self.status(client, "/members", options);
         assert!(status == "200" || status == "000", "{status}");
         status == "200"
@@ -279,14 +279,14 @@ fn peers_without_a_valid_certificate_are_rejected() {
         std::fs::copy(from, fixture.authority.path(&format!("foreign.{ending}"))).expect("files");
     }
     let mut server = fixture.start();
-    assert!(fixture.is_answered(Some("good"), &[]));
+    assert!(fixture.gets_response(Some("good"), &[]));
     for (client, reason) in [
         (None, "tls: client didn't provide a certificate"),
         (Some("foreign"), "x509: certificate signed by unknown authority"),
         (Some("expired"), "x509: certificate has expired or is not yet valid"),
         (Some("revoked"), "transport: certificate serial "),
     ] {
-        assert!(!fixture.is_answered(client, &[]), "{client:?}");
+        assert!(!fixture.gets_response(client, &[]), "{client:?}");
         rejection(&mut server, reason);
     }
     server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
@@ -302,8 +302,8 @@ fn only_peers_with_an_allowed_name_can_connect() {
         fixture.authority.sign("bad", &format!("DNS:bad.test,{HOSTS}"));
         fixture.set(setting, value);
         let mut server = fixture.start();
-        assert!(fixture.is_answered(Some("good"), &[]), "{setting}");
-        assert!(!fixture.is_answered(Some("bad"), &[]), "{setting}");
+        assert!(fixture.gets_response(Some("good"), &[]), "{setting}");
+        assert!(!fixture.gets_response(Some("bad"), &[]), "{setting}");
         rejection(&mut server, "client certificate authentication failed");
     }
 }
@@ -316,17 +316,17 @@ fn peer_address_must_match_its_certificate() {
     fixture.authority.sign("unknown", "DNS:*.invalid");
     let from_there = ["--interface", "127.0.0.2"];
     let mut server = fixture.start();
-    assert!(!fixture.is_answered(Some("elsewhere"), &[]));
+    assert!(!fixture.gets_response(Some("elsewhere"), &[]));
     let reason = "x509: certificate is valid for 127.0.0.2, not 127.0.0.1";
     let line = rejection(&mut server, reason);
     assert!(line.contains(r#""ip-addresses":["127.0.0.2"]"#), "{line}");
-    assert!(fixture.is_answered(Some("elsewhere"), &from_there));
-    assert!(fixture.is_answered(Some("named"), &[]));
-    assert!(!fixture.is_answered(Some("unknown"), &[]));
+    assert!(fixture.gets_response(Some("elsewhere"), &from_there));
+    assert!(fixture.gets_response(Some("named"), &[]));
+    assert!(!fixture.gets_response(Some("unknown"), &[]));
     rejection(&mut server, "does not match any of DNSNames");
     server.kill();
 
     fixture.set("peer-skip-client-san-verification", "true");
     let _server = fixture.start();
-    assert!(fixture.is_answered(Some("elsewhere"), &[]));
+    assert!(fixture.gets_response(Some("elsewhere"), &[]));
 }

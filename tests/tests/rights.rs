@@ -94,13 +94,13 @@ const USERS: &str = "
 
 /// The transport through which a caller reaches the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum CallerTransport {
     Grpc,
     Json,
     Proxy,
 }
 
-impl Way {
+impl CallerTransport {
     /// Returns true if `call` reaches the member over this transport. Like etcd's proxy, quoin's
     /// handles some methods itself.
     fn has(self, call: &Call) -> bool {
@@ -118,7 +118,7 @@ impl Way {
 /// One user on one transport.
 struct Caller {
     name: &'static str,
-    way: Way,
+    transport: CallerTransport,
     client: Client,
     token: Option<String>,
 }
@@ -170,16 +170,19 @@ impl Scene {
         let proxy = has_proxy.then(|| start_proxy(program, &home, &member.client_url));
         let mut callers = Vec::new();
         for &who in names {
-            let mut add =
-                |way, client, token| callers.push(Caller { name: who, way, client, token });
+            let mut add = |transport, client, token| {
+                callers.push(Caller { name: who, transport, client, token })
+            };
             if authority.is_some() {
                 // A certificate's common name authenticates only gRPC calls, and only those without
                 // a token.
                 let reader = script.token("reader").map(str::to_owned);
                 match who {
-                    "token" => add(Way::Grpc, Client::grpc(&root_url), reader),
-                    "json" => add(Way::Json, Client::json(&tunnel("root", "http/1.1")), None),
-                    _ => add(Way::Grpc, Client::grpc(&tunnel(who, "h2")), None),
+                    "token" => add(CallerTransport::Grpc, Client::grpc(&root_url), reader),
+                    "json" => {
+                        add(CallerTransport::Json, Client::json(&tunnel("root", "http/1.1")), None)
+                    }
+                    _ => add(CallerTransport::Grpc, Client::grpc(&tunnel(who, "h2")), None),
                 }
                 continue;
             }
@@ -187,10 +190,10 @@ impl Scene {
                 "forged" => Some("forged.1".to_owned()),
                 _ => script.token(who).map(str::to_owned),
             };
-            add(Way::Grpc, Client::grpc(&member.client_url), token.clone());
-            add(Way::Json, Client::json(&member.client_url), token.clone());
+            add(CallerTransport::Grpc, Client::grpc(&member.client_url), token.clone());
+            add(CallerTransport::Json, Client::json(&member.client_url), token.clone());
             if let Some((_, url)) = &proxy {
-                add(Way::Proxy, Client::grpc(url), token);
+                add(CallerTransport::Proxy, Client::grpc(url), token);
             }
         }
         servers.extend(proxy.map(|(server, _)| server));
@@ -199,10 +202,10 @@ impl Scene {
 
     /// Makes `call` as every caller. Returns the responses by caller name, one per transport.
     async fn ask(&mut self, call: &Call) -> BTreeMap<&'static str, Vec<String>> {
-        let mut told: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let mut responses_by_caller: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for position in 0..self.callers.len() {
             let caller = &mut self.callers[position];
-            if !caller.way.has(call) {
+            if !caller.transport.has(call) {
                 continue;
             }
             // Re-create the leases at the start and before each revoke. The only other caller that
@@ -214,12 +217,12 @@ impl Scene {
                 }
             }
             let answer = caller.client.call(call, caller.token.as_deref()).await;
-            told.entry(caller.name).or_default().push(answer);
+            responses_by_caller.entry(caller.name).or_default().push(answer);
             if matches!(call.method, "Auth/AuthEnable" | "Auth/AuthDisable") {
                 self.restore().await;
             }
         }
-        told
+        responses_by_caller
     }
 
     /// Restores this server's authentication state after a call that may have toggled it.
@@ -292,14 +295,14 @@ fn start_proxy(program: &Path, dir: &Path, endpoint: &str) -> (Server, String) {
 /// Formats the table row for a call: one symbol per caller, then the responses that allowed callers
 /// got. An allowed caller's symbol is `+` for the first distinct response, and otherwise the
 /// response's index.
-fn row(call: &Call, told: &[BTreeMap<&str, Vec<String>>]) -> String {
+fn row(call: &Call, responses_by_caller: &[BTreeMap<&str, Vec<String>>]) -> String {
     let mut row = format!("{:<28}", call.name);
     let mut responses: Vec<&str> = Vec::new();
     let mut mixed = String::new();
-    for ((server, names), told) in CALLERS.iter().zip(told) {
+    for ((server, names), responses_by_caller) in CALLERS.iter().zip(responses_by_caller) {
         row.push(' ');
         for name in *names {
-            let answers = told.get(name).map(Vec::as_slice).unwrap_or_default();
+            let answers = responses_by_caller.get(name).map(Vec::as_slice).unwrap_or_default();
             let mut signs: Vec<char> = Vec::new();
             for answer in answers {
                 if let Some((sign, _)) = REFUSALS.iter().find(|(_, text)| text == answer) {
@@ -358,11 +361,11 @@ async fn table_of(program: &Path) -> Vec<String> {
     }
     let mut rows = Vec::new();
     for call in every_call() {
-        let mut told = Vec::new();
+        let mut responses_by_caller = Vec::new();
         for scene in &mut scenes {
-            told.push(scene.ask(&call).await);
+            responses_by_caller.push(scene.ask(&call).await);
         }
-        rows.push(row(&call, &told));
+        rows.push(row(&call, &responses_by_caller));
     }
     rows
 }

@@ -47,7 +47,7 @@ fn session_with_official_etcdctl() {
 }
 
 fn session(tool: &Path, logger: &[(&'static str, &str)], alone: &[&[&str]]) {
-    nobody_answers(tool);
+    check_no_server_error(tool);
     let program = programs::subject_etcd();
     let mut settings = logger.to_vec();
     if programs::is_upstream(&program) {
@@ -80,8 +80,8 @@ fn session(tool: &Path, logger: &[(&'static str, &str)], alone: &[&[&str]]) {
 }
 
 /// Checks the error from `member list` when nothing listens on the default endpoints.
-fn nobody_answers(tool: &Path) {
-    let mut command = alone_command();
+fn check_no_server_error(tool: &Path) {
+    let mut command = isolated_command();
     let output = command.arg(tool).args(["member", "list"]).env("ETCDCTL_API", "2").output();
     let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -94,7 +94,7 @@ fn nobody_answers(tool: &Path) {
 
 /// Returns a command prefix that runs its arguments in an empty network namespace. If namespaces
 /// are unavailable, asserts that nothing listens on the default endpoints.
-fn alone_command() -> Command {
+fn isolated_command() -> Command {
     let script = "ip link set lo up && exec \"$@\"";
     for own_network in [vec!["--net"], vec!["--user", "--map-root-user", "--net"]] {
         let command = || {

@@ -22,13 +22,13 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// A single-member cluster and its directory.
-struct Alone {
+struct StandaloneMember {
     server: Server,
     member: Member,
     dir: TempDir,
 }
 
-impl Alone {
+impl StandaloneMember {
     fn start(program: &Path, settings: &[(&'static str, &str)]) -> Self {
         let dir = TempDir::new("settings");
         let mut member = Member::alone(dir.path(), "m1");
@@ -74,7 +74,7 @@ fn log_files(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn wal_dir_sets_the_wal_location() {
-    let mut alone = Alone::subject(&[("wal-dir", "DIR/log")]);
+    let mut alone = StandaloneMember::subject(&[("wal-dir", "DIR/log")]);
     alone.ctl().ok(&["put", "key", "value"]);
     assert!(!log_files(&alone.dir.join("log")).is_empty());
     assert!(!alone.member.data_dir.join("member/wal").exists());
@@ -91,7 +91,7 @@ fn max_wals_zero_keeps_all_segments() {
     for (kept, stays) in [("0", true), ("5", false)] {
         let settings =
             [("max-wals", kept), ("snapshot-count", "10"), ("snapshot-catchup-entries", "1")];
-        let mut alone = Alone::subject(&settings);
+        let mut alone = StandaloneMember::subject(&settings);
         let wal = alone.member.data_dir.join("member/wal");
         let first = log_files(&wal).remove(0);
         runtime().block_on(async {
@@ -125,7 +125,7 @@ fn txn_ops_and_request_size_are_limited() {
     let settings = [("max-txn-ops", "2"), ("max-request-bytes", "1000")];
     let [reference, subject] =
         [programs::reference_etcd(), programs::subject_etcd()].map(|program| {
-            let alone = Alone::start(&program, &settings);
+            let alone = StandaloneMember::start(&program, &settings);
             let ctl = alone.ctl();
             let two = ctl.run_with_input(&["txn"], "\n\nput a 1\nput b 2\n\n\n");
             let three = ctl.run_with_input(&["txn"], "\n\nput a 1\nput b 2\nput c 3\n\n\n");
@@ -142,7 +142,7 @@ fn txn_ops_and_request_size_are_limited() {
 
 #[test]
 fn streams_per_connection_are_limited() {
-    let alone = Alone::subject(&[("max-concurrent-streams", "1")]);
+    let alone = StandaloneMember::subject(&[("max-concurrent-streams", "1")]);
     runtime().block_on(async {
         let url = &alone.member.client_url;
         let channel = rpc::channel(url, Duration::from_secs(2));
@@ -168,7 +168,7 @@ fn idle_connections_are_pinged() {
     const PING: u8 = 6;
     let settings =
         [("grpc-keepalive-interval", "1000000000"), ("grpc-keepalive-timeout", "1000000000")];
-    let alone = Alone::subject(&settings);
+    let alone = StandaloneMember::subject(&settings);
     let host = alone.member.client_url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(host).expect("the member listens");
     stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
@@ -272,7 +272,7 @@ fn initial_election_tick_advance_can_be_disabled() {
 }
 
 /// Sends a GET with this `Origin` header, and returns the raw response in lowercase.
-fn answer_to(origin: &str, url: &str, path: &str) -> String {
+fn response_for_origin(origin: &str, url: &str, path: &str) -> String {
     let host = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(host).expect("the member listens");
     let request = format!(
@@ -286,9 +286,9 @@ fn answer_to(origin: &str, url: &str, path: &str) -> String {
 
 #[test]
 fn cors_allows_only_the_listed_origins() {
-    let alone = Alone::subject(&[("cors", "http://friend.example:8080")]);
+    let alone = StandaloneMember::subject(&[("cors", "http://friend.example:8080")]);
     let allowed = |origin: &str| {
-        let answer = answer_to(origin, &alone.member.client_url, "/v2/keys/");
+        let answer = response_for_origin(origin, &alone.member.client_url, "/v2/keys/");
         answer.contains(&format!("access-control-allow-origin: {origin}\r\n"))
     };
     assert!(allowed("http://friend.example:8080"));
@@ -298,7 +298,7 @@ fn cors_allows_only_the_listed_origins() {
 #[test]
 fn v2_api_can_be_disabled() {
     for (enabled, code) in [("true", 200), ("false", 404)] {
-        let alone = Alone::subject(&[("enable-v2", enabled)]);
+        let alone = StandaloneMember::subject(&[("enable-v2", enabled)]);
         assert_eq!(rpc::http_get(&alone.member.client_url, "/v2/keys/").0, code, "{enabled}");
     }
 }
@@ -332,7 +332,7 @@ fn log_format_level_and_outputs_are_applied() {
 fn reads_slower_than_warning_apply_duration_are_logged() {
     const SLOW: &str = "apply request took too long";
     for (nanoseconds, is_slow) in [("1", true), ("60000000000", false)] {
-        let mut alone = Alone::subject(&[("warning-apply-duration", nanoseconds)]);
+        let mut alone = StandaloneMember::subject(&[("warning-apply-duration", nanoseconds)]);
         alone.ctl().ok(&["get", "key"]);
         alone.server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(alone.server.log_text().contains(SLOW), is_slow, "{nanoseconds}");

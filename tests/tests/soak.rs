@@ -87,15 +87,15 @@ struct Soak {
 }
 
 impl Soak {
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.is_over.load(Ordering::Relaxed)
     }
 }
 
 /// Stops the loads when dropped, even if the test panics.
-struct Over(Arc<Soak>);
+struct StopLoadsOnDrop(Arc<Soak>);
 
-impl Drop for Over {
+impl Drop for StopLoadsOnDrop {
     fn drop(&mut self) {
         self.0.is_over.store(true, Ordering::Relaxed);
     }
@@ -123,7 +123,7 @@ fn abusive_clients_cannot_exhaust_memory_or_stall_others() {
         written: AtomicU64::new(0),
         events: AtomicU64::new(0),
     });
-    let over = Over(Arc::clone(&soak));
+    let over = StopLoadsOnDrop(Arc::clone(&soak));
     fill(&soak, number("QUOIN_SOAK_VALUES").unwrap_or(VALUES));
     let before = resident_mib(&server, "VmRSS:");
     let wanted = |name: &str| chosen.as_ref().is_none_or(|chosen| chosen.contains(name));
@@ -228,7 +228,7 @@ fn ask(url: &str, path: &str, request: &impl Message) -> RawConnection {
 fn repeat(soak: &Arc<Soak>, mut work: impl FnMut(&Soak) + Send + 'static) {
     let soak = Arc::clone(soak);
     thread::spawn(move || {
-        while soak.goes_on() {
+        while soak.is_running() {
             work(&soak);
         }
     });
@@ -239,7 +239,7 @@ fn slow_readers(soak: &Arc<Soak>) {
         repeat(soak, |soak| {
             let mut connection = ask(&soak.url, "/etcdserverpb.KV/Range", &everything());
             let mut taken = 0;
-            while soak.goes_on() {
+            while soak.is_running() {
                 // A long silence is fine: the response may be queued behind others.
                 let Ok(Some(frame)) = connection.next(PATIENCE) else { return };
                 taken += u32::try_from(frame.payload.len()).expect("a frame is small");
@@ -266,7 +266,7 @@ fn watchers(soak: &Arc<Soak>) {
         let connection = ask(&soak.url, "/etcdserverpb.Watch/Watch", &request);
         let soak = Arc::clone(soak);
         thread::spawn(move || {
-            while soak.goes_on() {
+            while soak.is_running() {
                 thread::sleep(SLOW_PAUSE);
             }
             drop(connection);
@@ -290,7 +290,7 @@ fn watchers(soak: &Arc<Soak>) {
                 reading.spawn(async move {
                     let opened = WatchStream::open(channel, create.clone()).await;
                     let Ok(mut stream) = opened else { return };
-                    while soak.goes_on() {
+                    while soak.is_running() {
                         match stream.next(SLOW_PAUSE).await {
                             Ok(Some(response)) => {
                                 let events = response.events.len() as u64;
@@ -344,7 +344,7 @@ fn unfinished(soak: &Arc<Soak>) {
     repeat(soak, move |soak| {
         let mut calls = UnfinishedCalls::open(&soak.url);
         for _ in 0..UNFINISHED {
-            if !soak.goes_on() {
+            if !soak.is_running() {
                 return;
             }
             calls.begin("/etcdserverpb.KV/Put", announced, &part);
@@ -361,7 +361,7 @@ fn writes(soak: &Arc<Soak>) {
         thread::spawn(move || {
             runtime().block_on(async {
                 let mut kv = rpc::kv(rpc::channel(&soak.url, PATIENCE));
-                while soak.goes_on() {
+                while soak.is_running() {
                     let due = began.elapsed().as_secs_f64() * WRITTEN_BYTES_PER_S as f64;
                     if soak.written.load(Ordering::Relaxed) as f64 > due {
                         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -402,7 +402,7 @@ fn deletes(soak: &Arc<Soak>) {
                     RequestOp { request: Some(Operation::RequestPut(put)) }
                 };
                 let success = (first..first + 100).map(put).collect();
-                if !soak.goes_on() {
+                if !soak.is_running() {
                     return;
                 }
                 kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.ok();

@@ -18,12 +18,12 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of a startup: the member serves, or exits with a code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum StartupResult {
     Serves,
     Code(i32),
 }
 
-use End::{Code, Serves};
+use StartupResult::{Code, Serves};
 
 /// One startup case. `DIR`, `CLIENT` and `PEER` are placeholders for its directory, client URL and
 /// peer URL.
@@ -33,25 +33,33 @@ struct Start {
     variables: &'static [(&'static str, &'static str)],
     prepare: fn(&Path),
     descriptors: Option<u32>,
-    end: End,
-    says: &'static [&'static str],
+    end: StartupResult,
+    expected_log: &'static [&'static str],
 }
 
-const USUAL: Start = Start {
+const DEFAULT_CASE: Start = Start {
     flags: &[],
     variables: &[],
     prepare: |_| {},
     descriptors: None,
     end: Serves,
-    says: &[],
+    expected_log: &[],
 };
 
-const fn with(flags: &'static [&'static str], end: End, says: &'static [&'static str]) -> Start {
-    Start { flags, end, says, ..USUAL }
+const fn with(
+    flags: &'static [&'static str],
+    end: StartupResult,
+    expected_log: &'static [&'static str],
+) -> Start {
+    Start { flags, end, expected_log, ..DEFAULT_CASE }
 }
 
-const fn in_dir(prepare: fn(&Path), end: End, says: &'static [&'static str]) -> Start {
-    Start { prepare, end, says, ..USUAL }
+const fn in_dir(
+    prepare: fn(&Path),
+    end: StartupResult,
+    expected_log: &'static [&'static str],
+) -> Start {
+    Start { prepare, end, expected_log, ..DEFAULT_CASE }
 }
 
 fn make_dir(path: &Path, mode: u32) {
@@ -70,7 +78,7 @@ const DISCOVERY: &str = "discovery failed";
 /// Cases for what already exists at the data directory's path.
 fn directories() -> Vec<Start> {
     vec![
-        USUAL,
+        DEFAULT_CASE,
         in_dir(|dir| make_dir(&dir.join("data"), 0o700), Serves, &[]),
         in_dir(
             |dir| make_dir(&dir.join("data"), 0o755),
@@ -114,40 +122,40 @@ fn directories() -> Vec<Start> {
 /// Cases for paths, file descriptor limits and environment variables.
 fn surroundings() -> Vec<Start> {
     vec![
-        Start { flags: &["--data-dir=DIR/a/b/c"], ..USUAL },
+        Start { flags: &["--data-dir=DIR/a/b/c"], ..DEFAULT_CASE },
         Start {
             flags: &["--data-dir=DIR/file/data"],
             prepare: |dir| write_file(&dir.join("file"), ""),
             end: Code(1),
-            says: &["failed to list data directory"],
-            ..USUAL
+            expected_log: &["failed to list data directory"],
+            ..DEFAULT_CASE
         },
         Start {
             descriptors: Some(150),
             end: Code(1),
-            says: &["file descriptor limit of etcd process is too low; please set higher"],
-            ..USUAL
+            expected_log: &["file descriptor limit of etcd process is too low; please set higher"],
+            ..DEFAULT_CASE
         },
-        Start { descriptors: Some(151), ..USUAL },
+        Start { descriptors: Some(151), ..DEFAULT_CASE },
         Start {
             variables: &[("ETCD_NAME", "x")],
             end: Code(1),
-            says: &[
+            expected_log: &[
                 "conflicting environment variable is shadowed by corresponding command-line flag",
             ],
-            ..USUAL
+            ..DEFAULT_CASE
         },
         Start {
             variables: &[("ETCD_UNKNOWN", "x")],
-            says: &["unrecognized environment variable"],
-            ..USUAL
+            expected_log: &["unrecognized environment variable"],
+            ..DEFAULT_CASE
         },
-        Start { flags: &["--name"], variables: &[("ETCD_NAME", "m1")], ..USUAL },
+        Start { flags: &["--name"], variables: &[("ETCD_NAME", "m1")], ..DEFAULT_CASE },
         Start {
             variables: &[("ETCD_HEARTBEAT_INTERVAL", "x")],
             end: Code(1),
-            says: &[VERIFY, "invalid value \\\"x\\\" for ETCD_HEARTBEAT_INTERVAL"],
-            ..USUAL
+            expected_log: &[VERIFY, "invalid value \\\"x\\\" for ETCD_HEARTBEAT_INTERVAL"],
+            ..DEFAULT_CASE
         },
     ]
 }
@@ -195,7 +203,7 @@ fn malformed() -> Vec<Start> {
 }
 
 /// Settings that conflict with each other or with the environment, and exit with code 1.
-fn unfit() -> Vec<Start> {
+fn conflicting() -> Vec<Start> {
     let refused = |flags, said| with(flags, Code(1), said);
     vec![
         refused(&["foo"], &["\\\"foo\\\" is not a valid flag"]),
@@ -269,8 +277,8 @@ fn files() -> Vec<Start> {
                 flags: &["--config-file=DIR/c.yml"],
                 prepare: |dir| write_file(&dir.join("c.yml"), $text),
                 end: Code(1),
-                says: &[$($said),+],
-                ..USUAL
+                expected_log: &[$($said),+],
+                ..DEFAULT_CASE
             }
         };
     }
@@ -296,20 +304,20 @@ fn files() -> Vec<Start> {
         Start {
             flags: &["--config-file=DIR/none.yml"],
             end: Code(1),
-            says: &["open DIR/none.yml: no such file or directory"],
-            ..USUAL
+            expected_log: &["open DIR/none.yml: no such file or directory"],
+            ..DEFAULT_CASE
         },
         Start {
             flags: &["--config-file=DIR"],
             end: Code(1),
-            says: &["read DIR: is a directory"],
-            ..USUAL
+            expected_log: &["read DIR: is a directory"],
+            ..DEFAULT_CASE
         },
     ]
 }
 
 /// Runs one case, and returns its result and the log.
-fn outcome(program: &Path, start: &Start) -> (End, String) {
+fn outcome(program: &Path, start: &Start) -> (StartupResult, String) {
     let dir = TempDir::new("starts");
     let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
     let fill = |text: &str| {
@@ -367,7 +375,8 @@ fn check(starts: &[Start]) {
     for (number, start) in starts.iter().enumerate() {
         for (whose, program) in &all {
             let (end, log) = outcome(program, start);
-            let missing: Vec<_> = start.says.iter().filter(|text| !log.contains(**text)).collect();
+            let missing: Vec<_> =
+                start.expected_log.iter().filter(|text| !log.contains(**text)).collect();
             if end != start.end || !missing.is_empty() {
                 let flags = start.flags;
                 wrong.push(format!(
@@ -394,7 +403,7 @@ fn malformed_flags_exit_with_usage() {
 
 #[test]
 fn conflicting_settings_are_rejected() {
-    check(&unfit());
+    check(&conflicting());
 }
 
 /// See `crates/server/config/src/yaml/tests.rs` for the YAML dialect.

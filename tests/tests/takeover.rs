@@ -204,7 +204,7 @@ fn truncated_database_is_rejected_and_left_unchanged() {
 
 /// Spawns a member that compacts its Raft log aggressively, so that a lagging peer needs a
 /// snapshot.
-fn forgetful(program: &Path, member: &Member, dir: &TempDir) -> Server {
+fn spawn_with_short_log(program: &Path, member: &Member, dir: &TempDir) -> Server {
     let launch = member.launch(program, dir.path());
     let settings = "snapshot-count: 20\nsnapshot-catchup-entries: 5\n";
     let text = format!("{}{settings}", member.yaml());
@@ -294,11 +294,11 @@ fn quoin_and_etcd_catch_up_from_each_others_snapshots() {
         Etcdctl::new(&programs::reference_etcdctl(), &urls)
     };
     let mut servers: Vec<Server> =
-        members.iter().map(|member| forgetful(&reference, member, &dir)).collect();
+        members.iter().map(|member| spawn_with_short_log(&reference, member, &dir)).collect();
     servers.iter_mut().for_each(ready);
     put_many(&ctl(&[0]), "a");
     servers[2].kill();
-    servers[2] = forgetful(&subject, &members[2], &dir);
+    servers[2] = spawn_with_short_log(&subject, &members[2], &dir);
     ready(&mut servers[2]);
     check_same_hash(&members);
 
@@ -306,7 +306,7 @@ fn quoin_and_etcd_catch_up_from_each_others_snapshots() {
     wait_writable(&ctl(&[0]));
     put_many(&ctl(&[0]), "b");
     put_fast(&members[0], kept);
-    servers[2] = forgetful(&subject, &members[2], &dir);
+    servers[2] = spawn_with_short_log(&subject, &members[2], &dir);
     servers[2]
         .wait_log("received and saved database snapshot", START_TIMEOUT)
         .unwrap_or_else(|error| panic!("{error}"));
@@ -316,7 +316,7 @@ fn quoin_and_etcd_catch_up_from_each_others_snapshots() {
     move_leader(&members, 2);
     servers[1].kill();
     put_many(&ctl(&[0, 2]), "c");
-    servers[1] = forgetful(&reference, &members[1], &dir);
+    servers[1] = spawn_with_short_log(&reference, &members[1], &dir);
     servers[2]
         .wait_log("sent database snapshot", START_TIMEOUT)
         .unwrap_or_else(|error| panic!("{error}"));
@@ -324,7 +324,7 @@ fn quoin_and_etcd_catch_up_from_each_others_snapshots() {
     check_same_hash(&members);
     // The received snapshot must also survive a restart.
     servers[1].kill();
-    servers[1] = forgetful(&reference, &members[1], &dir);
+    servers[1] = spawn_with_short_log(&reference, &members[1], &dir);
     ready(&mut servers[1]);
     check_same_hash(&members);
 }

@@ -67,7 +67,7 @@ impl Fixture {
     /// Runs the official `etcdctl`, with the named client certificate if there is one.
     fn ctl(&self, client: Option<&str>, args: &[&str]) -> Outcome {
         let mut all = vec![format!("--cacert={}", self.authority.path("ca.pem"))];
-        all.extend(self.shown(client, "--cert=", "--key="));
+        all.extend(self.certificate_args(client, "--cert=", "--key="));
         let all: Vec<&str> = all.iter().map(String::as_str).chain(args.iter().copied()).collect();
         let endpoints = [self.member.client_url.clone()];
         Etcdctl::new(&reference_etcdctl(), &endpoints).run(&all)
@@ -79,14 +79,14 @@ impl Fixture {
         let mut command = Command::new("curl");
         command.args(["-s", "-m", "20", "-w", " %{http_code} %{http_version}"]);
         command.args(["--cacert", &self.authority.path("ca.pem")]);
-        for option in self.shown(client, "--cert ", "--key ") {
+        for option in self.certificate_args(client, "--cert ", "--key ") {
             command.args(option.split(' '));
         }
         let output = command.args(options).arg(url).output().expect("curl is installed");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    fn shown(&self, client: Option<&str>, cert: &str, key: &str) -> Vec<String> {
+    fn certificate_args(&self, client: Option<&str>, cert: &str, key: &str) -> Vec<String> {
         let Some(client) = client else { return Vec::new() };
         let path = |ending| self.authority.path(&format!("{client}.{ending}"));
         vec![format!("{cert}{}", path("pem")), format!("{key}{}", path("key"))]

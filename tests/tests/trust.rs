@@ -18,7 +18,7 @@ type Texts = &'static [&'static str];
 
 const AUTHORITY: &str = "basicConstraints=critical,CA:TRUE";
 /// An extension that does not affect validation, but makes the certificate X.509 version 3.
-const NOTHING: &str = "subjectKeyIdentifier=hash";
+const NEUTRAL_EXTENSION: &str = "subjectKeyIdentifier=hash";
 
 /// CAs as (name, issuer, extensions). An empty issuer means self-signed, and no extensions means
 /// X.509 version 1.
@@ -26,7 +26,7 @@ const AUTHORITIES: &[(&str, &str, Texts)] = &[
     ("root", "", &[AUTHORITY]),
     ("root-of-version-1", "", &[]),
     ("root-that-is-none", "", &["basicConstraints=CA:FALSE"]),
-    ("root-without-constraints", "", &[NOTHING]),
+    ("root-without-constraints", "", &[NEUTRAL_EXTENSION]),
     ("root-that-signs-data", "", &[AUTHORITY, "keyUsage=critical,digitalSignature"]),
     ("root-for-servers", "", &[AUTHORITY, "extendedKeyUsage=serverAuth"]),
     ("root-for-others", "", &[AUTHORITY, "nameConstraints=permitted;DNS:example.com"]),
@@ -35,7 +35,7 @@ const AUTHORITIES: &[(&str, &str, Texts)] = &[
     ("stranger", "", &[AUTHORITY]),
     ("between", "root", &[AUTHORITY]),
     ("between-that-is-none", "root", &["basicConstraints=CA:FALSE"]),
-    ("between-without-constraints", "root", &[NOTHING]),
+    ("between-without-constraints", "root", &[NEUTRAL_EXTENSION]),
     ("between-that-signs-data", "root", &[AUTHORITY, "keyUsage=critical,digitalSignature"]),
     ("between-for-clients", "root", &[AUTHORITY, "extendedKeyUsage=clientAuth"]),
     ("between-too-much", "root-without-between", &[AUTHORITY]),
@@ -45,7 +45,7 @@ const LOCALHOST: &str = "subjectAltName=DNS:localhost,IP:127.0.0.1";
 const BOTH: Texts = &["client", "host"];
 const CLIENT: Texts = &["client"];
 const HOST: Texts = &["host"];
-const NOBODY: Texts = &[];
+const UNTRUSTED: Texts = &[];
 
 /// Leaf certificates as (issuer, extensions, `openssl x509` options, roles in which it is trusted).
 const CERTIFICATES: &[(&str, Texts, Texts, Texts)] = &[
@@ -53,7 +53,7 @@ const CERTIFICATES: &[(&str, Texts, Texts, Texts)] = &[
     ("root", &[LOCALHOST, AUTHORITY], &[], BOTH),
     ("root", &[LOCALHOST, "basicConstraints=critical,CA:TRUE,pathlen:0"], &[], BOTH),
     ("root", &[], &[], CLIENT),
-    ("root", &[NOTHING], &[], CLIENT),
+    ("root", &[NEUTRAL_EXTENSION], &[], CLIENT),
     ("root", &["subjectAltName=DNS:elsewhere"], &[], CLIENT),
     ("root", &["subjectAltName=DNS:127.0.0.1"], &[], CLIENT),
     ("root", &["subjectAltName=IP:127.0.0.1"], &[], BOTH),
@@ -61,34 +61,34 @@ const CERTIFICATES: &[(&str, Texts, Texts, Texts)] = &[
     ("root", &[LOCALHOST, "extendedKeyUsage=serverAuth"], &[], HOST),
     ("root", &[LOCALHOST, "extendedKeyUsage=serverAuth,clientAuth"], &[], BOTH),
     ("root", &[LOCALHOST, "extendedKeyUsage=anyExtendedKeyUsage"], &[], BOTH),
-    ("root", &[LOCALHOST, "extendedKeyUsage=codeSigning"], &[], NOBODY),
+    ("root", &[LOCALHOST, "extendedKeyUsage=codeSigning"], &[], UNTRUSTED),
     ("root", &[LOCALHOST, "keyUsage=critical,keyAgreement"], &[], BOTH),
-    ("root", &[LOCALHOST, "1.2.3.4=critical,ASN1:NULL"], &[], NOBODY),
+    ("root", &[LOCALHOST, "1.2.3.4=critical,ASN1:NULL"], &[], UNTRUSTED),
     ("root", &[LOCALHOST, "1.2.3.4=ASN1:NULL"], &[], BOTH),
-    ("root", &[LOCALHOST], &["-days", "-1"], NOBODY),
+    ("root", &[LOCALHOST], &["-days", "-1"], UNTRUSTED),
     ("root", &[LOCALHOST], &["-set_serial", "0"], BOTH),
-    ("root", &[LOCALHOST], &["-sha1"], NOBODY),
+    ("root", &[LOCALHOST], &["-sha1"], UNTRUSTED),
     ("root", &[LOCALHOST], &["-sha384"], BOTH),
     ("root-of-version-1", &[LOCALHOST], &[], BOTH),
-    ("root-that-is-none", &[LOCALHOST], &[], NOBODY),
-    ("root-without-constraints", &[LOCALHOST], &[], NOBODY),
-    ("root-that-signs-data", &[LOCALHOST], &[], NOBODY),
+    ("root-that-is-none", &[LOCALHOST], &[], UNTRUSTED),
+    ("root-without-constraints", &[LOCALHOST], &[], UNTRUSTED),
+    ("root-that-signs-data", &[LOCALHOST], &[], UNTRUSTED),
     ("root-for-servers", &[LOCALHOST], &[], HOST),
-    ("root-for-others", &[LOCALHOST], &[], NOBODY),
+    ("root-for-others", &[LOCALHOST], &[], UNTRUSTED),
     ("root-without-between", &[LOCALHOST], &[], BOTH),
-    ("root-expired", &[LOCALHOST], &[], NOBODY),
-    ("stranger", &[LOCALHOST], &[], NOBODY),
-    ("stranger", &[LOCALHOST, AUTHORITY], &[], NOBODY),
+    ("root-expired", &[LOCALHOST], &[], UNTRUSTED),
+    ("stranger", &[LOCALHOST], &[], UNTRUSTED),
+    ("stranger", &[LOCALHOST, AUTHORITY], &[], UNTRUSTED),
     ("between", &[LOCALHOST], &[], BOTH),
     ("between", &[LOCALHOST, AUTHORITY], &[], BOTH),
-    ("between-that-is-none", &[LOCALHOST], &[], NOBODY),
-    ("between-without-constraints", &[LOCALHOST], &[], NOBODY),
-    ("between-that-signs-data", &[LOCALHOST], &[], NOBODY),
+    ("between-that-is-none", &[LOCALHOST], &[], UNTRUSTED),
+    ("between-without-constraints", &[LOCALHOST], &[], UNTRUSTED),
+    ("between-that-signs-data", &[LOCALHOST], &[], UNTRUSTED),
     ("between-for-clients", &[LOCALHOST], &[], CLIENT),
-    ("between-too-much", &[LOCALHOST], &[], NOBODY),
+    ("between-too-much", &[LOCALHOST], &[], UNTRUSTED),
     // Self-signed, and not in the trusted CA file.
-    ("", &[LOCALHOST], &[], NOBODY),
-    ("", &[LOCALHOST, AUTHORITY], &[], NOBODY),
+    ("", &[LOCALHOST], &[], UNTRUSTED),
+    ("", &[LOCALHOST, AUTHORITY], &[], UNTRUSTED),
 ];
 
 /// Like `CERTIFICATES`, for certificates that are themselves in the trusted CA file.
@@ -97,18 +97,18 @@ const TRUSTED: &[(&str, Texts, Texts, Texts)] = &[
     ("", &[LOCALHOST], &[], BOTH),
     ("", &[], &[], CLIENT),
     ("", &[LOCALHOST], &["-sha1"], BOTH),
-    ("", &[LOCALHOST], &["-days", "-1"], NOBODY),
+    ("", &[LOCALHOST], &["-days", "-1"], UNTRUSTED),
     ("", &[LOCALHOST, "extendedKeyUsage=clientAuth"], &[], CLIENT),
     ("stranger", &[LOCALHOST], &[], BOTH),
     ("stranger", &[LOCALHOST, AUTHORITY], &[], BOTH),
 ];
 
 /// A directory with certificates and keys.
-struct Workshop {
+struct CertificateDir {
     dir: TempDir,
 }
 
-impl Workshop {
+impl CertificateDir {
     /// Generates all certificates and the trusted CA file. Returns each leaf certificate's name and
     /// its expected roles.
     fn open(label: &str) -> (Self, Vec<(String, Texts)>) {
@@ -198,7 +198,7 @@ impl Workshop {
 
 #[test]
 fn client_certificate_trust_matches_etcd() {
-    let (workshop, made) = Workshop::open("trust-clients");
+    let (workshop, made) = CertificateDir::open("trust-clients");
     workshop.sign("server", "root", &[LOCALHOST], &[]);
     let servers = [programs::reference_etcd(), programs::subject_etcd()];
     let servers = [("etcd", &servers[0]), ("quoin", &servers[1])];
@@ -224,7 +224,7 @@ fn client_certificate_trust_matches_etcd() {
 
 #[test]
 fn server_certificate_trust_matches_etcdctl() {
-    let (workshop, made) = Workshop::open("trust-hosts");
+    let (workshop, made) = CertificateDir::open("trust-hosts");
     workshop.sign("server", "root", &[LOCALHOST], &[]);
     let (_server, url) = workshop.start(&programs::reference_etcd(), "host", false);
     let tools = [("etcd", programs::reference_etcdctl()), ("quoin", programs::subject_etcdctl())];
@@ -260,7 +260,7 @@ fn server_certificate_trust_matches_etcdctl() {
 /// able to present them.
 #[test]
 fn version_1_certificates_can_be_presented() {
-    let workshop = Workshop { dir: TempDir::new("trust-shown") };
+    let workshop = CertificateDir { dir: TempDir::new("trust-shown") };
     workshop.sign("root", "", &[AUTHORITY], &[]);
     workshop.sign("server", "root", &[LOCALHOST], &[]);
     workshop.sign("old", "root", &[], &[]);

@@ -20,8 +20,8 @@ const CHANGED_URL: &str = "http://127.0.0.1:2";
 
 #[test]
 fn v2_membership_changes_match_etcd() {
-    let expected = story(&programs::reference_v2_etcd());
-    let found = story(&programs::subject_etcd());
+    let expected = scenario(&programs::reference_v2_etcd());
+    let found = scenario(&programs::subject_etcd());
     for (number, (expected, found)) in expected.iter().zip(&found).enumerate() {
         assert_eq!(expected, found, "step {number}");
     }
@@ -29,40 +29,40 @@ fn v2_membership_changes_match_etcd() {
 }
 
 /// Runs the scenario, and returns the responses with placeholders for IDs and URLs.
-fn story(program: &Path) -> Vec<String> {
+fn scenario(program: &Path) -> Vec<String> {
     let cluster = Cluster::start_with(program, MEMBERS, "v2-members", &[("enable-v2", "true")]);
-    let mut story = Story::new(&cluster);
-    story.everywhere("GET", "/v2/members");
-    story.everywhere("GET", "/v2/members/leader");
-    story.everywhere("GET", "/v2/machines");
-    story.stats();
+    let mut scenario = MembersScenario::new(&cluster);
+    scenario.everywhere("GET", "/v2/members");
+    scenario.everywhere("GET", "/v2/members/leader");
+    scenario.everywhere("GET", "/v2/machines");
+    scenario.stats();
     let json = |urls: &str| format!("{{\"peerURLs\":[\"{urls}\"]}}");
-    let id = story.add(&json(NEW_URL));
-    story.everywhere("GET", "/v2/members");
-    story.everywhere("GET", "/v2/machines");
+    let id = scenario.add(&json(NEW_URL));
+    scenario.everywhere("GET", "/v2/members");
+    scenario.everywhere("GET", "/v2/machines");
     let new = format!("/v2/members/{id}");
-    story.send(1, "PUT", &new, &json(&cluster.members[0].peer_url));
-    story.send(2, "PUT", &new, &json(CHANGED_URL));
-    story.everywhere("GET", "/v2/members");
-    story.send(2, "GET", &new, "");
-    story.send(1, "DELETE", &new, "");
-    story.send(0, "DELETE", &new, "");
-    story.send(2, "PUT", &new, &json(NEW_URL));
+    scenario.send(1, "PUT", &new, &json(&cluster.members[0].peer_url));
+    scenario.send(2, "PUT", &new, &json(CHANGED_URL));
+    scenario.everywhere("GET", "/v2/members");
+    scenario.send(2, "GET", &new, "");
+    scenario.send(1, "DELETE", &new, "");
+    scenario.send(0, "DELETE", &new, "");
+    scenario.send(2, "PUT", &new, &json(NEW_URL));
     // A duplicate peer URL, tested only after the unstarted member is removed: while a member is
     // down, etcd 3.4 rejects every addition. Later releases and quoin need only a majority.
-    story.send(1, "POST", "/v2/members", &json(&cluster.members[2].peer_url));
-    story.everywhere("GET", "/v2/members");
-    story.told
+    scenario.send(1, "POST", "/v2/members", &json(&cluster.members[2].peer_url));
+    scenario.everywhere("GET", "/v2/members");
+    scenario.transcript
 }
 
-struct Story {
+struct MembersScenario {
     connections: Vec<Connection>,
     /// The (text, placeholder) substitutions applied to responses.
     names: Vec<(String, String)>,
-    told: Vec<String>,
+    transcript: Vec<String>,
 }
 
-impl Story {
+impl MembersScenario {
     fn new(cluster: &Cluster) -> Self {
         let endpoints = cluster.endpoints();
         let connections = endpoints.iter().map(|url| Connection::new(url)).collect();
@@ -71,12 +71,12 @@ impl Story {
             names.push((member.client_url.clone(), format!("<clients of {}>", member.name)));
             names.push((member.peer_url.clone(), format!("<peers of {}>", member.name)));
         }
-        let mut story = Self { connections, names, told: Vec::new() };
-        for member in story.members(0) {
+        let mut scenario = Self { connections, names, transcript: Vec::new() };
+        for member in scenario.members(0) {
             let field = |name| member.member(name).and_then(Json::as_plain).expect("a member");
-            story.names.push((field("id").to_owned(), format!("<{}>", field("name"))));
+            scenario.names.push((field("id").to_owned(), format!("<{}>", field("name"))));
         }
-        story
+        scenario
     }
 
     fn ask(&mut self, member: usize, request: &Request) -> Response {
@@ -106,8 +106,8 @@ impl Story {
         let id = json.member("id").and_then(Json::as_plain).map(str::to_owned);
         let id = id.unwrap_or_else(|| panic!("{response:?}"));
         self.names.push((id.clone(), "<new>".to_owned()));
-        let told = self.show(&request, &response);
-        self.told.push(told);
+        let transcript = self.show(&request, &response);
+        self.transcript.push(transcript);
         id
     }
 
@@ -117,8 +117,8 @@ impl Story {
             request = request.body("application/json", body);
         }
         let response = self.ask(member, &request);
-        let told = self.show(&request, &response);
-        self.told.push(told);
+        let transcript = self.show(&request, &response);
+        self.transcript.push(transcript);
     }
 
     /// Sends the request to every member until all responses agree, and records that response.
@@ -132,7 +132,7 @@ impl Story {
                 answers.push(self.show(&request, &response));
             }
             if answers.iter().all(|answer| *answer == answers[0]) {
-                self.told.push(answers.swap_remove(0));
+                self.transcript.push(answers.swap_remove(0));
                 return;
             }
             assert!(Instant::now() < deadline, "{answers:#?}");
@@ -162,7 +162,7 @@ impl Story {
                 shapes.push(format!("{} {names:?} {followers}", response.head.status));
             }
             shapes.sort();
-            self.told.push(format!("{target}: {shapes:?}"));
+            self.transcript.push(format!("{target}: {shapes:?}"));
         }
     }
 

@@ -166,7 +166,7 @@ fn salvage(world: &mut World, damage: &Damage) -> Verdict<bool> {
     let mut history = world.history().clone();
     let listed = outcome.stdout.lines().filter_map(|line| line.split_once(" key: \""));
     for (_, key) in listed {
-        history.doubt(key.trim_end_matches('"').to_owned().into());
+        history.mark_uncertain(key.trim_end_matches('"').to_owned().into());
     }
     backups::restore_file(world, &output, history, "--skip-hash-check=false")?;
     Ok(true)

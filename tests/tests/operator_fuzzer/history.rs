@@ -58,7 +58,7 @@ impl History {
 
     /// Lets `key` hold any value that it ever had, or be absent. Used for keys that salvage reports
     /// as affected.
-    pub(crate) fn doubt(&mut self, key: Bytes) {
+    pub(crate) fn mark_uncertain(&mut self, key: Bytes) {
         for write in self.writes.iter_mut().filter(|write| write.key == key) {
             write.revision = None;
         }

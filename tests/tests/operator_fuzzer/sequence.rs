@@ -118,7 +118,7 @@ pub(crate) fn run(seed: u64) -> Verdict<String> {
 fn play(world: &mut World, theme: &Theme) -> Verdict<Vec<Step>> {
     world.backs_up = theme.steps.contains(&Step::RestoreBackup) || world.rng.chance(10);
     std::fs::create_dir(world.dir.join("backup")).expect("the directory can be created");
-    found(world, theme)?;
+    bootstrap(world, theme)?;
     workload::grant_lease(world)?;
     let mut played = Vec::new();
     for _ in 0..STEPS {
@@ -196,7 +196,7 @@ impl Step {
     }
 }
 
-fn found(world: &mut World, theme: &Theme) -> Verdict {
+fn bootstrap(world: &mut World, theme: &Theme) -> Verdict {
     let size = *world.rng.pick(theme.sizes);
     if size == 1 && world.rng.chance(20) {
         let (release, has_users) = *world.rng.pick(RELEASES);
