@@ -41,12 +41,12 @@ fn start(program: &Path, twin: &Member, dir: &TempDir, role: &str) -> (Server, S
 
 /// Whether clients connect directly or through the gRPC proxy.
 #[derive(Clone, Copy)]
-enum Way {
+enum ClientRoute {
     Direct,
     Proxy,
 }
 
-impl Way {
+impl ClientRoute {
     /// Starts the proxy if needed. Returns it and the URL that clients connect to.
     fn open(self, dir: &TempDir, member_url: String) -> (Option<Proxy>, String) {
         match self {
@@ -74,7 +74,7 @@ fn put_request(key: &str, value: impl Into<String>) -> PutRequest {
 }
 
 /// A client of one server, which sends writes and records its watch responses.
-struct Side {
+struct WatchRecorder {
     kv: Kv,
     url: String,
     streams: Vec<WatchStream>,
@@ -82,7 +82,7 @@ struct Side {
     seen: Vec<(&'static str, Vec<WatchResponse>)>,
 }
 
-impl Side {
+impl WatchRecorder {
     fn new(url: &str) -> Self {
         let kv = rpc::kv(channel(url));
         Self { kv, url: url.to_owned(), streams: Vec::new(), seen: Vec::new() }
@@ -280,7 +280,7 @@ fn responses_match_etcd() {
 #[test]
 fn responses_match_etcd_through_the_proxy() {
     let (dir, _server, url) = subject("watch-proxy", &[]);
-    let (_proxy, url) = Way::Proxy.open(&dir, url);
+    let (_proxy, url) = ClientRoute::Proxy.open(&dir, url);
     assert_eq!(runtime().block_on(answers(&url)), read(&golden()));
 }
 
@@ -294,7 +294,7 @@ fn read(path: &Path) -> String {
 
 /// Runs the script against a server, and returns its responses as text.
 async fn answers(url: &str) -> String {
-    let mut side = Side::new(url);
+    let mut side = WatchRecorder::new(url);
     side.script().await;
     let steps = side.seen.iter().map(|(step, responses)| {
         let responses: String = responses.iter().map(show).collect();
@@ -354,20 +354,20 @@ fn subject(label: &str, settings: &[(&'static str, String)]) -> (TempDir, Server
 /// Progress notifications are periodic, and skip a watcher that received an event in the interval.
 #[test]
 fn idle_watchers_are_notified_of_progress() {
-    check_idle_watchers(Way::Direct);
+    check_idle_watchers(ClientRoute::Direct);
 }
 
 #[test]
 fn idle_watchers_are_notified_of_progress_through_the_proxy() {
-    check_idle_watchers(Way::Proxy);
+    check_idle_watchers(ClientRoute::Proxy);
 }
 
-fn check_idle_watchers(way: Way) {
+fn check_idle_watchers(route: ClientRoute) {
     let settings = [("watch-progress-notify-interval", "300000000".to_owned())];
     let (dir, _server, url) = subject("watch-progress", &settings);
-    let (_proxy, url) = way.open(&dir, url);
+    let (_proxy, url) = route.open(&dir, url);
     runtime().block_on(async {
-        let mut side = Side::new(&url);
+        let mut side = WatchRecorder::new(&url);
         side.put("other", "1").await;
         let request = WatchCreateRequest { progress_notify: true, ..watch("a") };
         let mut idle = WatchStream::open(channel(&url), request).await.expect("a stream");
@@ -389,22 +389,22 @@ fn check_idle_watchers(way: Way) {
 /// it resumes without a gap, or learns that its revision was compacted.
 #[test]
 fn stalled_client_does_not_affect_others() {
-    check_stalled_clients(Way::Direct);
+    check_stalled_clients(ClientRoute::Direct);
 }
 
 #[test]
 fn stalled_client_does_not_affect_others_through_the_proxy() {
-    check_stalled_clients(Way::Proxy);
+    check_stalled_clients(ClientRoute::Proxy);
 }
 
-fn check_stalled_clients(way: Way) {
+fn check_stalled_clients(route: ClientRoute) {
     const STALLED: usize = 20;
     const PUTS: usize = 1_500;
     const VALUE_BYTES: usize = 20_000;
     let (dir, server, url) = subject("watch-slow", &[]);
-    let (_proxy, url) = way.open(&dir, url);
+    let (_proxy, url) = route.open(&dir, url);
     runtime().block_on(async {
-        let mut side = Side::new(&url);
+        let mut side = WatchRecorder::new(&url);
         let mut stalled = Vec::new();
         for _ in 0..STALLED {
             let stream = WatchStream::open(channel(&url), watch("a")).await;
@@ -472,20 +472,20 @@ fn resident_bytes(server: &Server) -> usize {
 /// thread's event loop, or copy all events for each stream.
 #[test]
 fn large_revision_does_not_stall_other_clients() {
-    check_large_revision(Way::Direct);
+    check_large_revision(ClientRoute::Direct);
 }
 
 #[test]
 fn large_revision_does_not_stall_other_clients_through_the_proxy() {
-    check_large_revision(Way::Proxy);
+    check_large_revision(ClientRoute::Proxy);
 }
 
-fn check_large_revision(way: Way) {
+fn check_large_revision(route: ClientRoute) {
     let (keys, streams) = if programs::slow_tests() { (200_000, 60) } else { (20_000, 20) };
     let (dir, server, url) = subject("watch-large", &[]);
-    let (_proxy, url) = way.open(&dir, url);
+    let (_proxy, url) = route.open(&dir, url);
     runtime().block_on(async {
-        let mut filling = Side::new(&url);
+        let mut filling = WatchRecorder::new(&url);
         for first in (0..keys).step_by(100) {
             let names: Vec<String> = (first..first + 100).map(|key| format!("k{key:08}")).collect();
             let puts: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "v")).collect();
@@ -505,7 +505,7 @@ fn check_large_revision(way: Way) {
         let url = url.clone();
         let putting = std::thread::spawn(move || {
             runtime().block_on(async {
-                let mut side = Side::new(&url);
+                let mut side = WatchRecorder::new(&url);
                 let mut longest = Duration::ZERO;
                 side.delete("k", "l").await;
                 for _ in 0..200 {
@@ -530,18 +530,18 @@ fn check_large_revision(way: Way) {
 /// open.
 #[test]
 fn require_leader_streams_fail_without_a_leader() {
-    check_lost_leader(Way::Direct);
+    check_lost_leader(ClientRoute::Direct);
 }
 
 #[test]
 fn require_leader_streams_fail_without_a_leader_through_the_proxy() {
-    check_lost_leader(Way::Proxy);
+    check_lost_leader(ClientRoute::Proxy);
 }
 
-fn check_lost_leader(way: Way) {
+fn check_lost_leader(route: ClientRoute) {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "watch-leader");
     let dir = TempDir::new("watch-leader-proxy");
-    let (_proxy, url) = way.open(&dir, cluster.members[0].client_url.clone());
+    let (_proxy, url) = route.open(&dir, cluster.members[0].client_url.clone());
     runtime().block_on(async {
         let headers = [("hasleader", "true")];
         let strict = WatchStream::open_with(channel(&url), watch("a"), &headers).await;
@@ -558,10 +558,10 @@ fn check_lost_leader(way: Way) {
         assert_eq!((end.code(), end.message()), (Code::Unavailable, "etcdserver: no leader"));
         assert_eq!(patient.next(SILENCE).await.expect("the stream stays open"), None);
         let refused = WatchStream::open_with(channel(&url), watch("a"), &headers).await;
-        let refused = match way {
-            Way::Direct => refused.err(),
+        let refused = match route {
+            ClientRoute::Direct => refused.err(),
             // The proxy contacts the cluster only when the first watch is created.
-            Way::Proxy => match refused {
+            ClientRoute::Proxy => match refused {
                 Ok(mut stream) => stream.next(SOON).await.err(),
                 Err(status) => Some(status),
             },

@@ -30,8 +30,8 @@ pub(crate) fn succeed(command: &mut Command) -> Result<(), String> {
 pub(crate) fn capture(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
     if !output.status.success() {
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{command:?}: {}\n{complaint}", output.status));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{command:?}: {}\n{stderr}", output.status));
     }
     String::from_utf8(output.stdout).map_err(|error| format!("{command:?}: {error}"))
 }

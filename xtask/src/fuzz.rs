@@ -66,7 +66,7 @@ pub(crate) fn run_all(args: &[&str]) -> Result<(), String> {
 pub(crate) fn keep() -> Result<(), String> {
     const MERGE: [&str; 2] = ["-set_cover_merge=1", "-use_counters=0"];
     // These tar flags make the archive reproducible.
-    const PLAIN: [&str; 5] =
+    const REPRODUCIBLE: [&str; 5] =
         ["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner"];
     let fuzzers = Fuzzers::build()?;
     let chosen = "fuzz/target/chosen";
@@ -74,7 +74,7 @@ pub(crate) fn keep() -> Result<(), String> {
         fs::remove_dir_all(root().join(chosen)).ok();
         make_dir(chosen)?;
         capture(fuzzers.command(target).args(MERGE).args([chosen, &corpus_of(target)]))?;
-        succeed(tar().args(PLAIN).args(["-czf", &archive_of(target), "-C", chosen, "."]))?;
+        succeed(tar().args(REPRODUCIBLE).args(["-czf", &archive_of(target), "-C", chosen, "."]))?;
     }
     Ok(())
 }

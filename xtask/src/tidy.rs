@@ -22,7 +22,7 @@ use std::process::Command;
 use architecture::{ARCHITECTURE, Table};
 use finding::Finding;
 use modules::Sources;
-use ratchet::{Counted, Rule};
+use ratchet::{CountedFinding, Rule};
 
 use crate::command::{capture, cargo, root};
 
@@ -94,11 +94,11 @@ fn check_logs(texts: &BTreeMap<String, String>) -> Vec<Finding> {
 }
 
 /// Applies the rules with per-crate allowances (see `ratchet`) to all Rust files.
-fn check_code(texts: &BTreeMap<String, String>) -> Result<Vec<Counted>, String> {
+fn check_code(texts: &BTreeMap<String, String>) -> Result<Vec<CountedFinding>, String> {
     let mut counted = Vec::new();
     let mut count = |rule, figure, finding: Finding| {
         let crate_name = crate_of(&finding.path).to_owned();
-        counted.push(Counted { rule, crate_name, figure, finding });
+        counted.push(CountedFinding { rule, crate_name, count: figure, finding });
     };
     let mut sources = Sources::new();
     for (path, text) in texts {

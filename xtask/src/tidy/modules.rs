@@ -36,7 +36,7 @@ pub(super) fn uses(root: &str, sources: &Sources) -> BTreeSet<Use> {
     let mut uses = BTreeSet::new();
     for (id, module) in tree.modules.iter().enumerate() {
         for named in &module.names {
-            let Some(Place::Item(owner)) = tree.find(id, &named.path, MAX_REEXPORTS) else {
+            let Some(Resolved::Item(owner)) = tree.find(id, &named.path, MAX_REEXPORTS) else {
                 continue;
             };
             let (from, to) = (module.file.clone(), tree.modules[owner].file.clone());
@@ -76,7 +76,7 @@ pub(super) fn attributes(item: &Item) -> &[Attribute] {
 
 /// The target of a resolved path: a module, or an item. Both variants hold a module index.
 #[derive(Clone, Copy)]
-enum Place {
+enum Resolved {
     Module(usize),
     Item(usize),
 }
@@ -97,11 +97,11 @@ struct Module {
     /// Maps each name bound by `use` to the imported path.
     imports: BTreeMap<String, Vec<String>>,
     globs: Vec<Vec<String>>,
-    names: Vec<Name>,
+    names: Vec<PathRef>,
 }
 
 /// A path referenced in the source, with its line number.
-struct Name {
+struct PathRef {
     path: Vec<String>,
     line: usize,
 }
@@ -142,7 +142,7 @@ impl Tree<'_> {
 
     /// Resolves `path` as written in the module `from`. Returns `None` for items of other crates
     /// and for local names.
-    fn find(&self, from: usize, path: &[String], reexports: usize) -> Option<Place> {
+    fn find(&self, from: usize, path: &[String], reexports: usize) -> Option<Resolved> {
         let mut at = from;
         let mut is_known = false;
         for (position, segment) in path.iter().enumerate() {
@@ -154,19 +154,19 @@ impl Tree<'_> {
                 "super" => at = module.parent?,
                 // A module and a function may share a name. Only the module can precede another
                 // segment.
-                name if module.items.contains(name) && is_last => return Some(Place::Item(at)),
+                name if module.items.contains(name) && is_last => return Some(Resolved::Item(at)),
                 name if module.children.contains_key(name) => at = module.children[name],
-                name if module.items.contains(name) => return Some(Place::Item(at)),
+                name if module.items.contains(name) => return Some(Resolved::Item(at)),
                 name => match self.find_import(at, name, reexports) {
-                    Import::Found(Place::Module(id)) => at = id,
+                    Import::Found(Resolved::Module(id)) => at = id,
                     Import::Found(item) => return Some(item),
                     Import::OtherCrate => return None,
-                    Import::Unknown => return is_known.then_some(Place::Item(at)),
+                    Import::Unknown => return is_known.then_some(Resolved::Item(at)),
                 },
             }
             is_known = true;
         }
-        Some(Place::Module(at))
+        Some(Resolved::Module(at))
     }
 
     /// Resolves `name` through the explicit and glob imports of the module `at`.
@@ -177,7 +177,7 @@ impl Tree<'_> {
             return self.find(at, path, reexports).map_or(Import::OtherCrate, Import::Found);
         }
         for glob in &module.globs {
-            let Some(Place::Module(id)) = self.find(at, glob, reexports) else { continue };
+            let Some(Resolved::Module(id)) = self.find(at, glob, reexports) else { continue };
             let name = [name.to_owned()];
             if let Some(place) = self.find(id, &name, reexports).filter(|_| id != at) {
                 return Import::Found(place);
@@ -188,14 +188,14 @@ impl Tree<'_> {
 }
 
 enum Import {
-    Found(Place),
+    Found(Resolved),
     OtherCrate,
     Unknown,
 }
 
 impl Module {
     fn name(&mut self, path: Vec<String>, line: usize) {
-        self.names.push(Name { path, line });
+        self.names.push(PathRef { path, line });
     }
 
     /// Records the names that a `use` binds. A private import also counts as a reference, which

@@ -18,7 +18,7 @@ pub(super) enum Rule {
 
 /// Allowed violation counts by rule and crate. Remove an entry when its count reaches zero, and
 /// never add one.
-const ACCEPTED: &[(Rule, &str, usize)] = &[
+const ALLOWANCES: &[(Rule, &str, usize)] = &[
     (Rule::Columns, "bbolt", 2),
     (Rule::Columns, "config", 26),
     (Rule::Columns, "log", 4),
@@ -30,43 +30,43 @@ const ACCEPTED: &[(Rule, &str, usize)] = &[
 
 /// A finding, and the amount that it adds to its crate's violation count.
 #[derive(Clone, Debug)]
-pub(super) struct Counted {
+pub(super) struct CountedFinding {
     pub(super) rule: Rule,
     pub(super) crate_name: String,
-    pub(super) figure: usize,
+    pub(super) count: usize,
     pub(super) finding: Finding,
 }
 
 /// Returns the findings of crates that exceed their allowance, and notes about allowances that can
 /// be lowered.
-pub(super) fn check(counted: Vec<Counted>) -> (Vec<Finding>, Vec<String>) {
-    check_against(ACCEPTED, counted)
+pub(super) fn check(counted: Vec<CountedFinding>) -> (Vec<Finding>, Vec<String>) {
+    check_against(ALLOWANCES, counted)
 }
 
 fn check_against(
     accepted: &[(Rule, &str, usize)],
-    counted: Vec<Counted>,
+    counted: Vec<CountedFinding>,
 ) -> (Vec<Finding>, Vec<String>) {
-    let mut figures: BTreeMap<(Rule, &str), usize> = BTreeMap::new();
+    let mut counts: BTreeMap<(Rule, &str), usize> = BTreeMap::new();
     for one in &counted {
-        *figures.entry((one.rule, &one.crate_name)).or_default() += one.figure;
+        *counts.entry((one.rule, &one.crate_name)).or_default() += one.count;
     }
     let limit = |rule: Rule, name: &str| {
         let entry = accepted.iter().find(|entry| (entry.0, entry.1) == (rule, name));
         entry.map_or(0, |entry| entry.2)
     };
-    let mut remarks = Vec::new();
+    let mut notes = Vec::new();
     for &(rule, name, limit) in accepted {
-        let figure = figures.get(&(rule, name)).copied().unwrap_or(0);
-        if figure < limit {
-            remarks.push(format!("{rule:?} in {name}: {figure} left, lower the limit of {limit}"));
+        let count = counts.get(&(rule, name)).copied().unwrap_or(0);
+        if count < limit {
+            notes.push(format!("{rule:?} in {name}: {count} left, lower the limit of {limit}"));
         }
     }
     // Report all of the crate's findings, because the new one cannot be identified.
-    let is_over = |one: &&Counted| {
-        figures[&(one.rule, one.crate_name.as_str())] > limit(one.rule, &one.crate_name)
+    let is_over = |one: &&CountedFinding| {
+        counts[&(one.rule, one.crate_name.as_str())] > limit(one.rule, &one.crate_name)
     };
-    (counted.iter().filter(is_over).map(|one| one.finding.clone()).collect(), remarks)
+    (counted.iter().filter(is_over).map(|one| one.finding.clone()).collect(), notes)
 }
 
 #[cfg(test)]
@@ -74,22 +74,22 @@ mod tests {
     use super::*;
 
     /// Returns one `Rule::Tuples` finding in the crate `raft` for each count in `figures`.
-    fn found(figures: &[usize]) -> Vec<Counted> {
-        let one = |&figure: &usize| Counted {
+    fn found(counts: &[usize]) -> Vec<CountedFinding> {
+        let one = |&count: &usize| CountedFinding {
             rule: Rule::Tuples,
             crate_name: "raft".to_owned(),
-            figure,
-            finding: Finding::new("a.rs", figure, "takes a tuple"),
+            count,
+            finding: Finding::new("a.rs", count, "takes a tuple"),
         };
-        figures.iter().map(one).collect()
+        counts.iter().map(one).collect()
     }
 
     #[test]
     fn count_may_decrease_but_not_increase() {
         let accepted = [(Rule::Tuples, "raft", 3)];
-        let check = |figures: &[usize]| {
-            let (findings, remarks) = check_against(&accepted, found(figures));
-            (findings.len(), remarks.len())
+        let check = |counts: &[usize]| {
+            let (findings, notes) = check_against(&accepted, found(counts));
+            (findings.len(), notes.len())
         };
         assert_eq!(check(&[1, 2]), (0, 0));
         assert_eq!(check(&[1, 2, 1]), (3, 0));

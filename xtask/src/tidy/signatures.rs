@@ -23,8 +23,8 @@ struct Signatures<'a> {
 
 impl<'ast> Visit<'ast> for Signatures<'_> {
     fn visit_item(&mut self, item: &'ast Item) {
-        let is_of_trait = matches!(item, Item::Impl(block) if block.trait_.is_some());
-        if !is_test(attributes(item)) && !is_of_trait {
+        let is_trait_impl = matches!(item, Item::Impl(block) if block.trait_.is_some());
+        if !is_test(attributes(item)) && !is_trait_impl {
             visit::visit_item(self, item);
         }
     }

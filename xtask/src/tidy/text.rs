@@ -130,9 +130,9 @@ fn attributes(path: &str, text: &str) -> Vec<Finding> {
 }
 
 fn non_ascii(path: &str, text: &str) -> Vec<Finding> {
-    let strange = |c: &char| !c.is_ascii();
+    let is_non_ascii = |c: &char| !c.is_ascii();
     let first = |(number, line): (usize, &str)| {
-        let c = line.chars().find(strange)?;
+        let c = line.chars().find(is_non_ascii)?;
         Some(Finding::new(path, number, format!("not ASCII: {}", c.escape_unicode())))
     };
     numbered(text).filter_map(first).collect()
