@@ -8,7 +8,7 @@ use quoin_vfs::{FileSystem, MemFs};
 use crate::format::{FLAG_BRANCH, PageHeader};
 use crate::{BoltError, Db, Layout, Origin, PAGE_BYTES, Planner, Row, Stamp, WriteError};
 
-mod hostile;
+mod corrupt_input;
 
 /// The logical contents of a file: bucket name, then key, then value.
 type Content = BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>>;

@@ -21,13 +21,13 @@ use quoin_store::{EntryData, Store, V2Changes, WrittenCheckpoint};
 
 use crate::checkpoints::{Backlog, CheckpointScheduler};
 use crate::forwarded::Forwarded;
+use crate::housekeeping::Housekeeping;
 use crate::leadership::Leadership;
 use crate::lessor::LeaseClock;
 use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
 use crate::senders::ConfirmedSenders;
-use crate::upkeep::Housekeeping;
 use crate::writes::{ExpiredWrite, PendingWrites, Urgency};
 use crate::{
     ClientWaiters, Completion, LogWork, NodeEvent, NodeOptions, NodeStatus, RequestFailure,

@@ -33,11 +33,11 @@ use quoin_wal::{Repair, Replay, Wal, WalError, WalMetadata};
 
 use crate::{ClientWaiters, DataDir, Node, NodeOptions};
 
-mod alone;
 mod base;
 mod convert;
 mod error;
 mod files;
+mod force_new_cluster;
 mod import;
 pub(crate) mod lineage;
 pub mod rebuild;
@@ -46,8 +46,6 @@ pub mod restored;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use alone::OtherMembers;
-pub use alone::forced_path;
 use base::ReplayBase;
 pub(crate) use base::newest_state;
 pub use convert::data_of;
@@ -55,6 +53,8 @@ use error::io_error;
 pub use error::{MismatchError, RecoverError};
 use files::WAL_CREATED_MARKER;
 pub use files::kept_directories;
+pub use force_new_cluster::OtherMembers;
+pub use force_new_cluster::forced_path;
 pub use import::{Imported, TakeoverError};
 pub use lineage::write_checkpoint;
 pub use rebuild::{Rebuild, RebuildError};
@@ -122,7 +122,7 @@ pub fn recover_with<C: ClientWaiters>(
 ) -> Result<Recovered<C>, RecoverError> {
     // Resume any rebuild first, because it determines which files are the member's current ones.
     let mut rebuild = rebuild::resume(fs.as_ref(), dir)?;
-    let is_forced = alone::is_forced(fs.as_ref(), dir, others)?;
+    let is_forced = force_new_cluster::is_forced(fs.as_ref(), dir, others)?;
     if rebuild.is_some() && is_forced {
         // A forced start would treat the partial log as complete, although the quarantined files
         // hold more data.
@@ -173,10 +173,10 @@ pub fn recover_with<C: ClientWaiters>(
     if has_run && is_forced {
         forced_from = Some(replay.hard_state.commit);
         let start = loaded.as_ref().map(|(_, meta)| meta.clone()).unwrap_or_default();
-        alone::remove_others(&mut wal, &mut replay, &start)?;
+        force_new_cluster::remove_others(&mut wal, &mut replay, &start)?;
     }
     if is_forced {
-        alone::record(fs.as_ref(), dir, corruption_marker.map(|(path, _)| path))?;
+        force_new_cluster::record(fs.as_ref(), dir, corruption_marker.map(|(path, _)| path))?;
     }
     // The IDs in the WAL override the flags, because the member voted under those IDs.
     let metadata = replay.metadata;

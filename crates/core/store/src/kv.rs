@@ -16,24 +16,24 @@ use crate::record::RecordEncoder;
 use crate::state_hash::KeySums;
 use crate::tally::Tally;
 
-mod bound;
-mod chosen;
+mod budget;
 mod collect;
 mod compare;
 mod pending;
-mod pick;
 mod range;
 mod readable;
 mod reader;
+mod select;
+mod selected;
 mod txn;
 mod write;
 
-pub(crate) use bound::BudgetedReadError;
-pub use bound::ReadBudget;
-pub use chosen::{RangeRead, SelectedRange};
+pub(crate) use budget::BudgetedReadError;
+pub use budget::ReadBudget;
 use collect::Garbage;
 pub(crate) use pending::{PendingOp, RecordSource};
 pub(crate) use reader::{KeySpan, KvReader};
+pub use selected::{RangeRead, SelectedRange};
 pub(crate) use txn::{plan_readonly, run_txn};
 pub(crate) use write::WriteTxn;
 

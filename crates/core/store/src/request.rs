@@ -20,9 +20,9 @@ use crate::cluster::{CLUSTER_VERSION_PATH, member_of_attributes_path};
 use crate::membership::{ClusterVersion, read_attributes};
 use crate::store::Fatal;
 
-mod common;
+mod fast_decode;
 
-pub(crate) use common::may_read_values;
+pub(crate) use fast_decode::may_read_values;
 
 /// The decoded request of a log entry.
 pub(crate) enum Request {
@@ -58,7 +58,7 @@ pub(crate) struct Envelope {
 
 /// Decodes a non-empty entry, trying the fast path first.
 pub(crate) fn read(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
-    common::read(entry).map_or_else(|| read_any(entry), Ok)
+    fast_decode::read(entry).map_or_else(|| read_any(entry), Ok)
 }
 
 fn read_any(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {

@@ -2,8 +2,8 @@
 //! with it on random histories. `crash` injects a crash at each operation, `damage` flips bits,
 //! `etcd` uses segments written by etcd, and `single` has individual scenarios.
 
+mod corruption;
 mod crash;
-mod damage;
 mod etcd;
 mod model;
 mod single;

@@ -11,7 +11,7 @@
 
 pub(crate) mod agreement;
 pub(crate) mod leases;
-pub(crate) mod orders;
+pub(crate) mod linearizability;
 pub(crate) mod shadow;
 pub(crate) mod states;
 pub(crate) mod watches;

@@ -24,7 +24,7 @@ pub mod simulation;
 
 mod operator;
 
-mod happening;
+mod event;
 
 mod member;
 
@@ -42,7 +42,7 @@ pub mod coverage;
 
 pub mod suite;
 
-pub mod minimise;
+pub mod minimize;
 
 mod queue;
 

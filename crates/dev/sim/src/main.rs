@@ -11,7 +11,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quoin_sim::minimise::{minimize, script};
+use quoin_sim::minimize::{minimize, script};
 use quoin_sim::suite::{SuiteReport, first_found, operator_members, run_plan};
 use quoin_sim::{Plan, Sabotage};
 

@@ -10,7 +10,7 @@ use quoin_vfs::{FaultFs, MemFs};
 use quoin_wal::Wal;
 
 use crate::check::shadow::ShadowLog;
-use crate::happening::SimEvent;
+use crate::event::SimEvent;
 use crate::queue::Time;
 
 /// A simulated machine that hosts one member.

@@ -22,18 +22,18 @@
 mod clients;
 mod consensus;
 mod effects;
-mod ending;
+mod faults;
 mod forgery;
+mod healing;
 mod hung;
 mod membership;
 mod misdirected;
-mod misfortune;
 mod planted;
-mod post;
 mod probe;
 mod request;
+mod snapshot_loop;
 mod storage;
-mod treadmill;
+mod transport;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -49,13 +49,13 @@ use quoin_wal::WalMetadata;
 
 use crate::check::agreement::Agreement;
 use crate::check::leases::LeaseChecker;
-use crate::check::orders::LinearizabilityChecker;
+use crate::check::linearizability::LinearizabilityChecker;
 use crate::check::shadow::ShadowLog;
 use crate::check::states::StateChecker;
 use crate::check::watches::WatchChecker;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Coverage;
-use crate::happening::{FaultKind, ProcessEvent, SimEvent};
+use crate::event::{FaultKind, ProcessEvent, SimEvent};
 use crate::history::HistoryChecker;
 use crate::member::{Input, SimMachine};
 use crate::network::Network;

@@ -1,7 +1,7 @@
 //! The main simulator suite. Every run must satisfy all invariants and be deterministic, and the
 //! runs together must hit every coverage point.
 
-use quoin_sim::minimise::{minimize, script};
+use quoin_sim::minimize::{minimize, script};
 use quoin_sim::suite::SuiteReport;
 
 /// Number of seeds run with network and disk faults, across all cluster sizes.

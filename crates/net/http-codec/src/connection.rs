@@ -15,7 +15,7 @@
 mod control;
 mod receive;
 mod send;
-mod whole;
+mod unary;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use crate::hpack::{Decoder, Encoder};
 use crate::keep_alive::{KeepAlive, KeepAliveAction, KeepAliveTimes};
 use crate::output::OutputBuffer;
 use crate::streams::{InactiveState, StreamTable};
-use whole::EncodedEnvelope;
-pub use whole::ResponseEnvelope;
+use unary::EncodedEnvelope;
+pub use unary::ResponseEnvelope;
 
 /// SETTINGS identifiers (RFC 9113, section 6.5.2).
 pub(crate) const HEADER_TABLE_SIZE: u16 = 1;

@@ -19,14 +19,14 @@ use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
 use crate::certificate::Certificate;
+use crate::handshake_limit::HandshakeLimiter;
 use crate::names::{SubjectAltNames, texts};
-use crate::places::HandshakeLimiter;
 use crate::reason::{reason, rejected_names};
-use crate::reloaded::Reloadable;
+use crate::reload::Reloadable;
 use crate::settings::TlsOptions;
 use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
-use crate::{config, odd_sni};
+use crate::{config, lenient_sni};
 
 /// Timeout of a TLS handshake, as in etcd.
 pub(crate) const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -164,7 +164,7 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
         }
         records.extend_from_slice(&buffer[..count]);
         // A ClientHello almost always arrives in one read, so simply reparse it after each read.
-        odd_sni::hide(&mut records);
+        lenient_sni::hide(&mut records);
         let (mut hello, mut unread) = (Hello::default(), records.as_slice());
         while !unread.is_empty() {
             hello.read_tls(&mut unread)?;

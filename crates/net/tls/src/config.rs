@@ -10,11 +10,11 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::certificate::Certificate;
-use crate::clients::{AllowedNames, verifier};
+use crate::client_verifier::{AllowedNames, verifier};
 use crate::der::{SEQUENCE, take};
 use crate::files::{certificates, in_file, key, malformed};
-use crate::odd_sni;
-use crate::reloaded::Reloadable;
+use crate::lenient_sni;
+use crate::reload::Reloadable;
 use crate::settings::TlsOptions;
 
 /// The two rustls configurations of a listener: without and with P-384.
@@ -70,7 +70,7 @@ fn check(settings: &TlsOptions) -> Result<(), String> {
 }
 
 fn load(settings: &TlsOptions) -> Result<ServerConfigs, String> {
-    let provider = odd_sni::provider(&settings.cipher_suites.provider());
+    let provider = lenient_sni::provider(&settings.cipher_suites.provider());
     let local_cert = local_cert(settings, &provider)?;
     let clients = verifier(settings, &provider)?;
     let build = |provider| {

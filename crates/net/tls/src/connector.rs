@@ -11,9 +11,9 @@ use tokio_rustls::TlsConnector;
 
 use crate::acceptor::HANDSHAKE_TIME_MAX;
 use crate::config::local_cert;
-use crate::odd_sni;
-use crate::reloaded::Reloadable;
-use crate::servers::verifier;
+use crate::lenient_sni;
+use crate::reload::Reloadable;
+use crate::server_verifier::verifier;
 use crate::settings::{AlpnProtocols, TlsOptions};
 use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
@@ -41,7 +41,7 @@ impl Connector {
     /// wording.
     pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<MaybeTlsStream> {
         let mut config = self.config.current();
-        let name = odd_sni::server_name(host, &mut config);
+        let name = lenient_sni::server_name(host, &mut config);
         let invalid = || io::Error::other(format!("tls: invalid server name {}", quote(host)));
         let (name, connector) = (name.ok_or_else(invalid)?, TlsConnector::from(config));
         let stream = timeout(HANDSHAKE_TIME_MAX, connector.connect(name, socket)).await??;

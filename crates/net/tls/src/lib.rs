@@ -16,7 +16,7 @@
 
 mod acceptor;
 mod certificate;
-mod clients;
+mod client_verifier;
 mod config;
 mod connector;
 mod constraints;
@@ -25,17 +25,17 @@ mod dial;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
+mod handshake_limit;
+mod lenient_sni;
 mod listener;
 mod names;
-mod odd_sni;
-mod places;
 mod policies;
 mod proxy;
 mod reason;
-mod reloaded;
+mod reload;
 mod revocations;
 mod self_signed;
-mod servers;
+mod server_verifier;
 mod settings;
 mod socket;
 mod stream;

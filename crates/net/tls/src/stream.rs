@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use crate::certificate::{Certificate, Validity};
-use crate::clients::is_valid_for;
+use crate::client_verifier::is_valid_for;
 use crate::socket::Socket;
 use crate::subject::common_name;
 

@@ -25,7 +25,7 @@ use webpki::EndEntityCert;
 use crate::certificate::Certificate;
 use crate::der::{INTEGER, SEQUENCE, next, write};
 use crate::files::certificates;
-use crate::places::HandshakeLimiter;
+use crate::handshake_limit::HandshakeLimiter;
 use crate::self_signed::{CertSigningKey, write_pem};
 use crate::subject::common_name;
 use crate::trust::{Purpose, TrustStore};

@@ -31,7 +31,7 @@ use webpki::{
 
 use crate::certificate::Certificate;
 use crate::reason::{from_webpki_error, unverified};
-use crate::{constraints, odd_sni};
+use crate::{constraints, lenient_sni};
 
 /// The extended key usage for which a certificate is verified.
 #[derive(Clone, Copy, Debug)]
@@ -188,7 +188,7 @@ impl TrustStore {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         // A TLS 1.2 client signs the raw handshake messages, so restore any hidden SNI.
         verify_tls12_signature(
-            &odd_sni::restore(message),
+            &lenient_sni::restore(message),
             &normalized(leaf_der)?,
             signature,
             &self.algorithms,

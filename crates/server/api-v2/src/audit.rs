@@ -8,7 +8,7 @@ use quoin_audit::AuditRecord;
 pub(crate) use quoin_runtime::audit::{track, update};
 use tonic::body::Body;
 
-use crate::answer::ETCD_INDEX;
+use crate::respond::ETCD_INDEX;
 
 /// Starts the audit record of a request. Returns `None` if auditing is off.
 pub(crate) fn begin(

@@ -9,11 +9,11 @@ use http::{Method, Response, StatusCode};
 use quoin_store::push_json_string;
 use tonic::body::Body;
 
-use super::answer;
 use super::auth::V2AuthError;
 use super::error::REJECTED;
 use super::guards::{RequestGuards, V2Effect};
 use super::json::Json;
+use super::respond;
 use super::service::V2Service;
 use super::users::{V2Role, V2User, is_empty};
 
@@ -80,14 +80,14 @@ where
     B: hyper::body::Body<Data = Bytes>,
     B::Error: std::fmt::Display,
 {
-    let Some(resource) = Resource::of(path) else { return answer::not_found() };
+    let Some(resource) = Resource::of(path) else { return respond::not_found() };
     let allowed = match resource {
         Resource::Users | Resource::Roles => "GET",
         Resource::User(_) | Resource::Role(_) | Resource::Enabled => METHODS,
-        Resource::Invalid => return answer::message(StatusCode::BAD_REQUEST, b"Invalid path"),
+        Resource::Invalid => return respond::message(StatusCode::BAD_REQUEST, b"Invalid path"),
     };
     if !allowed.split(',').any(|method| parts.method == method) {
-        return answer::method_not_allowed(allowed);
+        return respond::method_not_allowed(allowed);
     }
     let is_allowed = match (&resource, &parts.method) {
         (Resource::Enabled, &Method::GET) => v2.may_inspect(guards, parts).await,
@@ -111,7 +111,7 @@ where
     };
     let _charge = match v2.admit(guards, effect).await {
         Ok(charge) => charge,
-        Err(error) => return answer::message(REJECTED, error.message().as_bytes()),
+        Err(error) => return respond::message(REJECTED, error.message().as_bytes()),
     };
     let result = match resource {
         Resource::Users => users(v2).await,
@@ -121,29 +121,29 @@ where
         Resource::Enabled | Resource::Invalid => enabled(v2, &parts.method).await,
     };
     let mut response = match result {
-        Ok((status, body)) => answer::json(status, body),
+        Ok((status, body)) => respond::json(status, body),
         Err(AuthHandlerError::BadRequest(text)) => {
-            answer::message(StatusCode::BAD_REQUEST, text.as_bytes())
+            respond::message(StatusCode::BAD_REQUEST, text.as_bytes())
         }
         Err(AuthHandlerError::Auth(error)) => error_response(error),
     };
-    answer::set_cluster(&mut response, v2.member.cluster_id);
+    respond::set_cluster(&mut response, v2.member.cluster_id);
     response
 }
 
 /// Returns the 401 response for insufficient credentials.
 pub(super) fn no_access() -> Response<Body> {
-    answer::message(StatusCode::UNAUTHORIZED, b"Insufficient credentials")
+    respond::message(StatusCode::UNAUTHORIZED, b"Insufficient credentials")
 }
 
 fn error_response(error: V2AuthError) -> Response<Body> {
     match error {
         V2AuthError::Rule(status, text) => {
-            answer::message(status, &[b"auth: ", text.as_slice()].concat())
+            respond::message(status, &[b"auth: ", text.as_slice()].concat())
         }
         V2AuthError::Key(error) if error.is_store_error() => error.into_response(),
         V2AuthError::Key(_) | V2AuthError::Internal => {
-            answer::message(StatusCode::INTERNAL_SERVER_ERROR, b"Internal Server Error")
+            respond::message(StatusCode::INTERNAL_SERVER_ERROR, b"Internal Server Error")
         }
     }
 }

@@ -5,8 +5,8 @@ use quoin_api::error::Error;
 use quoin_store::{V2Error, V2ErrorCode, push_json_string};
 use tonic::body::Body;
 
-use super::answer;
 use super::path::KEYS_PREFIX;
+use super::respond;
 
 /// The status of a write that a guard rejects. It is not a 5xx, because v2 clients would hide the
 /// reason and retry on the next member.
@@ -141,8 +141,8 @@ impl KeyError {
             push_json_string(&mut body, &self.cause);
         }
         body.extend_from_slice(format!(",\"index\":{}}}\n", self.index).as_bytes());
-        let mut response = answer::json(status, body);
-        answer::set_number(&mut response, answer::ETCD_INDEX, self.index);
+        let mut response = respond::json(status, body);
+        respond::set_number(&mut response, respond::ETCD_INDEX, self.index);
         response
     }
 }

@@ -16,13 +16,13 @@ use quoin_gocompat::{Base, parse_bool, parse_uint};
 use quoin_store::{V2Action, V2Event, V2WatchOptions};
 use tonic::body::Body;
 
-use super::answer;
 use super::error::{KeyError, KeyErrorCode};
 use super::form::Form;
 use super::guards::{KeyDenial, RequestGuards, V2Effect};
 use super::listing::V2ReadResult;
 use super::path::KEYS_PREFIX;
 use super::render::now_ns;
+use super::respond;
 use super::service::{V2Output, V2Service};
 use super::{audit, path, render};
 
@@ -56,11 +56,11 @@ where
     B::Error: std::fmt::Display,
 {
     if !METHODS.split(',').any(|method| parts.method == method) {
-        return answer::method_not_allowed(METHODS);
+        return respond::method_not_allowed(METHODS);
     }
     let result = handle_request(v2, guards, path, parts, body).await;
     let mut response = result.unwrap_or_else(KeyError::into_response);
-    answer::set_cluster(&mut response, v2.member.cluster_id);
+    respond::set_cluster(&mut response, v2.member.cluster_id);
     response
 }
 
@@ -249,7 +249,7 @@ pub(super) fn event_body(event: &V2Event, no_value_on_success: bool) -> (StatusC
 
 fn event_response(v2: &V2Service, event: &V2Event, no_value_on_success: bool) -> Response<Body> {
     let (status, body) = event_body(event, no_value_on_success);
-    let mut response = answer::json(status, body);
+    let mut response = respond::json(status, body);
     set_indexes(v2, &mut response, event.index());
     response
 }
@@ -260,7 +260,7 @@ async fn listing_response(
 ) -> Result<Response<Body>, KeyError> {
     let index = reading.index;
     let mut response = v2.render(reading).await?;
-    answer::set_json(&mut response);
+    respond::set_json(&mut response);
     set_indexes(v2, &mut response, index);
     Ok(response)
 }
@@ -270,7 +270,7 @@ fn watch(v2: &Arc<V2Service>, options: V2WatchOptions) -> Result<Response<Body>,
     let watching = v2.watchers.watch(options).map_err(KeyError::without_prefix)?;
     let index = watching.start_index;
     let mut response = Response::new(Body::new(watching));
-    answer::set_json(&mut response);
+    respond::set_json(&mut response);
     set_indexes(v2, &mut response, index);
     Ok(response)
 }
@@ -278,9 +278,9 @@ fn watch(v2: &Arc<V2Service>, options: V2WatchOptions) -> Result<Response<Body>,
 /// Sets the `X-Etcd-Index`, `X-Raft-Index` and `X-Raft-Term` headers.
 fn set_indexes(v2: &V2Service, response: &mut Response<Body>, index: u64) {
     let (commit, _) = v2.member.indexes();
-    answer::set_number(response, answer::ETCD_INDEX, index);
-    answer::set_number(response, answer::RAFT_INDEX, commit);
-    answer::set_number(response, answer::RAFT_TERM, v2.member.term());
+    respond::set_number(response, respond::ETCD_INDEX, index);
+    respond::set_number(response, respond::RAFT_INDEX, commit);
+    respond::set_number(response, respond::RAFT_TERM, v2.member.term());
 }
 
 #[cfg(test)]

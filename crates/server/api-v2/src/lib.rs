@@ -13,11 +13,11 @@
 //!
 //! See `store::v2` for how requests are applied.
 
-mod answer;
 mod audit;
 mod auth;
 mod auth_http;
 mod error;
+mod fast_path;
 mod form;
 mod guards;
 mod json;
@@ -26,11 +26,11 @@ mod listing;
 mod members;
 mod path;
 mod render;
+mod respond;
 mod service;
 mod stats;
 pub mod sync;
 mod users;
-mod usual;
 mod watch;
 
 use std::net::SocketAddr;
@@ -45,12 +45,12 @@ use quoin_api::etcdserverpb::Request as V2Request;
 use quoin_config::Config;
 use tonic::body::Body;
 
-pub use self::answer::{bad_request, no_path, not_found, options, redirect};
+pub use self::fast_path::{FastPathResponse, V2KeyResponse};
 use self::form::{ContentType, Form};
 pub use self::guards::{GuardFuture, QuotaCharge, RequestGuards};
 pub use self::path::{decode as decode_path, redirect as clean_location};
+pub use self::respond::{bad_request, no_path, not_found, options, redirect};
 pub use self::service::V2Service;
-pub use self::usual::{FastPathResponse, V2KeyResponse};
 pub use self::watch::V2Watchers;
 
 impl V2Service {

@@ -15,7 +15,7 @@ use tonic::body::Body;
 use super::error::KeyError;
 use super::render::now_ns;
 use super::service::V2Service;
-use super::{answer, render};
+use super::{render, respond};
 use quoin_response_budget::{self as large, ResponseBudget};
 
 /// Maximum number of large listings in progress.
@@ -79,7 +79,7 @@ impl V2Service {
         let V2ReadResult { listing, permit, .. } = reading;
         let now_ns = now_ns();
         let Some(permit) = permit else {
-            return Ok(answer::plain(StatusCode::OK, render::listing(&listing, now_ns)));
+            return Ok(respond::plain(StatusCode::OK, render::listing(&listing, now_ns)));
         };
         let bytes = render::listing_bytes(&listing);
         let reservation = match ResponseBudget::is_large(bytes) {
@@ -93,7 +93,9 @@ impl V2Service {
             body
         });
         let body = rendered.await.map_err(stopped)?;
-        let Some(reservation) = reservation else { return Ok(answer::plain(StatusCode::OK, body)) };
+        let Some(reservation) = reservation else {
+            return Ok(respond::plain(StatusCode::OK, body));
+        };
         let held = self.response_budget.shrink_to(reservation, body.len());
         let mut response = Response::new(Body::new(Full::from(body)));
         response.extensions_mut().insert(held);

@@ -13,9 +13,9 @@ use quoin_config::Url;
 use quoin_store::{Member as Listed, push_json_string};
 use tonic::body::Body;
 
-use super::answer;
 use super::guards::RequestGuards;
 use super::json::Json;
+use super::respond;
 use super::service::V2Service;
 
 const URL_PREFIX: &[u8] = b"/v2/members";
@@ -35,8 +35,8 @@ fn api_error(status: StatusCode, text: impl Into<Vec<u8>>) -> MembersApiError {
 impl MembersApiError {
     fn into_response(self) -> Response<Body> {
         match self {
-            Self::Message(status, text) => answer::message(status, &text),
-            Self::WithoutId => answer::method_not_allowed(""),
+            Self::Message(status, text) => respond::message(status, &text),
+            Self::WithoutId => respond::method_not_allowed(""),
         }
     }
 }
@@ -44,7 +44,7 @@ impl MembersApiError {
 /// Handles `/v2/machines`, which lists all client URLs.
 pub(super) fn machines(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if !matches!(parts.method, Method::GET | Method::HEAD) {
-        return answer::method_not_allowed("GET,HEAD");
+        return respond::method_not_allowed("GET,HEAD");
     }
     let view = v2.member.view();
     let members = view.membership().members();
@@ -54,9 +54,9 @@ pub(super) fn machines(v2: &V2Service, parts: &Parts) -> Response<Body> {
     let body = urls.join(", ");
     // etcd lets Go sniff the content type, so an empty body has none.
     if body.is_empty() {
-        answer::plain(StatusCode::OK, Vec::new())
+        respond::plain(StatusCode::OK, Vec::new())
     } else {
-        answer::text(StatusCode::OK, &body)
+        respond::text(StatusCode::OK, &body)
     }
 }
 
@@ -75,7 +75,7 @@ where
     let is_allowed = match parts.method {
         Method::GET => v2.may_inspect(guards, parts).await,
         Method::POST | Method::DELETE | Method::PUT => v2.may_change_members(guards, parts).await,
-        _ => return answer::method_not_allowed("GET,POST,DELETE,PUT"),
+        _ => return respond::method_not_allowed("GET,POST,DELETE,PUT"),
     };
     if !is_allowed {
         return super::auth_http::no_access();
@@ -88,7 +88,7 @@ where
         Method::DELETE => remove(v2, name).await.unwrap_or_else(MembersApiError::into_response),
         _ => update(v2, name, parts, body).await.unwrap_or_else(MembersApiError::into_response),
     };
-    answer::set_cluster(&mut response, v2.member.cluster_id);
+    respond::set_cluster(&mut response, v2.member.cluster_id);
     response
 }
 
@@ -109,14 +109,14 @@ fn list(v2: &V2Service, name: &[u8]) -> Response<Body> {
         b"leader" => {
             let leader = view.membership().member(v2.member.leader());
             let Some(leader) = leader else {
-                return answer::message(StatusCode::SERVICE_UNAVAILABLE, b"During election");
+                return respond::message(StatusCode::SERVICE_UNAVAILABLE, b"During election");
             };
             push_member(&mut body, leader);
         }
-        _ => return answer::message(StatusCode::NOT_FOUND, b"Not found"),
+        _ => return respond::message(StatusCode::NOT_FOUND, b"Not found"),
     }
     body.push(b'\n');
-    answer::json(StatusCode::OK, body)
+    respond::json(StatusCode::OK, body)
 }
 
 fn push_member(out: &mut Vec<u8>, member: &Listed) {
@@ -149,7 +149,7 @@ where
     let mut body = Vec::new();
     push_member(&mut body, &member);
     body.push(b'\n');
-    Ok(answer::json(StatusCode::CREATED, body))
+    Ok(respond::json(StatusCode::CREATED, body))
 }
 
 async fn update<B>(
@@ -171,7 +171,7 @@ where
         }
         other => map_error(other),
     })?;
-    Ok(answer::plain(StatusCode::NO_CONTENT, Vec::new()))
+    Ok(respond::plain(StatusCode::NO_CONTENT, Vec::new()))
 }
 
 async fn remove(v2: &V2Service, name: &[u8]) -> Result<Response<Body>, MembersApiError> {
@@ -183,7 +183,7 @@ async fn remove(v2: &V2Service, name: &[u8]) -> Result<Response<Body>, MembersAp
         Error::MemberNotFound => no_such(&format!("{id:x}")),
         other => map_error(other),
     })?;
-    Ok(answer::plain(StatusCode::NO_CONTENT, Vec::new()))
+    Ok(respond::plain(StatusCode::NO_CONTENT, Vec::new()))
 }
 
 /// Maps a membership error to its response. As in etcd, most errors become a generic 500.

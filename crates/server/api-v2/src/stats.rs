@@ -9,12 +9,12 @@ use quoin_store::{V2Stats, push_json_string};
 use tonic::body::Body;
 
 use super::service::V2Service;
-use super::{answer, render};
+use super::{render, respond};
 
 /// Handles `/v2/stats/store`.
 pub(super) fn store(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
-        return answer::method_not_allowed("GET");
+        return respond::method_not_allowed("GET");
     }
     let V2Stats {
         get_success,
@@ -53,13 +53,13 @@ pub(super) fn store(v2: &V2Service, parts: &Parts) -> Response<Body> {
         ("watchers", v2.watchers.watcher_count() as u64),
     ];
     let rows = rows.map(|(name, count)| format!("\"{name}\":{count}"));
-    answer::json(StatusCode::OK, format!("{{{}}}", rows.join(",")).into_bytes())
+    respond::json(StatusCode::OK, format!("{{{}}}", rows.join(",")).into_bytes())
 }
 
 /// Handles `/v2/stats/self`.
 pub(super) fn own(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
-        return answer::method_not_allowed("GET");
+        return respond::method_not_allowed("GET");
     }
     let report = v2.member.metrics.appends.report();
     let state = match report.state {
@@ -83,7 +83,7 @@ pub(super) fn own(v2: &V2Service, parts: &Parts) -> Response<Body> {
         rates("send", report.sent.per_s),
     );
     body.extend_from_slice(text.as_bytes());
-    answer::json(StatusCode::OK, body)
+    respond::json(StatusCode::OK, body)
 }
 
 /// Formats the request and byte rate fields, or nothing if there is no traffic.
@@ -96,10 +96,10 @@ fn rates(direction: &str, per_s: Option<(f64, f64)>) -> String {
 /// Handles `/v2/stats/leader`.
 pub(super) fn leader(v2: &V2Service, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
-        return answer::method_not_allowed("GET");
+        return respond::method_not_allowed("GET");
     }
     if v2.member.leader() != v2.member.id {
-        return answer::message(StatusCode::FORBIDDEN, b"not current leader");
+        return respond::message(StatusCode::FORBIDDEN, b"not current leader");
     }
     let followers = v2.transport.follower_stats();
     let mut rows: Vec<(String, FollowerStats)> =
@@ -108,7 +108,7 @@ pub(super) fn leader(v2: &V2Service, parts: &Parts) -> Response<Body> {
     let rows: Vec<String> = rows.iter().map(|(id, stats)| follower(id, stats)).collect();
     let body =
         format!("{{\"leader\":\"{:x}\",\"followers\":{{{}}}}}", v2.member.id, rows.join(","));
-    answer::json(StatusCode::OK, body.into_bytes())
+    respond::json(StatusCode::OK, body.into_bytes())
 }
 
 fn follower(id: &str, stats: &FollowerStats) -> String {

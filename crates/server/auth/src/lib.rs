@@ -7,9 +7,9 @@
 //!
 //! See `quoin_store` for users, roles and permissions.
 
+mod change_log;
 mod jwt;
 mod keys;
-mod lines;
 mod passwords;
 mod simple;
 
@@ -162,7 +162,7 @@ impl Authenticator {
 
     /// Logs an applied auth change and updates the simple token table accordingly.
     pub fn on_change(&self, change: AuthChange) {
-        if let Some(line) = lines::record_for(&change) {
+        if let Some(line) = change_log::record_for(&change) {
             log::write(&line);
         }
         let TokenProvider::Simple(tokens) = &self.tokens else { return };

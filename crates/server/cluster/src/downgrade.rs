@@ -23,7 +23,7 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{ClusterVersion, Membership};
 use tokio::time::Instant;
 
-use crate::ask;
+use crate::peer_http;
 use crate::peer_versions::{PeerVersions, VersionsByPeer, minor};
 
 /// Peer endpoint that reports whether a downgrade is in progress.
@@ -194,7 +194,7 @@ pub(crate) async fn reply(member: &NodeHandle, method: &Method) -> Response<Stri
             plain_text(StatusCode::INTERNAL_SERVER_ERROR, &text)
         }
     };
-    ask::set_id(&mut response, CLUSTER_ID, member.cluster_id);
+    peer_http::set_id(&mut response, CLUSTER_ID, member.cluster_id);
     response
 }
 

@@ -17,7 +17,7 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{HashKv, Member as StoredMember};
 use serde::{Deserialize, Serialize};
 
-use crate::ask;
+use crate::peer_http;
 
 pub(crate) const PATH: &str = "/members/hashkv";
 const MISMATCH: &str = "cluster ID mismatch";
@@ -106,7 +106,7 @@ async fn fetch_from(
     let request = request.header(CLUSTER_ID, format!("{cluster_id:x}"));
     let request = request.body(Full::from(request_body)).expect("the header values are ASCII");
     let unknown = |reason: String| (Error::Unhealthy, reason);
-    let (status, body) = ask::send(dialer, url, request, timeout).await.map_err(unknown)?;
+    let (status, body) = peer_http::send(dialer, url, request, timeout).await.map_err(unknown)?;
     if status == StatusCode::OK {
         let reply: HashKvPeerResponse =
             serde_json::from_slice(&body).map_err(|error| unknown(error.to_string()))?;

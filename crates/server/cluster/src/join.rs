@@ -15,9 +15,9 @@ use quoin_peer::{CLUSTER_ID, Dialer};
 use quoin_store::{ClusterVersion, Member};
 use serde::Deserialize;
 
-use crate::listed::read_members;
+use crate::member_list::read_members;
 use crate::peer_versions::{UNDECIDED, minor};
-use crate::{ask, downgrade, publish};
+use crate::{downgrade, peer_http, publish};
 
 /// The cluster version in a peer's `/version` response.
 #[derive(Deserialize)]
@@ -88,7 +88,7 @@ async fn existing_cluster(
 }
 
 pub(crate) async fn fetch_cluster(dialer: &Dialer, url: &str) -> Result<ExistingCluster, String> {
-    let response = ask::try_get(dialer, url, "/members").await?;
+    let response = peer_http::try_get(dialer, url, "/members").await?;
     let members = read_members(&response.body).map_err(|error| error.to_string())?;
     let id = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
@@ -170,7 +170,7 @@ async fn is_compatible(dialer: &Dialer, others: impl Iterator<Item = &Member>) -
 async fn is_downgrading(dialer: &Dialer, others: &[&Member]) -> bool {
     for url in others.iter().flat_map(|other| &other.peer_urls) {
         // One response is enough, because the peer serves it with a linearizable read.
-        if let Ok(response) = ask::try_get(dialer, url, downgrade::PATH).await {
+        if let Ok(response) = peer_http::try_get(dialer, url, downgrade::PATH).await {
             return response.body == "true";
         }
     }
@@ -179,7 +179,7 @@ async fn is_downgrading(dialer: &Dialer, others: &[&Member]) -> bool {
 
 async fn cluster_version(dialer: &Dialer, member: &Member) -> Option<ClusterVersion> {
     for url in &member.peer_urls {
-        if let Ok(response) = ask::try_get(dialer, url, "/version").await {
+        if let Ok(response) = peer_http::try_get(dialer, url, "/version").await {
             let versions: ClusterVersionResponse = serde_json::from_slice(&response.body).ok()?;
             return versions.etcdcluster.parse().ok();
         }

@@ -20,14 +20,14 @@
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
 //! - [`ask`]: one-off HTTP requests to peers.
 
-pub mod ask;
 mod changes;
 mod corruption;
 pub mod downgrade;
 mod hash_kv;
 pub mod join;
 mod lease;
-mod listed;
+mod member_list;
+pub mod peer_http;
 mod peer_versions;
 mod peers;
 mod promotion;
@@ -35,13 +35,13 @@ pub mod publish;
 mod quorum;
 pub mod rebuild;
 mod send_rate;
-pub mod states;
+pub mod state_check;
 mod unknown_senders;
 
 pub use changes::MemberChanges;
 pub use corruption::CorruptionChecker;
 pub use lease::LeaseRouter;
-pub use listed::read_members;
+pub use member_list::read_members;
 pub use peer_versions::{PeerVersions, V2Rejection, storage_version, versions};
 pub use peers::Peers;
 pub use send_rate::SendRate;

@@ -28,7 +28,7 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{ClusterVersion, Member as StoredMember, View};
 use serde::{Deserialize, Serialize};
 
-use crate::ask;
+use crate::peer_http;
 
 /// From this cluster version on, no member needs v2 requests for member attributes or the cluster
 /// version.
@@ -243,7 +243,7 @@ struct ServerVersionResponse {
 async fn fetch_version(dialer: &Dialer, other: &StoredMember, logs: bool) -> Option<PeerVersion> {
     let id = format!("{:x}", other.id);
     let poll_peers =
-        async |url: &String| (url.clone(), ask::try_get(dialer, url, "/version").await);
+        async |url: &String| (url.clone(), peer_http::try_get(dialer, url, "/version").await);
     let mut responses: FuturesUnordered<_> = other.peer_urls.iter().map(poll_peers).collect();
     let mut last = None;
     while let Some((url, response)) = responses.next().await {

@@ -34,7 +34,7 @@ use crate::changes::MemberChanges;
 use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
 use crate::unknown_senders::UnknownSenders;
-use crate::{downgrade, hash_kv, lease, listed, promotion, states};
+use crate::{downgrade, hash_kv, lease, member_list, promotion, state_check};
 
 /// Capacity of the snapshot chunk channels: to the network on the sender, to the disk on the
 /// receiver.
@@ -318,7 +318,7 @@ impl Inbound for Peers {
     }
 
     fn members(&self) -> String {
-        listed::write(self.member.view().membership().members())
+        member_list::write(self.member.view().membership().members())
     }
 
     fn request(&self, request: Request<Incoming>) -> BoxFuture<Option<Response<String>>> {
@@ -327,7 +327,9 @@ impl Inbound for Peers {
             match request.uri().path() {
                 downgrade::PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
-                path if states::is_path(path) => Some(states::reply(&member, request.method())),
+                path if state_check::is_path(path) => {
+                    Some(state_check::reply(&member, request.method()))
+                }
                 _ => promotion::reply(changes, member.cluster_id, request).await,
             }
         })

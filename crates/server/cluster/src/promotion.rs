@@ -13,7 +13,7 @@ use quoin_peer::{CLUSTER_ID, Dialer, plain_text, wrong_method};
 use quoin_store::Member;
 
 use crate::changes::MemberChanges;
-use crate::{ask, listed};
+use crate::{member_list, peer_http};
 
 const PATH: &str = "/members/promote/";
 /// etcd's internal error message for an unknown member.
@@ -30,15 +30,15 @@ pub(crate) async fn forward(
     token: Option<&str>,
     timeout: Duration,
 ) -> Option<Result<Vec<Member>, Error>> {
-    let mut request = ask::empty_request(Method::POST, &format!("{PATH}{id}"));
+    let mut request = peer_http::empty_request(Method::POST, &format!("{PATH}{id}"));
     // A token that is not a valid header value cannot have been issued by a member, so omit it.
     if let Some(Ok(token)) = token.map(HeaderValue::from_str) {
         request.headers_mut().insert(AUTHORIZATION, token);
     }
-    let (status, body) = ask::send(dialer, url, request, timeout).await.ok()?;
+    let (status, body) = peer_http::send(dialer, url, request, timeout).await.ok()?;
     let text = String::from_utf8_lossy(&body);
     match status {
-        StatusCode::OK => listed::read_members(&body).ok().map(Ok),
+        StatusCode::OK => member_list::read_members(&body).ok().map(Ok),
         StatusCode::NOT_FOUND => Some(Err(Error::MemberNotFound)),
         // These two errors share a status, and one message is a prefix of the other, so check the
         // longer one first.
@@ -71,14 +71,14 @@ pub(crate) async fn reply<B>(
             plain_text(StatusCode::NOT_FOUND, &text)
         }
     };
-    ask::set_id(&mut response, CLUSTER_ID, cluster_id);
+    peer_http::set_id(&mut response, CLUSTER_ID, cluster_id);
     Some(response)
 }
 
 async fn promote(changes: &MemberChanges, id: u64) -> Response<String> {
     // Never forward again: members that disagree about the leader would forward in a loop.
     let error = match changes.promote_locally(id).await {
-        Ok(members) => return json(listed::write(&members) + "\n"),
+        Ok(members) => return json(member_list::write(&members) + "\n"),
         Err(error) => error,
     };
     log::warn!("failed to promote a member", "member-id" => format!("{id:x}"),

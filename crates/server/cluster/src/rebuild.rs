@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::corruption::{clear_alarm, has_alarm};
 use crate::join::{ExistingCluster, fetch_cluster};
-use crate::{Peers, ask, downgrade};
+use crate::{Peers, downgrade, peer_http};
 
 /// Maximum wait for the other members to become healthy. Members that lost power together restart
 /// together, and one of them may have to be rebuilt first.
@@ -206,11 +206,11 @@ async fn healthy_peers(dialer: &Dialer, voters: &[&Described], local: &WalMetada
 /// Returns whether the member at `url` belongs to `cluster`, has its data, can vote, and has a
 /// leader.
 async fn is_healthy(dialer: &Dialer, url: &str, cluster: u64) -> bool {
-    match ask::try_get(dialer, url, downgrade::PATH).await {
+    match peer_http::try_get(dialer, url, downgrade::PATH).await {
         Ok(response) => response.has_id(&CLUSTER_ID, cluster),
         // etcd 3.4 lacks this endpoint. Treat it as healthy if it responds with the right cluster
         // ID.
-        Err(reason) if reason.contains(ask::UNKNOWN_PATH) => {
+        Err(reason) if reason.contains(peer_http::UNKNOWN_PATH) => {
             fetch_cluster(dialer, url).await.is_ok_and(|existing| existing.id == cluster)
         }
         Err(_) => false,
@@ -233,7 +233,7 @@ mod tests {
     use http::{Response, StatusCode};
 
     use super::*;
-    use crate::ask::tests::serve;
+    use crate::peer_http::tests::serve;
 
     /// If another cluster's member takes over a peer's address and is counted as healthy, this
     /// member could discard the last copy of its data.

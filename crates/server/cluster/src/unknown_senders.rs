@@ -23,8 +23,8 @@ use quoin_runtime::{Input, NodeHandle};
 use quoin_store::Membership;
 use tokio::runtime::Handle;
 
-use crate::ask;
-use crate::listed::read_members;
+use crate::member_list::read_members;
+use crate::peer_http;
 
 /// Minimum interval between lookups.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
@@ -115,7 +115,7 @@ async fn is_listed(
     let is_joining = membership.member(member.id).is_none();
     let seed_urls = seed_urls.iter().filter(|_| is_joining);
     for url in others.flat_map(|other| &other.peer_urls).chain(seed_urls) {
-        let Some(response) = ask::get(dialer, url, "/members").await else { continue };
+        let Some(response) = peer_http::get(dialer, url, "/members").await else { continue };
         let listed = read_members(&response.body).unwrap_or_default();
         if listed.iter().any(|listed| listed.id == sender) {
             return true;

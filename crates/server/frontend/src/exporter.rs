@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use quoin_config::Config;
 use quoin_grpc::limits::Limiter;
+use quoin_grpc::partial_requests::PartialRequestBudget;
 use quoin_grpc::quota::Quota;
-use quoin_grpc::unfinished::PartialRequestBudget;
 use quoin_grpc::watch::WatchShard;
 use quoin_metrics::{MetricsPage, process, unused};
 use quoin_peer::Transport;
@@ -20,7 +20,7 @@ use crate::db_status::DbStatus;
 
 mod disk;
 mod network;
-mod own;
+mod quoin;
 mod server;
 mod store;
 

@@ -26,7 +26,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUT
 use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Uri, Version};
 use http_body_util::Full;
 use hyper::body::Body as HttpBody;
-use quoin_grpc::unfinished::{ChargedBody, ConnectionBudget, RequestCharge};
+use quoin_grpc::partial_requests::{ChargedBody, ConnectionBudget, RequestCharge};
 use quoin_grpc::{Caller, call};
 use quoin_json_gateway::{GatewayMethod, Streaming, http_status, status_json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

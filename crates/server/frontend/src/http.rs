@@ -27,7 +27,7 @@ use http_body_util::Full;
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_cluster::versions;
 use quoin_config::{Config, version};
-use quoin_grpc::unfinished::{ChargedBody, ConnectionBudget};
+use quoin_grpc::partial_requests::{ChargedBody, ConnectionBudget};
 use quoin_grpc::{Caller, Services};
 use quoin_log as log;
 use quoin_metrics::CONTENT_TYPE as METRICS_TYPE;

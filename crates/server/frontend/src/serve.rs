@@ -9,12 +9,12 @@
 //!   the number of connections and RPCs, and `grpc::unfinished` bounds the bytes of partially
 //!   received requests.
 
+mod client_socket;
 mod connection;
 mod gate;
 mod http1;
 mod http2;
-mod opened;
-mod places;
+mod limits;
 mod router;
 mod traced;
 
@@ -32,7 +32,7 @@ use quoin_runtime::ResponseQueue;
 use quoin_tls::{Acceptor, DetachedSocket, MaybeTlsStream};
 use tokio::sync::{mpsc, watch};
 
-use places::{ConnectionLimiter, ConnectionPermit};
+use limits::{ConnectionLimiter, ConnectionPermit};
 pub use router::Router;
 
 use crate::exporter::Exporter;

@@ -26,19 +26,19 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::audit::RpcAudit;
+use super::compression::{self, Encoding, Inflated};
 use super::encoded::{self, Encode as _, EncodedResponse, StreamTerms};
-use super::encoding::{self, Encoding, Inflated};
 use super::framing::{PREFIX_BYTES, message_bytes};
 use super::kv::pipeline::{self, KvStep};
 use super::lease::Renewals;
 use super::messages::MessageFramer;
 pub use super::methods::KvDecoder;
 use super::methods::{Handler, unknown_path};
+use super::partial_requests::ConnectionBudget;
 use super::preflight::{Preflight, requires_leader};
 use super::requests::RequestStream;
 use super::stats::RpcStats;
-use super::unfinished::ConnectionBudget;
-use super::{Caller, Services, counted, watch};
+use super::{Caller, Services, rpc_metrics, watch};
 use quoin_api::rpc::Rpc;
 
 /// The pending HTTP response to an RPC.
@@ -114,7 +114,7 @@ where
         metrics.clients.count(request.headers(), counted.is_stream());
     }
     let ready = |counted, response| -> ResponseFuture {
-        Box::pin(std::future::ready(counted::count(counted, response)))
+        Box::pin(std::future::ready(rpc_metrics::count(counted, response)))
     };
     let preflight = Preflight::new(rpc, request.headers()).check(&services.member);
     let preflight = preflight.map_err(|error| (StatusCode::OK, Status::from(error)));
@@ -142,7 +142,7 @@ where
         let handled =
             with_timeout(timeout, handled).await.map_err(|_| deadline_error(may_commit).into());
         let response = handled.flatten().unwrap_or_else(Status::into_http);
-        large::pace(encoding::deflate(encoding, counted::count(counted, response)))
+        large::pace(compression::deflate(encoding, rpc_metrics::count(counted, response)))
     })
 }
 
@@ -219,7 +219,7 @@ where
 pub async fn finish(services: Arc<Services>, next: KvStep, rpc: CallMetrics) -> Response<Body> {
     let encoded = async { pipeline::finish(&services, next).await?.encode().await };
     let response = encoded.await.map_or_else(Status::into_http, EncodedResponse::into_http);
-    large::pace(counted::count(Some(rpc), response))
+    large::pace(rpc_metrics::count(Some(rpc), response))
 }
 
 /// Reads the body to its end and returns the first message, without its prefix. Discards any

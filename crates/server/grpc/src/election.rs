@@ -12,8 +12,8 @@ use quoin_api::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 
-use super::own_client::LocalClient;
-use super::{Caller, Reply, Services, claim};
+use super::local_client::LocalClient;
+use super::{Caller, Reply, Services, ownership};
 
 mod observe;
 
@@ -26,12 +26,12 @@ pub(super) async fn campaign(
 ) -> Reply<CampaignResponse> {
     let CampaignRequest { name, lease, value } = request;
     let client = LocalClient::new(services, caller);
-    let acquired = claim::acquire(client.clone(), name.clone(), lease, value.clone()).await?;
+    let acquired = ownership::acquire(client.clone(), name.clone(), lease, value.clone()).await?;
     let (header, claim) = (acquired.header, &acquired.claim);
     let (key, rev, lease) = (claim.key.clone(), claim.created, claim.lease);
     if acquired.value.as_ref().is_some_and(|before| *before != value) {
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        claim::proclaim(&client, put, rev).await?;
+        ownership::proclaim(&client, put, rev).await?;
     }
     // If the lease expires during the wait, report the same error as for an already expired lease.
     acquired.wait(Error::LeaseNotFound).await?;
@@ -46,9 +46,9 @@ pub(super) async fn proclaim(
 ) -> Reply<ProclaimResponse> {
     let LeaderKey { key, rev, lease, .. } = leader_of(request.leader)?;
     let client = LocalClient::new(services, caller);
-    let lease = claim::lease_or_grant(&client, lease).await?;
+    let lease = ownership::lease_or_grant(&client, lease).await?;
     let put = PutRequest { key, value: request.value, lease, ..PutRequest::default() };
-    Ok(ProclaimResponse { header: claim::proclaim(&client, put, rev).await? })
+    Ok(ProclaimResponse { header: ownership::proclaim(&client, put, rev).await? })
 }
 
 pub(super) async fn leader(
@@ -56,7 +56,7 @@ pub(super) async fn leader(
     request: LeaderRequest,
     caller: Caller,
 ) -> Reply<LeaderResponse> {
-    let oldest = claim::oldest(&claim::prefix_of(&request.name));
+    let oldest = ownership::oldest(&ownership::prefix_of(&request.name));
     let found = LocalClient::new(services, caller).range(oldest).await?;
     let kv = found.kvs.into_iter().next().ok_or(Error::ElectionNoLeader)?;
     Ok(LeaderResponse { header: found.header, kv: Some(kv) })
@@ -70,7 +70,7 @@ pub(super) async fn resign(
 ) -> Reply<ResignResponse> {
     let LeaderKey { key, rev, .. } = leader_of(request.leader)?;
     let client = LocalClient::new(services, caller);
-    Ok(ResignResponse { header: claim::release(&client, key, rev).await? })
+    Ok(ResignResponse { header: ownership::release(&client, key, rev).await? })
 }
 
 fn leader_of(leader: Option<LeaderKey>) -> Reply<LeaderKey> {

@@ -27,7 +27,7 @@ use tonic::body::Body;
 
 use super::framing::PREFIX_BYTES;
 
-mod parts;
+mod incremental;
 
 /// An encoded response, ready to send.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl Encode for KvResponse {
         }
         let work = move || {
             let mut bytes = prefixed_buffer(length)?;
-            parts::write(response, &mut bytes);
+            incremental::write(response, &mut bytes);
             // The closure owns the reservation, because it keeps running if the RPC is canceled.
             Ok(EncodedResponse { chunks: vec![bytes.into()], reservation })
         };
@@ -142,7 +142,7 @@ impl KvResponse {
         let (Keys::ResponseRange(range), 1..) = (&self.response, self.pairs.count) else {
             return write_response(&self.response, out);
         };
-        let [before, after] = parts::around_pairs(range).map(Keys::ResponseRange);
+        let [before, after] = incremental::around_pairs(range).map(Keys::ResponseRange);
         write_response(&before, out);
         self.pairs.chunks.iter().for_each(|piece| out.extend_from_slice(piece));
         write_response(&after, out);
@@ -179,7 +179,7 @@ fn splice_pairs(response: &Keys, pairs: EncodedPairs, length: usize) -> Result<V
     let Keys::ResponseRange(range) = response else {
         return Err(Status::internal("only a range response can have pre-encoded pairs"));
     };
-    let [before, after] = parts::around_pairs(range).map(|part| part.encode_to_vec());
+    let [before, after] = incremental::around_pairs(range).map(|part| part.encode_to_vec());
     let mut head = Vec::new();
     write_prefix(length, &mut head)?;
     head.extend(before);

@@ -9,8 +9,8 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::DeleteRangeRequest;
 use quoin_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-use super::own_client::LocalClient;
-use super::{Caller, Reply, Services, claim};
+use super::local_client::LocalClient;
+use super::{Caller, Reply, Services, ownership};
 
 pub(super) async fn lock(
     services: &Arc<Services>,
@@ -19,7 +19,7 @@ pub(super) async fn lock(
 ) -> Reply<LockResponse> {
     let LockRequest { name, lease } = request;
     let client = LocalClient::new(services, caller);
-    let acquired = claim::acquire(client, name, lease, Bytes::new()).await?;
+    let acquired = ownership::acquire(client, name, lease, Bytes::new()).await?;
     let header = acquired.wait(Error::SessionExpired).await?;
     let key = acquired.claim.key.clone();
     acquired.claim.keep();

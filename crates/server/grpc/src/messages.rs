@@ -15,9 +15,9 @@ use hyper::body::{Body as HttpBody, Frame};
 use quoin_metrics::ReceivedCounter;
 use tonic::Status;
 
-use super::encoding::Encoding;
+use super::compression::Encoding;
 use super::framing::{COMPRESSED, PREFIX_BYTES};
-use super::unfinished::{ConnectionBudget, ReceiveTimeout, RequestCharge};
+use super::partial_requests::{ConnectionBudget, ReceiveTimeout, RequestCharge};
 
 /// A body adapter that yields a message's bytes only once the message is complete.
 pub(crate) struct MessageFramer<B> {

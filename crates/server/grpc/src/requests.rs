@@ -12,10 +12,10 @@ use quoin_api::error::Error;
 use quoin_metrics::ReceivedCounter;
 use tonic::Status;
 
-use super::encoding::{Encoding, Inflated};
+use super::compression::{Encoding, Inflated};
 use super::framing::PREFIX_BYTES;
 use super::messages::MessageFramer;
-use super::unfinished::ConnectionBudget;
+use super::partial_requests::ConnectionBudget;
 
 /// Reads and decodes messages of type `T` from a request body.
 pub(super) struct RequestStream<B, T> {

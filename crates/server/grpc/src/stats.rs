@@ -24,7 +24,7 @@ use tonic::Status;
 use super::audit::RpcAudit;
 use super::encoded::KvResult;
 use super::limits::Allowance;
-use super::slow::{OPERATIONS_SHOWN, bytes_text, range_text};
+use super::slow_reads::{OPERATIONS_SHOWN, bytes_text, range_text};
 use super::{Caller, Services};
 
 #[cfg(test)]

@@ -28,16 +28,16 @@ use tonic::body::Body;
 
 use super::audit::RpcAudit;
 use super::call::RpcOptions;
+use super::partial_requests::ConnectionBudget;
 use super::preflight::requires_leader;
 use super::requests::RequestStream;
-use super::turn::yield_to_sockets;
-use super::unfinished::ConnectionBudget;
-use super::{Caller, Services, encoding};
+use super::yielding::yield_to_sockets;
+use super::{Caller, Services, compression};
 
-mod changes;
+mod internal;
 mod shard;
 
-pub(super) use changes::{InternalWatch, WatchTarget};
+pub(super) use internal::{InternalWatch, WatchTarget};
 use shard::StreamId;
 pub use shard::{PROGRESS_PERIOD_MIN, WatchShard};
 
@@ -86,7 +86,7 @@ where
     };
     let mut response = Response::new(Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    encoding::deflate(encoding, response)
+    compression::deflate(encoding, response)
 }
 
 /// Completes when this member recognizes the client's auth token, or the wait times out.

@@ -18,9 +18,9 @@ use quoin_log as log;
 use quoin_tls::{Acceptor, Socket};
 use tokio::task::JoinSet;
 
-use super::answer::{PeerBody, text_response};
 use super::limits;
 use super::listen::{PeerListener, open};
+use super::response::{PeerBody, text_response};
 
 /// Responds to every request with 503. Never returns; dropping the future closes its connections.
 pub async fn serve_starting(listeners: Vec<PeerListener>) -> Infallible {

@@ -14,11 +14,11 @@ use quoin_api::raftpb::Message;
 use quoin_log::{Record, record};
 use quoin_tls::PeerCertificate;
 
-use super::answer::{
-    HttpRejection, PeerBody, json, method_not_allowed, no_content, not_found, probing,
-};
 use super::codec::{self, HEAD_BYTES, MessagePrefix, StreamKind};
 use super::inbound::MessageRejected;
+use super::response::{
+    HttpRejection, PeerBody, json, method_not_allowed, no_content, not_found, probing,
+};
 use super::snapshot::{self, HeaderError, SnapshotBody};
 use super::transport::Transport;
 use super::{headers, id_text, lease, limits, parse_id};

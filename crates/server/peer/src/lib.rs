@@ -25,7 +25,6 @@
 //!
 //! The caller interprets messages, tracks membership and stores snapshots.
 
-mod answer;
 pub mod codec;
 mod dial;
 mod dialer;
@@ -42,6 +41,7 @@ mod pipeline;
 mod probe;
 mod queue;
 mod reader;
+mod response;
 mod routes;
 mod shared;
 mod snapshot;
@@ -57,7 +57,6 @@ use std::time::Duration;
 
 use quoin_log::{self as log, Record};
 
-pub use answer::{plain_text, wrong_method};
 pub use dialer::{ConnectError, Dialer};
 pub use early::serve_starting;
 pub use headers::{CLUSTER_ID, IdentityError, QUOIN_VERSION, SERVER_FROM};
@@ -65,6 +64,7 @@ pub use inbound::{BoxFuture, Inbound, MessageRejected};
 pub use lease::{LeaseCallError, LeaseRejection, LeaseRequest};
 pub use listen::{PeerListener, serve};
 pub use queue::entry_bytes;
+pub use response::{plain_text, wrong_method};
 pub use snapshot::{SnapshotBody, SnapshotSource};
 pub use traffic::{FollowerStats, PeerReport};
 pub use transport::Transport;

@@ -29,7 +29,7 @@ use quoin_vfs::FileSystem;
 
 use crate::admission::AdmissionController;
 use crate::background::{BackgroundThrottle, yield_to_requests};
-use crate::damage::{self, restart_for_rebuild};
+use crate::corruption::{self, restart_for_rebuild};
 use crate::hashes::{CompactionHashes, store_bytes};
 use crate::inputs::{Input, QueuedInput};
 use crate::log_thread::{LogThread, SlowSyncs, die};
@@ -141,7 +141,7 @@ pub fn start(
     }
     if let Some(period) = deps.scrub_period {
         let (fs, dir) = (Arc::clone(&deps.fs), deps.data_dir.clone());
-        damage::scrub(fs, dir, period, deps.member.corruption.clone())?;
+        corruption::scrub(fs, dir, period, deps.member.corruption.clone())?;
     }
     let (known, lines) =
         KnownMembers::recovered(deps.member.cluster_id, deps.member.id, &node.store().view());

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
-use crate::damage::CorruptionState;
+use crate::corruption::CorruptionState;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{PeerQueuePermit, QueuedInput};
 use crate::proposal::{Proposal, ProposalOutcome};

@@ -15,9 +15,9 @@
 use quoin_gocompat::{GoDuration, quote};
 use time::OffsetDateTime;
 
+use super::capnslog_table::{CapnslogTemplate, When, lines_of};
 use super::clock::Clock;
 use super::encode::put;
-use super::old_lines::{CapnslogTemplate, When, lines_of};
 use super::record::{Level, Record, Value};
 
 /// Appends the lines for `record`, without a trailing newline.
@@ -207,7 +207,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::old_lines::TABLE;
+    use crate::capnslog_table::TABLE;
     use crate::record;
     use crate::record::Caller;
 

@@ -17,11 +17,11 @@
 //! This crate does no sampling.
 
 mod capnslog;
+mod capnslog_table;
 mod clock;
 mod encode;
 mod journal;
 mod logger;
-mod old_lines;
 mod record;
 mod rotated;
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! Invariant: only one CPU profile runs at a time, for at most [`SECONDS_MAX`].
 
 mod cpu;
-mod form;
+mod format;
 mod pages;
 mod system;
 

@@ -12,9 +12,9 @@
 //! This crate does no I/O and reads no clock. `etcdctl diagnose` collects the observations.
 
 mod anonymous;
+mod checks;
 mod finding;
 mod hot;
-mod judge;
 mod large;
 mod metrics;
 mod observed;

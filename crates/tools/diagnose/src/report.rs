@@ -6,7 +6,7 @@ use quoin_gocompat::size;
 use serde::Serialize;
 
 use crate::words::{count, list};
-use crate::{Finding, Gap, Observed, RemediationStep, Severity, judge, order};
+use crate::{Finding, Gap, Observed, RemediationStep, Severity, checks, order};
 
 /// The findings for a cluster, in the order in which they should be fixed.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ struct Bundle<'a> {
 impl Diagnosis {
     /// Runs all checks on an observation.
     pub fn new(observed: Observed) -> Self {
-        let findings = order::arrange(judge::all(&observed));
+        let findings = order::arrange(checks::all(&observed));
         Self { observed, findings }
     }
 

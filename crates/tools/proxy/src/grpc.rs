@@ -12,11 +12,10 @@
 //! See `quoin-proxy` for the TCP gateway.
 
 mod broadcasts;
+mod budget;
 mod cache;
 mod calls;
 mod command;
-mod held;
-mod keys;
 mod members;
 mod messages;
 mod namespace;
@@ -27,6 +26,7 @@ mod renewals;
 mod serve;
 mod settings;
 mod start;
+mod unary;
 mod upstream;
 mod watch;
 

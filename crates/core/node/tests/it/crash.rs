@@ -6,7 +6,7 @@
 //!
 //! `SLOW_TESTS=1` runs 2,000 requests instead of 200.
 
-mod damage;
+mod corruption;
 mod hook;
 mod script;
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::Compare;
 use quoin_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
-use super::bound::{BudgetedReadError, ReadBudget};
+use super::budget::{BudgetedReadError, ReadBudget};
 use super::reader::{KeySpan, KvReader};
 use super::{BATCH_BYTES, BATCH_KEYS};
 use crate::file_error::CheckpointError;

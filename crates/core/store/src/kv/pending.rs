@@ -16,8 +16,8 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::mvccpb::KeyValue;
 
-use super::bound::{BudgetedReadError, ReadBudget};
-use super::pick::pair_bytes;
+use super::budget::{BudgetedReadError, ReadBudget};
+use super::select::pair_bytes;
 use super::{KeySpan, KvError, KvReader};
 use crate::history::HistoryView;
 use crate::index::Index;

@@ -9,11 +9,11 @@
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::bound::{BudgetedReadError, ReadBudget};
-use super::chosen::{RangeRead, SelectedRange};
+use super::budget::{BudgetedReadError, ReadBudget};
 use super::pending::{PendingRange, header};
-use super::pick::{KeySelector, RangeOrder, SelectedKeys, limit_of, pair_bytes};
 use super::reader::{KeySpan, KvReader, VisibleKey};
+use super::select::{KeySelector, RangeOrder, SelectedKeys, limit_of, pair_bytes};
+use super::selected::{RangeRead, SelectedRange};
 use super::{KvError, PendingOp};
 use crate::check::{has_key_order, has_revision_filters};
 use crate::history::RecordPosition;

@@ -9,7 +9,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 
-use super::bound::{BudgetedReadError, ReadBudget};
+use super::budget::{BudgetedReadError, ReadBudget};
 use super::compare::compare_all;
 use super::{KvError, KvReader, PendingOp, WriteTxn};
 

@@ -16,7 +16,7 @@ use quoin_store::{EntryData, Member};
 
 use super::{SimEvent, Simulation, TraceEvent};
 use crate::check::CheckResult;
-use crate::happening::SnapshotInTransit;
+use crate::event::SnapshotInTransit;
 use crate::queue::MS;
 
 /// Maximum number of entries by which a forged snapshot is ahead of the committed log.

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_grpc::unfinished::{ConnectionBudget, ReceiveTimeout, RequestCharge};
+use quoin_grpc::partial_requests::{ConnectionBudget, ReceiveTimeout, RequestCharge};
 use quoin_json_gateway::{GatewayMethod, InvalidJsonRequest, RequestReader};
 use tonic::Status;
 

@@ -8,7 +8,7 @@ use hyper::body::Frame;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{LeaseKeepAliveResponse, RangeRequest, RangeResponse, WatchResponse};
 use quoin_api::mvccpb::{Event, KeyValue};
-use quoin_grpc::unfinished::PartialRequestBudget;
+use quoin_grpc::partial_requests::PartialRequestBudget;
 
 use super::*;
 

@@ -11,8 +11,8 @@ use tokio::io::Interest;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::opened::{ClientSocket, HttpVersion};
-use super::places::ConnectionPermit;
+use super::client_socket::{ClientSocket, HttpVersion};
+use super::limits::ConnectionPermit;
 use super::router::Router;
 use super::{http1, http2};
 use crate::clock::request_timeout;

@@ -7,8 +7,8 @@
 //!
 //! See `Router` for dispatch, and `quoin_http_codec::http1` for parsing and framing.
 
-mod key_answer;
 mod request;
+mod v2_response;
 mod websocket;
 
 use std::cell::RefCell;
@@ -24,7 +24,7 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as HttpBody;
 use quoin_api_v2::{FastPathResponse, V2KeyResponse};
 use quoin_grpc::Caller;
-use quoin_grpc::unfinished::ConnectionBudget;
+use quoin_grpc::partial_requests::ConnectionBudget;
 use quoin_http_codec::http1::{
     self, BodyFraming, Expectation, HeadError, RequestHead, ResponseHead,
 };
@@ -33,8 +33,8 @@ use tokio::time::Instant;
 use tonic::body::Body;
 
 use self::request::{Http1RequestBody, IncomingBody};
+use super::client_socket::{ClientSocket, with_read};
 use super::connection::{StopSignal, TLS_HANDSHAKE_BYTE};
-use super::opened::{ClientSocket, with_read};
 use super::router::Router;
 use crate::http as endpoints;
 
@@ -179,7 +179,7 @@ impl Http1Connection {
             HandlerOutput::Response(response, is_body_read) => (response, is_body_read),
             HandlerOutput::Key(reply) => {
                 with_date(|date| {
-                    key_answer::write(&reply, self.cluster_id(), date, &mut self.output)
+                    v2_response::write(&reply, self.cluster_id(), date, &mut self.output)
                 });
                 self.flush().await?;
                 return Ok(true);

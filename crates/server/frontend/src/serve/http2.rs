@@ -33,8 +33,8 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use quoin_api::rpc::Rpc;
 use quoin_grpc::call::is_grpc_type;
-use quoin_grpc::turn::yield_to_sockets;
-use quoin_grpc::unfinished::ConnectionBudget;
+use quoin_grpc::partial_requests::ConnectionBudget;
+use quoin_grpc::yielding::yield_to_sockets;
 use quoin_http_codec::{
     Connection, ConnectionError, Event, Http2ErrorCode, Http2Head, Http2Limits, TOO_MANY_PINGS,
 };
@@ -45,8 +45,8 @@ use tonic::body::Body;
 
 use self::call::{Http2RequestBody, RpcSlot, RunningRpc, SharedConnection};
 use self::kv_fast_path::{FastPathRpc, KvHeaderCache, KvHeaders, single_message};
-use super::opened::{ClientSocket, LINGER, READ_BYTES, THROTTLE_DELAY, with_read};
-use super::places::{UNSENT_BYTES_MAX, UnsentBytes};
+use super::client_socket::{ClientSocket, LINGER, READ_BYTES, THROTTLE_DELAY, with_read};
+use super::limits::{UNSENT_BYTES_MAX, UnsentBytes};
 use super::router::Router;
 use crate::gateway::ResponseFuture;
 

@@ -12,7 +12,7 @@ use quoin_api::error::Error;
 use quoin_api_v2::V2Service;
 use quoin_config::Config;
 use quoin_gocompat::quote;
-use quoin_grpc::unfinished::PartialRequestBudget;
+use quoin_grpc::partial_requests::PartialRequestBudget;
 use quoin_grpc::{Services, call, preflight};
 use quoin_http_codec::KeepAliveTimes;
 use quoin_runtime::NodeHandle;
@@ -22,7 +22,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::gate::{self, ReadinessGate};
-use super::places::RpcLimiter;
+use super::limits::RpcLimiter;
 use super::traced;
 use crate::clock::request_timeout;
 use crate::exporter::Exporter;

@@ -14,9 +14,9 @@ use quoin_api::mvccpb::event::EventType;
 use quoin_api::v3electionpb::{LeaderRequest, LeaderResponse};
 use tonic::Status;
 
-use crate::own_client::LocalClient;
+use crate::local_client::LocalClient;
 use crate::watch::{InternalWatch, WatchTarget};
-use crate::{Caller, Reply, Services, claim};
+use crate::{Caller, Reply, Services, ownership};
 
 /// Streams the leaders' values until the client cancels. If `requires_leader` is set, the stream
 /// fails soon after this member loses its Raft leader.
@@ -86,13 +86,13 @@ impl Observer {
     /// Reads the current leader and watches its key, or watches for a candidate if there is no
     /// leader.
     async fn find_leader(&mut self) -> Reply<()> {
-        let prefix = claim::prefix_of(&self.name);
-        let found = self.client.range(claim::oldest(&prefix)).await?;
+        let prefix = ownership::prefix_of(&self.name);
+        let found = self.client.range(ownership::oldest(&prefix)).await?;
         let revision = found.header.map_or(0, |header| header.revision);
         if let Some(kv) = found.kvs.into_iter().next() {
             return self.follow_leader(found.header, kv, revision);
         }
-        let changes = self.changes(&prefix, &claim::range_end_of(&prefix), revision)?;
+        let changes = self.changes(&prefix, &ownership::range_end_of(&prefix), revision)?;
         self.state = ObserverState::Election(changes);
         Ok(())
     }

@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::large::{LargeRange, LargeTxn, Progress, read_selected_pairs, timed_range};
 use crate::encoded::{KvResponse, KvResult};
-use crate::slow::SlowRead;
+use crate::slow_reads::SlowRead;
 use crate::stats::RpcStats;
 use crate::{Caller, Services};
 

@@ -4,7 +4,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use tonic::Code;
 
 use super::*;
-use crate::unfinished::PartialRequestBudget;
+use crate::partial_requests::PartialRequestBudget;
 
 const LIMIT: usize = 300;
 

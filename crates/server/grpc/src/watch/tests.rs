@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{WatchCancelRequest, WatchRequest};
 use tonic::{Code, Status};
 
-use crate::encoding::Encoding;
+use crate::compression::Encoding;
 use crate::requests::RequestStream;
 
 const LIMIT: usize = 100;

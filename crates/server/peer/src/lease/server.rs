@@ -6,9 +6,9 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 
 use super::{LeaseRejection, LeaseRequest, PROTOBUF};
-use crate::answer::{PeerBody, text_response};
 use crate::inbound::Inbound;
 use crate::limits;
+use crate::response::{PeerBody, text_response};
 
 /// Handles a lease request that a peer forwarded.
 pub(crate) async fn respond(

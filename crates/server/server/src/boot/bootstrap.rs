@@ -4,7 +4,7 @@
 use std::io;
 
 use futures_util::future::join_all;
-use quoin_cluster::{ask, join, read_members};
+use quoin_cluster::{join, peer_http, read_members};
 use quoin_config::{ClusterState, Config, InitialCluster, Url, url_strings};
 use quoin_log as log;
 use quoin_node::raft::NodeId;
@@ -145,7 +145,7 @@ pub(super) async fn while_serving_peers<T>(
 /// Returns whether the cluster at `peer_url` knows member `id` as one that has already run. If so,
 /// this member has lost its data, including its Raft votes, and must not bootstrap again.
 async fn is_bootstrapped(dialer: &Dialer, peer_url: &str, id: u64) -> bool {
-    let Some(response) = ask::get(dialer, peer_url, "/members").await else { return false };
+    let Some(response) = peer_http::get(dialer, peer_url, "/members").await else { return false };
     let listed = read_members(&response.body).unwrap_or_default();
     listed.iter().any(|member| member.id == id && !member.client_urls.is_empty())
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quoin_cluster::{
-    CorruptionChecker, PeerVersions, downgrade, publish, rebuild as rebuilding, states,
+    CorruptionChecker, PeerVersions, downgrade, publish, rebuild as rebuilding, state_check,
 };
 use quoin_config::Feature;
 use quoin_critical_task as vital;
@@ -66,7 +66,7 @@ impl RunningMember {
         let period = config.state_check_interval.std();
         if !period.is_zero() {
             let dialer = comparison.dialer.clone();
-            tasks.push(vital::spawn(states::monitor(Arc::clone(member), dialer, period)));
+            tasks.push(vital::spawn(state_check::monitor(Arc::clone(member), dialer, period)));
         }
         let period = config.corrupt_check_time.std();
         if !period.is_zero() {

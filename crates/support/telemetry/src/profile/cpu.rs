@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pprof::{ProfilerGuardBuilder, Symbol};
 
-use crate::profile::form::{Profile, ProfileBuilder, SourceLine};
+use crate::profile::format::{Profile, ProfileBuilder, SourceLine};
 
 /// Maximum duration of a CPU profile, in seconds.
 pub const SECONDS_MAX: u64 = 600;

@@ -1,6 +1,6 @@
 //! The routes under `/debug/pprof/`, modeled on Go's `net/http/pprof`.
 
-use crate::profile::form::Profile;
+use crate::profile::format::Profile;
 use crate::profile::{cpu, system};
 
 /// Default duration of a CPU profile, as in Go.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::profile::form::{Profile, ProfileBuilder, SourceLine};
+use crate::profile::format::{Profile, ProfileBuilder, SourceLine};
 
 const THREADS: &str = "/proc/self/task";
 const STATUS: &str = "/proc/self/status";

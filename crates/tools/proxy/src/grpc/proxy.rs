@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quoin_metrics::{Counter, Metrics, MetricsPage, process};
 
 use crate::grpc::broadcasts::Broadcasts;
+use crate::grpc::budget::RpcMemoryBudget;
 use crate::grpc::cache::RangeCache;
-use crate::grpc::held::RpcMemoryBudget;
 use crate::grpc::members::ProxyMembers;
 use crate::grpc::namespace::Namespace;
 use crate::grpc::renewals::RenewalCoalescer;

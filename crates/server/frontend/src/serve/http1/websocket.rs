@@ -10,7 +10,7 @@
 //!
 //! `tungstenite` handles the framing.
 
-mod arriving;
+mod partial_message;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -30,7 +30,7 @@ use http::header::{
 use http::{HeaderMap, Method as HttpMethod, Request, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_grpc::unfinished::RequestCharge;
+use quoin_grpc::partial_requests::RequestCharge;
 use quoin_http_codec::http1::RequestHead;
 use quoin_json_gateway::{GatewayMethod, Streaming};
 use sha1::{Digest as _, Sha1};
@@ -42,11 +42,11 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use tonic::body::Body;
 
-use self::arriving::{ChargedStream, next_message};
+use self::partial_message::{ChargedStream, next_message};
 use super::Http1Connection;
 use crate::gateway::ResponseFuture;
 use crate::http::{plain_error, reject_common_name, reject_host, reject_origin, without_beta};
-use crate::serve::opened::{ClientSocket, with_read};
+use crate::serve::client_socket::{ClientSocket, with_read};
 
 /// The size of each connection's read buffer.
 const READ_BYTES: usize = 16 << 10;

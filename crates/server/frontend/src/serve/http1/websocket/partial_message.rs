@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::StreamExt as _;
-use quoin_grpc::unfinished::{ConnectionBudget, ReceiveTimeout, RequestCharge};
+use quoin_grpc::partial_requests::{ConnectionBudget, ReceiveTimeout, RequestCharge};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -102,7 +102,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ChargedStream<S> {
 mod tests {
     use std::time::Duration;
 
-    use quoin_grpc::unfinished::PartialRequestBudget;
+    use quoin_grpc::partial_requests::PartialRequestBudget;
     use tokio::io::{AsyncWriteExt as _, DuplexStream};
     use tokio::time::{Instant, sleep};
     use tokio_tungstenite::tungstenite::protocol::Role;

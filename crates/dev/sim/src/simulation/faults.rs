@@ -5,7 +5,7 @@ use quoin_vfs::CrashMode;
 use super::{SimEvent, Simulation, TraceEvent};
 use crate::check::CheckResult;
 use crate::coverage::Mark;
-use crate::happening::FaultKind;
+use crate::event::FaultKind;
 use crate::member::Input;
 use crate::network::Cut;
 use crate::queue::{MS, SECOND, Time};

@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::Reply;
-use super::own_client::LocalClient;
+use super::local_client::LocalClient;
 use super::watch::WatchTarget;
 
 /// The TTL of the lease granted to a client that supplies none.

@@ -17,7 +17,7 @@ use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quoin_api::mvccpb::KeyValue;
 
-use super::bound::{BudgetedReadError, ReadBudget};
+use super::budget::{BudgetedReadError, ReadBudget};
 use super::reader::{KvReader, VisibleKey};
 use super::{BATCH_BYTES, BATCH_KEYS};
 use crate::history::RecordPosition;

@@ -19,7 +19,7 @@ use super::forgery::is_learner;
 use super::{ProcessEvent, SimEvent, Simulation, TraceEvent, data_dir};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
-use crate::happening::SnapshotInTransit;
+use crate::event::SnapshotInTransit;
 use crate::member::Input;
 use crate::network::SendOutcome;
 use crate::queue::{MS, SECOND};

@@ -9,10 +9,10 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
 use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
-use crate::clients::{CertificateRules, is_valid_for};
+use crate::client_verifier::{CertificateRules, is_valid_for};
 use crate::files::{malformed, trusted_certificates};
+use crate::lenient_sni;
 use crate::names::SubjectAltNames;
-use crate::odd_sni;
 use crate::reason::{bad_certificate, certificate_reason};
 use crate::settings::TlsOptions;
 use crate::subject::common_name;
@@ -55,7 +55,7 @@ impl ServerVerifier {
         now: UnixTime,
     ) -> Result<(), CertificateError> {
         self.trusted.check(end_entity, intermediates, now, Purpose::Server)?;
-        let host = odd_sni::host_of(server);
+        let host = lenient_sni::host_of(server);
         if !is_valid_for(end_entity, &host) {
             let reason = mismatch(end_entity, &host);
             return Err(bad_certificate(format!("tls: failed to verify certificate: {reason}")));

@@ -10,7 +10,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::RangeResponse;
 
 use super::KvError;
-use super::pick::pair_bytes;
+use super::select::pair_bytes;
 use crate::history::{HistoryView, RecordPosition};
 
 /// Protobuf field number of `RangeResponse.kvs`.

@@ -26,7 +26,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::framing::{COMPRESSED, PREFIX_BYTES, message_bytes};
-use super::turn::yield_to_sockets;
+use super::yielding::yield_to_sockets;
 
 #[cfg(test)]
 mod tests;

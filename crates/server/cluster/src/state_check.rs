@@ -33,8 +33,8 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{Member as Described, STATE_HASH_VERSION, StatePoint};
 use tokio::time::sleep;
 
-use crate::ask;
 use crate::corruption::{has_alarm, raise_alarm};
+use crate::peer_http;
 
 /// Path prefix of the endpoint. The hash version follows it.
 const PATH: &str = "/quoin/states/";
@@ -206,14 +206,14 @@ enum StatesReply {
 async fn fetch_states(dialer: &Dialer, cluster: u64, other: &Described) -> (u64, StatesReply) {
     let path = format!("{PATH}{STATE_HASH_VERSION}");
     for url in &other.peer_urls {
-        match ask::try_get(dialer, url, &path).await {
+        match peer_http::try_get(dialer, url, &path).await {
             Ok(reply)
                 if reply.has_id(&CLUSTER_ID, cluster) && reply.has_id(&SERVER_FROM, other.id) =>
             {
                 let points = read(&reply.body);
                 return (other.id, points.map_or(StatesReply::None, StatesReply::States));
             }
-            Err(reason) if reason.contains(ask::UNKNOWN_PATH) => {
+            Err(reason) if reason.contains(peer_http::UNKNOWN_PATH) => {
                 return (other.id, StatesReply::Unsupported);
             }
             // Unreachable, or the URL belongs to another member or cluster, whose state may
@@ -239,8 +239,8 @@ pub(crate) fn reply(member: &NodeHandle, method: &Method) -> Response<String> {
 
 fn respond(cluster: u64, member: u64, points: &[StatePoint]) -> Response<String> {
     let mut response = plain_text(StatusCode::OK, &write(points));
-    ask::set_id(&mut response, CLUSTER_ID, cluster);
-    ask::set_id(&mut response, SERVER_FROM, member);
+    peer_http::set_id(&mut response, CLUSTER_ID, cluster);
+    peer_http::set_id(&mut response, SERVER_FROM, member);
     response
 }
 
@@ -274,7 +274,7 @@ fn read(text: &[u8]) -> Option<Vec<StatePoint>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ask::tests::serve;
+    use crate::peer_http::tests::serve;
 
     fn points(range: std::ops::Range<u64>, state: u64) -> Vec<StatePoint> {
         range.map(|index| StatePoint { index, state: state ^ index }).collect()

@@ -16,7 +16,7 @@ use super::guards::RequestGuards;
 use super::keys::{self, KeyRequest, URL_PREFIX};
 use super::render::{self, now_ns};
 use super::service::{V2Output, V2Service};
-use super::{answer, audit};
+use super::{audit, respond};
 
 /// The response to a fast-path request.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl V2KeyResponse {
     /// Returns whether the body is small enough to send with `Content-Length` instead of chunked,
     /// as in Go.
     pub fn has_content_length(&self) -> bool {
-        self.body.len() <= answer::UNCHUNKED_BYTES_MAX
+        self.body.len() <= respond::UNCHUNKED_BYTES_MAX
     }
 }
 
@@ -115,11 +115,11 @@ impl V2Service {
                 return FastPathResponse::Key(self.key_response(status, event.index(), body));
             }
             // Unreachable: a write never returns a read result.
-            Ok(V2Output::Read(_)) => answer::not_found(),
+            Ok(V2Output::Read(_)) => respond::not_found(),
             Err(error) => error.without_prefix().into_response(),
         };
         let mut response = error_response;
-        answer::set_cluster(&mut response, self.member.cluster_id);
+        respond::set_cluster(&mut response, self.member.cluster_id);
         FastPathResponse::Response(Box::new(response))
     }
 
