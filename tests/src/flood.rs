@@ -53,7 +53,7 @@ struct Turn {
 
 impl Flood {
     /// Opens `connections` connections that each call `path` with `message` repeatedly, keeping up
-    /// to `under_way` RPCs in flight.
+    /// to `in_flight` RPCs in flight.
     ///
     /// # Panics
     /// If a connection cannot be opened.
@@ -106,8 +106,8 @@ impl Drop for Flood {
 }
 
 impl FlowControl {
-    /// Waits until there is something to write, or for at most `LOOK`. Returns `None` once the
-    /// connection is closed.
+    /// Waits until there is something to write, or for at most `STOP_POLL_INTERVAL`. Returns `None`
+    /// once the connection is closed.
     fn next(&self, in_flight: u32, message_bytes: usize) -> Option<Turn> {
         let bytes = i64::from(BATCH) * i64::try_from(message_bytes).expect("a short message");
         let has_room =

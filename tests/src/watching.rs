@@ -38,7 +38,7 @@ pub struct Watching {
     stream: WatchStream,
     /// One record per watcher, in creation order.
     records: Vec<WatcherRecord>,
-    /// Maps a watch ID to its index in `told`.
+    /// Maps a watch ID to its index in `records`.
     positions: BTreeMap<i64, usize>,
     fragments: Vec<bool>,
 }
@@ -97,8 +97,8 @@ impl Watching {
         Ok(())
     }
 
-    /// Waits until `said` events and cancellations have arrived, or the stream goes quiet. Older
-    /// etcd versions report progress too early: before sending historical events, and before
+    /// Waits until `received` events and cancellations have arrived, or the stream goes quiet.
+    /// Older etcd versions report progress too early: before sending historical events, and before
     /// canceling a watcher whose start revision is compacted.
     ///
     /// # Errors

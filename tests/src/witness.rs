@@ -117,8 +117,8 @@ async fn watch(
     unreachable!("the loop is infinite")
 }
 
-/// Appends the events of one stream to `told`. A closed or silent stream is not an error, but an
-/// out-of-order event is.
+/// Appends the events of one stream to `received`. A closed or silent stream is not an error, but
+/// an out-of-order event is.
 async fn follow(
     url: &str,
     next: &mut i64,

@@ -41,7 +41,7 @@ const SKIPPED_FLAGS: [&str; 4] = ["data-dir", "help", "h", "version"];
 /// quoin rejects an invalid value earlier than etcd does.
 const INTENDED: [&str; 2] = ["auth-token", "log-level"];
 
-/// Returns the flag names in a program's `--help` output, except `OTHERS`.
+/// Returns the flag names in a program's `--help` output, except `SKIPPED_FLAGS`.
 fn flags_of(program: &Path) -> Vec<String> {
     let output = Command::new(program).arg("--help").output().expect("the program runs");
     let help = [output.stdout, output.stderr].concat();

@@ -167,7 +167,7 @@ impl Pulse {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until writes have succeeded steadily for `CALM`.
+    /// Waits until writes have succeeded steadily for `STABLE_PERIOD`.
     async fn wait_until_stable(&self) {
         let began = Instant::now();
         loop {

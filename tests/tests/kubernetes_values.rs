@@ -100,8 +100,8 @@ fn start(dir: &TempDir) -> (Server, Etcdctl, Store) {
     (server, ctl, Store { kv, runtime })
 }
 
-/// The field table in `crates/tools/kubernetes` is generated. If this test fails, regenerate it with
-/// `cargo xtask kubernetes`.
+/// The field table in `crates/tools/kubernetes` is generated. If this test fails, regenerate it
+/// with `cargo xtask kubernetes`.
 #[test]
 fn field_table_is_up_to_date() {
     let table =

@@ -1,5 +1,5 @@
-//! Tests the recovery procedures of `docs/guides/members.md`, and common mistakes in them. All connections
-//! use TLS, and all requests need a password.
+//! Tests the recovery procedures of `docs/guides/members.md`, and common mistakes in them. All
+//! connections use TLS, and all requests need a password.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Tests the recovery procedures of `docs/guides/operations.md` under real faults, with TLS and passwords.
+//! Tests the recovery procedures of `docs/guides/operations.md` under real faults, with TLS and
+//! passwords.
 //!
 //! `pages.rs` runs that page on a healthy cluster. Each test here sets up the cluster with the
 //! page's own commands, injects a fault, and then follows the page.

@@ -144,7 +144,7 @@ impl Connection {
     /// Sends a request and reads the complete response.
     ///
     /// # Errors
-    /// If no valid HTTP response arrives within [`ANSWER_TIMEOUT`].
+    /// If no valid HTTP response arrives within [`RESPONSE_TIMEOUT`].
     pub fn send(&mut self, request: &Request) -> Result<Response, String> {
         self.send_within(request, RESPONSE_TIMEOUT)
     }

@@ -1,4 +1,5 @@
-//! The procedures of `docs/guides/backups.md`, with TLS for clients and peers, passwords and encryption.
+//! The procedures of `docs/guides/backups.md`, with TLS for clients and peers, passwords and
+//! encryption.
 
 use std::fs;
 use std::path::Path;

@@ -73,7 +73,7 @@ fn check_against(
 mod tests {
     use super::*;
 
-    /// Returns one `Rule::Tuples` finding in the crate `raft` for each count in `figures`.
+    /// Returns one `Rule::Tuples` finding in the crate `raft` for each count in `counts`.
     fn found(counts: &[usize]) -> Vec<CountedFinding> {
         let one = |&count: &usize| CountedFinding {
             rule: Rule::Tuples,

@@ -83,7 +83,7 @@ impl Page {
     }
 
     /// Returns the number of elements with keys less than `key`, or less than or equal to `key` if
-    /// `including` is set.
+    /// `inclusive` is set.
     pub(crate) fn rank(&self, key: &[u8], inclusive: bool) -> Result<usize, &'static str> {
         // Key order is not validated yet. On an unsorted page the binary search still terminates,
         // at an arbitrary element, and the iterator then reports the corruption.

@@ -29,7 +29,8 @@ pub(crate) struct Backfill {
 }
 
 impl<C: ClientWaiters> Node<C> {
-    /// Delivers the entries requested by [`Event::Backfill`], or `None` if they could not be read.
+    /// Delivers the entries requested by [`NodeEvent::Backfill`], or `None` if they could not be
+    /// read.
     pub fn backfilled(&mut self, entries: Option<Vec<Entry>>) {
         self.backfill.is_reading = false;
         let Some(entries) = entries else { return };

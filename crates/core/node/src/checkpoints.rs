@@ -31,7 +31,7 @@ const INDEX_BYTES_PER_WORK: u64 = 16;
 /// threshold. That is 128 MiB with a 32 MiB memory budget, or four times the index size of a large
 /// store.
 const BACKLOG_MULTIPLE: usize = 8;
-/// Cooldown after a checkpoint whose index exceeds [`REST_INDEX_BYTES`]. Without it, heavy load
+/// Cooldown after a checkpoint whose index exceeds [`COOLDOWN_INDEX_BYTES`]. Without it, heavy load
 /// would cause back-to-back checkpoints that each rewrite the whole index.
 const COOLDOWN_TICKS: u64 = 10;
 const COOLDOWN_INDEX_BYTES: u64 = 64 << 10;
@@ -149,8 +149,8 @@ impl CheckpointScheduler {
     }
 
     /// Advances the clock and reevaluates whether the segment files are worth rewriting. No rewrite
-    /// is scheduled while `tidying`, because garbage collection is still changing the dead byte
-    /// count.
+    /// is scheduled while `is_collecting`, because garbage collection is still changing the dead
+    /// byte count.
     pub(crate) fn tick(&mut self, now: u64, store: &Store, is_collecting: bool) {
         self.now = now;
         // The cost of a rewrite is proportional to the live bytes, so a large store waits until a

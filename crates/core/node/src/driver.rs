@@ -163,7 +163,7 @@ pub trait Environment {
     ) -> Result<(), Self::StopReason>;
 
     /// Asks the known members whether the unknown `sender` belongs to the cluster. If a member
-    /// lists it, the environment must deliver [`Input::SenderConfirmed`].
+    /// lists it, the environment must deliver [`NodeInput::SenderConfirmed`].
     fn verify_sender(&mut self, sender: NodeId);
 
     /// Reports a nonfatal error for a peer message that the node rejected.
@@ -233,7 +233,7 @@ pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::StopReason> 
         environment.node().set_leader_reachable(is_reachable);
     }
     environment.begin_turn()?;
-    // Computing the turn has no external effects. They all happen in `carry_out`.
+    // Computing the turn has no external effects. They all happen in `execute`.
     let mut turn = environment.node().turn();
     environment.end_turn(std::mem::take(&mut turn.counts), &turn.events);
     let idle = turn.idle;

@@ -10,7 +10,8 @@
 //! - A new file is locked before it is renamed into place, so etcd, which waits for that lock,
 //!   never runs concurrently with the member.
 //!
-//! [`Policy`] decides when to write. The caller provides the thread, the clock and the free space.
+//! [`RefreshPolicy`] decides when to write. The caller provides the thread, the clock and the free
+//! space.
 
 use std::io;
 use std::path::{Path, PathBuf};

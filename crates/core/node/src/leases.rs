@@ -147,7 +147,7 @@ impl<C: ClientWaiters> LeaseState<C> {
     }
 
     /// Drops the lessor and its in-flight state after losing leadership. Returns a
-    /// `Failure::NotLeader` result for each waiting request.
+    /// `RequestFailure::NotLeader` result for each waiting request.
     fn step_down(&mut self) -> Vec<Completion<C>> {
         self.lessor = None;
         self.confirmation = Confirmation::None;
@@ -160,8 +160,8 @@ impl<C: ClientWaiters> LeaseState<C> {
 }
 
 impl<C: ClientWaiters> Node<C> {
-    /// Queues a lease renewal or TTL query. Fails with [`Failure::NotLeader`] unless this node is
-    /// the leader.
+    /// Queues a lease renewal or TTL query. Fails with [`RequestFailure::NotLeader`] unless this
+    /// node is the leader.
     pub fn lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         if self.leases.lessor.is_none() {
             return self

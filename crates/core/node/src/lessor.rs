@@ -92,8 +92,8 @@ impl Lessor {
     ) -> Self {
         let timer = |lease: InheritedLease| {
             let ttl_s = clock.granted(lease.ttl_s);
-            // A positive `left_s` is a checkpoint. It is safe to use, because the previous leader
-            // had to clear the checkpoint before acknowledging any renewal.
+            // A positive `remaining_s` is a checkpoint. It is safe to use, because the previous
+            // leader had to clear the checkpoint before acknowledging any renewal.
             let has_checkpoint = lease.remaining_s > 0;
             let remaining_s = if has_checkpoint { lease.remaining_s.min(ttl_s) } else { ttl_s };
             let deadline = clock.deadline(now.saturating_add(extension), remaining_s);
@@ -146,8 +146,9 @@ impl Lessor {
         }
     }
 
-    /// Records that the entry at `index` checkpointed `left_s` as the lease's remaining TTL. If the
-    /// value is too low, for example because a previous leader proposed it, schedules a correction.
+    /// Records that the entry at `index` checkpointed `remaining_s` as the lease's remaining TTL.
+    /// If the value is too low, for example because a previous leader proposed it, schedules a
+    /// correction.
     pub(crate) fn checkpointed(&mut self, id: i64, remaining_s: i64, index: u64, now: u64) {
         let Some(timer) = self.timers.get_mut(&id) else { return };
         if remaining_s <= 0 {
@@ -274,8 +275,8 @@ impl LeaseTimer {
     }
 }
 
-/// Reschedules lease `id` in `queue` from tick `*place` to tick `to`, and updates `place`. Either
-/// tick may be `NEVER`, meaning not queued.
+/// Reschedules lease `id` in `queue` from tick `*place` to tick `to`, and updates `queued_at`.
+/// Either tick may be `NEVER`, meaning not queued.
 fn queue(queue: &mut BTreeSet<(u64, i64)>, queued_at: &mut u64, to: u64, id: i64) {
     if *queued_at != NEVER {
         queue.remove(&(*queued_at, id));

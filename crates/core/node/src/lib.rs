@@ -15,7 +15,7 @@
 //! - `lessor`: lease expiry.
 //! - `leadership`, `senders`: the current leader, and which peers' messages are accepted.
 //! - `received_snapshots`: snapshots from the leader.
-//! - `checkpoints`, `upkeep`: checkpoint scheduling and background work in the store.
+//! - `checkpoints`, `housekeeping`: checkpoint scheduling and background work in the store.
 //! - `retention`: log entries kept in memory for followers.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
 //! - [`recover`], [`export`]: loading a data directory, and converting one for etcd.

@@ -1,9 +1,9 @@
 //! The WAL writes of one turn, and the messages that must wait until those writes are durable.
 //!
 //! Invariant: the caller sends [`LogWork::messages`], calls
-//! [`Node::persisted`](crate::Node::persisted) and calls [`LogWork::settle`] only after a
-//! successful sync that covers the work. Votes and acknowledgments assert that data is on disk, and
-//! a received snapshot may become a checkpoint only once the WAL records it.
+//! [`Node::persisted`](crate::Node::persisted) and calls [`LogWork::resolve_snapshots`] only after
+//! a successful sync that covers the work. Votes and acknowledgments assert that data is on disk,
+//! and a received snapshot may become a checkpoint only once the WAL records it.
 
 use std::path::Path;
 use std::sync::OnceLock;

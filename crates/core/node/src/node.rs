@@ -332,8 +332,8 @@ impl<C: ClientWaiters> Node<C> {
         self.raft.transfer_leader(to);
     }
 
-    /// Fails all pending requests with `Failure::Stopped` and returns all undelivered results. Call
-    /// this at shutdown.
+    /// Fails all pending requests with `RequestFailure::Stopped` and returns all undelivered
+    /// results. Call this at shutdown.
     pub fn stop(&mut self) -> Vec<Completion<C>> {
         for reader in self.reads.take_all() {
             self.fail_read(reader, RequestFailure::Stopped);

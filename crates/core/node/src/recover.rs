@@ -5,7 +5,8 @@
 //! <data-dir>/member/store/   checkpoints and their lineage files (`lineage`)
 //! <data-dir>/member/snap/    etcd's database (`import`), or quoin's copy in that format
 //! <data-dir>/member/rebuild  exists while a corrupted member is being rebuilt from its peers
-//! <data-dir>/member/forced   exists if the last startup had `--force-new-cluster` (`alone`)
+//! <data-dir>/member/forced   exists if the last startup had `--force-new-cluster`
+//! (`force_new_cluster`)
 //! ```
 //!
 //! The WAL may be in a separate directory. A marker file in the checkpoint directory records that a

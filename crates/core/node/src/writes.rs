@@ -89,7 +89,7 @@ impl<W> PendingWrites<W> {
     }
 
     /// Registers a waiter for a request that was proposed without being queued here. Returns any
-    /// previous waiter with the same ID, like [`Writes::push`].
+    /// previous waiter with the same ID, like [`PendingWrites::push`].
     pub(crate) fn wait(&mut self, id: u64, deadline: u64, waiter: W) -> Option<W> {
         self.waiters.insert(id, deadline, waiter)
     }

@@ -1,9 +1,9 @@
 //! The leader's state and its tick handling.
 //!
-//! [`Leadership`] holds the state, which is created on election and dropped on stepping down.
+//! [`LeaderState`] holds the state, which is created on election and dropped on stepping down.
 //! [`Leader`] borrows that state together with the few parts of the node that a leader may use. It
 //! can append to the log and send messages, but cannot change the term, the vote or the role. To
-//! step down, it returns an [`Outlook`] for `raft::election` to act on.
+//! step down, it returns an [`LeaderOutcome`] for `raft::election` to act on.
 //!
 //! Submodules:
 //! - `proposals` appends entries.
@@ -166,7 +166,7 @@ impl Leader<'_> {
         LeaderOutcome::Continue
     }
 
-    /// Returns `Outlook::StepsDown` unless a majority was active since the last check.
+    /// Returns `LeaderOutcome::StepDown` unless a majority was active since the last check.
     ///
     /// A partitioned leader cannot commit, and the others may have elected a new leader. Stepping
     /// down lets its clients find that leader.

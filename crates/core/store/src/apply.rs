@@ -283,7 +283,7 @@ impl Store {
         Ok(ApplyOutput::SimpleResult(self.kv.revision, SimpleResult::Auth(Box::new(reply))))
     }
 
-    /// Executes a request. Saves the state needed for the response only if `is_wanted` is set.
+    /// Executes a request. Saves the state needed for the response only if `needs_response` is set.
     fn run(&mut self, request: Request, needs_response: bool) -> Result<ApplyOutput, KvError> {
         let pending = match request {
             Request::Range(request) => {

@@ -125,9 +125,9 @@ impl Store {
         }
     }
 
-    /// Starts switching the history to the segments that a checkpoint wrote. [`Self::place`] then
-    /// does the work incrementally. Does nothing if the checkpoint came from a store that has since
-    /// been replaced.
+    /// Starts switching the history to the segments that a checkpoint wrote.
+    /// [`Self::continue_install`] then does the work incrementally. Does nothing if the checkpoint
+    /// came from a store that has since been replaced.
     pub fn install_checkpoint(&mut self, written: WrittenCheckpoint) {
         // A snapshot from the leader may have replaced the store during the write. The segments
         // then belong to a different history.
@@ -160,8 +160,8 @@ impl Checkpoint {
     /// Durably writes the checkpoint to `dir`, then removes older checkpoints and unreferenced
     /// segments. The previous checkpoint stays intact until the new one is durable.
     ///
-    /// Pass the result to [`Store::placed`] before the next checkpoint, or that checkpoint will
-    /// write the same records again.
+    /// Pass the result to [`Store::install_checkpoint`] before the next checkpoint, or that
+    /// checkpoint will write the same records again.
     pub fn write(
         &self,
         fs: &dyn FileSystem,

@@ -183,7 +183,7 @@ impl ClusterMetadata {
         *self = Self::from_parts(membership, v2);
     }
 
-    /// Like [`Self::refound`], but keeps the v2 keys, users and roles.
+    /// Like [`Self::restore`], but keeps the v2 keys, users and roles.
     pub(crate) fn restore_with_v2(&mut self, members: Vec<Member>) {
         let mut v2 = self.v2.clone();
         self.restore(members);

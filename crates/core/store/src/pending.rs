@@ -127,7 +127,7 @@ impl PendingReply {
         self.build_within(&mut budget).map(Option::unwrap_or_default)
     }
 
-    /// Builds the response, or returns `None` if that would exceed `bound`.
+    /// Builds the response, or returns `None` if that would exceed `budget`.
     pub fn build_within(&self, budget: &mut ReadBudget) -> Result<Option<EntryReply>, Error> {
         let (pending, stored) = match &self.0 {
             ApplyOutput::Nothing => return Ok(Some(EntryReply::None)),

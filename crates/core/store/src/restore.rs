@@ -23,7 +23,7 @@ impl Store {
         self
     }
 
-    /// Like [`Self::refound`], but also keeps the v2 keys, users and roles.
+    /// Like [`Self::into_new_cluster`], but also keeps the v2 keys, users and roles.
     #[must_use]
     pub fn into_new_cluster_with_v2(mut self, members: Vec<Member>) -> Self {
         self.restart_log(members.len());

@@ -4,8 +4,8 @@
 //! produces a store in which every record is readable. It never guesses a value.
 //! `quoin_node::salvage` chooses the files to start from.
 //!
-//! Invariant: unless [`Report::losses`] states otherwise, every key that is not in [`Report::keys`]
-//! has the same state as on the member.
+//! Invariant: unless [`SalvageReport::losses`] states otherwise, every key that is not in
+//! [`SalvageReport::keys`] has the same state as on the member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -102,7 +102,7 @@ impl Applied {
         Self { request_id, result, conf_change: None, lease_change: None, is_v2: false }
     }
 
-    /// Builds the response; see [`PendingReply::make`].
+    /// Builds the response; see [`PendingReply::build`].
     pub fn reply(&self) -> Result<EntryReply, Error> {
         self.result.as_ref().map_err(|error| *error)?.build()
     }
@@ -330,7 +330,7 @@ impl Store {
     }
 
     /// Returns the size in bytes of the records that exist only in memory. They cannot be evicted
-    /// until a checkpoint is written and [installed](Self::placed).
+    /// until a checkpoint is written and [installed](Self::install_checkpoint).
     pub fn unflushed_bytes(&self) -> usize {
         self.kv.history.unflushed_bytes()
     }
@@ -369,8 +369,8 @@ impl Store {
         self.kv.history.is_installing()
     }
 
-    /// Continues the installation started by [`Self::placed`] for up to `chunks` chunks of about
-    /// 1,000 records each. Returns `true` if work remains. Has no effect on read results.
+    /// Continues the installation started by [`Self::install_checkpoint`] for up to `chunks` chunks
+    /// of about 1,000 records each. Returns `true` if work remains. Has no effect on read results.
     pub fn continue_install(&mut self, chunks: usize) -> bool {
         self.kv.history.install(chunks)
     }

@@ -116,7 +116,7 @@ impl View {
         self.reader().range(request).map_err(KvError::into_error)
     }
 
-    /// Executes a range request, or returns `None` if that would exceed `bound`.
+    /// Executes a range request, or returns `None` if that would exceed `budget`.
     pub fn range_within(
         &self,
         request: &RangeRequest,
@@ -125,7 +125,7 @@ impl View {
         none_if_over_budget(self.reader().range_within(request, budget))
     }
 
-    /// Executes a range request, or returns `None` if selecting its keys would exceed `bound`.
+    /// Executes a range request, or returns `None` if selecting its keys would exceed `budget`.
     /// Returns only the selected keys if their values exceed the byte budget, or if there are so
     /// many that the records are better sent without decoding.
     pub fn range_or_selected(
@@ -139,7 +139,7 @@ impl View {
 
     /// Returns the first page of an unsorted, unfiltered range: as many keys as fit in `bytes_max`
     /// bytes, but at least one. Does not set `count`. Returns `None` if the read would exceed
-    /// `bound`.
+    /// `budget`.
     pub fn range_page_within(
         &self,
         request: &RangeRequest,
@@ -165,7 +165,7 @@ impl View {
     }
 
     /// Executes a read-only transaction and returns its response and number of reads, or `None` if
-    /// it would exceed `bound`.
+    /// it would exceed `budget`.
     pub fn txn_within(
         &self,
         request: &TxnRequest,

@@ -42,7 +42,8 @@
 //! (`mark.rs`). It helps to distinguish corruption from a torn write. etcd ignores the file, and
 //! deleting it is safe.
 //!
-//! This crate starts no threads. The caller runs [`SpareJob`] and [`Released`] in the background.
+//! This crate starts no threads. The caller runs [`SpareJob`] and [`ReleasedSegments`] in the
+//! background.
 
 use std::path::PathBuf;
 

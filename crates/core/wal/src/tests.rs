@@ -1,5 +1,5 @@
 //! Tests of the log as a whole. `model` defines the expected contents, and `trace` compares the log
-//! with it on random histories. `crash` injects a crash at each operation, `damage` flips bits,
+//! with it on random histories. `crash` injects a crash at each operation, `corruption` flips bits,
 //! `etcd` uses segments written by etcd, and `single` has individual scenarios.
 
 mod corruption;

@@ -206,7 +206,8 @@ impl Wal {
             if released.0.len() < RELEASED_MAX {
                 released.0.extend(self.fs.open(&path, OpenMode::Read).ok());
             }
-            // Not wrapped in `attempt`: a failed removal wastes space, but the log stays usable.
+            // Not wrapped in `poison_on_error`: a failed removal wastes space, but the log stays
+            // usable.
             self.fs.remove(&path).context("remove", &path)?;
             self.segments.remove(0);
         }

@@ -86,7 +86,7 @@ pub(crate) fn put_varint(buffer: &mut Vec<u8>, number: u64) {
     varint::write(number, |byte| buffer.push(byte));
 }
 
-/// Returns how many bytes [`put_number`] writes.
+/// Returns how many bytes [`put_varint`] writes.
 pub(crate) fn varint_len(number: u64) -> usize {
     // `| 1` makes zero take one byte.
     let bits = 64 - (number | 1).leading_zeros() as usize;

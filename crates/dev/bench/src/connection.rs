@@ -80,7 +80,7 @@ impl LoadConnection {
         }
     }
 
-    /// Processes bytes read from the socket and appends completed calls to `answers`.
+    /// Processes bytes read from the socket and appends completed calls to `completions`.
     pub(crate) fn receive(
         &mut self,
         bytes: &[u8],

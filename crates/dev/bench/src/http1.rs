@@ -105,7 +105,7 @@ impl Connection {
         self.call = Some(Call { started_ns: now_ns, status: 0, bytes: 0 });
     }
 
-    /// Processes bytes read from the socket and appends completed calls to `answers`.
+    /// Processes bytes read from the socket and appends completed calls to `completions`.
     pub fn receive(
         &mut self,
         bytes: &[u8],

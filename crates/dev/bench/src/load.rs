@@ -2,8 +2,8 @@
 //! number of calls in flight.
 //!
 //! A run is limited by request count or by time, and aborts if no response arrives for
-//! [`STALL_LIMIT`]. Failed connections are not reopened: their calls count as lost, and the report
-//! gives the reason.
+//! [`STALL_TIMEOUT`]. Failed connections are not reopened: their calls count as lost, and the
+//! report gives the reason.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -326,7 +326,8 @@ impl LoadDriver {
         while !client.is_lost && !client.connection.output().is_empty() {
             match client.socket.write(client.connection.output()) {
                 Ok(0) => {
-                    return self.fail_connection(index, "the socket accepted zero bytes".to_owned());
+                    return self
+                        .fail_connection(index, "the socket accepted zero bytes".to_owned());
                 }
                 Ok(count) => client.connection.advance_output(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,

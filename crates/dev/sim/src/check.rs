@@ -7,7 +7,7 @@
 //! - `leases`: leases expire on time.
 //! - `watches`: watchers miss no events.
 //!
-//! Client responses are checked by `history`, and independently by `orders`.
+//! Client responses are checked by `history`, and independently by `linearizability`.
 
 pub(crate) mod agreement;
 pub(crate) mod leases;
@@ -40,7 +40,7 @@ impl From<String> for Violation {
 /// The result of a step that checks invariants.
 pub(crate) type CheckResult = Result<(), Violation>;
 
-/// Returns a violation with the message from `what` unless `holds` is true.
+/// Returns a violation with the message from `message` unless `condition` is true.
 pub(crate) fn ensure(condition: bool, message: impl FnOnce() -> String) -> CheckResult {
     if condition { Ok(()) } else { Err(message().into()) }
 }

@@ -249,7 +249,7 @@ impl Coverage {
         self.counts[point as usize] += 1;
     }
 
-    /// Returns how many times `mark` was hit.
+    /// Returns how many times `point` was hit.
     #[must_use]
     pub fn count(&self, point: Mark) -> u64 {
         self.counts[point as usize]

@@ -1,6 +1,6 @@
 //! Checks client requests and responses for linearizability against the committed log.
 //!
-//! The log gives the order in which writes took effect, so no search is needed. The [`Model`]
+//! The log gives the order in which writes took effect, so no search is needed. The [`KvModel`]
 //! executes each entry as soon as it is committed, and every response is compared with the model:
 //!
 //! - An acknowledged write is in the log exactly once, has the model's result, and follows every

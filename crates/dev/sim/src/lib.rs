@@ -8,10 +8,10 @@
 //!
 //! In reading order:
 //! - [`plan`]: the parameters drawn from a seed.
-//! - [`simulation`]: the event loop, built on `happening`, `member`, `network` and `workload`.
+//! - [`simulation`]: the event loop, built on `event`, `member`, `network` and `workload`.
 //! - `history` and `model`: linearizability of client responses.
 //! - [`check`]: Raft safety, durability and state equality.
-//! - [`coverage`], [`suite`] and [`minimise`]: counting what runs reach, running many seeds, and
+//! - [`coverage`], [`suite`] and [`minimize`]: counting what runs reach, running many seeds, and
 //!   shrinking a failure.
 //! - [`Sabotage`]: planted bugs, which prove that the checks can fail.
 //! - `operator`: a second kind of run, in which the faults are operator actions.

@@ -39,8 +39,8 @@ impl Network {
         Self { rng, plan, members, links: vec![Link::default(); members * members] }
     }
 
-    /// Decides whether and when a message sent at `now` arrives. `may_repeat` is false for messages
-    /// that rely on real connections never duplicating data.
+    /// Decides whether and when a message sent at `now` arrives. `may_duplicate` is false for
+    /// messages that rely on real connections never duplicating data.
     pub(crate) fn send(
         &mut self,
         from: usize,

@@ -3,16 +3,16 @@
 //! This file has the state and the event loop. The submodules, in reading order:
 //! - `consensus`: a member's consensus thread.
 //! - `storage`: a member's log thread, checkpoints, crashes and recovery.
-//! - `post`: Raft messages and snapshot transfers.
+//! - `transport`: Raft messages and snapshot transfers.
 //! - `clients`: client requests and the checks on their responses.
 //! - `effects`: checks that apply reads no stored values to build replies.
-//! - `misfortune`: fault scheduling and injection.
+//! - `faults`: fault scheduling and injection.
 //! - `forgery`: messages that no quoin member would send.
 //! - `hung`: checks that a leader with a hung disk steps down.
 //! - `membership`: membership changes.
-//! - `treadmill`: checks that a follower is not sent one snapshot after another.
+//! - `snapshot_loop`: checks that a follower is not sent one snapshot after another.
 //! - `misdirected`: disk writes that land in the wrong place.
-//! - `ending`: the final phase, in which faults stop and the cluster must recover.
+//! - `healing`: the final phase, in which faults stop and the cluster must recover.
 //!
 //! Invariants:
 //! - A seed and a plan determine every event of a run.

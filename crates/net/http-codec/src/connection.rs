@@ -6,10 +6,10 @@
 //! - Every reported request finishes with exactly one of: its response, a reset by the server, or
 //!   an [`Event::Reset`].
 //! - Request data that the application has not consumed is bounded by the connection window.
-//! - Buffered output is bounded by [`Limits::output_bytes`], plus one frame, plus the replies to
-//!   the frames of one read.
-//! - Response data blocked on flow control is bounded by [`Limits::waiting_bytes`], not counting
-//!   buffers that many streams share.
+//! - Buffered output is bounded by [`Http2Limits::output_bytes`], plus one frame, plus the replies
+//!   to the frames of one read.
+//! - Response data blocked on flow control is bounded by [`Http2Limits::waiting_bytes`], not
+//!   counting buffers that many streams share.
 //! - No frame is sent after a connection error.
 
 mod control;

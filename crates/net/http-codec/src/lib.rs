@@ -7,10 +7,10 @@
 //! - [`frame`]: the wire format.
 //! - [`hpack`]: header compression.
 //! - [`head`]: request header validation.
-//! - [`connection`]: the connection state machine (`receive`, `control`, `send`, `whole`).
+//! - [`connection`]: the connection state machine (`receive`, `control`, `send`, `unary`).
 //! - `streams`: per-stream state and flow control.
 //! - [`bounds`] and `keep_alive`: resource and rate limits on the client.
-//! - [`Output`]: the output buffer.
+//! - [`OutputBuffer`]: the output buffer.
 //! - [`error`]: error codes.
 
 pub mod bounds;

@@ -135,7 +135,7 @@ impl StreamTable {
         self.remember(id, InactiveState::Reset);
     }
 
-    /// Removes an open stream and records `past` as its final state.
+    /// Removes an open stream and records `inactive_state` as its final state.
     pub(crate) fn close(
         &mut self,
         id: u32,

@@ -2,7 +2,8 @@
 //!
 //! Handshakes run on the same event loop as established connections, so their cost is limited:
 //! - A client that sends nothing holds only its socket.
-//! - Each handshake has a timeout, and the number of concurrent handshakes is bounded (`places`).
+//! - Each handshake has a timeout, and the number of concurrent handshakes is bounded
+//!   (`handshake_limit`).
 //! - Signing can take a millisecond, so each event loop signs for one client per scheduler round.
 //!   Other tasks run in between, however many clients connect at once.
 

@@ -3,9 +3,9 @@
 //!
 //! In reading order:
 //!
-//! - [`Settings`]: the TLS configuration.
+//! - [`TlsOptions`]: the TLS configuration.
 //! - [`Acceptor`] and [`Connector`]: the server and client sides of the handshake.
-//! - [`Stream`]: a connection with or without TLS.
+//! - [`MaybeTlsStream`]: a connection with or without TLS.
 //! - [`Socket`] and [`BoundSocket`]: the underlying TCP and Unix sockets.
 //! - [`self_signed()`]: automatically generated certificates.
 //!

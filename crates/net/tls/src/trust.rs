@@ -12,7 +12,8 @@
 //! | with name constraints or policies | checked by `constraints` and `policies` |
 //! | CA that is expired, may not sign, or has another key usage | its signatures are rejected |
 //!
-//! See `clients` for name allowlists and revocation, and `servers` for host name checks.
+//! See `client_verifier` for name allowlists and revocation, and `server_verifier` for host name
+//! checks.
 
 use std::fmt;
 
@@ -73,7 +74,7 @@ impl TrustStore {
         &self.anchors
     }
 
-    /// Verifies the leaf `shown`, with the intermediates `others`, for `purpose` at time `now`.
+    /// Verifies the leaf `leaf_der`, with the intermediates `others`, for `purpose` at time `now`.
     pub(crate) fn check(
         &self,
         leaf_der: &CertificateDer<'_>,

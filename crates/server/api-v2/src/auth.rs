@@ -4,7 +4,7 @@
 //! as in etcd, so etcd and quoin members stay consistent. Every check reads this member's view and
 //! counts as a read in the statistics, as in etcd.
 //!
-//! Passwords are hashed with bcrypt on blocking threads, [`HASHES_AT_ONCE`] at a time.
+//! Passwords are hashed with bcrypt on blocking threads, [`CONCURRENT_HASHES_MAX`] at a time.
 
 use std::sync::Arc;
 

@@ -2,14 +2,14 @@
 //!
 //! In reading order:
 //! - `path` and `form` (request parsing), and [`service`](V2) (shared state)
-//! - `keys`, `usual`, `listing` and `watch` (key requests), and `sync` (TTL expiry)
+//! - `keys`, `fast_path`, `listing` and `watch` (key requests), and `sync` (TTL expiry)
 //! - `members`, `stats` and `auth_http` (the other endpoints)
 //! - `guards`, `auth` and `users` (authorization), and `audit`
-//! - `render`, `json`, `answer` and `error` (encoding)
+//! - `render`, `json`, `respond` and `error` (encoding)
 //!
 //! Invariants:
 //! - Statuses, headers and bodies match etcd 3.4, even for malformed requests.
-//! - Handlers propose only through [`V2::carry_out`].
+//! - Handlers propose only through [`V2Service::propose`].
 //!
 //! See `store::v2` for how requests are applied.
 

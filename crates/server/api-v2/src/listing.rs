@@ -16,7 +16,7 @@ use super::error::KeyError;
 use super::render::now_ns;
 use super::service::V2Service;
 use super::{render, respond};
-use quoin_response_budget::{self as large, ResponseBudget};
+use quoin_response_budget::ResponseBudget;
 
 /// Maximum number of large listings in progress.
 pub(super) const CONCURRENT_LISTINGS_MAX: usize = 4;
@@ -99,7 +99,7 @@ impl V2Service {
         let held = self.response_budget.shrink_to(reservation, body.len());
         let mut response = Response::new(Body::new(Full::from(body)));
         response.extensions_mut().insert(held);
-        Ok(large::pace(response))
+        Ok(quoin_response_budget::pace(response))
     }
 }
 

@@ -11,7 +11,7 @@
 //! - A watcher's start index is that of the last event in the hub, and it gets every later event.
 //! - A watcher that lags too far is closed after its queued events, without affecting others.
 //!
-//! Lock order: `board` first, then `inbox` or a watcher's queue. The consensus thread locks only
+//! Lock order: `registry` first, then `inbox` or a watcher's queue. The consensus thread locks only
 //! `inbox`. See `store::V2WatchHub` for the matching.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -5,7 +5,7 @@
 //!  "user":"alice","revision":7,"result":"OK"}
 //! ```
 //!
-//! The thread that serves a request fills in a [`Record`] and appends it to the `queue`. A
+//! The thread that serves a request fills in a [`AuditRecord`] and appends it to the `queue`. A
 //! dedicated thread drains the queue to the file (`writer`). The audit log is process-wide, like
 //! the logger. Callers decide which fields to record.
 //!

@@ -26,8 +26,8 @@ const ESCAPED_BYTES_MAX: usize = 16 << 10;
 /// Initial buffer capacity, enough for most records.
 const INITIAL_CAPACITY: usize = 256;
 
-/// The audit record of an in-flight request. Dropping it without calling [`Record::end`] means that
-/// the client disconnected, and logs the result `Abandoned`.
+/// The audit record of an in-flight request. Dropping it without calling [`AuditRecord::end`] means
+/// that the client disconnected, and logs the result `Abandoned`.
 #[derive(Debug)]
 pub struct AuditRecord {
     queue: &'static AuditQueue,

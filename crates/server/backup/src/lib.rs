@@ -18,8 +18,8 @@
 //! `lineage`, `plan` (resolving a target), `restore`, `omissions`, `verify`, `prune`, `shipper`
 //! (the upload threads).
 //!
-//! The caller provides access to the server ([`Source`]) and sets the membership of a restored
-//! cluster.
+//! The caller provides access to the server ([`BackupSource`]) and sets the membership of a
+//! restored cluster.
 
 mod batch;
 mod clock;

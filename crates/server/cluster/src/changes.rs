@@ -74,7 +74,7 @@ impl std::fmt::Debug for MemberChanges {
 
 impl MemberChanges {
     /// Creates a handler that proposes changes through `member`. Leader-only changes are forwarded
-    /// to the leader and retried for up to `patience`.
+    /// to the leader and retried for up to `forward_timeout`.
     pub fn new(
         member: Arc<NodeHandle>,
         transport: Arc<Transport>,

@@ -6,7 +6,7 @@
 //! | `--corrupt-check-time` | the leader, periodically | at the latest revision | CORRUPT alarm |
 //! | `CompactHashCheck` | the leader, periodically | computed at a compaction | CORRUPT alarm |
 //!
-//! In addition, quoin members continuously compare their state hashes (`states`).
+//! In addition, quoin members continuously compare their state hashes (`state_check`).
 //!
 //! Members that are unreachable, behind or ahead are skipped, because hashes are comparable only
 //! over the same revision range.

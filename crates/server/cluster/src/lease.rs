@@ -31,7 +31,7 @@ pub struct LeaseRouter {
 
 impl LeaseRouter {
     /// Creates a router that forwards requests over `transport` and retries them for up to
-    /// `patience`.
+    /// `retry_timeout`.
     pub fn new(
         member: Arc<NodeHandle>,
         transport: Arc<Transport>,

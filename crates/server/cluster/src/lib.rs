@@ -8,17 +8,17 @@
 //! - `unknown_senders`: messages from senders that are not in the local membership.
 //! - [`PeerVersions`]: the server version of each peer.
 //! - [`publish`]: publishing member attributes and the cluster version.
-//! - [`Leases`]: forwarding lease requests to the leader.
+//! - [`LeaseRouter`]: forwarding lease requests to the leader.
 //! - [`MemberChanges`]: adding, updating, promoting and removing members.
 //! - [`join`]: joining an existing cluster.
 //! - `quorum`: checks that a membership change preserves quorum.
 //! - `promotion`: forwarding learner promotion to the leader.
-//! - `listed`: the member list as JSON.
-//! - [`Comparison`] and `hash_kv`: etcd's corruption checks.
-//! - [`states`]: quoin's cheap, continuous state hash check.
+//! - `member_list`: the member list as JSON.
+//! - [`CorruptionChecker`] and `hash_kv`: etcd's corruption checks.
+//! - [`state_check`]: quoin's cheap, continuous state hash check.
 //! - [`downgrade`]: cluster downgrade.
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
-//! - [`ask`]: one-off HTTP requests to peers.
+//! - [`peer_http`]: one-off HTTP requests to peers.
 
 mod changes;
 mod corruption;

@@ -35,7 +35,7 @@ impl PeerResponse {
     }
 }
 
-/// Sets a response header to `id` in hex, the format that [`Answer::names`] checks.
+/// Sets a response header to `id` in hex, the format that [`PeerResponse::has_id`] checks.
 pub(crate) fn set_id(response: &mut Response<String>, header: HeaderName, id: u64) {
     if let Ok(value) = HeaderValue::from_str(&format!("{id:x}")) {
         response.headers_mut().insert(header, value);
@@ -128,7 +128,8 @@ pub(crate) mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// Starts a server that replies to `questions` requests with `response`, and returns its URL.
+    /// Starts a server that replies to `request_count` requests with `response`, and returns its
+    /// URL.
     pub(crate) async fn serve(response: &Response<String>, request_count: usize) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

@@ -109,7 +109,7 @@ impl PeerVersions {
     }
 
     /// Polls the peers for a request that is blocked on a peer of unknown version. Polls run one at
-    /// a time, at least [`ASK_AGAIN`] apart.
+    /// a time, at least [`REPOLL_DELAY`] apart.
     async fn poll_throttled(&self) {
         let _guard = self.poll_lock.lock().await;
         let is_version_unknown = || self.last_known().values().any(Option::is_none);

@@ -72,7 +72,7 @@ impl Peers {
     /// Creates the adapter for a member whose data directory is `dir`. Messages are dropped until
     /// [`Self::connect`] is called.
     ///
-    /// `contacts` are the peer URLs that the operator configured, and `dialer` connects to them.
+    /// `seed_urls` are the peer URLs that the operator configured, and `dialer` connects to them.
     pub fn new(
         member: Arc<NodeHandle>,
         fs: Arc<dyn FileSystem>,

@@ -146,8 +146,8 @@ pub(crate) fn without_beta(path: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// Serves a v2 key request on the fast path; see [`Usual`]. Returns `None`, with no side effects,
-/// if the request does not qualify.
+/// Serves a v2 key request on the fast path; see [`FastPathResponse`]. Returns `None`, with no side
+/// effects, if the request does not qualify.
 pub(crate) async fn try_v2_fast_path(
     v2: &V2Service,
     services: &Services,

@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //! - A connection stays on one thread for its whole lifetime.
-//! - The configuration bounds the streams per connection and the bytes per request. `places` bounds
-//!   the number of connections and RPCs, and `grpc::unfinished` bounds the bytes of partially
+//! - The configuration bounds the streams per connection and the bytes per request. `limits` bounds
+//!   the number of connections and RPCs, and `grpc::partial_requests` bounds the bytes of partially
 //!   received requests.
 
 mod client_socket;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use quoin_critical_task::{self as vital, AbortOnPanic};
+use quoin_critical_task::AbortOnPanic;
 use quoin_log as log;
 use quoin_runtime::ResponseQueue;
 use quoin_tls::{Acceptor, DetachedSocket, MaybeTlsStream};
@@ -204,10 +204,10 @@ async fn run_network_thread(
     let mut routers = BTreeMap::new();
     let mut connections = tokio::task::JoinSet::new();
     let mut stop = stopped.clone();
-    vital::spawn(Arc::clone(&router.services.watch).run(stopped.clone()));
+    quoin_critical_task::spawn(Arc::clone(&router.services.watch).run(stopped.clone()));
     // Install the queue before serving any request, so that completion callbacks run on this thread
     // instead of the consensus thread.
-    vital::spawn(ResponseQueue::install_for_current_thread().run());
+    quoin_critical_task::spawn(ResponseQueue::install_for_current_thread().run());
     loop {
         let next = tokio::select! {
             next = assigned.recv() => next,

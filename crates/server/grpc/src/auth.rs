@@ -182,7 +182,7 @@ async fn hash(services: &Arc<Services>, caller: &Caller, password: &str) -> Repl
         view.access(&services.user_of(caller, view.auth())?).check_root()
     };
     if check().is_err() {
-        // Charge the rate limit here, because a rejected request never reaches `ask`.
+        // Charge the rate limit here, because a rejected request never reaches `propose_as`.
         services.allow_user(caller)?;
         // This member may not have applied the caller's latest permissions yet.
         services.member.linearize().await?;

@@ -20,7 +20,6 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
 use quoin_metrics::{CallMetrics, ReceivedCounter};
-use quoin_response_budget as large;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -142,7 +141,10 @@ where
         let handled =
             with_timeout(timeout, handled).await.map_err(|_| deadline_error(may_commit).into());
         let response = handled.flatten().unwrap_or_else(Status::into_http);
-        large::pace(compression::deflate(encoding, rpc_metrics::count(counted, response)))
+        quoin_response_budget::pace(compression::deflate(
+            encoding,
+            rpc_metrics::count(counted, response),
+        ))
     })
 }
 
@@ -219,7 +221,7 @@ where
 pub async fn finish(services: Arc<Services>, next: KvStep, rpc: CallMetrics) -> Response<Body> {
     let encoded = async { pipeline::finish(&services, next).await?.encode().await };
     let response = encoded.await.map_or_else(Status::into_http, EncodedResponse::into_http);
-    large::pace(rpc_metrics::count(Some(rpc), response))
+    quoin_response_budget::pace(rpc_metrics::count(Some(rpc), response))
 }
 
 /// Reads the body to its end and returns the first message, without its prefix. Discards any

@@ -9,7 +9,7 @@
 //! - A response may be large, so it is compressed [`SLICE_BYTES`] at a time, and the thread serves
 //!   its other connections in between.
 //!
-//! See `messages` for the size limit on the wire, and `counted` for response metrics.
+//! See `messages` for the size limit on the wire, and `rpc_metrics` for response metrics.
 
 use std::io::{ErrorKind, Read, Write as _};
 use std::pin::Pin;
@@ -232,7 +232,7 @@ impl Default for DeflateState {
 }
 
 impl DeflateState {
-    /// Moves prefix bytes out of `arrived`. Returns whether the prefix is complete.
+    /// Moves prefix bytes out of `input`. Returns whether the prefix is complete.
     fn take_prefix(&mut self, input: &mut Bytes) -> bool {
         let wanted = (PREFIX_BYTES - self.prefix.len()).min(input.len());
         if wanted > 0 {
@@ -244,7 +244,7 @@ impl DeflateState {
         self.prefix.len() == PREFIX_BYTES
     }
 
-    /// Compresses up to `SLICE_BYTES` of `arrived`. Returns the compressed message once it is
+    /// Compresses up to `SLICE_BYTES` of `input`. Returns the compressed message once it is
     /// complete.
     fn step(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, Status> {
         let length = self.remaining.min(input.len()).min(SLICE_BYTES);

@@ -2,10 +2,10 @@
 //!
 //! Encoding a response of hundreds of MiB would block all other clients of the network thread for
 //! seconds. A large response is therefore encoded on a worker thread, into one exactly sized
-//! buffer, and its values are freed as they are written (`parts`).
+//! buffer, and its values are freed as they are written (`incremental`).
 //!
-//! Invariant: a large response holds its budget reservation (`quoin_response_budget`) during encoding, even
-//! if the client has disconnected, and until it has been sent.
+//! Invariant: a large response holds its budget reservation (`quoin_response_budget`) during
+//! encoding, even if the client has disconnected, and until it has been sent.
 
 use std::future::Future;
 use std::task::{Poll, ready};

@@ -9,13 +9,13 @@
 //! - The KV pipeline, which is the hot path: `keys`.
 //! - Services: `kv`, `lease`, `cluster`, `maintenance`, `auth`, `health`, `watch`, and `inspect` (a
 //!   quoin extension).
-//! - Locks and elections: `lock` and `election`, built on `claim` and `own_client`.
+//! - Locks and elections: `lock` and `election`, built on `ownership` and `local_client`.
 //! - Protocol handling common to all RPCs: `call`.
-//! - Reading requests: `messages`, `requests`, `unfinished`.
-//! - Compression and response encoding: `encoding`, `encoded`.
-//! - Metrics and logs: `counted`, `stats`, `slow`, `audit`.
+//! - Reading requests: `messages`, `requests`, `partial_requests`.
+//! - Compression and response encoding: `compression`, `encoded`.
+//! - Metrics and logs: `rpc_metrics`, `stats`, `slow_reads`, `audit`.
 //! - The storage quota and per-user or per-prefix limits: `quota`, `limits`.
-//! - Yielding to other connections: `turn`.
+//! - Yielding to other connections: `yielding`.
 //!
 //! See the server crate for connections, HTTP streams and the JSON gateway.
 

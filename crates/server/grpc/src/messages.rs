@@ -3,7 +3,7 @@
 //! Status codes and messages match grpc-go's, because clients compare them.
 //!
 //! Invariant: memory is allocated for bytes that have arrived, never for the declared length.
-//! `unfinished` bounds the memory held by incomplete requests.
+//! `partial_requests` bounds the memory held by incomplete requests.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ pub(crate) struct MessageFramer<B> {
     encoding: Encoding,
     /// Received chunks that have not been yielded yet.
     buffered: VecDeque<Bytes>,
-    /// The number of leading chunks in `held` that belong to complete messages.
+    /// The number of leading chunks in `buffered` that belong to complete messages.
     complete: usize,
     /// The part of the next message's prefix that has arrived.
     prefix: [u8; PREFIX_BYTES],

@@ -3,7 +3,7 @@
 //!
 //! Values are never logged. Keys and operation lists are truncated.
 //!
-//! See `slow` for the separate warning about slow reads.
+//! See `slow_reads` for the separate warning about slow reads.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -62,7 +62,7 @@ impl SlowRpcSampler {
 pub(super) struct RpcStats {
     started: Instant,
     remote: Option<SocketAddr>,
-    /// The audit record of a KV RPC. [`Stats::end_keys`] finishes it if it is still open.
+    /// The audit record of a KV RPC. [`RpcStats::end_kv`] finishes it if it is still open.
     pub(super) audit: RpcAudit,
     /// The limits that the response is charged to.
     pub(super) allowance: Allowance,

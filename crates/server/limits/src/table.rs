@@ -27,8 +27,8 @@ pub struct LimitTable {
     prefix_lengths: BTreeSet<usize>,
 }
 
-/// One request's demands on its accounts. The caller calls [`Permit::charge`], then
-/// [`Permit::reserve`]. Dropping the permit settles it if the caller has not.
+/// One request's demands on its accounts. The caller calls [`LimitPermit::charge`], then
+/// [`LimitPermit::reserve`]. Dropping the permit settles it if the caller has not.
 #[derive(Debug, Default)]
 pub struct LimitPermit {
     demands: Vec<(Arc<Account>, Demand)>,

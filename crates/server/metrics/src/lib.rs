@@ -227,7 +227,7 @@ pub struct HealthCheckCounts {
 }
 
 impl HttpMetrics {
-    /// Records the result of one `check` of the health endpoint `question`, such as `readyz`.
+    /// Records the result of one `check` of the health endpoint `endpoint`, such as `readyz`.
     pub fn checked(&self, endpoint: &'static str, check: &'static str, is_healthy: bool) {
         let mut checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
         let checked = checks.entry((endpoint, check)).or_default();

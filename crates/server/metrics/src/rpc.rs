@@ -128,8 +128,8 @@ fn labels(method: Rpc) -> [(&'static str, &'static str); 3] {
     [("grpc_method", method.name()), ("grpc_service", method.service()), ("grpc_type", kind)]
 }
 
-/// Tracks a unary call with a fully buffered request and response. Unlike `Call`, it holds no
-/// `Arc`, because there may be hundreds of thousands of these calls per second.
+/// Tracks a unary call with a fully buffered request and response. Unlike `CallMetrics`, it holds
+/// no `Arc`, because there may be hundreds of thousands of these calls per second.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
 pub struct UnaryCallMetrics {
@@ -192,7 +192,7 @@ impl CallMetrics {
         Some(Self { metrics: Arc::clone(metrics), method, started_at, is_finished: false })
     }
 
-    /// Converts a `WholeCall` whose response turns out to be sent in several parts.
+    /// Converts a `UnaryCallMetrics` whose response turns out to be sent in several parts.
     pub fn from_unary(metrics: &Arc<Metrics>, call: UnaryCallMetrics) -> Self {
         let UnaryCallMetrics { method, started_at } = call;
         Self { metrics: Arc::clone(metrics), method, started_at, is_finished: false }

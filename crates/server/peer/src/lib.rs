@@ -15,7 +15,7 @@
 //! 4. `writer` and `reader` (the two sides of a stream), `pipeline` (messages by POST),
 //!    `snapshot::sender`, `lease::client`, `probe`;
 //! 5. `routes` (one peer), `transport` (all peers);
-//! 6. `answer`, `lease::server`, `handler` and `listen` (the server side), `early` (a placeholder
+//! 6. `response`, `lease::server`, `handler` and `listen` (the server side), `early` (a placeholder
 //!    server during startup).
 //!
 //! Invariants:

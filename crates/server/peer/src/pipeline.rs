@@ -9,7 +9,6 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use prost::Message as _;
 use quoin_api::raftpb::Message;
-use quoin_critical_task as vital;
 use quoin_log::record;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -36,7 +35,7 @@ impl Pipeline {
         let messages = Arc::new(Mutex::new(messages));
         for _ in 0..limits::PIPELINE_WORKERS {
             let worker = work(Arc::clone(link), Arc::clone(&messages));
-            tasks.spawn_on(vital::guarded(worker), &link.shared.runtime);
+            tasks.spawn_on(quoin_critical_task::guarded(worker), &link.shared.runtime);
         }
         Self { queue }
     }

@@ -9,7 +9,6 @@
 use std::sync::{Arc, Mutex};
 
 use quoin_api::raftpb::Message;
-use quoin_critical_task as vital;
 use quoin_log::record;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -58,9 +57,12 @@ impl Routes {
             link.log(started.with("stream-reader-type", kind.name()));
             // Abort the process if one of these tasks panics. Otherwise the peer would just appear
             // silent forever.
-            tasks.spawn_on(vital::guarded(reader::run(Arc::clone(&link), kind)), runtime);
+            tasks.spawn_on(
+                quoin_critical_task::guarded(reader::run(Arc::clone(&link), kind)),
+                runtime,
+            );
         }
-        tasks.spawn_on(vital::guarded(probe::run(Arc::clone(&link))), runtime);
+        tasks.spawn_on(quoin_critical_task::guarded(probe::run(Arc::clone(&link))), runtime);
         let snapshots = Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT));
         link.log_peer(record!(Info, "started remote peer"));
         let (lease_forwarder, tasks) = (LeaseForwarder::new(), Mutex::new(tasks));

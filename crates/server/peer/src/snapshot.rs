@@ -60,7 +60,7 @@ pub(super) enum HeaderError {
 
 impl SnapshotBody {
     /// Reads the Raft message that precedes the database. The message can be large, so this fails
-    /// as soon as its first bytes name a sender for which `is_stranger` is true.
+    /// as soon as its first bytes name a sender for which `is_unknown_sender` is true.
     pub(super) async fn open(
         mut rest: Incoming,
         is_unknown_sender: impl Fn(u64) -> bool,

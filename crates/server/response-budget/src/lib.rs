@@ -4,7 +4,7 @@
 //! network thread within the [`INLINE`] bound, which all parts of a request share. A read that
 //! exceeds the bound is large:
 //!
-//! 1. A worker thread computes the response's size. A response above [`ANSWER_BYTES_MAX`] is
+//! 1. A worker thread computes the response's size. A response above [`RESPONSE_BYTES_MAX`] is
 //!    rejected before any value is read.
 //! 2. The read waits until the budget can hold the whole response. A response larger than the
 //!    budget takes all of it, and so runs alone.

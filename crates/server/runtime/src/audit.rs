@@ -2,7 +2,7 @@
 //!
 //! - If the client disconnects, its record stays open until the entry is applied or times out.
 //! - If the proposal times out, the record is written with `"outcome":"unknown"` and the proposal
-//!   ID. An `Outcome` record with the same ID follows if the entry is applied later.
+//!   ID. An `ProposalOutcome` record with the same ID follows if the entry is applied later.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -84,7 +84,7 @@ pub(crate) fn is_unknown(completion: &Result<Applied, RequestFailure>) -> bool {
     }
 }
 
-/// Returns a waiter that writes the `Outcome` record of a proposal that has timed out.
+/// Returns a waiter that writes the `ProposalOutcome` record of a proposal that has timed out.
 pub(crate) fn late_waiter(proposal_id: u64) -> Waiter<Applied> {
     Waiter::new(move |completion| {
         // If the node drops this waiter, it gets a failure and the outcome stays unknown.

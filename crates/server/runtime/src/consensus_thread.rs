@@ -2,7 +2,7 @@
 //!
 //! The thread has two sources of work: the input channel (`inputs`) and the client request queue
 //! (`requests`). It blocks only on the channel. Before blocking, it marks itself as asleep in the
-//! request queue, so that the next client sends `Queued::Wake` on the channel.
+//! request queue, so that the next client sends `QueuedInput::Wake` on the channel.
 //!
 //! Each loop iteration drains both sources, ticks if a tick is due, and then runs turns until the
 //! node is idle. A turn is one pass that takes Raft's `Ready` and applies committed entries.
@@ -97,7 +97,7 @@ pub struct NodeThreads {
 }
 
 impl NodeThreads {
-    /// Waits for both threads to exit. Send [`Queued::Stop`] first.
+    /// Waits for both threads to exit. Send [`QueuedInput::Stop`] first.
     pub fn join(self) {
         // A panic on either thread has already aborted the process.
         self.consensus.join().expect("the consensus thread does not unwind");
@@ -203,7 +203,7 @@ struct ConsensusThread {
     is_replaying: bool,
     /// The last log index at startup.
     startup_last_index: u64,
-    /// The speedup factor for background writes; see [`Pace`].
+    /// The speedup factor for background writes; see [`BackgroundThrottle`].
     backlog_factor: Arc<AtomicU64>,
 }
 
@@ -219,7 +219,7 @@ impl ConsensusThread {
         loop {
             let wants_turn = self.node.wants_turn();
             // Drain the request queue and mark this thread as asleep in one locked step. A request
-            // that arrives after this sends `Queued::Wake`, so the wait below cannot miss it.
+            // that arrives after this sends `QueuedInput::Wake`, so the wait below cannot miss it.
             let has_requests = self.take_requests(!wants_turn);
             let wait = match wants_turn || has_requests {
                 true => Duration::ZERO,
@@ -248,7 +248,7 @@ impl ConsensusThread {
     }
 
     /// Drains the client request queue into the node. Returns false if there was no work. If
-    /// `sleeps` is set and the queue was empty, the next request wakes this thread.
+    /// `will_sleep` is set and the queue was empty, the next request wakes this thread.
     fn take_requests(&mut self, will_sleep: bool) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
         // Returned tickets matter only to queued writes, so otherwise they cause no wakeup.
@@ -266,7 +266,7 @@ impl ConsensusThread {
     }
 
     /// Handles `first` and any further queued inputs, up to `INPUTS_PER_TURN`. Returns true on
-    /// `Queued::Stop`.
+    /// `QueuedInput::Stop`.
     fn handle_inputs(&mut self, first: QueuedInput) -> bool {
         let mut first = Some(first);
         for _ in 0..INPUTS_PER_TURN {

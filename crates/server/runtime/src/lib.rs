@@ -1,5 +1,5 @@
 //! Runs a node on threads: one for consensus and apply, one for the WAL, and short-lived ones for
-//! background I/O. Network tasks use the node through [`Member`].
+//! background I/O. Network tasks use the node through [`NodeHandle`].
 //!
 //! ```text
 //! network tasks --inputs--> consensus thread --log work--> log thread
@@ -17,12 +17,13 @@
 //! - A failed WAL write or sync terminates the process before it sends anything more.
 //!
 //! In reading order:
-//! - [`Member`] (propose, confirm reads, load the view) and `proposal` (encoding and metrics)
+//! - [`NodeHandle`] (propose, confirm reads, load the view) and `proposal` (encoding and metrics)
 //! - `requests` and `inputs` (queues to the consensus thread), and `responses` (queues back)
 //! - `consensus_thread`, `admission` (fairness under overload) and `log_thread`
 //! - `peer_network` (the transport interface) and `view_notifier` (wakeups for new views)
-//! - `hashes` (compaction hashes), `hash_turns` (requested hashes), `state_points` (state hashes)
-//! - `background` (throttling) and `damage` (corruption found at run time)
+//! - `hashes` (compaction hashes), `hash_requests` (requested hashes), `state_points` (state
+//!   hashes)
+//! - `background` (throttling) and `corruption` (corruption found at run time)
 //! - `member_log_lines`, `raft_log_lines` and [`audit`] (logging)
 
 mod admission;

@@ -1,8 +1,8 @@
 //! The handle through which network tasks propose writes, confirm reads and load the view.
 //!
-//! All network threads share one [`Member`]. Requests reach the consensus thread through a bounded
-//! queue (`requests`), and responses return to the requesting thread (`responses`). The consensus
-//! thread publishes the view and the Raft status.
+//! All network threads share one [`NodeHandle`]. Requests reach the consensus thread through a
+//! bounded queue (`requests`), and responses return to the requesting thread (`responses`). The
+//! consensus thread publishes the view and the Raft status.
 //!
 //! High-volume operations have two forms: a `*_then` method that takes a callback and needs no
 //! task, and an async method.
@@ -93,7 +93,7 @@ pub struct QueueStats {
 
 /// The Raft status that the consensus thread last published.
 ///
-/// Every RPC reads the rarely changing `standing`, so it is on a different cache line from
+/// Every RPC reads the rarely changing `leadership`, so it is on a different cache line from
 /// `position`, which changes every turn. The fields are independent relaxed atomics: a reader may
 /// see values from two different turns.
 #[derive(Debug, Default)]
@@ -164,9 +164,9 @@ impl NodeHandle {
         self.view.load()
     }
 
-    /// Publishes a new view and wakes the active notifiers. `passed` holds the views from just
-    /// before each compaction since the last call, which watchers need. Only the consensus thread
-    /// calls this.
+    /// Publishes a new view and wakes the active notifiers. `pre_compaction_views` holds the views
+    /// from just before each compaction since the last call, which watchers need. Only the
+    /// consensus thread calls this.
     pub(crate) fn publish_view(&self, pre_compaction_views: Vec<View>, view: View) {
         // Order matters: queue the pre-compaction views, store the view, then notify. A thread that
         // sees the new view must also find the views that precede it.
@@ -316,7 +316,7 @@ impl NodeHandle {
     /// [`EntryReply::Members`](quoin_store::EntryReply::Members).
     ///
     /// # Errors
-    /// Fails immediately if Raft cannot accept the change now; see [`Failure`].
+    /// Fails immediately if Raft cannot accept the change now; see [`RequestFailure`].
     pub async fn change_members(&self, change: &MemberChange) -> Result<Applied, RequestFailure> {
         let id = self.ids.next();
         let (sender, receiver) = oneshot::channel();

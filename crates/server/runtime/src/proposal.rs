@@ -29,7 +29,8 @@ pub struct Proposal {
     pub is_audited: bool,
 }
 
-/// The outcome of a proposal. Call [`Outcome::conclude`] to record its metrics and get the result.
+/// The outcome of a proposal. Call [`ProposalOutcome::finish`] to record its metrics and get the
+/// result.
 #[derive(Debug)]
 #[must_use]
 pub struct ProposalOutcome {

@@ -180,8 +180,8 @@ impl ClientRequestQueue {
         queue.waiting.wants_tickets && queue.claim_wakeup()
     }
 
-    /// Swaps the queue's contents into `taken`, which must be empty. If `sleeps` is set and there
-    /// were no requests, marks the caller as asleep so that the next push wakes it.
+    /// Swaps the queue's contents into `batch`, which must be empty. If `will_sleep` is set and
+    /// there were no requests, marks the caller as asleep so that the next push wakes it.
     pub(crate) fn take(&self, batch: &mut RequestBatch, will_sleep: bool) {
         let mut queue = self.lock();
         std::mem::swap(&mut queue.waiting, batch);
@@ -196,13 +196,13 @@ impl ClientRequestQueue {
         queue.reads_in_flight = queue.reads_in_flight.saturating_sub(count);
     }
 
-    /// Closes the queue. Queued and future requests fail with `Failure::Stopped`.
+    /// Closes the queue. Queued and future requests fail with `RequestFailure::Stopped`.
     pub(crate) fn close(&self) {
         let mut queue = self.lock();
         queue.is_closed = true;
         let waiting = std::mem::take(&mut queue.waiting);
         drop(queue);
-        // Dropping a waiter calls it with `Failure::Stopped`, so do that outside the lock.
+        // Dropping a waiter calls it with `RequestFailure::Stopped`, so do that outside the lock.
         drop(waiting);
     }
 

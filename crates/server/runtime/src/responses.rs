@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - Every waiter is called exactly once. A waiter that is dropped because the member stopped is
-//!   called with [`Failure::Stopped`], on the thread that drops it.
+//!   called with [`RequestFailure::Stopped`], on the thread that drops it.
 //! - The queues are bounded by the limits on pending requests (`requests`, `node`).
 
 use std::cell::RefCell;
@@ -26,7 +26,7 @@ thread_local! {
     static QUEUE: RefCell<Option<Arc<ResponseQueue>>> = const { RefCell::new(None) };
 }
 
-/// A marker type that selects this crate's waiter types for the node's `Clients` trait.
+/// A marker type that selects this crate's waiter types for the node's `ClientWaiters` trait.
 #[derive(Debug)]
 pub enum RuntimeWaiters {}
 
@@ -208,7 +208,7 @@ impl ResponseBatch {
         }
     }
 
-    /// Sends the responses. After delivering its share, each thread calls `give_back` with the
+    /// Sends the responses. After delivering its share, each thread calls `return_tickets` with the
     /// admission tickets of those writes.
     pub(crate) fn send(
         mut self,

@@ -20,7 +20,8 @@ impl StatePoints {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
     }
 
-    /// Adds a state hash, unless its entry was already in the log at startup (up to `last_before`).
+    /// Adds a state hash, unless its entry was already in the log at startup (up to
+    /// `startup_last_index`).
     ///
     /// Replayed entries may hash differently: etcd 3.4 does not advance its applied index for
     /// entries that change no key, so an imported state can be newer than its index. Hashes are

@@ -1,7 +1,7 @@
 //! Schedules automatic compactions.
 //!
-//! Every member samples its own revision, but only the leader proposes a compaction. A [`Schedule`]
-//! has no clock; the caller passes in the elapsed time.
+//! Every member samples its own revision, but only the leader proposes a compaction. A
+//! [`CompactionSchedule`] has no clock; the caller passes in the elapsed time.
 //!
 //! - *periodic* keeps the history that is newer than the retention period. Its interval is the
 //!   retention or one hour, whichever is shorter. It samples the revision ten times per interval
@@ -77,8 +77,8 @@ enum CompactionSchedule {
 #[derive(Debug)]
 struct Periodic {
     retention: Duration,
-    /// Revisions sampled every [`Periodic::pause`], oldest first. Once the window is full, the
-    /// first sample is one retention period old.
+    /// Revisions sampled every [`Periodic::check_interval`], oldest first. Once the window is full,
+    /// the first sample is one retention period old.
     samples: VecDeque<i64>,
     last: i64,
     last_at: Duration,

@@ -10,7 +10,7 @@
 //! equivalent keeps its message and appends its fields: `etcdserver: saved snapshot
 //! (snapshot-index=7)`.
 //!
-//! See `old_lines` for the mapping from records to etcd 3.4 messages.
+//! See `capnslog_table` for the mapping from records to etcd 3.4 messages.
 
 use quoin_gocompat::{GoDuration, quote};
 use time::OffsetDateTime;

@@ -47,7 +47,7 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
 
 /// Parses a command's flags from any position before `--`.
 ///
-/// `Parsed::dash` is the number of positional arguments before `--`. If a positional argument
+/// `ParsedArgs::dash` is the number of positional arguments before `--`. If a positional argument
 /// directly follows a boolean flag, `--` itself remains in the returned arguments.
 ///
 /// # Errors

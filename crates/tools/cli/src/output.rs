@@ -27,7 +27,8 @@ pub fn with(write: impl FnOnce(&mut dyn Write) -> Result<(), Exit>) -> Result<()
         let mut output = BufWriter::new(std::io::stdout().lock());
         let written =
             if output.get_ref().is_terminal() && !ESCAPING_DISABLED.load(Ordering::Relaxed) {
-                // Escape the whole output at once, because a single write may split a UTF-8 character.
+                // Escape the whole output at once, because a single write may split a UTF-8
+                // character.
                 let mut text = Vec::new();
                 let written = write(&mut text);
                 output.write_all(escape_controls(&text).as_bytes())?;

@@ -334,7 +334,7 @@ fn append(whole: &mut pb::RangeResponse, chunk: pb::RangeResponse) {
     }
 }
 
-/// Sleeps for [`PAUSE`] with 10% jitter, so that clients do not retry in lockstep.
+/// Sleeps for [`BACKOFF`] with 10% jitter, so that clients do not retry in lockstep.
 pub(crate) async fn backoff() {
     sleep(BACKOFF * fastrand::u32(900..=1100) / 1000).await;
 }

@@ -4,7 +4,7 @@
 //! connections but does not speak HTTP/2 therefore never becomes ready, and never receives a
 //! request.
 //!
-//! Invariant: an error has [`Untaken`] as its source only if the server did not process the
+//! Invariant: an error has [`Unprocessed`] as its source only if the server did not process the
 //! request. Either the request was never sent, or the server refused the stream.
 //!
 //! See `pool` for endpoint selection and reconnection.
@@ -49,7 +49,7 @@ pub(crate) struct Connection {
 pub(crate) type Driver = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
 impl Connection {
-    /// Connects and waits for the server's HTTP/2 preface. If `greeting_wait` is set, proceeds
+    /// Connects and waits for the server's HTTP/2 preface. If `preface_wait` is set, proceeds
     /// without the preface after that time. The error is a user-facing message.
     pub(crate) async fn dial(
         endpoint: &Endpoint,

@@ -1,8 +1,8 @@
 //! A connection pool with one background task per endpoint and round-robin selection.
 //!
 //! Invariants:
-//! - A lost connection is redialed immediately, or after `SHORTEST_PAUSE` if it was short-lived.
-//! - A failed dial is retried with exponential backoff, up to `LONGEST_PAUSE`.
+//! - A lost connection is redialed immediately, or after `MIN_BACKOFF` if it was short-lived.
+//! - A failed dial is retried with exponential backoff, up to `MAX_BACKOFF`.
 //! - Dropping the pool aborts its tasks.
 //!
 //! See `call` for RPC retries.
@@ -50,7 +50,7 @@ enum State {
 }
 
 impl Pool {
-    /// Starts connecting to all endpoints. If `greeting_wait` is set, a connection becomes ready
+    /// Starts connecting to all endpoints. If `preface_wait` is set, a connection becomes ready
     /// after that time even without the server's HTTP/2 preface.
     pub(crate) fn open(
         endpoints: &[String],

@@ -6,8 +6,8 @@
 //! Invariants:
 //! - After a reconnect, a watch resumes after the last revision that it saw, so no event is missed
 //!   or repeated.
-//! - A watch buffers at most `UPDATES_WAITING` updates. When its buffer is full, the task stops
-//!   reading the stream, so an unread watch stalls the other watches of its `Watcher`.
+//! - A watch buffers at most `UPDATE_QUEUE_CAPACITY` updates. When its buffer is full, the task
+//!   stops reading the stream, so an unread watch stalls the other watches of its `Watcher`.
 //! - A watch terminates exactly once, with an update that carries the error.
 //!
 //! See `table` for the protocol state machine.

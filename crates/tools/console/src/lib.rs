@@ -2,8 +2,8 @@
 //!
 //! The page (`page/`, entry point `main.js`) is an ordinary client of the JSON gateway and of
 //! `/metrics`, so the cluster enforces all permissions. A member only serves the static files
-//! ([`handle`]) and decodes the Kubernetes values that the page sends (`decode`). [`Remote`] serves
-//! the same page locally for a remote cluster.
+//! ([`handle`]) and decodes the Kubernetes values that the page sends (`decode`). [`RemoteConsole`]
+//! serves the same page locally for a remote cluster.
 //!
 //! Invariants:
 //! - No path under `/console/` reads the store, so none requires authentication.

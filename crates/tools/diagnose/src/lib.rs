@@ -1,8 +1,8 @@
 //! Diagnoses problems in a cluster from a set of observations.
 //!
-//! Suggested reading order: [`Observed`] (the input, with the [`Metrics`] of each member), `judge`
-//! (one check for each kind of problem), `order` (sorts causes before effects), [`Diagnosis`]
-//! (output as text, JSON or a bug report bundle).
+//! Suggested reading order: [`Observed`] (the input, with the [`ScrapedMetrics`] of each member),
+//! `checks` (one check for each kind of problem), `order` (sorts causes before effects),
+//! [`Diagnosis`] (output as text, JSON or a bug report bundle).
 //!
 //! Invariants:
 //! - Data that a member did not report never causes a finding.

@@ -1,7 +1,7 @@
 //! The input of a diagnosis: data collected from a cluster over a few seconds.
 //!
 //! All of it goes into the bug report bundle, so it must not contain stored values. Keys appear
-//! only in [`Writes`] and [`Values`], where they can be anonymized.
+//! only in [`WriteStats`] and [`ValueStats`], where they can be anonymized.
 
 use serde::{Serialize, Serializer};
 

@@ -94,7 +94,7 @@ impl Globals {
         let is_watch = invocation.path.last().is_some_and(|last| last.action == Action::Watch);
         let own =
             |name: &str| name == ASK_VARIABLE || (is_watch && WATCH_VARIABLES.contains(&name));
-        // `complete` warns about any other unknown `ETCDCTL_` variable, as a likely typo.
+        // `fill_from_env` warns about any other unknown `ETCDCTL_` variable, as a likely typo.
         let environment = std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(own));
         fill_from_env(&mut flags, &inherited, environment)?;
         if flags.bool("debug") {

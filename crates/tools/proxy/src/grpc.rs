@@ -1,7 +1,7 @@
 //! `etcd grpc-proxy start`: a gRPC proxy that coalesces the RPCs of many clients to a cluster.
 //!
 //! In reading order: `command`, `settings`, `start` (startup), `serve` (connections), `pages`
-//! (metrics and health), `calls` (RPC dispatch), `keys` and `cache` (reads and writes), `watch`,
+//! (metrics and health), `calls` (RPC dispatch), `unary` and `cache` (reads and writes), `watch`,
 //! `broadcasts` and `outbox` (watches), `renewals` (lease keep-alives), `members` (the advertised
 //! member list), `namespace`, `upstream` (the cluster client), `proxy` (shared state).
 //!

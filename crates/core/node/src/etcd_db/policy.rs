@@ -139,8 +139,8 @@ impl RefreshPolicy {
         }
     }
 
-    /// Records a refresh that ran from `began_ms` to `ended_ms` and was busy for `busy_ms` of that
-    /// time.
+    /// Records a refresh that ran from `started_ms` to `finished_ms` and was busy for `busy_ms` of
+    /// that time.
     pub fn refreshed(
         &mut self,
         facts: &RefreshInputs,
@@ -150,7 +150,7 @@ impl RefreshPolicy {
     ) {
         (self.version, self.busy_ms) = (facts.version, busy_ms);
         self.cooldown_until_ms = started_ms + busy_ms * DUTY_DIVISOR;
-        // A change made just after `began_ms` must reach the file within the maximum age, even if
+        // A change made just after `started_ms` must reach the file within the maximum age, even if
         // the next refresh takes twice as long.
         let lead_ms = 2 * (finished_ms - started_ms) + MARGIN_MS;
         self.due_ms = started_ms.saturating_add(self.max_age_ms.saturating_sub(lead_ms));

@@ -32,7 +32,7 @@ pub enum OtherMembers {
     /// Keep the membership recorded in the log.
     Kept,
     /// Remove all other members, as `--force-new-cluster` does. Takes effect only once; see
-    /// `alone`.
+    /// `force_new_cluster`.
     Removed,
 }
 
@@ -40,7 +40,7 @@ pub enum OtherMembers {
 /// update it.
 const PEER_URL: &str = "http://localhost:2380";
 
-/// Returns the path of the marker file that makes startup ignore [`Others::Removed`].
+/// Returns the path of the marker file that makes startup ignore [`OtherMembers::Removed`].
 #[must_use]
 pub fn forced_path(dir: &DataDir) -> PathBuf {
     // The marker is outside the store directory, which a rebuild replaces.
@@ -65,8 +65,8 @@ pub(super) fn is_forced(
 /// Writes the marker file for a forced startup. A new member needs it too, or its next startup
 /// would remove the other members.
 ///
-/// Also deletes the corruption marker at `damage`, if given, because a rebuild is no longer
-/// possible.
+/// Also deletes the corruption marker at `corruption_marker`, if given, because a rebuild is no
+/// longer possible.
 pub(super) fn record(
     fs: &dyn FileSystem,
     dir: &DataDir,

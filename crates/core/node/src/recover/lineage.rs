@@ -1,6 +1,6 @@
 //! Lineage files, which prove that a checkpoint and a WAL belong to the same history.
 //!
-//! `member/store/lineage-<index>` holds a durable WAL [`Position`] at or after the last entry of
+//! `member/store/lineage-<index>` holds a durable WAL [`WalPosition`] at or after the last entry of
 //! `checkpoint-<index>`. A WAL continues the checkpoint only if it passes through that position.
 //! The file is text, with hexadecimal numbers:
 //!

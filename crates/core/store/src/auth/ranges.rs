@@ -90,7 +90,7 @@ impl PermissionRange {
     }
 }
 
-/// The borrowed bounds of a [`Range`].
+/// The borrowed bounds of a [`PermissionRange`].
 type BorrowedRange<'a> = (&'a Bytes, Option<&'a Bytes>);
 
 /// Sorts ranges, and merges those that overlap or touch.

@@ -181,7 +181,7 @@ impl DbImport {
         Ok(self.load(term, cluster))
     }
 
-    /// Like [`Self::into_loaded_with`], but prefers the v2 keys embedded in the file. `found` is
+    /// Like [`Self::into_loaded_with`], but prefers the v2 keys embedded in the file. `replayed` is
     /// derived from JSON, which replaces bytes that are not valid UTF-8.
     ///
     /// # Errors
@@ -219,7 +219,7 @@ impl DbImport {
             self.members(term)
         } else {
             let mut replayed = cluster.membership().as_ref().clone();
-            // The v2 store omits deferred learners, so `found` only has those from the replayed
+            // The v2 store omits deferred learners, so `replayed` only has those from the replayed
             // log.
             if replayed.deferred.is_empty() {
                 replayed.deferred.clone_from(&self.membership.deferred);

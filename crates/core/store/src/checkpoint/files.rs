@@ -83,8 +83,8 @@ pub(super) fn sync(fs: &dyn FileSystem, dir: &Path) -> Result<(), CheckpointErro
     fs.sync_dir(dir).map_err(|source| CheckpointError::Io { path: dir.to_owned(), source })
 }
 
-/// Removes checkpoints older than `newest`, segments that are not in `named`, and temporary files.
-/// Best effort: the next checkpoint retries any failed removal.
+/// Removes checkpoints older than `newest`, segments that are not in `referenced`, and temporary
+/// files. Best effort: the next checkpoint retries any failed removal.
 pub(super) fn remove_old(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -93,7 +93,7 @@ pub(super) fn remove_old(
 ) {
     let Ok(names) = names(fs, dir) else { return };
     // A snapshot from another member may have arrived while this checkpoint was written. Its
-    // segments are not in `named`, so keep all segments until a later checkpoint.
+    // segments are not in `referenced`, so keep all segments until a later checkpoint.
     let is_newer = |name: &String| {
         parse(name).is_some_and(|id| id > newest) || received::parse(name).is_some()
     };

@@ -56,7 +56,8 @@ impl Default for WriteOptions {
     }
 }
 
-/// The result of writing a checkpoint. Pass it to [`Store::placed`](crate::Store::placed).
+/// The result of writing a checkpoint. Pass it to
+/// [`Store::install_checkpoint`](crate::Store::placed).
 pub struct WrittenCheckpoint {
     /// ID of the new checkpoint.
     pub id: CheckpointId,

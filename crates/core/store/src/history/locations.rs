@@ -21,7 +21,7 @@ use crate::revision::Revision;
 pub(super) mod tests;
 
 /// The bit of a stored length that marks a tombstone. Real lengths are smaller; see
-/// [`Location::is_length`].
+/// [`Location::is_valid_length`].
 const TOMBSTONE: u32 = 1 << 31;
 
 /// The file locations of a chunk's records. Never empty.
@@ -37,7 +37,7 @@ pub(crate) struct Locations {
 enum MainRevisions {
     /// Consecutive revisions, starting at this value.
     Dense(i64),
-    /// Each revision is `first` plus its 32-bit delta in `above`.
+    /// Each revision is `first` plus its 32-bit delta in `deltas`.
     Near { first: i64, deltas: Box<[u32]> },
     /// Full revisions, used when a delta does not fit in 32 bits.
     Far(Box<[i64]>),

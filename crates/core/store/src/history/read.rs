@@ -20,7 +20,7 @@ const GAP_BYTES: u64 = 2048;
 /// Number of records in an iterator's first batch. The batch size then doubles, because a long scan
 /// is likely to continue.
 const FIRST_BATCH: usize = 8;
-/// Maximum bytes that `show` reads from disk in one batch, unless a single record is larger.
+/// Maximum bytes that `visit` reads from disk in one batch, unless a single record is larger.
 const VISIT_BATCH_BYTES: usize = 4 << 20;
 /// Size in bytes at which an iterator's batch is complete. The last record may exceed the limit.
 const ITER_BATCH_BYTES: usize = 256 * 1024;
@@ -43,8 +43,8 @@ impl HistoryView {
         wanted.read()
     }
 
-    /// Calls `show` with the bytes of each record in `located`, in order. In-memory records are not
-    /// copied; on-disk records are read in batches.
+    /// Calls `visit` with the bytes of each record in `located`, in order. In-memory records are
+    /// not copied; on-disk records are read in batches.
     pub(crate) fn visit(
         &self,
         located: &[RecordPosition],

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::segment::{Location, Segment};
 
-/// A segment is rewritten when its live fraction falls below `LIVE_PART` / `LIVE_WHOLE`.
+/// A segment is rewritten when its live fraction falls below `MIN_LIVE_NUMERATOR` /
+/// `MIN_LIVE_DENOMINATOR`.
 const MIN_LIVE_NUMERATOR: u64 = 4;
 const MIN_LIVE_DENOMINATOR: u64 = 5;
 

@@ -482,7 +482,7 @@ impl<'a> Unpacked<'a> {
     }
 }
 
-/// Decodes the fields that [`Packed`] encodes.
+/// Decodes the fields that [`StateEncoder`] encodes.
 struct StateDecoder<'a> {
     rest: &'a [u8],
 }

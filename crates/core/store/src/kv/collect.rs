@@ -7,7 +7,7 @@
 //! Invariants:
 //! - When collection completes, every remaining record is visible at or after the compacted
 //!   revision.
-//! - The buffer holds at most [`GATHERED_MAX`] revisions plus the changes of one key.
+//! - The buffer holds at most [`DEAD_BUFFER_MAX`] revisions plus the changes of one key.
 
 use super::Kv;
 use crate::index::KeyState;

@@ -41,7 +41,8 @@ enum IndexVerdict {
     Undecided,
 }
 
-/// Evaluates all comparisons. Fails with `Halt::OverBound` if that would exceed `bound`.
+/// Evaluates all comparisons. Fails with `BudgetedReadError::OverBudget` if that would exceed
+/// `budget`.
 pub(super) fn compare_all(
     reader: KvReader<'_>,
     compares: &[Compare],

@@ -68,8 +68,8 @@ impl RecordSource {
 }
 
 impl PendingOp {
-    /// Builds the response, or returns `None` for `Pending::Nothing`. Fails with `Halt::OverBound`
-    /// if that would exceed `bound`.
+    /// Builds the response, or returns `None` for `PendingOp::Nothing`. Fails with
+    /// `BudgetedReadError::OverBudget` if that would exceed `budget`.
     pub(crate) fn response(
         &self,
         stored: &RecordSource,
@@ -143,7 +143,7 @@ impl PendingDelete {
     }
 }
 
-/// Reads the key-value pairs stored at `revisions`, charging them to `bound`.
+/// Reads the key-value pairs stored at `revisions`, charging them to `budget`.
 fn pairs(
     stored: &RecordSource,
     revisions: impl Iterator<Item = Revision>,

@@ -4,7 +4,7 @@
 //! if the request has a sort target but no sort order, only the first `limit + 1` keys in key order
 //! are fetched, and those are sorted ascending.
 //!
-//! See `pick` for filtering, sorting and limiting.
+//! See `select` for filtering, sorting and limiting.
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
@@ -25,7 +25,8 @@ impl<'a> KvReader<'a> {
         self.range_within(request, &mut budget).map_err(BudgetedReadError::unwrap_failure)
     }
 
-    /// Executes a range request. Fails with `Halt::OverBound` if that would exceed `bound`.
+    /// Executes a range request. Fails with `BudgetedReadError::OverBudget` if that would exceed
+    /// `budget`.
     pub(crate) fn range_within(
         &self,
         request: &'a RangeRequest,
@@ -37,8 +38,8 @@ impl<'a> KvReader<'a> {
         }
     }
 
-    /// Executes a range request within `bound`. Returns only the selected keys, with values unread,
-    /// if the values exceed the byte budget or there are more than `decoded_max` pairs.
+    /// Executes a range request within `budget`. Returns only the selected keys, with values
+    /// unread, if the values exceed the byte budget or there are more than `decoded_max` pairs.
     pub(crate) fn range_or_selected(
         &self,
         request: &'a RangeRequest,
@@ -140,8 +141,8 @@ impl<'a> KvReader<'a> {
         PendingOp::Range(Box::new(PendingRange { index, revision, request }))
     }
 
-    /// Feeds the candidate keys to `picks` in ascending order. Returns the total number of keys in
-    /// the range.
+    /// Feeds the candidate keys to `selector` in ascending order. Returns the total number of keys
+    /// in the range.
     fn offer(
         &self,
         request: &'a RangeRequest,

@@ -29,7 +29,7 @@ impl TxnPath {
 }
 
 /// Executes a transaction that may write. Saves the state needed for the response only if
-/// `is_wanted` is set.
+/// `needs_response` is set.
 pub(crate) fn run_txn(
     write: &mut WriteTxn<'_>,
     request: &TxnRequest,
@@ -59,7 +59,7 @@ pub(crate) fn run_txn(
     Ok(PendingOp::Txn { revision: write.revision(), succeeded, operations })
 }
 
-/// Evaluates the comparisons of a read-only transaction within `bound` and captures its ranges for
+/// Evaluates the comparisons of a read-only transaction within `budget` and captures its ranges for
 /// later execution. Rejects write operations. Returns the deferred response and the number of
 /// reads, for metrics.
 pub(crate) fn plan_readonly(

@@ -76,8 +76,8 @@ impl<'a> WriteTxn<'a> {
         Ok(())
     }
 
-    /// Validates a range inside a write transaction and, if `is_wanted` is set, captures the state
-    /// for its response. The range sees the request's earlier changes.
+    /// Validates a range inside a write transaction and, if `needs_response` is set, captures the
+    /// state for its response. The range sees the request's earlier changes.
     pub(crate) fn range(
         &mut self,
         request: &RangeRequest,

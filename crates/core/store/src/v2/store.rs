@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - All ancestors of a node exist and are directories.
-//! - `endings` has exactly one entry for each node with a TTL.
+//! - `expirations` has exactly one entry for each node with a TTL.
 //! - Every index increment has exactly one event.
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub struct V2Store {
     notices: Vec<V2Notice>,
 }
 
-/// Length of the timestamp prefix of a key in `endings`.
+/// Length of the timestamp prefix of a key in `expirations`.
 const TIME_BYTES: usize = 8;
 
 impl Default for V2Store {
@@ -195,7 +195,7 @@ impl V2Store {
     }
 }
 
-/// Returns the key in `endings` for the node `key` that expires at `time_ns`.
+/// Returns the key in `expirations` for the node `key` that expires at `time_ns`.
 fn expiration_key(time_ns: i64, key: &[u8]) -> Vec<u8> {
     [&ordered(time_ns)[..], key].concat()
 }

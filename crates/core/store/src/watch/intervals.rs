@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A node's priority is at least that of its children.
-//! - `furthest` is the maximum end in the subtree.
+//! - `max_end` is the maximum end in the subtree.
 //! - Every node has at least one watcher.
 
 use std::cmp::Ordering;
@@ -16,7 +16,7 @@ use fastrand::Rng;
 
 use super::slots::WatcherSlot;
 
-/// The upper bound of a key range. `Never` sorts after every bounded end.
+/// The upper bound of a key range. `Unbounded` sorts after every bounded end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum UpperBound {
     /// An exclusive upper bound.
@@ -109,7 +109,7 @@ impl Node {
         from.cmp(&self.from).then_with(|| end.cmp(&self.end))
     }
 
-    /// Recomputes `furthest` after a change to the node's children.
+    /// Recomputes `max_end` after a change to the node's children.
     fn update(&mut self) {
         let below = [&self.left, &self.right].into_iter().flatten().map(|child| &child.max_end);
         let max_end =

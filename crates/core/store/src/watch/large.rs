@@ -75,8 +75,8 @@ impl Fragment {
 }
 
 impl LargeRevision {
-    /// Starts a large revision from a `batch` that holds its events before `next`. `at` is the
-    /// revision for response headers.
+    /// Starts a large revision from a `batch` that holds its events before `next`.
+    /// `header_revision` is the revision for response headers.
     pub(super) fn new(batch: EventBatch, next: Revision, header_revision: i64) -> Self {
         let pending = BTreeMap::new();
         Self { revision: next.main, header_revision, next: Some(next), batch, pending }

@@ -228,7 +228,7 @@ impl Connection {
         }
     }
 
-    /// Processes bytes read from the socket and appends completed calls to `answers`.
+    /// Processes bytes read from the socket and appends completed calls to `completions`.
     pub fn receive(
         &mut self,
         bytes: &[u8],
@@ -238,7 +238,7 @@ impl Connection {
         self.receive_with(bytes, now_ns, completions, &mut |_| {})
     }
 
-    /// Like `receive`, but also passes the payload of each DATA frame to `show`.
+    /// Like `receive`, but also passes the payload of each DATA frame to `on_payload`.
     pub fn receive_with(
         &mut self,
         bytes: &[u8],

@@ -97,7 +97,8 @@ impl LeaseChecker {
         Ok(())
     }
 
-    /// Checks the response to a renewal or time-to-live request that reached its member at `asked`.
+    /// Checks the response to a renewal or time-to-live request that reached its member at
+    /// `requested_at`.
     pub(crate) fn check_response(
         &mut self,
         call: LeaseCall,

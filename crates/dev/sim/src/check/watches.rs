@@ -1,7 +1,8 @@
 //! Checks that watch clients see the history without gaps as they move between members.
 //!
-//! A client (`Follower`) watches on one member until that member crashes or the client disconnects.
-//! It then resumes on any member, even a lagging one. Its responses are checked against the model:
+//! A client (`SimWatchClient`) watches on one member until that member crashes or the client
+//! disconnects. It then resumes on any member, even a lagging one. Its responses are checked
+//! against the model:
 //! - Events arrive in order, exactly once, and a revision is never split across responses.
 //! - A progress notification is a safe point to resume from.
 //! - Only compaction may cancel a watcher.

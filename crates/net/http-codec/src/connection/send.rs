@@ -90,7 +90,7 @@ impl Connection {
     }
 
     /// Returns whether the stream can accept more data without backpressure. If not,
-    /// [`Self::next_with_room`] returns the stream once it can.
+    /// [`Self::next_writable`] returns the stream once it can.
     pub fn is_writable(&mut self, id: u32) -> bool {
         let is_output_full = self.is_output_full();
         let Some(stream) = self.streams.get(id) else { return false };

@@ -72,7 +72,7 @@ impl ClientSocket {
         }
     }
 
-    /// Returns the connection's caller. If `names_users` is set, the common name of the client
+    /// Returns the connection's caller. If `uses_cert_auth` is set, the common name of the client
     /// certificate identifies the user.
     pub(super) fn caller(&self, uses_cert_auth: bool) -> Caller {
         let name = uses_cert_auth.then(|| self.stream.client_name()).flatten();

@@ -102,7 +102,7 @@ pub(super) struct Http2Connection {
     /// This connection's budget for partially received requests.
     request_budget: Arc<ConnectionBudget>,
     started: Instant,
-    /// Whether output is being withheld; see [`Self::hold_greeting`].
+    /// Whether output is being withheld; see [`Self::run_withholding_settings`].
     is_muted: bool,
 }
 
@@ -362,7 +362,7 @@ impl Http2Connection {
                         state.connection.reset(stream, Http2ErrorCode::RefusedStream);
                         continue;
                     }
-                    // Unlock before starting an RPC: its handler and its `Place` take the lock.
+                    // Unlock before starting an RPC: its handler and its `RpcSlot` take the lock.
                     drop(state);
                     // Only one fast-path RPC can be pending, so move the previous one to the slow
                     // path.

@@ -28,7 +28,7 @@ const SPARE_FILES: usize = 32;
 /// The maximum number of in-flight RPCs across all connections. Most are idle streams: a watch
 /// stream takes 3 kB, and a lease keepalive stream up to 14 kB.
 const RPCS_MAX: u64 = 1 << 17;
-/// The number of RPC slots reserved for connections with at most `FEW_CALLS` RPCs.
+/// The number of RPC slots reserved for connections with at most `LIGHT_CONNECTION_RPCS` RPCs.
 const RPCS_RESERVED: u64 = RPCS_MAX / 4;
 /// A connection with up to this many RPCs may use the reserved slots.
 const LIGHT_CONNECTION_RPCS: usize = 100;
@@ -36,7 +36,7 @@ const LIGHT_CONNECTION_RPCS: usize = 100;
 /// values.
 pub(super) const UNSENT_BYTES_MAX: usize = 256 << 20;
 /// The budget for unsent response bytes across all connections. Once it is used up, each connection
-/// is limited to `FEW_UNTAKEN`.
+/// is limited to `UNSENT_BYTES_MIN`.
 const TOTAL_UNSENT_BYTES_MAX: usize = 2 * UNSENT_BYTES_MAX;
 /// The unsent response bytes that a connection is always allowed.
 const UNSENT_BYTES_MIN: usize = 1 << 20;
@@ -140,8 +140,8 @@ impl RpcLimiter {
         Self { max, reserved, metrics, rejections, unsent: AtomicUsize::new(0) }
     }
 
-    /// Acquires a slot for an RPC on a connection that has `on_connection` open streams. Returns
-    /// false at the limit. Release the slot with [`CallPlaces::leave`].
+    /// Acquires a slot for an RPC on a connection that has `open_streams` open streams. Returns
+    /// false at the limit. Release the slot with [`RpcLimiter::release`].
     pub(super) fn try_acquire(&self, open_streams: usize) -> bool {
         let client_port = &self.metrics.client_port;
         let reserved = if open_streams <= LIGHT_CONNECTION_RPCS { 0 } else { self.reserved };

@@ -5,13 +5,13 @@
 //! (validate, await token)           +-> Write: charge_quota -> propose -> complete -> respond
 //! ```
 //!
-//! No stage blocks. Each returns what the request needs [`Next`], and [`Submission::submit`] is the
-//! only place that hands a request to the consensus thread. The result returns through a callback,
-//! so the fast path needs no task per RPC. Async callers use [`execute`], which is the same driver
-//! with a channel as its [`Responder`].
+//! No stage blocks. Each returns what the request needs [`KvStep`], and [`Submission::submit`] is
+//! the only place that hands a request to the consensus thread. The result returns through a
+//! callback, so the fast path needs no task per RPC. Async callers use [`execute`], which is the
+//! same driver with a channel as its [`Responder`].
 //!
 //! A write's result has three forms: the store's `PendingReply` points into the applied state,
-//! `KvResponse` is the message built from it, and `Encoded` is its wire format.
+//! `KvResponse` is the message built from it, and `EncodedResponse` is its wire format.
 
 use std::pin::Pin;
 use std::sync::Arc;

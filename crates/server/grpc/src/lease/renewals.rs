@@ -47,7 +47,7 @@ struct RenewalQueue {
 
 #[derive(Default)]
 struct RenewalSlots {
-    /// The sequence number of the renewal at the front of `waiting`.
+    /// The sequence number of the renewal at the front of `slots`.
     first: u64,
     /// One slot per renewal, in request order; `None` while the renewal is in flight.
     slots: VecDeque<Option<Reply<LeaseKeepAliveResponse>>>,
@@ -115,7 +115,7 @@ where
         }
         self.take_requests(context);
         let mut state = self.queue.lock();
-        // Only the front slot can be sent. The waker is stored under the same lock that `settle`
+        // Only the front slot can be sent. The waker is stored under the same lock that `complete`
         // takes, so no wakeup is lost.
         match state.slots.front_mut().map(Option::take) {
             Some(Some(result)) => {
@@ -142,7 +142,7 @@ impl RenewalQueue {
         let mut state = self.lock();
         let sequence = state.first + state.slots.len() as u64;
         state.slots.push_back(None);
-        // Unlock first, because a rejected renewal calls `settle` synchronously.
+        // Unlock first, because a rejected renewal calls `complete` synchronously.
         drop(state);
         let member = &self.services.member;
         let rejection = self.authorize(id).err();
@@ -191,7 +191,7 @@ impl RenewalQueue {
         })
     }
 
-    /// Stores the response in the slot with sequence number `number`, and wakes the stream.
+    /// Stores the response in the slot with sequence number `sequence`, and wakes the stream.
     fn complete(&self, sequence: u64, result: Reply<LeaseKeepAliveResponse>) {
         let mut state = self.lock();
         let at = usize::try_from(sequence.saturating_sub(state.first)).unwrap_or(usize::MAX);

@@ -38,7 +38,7 @@ pub(crate) struct WatchTarget<'a> {
 }
 
 impl InternalWatch {
-    /// Opens a stream with one watcher per element of `followed`. If `requires_leader` is set, the
+    /// Opens a stream with one watcher per element of `targets`. If `requires_leader` is set, the
     /// stream fails soon after the member loses its leader.
     pub(crate) fn open(
         shard: &Arc<WatchShard>,

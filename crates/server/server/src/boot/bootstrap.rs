@@ -129,7 +129,7 @@ fn members(initial_members: &InitialCluster, token: &str) -> Vec<Member> {
     initial_members.0.iter().map(member).collect()
 }
 
-/// Awaits `question` while serving placeholder responses on the peer listeners. Otherwise members
+/// Awaits `request` while serving placeholder responses on the peer listeners. Otherwise members
 /// that start at the same time would wait for each other.
 pub(super) async fn while_serving_peers<T>(
     peer_listeners: &PeerListeners,

@@ -61,8 +61,8 @@ pub(super) fn unrepaired(config: &Config, corruption: RecoverError) -> BootError
 /// replicates the data again.
 ///
 /// # Errors
-/// Returns `damage` if no peers are known, if they have no quorum without this member, or if the
-/// files belong to another member or cannot be moved.
+/// Returns `corruption` if no peers are known, if they have no quorum without this member, or if
+/// the files belong to another member or cannot be moved.
 pub(super) fn prepare(
     config: &Config,
     corruption: RecoverError,

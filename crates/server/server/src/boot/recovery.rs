@@ -7,7 +7,7 @@ use std::time::Duration;
 use quoin_config::{Config, Feature};
 use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
-use quoin_log::{self as log};
+use quoin_log as log;
 use quoin_node::etcd_db::EtcdDb;
 use quoin_node::recover::{OtherMembers, Recovered, recover_with};
 use quoin_node::{DataDir, NodeOptions, wal};

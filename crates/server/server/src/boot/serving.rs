@@ -8,13 +8,12 @@ use quoin_backup::Shipper;
 use quoin_cli::process::Signal;
 use quoin_cluster::{LeaseRouter, PeerVersions};
 use quoin_config::Config;
-use quoin_critical_task as vital;
 use quoin_grpc::Services;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::quota::Quota;
 use quoin_grpc::watch::WatchShard;
-use quoin_log::{self as log};
-use quoin_peer::{self as peer};
+use quoin_log as log;
+use quoin_peer as peer;
 use quoin_telemetry::trace::Tracing;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -53,7 +52,7 @@ impl RunningMember {
         let mut tasks = self.start_tasks(&peer_versions, &quota)?;
         let (stop, stopped) = watch::channel(false);
         let services = self.services(quota, stopped);
-        tasks.push(vital::spawn(Arc::clone(&services.limiter).run()));
+        tasks.push(quoin_critical_task::spawn(Arc::clone(&services.limiter).run()));
         let exporter = self.exporter(&services);
         let metrics = MetricsServer::start(listeners.metrics, &exporter)?;
         let v2 = Arc::new(V2Service::new(
@@ -109,7 +108,7 @@ impl RunningMember {
             log::info!("serving peer traffic", "address" => socket.address());
             let mut stopped = stopped.clone();
             let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
-            vital::spawn(peer::serve(listener, Arc::clone(&self.transport), stop));
+            quoin_critical_task::spawn(peer::serve(listener, Arc::clone(&self.transport), stop));
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ pub(super) fn has_descriptors() -> bool {
     }
 }
 
-/// Binds the socket for a URL. `shares_port` sets `SO_REUSEPORT` on a TCP socket.
+/// Binds the socket for a URL. `reuse_port` sets `SO_REUSEPORT` on a TCP socket.
 pub(super) fn bind(url: &Url, reuse_port: bool) -> Result<BoundSocket, SocketBindError> {
     let address = url.address();
     let (network, socket) = match url.is_unix() {

@@ -6,16 +6,15 @@ use quoin_cluster::{
     CorruptionChecker, PeerVersions, downgrade, publish, rebuild as rebuilding, state_check,
 };
 use quoin_config::Feature;
-use quoin_critical_task as vital;
 use quoin_grpc::quota::{self, Quota};
-use quoin_log::{self as log};
+use quoin_log as log;
 use quoin_runtime::NodeHandle;
 use tokio::task::JoinHandle;
 
 use super::error::BootError;
 use super::running::RunningMember;
 use crate::compactor;
-use quoin_api_v2::{self as v2};
+use quoin_api_v2 as v2;
 use quoin_frontend::clock::request_timeout;
 use quoin_frontend::memory;
 
@@ -30,11 +29,15 @@ impl RunningMember {
         let auto_disarm = self.config.auto_disarm;
         let mut tasks = self.spawn_cluster_monitors(peer_versions);
         tasks.extend([
-            vital::spawn(Arc::clone(&self.watchers).run()),
-            vital::spawn(v2::sync::run(Arc::clone(peer_versions))),
-            vital::spawn(compactor::run(Arc::clone(&self.member), retention)),
-            vital::spawn(quota::monitor(Arc::clone(&self.member), Arc::clone(quota), auto_disarm)),
-            vital::spawn(memory::purge_periodically()),
+            quoin_critical_task::spawn(Arc::clone(&self.watchers).run()),
+            quoin_critical_task::spawn(v2::sync::run(Arc::clone(peer_versions))),
+            quoin_critical_task::spawn(compactor::run(Arc::clone(&self.member), retention)),
+            quoin_critical_task::spawn(quota::monitor(
+                Arc::clone(&self.member),
+                Arc::clone(quota),
+                auto_disarm,
+            )),
+            quoin_critical_task::spawn(memory::purge_periodically()),
         ]);
         Ok(tasks)
     }
@@ -51,33 +54,40 @@ impl RunningMember {
         let (member, config, comparison) = (&self.member, &self.config, self.comparison());
         let period = config.downgrade_check_time.std();
         let mut tasks = vec![
-            vital::spawn(publish::cluster_version(Arc::clone(peer_versions))),
-            vital::spawn(self.changes.clone().admit_deferred_learners()),
-            vital::spawn(downgrade::monitor(Arc::clone(peer_versions), period)),
-            vital::spawn(rebuilding::monitor(
+            quoin_critical_task::spawn(publish::cluster_version(Arc::clone(peer_versions))),
+            quoin_critical_task::spawn(self.changes.clone().admit_deferred_learners()),
+            quoin_critical_task::spawn(downgrade::monitor(Arc::clone(peer_versions), period)),
+            quoin_critical_task::spawn(rebuilding::monitor(
                 Arc::clone(&self.peers),
                 comparison.dialer.clone(),
                 self.can_rebuild,
             )),
         ];
         if config.auto_promote {
-            tasks.push(vital::spawn(self.changes.clone().auto_promote()));
+            tasks.push(quoin_critical_task::spawn(self.changes.clone().auto_promote()));
         }
         let period = config.state_check_interval.std();
         if !period.is_zero() {
             let dialer = comparison.dialer.clone();
-            tasks.push(vital::spawn(state_check::monitor(Arc::clone(member), dialer, period)));
+            tasks.push(quoin_critical_task::spawn(state_check::monitor(
+                Arc::clone(member),
+                dialer,
+                period,
+            )));
         }
         let period = config.corrupt_check_time.std();
         if !period.is_zero() {
             log::info!("enabled corruption checking",
                 "local-member-id" => format!("{:x}", member.id), "interval" => period);
-            tasks
-                .push(vital::spawn(comparison.clone().monitor_kv_hash(Arc::clone(member), period)));
+            tasks.push(quoin_critical_task::spawn(
+                comparison.clone().monitor_kv_hash(Arc::clone(member), period),
+            ));
         }
         if config.feature_gates.enabled(Feature::CompactHashCheck) {
             let period = config.compact_hash_check_time.std();
-            tasks.push(vital::spawn(comparison.monitor_compact_hash(Arc::clone(member), period)));
+            tasks.push(quoin_critical_task::spawn(
+                comparison.monitor_compact_hash(Arc::clone(member), period),
+            ));
         }
         tasks
     }

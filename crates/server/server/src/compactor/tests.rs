@@ -4,7 +4,7 @@ use super::*;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Runs a schedule for `looks` checks, adding ten revisions before each. Returns the minute and
+/// Runs a schedule for `checks` checks, adding ten revisions before each. Returns the minute and
 /// revision of each compaction.
 fn run(mode: AutoCompaction, checks: u32) -> Vec<(u64, i64)> {
     let mut schedule = CompactionSchedule::new(mode).expect("compaction is enabled");

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-/// Starts a server that sends one of `answers` per connection. Returns its URL and a task that
+/// Starts a server that sends one of `responses` per connection. Returns its URL and a task that
 /// yields the requests it received.
 async fn server(
     responses: &'static [&'static str],

@@ -29,8 +29,8 @@ const RETRANSMITS_MIN: f64 = 2.0;
 const SLOW_APPLY_MS: f64 = 100.0;
 /// Maximum total stall time for one member's reads: just under two TCP retransmission timeouts.
 const STALLED_MS_MAX: f64 = 380.0;
-/// A member has high latency if its fastest response takes at least `FAR_MS`, and at least
-/// `FAR_TIMES` as long as another member's.
+/// A member has high latency if its fastest response takes at least `HIGH_LATENCY_MS`, and at least
+/// `HIGH_LATENCY_FACTOR` as long as another member's.
 const HIGH_LATENCY_MS: f64 = 50.0;
 const HIGH_LATENCY_FACTOR: f64 = 10.0;
 

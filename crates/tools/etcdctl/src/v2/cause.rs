@@ -2,7 +2,7 @@
 //!
 //! etcdctl reports both a TLS mismatch and a lost quorum as `context deadline exceeded`, and
 //! scripts match that line. After such an error, this module probes `/health` and prints the real
-//! cause on a `Cause:` line before the error. The probe sends no password.
+//! cause on a `RejectionCause:` line before the error. The probe sends no password.
 
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;

@@ -495,7 +495,8 @@ impl Broadcasts {
         BroadcastStep::Continue
     }
 
-    /// Removes each receiver for which `last_word` returns a response, and sends it that response.
+    /// Removes each receiver for which `final_response` returns a response, and sends it that
+    /// response.
     fn cancel_receivers(
         &self,
         watched: &WatchKey,

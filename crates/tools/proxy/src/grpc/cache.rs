@@ -78,7 +78,7 @@ pub(crate) enum CacheLookup {
     Response(Bytes),
     /// The requested revision has been compacted.
     Compacted,
-    /// A miss. Holds the logical time at which the read starts, to pass to `Cache::add`.
+    /// A miss. Holds the logical time at which the read starts, to pass to `RangeCache::add`.
     Miss(u64),
 }
 
@@ -114,8 +114,9 @@ impl RangeCache {
         CacheLookup::Response(entry.response.clone())
     }
 
-    /// Caches the response to a read that started at logical time `began`, unless it is too large
-    /// or a write may have changed it since. `range` is `None` for a read at a fixed revision.
+    /// Caches the response to a read that started at logical time `started_at`, unless it is too
+    /// large or a write may have changed it since. `range` is `None` for a read at a fixed
+    /// revision.
     pub(crate) fn add(
         &mut self,
         request: Bytes,

@@ -1,9 +1,9 @@
 //! Dispatches a client's RPC by method and carries its token and deadline upstream.
 //!
-//! Messages that the proxy does not need to inspect are forwarded as raw bytes. [`answer`] is the
-//! entry point and `pass` dispatches to `keys`, `watch`, `renewals` and `members`.
+//! Messages that the proxy does not need to inspect are forwarded as raw bytes. [`handle_rpc`] is
+//! the entry point and `dispatch` dispatches to `unary`, `watch`, `renewals` and `members`.
 //!
-//! Invariant: complete unary requests and responses are counted in `held`. A partially received
+//! Invariant: complete unary requests and responses are counted in `budget`. A partially received
 //! message is bounded only by the per-message size limit.
 
 use std::future::Future;

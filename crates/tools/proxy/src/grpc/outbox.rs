@@ -57,8 +57,8 @@ impl WatchOutbox {
     /// Queues the messages of one response, all or none. Returns false if the outbox is full.
     pub(crate) fn push(&self, messages: &[Bytes]) -> bool {
         let size: usize = messages.iter().map(|message| message.len() + MESSAGE_BYTES).sum();
-        // An outbox that is at most half full accepts any size, as `has_room` promises. Do not add
-        // and then roll back: the reader could see the transient total and skip its wakeup.
+        // An outbox that is at most half full accepts any size, as `wait_for_capacity` promises. Do
+        // not add and then roll back: the reader could see the transient total and skip its wakeup.
         let added =
             self.backlog.bytes.fetch_update(Ordering::AcqRel, Ordering::Acquire, |before| {
                 let fits = before <= BYTES_MAX / 2 || before + size <= BYTES_MAX;

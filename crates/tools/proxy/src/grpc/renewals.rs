@@ -1,7 +1,7 @@
 //! Coalesces lease keep-alives from all clients onto one upstream stream. Concurrent renewals of
 //! the same lease share one response.
 //!
-//! Invariant: every renewal completes or fails within [`RENEWAL_TIME_MAX`].
+//! Invariant: every renewal completes or fails within [`RENEWAL_TIMEOUT`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

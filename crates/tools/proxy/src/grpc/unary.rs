@@ -23,7 +23,7 @@ const OPEN: Bytes = Bytes::from_static(b"\0");
 /// A request that writes more ranges than this invalidates the whole cache.
 const WRITTEN_MAX: usize = 256;
 
-/// Maximum attempts of an ordered read. Attempts are `ORDERED_PAUSE` apart.
+/// Maximum attempts of an ordered read. Attempts are `ORDERED_RETRY_DELAY` apart.
 const ORDERED_ATTEMPTS_MAX: usize = 20;
 const ORDERED_RETRY_DELAY: Duration = Duration::from_millis(50);
 const NO_NEWER_MEMBER: &str = "etcdclient: no cluster members have a revision higher than the \

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A connection holds a permit from accept until both sides are closed.
-//! - After one side half-closes, the other has [`HALF_CLOSED_TIME_MAX`] to finish. TCP keepalive
+//! - After one side half-closes, the other has [`HALF_CLOSE_TIMEOUT`] to finish. TCP keepalive
 //!   detects a peer that disappears without closing.
 
 use std::io;

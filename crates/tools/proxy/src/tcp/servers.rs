@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - An unreachable server gets no connections until a retry reaches it.
-//! - Each connection attempt times out after [`CONNECT_TIME_MAX`].
+//! - Each connection attempt times out after [`CONNECT_TIMEOUT`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -58,7 +58,7 @@ struct ReceivedResponses {
     canceled: Option<(i64, String)>,
 }
 
-/// Runs dispatch and catch-up to completion, and records the stream's responses in `told`.
+/// Runs dispatch and catch-up to completion, and records the stream's responses in `received`.
 fn drain(
     hub: &mut WatchHub,
     stream: WatchStreamId,
@@ -93,8 +93,8 @@ fn drain(
     }
 }
 
-/// Watches from the first revision while `fail` injects read faults. `goes_on` specifies whether
-/// the faults are persistent.
+/// Watches from the first revision while `fail` injects read faults. `is_persistent` specifies
+/// whether the faults are persistent.
 fn check(is_persistent: bool, fail: impl FnOnce(&FaultFs)) {
     let (mut store, fs) = cold_store();
     let limits =

@@ -6,7 +6,7 @@
 //! - Backpressure applies in both directions: a client cannot send faster than its RPC reads, and
 //!   an RPC cannot send faster than its client reads.
 //! - A message's bytes are charged to the connection's budget until the RPC consumes them
-//!   (`arriving`).
+//!   (`partial_message`).
 //!
 //! `tungstenite` handles the framing.
 
@@ -176,8 +176,8 @@ impl Http1Connection {
 /// A chunk of the request body, with the charge that it holds until the RPC consumes it.
 type ChargedChunk = (Bytes, RequestCharge);
 
-/// Relays messages in both directions until either side closes. Unless `has_more` is set, the
-/// request body is closed after the first message.
+/// Relays messages in both directions until either side closes. Unless `is_bidirectional` is set,
+/// the request body is closed after the first message.
 async fn relay(
     mut socket: WebSocketStream<ChargedStream<UpgradedStream<'_>>>,
     chunks: mpsc::Sender<ChargedChunk>,

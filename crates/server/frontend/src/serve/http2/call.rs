@@ -1,11 +1,11 @@
 //! The state shared between an HTTP/2 connection and its RPCs, and the future that drives one RPC.
 //!
 //! Two kinds of code touch the shared state: the connection's task, which also polls every
-//! `Running` RPC, and the completion callbacks of the KV fast path, which run outside that task. A
-//! callback writes directly to the output buffer and then wakes the task to flush it.
+//! `RunningRpc` RPC, and the completion callbacks of the KV fast path, which run outside that task.
+//! A callback writes directly to the output buffer and then wakes the task to flush it.
 //!
-//! The lock is not reentrant. Release it before dropping a `Place` or a `Running`, because their
-//! destructors take it, and before calling a handler or polling a body.
+//! The lock is not reentrant. Release it before dropping a `RpcSlot` or a `RunningRpc`, because
+//! their destructors take it, and before calling a handler or polling a body.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -299,7 +299,7 @@ pub(super) struct RpcSlot {
 pub(super) type DeferredStep = Box<dyn FnOnce(&Arc<Services>) -> KvStep + Send>;
 
 impl RpcSlot {
-    /// Takes ownership of a slot that the caller has already acquired with `CallPlaces::enter`.
+    /// Takes ownership of a slot that the caller has already acquired with `RpcLimiter::enter`.
     pub(super) fn new(shared: &Arc<SharedConnection>, stream: u32) -> Self {
         Self { shared: Arc::clone(shared), stream, due_ms: None, cutoff_ms: None }
     }

@@ -2,7 +2,7 @@
 //!
 //! The first step runs in the connection's task. Later steps run in completion callbacks, which the
 //! consensus thread queues back to this network thread. An RPC that has to wait for anything else
-//! moves to the connection's task as a `Running` future.
+//! moves to the connection's task as a `RunningRpc` future.
 //!
 //! Invariants:
 //! - The response is the same as on the slow path (`grpc::call`), which serves any request that is

@@ -19,7 +19,7 @@ pub(super) enum YamlScalar {
     Null,
     Bool(bool),
     Int(i64),
-    /// An integer that is too large for [`Scalar::Int`].
+    /// An integer that is too large for [`YamlScalar::Int`].
     Uint(u64),
     Float(f64),
     Text(String),

@@ -206,12 +206,12 @@ fn gap(what: &str, why: &str) -> Gap {
     Gap { what: what.to_owned(), why: why.to_owned() }
 }
 
-/// Samples write activity by watching all keys for `WINDOW`.
+/// Samples write activity by watching all keys for `SAMPLE_WINDOW`.
 async fn writes(client: &Client) -> Result<WriteStats, Exit> {
     let (key, range_end) = (Bytes::from_static(ZERO), Bytes::from_static(ZERO));
     let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut watch = client.watcher().watch(request).await;
-    // Count each key separately; `Writes::new` finds the common prefixes.
+    // Count each key separately; `WriteStats::new` finds the common prefixes.
     let paths = PathSplitter { prefix_len: 0, separator: b"/".to_vec(), depth: usize::MAX };
     let mut sample = Sample::new(&paths, 0);
     let started = Instant::now();

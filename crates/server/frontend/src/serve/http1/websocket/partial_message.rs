@@ -4,7 +4,7 @@
 //! Bytes are therefore charged as the library reads them, and the charge moves to each message that
 //! it returns.
 //!
-//! See `quoin_grpc::unfinished` for the limits.
+//! See `quoin_grpc::partial_requests` for the limits.
 
 use std::io;
 use std::pin::Pin;
