@@ -20,9 +20,8 @@ mod clock;
 mod tests;
 
 pub(crate) use clock::LeaseClock;
+use clock::NEVER;
 
-/// Sentinel tick meaning "not scheduled".
-const NEVER: u64 = u64::MAX;
 /// Delay before retrying a rejected revocation, as in etcd.
 const RETRY_S: i64 = 3;
 

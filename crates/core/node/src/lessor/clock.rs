@@ -4,8 +4,8 @@
 //! fires sooner than one interval after the previous tick was handled. So `n + 2` ticks always span
 //! at least `n` intervals, wherever in an interval the count starts.
 
-use super::NEVER;
-
+/// Sentinel tick meaning "not scheduled".
+pub(super) const NEVER: u64 = u64::MAX;
 /// Ticks added to every deadline, so that tick jitter cannot expire a lease early.
 const GRACE: u64 = 2;
 /// Maximum number of checkpoints over the TTL of a lease that is never renewed.
