@@ -75,10 +75,10 @@ pub use membership::{
     ClusterVersion, ConfState, DEFAULT_MAX_LEARNERS, Downgrade, MalformedConfChange, Member,
     Membership, cluster_id, member_id,
 };
-pub use pending::{Effect, PendingReply};
+pub use pending::{Effect, EntryReply, PendingReply};
 pub use revision::Revision;
 pub use state_hash::{STATE_HASH_VERSION, STATE_POINT_INTERVAL, StatePoint};
-pub use store::{Applied, EntryData, EntryReply, Fatal, SegmentUsage, Store};
+pub use store::{Applied, EntryData, Fatal, SegmentUsage, Store};
 pub use tally::{RequestKind, Tally};
 pub use v2::{
     V2Action, V2Delivery, V2Error, V2ErrorCode, V2Event, V2Listing, V2Node, V2Notice, V2Outcome,

@@ -6,16 +6,49 @@ use std::sync::Arc;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{
-    AlarmMember, AlarmResponse, CompactionResponse, LeaseCheckpointResponse, LeaseGrantResponse,
-    LeaseRevokeResponse, PutResponse, ResponseHeader, ResponseOp, TxnResponse,
+    AlarmMember, AlarmResponse, CompactionResponse, DeleteRangeResponse, LeaseCheckpointResponse,
+    LeaseGrantResponse, LeaseRevokeResponse, PutResponse, RangeResponse, ResponseHeader,
+    ResponseOp, TxnResponse,
 };
 
 use crate::alarm::Alarms;
 use crate::auth::AuthReply;
 use crate::kv::{BudgetedReadError, KvError, PendingOp, ReadBudget, RecordSource};
-use crate::membership::Membership;
-use crate::store::EntryReply;
-use crate::v2::{V2ApplyError, V2Outcome};
+use crate::membership::{Member, Membership};
+use crate::v2::{V2ApplyError, V2Error, V2Outcome};
+
+/// The response to an applied request. Headers have only the revision set, which for responses
+/// inside a transaction is also all that etcd sets.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum EntryReply {
+    /// The entry has no response, or no client is waiting for it.
+    #[default]
+    None,
+    /// The response to a range.
+    Range(RangeResponse),
+    /// The response to a put.
+    Put(PutResponse),
+    /// The response to a delete.
+    DeleteRange(DeleteRangeResponse),
+    /// The response to a transaction.
+    Txn(TxnResponse),
+    /// The response to a compaction.
+    Compaction(CompactionResponse),
+    /// The response to a lease grant.
+    LeaseGrant(LeaseGrantResponse),
+    /// The response to a lease revocation.
+    LeaseRevoke(LeaseRevokeResponse),
+    /// The response to a lease checkpoint.
+    LeaseCheckpoint(LeaseCheckpointResponse),
+    /// The response to listing, raising or clearing alarms.
+    Alarm(AlarmResponse),
+    /// The store revision and the response to an auth request.
+    Auth(i64, AuthReply),
+    /// The member list after a membership change.
+    Members(Vec<Member>),
+    /// The result of a v2 API request.
+    V2(Result<V2Outcome, V2Error>),
+}
 
 /// The state that apply saved in order to build an entry's response later. Cloning copies only
 /// pointers. Keeps the referenced index and history alive.

@@ -11,27 +11,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoin_api::error::Error;
-use quoin_api::etcdserverpb::{
-    AlarmResponse, CompactionResponse, DeleteRangeResponse, LeaseCheckpointResponse,
-    LeaseGrantResponse, LeaseRevokeResponse, PutResponse, RangeResponse, TxnResponse,
-};
 use quoin_api::raftpb::ConfChange;
 
 use crate::alarm::Alarms;
-use crate::auth::{Auth, AuthChange, AuthReply};
+use crate::auth::{Auth, AuthChange};
 use crate::cluster::{ClusterMetadata, V2Changes};
 use crate::kv::Kv;
 use crate::lease::{Lease, LeaseChange, Leases};
-use crate::membership::{ClusterVersion, MalformedConfChange, Member, Membership};
+use crate::membership::{ClusterVersion, MalformedConfChange, Membership};
+use crate::pending::{EntryReply, PendingReply};
 use crate::state_hash::{self, NonKeyState, StatePoint};
 use crate::tally::Tally;
-use crate::v2::{V2Error, V2Outcome, V2Store};
+use crate::v2::V2Store;
 use crate::view::{CompactionHash, View};
 
 #[cfg(test)]
 mod tests;
-
-use crate::pending::PendingReply;
 
 /// Garbage collection work (keys scanned plus records dropped) done per applied entry, so that
 /// collection also progresses on a store that is never idle.
@@ -106,39 +101,6 @@ impl Applied {
     pub fn reply(&self) -> Result<EntryReply, Error> {
         self.result.as_ref().map_err(|error| *error)?.build()
     }
-}
-
-/// The response to an applied request. Headers have only the revision set, which for responses
-/// inside a transaction is also all that etcd sets.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub enum EntryReply {
-    /// The entry has no response, or no client is waiting for it.
-    #[default]
-    None,
-    /// The response to a range.
-    Range(RangeResponse),
-    /// The response to a put.
-    Put(PutResponse),
-    /// The response to a delete.
-    DeleteRange(DeleteRangeResponse),
-    /// The response to a transaction.
-    Txn(TxnResponse),
-    /// The response to a compaction.
-    Compaction(CompactionResponse),
-    /// The response to a lease grant.
-    LeaseGrant(LeaseGrantResponse),
-    /// The response to a lease revocation.
-    LeaseRevoke(LeaseRevokeResponse),
-    /// The response to a lease checkpoint.
-    LeaseCheckpoint(LeaseCheckpointResponse),
-    /// The response to listing, raising or clearing alarms.
-    Alarm(AlarmResponse),
-    /// The store revision and the response to an auth request.
-    Auth(i64, AuthReply),
-    /// The member list after a membership change.
-    Members(Vec<Member>),
-    /// The result of a v2 API request.
-    V2(Result<V2Outcome, V2Error>),
 }
 
 /// An entry that this member cannot apply, although other members may have applied it. The process
