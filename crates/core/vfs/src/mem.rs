@@ -34,21 +34,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::{File, FileSystem, Lock, OpenMode};
 use content::FileContent;
-use directory::{Inode, MemDirectory};
+use directory::{Inode, MemDirectory, lock};
 
-/// Selects which unsynced data, lengths and directory entries survive a crash.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CrashMode {
-    /// No unsynced changes survive.
-    KeepSynced,
-    /// All unsynced changes survive, as if only the process had crashed.
-    KeepAll,
-    /// A random subset survives, following the rules in the module documentation.
-    Subset {
-        /// Seed for the choice. The same seed and operations give the same result.
-        seed: u64,
-    },
-}
+pub use content::CrashMode;
 
 /// An in-memory file system that can simulate crashes. Clones share the same files.
 #[derive(Clone)]
@@ -259,10 +247,6 @@ fn components_of(path: &Path) -> io::Result<Vec<&str>> {
         }
     }
     Ok(names)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("the file system mutex is not poisoned")
 }
 
 impl FileSystem for MemFs {

@@ -6,13 +6,25 @@ use std::io;
 
 use fastrand::Rng;
 
-use super::CrashMode;
-
 /// The sector size: the unit of atomic writes.
 const BLOCK: usize = 512;
 
 /// Maximum file length. Larger than any test needs, and keeps offsets within `usize`.
 const MAX_LEN: u64 = 1 << 36;
+
+/// Selects which unsynced data, lengths and directory entries survive a crash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CrashMode {
+    /// No unsynced changes survive.
+    KeepSynced,
+    /// All unsynced changes survive, as if only the process had crashed.
+    KeepAll,
+    /// A random subset survives, following the rules in the `mem` module documentation.
+    Subset {
+        /// Seed for the choice. The same seed and operations give the same result.
+        seed: u64,
+    },
+}
 
 #[derive(Debug, Default)]
 pub(super) struct FileContent {

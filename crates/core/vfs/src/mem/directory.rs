@@ -3,12 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use fastrand::Rng;
 
-use super::content::FileContent;
-use super::{CrashMode, lock};
+use super::content::{CrashMode, FileContent};
 
 /// The file or directory that a directory entry refers to.
 #[derive(Clone)]
@@ -233,4 +232,8 @@ impl CrashCopier {
         self.copies.insert(original.identity(), node.clone());
         node
     }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("the file system mutex is not poisoned")
 }
