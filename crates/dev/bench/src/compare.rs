@@ -24,7 +24,7 @@ use crate::{Error, process, watch};
 
 pub(crate) use cluster::BenchCluster;
 pub(crate) use table::median;
-pub use table::{ComparisonTable, Sample, WorkloadCase};
+pub use table::{ComparisonTable, Concurrency, Sample, WorkloadCase};
 
 /// Concurrency used to preload keys.
 const FILL: Concurrency = Concurrency { connections: 20, streams: 50 };
@@ -40,15 +40,6 @@ const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// TTL of the leases granted for a comparison.
 const LEASE_TTL_S: u32 = 24 * 3600;
-
-/// The concurrency of a load run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Concurrency {
-    /// Number of connections.
-    pub connections: usize,
-    /// Requests in flight per connection.
-    pub streams: usize,
-}
 
 /// Options for a comparison.
 #[derive(Clone, Debug)]

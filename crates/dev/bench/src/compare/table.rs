@@ -4,13 +4,21 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::Concurrency;
 use crate::report::LoadReport;
 
 /// Maximum fraction of the machine's CPU that other processes may use during a sample. Background
 /// load slows etcd more than quoin, which would inflate the ratio. Kernel threads that do the
 /// server's disk I/O count as background load and use a few percent.
 const OTHER_LOAD_MAX: f64 = 0.1;
+
+/// The concurrency of a load run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Concurrency {
+    /// Number of connections.
+    pub connections: usize,
+    /// Requests in flight per connection.
+    pub streams: usize,
+}
 
 /// The workload and concurrency that identify a table row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
