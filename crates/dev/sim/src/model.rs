@@ -23,16 +23,13 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::mvccpb::KeyValue;
 use quoin_api::raftpb::ConfChange;
-use quoin_store::{DEFAULT_MAX_LEARNERS, EntryReply, V2Error, V2Outcome};
+use quoin_store::{EntryReply, V2Error, V2Outcome};
 
 use members::{MembershipModel, MembershipOutcome};
 use v2::V2Model;
 
 pub(crate) mod members;
 pub(crate) mod v2;
-
-/// Maximum number of learners in the cluster.
-pub(crate) const LEARNERS_MAX: usize = DEFAULT_MAX_LEARNERS;
 
 /// A summary of the externally visible state after an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,13 +15,15 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_node::{LeaseCall, MemberChange};
 use quoin_store::V2Node;
 
-use crate::check::leases::SHORT_S;
 use crate::plan::WorkloadPlan;
 use crate::queue::Time;
 use crate::rng::Rng;
 use v2::V2Workload;
 
 pub(crate) mod v2;
+
+/// Leases with at most this TTL must expire before a run finishes.
+pub(crate) const SHORT_S: i64 = 5;
 
 /// A client request.
 #[derive(Clone, Debug)]

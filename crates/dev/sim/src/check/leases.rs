@@ -18,10 +18,7 @@ use quoin_raft::EntryKind;
 use super::{CheckResult, ensure};
 use crate::coverage::{Coverage, Mark};
 use crate::queue::{SECOND, Time};
-use crate::workload::LoggedRequest;
-
-/// Leases with at most this TTL must expire before a run finishes.
-pub(crate) const SHORT_S: i64 = 5;
+use crate::workload::{LoggedRequest, SHORT_S};
 
 /// The lifetimes of all leases in a run.
 #[derive(Debug, Default)]

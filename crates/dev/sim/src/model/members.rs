@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
+use quoin_store::DEFAULT_MAX_LEARNERS;
 
-use super::LEARNERS_MAX;
+/// Maximum number of learners in the cluster.
+const LEARNERS_MAX: usize = DEFAULT_MAX_LEARNERS;
 
 /// The cluster membership, with its full history.
 #[derive(Debug, Default)]
