@@ -18,9 +18,7 @@ use rustls::pki_types::UnixTime;
 use time::{Date, Month};
 use webpki::Error;
 
-use crate::constraints::NAME_CONSTRAINTS;
 use crate::der::{BOOLEAN, DerValue, INTEGER, SEQUENCE, next, take, values, write};
-use crate::policies::POLICY_EXTENSIONS;
 
 /// DER tags of the version and extensions fields of a TBSCertificate.
 const VERSION: u8 = 0xa0;
@@ -37,6 +35,16 @@ const KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x0f];
 pub(crate) const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
+
+/// OIDs of the name constraint and policy extensions: 2.5.29.30, 32, 33, 36 and 54.
+pub(crate) const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x1e];
+pub(crate) const POLICIES: &[u8] = &[0x55, 0x1d, 0x20];
+pub(crate) const POLICY_MAPPINGS: &[u8] = &[0x55, 0x1d, 0x21];
+pub(crate) const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x24];
+pub(crate) const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x36];
+/// OIDs of the policy extensions, which webpki rejects if they are critical.
+pub(crate) const POLICY_EXTENSIONS: [&[u8]; 4] =
+    [POLICIES, POLICY_MAPPINGS, POLICY_CONSTRAINTS, INHIBIT_ANY_POLICY];
 
 /// The OID of RSA keys, and the key sizes that the crypto provider supports.
 const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";

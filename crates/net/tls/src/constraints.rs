@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use webpki::Error;
 
-use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
+use crate::certificate::{ALTERNATIVE_NAMES, Certificate, NAME_CONSTRAINTS, POLICY_EXTENSIONS};
 use crate::der::{DerValue, SEQUENCE, only, values};
 use crate::policies;
 
@@ -21,7 +21,6 @@ const URI: u8 = 0x86;
 const IP: u8 = 0x87;
 const HANDLED: [u8; 4] = [EMAIL, DNS, URI, IP];
 
-pub(crate) const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x1e];
 const PERMITTED: u8 = 0xa0;
 const EXCLUDED: u8 = 0xa1;
 
@@ -66,7 +65,7 @@ pub(crate) fn check_extensions(certificate: &Certificate<'_>) -> Result<(), Erro
         NAME_CONSTRAINTS => bases().all(is_handled),
         // Key usage, basic constraints, CRL distribution points, extended key usage.
         [0x55, 0x1d, 15 | 19 | 31 | 37] => true,
-        _ => policies::POLICY_EXTENSIONS.contains(&id),
+        _ => POLICY_EXTENSIONS.contains(&id),
     };
     let is_understood = certificate.critical_extensions().all(is_understood);
     if is_understood { Ok(()) } else { Err(Error::UnsupportedCriticalExtension) }

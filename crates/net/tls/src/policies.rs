@@ -1,16 +1,12 @@
 //! Checks X.509 certificate policies. etcd requests none, so they matter only if the chain itself
 //! requires one.
 
-use crate::certificate::Certificate;
+use crate::certificate::{
+    Certificate, INHIBIT_ANY_POLICY, POLICIES, POLICY_CONSTRAINTS, POLICY_EXTENSIONS,
+    POLICY_MAPPINGS,
+};
 use crate::der::{INTEGER, SEQUENCE, only, values};
 
-const POLICIES: &[u8] = &[0x55, 0x1d, 0x20];
-const POLICY_MAPPINGS: &[u8] = &[0x55, 0x1d, 0x21];
-const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x24];
-const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x36];
-/// OIDs of the policy extensions, which webpki rejects if they are critical.
-pub(crate) const POLICY_EXTENSIONS: [&[u8]; 4] =
-    [POLICIES, POLICY_MAPPINGS, POLICY_CONSTRAINTS, INHIBIT_ANY_POLICY];
 const ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x20, 0x00];
 const REQUIRE_EXPLICIT_POLICY: u8 = 0x80;
 
