@@ -23,8 +23,10 @@ use quoin_log as log;
 use quoin_store::RequestUser;
 use serde_json::{Map, Value, json};
 
-use crate::INVALID_OPTIONS;
 use crate::keys::JwtKey;
+
+/// etcd's error message for an invalid `--auth-token` value.
+pub(crate) const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
 /// Token lifetime if the `ttl` option is not set, as in etcd.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);

@@ -20,7 +20,7 @@ use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_store::{Auth, AuthChange, RequestUser};
 
-use jwt::JwtTokens;
+use jwt::{INVALID_OPTIONS, JwtTokens};
 use passwords::Passwords;
 use simple::SimpleTokens;
 
@@ -185,9 +185,6 @@ impl Authenticator {
         }
     }
 }
-
-/// etcd's error message for an invalid `--auth-token` value.
-const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
 /// Splits `--auth-token` into the token type and its options. Returns `None` if an option is
 /// malformed or repeated.
