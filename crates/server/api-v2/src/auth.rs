@@ -4,7 +4,7 @@
 //! as in etcd, so etcd and quoin members stay consistent. Every check reads this member's view and
 //! counts as a read in the statistics, as in etcd.
 //!
-//! Passwords are hashed with bcrypt on blocking threads, [`CONCURRENT_HASHES_MAX`] at a time.
+//! Passwords are hashed with bcrypt on blocking threads, `CONCURRENT_HASHES_MAX` at a time.
 
 use std::sync::Arc;
 
@@ -27,8 +27,6 @@ use super::service::{V2Output, V2Service};
 use super::users::{GUEST, ROOT, V2Role, V2User};
 use super::{audit, path};
 
-/// Maximum number of concurrent password hashes. Each takes about 100 ms of CPU time.
-pub(super) const CONCURRENT_HASHES_MAX: usize = 2;
 /// The bcrypt cost, as in etcd.
 const BCRYPT_COST: u32 = 10;
 /// The store directory that holds users and roles.

@@ -20,11 +20,13 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{EntryReply, V2Event, V2Outcome};
 use tokio::sync::Semaphore;
 
-use crate::auth;
 use crate::error::{KeyError, KeyErrorCode};
 use crate::form::{ContentType, Form};
 use crate::listing::{self, V2ReadResult};
 use crate::watch::V2Watchers;
+
+/// Maximum number of concurrent password hashes. Each takes about 100 ms of CPU time.
+const CONCURRENT_HASHES_MAX: usize = 2;
 
 /// Body bytes allowed per byte of the request size limit: percent-encoding can triple the size.
 const BODY_BYTES_PER_BYTE: usize = 3;
@@ -86,7 +88,7 @@ impl V2Service {
             changes,
             response_budget,
             reads: LocalReadCounters::default(),
-            hashing: Arc::new(Semaphore::new(auth::CONCURRENT_HASHES_MAX)),
+            hashing: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
             listing: Arc::new(Semaphore::new(listing::CONCURRENT_LISTINGS_MAX)),
             has_auth_directories: AtomicBool::new(false),
             exemption_warning: Once::new(),
