@@ -22,19 +22,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
-use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Uri, Version};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue};
+use http::{HeaderMap, Method as HttpMethod, Request, Response, Uri, Version};
 use http_body_util::Full;
 use hyper::body::Body as HttpBody;
 use quoin_grpc::partial_requests::{ChargedBody, ConnectionBudget, RequestCharge};
 use quoin_grpc::{Caller, call};
-use quoin_json_gateway::{GatewayMethod, Streaming, http_status, status_json};
+use quoin_json_gateway::{GatewayMethod, Streaming};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Code, Status};
 
 use self::requests::{JsonRequestStream, read_single_request};
+use self::responses::error_response;
 
 /// The prefix of HTTP headers that are forwarded as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
@@ -173,26 +174,6 @@ fn metadata(given: &HeaderMap) -> Result<HeaderMap, Status> {
         })?;
     }
     Ok(headers)
-}
-
-/// Builds the JSON error response for a call that failed before any output was sent.
-fn error_response(status: &Status) -> Response<Body> {
-    let mut response = json(status.code(), status_json(status.code().into(), status.message()));
-    if status.code() == Code::Unauthenticated
-        && let Ok(message) = HeaderValue::from_str(status.message())
-    {
-        response.headers_mut().insert(WWW_AUTHENTICATE, message);
-    }
-    response
-}
-
-fn json(code: Code, body: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Body::new(Full::new(body.into())));
-    let status = StatusCode::from_u16(http_status(code.into()));
-    *response.status_mut() = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let json = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(CONTENT_TYPE, json);
-    response
 }
 
 #[cfg(test)]

@@ -37,6 +37,7 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 
+use self::checks::parameters;
 use self::responses::{failure, json, method_not_allowed, text};
 use self::v2_guards::V2Guards;
 use crate::exporter::Exporter;
@@ -353,12 +354,6 @@ async fn health(member: &NodeHandle, method: &Method, query: &str) -> Response<F
     member.metrics.http.unhealthy.add(1);
     log::warn!("/health error", "output" => body.clone(), "status-code" => 503);
     failure(StatusCode::SERVICE_UNAVAILABLE, &format!("{body}\n"))
-}
-
-/// Returns all values of the query parameter `name`.
-fn parameters(query: &str, name: &str) -> Vec<String> {
-    let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.filter(|(key, _)| *key == name).map(|(_, value)| value.to_owned()).collect()
 }
 
 /// Returns the reason that this member is unhealthy, or an empty string if it is healthy.

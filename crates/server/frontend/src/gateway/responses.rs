@@ -4,18 +4,17 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::Response;
-use http::header::{HeaderName, HeaderValue};
-use http_body_util::BodyExt as _;
+use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
+use http::{Response, StatusCode};
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body as HttpBody, Frame};
 use quoin_json_gateway::{
-    GatewayMethod, MalformedResponse, ResponseWriter, Streaming, stream_error_json,
+    GatewayMethod, MalformedResponse, ResponseWriter, Streaming, http_status, status_json,
+    stream_error_json,
 };
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::body::Body;
 use tonic::{Code, Status};
-
-use super::{error_response, json};
 
 /// The amount of JSON buffered before a unary response starts. A response that fits is sent with a
 /// `Content-Length`, and with the correct HTTP status if the call fails midway.
@@ -184,4 +183,24 @@ impl HttpBody for JsonResponseBody {
         }
         Poll::Ready(Some(Ok(Frame::data(this.take_ready()))))
     }
+}
+
+/// Builds the JSON error response for a call that failed before any output was sent.
+pub(super) fn error_response(status: &Status) -> Response<Body> {
+    let mut response = json(status.code(), status_json(status.code().into(), status.message()));
+    if status.code() == Code::Unauthenticated
+        && let Ok(message) = HeaderValue::from_str(status.message())
+    {
+        response.headers_mut().insert(WWW_AUTHENTICATE, message);
+    }
+    response
+}
+
+fn json(code: Code, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::new(body.into())));
+    let status = StatusCode::from_u16(http_status(code.into()));
+    *response.status_mut() = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let json = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(CONTENT_TYPE, json);
+    response
 }

@@ -13,7 +13,6 @@ use quoin_api::etcdserverpb::{AlarmType, RangeRequest};
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
 
-use super::parameters;
 use super::responses::{failure, method_not_allowed, text};
 
 /// One health check of a probe.
@@ -169,4 +168,10 @@ async fn run_probe(
         text(StatusCode::OK, &if is_verbose { reason + "ok\n" } else { "ok\n".into() });
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
+}
+
+/// Returns all values of the query parameter `name`.
+pub(super) fn parameters(query: &str, name: &str) -> Vec<String> {
+    let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+    pairs.filter(|(key, _)| *key == name).map(|(_, value)| value.to_owned()).collect()
 }

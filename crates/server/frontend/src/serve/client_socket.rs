@@ -14,9 +14,12 @@ use std::time::Duration;
 use quoin_grpc::Caller;
 use quoin_tls::MaybeTlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 
 /// The start of the HTTP/2 connection preface. No HTTP/1 method starts this way.
 const HTTP2_PREFACE_START: &[u8] = b"PRI ";
+/// The first byte of a TLS handshake record. No HTTP request starts with it.
+pub(super) const TLS_HANDSHAKE_BYTE: u8 = 22;
 
 /// The size of the read buffer that all connections of a thread share.
 pub(super) const READ_BYTES: usize = 64 << 10;
@@ -31,6 +34,9 @@ thread_local! {
     /// that it cannot process yet, so an idle connection has no buffer of its own.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
+
+/// Notifies a connection that the server is shutting down.
+pub(super) type StopSignal = watch::Receiver<bool>;
 
 /// A connection whose first bytes have been read to detect its protocol.
 #[derive(Debug)]

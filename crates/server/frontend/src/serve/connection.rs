@@ -8,10 +8,9 @@ use quoin_log as log;
 use quoin_tls::{Acceptor, MaybeTlsStream, Socket};
 use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::client_socket::{ClientSocket, HttpVersion};
+use super::client_socket::{ClientSocket, HttpVersion, StopSignal, TLS_HANDSHAKE_BYTE};
 use super::limits::ConnectionPermit;
 use super::router::Router;
 use super::{http1, http2};
@@ -24,11 +23,6 @@ const STOP_GRACE: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(50);
 /// How long a client may take to send the bytes that identify its protocol.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The first byte of a TLS handshake record. No HTTP request starts with it.
-pub(super) const TLS_HANDSHAKE_BYTE: u8 = 22;
-
-pub(super) type StopSignal = watch::Receiver<bool>;
 
 /// Performs the TLS handshake and then calls [`serve`]. If `plain` is set, a connection that does
 /// not start with a handshake is served as plaintext by that router.

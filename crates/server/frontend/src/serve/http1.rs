@@ -33,8 +33,7 @@ use tokio::time::Instant;
 use tonic::body::Body;
 
 use self::request::{Http1RequestBody, IncomingBody};
-use super::client_socket::{ClientSocket, with_read};
-use super::connection::{StopSignal, TLS_HANDSHAKE_BYTE};
+use super::client_socket::{ClientSocket, StopSignal, TLS_HANDSHAKE_BYTE, with_read};
 use super::router::Router;
 use crate::http as endpoints;
 
