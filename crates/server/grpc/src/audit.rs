@@ -29,7 +29,7 @@ use super::{Caller, Reply, Services};
 mod operations;
 
 use operations::describe_executed;
-pub(super) use operations::describe_kv;
+pub(super) use operations::{describe_kv, keys, lease};
 
 /// The status codes of requests rejected as invalid, forbidden or over a limit.
 const REJECTION_CODES: [Code; 4] =
@@ -234,18 +234,6 @@ fn decode<T: Message + Default>(message: &Bytes) -> T {
 pub(super) fn permission(record: &mut AuditRecord, permission: Permission) -> &mut AuditRecord {
     record.text("permission", permission.perm_type().as_str_name());
     keys(record, &permission.key, &permission.range_end)
-}
-
-pub(super) fn keys<'a>(
-    record: &'a mut AuditRecord,
-    key: &[u8],
-    range_end: &[u8],
-) -> &'a mut AuditRecord {
-    record.text("key", key).text("range_end", range_end)
-}
-
-pub(super) fn lease(record: &mut AuditRecord, id: i64) -> &mut AuditRecord {
-    record.id("lease", id.cast_unsigned())
 }
 
 fn revision(record: &mut AuditRecord, header: Option<ResponseHeader>) -> &mut AuditRecord {

@@ -34,7 +34,7 @@ use super::messages::MessageFramer;
 pub use super::methods::KvDecoder;
 use super::methods::{Handler, unknown_path};
 use super::partial_requests::ConnectionBudget;
-use super::preflight::{Preflight, requires_leader};
+use super::preflight::{Preflight, RpcOptions, requires_leader};
 use super::requests::RequestStream;
 use super::stats::RpcStats;
 use super::{Caller, Services, rpc_metrics, watch};
@@ -264,14 +264,6 @@ pub async fn with_timeout<T>(
     let Some(deadline) = deadline else { return Ok(result.await) };
     let result = tokio::time::timeout(deadline, result).await;
     result.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
-}
-
-/// The per-RPC options parsed from the request headers.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RpcOptions {
-    /// The timeout from the `grpc-timeout` header.
-    pub(super) deadline: Option<Duration>,
-    pub(super) encoding: Encoding,
 }
 
 /// Validates the request headers and returns the RPC's options, or the HTTP and gRPC status with

@@ -3,13 +3,25 @@
 //!
 //! The KV pipeline additionally rejects linearizable ranges on a learner.
 
+use std::time::Duration;
+
 use http::HeaderMap;
 use quoin_api::error::Error;
 use quoin_api::rpc::Rpc;
 use quoin_runtime::NodeHandle;
 
+use super::compression::Encoding;
+
 #[cfg(test)]
 mod tests;
+
+/// The per-RPC options parsed from the request headers.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RpcOptions {
+    /// The timeout from the `grpc-timeout` header.
+    pub(super) deadline: Option<Duration>,
+    pub(super) encoding: Encoding,
+}
 
 /// Election timeouts without a leader after which a stream that requires one closes, as in etcd.
 pub(super) const LEADERLESS_MAX: u32 = 3;

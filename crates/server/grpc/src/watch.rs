@@ -27,9 +27,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::audit::RpcAudit;
-use super::call::RpcOptions;
 use super::partial_requests::ConnectionBudget;
-use super::preflight::requires_leader;
+use super::preflight::{RpcOptions, requires_leader};
 use super::requests::RequestStream;
 use super::yielding::yield_to_sockets;
 use super::{Caller, Services, compression};

@@ -8,8 +8,6 @@ use quoin_api::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use quoin_api::rpc::Rpc;
 use quoin_audit::AuditRecord;
 
-use super::{keys, lease};
-
 /// The size up to which a transaction's comparisons and reads are listed individually.
 const LISTED_READS_BYTES_MAX: usize = 64 << 10;
 /// The estimated size of a listed operation, excluding its keys.
@@ -144,6 +142,18 @@ impl<'a> ReadSummary<'a> {
     fn range_end(&self) -> Vec<u8> {
         if self.is_unbounded { UNBOUNDED_END.to_vec() } else { [self.last, &[0]].concat() }
     }
+}
+
+pub(crate) fn keys<'a>(
+    record: &'a mut AuditRecord,
+    key: &[u8],
+    range_end: &[u8],
+) -> &'a mut AuditRecord {
+    record.text("key", key).text("range_end", range_end)
+}
+
+pub(crate) fn lease(record: &mut AuditRecord, id: i64) -> &mut AuditRecord {
+    record.id("lease", id.cast_unsigned())
 }
 
 #[cfg(test)]
