@@ -19,7 +19,7 @@ use std::panic;
 
 use libyaml_safer::{Error, ErrorKind, Event, EventData, Mark, Parser, ScalarStyle};
 
-use self::scalar::YamlScalar;
+use self::scalar::{RawScalar, YamlScalar};
 use crate::yaml::YamlNode;
 
 /// Maximum nesting depth of lists and mappings. etcd allows 10,000, but its configuration needs
@@ -83,20 +83,6 @@ enum SyntaxNode {
     },
     /// A placeholder for a list or mapping that is still being parsed.
     Open,
-}
-
-/// A scalar before type resolution.
-struct RawScalar {
-    tag: Option<String>,
-    text: String,
-    /// Whether the scalar has neither quotes nor a tag.
-    is_plain: bool,
-}
-
-impl RawScalar {
-    fn is_merge(&self) -> bool {
-        self.text == "<<" && (self.is_plain || self.tag.as_deref() == Some(scalar::MERGE_TAG))
-    }
 }
 
 /// Builds the syntax tree. Nodes refer to each other by index, because an alias may point to its

@@ -6,12 +6,24 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::RawScalar;
-
 const PREFIX: &str = "tag:yaml.org,2002:";
 
 /// The tag of `<<`.
-pub(super) const MERGE_TAG: &str = "tag:yaml.org,2002:merge";
+const MERGE_TAG: &str = "tag:yaml.org,2002:merge";
+
+/// A scalar before type resolution.
+pub(super) struct RawScalar {
+    pub(super) tag: Option<String>,
+    pub(super) text: String,
+    /// Whether the scalar has neither quotes nor a tag.
+    pub(super) is_plain: bool,
+}
+
+impl RawScalar {
+    pub(super) fn is_merge(&self) -> bool {
+        self.text == "<<" && (self.is_plain || self.tag.as_deref() == Some(MERGE_TAG))
+    }
+}
 
 /// A typed scalar.
 #[derive(Clone, Debug, PartialEq)]
