@@ -27,9 +27,11 @@ use tokio::time::sleep;
 
 use crate::connection::Connection;
 use crate::stream::{Inbound, REQUEST_QUEUE_CAPACITY, StreamFailure};
-use crate::{Client, Error};
+use crate::Client;
 
 use table::{Delivery, WatchTable};
+
+pub use table::WatchUpdate;
 
 const WATCH: &str = Rpc::Watch.path();
 /// The capacity of each watch's update channel.
@@ -38,15 +40,6 @@ const UPDATE_QUEUE_CAPACITY: usize = 16;
 const COMMAND_QUEUE_CAPACITY: usize = 16;
 /// The delay before reopening a broken stream.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-
-/// An update delivered to a watch.
-#[derive(Clone, Debug, PartialEq)]
-pub struct WatchUpdate {
-    /// Events in revision order, or a progress notification without events.
-    pub response: pb::WatchResponse,
-    /// The error that terminates the watch, or `None` if the watch continues.
-    pub error: Option<Error>,
-}
 
 /// A set of watches that share one gRPC stream.
 #[derive(Clone, Debug)]

@@ -3,8 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::members::check;
-use super::{Call, Client, Deadline, Error, Failover, Response};
+use super::{Call, Client, Deadline, Error, Failover, Response, check, read};
 
 const USERS: &str = "/v2/auth/users";
 const ROLES: &str = "/v2/auth/roles";
@@ -255,31 +254,4 @@ fn accept(response: &Response, wanted: &[u16]) -> Result<(), Error> {
     }
     let refusal: Value = read(response)?;
     Err(Error::Refused(refusal["message"].as_str().unwrap_or_default().to_owned()))
-}
-
-fn read<T: for<'a> Deserialize<'a>>(response: &Response) -> Result<T, Error> {
-    serde_json::from_slice(&response.body).map_err(|error| json_error(&response.body, &error))
-}
-
-/// Converts a JSON parse error to Go's message, for the bodies that servers without the v2 API
-/// typically return.
-pub(super) fn json_error(body: &[u8], error: &serde_json::Error) -> Error {
-    let Some(start) = body.iter().position(|byte| !byte.is_ascii_whitespace()) else {
-        return Error::Text("unexpected end of JSON input".to_owned());
-    };
-    let first = body[start];
-    if !first.is_ascii_digit() && !b"{[\"-tfn".contains(&first) {
-        let first = char::from(first);
-        let place = "looking for beginning of value";
-        return Error::Text(format!("invalid character {first:?} {place}"));
-    }
-    // A body such as "404 page not found" starts with a valid JSON number.
-    let text = String::from_utf8_lossy(&body[start..]);
-    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit()).trim_start();
-    match rest.chars().next() {
-        Some(next) if first.is_ascii_digit() => {
-            Error::Text(format!("invalid character {next:?} after top-level value"))
-        }
-        _ => Error::Text(error.to_string()),
-    }
 }

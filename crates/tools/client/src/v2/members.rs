@@ -5,8 +5,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::auth::json_error;
-use super::{Call, Client, Deadline, Error, Failover, Response, Url, fetch};
+use super::{
+    Call, Client, Deadline, Error, Failover, Response, Url, check, fetch, json_error, read,
+};
 use crate::Tls;
 
 const PATH: &str = "/v2/members";
@@ -153,15 +154,4 @@ pub fn peer_urls(texts: &[&str]) -> Result<Vec<String>, Error> {
 
 fn body(urls: &[String]) -> String {
     serde_json::json!({ "peerURLs": urls }).to_string()
-}
-
-pub(super) fn check(response: &Response, wanted: &[u16]) -> Result<(), Error> {
-    if wanted.contains(&response.status) {
-        return Ok(());
-    }
-    Err(Error::Status(response.status))
-}
-
-fn read<T: for<'a> Deserialize<'a>>(response: &Response) -> Result<T, Error> {
-    serde_json::from_slice(&response.body).map_err(|error| json_error(&response.body, &error))
 }

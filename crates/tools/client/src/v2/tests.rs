@@ -126,7 +126,7 @@ async fn redirects_are_followed_and_require_a_location() {
 fn non_json_bodies_produce_go_error_messages() {
     let fault = |body: &[u8]| {
         let error = serde_json::from_slice::<serde_json::Value>(body).unwrap_err();
-        auth::json_error(body, &error).to_string()
+        json_error(body, &error).to_string()
     };
     assert_eq!(fault(b""), "unexpected end of JSON input");
     assert_eq!(fault(b"404 page not found\n"), "invalid character 'p' after top-level value");

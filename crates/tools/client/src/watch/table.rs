@@ -16,11 +16,19 @@ use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
-use super::WatchUpdate;
 use crate::Error;
 
 /// The watch ID in a response that applies to all watches, or that rejects a create request.
 const ALL: i64 = -1;
+
+/// An update delivered to a watch.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WatchUpdate {
+    /// Events in revision order, or a progress notification without events.
+    pub response: pb::WatchResponse,
+    /// The error that terminates the watch, or `None` if the watch continues.
+    pub error: Option<Error>,
+}
 
 /// An update and the channel to deliver it on.
 #[derive(Debug)]
