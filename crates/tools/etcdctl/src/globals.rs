@@ -15,7 +15,6 @@ use quoin_gocompat::quote;
 use quoin_log::{fatal, warn};
 
 use crate::action::{Action, Invocation};
-use crate::command::del::ASK_VARIABLE;
 use crate::errors::connect_error;
 use crate::log;
 use crate::printer::{Format, Printer, Style};
@@ -25,6 +24,8 @@ const PREFIX: &str = "ETCDCTL_";
 const API: &str = "ETCDCTL_API";
 /// Environment variables that `watch` reads itself.
 const WATCH_VARIABLES: &[&str] = &["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+/// The environment variable that sets the default of `del --ask`.
+pub(crate) const ASK_VARIABLE: &str = "ETCDCTL_ASK";
 
 pub(crate) static FLAGS: &[Flag] = &[
     Flag::list("endpoints", "127.0.0.1:2379", "comma-separated server endpoints"),

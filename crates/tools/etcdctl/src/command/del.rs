@@ -15,7 +15,7 @@ use super::key::{KeySelection, check_range_flags};
 use super::{confirm, limit};
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::rpc_error;
-use crate::globals::Globals;
+use crate::globals::{ASK_VARIABLE, Globals};
 use crate::printer::Format;
 
 const PREFIX: Flag = Flag::bool("prefix", "delete all keys with the given prefix");
@@ -54,9 +54,6 @@ pub(crate) const COMMAND: Command = Command {
 
 /// The definition of `del` as an operation inside `txn`.
 pub(crate) const IN_TXN: Command = Command { flags: REQUEST_FLAGS, ..COMMAND };
-
-/// The environment variable that sets the default of `--ask`.
-pub(crate) const ASK_VARIABLE: &str = "ETCDCTL_ASK";
 
 /// The delay that lets the user cancel a range delete given without `--range`.
 const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);

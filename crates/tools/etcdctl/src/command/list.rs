@@ -19,7 +19,7 @@ use crate::globals::Globals;
 use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows, format_key};
 
-pub(super) use path::{PathSplitter, directory, glob_matches};
+pub(super) use path::{Entry, PathSplitter, directory, glob_matches};
 
 pub(super) const SEPARATOR: Flag =
     Flag::text("separator", "separator between the path segments of a key").with_default("/");
@@ -196,14 +196,6 @@ async fn run(invocation: &Invocation, depth: usize, form: ListLayout) -> Result<
 enum ListLayout {
     Paths,
     Tree,
-}
-
-/// A listed key, or a directory whose contents are not listed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
-    /// The key, or the directory's prefix.
-    pub(super) path: Bytes,
-    pub(super) is_directory: bool,
 }
 
 impl Row for Entry {

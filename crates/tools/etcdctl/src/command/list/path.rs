@@ -3,7 +3,13 @@
 use bytes::Bytes;
 use quoin_api::keys::directory_ends;
 
-use super::Entry;
+/// A listed key, or a directory whose contents are not listed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::command) struct Entry {
+    /// The key, or the directory's prefix.
+    pub(in crate::command) path: Bytes,
+    pub(in crate::command) is_directory: bool,
+}
 
 /// The rules for splitting the keys under a prefix into directory entries.
 #[derive(Clone, Debug)]
