@@ -18,15 +18,7 @@ pub(super) enum Rule {
 
 /// Allowed violation counts by rule and crate. Remove an entry when its count reaches zero, and
 /// never add one.
-const ALLOWANCES: &[(Rule, &str, usize)] = &[
-    (Rule::Columns, "bbolt", 2),
-    (Rule::Columns, "config", 26),
-    (Rule::Columns, "log", 4),
-    (Rule::Columns, "raft", 2),
-    (Rule::Columns, "store", 49),
-    (Rule::Columns, "etcdutl", 5),
-    (Rule::Columns, "wal", 2),
-];
+const ALLOWANCES: &[(Rule, &str, usize)] = &[];
 
 /// A finding, and the amount that it adds to its crate's violation count.
 #[derive(Clone, Debug)]

@@ -24,7 +24,8 @@ pub(crate) enum InjectedBackupBug {
 
 #[cfg(test)]
 thread_local! {
-    pub(crate) static PLANTED: std::cell::Cell<Option<InjectedBackupBug>> = const { std::cell::Cell::new(None) };
+    pub(crate) static PLANTED: std::cell::Cell<Option<InjectedBackupBug>> =
+        const { std::cell::Cell::new(None) };
 }
 
 impl InjectedBackupBug {

@@ -87,7 +87,11 @@ macro_rules! settings {
 
         impl Default for Config {
             fn default() -> Self {
-                Self { $( $( $field: $default, )* )* v2_is_explicit: false, v2_deprecation: String::new() }
+                Self {
+                    $( $( $field: $default, )* )*
+                    v2_is_explicit: false,
+                    v2_deprecation: String::new(),
+                }
             }
         }
 

@@ -170,7 +170,8 @@ fn malformed_command_line_exits_with_code_2() {
     );
     malformed(
         &["--heartbeat-interval=99999999999999999999999"],
-        "invalid value \"99999999999999999999999\" for flag -heartbeat-interval: value out of range",
+        "invalid value \"99999999999999999999999\" for flag -heartbeat-interval: value \
+         out of range",
     );
     malformed(&["--pre-vote=maybe"], "invalid boolean value \"maybe\" for -pre-vote: parse error");
     malformed(&["--version=x"], "invalid boolean value \"x\" for -version: parse error");
@@ -192,7 +193,8 @@ fn malformed_command_line_exits_with_code_2() {
     );
     malformed(
         &["--max-concurrent-streams=x"],
-        "invalid value \"x\" for flag -max-concurrent-streams: strconv.ParseUint: parsing \"x\": invalid syntax",
+        "invalid value \"x\" for flag -max-concurrent-streams: strconv.ParseUint: parsing \"x\": \
+         invalid syntax",
     );
     malformed(
         &["--max-concurrent-streams=4294967296"],
@@ -201,7 +203,8 @@ fn malformed_command_line_exits_with_code_2() {
     );
     malformed(
         &["--listen-peer-urls=foo"],
-        "invalid value \"foo\" for flag -listen-peer-urls: URL scheme must be http, https, unix, or unixs: foo",
+        "invalid value \"foo\" for flag -listen-peer-urls: URL scheme must be http, https, unix, \
+         or unixs: foo",
     );
     malformed(
         &["--feature-gates=X=true"],
@@ -209,7 +212,8 @@ fn malformed_command_line_exits_with_code_2() {
     );
     malformed(
         &["--feature-gates=InitialCorruptCheck"],
-        "invalid value \"InitialCorruptCheck\" for flag -feature-gates: missing bool value for InitialCorruptCheck",
+        "invalid value \"InitialCorruptCheck\" for flag -feature-gates: missing bool value for \
+         InitialCorruptCheck",
     );
     malformed(
         &["--feature-gates=InitialCorruptCheck=maybe"],
@@ -369,7 +373,8 @@ fn invalid_configuration_exits_with_code_1_and_reason() {
     );
     assert_invalid(
         &["--initial-advertise-peer-urls=http://:1"],
-        "--initial-advertise-peer-urls \"http://:1\" must be \"host:port\" (unexpected empty host (http://:1))",
+        "--initial-advertise-peer-urls \"http://:1\" must be \"host:port\" (unexpected empty host \
+         (http://:1))",
     );
     assert_invalid(
         &["--advertise-client-urls=http://:1,http://:2"],
@@ -400,7 +405,8 @@ fn invalid_configuration_exits_with_code_1_and_reason() {
     );
     assert_invalid(
         &["--heartbeat-interval=18446744073709551615"],
-        "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[18446744073709551615ms]",
+        "--election-timeout[1000ms] should be at least as 5 times as \
+         --heartbeat-interval[18446744073709551615ms]",
     );
     assert_invalid(
         &["--election-timeout=60000"],
@@ -430,7 +436,8 @@ fn invalid_configuration_exits_with_code_1_and_reason() {
     );
     assert_invalid(
         &["--feature-gates=LeaseCheckpointPersist=true"],
-        "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint",
+        "enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
+         LeaseCheckpoint",
     );
 }
 
@@ -484,8 +491,9 @@ fn invalid_logging_configuration_exits_with_code_1() {
     );
     assert_invalid(
         &["--log-outputs=systemd/journal,a"],
-        "running with systemd/journal but other '--log-outputs' values ([\"a\" \"systemd/journal\"]) are \
-         configured with 'default'; override 'default' value with something else",
+        "running with systemd/journal but other '--log-outputs' values ([\"a\" \
+         \"systemd/journal\"]) are configured with 'default'; override 'default' value with \
+         something else",
     );
 }
 
@@ -528,8 +536,10 @@ fn environment_variables_set_flags() {
         lines(&parsed.notes)[..5],
         [
             "warn cannot set special environment variable key=ETCD_VERSION value=3",
-            "info recognized and used environment variable variable-name=ETCD_NAME variable-value=zz",
-            "info recognized and used environment variable variable-name=ETCD_PRE_VOTE variable-value=0",
+            "info recognized and used environment variable variable-name=ETCD_NAME \
+             variable-value=zz",
+            "info recognized and used environment variable variable-name=ETCD_PRE_VOTE \
+             variable-value=0",
             "warn unrecognized environment variable environment-variable=ETCD_FOO=bar",
             "warn unrecognized environment variable environment-variable=ETCD_WAL_DIR=",
         ]
@@ -547,7 +557,8 @@ fn invalid_variable_exits_with_code_1_after_checking_all_variables() {
         [
             "warn unrecognized environment variable environment-variable=ETCD_FOO=bar",
             "info Running:  args=Texts([\"etcd\"])",
-            "warn failed to verify flags error=invalid value \"x\" for ETCD_HEARTBEAT_INTERVAL: parse error",
+            "warn failed to verify flags error=invalid value \"x\" for ETCD_HEARTBEAT_INTERVAL: \
+             parse error",
         ]
     );
 }
@@ -561,10 +572,9 @@ fn flag_conflicts_with_its_variable() {
         assert_eq!(exit.code, 1);
         assert_eq!(
             lines(&exit.notes),
-            [
-                "fatal conflicting environment variable is shadowed by corresponding command-line flag \
-              (either unset environment variable or disable flag)) environment-variable=ETCD_NAME"
-            ]
+            ["fatal conflicting environment variable is shadowed by corresponding command-line \
+              flag (either unset environment variable or disable flag)) \
+              environment-variable=ETCD_NAME"]
         );
     }
 }
@@ -627,7 +637,8 @@ fn every_type_is_read_from_the_file() {
          initial-cluster-state: existing\n\
          initial-cluster-token:\n\
          socket-options: {reuse-port: true}\n\
-         discovery-config: {token: t, client: {dial-timeout: 1, secure: {cert: c}, auth: {username: u}}}\n\
+         discovery-config: {token: t, client: {dial-timeout: 1, secure: {cert: c}, auth: \
+         {username: u}}}\n\
          client-transport-security: {cert-file: c, client-cert-auth: true, allowed-cn: [x]}\n\
          peer-transport-security:\n  key-file: k\n  allowed-hostname: [h]\n\
          discovery-config: {client: {dial-timeout: 1, secure: {cert: c}, auth: {username: u}}}\n",
@@ -685,7 +696,8 @@ fn etcd_sample_file_is_accepted() {
         proxy-failure-wait: 5000\nclient-transport-security:\n  cert-file:\n  \
         client-cert-auth: false\npeer-transport-security:\n  allowed-cn:\n  auto-tls: false\n\
         self-signed-cert-validity: 1\nlog-level: debug\nlogger: zap\nlog-outputs: [stderr]\n\
-        force-new-cluster: false\nauto-compaction-mode: periodic\nauto-compaction-retention: \"1\"\n\
+        force-new-cluster: false\nauto-compaction-mode: periodic\n\
+        auto-compaction-retention: \"1\"\n\
         tls-min-version: 'TLS1.2'\ntls-max-version: 'TLS1.3'\n";
     let parsed = parse(&["--config-file=c.yml"], &[], Some(text)).expect("it is valid");
     assert!(!parsed.config.strict_reconfig_check);
@@ -756,7 +768,8 @@ fn type_mismatch_in_file_exits_with_code_1_and_names_the_field() {
     for (text, rest) in [
         (
             "client-transport-security: {cert-file: 3}",
-            "number into Go struct field securityConfig.configJSON.client-transport-security.cert-file of type string",
+            "number into Go struct field \
+             securityConfig.configJSON.client-transport-security.cert-file of type string",
         ),
         (
             "socket-options: {reuse-port: 4}",
@@ -764,7 +777,8 @@ fn type_mismatch_in_file_exits_with_code_1_and_names_the_field() {
         ),
         (
             "discovery-config: {token: t, client: {endpoints: a}}",
-            "string into Go struct field ConfigSpec.Config.discovery-config.client.endpoints of type []string",
+            "string into Go struct field ConfigSpec.Config.discovery-config.client.endpoints of \
+             type []string",
         ),
         (
             "log-outputs: [1]",
@@ -789,13 +803,15 @@ fn invalid_file_value_exits_with_code_1() {
     );
     assert_invalid_file(
         "name: a\n  b: c\n",
-        "error converting YAML to JSON: yaml: line 2: mapping values are not allowed in this context",
+        "error converting YAML to JSON: yaml: line 2: mapping values are not allowed in \
+         this context",
     );
     let exit = parse(&["--config-file=c.yml"], &[], None).expect_err("there is no file");
     assert_eq!(error_of(&exit).as_deref(), Some("open c.yml: no such file or directory"));
     let exit = parse(&["--config-file=c.yml"], &[], Some("listen-peer-urls: foo"))
         .expect_err("foo is not a URL");
-    let text = "unexpected error setting up listen-peer-urls: URL scheme must be http, https, unix, or unixs: foo\n";
+    let text = "unexpected error setting up listen-peer-urls: URL scheme must be http, https, \
+        unix, or unixs: foo\n";
     assert_eq!(
         (exit.code, exit.stderr.as_str(), &exit.notes),
         (1, text, &ConfigLogRecords::default())
@@ -859,7 +875,8 @@ fn file_uses_etcd_yaml_dialect() {
 fn keys_are_case_insensitive_and_last_in_sort_order_wins() {
     assert_eq!(from_file("name: a\nName: b\nNAME: c\n").name, "a");
     let given = from_file(
-        "client-transport-security: {cert-file: a}\nClient-Transport-Security: {cert-file: b, Key-File: c}\n",
+        "client-transport-security: {cert-file: a}\nClient-Transport-Security: {cert-file: b, \
+         Key-File: c}\n",
     );
     assert_eq!((given.cert_file.as_str(), given.key_file.as_str()), ("a", "c"));
     assert_eq!(from_file("di\u{17f}covery-srv: a\n").discovery_srv, "a");
@@ -921,7 +938,8 @@ fn legacy_flags_keep_their_meaning() {
     assert_eq!(given, expected);
     let old = from_file(
         "experimental-max-learners: 3\nexperimental-initial-corrupt-check: true\n\
-         experimental-compact-hash-check-enabled: true\nexperimental-corrupt-check-time: 60000000000\n\
+         experimental-compact-hash-check-enabled: true\n\
+         experimental-corrupt-check-time: 60000000000\n\
          enable-v2: true\nproxy: off\ndebug: true\nlog-output: [stdout]\n",
     );
     assert_eq!(old, expected);
@@ -1056,8 +1074,8 @@ fn initial_cluster_is_parsed_and_validated() {
             "--initial-advertise-peer-urls=http://10.1.1.2:2380",
         ],
         "--initial-cluster has default=http://10.1.1.1:2380 but missing from \
-         --initial-advertise-peer-urls=http://10.1.1.2:2380 (resolved urls: \"http://10.1.1.2:2380\" != \
-         \"http://10.1.1.1:2380\")",
+         --initial-advertise-peer-urls=http://10.1.1.2:2380 (resolved urls: \
+         \"http://10.1.1.2:2380\" != \"http://10.1.1.1:2380\")",
     );
     check(
         &["--initial-cluster=default=http://localhost:2380,default=http://localhost:2381"],
@@ -1136,7 +1154,8 @@ fn settings_without_effect_are_reported() {
 /// `KEYS` lists the fields in the order in which etcd 3.7.1 logs them.
 #[test]
 fn startup_record_has_etcd_fields() {
-    const KEYS: &str = "etcd-version git-sha go-version go-os go-arch max-cpu-set max-cpu-available \
+    const KEYS: &str = "\
+        etcd-version git-sha go-version go-os go-arch max-cpu-set max-cpu-available \
         member-initialized name data-dir wal-dir wal-dir-dedicated member-dir force-new-cluster \
         heartbeat-interval election-timeout initial-election-tick-advance snapshot-count max-wals \
         max-snapshots snapshot-catchup-entries initial-advertise-peer-urls listen-peer-urls \

@@ -145,8 +145,9 @@ handlers! {
         UserList => auth::users, name_only;
         UserDelete => auth::delete_user, fields(AuthUserDeleteRequest, |record, it|
             record.text("name", it.name));
-        UserChangePassword => auth::change_password, fields(AuthUserChangePasswordRequest, |record, it|
-            record.text("name", it.name));
+        UserChangePassword => auth::change_password,
+            fields(AuthUserChangePasswordRequest, |record, it|
+                record.text("name", it.name));
         UserGrantRole => auth::grant_role, fields(AuthUserGrantRoleRequest, |record, it|
             record.text("name", it.user).text("role", it.role));
         UserRevokeRole => auth::revoke_role, fields(AuthUserRevokeRoleRequest, |record, it|
@@ -158,10 +159,12 @@ handlers! {
         RoleList => auth::roles, name_only;
         RoleDelete => auth::delete_role, fields(AuthRoleDeleteRequest, |record, it|
             record.text("role", it.role));
-        RoleGrantPermission => auth::grant_permission, fields(AuthRoleGrantPermissionRequest, |record, it|
-            audit::permission(record.text("role", it.name), it.perm.unwrap_or_default()));
-        RoleRevokePermission => auth::revoke_permission, fields(AuthRoleRevokePermissionRequest, |record, it|
-            audit::keys(record.text("role", it.role), &it.key, &it.range_end));
+        RoleGrantPermission => auth::grant_permission,
+            fields(AuthRoleGrantPermissionRequest, |record, it|
+                audit::permission(record.text("role", it.name), it.perm.unwrap_or_default()));
+        RoleRevokePermission => auth::revoke_permission,
+            fields(AuthRoleRevokePermissionRequest, |record, it|
+                audit::keys(record.text("role", it.role), &it.key, &it.range_end));
         HealthCheck => health::check, name_only;
         HealthList => health::list, name_only;
         Usage => inspect::usage, fields(UsageRequest, |record, it|

@@ -37,7 +37,8 @@ const UNKNOWN: i64 = -1;
 const SAMPLING: u64 = 100;
 
 thread_local! {
-    static SAMPLER: RefCell<SlowRpcSampler> = RefCell::new(SlowRpcSampler { since: Instant::now(), calls: 0 });
+    static SAMPLER: RefCell<SlowRpcSampler> =
+        RefCell::new(SlowRpcSampler { since: Instant::now(), calls: 0 });
 }
 
 /// Samples slow-RPC log lines, as etcd's logger does. Under overload every RPC is slow, and logging

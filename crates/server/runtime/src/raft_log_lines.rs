@@ -123,12 +123,12 @@ fn refilled(id: NodeId, last: &EntryId) -> String {
 
 /// Formats this node's response to a vote request. Returns `None` for any other notice.
 fn vote_response_text(id: NodeId, notice: &Notice) -> Option<String> {
-    let Notice::VoteDecided { poll, decision: answer, candidate, candidate_last, last, vote, term } =
+    let Notice::VoteDecided { poll, decision, candidate, candidate_last, last, vote, term } =
         notice
     else {
         return None;
     };
-    let (what, preposition, reason) = match answer {
+    let (what, preposition, reason) = match decision {
         VoteDecision::Cast => ("cast", "for", String::new()),
         VoteDecision::Rejected => ("rejected", "from", String::new()),
         VoteDecision::InLease { remaining_ticks } => {

@@ -34,7 +34,14 @@ const READS_MAX: usize = 256 * 1024;
 #[derive(Debug)]
 pub(crate) enum QueuedRequest {
     /// Proposes an entry under its request ID.
-    Propose { id: u64, data: Bytes, urgency: Urgency, demand: WriteDemand, waiter: Waiter<Applied> },
+    Propose {
+        id: u64,
+        data: Bytes,
+        urgency: Urgency,
+        demand: WriteDemand,
+        /// Receives the result once the entry is applied.
+        waiter: Waiter<Applied>,
+    },
     /// Proposes a membership change. `promotes` is the learner that it promotes, if any.
     ChangeMembers { id: u64, data: Bytes, promotes: Option<NodeId>, waiter: Waiter<Applied> },
     /// A lease renewal or TTL query.

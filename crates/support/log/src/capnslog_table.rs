@@ -173,7 +173,10 @@ pub(super) const TABLE: &[CapnslogMapping] = &[
         "serving insecure client requests on {address}, this is strongly discouraged!",
     )
     .at('N')]),
-    mapping("serving client traffic securely", &[line(EMBED, "serving client requests on {address}")]),
+    mapping(
+        "serving client traffic securely",
+        &[line(EMBED, "serving client requests on {address}")],
+    ),
     mapping("starting with client TLS", &[line(EMBED, "ClientTLS: {tls-info}")]),
     mapping(
         "scheme is http or unix while key and cert files are present; ignoring key and cert files",
@@ -460,7 +463,8 @@ pub(super) const TABLE: &[CapnslogMapping] = &[
     mapping("saved snapshot", &[line(SERVER, "saved snapshot at index {snapshot-index}")]),
     mapping("starting auto revision compaction", &[line(
         COMPACTOR,
-        "Starting auto-compaction at revision {revision} (retention: {revision-compaction-retention} revisions)",
+        "Starting auto-compaction at revision {revision} \
+         (retention: {revision-compaction-retention} revisions)",
     )
     .at('N')]),
     mapping("starting auto periodic compaction", &[line(

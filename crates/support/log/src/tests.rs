@@ -63,7 +63,8 @@ fn json_line_matches_zap() {
         Format::Json,
         record!(Info, "ready to serve client requests"),
         &format!(
-            r#"{{"level":"info",{HEAD},"caller":"server/config.rs:7","msg":"ready to serve client requests"}}"#
+            r#"{{"level":"info",{HEAD},"caller":"server/config.rs:7",{}}}"#,
+            r#""msg":"ready to serve client requests""#
         ),
     );
     let everything = record!(
@@ -96,7 +97,8 @@ fn newlines_and_quotes_are_escaped() {
         Format::Json,
         record!(Error, "a\"b\\c\nd\re\tf\u{1}", "k" => "\n"),
         &format!(
-            r#"{{"level":"error",{HEAD},"caller":"server/config.rs:7","msg":"a\"b\\c\nd\re\tf\u0001","k":"\n"}}"#
+            r#"{{"level":"error",{HEAD},"caller":"server/config.rs:7",{}}}"#,
+            r#""msg":"a\"b\\c\nd\re\tf\u0001","k":"\n""#
         ),
     );
 }
@@ -106,7 +108,8 @@ fn console_line_matches_zap() {
     check(
         Format::Console,
         record!(Info, "Running: ", "args" => vec!["a".to_owned(), "b".to_owned()], "n" => 1),
-        "2006-01-02T15:04:05.000042Z\tinfo\tserver/config.rs:7\tRunning: \t{\"args\": [\"a\", \"b\"], \"n\": 1}",
+        "2006-01-02T15:04:05.000042Z\tinfo\tserver/config.rs:7\tRunning: \t{\"args\": [\"a\", \
+         \"b\"], \"n\": 1}",
     );
     check(
         Format::Console,

@@ -176,8 +176,8 @@ async fn http2_handshake(
 /// The error prefix for a server that accepts the connection but does not speak HTTP/2.
 pub(crate) const PREFACE_ERROR: &str = "error reading server preface";
 /// grpc-go's error message for a server that responds with HTTP/1.1.
-const HTTP1_PREFACE_ERROR: &str = "http2: failed reading the frame payload: http2: frame too large, \
-                              note that the frame header looked like an HTTP/1.1 header";
+const HTTP1_PREFACE_ERROR: &str = "http2: failed reading the frame payload: http2: frame too \
+    large, note that the frame header looked like an HTTP/1.1 header";
 
 /// The classification of the first bytes that the server sent.
 enum ServerPreface {

@@ -25,9 +25,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use crate::Client;
 use crate::connection::Connection;
 use crate::stream::{Inbound, REQUEST_QUEUE_CAPACITY, StreamFailure};
-use crate::Client;
 
 use table::{Delivery, WatchTable};
 
@@ -198,7 +198,9 @@ impl Task {
                         let deliveries = self.table.accept(response);
                         self.deliver(deliveries).await;
                     }
-                    Some(Err(status)) => return Some(WatchStreamExit::Broken(StreamFailure::new(status))),
+                    Some(Err(status)) => {
+                        return Some(WatchStreamExit::Broken(StreamFailure::new(status)));
+                    }
                     None => return Some(WatchStreamExit::Broken(StreamFailure::Transient)),
                 },
                 command = self.commands.recv() => self.handle_command(command?),

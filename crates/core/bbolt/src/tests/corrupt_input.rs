@@ -51,7 +51,8 @@ proptest! {
     fn flipped_bytes_do_not_panic(
         flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         // Also target the start of pages, where the headers and element tables are.
-        near in prop::collection::vec((any::<prop::sample::Index>(), 0..48_usize, any::<u8>()), 0..6),
+        near in
+            prop::collection::vec((any::<prop::sample::Index>(), 0..48_usize, any::<u8>()), 0..6),
     ) {
         let mut bytes = sample();
         for (at, byte) in flips {

@@ -128,7 +128,12 @@ fn input() -> impl Strategy<Value = Input> {
             Input::Message(Message { to: NodeId(1), from, term: Term(term), body })
         },
     );
-    prop_oneof![12 => message, 2 => Just(Input::Tick), 1 => Just(Input::Campaign), 4 => Just(Input::Persist)]
+    prop_oneof![
+        12 => message,
+        2 => Just(Input::Tick),
+        1 => Just(Input::Campaign),
+        4 => Just(Input::Persist),
+    ]
 }
 
 proptest! {

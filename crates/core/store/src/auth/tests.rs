@@ -184,7 +184,8 @@ proptest! {
         needs(&txn, &mut needed);
         prop_assume!(needed.iter().all(is_range));
         let granted: Vec<TestPermission> = granted.into_iter().filter(is_range).collect();
-        let expected = needed.iter().all(|(kind, key, end)| reference_allows(&granted, *kind, key, end));
+        let expected =
+            needed.iter().all(|(kind, key, end)| reference_allows(&granted, *kind, key, end));
         let (auth, leases, user) = (auth_with(&granted), leases(), user());
         let checked = Access::new(&auth, &leases, &user).check_txn(&txn);
         prop_assert_eq!(checked, if expected { Ok(()) } else { Err(Error::PermissionDenied) });

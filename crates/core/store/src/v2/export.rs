@@ -2,10 +2,10 @@
 //!
 //! | field | content |
 //! |---|---|
-//! | `Root` | the tree: `Path`, `CreatedIndex`, `ModifiedIndex`, `ExpireTime`, `Value`, `Children` |
-//! | `WatcherHub.EventHistory` | `StreamQueue`, a ring of [`MAX_EVENTS`] slots; first and last index |
+//! | `Root` | nodes: `Path`, `CreatedIndex`, `ModifiedIndex`, `ExpireTime`, `Value`, `Children` |
+//! | `WatcherHub.EventHistory` | `Queue`, a ring of [`MAX_EVENTS`] slots; first and last index |
 //! | `CurrentIndex`, `CurrentVersion` | the index of the last change; 2 |
-//! | `RpcStats` | the operation counters |
+//! | `Stats` | the operation counters |
 //!
 //! A file's `Children` is null. The ring is written with the oldest event in slot 0.
 

@@ -213,7 +213,8 @@ impl fmt::Display for ComparisonTable {
             let (reference, candidate) = (median(reference), median(candidate));
             writeln!(
                 f,
-                "\nanonymous memory: reference {reference:.0} MiB, ours {candidate:.0}, {memory_ratio}"
+                "\nanonymous memory: reference {reference:.0} MiB, ours {candidate:.0}, \
+                 {memory_ratio}"
             )?;
         }
         Ok(())

@@ -8,7 +8,7 @@ use quoin_log as log;
 use quoin_tls::{Acceptor, MaybeTlsStream, Socket};
 use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::client_socket::{ClientSocket, HttpVersion, StopSignal, TLS_HANDSHAKE_BYTE};
 use super::limits::ConnectionPermit;
@@ -37,7 +37,7 @@ pub(super) async fn serve_over_tls(
     if let Some(plain) = plain {
         let mut first = [0];
         let peeked = tokio::select! {
-            peeked = tokio::time::timeout(FIRST_BYTES_TIMEOUT, peek(&socket, &mut first)) => peeked,
+            peeked = timeout(FIRST_BYTES_TIMEOUT, peek(&socket, &mut first)) => peeked,
             _ = stopped.changed() => return,
         };
         match peeked {
@@ -80,7 +80,7 @@ pub(super) async fn serve(
     mut stopped: StopSignal,
 ) {
     let detected = tokio::select! {
-        detected = tokio::time::timeout(FIRST_BYTES_TIMEOUT, ClientSocket::detect(stream)) => detected,
+        detected = timeout(FIRST_BYTES_TIMEOUT, ClientSocket::detect(stream)) => detected,
         _ = stopped.changed() => return,
     };
     let Ok(detected) = detected else { return log_closed("the client sent no data") };
@@ -141,7 +141,9 @@ async fn serve_http1(opened: ClientSocket, router: Arc<Router>, mut stopped: Sto
     let served = http1::Http1Connection::new(opened, Arc::clone(&router)).run(stopped.clone());
     let end = tokio::select! {
         end = served => end,
-        () = shutdown_drained(&mut stopped, &router) => return log::debug!("force-closed a connection"),
+        () = shutdown_drained(&mut stopped, &router) => {
+            return log::debug!("force-closed a connection");
+        }
     };
     if let Err(error) = end {
         log_closed(&error.to_string());

@@ -270,7 +270,11 @@ proptest! {
     ) {
         let frames = decode(StreamKind::Message, &encode(StreamKind::Message, &messages), piece);
         let expected: Vec<StreamFrame> = messages.into_iter().map(|message| {
-            if is_link_heartbeat(&message) { StreamFrame::Heartbeat } else { StreamFrame::Message(message) }
+            if is_link_heartbeat(&message) {
+                StreamFrame::Heartbeat
+            } else {
+                StreamFrame::Message(message)
+            }
         }).collect();
         prop_assert_eq!(frames.expect("valid frames"), expected);
     }

@@ -151,8 +151,8 @@ impl DataDirCopy {
                 let names: Vec<String> = names.iter().map(|name| quote(name.as_bytes())).collect();
                 let (path, names) = (self.snap.display(), names.join(" "));
                 return Err(format!(
-                    "failed creating backup snapshot dir {path}: expected \"{path}\" to be empty, got \
-                     [{names}]"
+                    "failed creating backup snapshot dir {path}: expected \"{path}\" to be \
+                     empty, got [{names}]"
                 ));
             }
         }

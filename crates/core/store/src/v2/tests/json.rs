@@ -8,36 +8,81 @@ use crate::v2::{V2Event, V2Row, V2Store, V2View, push_json_string};
 
 /// The v2 store from a real etcd 3.4.23 snapshot. `EMPTY` replaces the unused history slots.
 const REAL: &str = concat!(
-    r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
-    r#""0":{"Path":"/0","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
-    r#""members":{"Path":"/0/members","CreatedIndex":1,"ModifiedIndex":1,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
-    r#""1a2dece3cbcad184":{"Path":"/0/members/1a2dece3cbcad184","CreatedIndex":1,"ModifiedIndex":1,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
-    r#""attributes":{"Path":"/0/members/1a2dece3cbcad184/attributes","CreatedIndex":2,"ModifiedIndex":2,"ExpireTime":"0001-01-01T00:00:00Z","Value":"{\"name\":\"default\",\"clientURLs\":[\"http://127.0.0.9:23790\"]}","Children":null},"#,
-    r#""raftAttributes":{"Path":"/0/members/1a2dece3cbcad184/raftAttributes","CreatedIndex":1,"ModifiedIndex":1,"ExpireTime":"0001-01-01T00:00:00Z","Value":"{\"peerURLs\":[\"http://127.0.0.9:23800\"]}","Children":null}}}}},"#,
-    r#""version":{"Path":"/0/version","CreatedIndex":3,"ModifiedIndex":3,"ExpireTime":"0001-01-01T00:00:00Z","Value":"3.4.0","Children":null}}},"#,
-    r#""1":{"Path":"/1","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
-    r#""a":{"Path":"/1/a","CreatedIndex":14,"ModifiedIndex":14,"ExpireTime":"2026-11-28T07:24:14.471065493Z","Value":"1","Children":null},"#,
-    r#""dd":{"Path":"/1/dd","CreatedIndex":8,"ModifiedIndex":8,"ExpireTime":"2026-11-28T07:34:14.449670076Z","Value":"","Children":{}},"#,
-    r#""q":{"Path":"/1/q","CreatedIndex":7,"ModifiedIndex":7,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
-    r#""00000000000000000007":{"Path":"/1/q/00000000000000000007","CreatedIndex":7,"ModifiedIndex":7,"ExpireTime":"0001-01-01T00:00:00Z","Value":"q","Children":null}}},"#,
-    r#""\ufffd\ufffd":{"Path":"/1/\ufffd\ufffd","CreatedIndex":12,"ModifiedIndex":12,"ExpireTime":"0001-01-01T00:00:00Z","Value":"\ufffd","Children":null}}}}},"#,
+    r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"#,
+    r#""ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
+    r#""0":{"Path":"/0","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","#,
+    r#""Value":"","Children":{"#,
+    r#""members":{"Path":"/0/members","CreatedIndex":1,"ModifiedIndex":1,"#,
+    r#""ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
+    r#""1a2dece3cbcad184":{"Path":"/0/members/1a2dece3cbcad184","CreatedIndex":1,"#,
+    r#""ModifiedIndex":1,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
+    r#""attributes":{"Path":"/0/members/1a2dece3cbcad184/attributes","CreatedIndex":2,"#,
+    r#""ModifiedIndex":2,"ExpireTime":"0001-01-01T00:00:00Z","Value":"{\"name\":\"default\","#,
+    r#"\"clientURLs\":[\"http://127.0.0.9:23790\"]}","Children":null},"#,
+    r#""raftAttributes":{"Path":"/0/members/1a2dece3cbcad184/raftAttributes","CreatedIndex":1,"#,
+    r#""ModifiedIndex":1,"ExpireTime":"0001-01-01T00:00:00Z","#,
+    r#""Value":"{\"peerURLs\":[\"http://127.0.0.9:23800\"]}","Children":null}}}}},"#,
+    r#""version":{"Path":"/0/version","CreatedIndex":3,"ModifiedIndex":3,"#,
+    r#""ExpireTime":"0001-01-01T00:00:00Z","Value":"3.4.0","Children":null}}},"#,
+    r#""1":{"Path":"/1","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","#,
+    r#""Value":"","Children":{"#,
+    r#""a":{"Path":"/1/a","CreatedIndex":14,"ModifiedIndex":14,"#,
+    r#""ExpireTime":"2026-11-28T07:24:14.471065493Z","Value":"1","Children":null},"#,
+    r#""dd":{"Path":"/1/dd","CreatedIndex":8,"ModifiedIndex":8,"#,
+    r#""ExpireTime":"2026-11-28T07:34:14.449670076Z","Value":"","Children":{}},"#,
+    r#""q":{"Path":"/1/q","CreatedIndex":7,"ModifiedIndex":7,"ExpireTime":"0001-01-01T00:00:00Z","#,
+    r#""Value":"","Children":{"#,
+    r#""00000000000000000007":{"Path":"/1/q/00000000000000000007","CreatedIndex":7,"#,
+    r#""ModifiedIndex":7,"ExpireTime":"0001-01-01T00:00:00Z","Value":"q","Children":null}}},"#,
+    r#""\ufffd\ufffd":{"Path":"/1/\ufffd\ufffd","CreatedIndex":12,"ModifiedIndex":12,"#,
+    r#""ExpireTime":"0001-01-01T00:00:00Z","Value":"\ufffd","Children":null}}}}},"#,
     r#""WatcherHub":{"EventHistory":{"Queue":{"Events":["#,
-    r#"{"action":"create","node":{"key":"/0/members/1a2dece3cbcad184/raftAttributes","value":"{\"peerURLs\":[\"http://127.0.0.9:23800\"]}","modifiedIndex":1,"createdIndex":1}},"#,
-    r#"{"action":"set","node":{"key":"/0/members/1a2dece3cbcad184/attributes","value":"{\"name\":\"default\",\"clientURLs\":[\"http://127.0.0.9:23790\"]}","modifiedIndex":2,"createdIndex":2}},"#,
-    r#"{"action":"set","node":{"key":"/0/version","value":"3.4.0","modifiedIndex":3,"createdIndex":3}},"#,
-    r#"{"action":"set","node":{"key":"/1/a","value":"x\u003c","modifiedIndex":4,"createdIndex":4}},"#,
-    r#"{"action":"set","node":{"key":"/1/d/e","value":"1","expiration":"2026-11-28T07:39:13.884818289Z","ttl":1000,"modifiedIndex":5,"createdIndex":5}},"#,
-    r#"{"action":"set","node":{"key":"/1/d/e","value":"2","modifiedIndex":6,"createdIndex":6},"prevNode":{"key":"/1/d/e","value":"1","expiration":"2026-11-28T07:39:13.884818289Z","ttl":1000,"modifiedIndex":5,"createdIndex":5}},"#,
-    r#"{"action":"create","node":{"key":"/1/q/00000000000000000007","value":"q","modifiedIndex":7,"createdIndex":7}},"#,
-    r#"{"action":"set","node":{"key":"/1/dd","dir":true,"expiration":"2026-11-28T07:30:53.910161007Z","ttl":500,"modifiedIndex":8,"createdIndex":8}},"#,
-    r#"{"action":"delete","node":{"key":"/1/a","modifiedIndex":9,"createdIndex":4},"prevNode":{"key":"/1/a","value":"x\u003c","modifiedIndex":4,"createdIndex":4}},"#,
-    r#"{"action":"delete","node":{"key":"/1/d","dir":true,"modifiedIndex":10,"createdIndex":5},"prevNode":{"key":"/1/d","dir":true,"modifiedIndex":5,"createdIndex":5}},"#,
-    r#"{"action":"update","node":{"key":"/1/dd","dir":true,"expiration":"2026-11-28T07:34:14.449670076Z","ttl":700,"modifiedIndex":11,"createdIndex":8},"prevNode":{"key":"/1/dd","dir":true,"expiration":"2026-11-28T07:30:53.910161007Z","ttl":500,"modifiedIndex":8,"createdIndex":8},"refresh":true},"#,
-    r#"{"action":"set","node":{"key":"/1/\ufffd\ufffd","value":"\ufffd","modifiedIndex":12,"createdIndex":12}},"#,
-    r#"{"action":"set","node":{"key":"/1/a","value":"1","expiration":"2026-11-28T07:24:14.464117124Z","ttl":100,"modifiedIndex":13,"createdIndex":13}},"#,
-    r#"{"action":"set","node":{"key":"/1/a","value":"1","expiration":"2026-11-28T07:24:14.471065493Z","ttl":100,"modifiedIndex":14,"createdIndex":14},"prevNode":{"key":"/1/a","value":"1","expiration":"2026-11-28T07:24:14.464117124Z","ttl":100,"modifiedIndex":13,"createdIndex":13},"refresh":true}"#,
+    r#"{"action":"create","node":{"key":"/0/members/1a2dece3cbcad184/raftAttributes","#,
+    r#""value":"{\"peerURLs\":[\"http://127.0.0.9:23800\"]}","modifiedIndex":1,"#,
+    r#""createdIndex":1}},"#,
+    r#"{"action":"set","node":{"key":"/0/members/1a2dece3cbcad184/attributes","#,
+    r#""value":"{\"name\":\"default\",\"clientURLs\":[\"http://127.0.0.9:23790\"]}","#,
+    r#""modifiedIndex":2,"createdIndex":2}},"#,
+    r#"{"action":"set","node":{"key":"/0/version","value":"3.4.0","modifiedIndex":3,"#,
+    r#""createdIndex":3}},"#,
+    r#"{"action":"set","node":{"key":"/1/a","value":"x\u003c","modifiedIndex":4,"#,
+    r#""createdIndex":4}},"#,
+    r#"{"action":"set","node":{"key":"/1/d/e","value":"1","#,
+    r#""expiration":"2026-11-28T07:39:13.884818289Z","ttl":1000,"modifiedIndex":5,"#,
+    r#""createdIndex":5}},"#,
+    r#"{"action":"set","node":{"key":"/1/d/e","value":"2","modifiedIndex":6,"createdIndex":6},"#,
+    r#""prevNode":{"key":"/1/d/e","value":"1","expiration":"2026-11-28T07:39:13.884818289Z","#,
+    r#""ttl":1000,"modifiedIndex":5,"createdIndex":5}},"#,
+    r#"{"action":"create","node":{"key":"/1/q/00000000000000000007","value":"q","#,
+    r#""modifiedIndex":7,"createdIndex":7}},"#,
+    r#"{"action":"set","node":{"key":"/1/dd","dir":true,"#,
+    r#""expiration":"2026-11-28T07:30:53.910161007Z","ttl":500,"modifiedIndex":8,"#,
+    r#""createdIndex":8}},"#,
+    r#"{"action":"delete","node":{"key":"/1/a","modifiedIndex":9,"createdIndex":4},"prevNode":{"#,
+    r#""key":"/1/a","value":"x\u003c","modifiedIndex":4,"createdIndex":4}},"#,
+    r#"{"action":"delete","node":{"key":"/1/d","dir":true,"modifiedIndex":10,"createdIndex":5},"#,
+    r#""prevNode":{"key":"/1/d","dir":true,"modifiedIndex":5,"createdIndex":5}},"#,
+    r#"{"action":"update","node":{"key":"/1/dd","dir":true,"#,
+    r#""expiration":"2026-11-28T07:34:14.449670076Z","ttl":700,"modifiedIndex":11,"#,
+    r#""createdIndex":8},"prevNode":{"key":"/1/dd","dir":true,"#,
+    r#""expiration":"2026-11-28T07:30:53.910161007Z","ttl":500,"modifiedIndex":8,"#,
+    r#""createdIndex":8},"refresh":true},"#,
+    r#"{"action":"set","node":{"key":"/1/\ufffd\ufffd","value":"\ufffd","modifiedIndex":12,"#,
+    r#""createdIndex":12}},"#,
+    r#"{"action":"set","node":{"key":"/1/a","value":"1","#,
+    r#""expiration":"2026-11-28T07:24:14.464117124Z","ttl":100,"modifiedIndex":13,"#,
+    r#""createdIndex":13}},"#,
+    r#"{"action":"set","node":{"key":"/1/a","value":"1","#,
+    r#""expiration":"2026-11-28T07:24:14.471065493Z","ttl":100,"modifiedIndex":14,"#,
+    r#""createdIndex":14},"prevNode":{"key":"/1/a","value":"1","#,
+    r#""expiration":"2026-11-28T07:24:14.464117124Z","ttl":100,"modifiedIndex":13,"#,
+    r#""createdIndex":13},"refresh":true}"#,
     r#"EMPTY],"Size":14,"Front":0,"Back":14,"Capacity":1000},"StartIndex":1,"LastIndex":14}},"#,
-    r#""CurrentIndex":14,"Stats":{"getsSuccess":0,"getsFail":15,"setsSuccess":9,"setsFail":0,"deleteSuccess":2,"deleteFail":0,"updateSuccess":1,"updateFail":0,"createSuccess":2,"createFail":0,"compareAndSwapSuccess":0,"compareAndSwapFail":0,"compareAndDeleteSuccess":0,"compareAndDeleteFail":0,"expireCount":0,"watchers":0},"CurrentVersion":2}"#,
+    r#""CurrentIndex":14,"Stats":{"getsSuccess":0,"getsFail":15,"setsSuccess":9,"setsFail":0,"#,
+    r#""deleteSuccess":2,"deleteFail":0,"updateSuccess":1,"updateFail":0,"createSuccess":2,"#,
+    r#""createFail":0,"compareAndSwapSuccess":0,"compareAndSwapFail":0,"#,
+    r#""compareAndDeleteSuccess":0,"compareAndDeleteFail":0,"expireCount":0,"watchers":0},"#,
+    r#""CurrentVersion":2}"#,
 );
 
 fn real() -> String {
@@ -135,11 +180,14 @@ fn minimal_json_is_accepted() {
     let store = V2Store::from_json(with_children("", 0).as_bytes()).unwrap();
     assert_eq!(store.view().rows(None).count(), 1);
     // etcd 3.6 writes no events, and older versions write times with the local UTC offset.
-    let json = r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z",
-        "Value":"","Children":{"1":{"Path":"/1","ExpireTime":"0001-01-01T01:00:00+01:00","Children":{
-        "a\n":{"Value":"\u00e9\ud83d\ude00\ud800","ExpireTime":"2026-01-02T03:04:05.5+01:30","Path":"/1/a\n",
-        "ModifiedIndex":2,"CreatedIndex":1,"New":[{"a":[1,-2.5e7,true,null,"x"]},[],{}]}}}}},
-        "WatcherHub":{"EventHistory":{"Queue":{"Events":[null,null],"Size":0,"Front":0,"Back":0,"Capacity":2},
+    let json = r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,
+        "ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{
+        "1":{"Path":"/1","ExpireTime":"0001-01-01T01:00:00+01:00","Children":{
+        "a\n":{"Value":"\u00e9\ud83d\ude00\ud800","ExpireTime":"2026-01-02T03:04:05.5+01:30",
+        "Path":"/1/a\n","ModifiedIndex":2,"CreatedIndex":1,
+        "New":[{"a":[1,-2.5e7,true,null,"x"]},[],{}]}}}}},
+        "WatcherHub":{"EventHistory":{
+        "Queue":{"Events":[null,null],"Size":0,"Front":0,"Back":0,"Capacity":2},
         "StartIndex":0,"LastIndex":0}},"CurrentIndex":2,"Stats":null,"CurrentVersion":2} "#;
     let store = V2Store::from_json(json.as_bytes()).unwrap();
     let node = store.view().get(b"/1/a\n", false).unwrap().node;
@@ -167,9 +215,8 @@ fn last_duplicate_name_wins() {
 fn malformed_json_is_rejected() {
     let event = r#"{"action":"set","node":{"key":"/1/a","modifiedIndex":2}}"#;
     let history = |queue: &str| {
-        format!(
-            r#"{{"WatcherHub":{{"EventHistory":{{"Queue":{{{queue}}}}}}},"Root":{{"Path":"/","Children":{{}}}},"CurrentIndex":2}}"#
-        )
+        let rest = r#""Root":{"Path":"/","Children":{}},"CurrentIndex":2"#;
+        format!(r#"{{"WatcherHub":{{"EventHistory":{{"Queue":{{{queue}}}}}}},{rest}}}"#)
     };
     let cases = [
         (String::new(), "no '{' at byte 0"),

@@ -412,7 +412,13 @@ fn path() -> impl Strategy<Value = String> {
         4 => Just("a"), 3 => Just("b"), 2 => Just("_h"), 2 => Just("ab"), 1 => Just("a.b"),
         1 => Just("."), 1 => Just(".."), 1 => Just(""), 1 => Just("a\0"), 1 => Just("\u{1}"),
     ];
-    let top = prop_oneof![8 => Just("/1"), 1 => Just("/0"), 1 => Just("/2"), 1 => Just("1"), 1 => Just("")];
+    let top = prop_oneof![
+        8 => Just("/1"),
+        1 => Just("/0"),
+        1 => Just("/2"),
+        1 => Just("1"),
+        1 => Just(""),
+    ];
     (top, vec(name, 0..4))
         .prop_map(|(top, names)| names.iter().fold(top.to_owned(), |path, name| path + "/" + name))
 }
@@ -429,8 +435,8 @@ fn time_ns() -> impl Strategy<Value = i64> {
 
 fn request() -> impl Strategy<Value = Request> {
     let method = prop_oneof![
-        10 => Just("PUT"), 2 => Just("POST"), 5 => Just("DELETE"), 1 => Just("QGET"), 1 => Just("SYNC"),
-        1 => Just("HEAD"),
+        10 => Just("PUT"), 2 => Just("POST"), 5 => Just("DELETE"), 1 => Just("QGET"),
+        1 => Just("SYNC"), 1 => Just("HEAD"),
     ];
     let value = || prop_oneof![3 => Just(""), 2 => Just("x"), 1 => Just("y")];
     let index = prop_oneof![4 => Just(0), 1 => 1..30_u64];
@@ -476,7 +482,11 @@ fn step() -> impl Strategy<Value = Step> {
             Step::Watch(V2WatchOptions { path: Bytes::from(path), recursive, stream, since })
         },
     );
-    prop_oneof![8 => request().prop_map(Step::Apply), 2 => watch, 1 => any::<usize>().prop_map(Step::Cancel)]
+    prop_oneof![
+        8 => request().prop_map(Step::Apply),
+        2 => watch,
+        1 => any::<usize>().prop_map(Step::Cancel),
+    ]
 }
 
 /// The real store and hub, paired with the model and its watchers.

@@ -66,7 +66,8 @@ fn compare_and_swap_checks_value_and_index() {
         PUT /1/a prevIndex=1 val=2 -> 101 ([1 != 2]) [2]
         PUT /1/a prevIndex=9 prevValue=x val=2 -> 101 ([x != 2] [9 != 2]) [2]
         PUT /1/a prevIndex=2 prevValue=x val=2 -> 101 ([x != 2]) [2]
-        PUT /1/a prevIndex=2 prevValue=2 val=3 exp=7 -> compareAndSwap /1/a=3 1/3 ends=7 was /1/a=2 1/2
+        PUT /1/a prevIndex=2 prevValue=2 val=3 exp=7 -> compareAndSwap /1/a=3 1/3 ends=7 \
+            was /1/a=2 1/2
         PUT /1/a prevExist=true prevIndex=3 val=4 -> compareAndSwap /1/a=4 1/4 was /1/a=3 1/3 ends=7
         PUT /1/b prevIndex=3 -> 100 (/1/b) [4]
         PUT /1/d dir
@@ -119,9 +120,11 @@ fn sync_expires_nodes() {
         PUT /1/d/f val=1 exp=12
         PUT /1/d prevExist=true exp=9
         SYNC / time=4 -> nothing
-        > set /1/a=1 1/1 ends=10 | set /1/d/e=1 2/2 ends=5 | set /1/d/f=1 3/3 ends=12 | update /1/d/ 2/4 ends=9 was /1/d/ 2/2
+        > set /1/a=1 1/1 ends=10 | set /1/d/e=1 2/2 ends=5 | set /1/d/f=1 3/3 ends=12 | update \
+            /1/d/ 2/4 ends=9 was /1/d/ 2/2
         SYNC / time=10 -> nothing
-        > expire /1/d/e 2/5 was /1/d/e=1 2/2 ends=5 | expire /1/d/ 2/6 was /1/d/ 2/2 ends=9 | expire /1/a 1/7 was /1/a=1 1/1 ends=10",
+        > expire /1/d/e 2/5 was /1/d/e=1 2/2 ends=5 | expire /1/d/ 2/6 was /1/d/ 2/2 ends=9 | \
+            expire /1/a 1/7 was /1/a=1 1/1 ends=10",
     );
     assert!(!store.has_expiring() && !store.view().has_expiring());
     assert_eq!(store.view().stats().expire_count, 3);
@@ -146,7 +149,8 @@ fn refresh_keeps_the_value() {
         "PUT /1/a refresh exp=5 -> 100 (/1/a) [0]
         PUT /1/a val=1
         PUT /1/a refresh exp=5 -> set /1/a=1 2/2 ends=5 was /1/a=1 1/1 refresh
-        PUT /1/a refresh prevExist=true val=x exp=6 -> update /1/a=1 2/3 ends=6 was /1/a=1 2/2 ends=5 refresh
+        PUT /1/a refresh prevExist=true val=x exp=6 -> update /1/a=1 2/3 ends=6 was /1/a=1 2/2 \
+            ends=5 refresh
         PUT /1/a refresh prevIndex=3 -> compareAndSwap /1/a=1 2/4 was /1/a=1 2/3 ends=6 refresh
         PUT /1/d dir
         PUT /1/d refresh -> 102 (/1/d) [5]

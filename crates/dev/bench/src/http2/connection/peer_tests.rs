@@ -79,7 +79,8 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let completions = runtime.block_on(exchange(server, &messages, piece));
         prop_assert!(completions.iter().all(|completion| completion.outcome == CallStatus::Ok));
-        let mut bodies: Vec<Vec<u8>> = completions.into_iter().map(|completion| completion.body).collect();
+        let mut bodies: Vec<Vec<u8>> =
+            completions.into_iter().map(|completion| completion.body).collect();
         bodies.sort();
         messages.sort();
         prop_assert!(bodies == messages);

@@ -90,9 +90,8 @@ fn v2_store() -> String {
     }
     let old =
         r#"{"Path":"/0","Children":{"version":{"Value":"3.4.0"},"members":{"Children":{"1":{}}}}}"#;
-    format!(
-        r#"{{"Root":{{"Path":"/","Children":{{"0":{old},"1":{deep}}}}},"CurrentIndex":12,"Stats":{{}}}}"#
-    )
+    let root = format!(r#"{{"Path":"/","Children":{{"0":{old},"1":{deep}}}}}"#);
+    format!(r#"{{"Root":{root},"CurrentIndex":12,"Stats":{{}}}}"#)
 }
 
 fn write(fs: &MemFs, path: &str, bytes: &[u8]) {
