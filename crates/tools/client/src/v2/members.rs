@@ -5,9 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{
-    Call, Client, Deadline, Error, Failover, Response, Url, check, fetch, json_error, read,
-};
+use super::{Call, Client, Deadline, Error, Failover, Url, check, fetch, json_error, read};
 use crate::Tls;
 
 const PATH: &str = "/v2/members";
