@@ -1,8 +1,9 @@
-//! Every gRPC method: calls begun and ended, messages, bytes.
+//! Per-method gRPC metrics: RPCs started and handled, messages and bytes.
 //!
 //! Unknown paths are not counted, so a client cannot create series.
 //!
-//! Invariant: what was begun is handled once, by its code, or as `Canceled` if nobody waited.
+//! Invariant: every started RPC is counted as handled exactly once, with its status code, or as
+//! `Canceled` if it is dropped.
 
 use std::array;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ const HANDLING_BOUNDS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500,
 /// The metrics of all gRPC methods.
 #[derive(Debug)]
 pub struct Rpcs {
-    methods: [RpcCounters; Rpc::ALL.len()],
+    /// Indexed by `Rpc`. Boxed, because the array is too large to build on the stack.
+    methods: Box<[RpcCounters]>,
     measures_handlers: bool,
     received_bytes: Counter,
     sent_bytes: Counter,
@@ -50,7 +52,7 @@ impl Rpcs {
             handling: Histogram::seconds_at(&HANDLING_BOUNDS_MS),
         };
         Self {
-            methods: array::from_fn(rpc),
+            methods: Rpc::ALL.iter().map(rpc).collect(),
             measures_handlers,
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
