@@ -215,7 +215,8 @@ fn canceled_lock_request_leaves_no_key() {
             let delay = Duration::from_micros(delay * 100);
             drop(tokio::time::timeout(delay, waiting.lock(lock("a", 2))).await);
         }
-        // The holder's request follows all canceled ones in the log, so no key can appear after it.
+        // Lock again as the holder, as a barrier: this request is applied after all canceled ones,
+        // so none of them can create a key once it returns.
         locks.lock(lock("a", 1)).await.expect("its own lock");
         session.keys_become("a", 1).await;
         let leases = session.lease().lease_leases(LeaseLeasesRequest {}).await.expect("a list");

@@ -12,7 +12,8 @@ use quoin_api::mvccpb::KeyValue;
 
 use super::{Reply, Request};
 
-/// Returns the response with the unspecified order of tied keys normalized.
+/// Returns the response with tied keys sorted by key. If the limit cut the result, blanks the last
+/// group of ties, since servers may return different keys from it.
 pub(super) fn canonical(request: &Request, reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     match (request, &mut reply) {

@@ -114,7 +114,7 @@ mod tests {
 
     fn broken(line: &str) -> usize {
         let files = [
-            ("crates/core/store/src/lib.rs", "pub use kv::Kv; // apply"),
+            ("crates/core/store/src/lib.rs", "// apply\npub use kv::Kv;"),
             ("crates/core/store/src/kv.rs", "fn put() {}"),
             ("docs/b.md", "# The `b` page\n```\n# comment\n```\n"),
             ("docs/guides/a.md", line),

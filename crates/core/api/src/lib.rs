@@ -1,8 +1,9 @@
-//! etcd's protobuf messages (wire and on-disk), gRPC service traits and error table.
+//! etcd's protobuf messages (wire and on-disk), gRPC clients, RPC table and error table.
 //!
 //! `cargo xtask codegen` generates the messages from `proto/`, and the output is committed. Package
 //! names, services, field names and field numbers match etcd's, so quoin interoperates with etcd
-//! clients, peers and files. The `grpc` feature adds the service traits and clients.
+//! clients, peers and files. The `client` feature adds the gRPC clients, and `grpc` also adds the
+//! server traits.
 
 #[cfg(feature = "client")]
 mod bytes_codec;

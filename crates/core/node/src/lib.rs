@@ -8,9 +8,9 @@
 //!
 //! Suggested reading order:
 //! - [`driver`]: how inputs and turns are executed.
-//! - [`Node`]: the inputs, and the two phases of a turn in `node::consensus` and `node::apply`.
+//! - [`Node`]: the inputs, and the two phases of a turn in `consensus` and `apply`.
 //! - [`Turn`]: the effects of a turn.
-//! - `writes`, `reads`, `node::leases`, `node::members`: pending client requests.
+//! - `writes`, `reads`, `leases`, `members`: pending client requests.
 //! - [`MemberChange`]: membership changes as log entries.
 //! - `lessor`: lease expiry.
 //! - `leadership`, `senders`: the current leader, and which peers' messages are accepted.

@@ -73,7 +73,7 @@
 //! | outgoing messages | `outbox` | sent once, in order; votes and acks only after the sync |
 //! | leader state | `leader` | cannot change the term, vote or role |
 //!
-//! The protocol logic is in `raft::election` (elections), `raft::follower` (handling a leader's
+//! The protocol logic is in `election` (elections), `follower` (handling a leader's
 //! messages) and the submodules of `leader` (replication, reads, transfer and the leader's own
 //! removal). The logic modules depend on the state modules, never the reverse.
 

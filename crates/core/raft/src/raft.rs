@@ -3,7 +3,7 @@
 //! Each part of the state is a separate type that keeps its fields private and exposes only legal
 //! transitions, so protocol code cannot break that type's invariants.
 //!
-//! Only the submodules can access the fields of `Raft`. `election` runs elections, `follower`
+//! Sibling modules implement the rest of `Raft`: `election` runs elections, `follower`
 //! handles a leader's messages, and `output` builds `Ready` values. See [`leader`](crate::leader)
 //! for the leader's logic.
 //!

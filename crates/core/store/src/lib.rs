@@ -17,6 +17,7 @@
 //! - `cluster`: keeps the v2 and v3 membership data consistent.
 //! - `check`: request validation.
 //! - `view`, `store`: the reader's and the writer's interface.
+//! - `request`, `apply`, `pending`: decoding an entry, executing it, and its deferred response.
 //! - `state_hash`: the hash by which members compare their states.
 //! - `tally`: metric counters.
 //! - `watch`: event delivery to watchers.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_log::{Level, Record};
-use rustls::server::{Accepted, Acceptor as Hello};
+use rustls::server::{Accepted, Acceptor as HelloAcceptor};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 use tokio_rustls::StartHandshake;
@@ -166,7 +166,7 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
         records.extend_from_slice(&buffer[..count]);
         // A ClientHello almost always arrives in one read, so simply reparse it after each read.
         lenient_sni::hide(&mut records);
-        let (mut hello, mut unread) = (Hello::default(), records.as_slice());
+        let (mut hello, mut unread) = (HelloAcceptor::default(), records.as_slice());
         while !unread.is_empty() {
             hello.read_tls(&mut unread)?;
         }

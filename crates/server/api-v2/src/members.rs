@@ -10,7 +10,7 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use quoin_api::error::Error;
 use quoin_config::Url;
-use quoin_store::{Member as Listed, push_json_string};
+use quoin_store::{Member as StoredMember, push_json_string};
 use tonic::body::Body;
 
 use super::guards::RequestGuards;
@@ -119,7 +119,7 @@ fn list(v2: &V2Service, name: &[u8]) -> Response<Body> {
     respond::json(StatusCode::OK, body)
 }
 
-fn push_member(out: &mut Vec<u8>, member: &Listed) {
+fn push_member(out: &mut Vec<u8>, member: &StoredMember) {
     out.extend_from_slice(format!("{{\"id\":\"{:x}\",\"name\":", member.id).as_bytes());
     push_json_string(out, member.name.as_bytes());
     for (name, urls) in [("peerURLs", &member.peer_urls), ("clientURLs", &member.client_urls)] {

@@ -17,7 +17,7 @@ use quoin_node::recover::rebuild::clear_alarm_marker;
 use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
 use quoin_runtime::{Input, restart_for_rebuild};
-use quoin_store::Member as Described;
+use quoin_store::Member as StoredMember;
 use tokio::time::{Instant, sleep};
 
 use crate::corruption::{clear_alarm, has_alarm};
@@ -29,8 +29,8 @@ use crate::{Peers, downgrade, peer_http};
 const QUORUM_WAIT_MAX: Duration = Duration::from_secs(300);
 /// Delay between rounds of health checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of backoff slots. A member waits `id % TURNS` extra pauses between attempts, so that two
-/// corrupted members do not keep blocking each other.
+/// Number of backoff slots. A member waits `id % BACKOFF_SLOTS` extra pauses between attempts, so
+/// that two corrupted members do not keep blocking each other.
 const BACKOFF_SLOTS: u64 = 7;
 
 /// The longest time between two leadership transfers of a corrupted member. The time doubles up to
@@ -61,7 +61,7 @@ pub async fn wait_for_peer_quorum(
                 }
                 continue;
             }
-            let voters: Vec<&Described> = voters(&existing.members).collect();
+            let voters: Vec<&StoredMember> = voters(&existing.members).collect();
             let others = voters.iter().filter(|voter| voter.id != local.node.0).count();
             if others <= voters.len() / 2 {
                 return Err(format!(
@@ -106,7 +106,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
         }
         let Some(reason) = member.corruption.found() else { continue };
         let view = member.view();
-        let voters: Vec<&Described> = voters(view.membership().members()).collect();
+        let voters: Vec<&StoredMember> = voters(view.membership().members()).collect();
         let mut healthy = healthy_peers(&dialer, &voters, &local).await;
         if can_rebuild && healthy.len() > voters.len() / 2 {
             // Announce the rebuild, then check again: a peer may be running the same check and must
@@ -184,13 +184,13 @@ async fn clear_rebuild_alarm(peers: &Peers) -> bool {
 }
 
 fn voters<'a>(
-    members: impl IntoIterator<Item = &'a Described>,
-) -> impl Iterator<Item = &'a Described> {
+    members: impl IntoIterator<Item = &'a StoredMember>,
+) -> impl Iterator<Item = &'a StoredMember> {
     members.into_iter().filter(|member| !member.is_learner)
 }
 
 /// Returns the IDs of the other voters that are healthy and have a leader.
-async fn healthy_peers(dialer: &Dialer, voters: &[&Described], local: &WalMetadata) -> Vec<u64> {
+async fn healthy_peers(dialer: &Dialer, voters: &[&StoredMember], local: &WalMetadata) -> Vec<u64> {
     let mut healthy = Vec::new();
     for voter in voters.iter().filter(|voter| voter.id != local.node.0) {
         for url in &voter.peer_urls {
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn rebuild_requires_membership_in_same_cluster() {
-        let members = vec![Described { id: 3, ..Described::default() }];
+        let members = vec![StoredMember { id: 3, ..StoredMember::default() }];
         let existing = ExistingCluster { id: 7, members };
         let local = |node, cluster| WalMetadata { node: NodeId(node), cluster };
         assert_eq!(check_listed(&existing, &local(3, 7)), Ok(()));

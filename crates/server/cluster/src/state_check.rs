@@ -30,7 +30,7 @@ use quoin_log as log;
 use quoin_node::recover::rebuild::DIVERGED;
 use quoin_peer::{CLUSTER_ID, Dialer, SERVER_FROM, plain_text, wrong_method};
 use quoin_runtime::NodeHandle;
-use quoin_store::{Member as Described, STATE_HASH_VERSION, StatePoint};
+use quoin_store::{Member as StoredMember, STATE_HASH_VERSION, StatePoint};
 use tokio::time::sleep;
 
 use crate::corruption::{has_alarm, raise_alarm};
@@ -203,7 +203,7 @@ enum StatesReply {
     None,
 }
 
-async fn fetch_states(dialer: &Dialer, cluster: u64, other: &Described) -> (u64, StatesReply) {
+async fn fetch_states(dialer: &Dialer, cluster: u64, other: &StoredMember) -> (u64, StatesReply) {
     let path = format!("{PATH}{STATE_HASH_VERSION}");
     for url in &other.peer_urls {
         match peer_http::try_get(dialer, url, &path).await {
@@ -325,7 +325,7 @@ mod tests {
             [(0x7a, 0x2b, true), (8, 0x2b, false), (0x7a, 3, false)]
         {
             let url = serve(&respond(cluster, member, &points(1..9, 7)), 1).await;
-            let other = Described { id: 0x2b, peer_urls: vec![url], ..Described::default() };
+            let other = StoredMember { id: 0x2b, peer_urls: vec![url], ..StoredMember::default() };
             let (id, reply) = fetch_states(&Dialer::default(), 0x7a, &other).await;
             assert_eq!((id, matches!(reply, StatesReply::States(_))), (0x2b, is_accepted));
             assert!(is_accepted || matches!(reply, StatesReply::None));

@@ -153,7 +153,7 @@ async fn accept(
             }
             Err(error) if is_transient(&error) => {
                 log::warn!("failed to accept a client connection", "error" => error.to_string());
-                // Probably out of file descriptors. Back off until some connections have closed.
+                // Probably out of file descriptors. Back off to let connections close.
                 tokio::time::sleep(backoff).await;
                 backoff = ACCEPT_BACKOFF_MAX.min(backoff * 2);
             }

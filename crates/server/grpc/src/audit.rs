@@ -1,6 +1,6 @@
 //! Builds the audit record of each RPC, including RPCs from the JSON gateway.
 //!
-//! Invariant: a record contains only the fields listed here, in `calls` and in `operations`. It
+//! Invariant: a record contains only the fields listed here, in `methods` and in `operations`. It
 //! never contains a value, password or token.
 //!
 //! See `quoin_audit` for the line format and the log file.

@@ -1,7 +1,7 @@
 //! The Election service. The candidate with the oldest key under the election's name is the leader,
 //! and the key's value is the leader's proclaimed value.
 //!
-//! See `claim` for the keys and for waiting.
+//! See `ownership` for the keys and for waiting.
 
 use std::sync::Arc;
 

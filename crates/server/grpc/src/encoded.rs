@@ -18,7 +18,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Message;
 use quoin_api::error::Error;
-use quoin_api::etcdserverpb::response_op::Response as Keys;
+use quoin_api::etcdserverpb::response_op::Response as OperationResponse;
 use quoin_response_budget::Reservation;
 use quoin_runtime::NodeHandle;
 use tokio::time::{Instant, sleep_until};
@@ -43,7 +43,7 @@ pub(crate) struct EncodedResponse {
 pub struct KvResponse {
     /// The response, not yet encoded. For a large range, the key-value pairs are in `pairs`
     /// instead; use [`Self::into_response`] to get the complete message.
-    pub(crate) response: Keys,
+    pub(crate) response: OperationResponse,
     /// The pre-encoded key-value pairs of a large range.
     pub(crate) pairs: EncodedPairs,
     /// The response's share of the large-response budget; `None` for a small response.
@@ -109,25 +109,25 @@ impl Encode for KvResponse {
     }
 }
 
-impl From<Keys> for KvResponse {
-    fn from(response: Keys) -> Self {
+impl From<OperationResponse> for KvResponse {
+    fn from(response: OperationResponse) -> Self {
         Self { response, pairs: EncodedPairs::default(), reservation: None }
     }
 }
 
 impl KvResponse {
     /// Creates a response that holds a reservation in the large-response budget.
-    pub(crate) fn large(response: Keys, reservation: Reservation) -> Self {
+    pub(crate) fn large(response: OperationResponse, reservation: Reservation) -> Self {
         Self { reservation: Some(reservation), ..Self::from(response) }
     }
 
     /// Adds the cluster ID, member ID and term to the response header.
     pub(crate) fn with_header(mut self, member: &NodeHandle) -> Self {
         member.fill(match &mut self.response {
-            Keys::ResponseRange(response) => &mut response.header,
-            Keys::ResponsePut(response) => &mut response.header,
-            Keys::ResponseDeleteRange(response) => &mut response.header,
-            Keys::ResponseTxn(response) => &mut response.header,
+            OperationResponse::ResponseRange(response) => &mut response.header,
+            OperationResponse::ResponsePut(response) => &mut response.header,
+            OperationResponse::ResponseDeleteRange(response) => &mut response.header,
+            OperationResponse::ResponseTxn(response) => &mut response.header,
         });
         self
     }
@@ -139,19 +139,21 @@ impl KvResponse {
 
     /// Appends the encoded message to `out`, without a length prefix.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let (Keys::ResponseRange(range), 1..) = (&self.response, self.pairs.count) else {
+        let (OperationResponse::ResponseRange(range), 1..) = (&self.response, self.pairs.count)
+        else {
             return write_response(&self.response, out);
         };
-        let [before, after] = incremental::around_pairs(range).map(Keys::ResponseRange);
+        let [before, after] =
+            incremental::around_pairs(range).map(OperationResponse::ResponseRange);
         write_response(&before, out);
         self.pairs.chunks.iter().for_each(|piece| out.extend_from_slice(piece));
         write_response(&after, out);
     }
 
     /// Returns the complete response, decoding any pre-encoded pairs into it.
-    pub(crate) fn into_response(self) -> Result<Keys, Status> {
+    pub(crate) fn into_response(self) -> Result<OperationResponse, Status> {
         let Self { mut response, pairs, .. } = self;
-        if let Keys::ResponseRange(range) = &mut response {
+        if let OperationResponse::ResponseRange(range) = &mut response {
             for piece in pairs.chunks {
                 range.merge(piece).map_err(|error| Status::internal(error.to_string()))?;
             }
@@ -168,15 +170,21 @@ impl KvResponse {
     /// Returns the number of key-value pairs in a range response, or 0 for other responses.
     pub(crate) fn pairs(&self) -> usize {
         match &self.response {
-            Keys::ResponseRange(range) => range.kvs.len() + self.pairs.count,
-            Keys::ResponsePut(_) | Keys::ResponseDeleteRange(_) | Keys::ResponseTxn(_) => 0,
+            OperationResponse::ResponseRange(range) => range.kvs.len() + self.pairs.count,
+            OperationResponse::ResponsePut(_)
+            | OperationResponse::ResponseDeleteRange(_)
+            | OperationResponse::ResponseTxn(_) => 0,
         }
     }
 }
 
 /// Assembles a range response from its pre-encoded pairs and its other fields, in field order.
-fn splice_pairs(response: &Keys, pairs: EncodedPairs, length: usize) -> Result<Vec<Bytes>, Status> {
-    let Keys::ResponseRange(range) = response else {
+fn splice_pairs(
+    response: &OperationResponse,
+    pairs: EncodedPairs,
+    length: usize,
+) -> Result<Vec<Bytes>, Status> {
+    let OperationResponse::ResponseRange(range) = response else {
         return Err(Status::internal("only a range response can have pre-encoded pairs"));
     };
     let [before, after] = incremental::around_pairs(range).map(|part| part.encode_to_vec());
@@ -212,22 +220,22 @@ pub fn write_prefix(length: usize, out: &mut Vec<u8>) -> Result<(), Status> {
 }
 
 /// Returns the encoded length of a KV response.
-pub(crate) fn response_len(response: &Keys) -> usize {
+pub(crate) fn response_len(response: &OperationResponse) -> usize {
     match response {
-        Keys::ResponseRange(response) => response.encoded_len(),
-        Keys::ResponsePut(response) => response.encoded_len(),
-        Keys::ResponseDeleteRange(response) => response.encoded_len(),
-        Keys::ResponseTxn(response) => response.encoded_len(),
+        OperationResponse::ResponseRange(response) => response.encoded_len(),
+        OperationResponse::ResponsePut(response) => response.encoded_len(),
+        OperationResponse::ResponseDeleteRange(response) => response.encoded_len(),
+        OperationResponse::ResponseTxn(response) => response.encoded_len(),
     }
 }
 
 /// Appends an encoded KV response to `out`.
-fn write_response(response: &Keys, out: &mut Vec<u8>) {
+fn write_response(response: &OperationResponse, out: &mut Vec<u8>) {
     match response {
-        Keys::ResponseRange(response) => response.encode(out),
-        Keys::ResponsePut(response) => response.encode(out),
-        Keys::ResponseDeleteRange(response) => response.encode(out),
-        Keys::ResponseTxn(response) => response.encode(out),
+        OperationResponse::ResponseRange(response) => response.encode(out),
+        OperationResponse::ResponsePut(response) => response.encode(out),
+        OperationResponse::ResponseDeleteRange(response) => response.encode(out),
+        OperationResponse::ResponseTxn(response) => response.encode(out),
     }
     .expect("encoding into a Vec cannot fail");
 }
@@ -341,7 +349,7 @@ mod tests {
         let expected = message(&response).expect("encoding succeeds");
         for reservation in [None, Some(held)] {
             let is_large = reservation.is_some();
-            let response = Keys::ResponseRange(response.clone());
+            let response = OperationResponse::ResponseRange(response.clone());
             let pairs = EncodedPairs::default();
             let encoded = KvResponse { response, pairs, reservation }
                 .encode()
@@ -371,10 +379,12 @@ mod tests {
         let chunks = vec![field(&whole.kvs[..2]), field(&whole.kvs[2..])];
         let rest = RangeResponse { kvs: Vec::new(), ..whole.clone() };
         let pairs = EncodedPairs { chunks, count: 3 };
-        let answer =
-            |pairs| KvResponse { pairs, ..KvResponse::from(Keys::ResponseRange(rest.clone())) };
+        let answer = |pairs| KvResponse {
+            pairs,
+            ..KvResponse::from(OperationResponse::ResponseRange(rest.clone()))
+        };
         let copy = EncodedPairs { chunks: pairs.chunks.clone(), count: 3 };
-        assert_eq!(answer(copy).into_response().unwrap(), Keys::ResponseRange(whole));
+        assert_eq!(answer(copy).into_response().unwrap(), OperationResponse::ResponseRange(whole));
         let answer = answer(pairs);
         assert_eq!((answer.pairs(), answer.encoded_len()), (3, expected.len() - PREFIX_BYTES));
         let encoded = answer.encode().await.expect("encoding succeeds");

@@ -5,8 +5,8 @@
 //! requests reach the log, and responds with etcd's status codes and messages.
 //!
 //! The modules, in reading order:
-//! - Dispatch and authorization: `methods`, `access`.
-//! - The KV pipeline, which is the hot path: `keys`.
+//! - Dispatch and authorization: `preflight`, `methods`, `access`.
+//! - The KV pipeline, which is the hot path: `kv::pipeline`.
 //! - Services: `kv`, `lease`, `cluster`, `maintenance`, `auth`, `health`, `watch`, and `inspect` (a
 //!   quoin extension).
 //! - Locks and elections: `lock` and `election`, built on `ownership` and `local_client`.
@@ -17,7 +17,7 @@
 //! - The storage quota and per-user or per-prefix limits: `quota`, `limits`.
 //! - Yielding to other connections: `yielding`.
 //!
-//! See the server crate for connections, HTTP streams and the JSON gateway.
+//! See `quoin_frontend` for connections, HTTP streams and the JSON gateway.
 
 mod access;
 mod audit;

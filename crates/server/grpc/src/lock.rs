@@ -1,6 +1,6 @@
 //! The Lock service. The client with the oldest key under a lock's name owns the lock.
 //!
-//! See `claim` for the keys and for waiting.
+//! See `ownership` for the keys and for waiting.
 
 use std::sync::Arc;
 

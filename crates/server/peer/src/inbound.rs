@@ -20,7 +20,7 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// The reason why the member did not accept a peer's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageRejected {
-    /// The incoming message queue is full. The sender will retry.
+    /// The incoming message queue is full, so the message is dropped. Raft tolerates lost messages.
     #[error("receiving buffer is full")]
     QueueFull,
     /// The member failed to process the message.

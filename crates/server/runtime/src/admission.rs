@@ -9,7 +9,7 @@
 //! - The writes of one connection stay in order.
 //! - A write that is rejected here was never proposed.
 //!
-//! See `large` for large reads and `limits` for operator-defined limits.
+//! See `quoin_response_budget` for large reads and `limits` for operator-defined limits.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};

@@ -14,7 +14,7 @@ use std::sync::mpsc::{SyncSender, TrySendError};
 
 use arc_swap::ArcSwap;
 use quoin_api::error::Error;
-use quoin_api::etcdserverpb::request_op::Request as KeysRequest;
+use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request, ResponseHeader};
 use quoin_metrics::Metrics;
 use quoin_node::{LeaseCall, LeaseTime, MemberChange, NodeStatus, RequestFailure, RequestIds};
@@ -266,7 +266,7 @@ impl NodeHandle {
     /// admission control.
     pub fn kv_proposal(
         &self,
-        request: KeysRequest,
+        request: Operation,
         user: RequestUser,
         remote: Option<SocketAddr>,
     ) -> Proposal {

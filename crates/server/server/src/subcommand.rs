@@ -1,7 +1,7 @@
 //! Dispatches the `etcd` subcommands, selected by the first argument. They ignore a member's flags
 //! and environment variables.
 //!
-//! See `quoin-proxy` for `gateway`, `quoin-grpc-proxy` for `grpc-proxy`, and `about` for the
+//! See `quoin-proxy` for `gateway` and `grpc-proxy`, and `about` for the
 //! others.
 
 use std::os::unix::ffi::OsStringExt;

@@ -46,7 +46,8 @@ pub fn escape_controls(text: &[u8]) -> String {
     escaped
 }
 
-/// Returns whether `c` is a control character, including Unicode line separators and bidi controls.
+/// Returns whether `c` is a control character, a Unicode line or paragraph separator, or a bidi
+/// embedding, override or isolate.
 fn is_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

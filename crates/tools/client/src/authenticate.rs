@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::metadata::{STATUS_PASSWORD, STATUS_USER};
 use quoin_api::rpc::Rpc;
@@ -37,7 +37,7 @@ impl Client {
         match self.log_in(method, deadline_after(limit)).await {
             // A member detects leader loss only after an election timeout, so treat a timeout like
             // `NoLeader`.
-            Err(Error::Server(Known::NoLeader) | Error::Deadline { unreachable: None }) => {
+            Err(Error::Server(EtcdError::NoLeader) | Error::Deadline { unreachable: None }) => {
                 self.token.is_deferred.store(true, Ordering::Relaxed);
                 Ok(())
             }
@@ -82,7 +82,7 @@ impl Client {
         match result {
             Ok(response) => self.token.set(&response.token),
             // With authentication disabled, requests need no token.
-            Err(Error::Server(Known::AuthNotEnabled)) => self.token.set(""),
+            Err(Error::Server(EtcdError::AuthNotEnabled)) => self.token.set(""),
             Err(error) => Err(error),
         }
     }
@@ -97,11 +97,12 @@ impl Client {
         match (error, &self.options.credentials) {
             (_, Some(Credentials::Token(_))) => false,
             // Without a password there is nothing to authenticate with.
-            (Error::Server(Known::UserEmpty), Some(Credentials::Password { user, password })) => {
-                !user.is_empty() && !password.is_empty()
-            }
+            (
+                Error::Server(EtcdError::UserEmpty),
+                Some(Credentials::Password { user, password }),
+            ) => !user.is_empty() && !password.is_empty(),
             // This also covers users identified by a client certificate, who only need a retry.
-            (Error::Server(Known::InvalidAuthToken | Known::AuthOldRevision), _) => true,
+            (Error::Server(EtcdError::InvalidAuthToken | EtcdError::AuthOldRevision), _) => true,
             _ => false,
         }
     }

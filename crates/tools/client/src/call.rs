@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use prost::Message;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::rpc::Rpc;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -80,10 +80,10 @@ impl RetryPolicy {
         match error {
             // The client's own deadline has passed.
             Error::Deadline { .. } => return false,
-            Error::Server(Known::NotSupportedForLearner) if endpoints > 1 => return true,
+            Error::Server(EtcdError::NotSupportedForLearner) if endpoints > 1 => return true,
             // A server without a leader times out before the client does, and has not proposed the
             // request.
-            Error::Server(Known::ContextDeadlineExceeded) if left >= WRITE_RETRY_MARGIN => {
+            Error::Server(EtcdError::ContextDeadlineExceeded) if left >= WRITE_RETRY_MARGIN => {
                 return true;
             }
             _ => {}
@@ -142,7 +142,7 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            if method.requires_leader && failure.error == Error::Server(Known::NoLeader) {
+            if method.requires_leader && failure.error == Error::Server(EtcdError::NoLeader) {
                 return Err(failure.error);
             }
             self.observe(pool, method, *attempt, &failure);
@@ -153,8 +153,8 @@ impl Client {
                 // The server received the deadline and may time out just before the client does.
                 // Report both cases as the client's deadline.
                 let timed_out = match failure.error {
-                    Error::Server(Known::ContextDeadlineExceeded) => left < WRITE_RETRY_MARGIN,
-                    Error::Server(Known::Timeout) => left.is_zero(),
+                    Error::Server(EtcdError::ContextDeadlineExceeded) => left < WRITE_RETRY_MARGIN,
+                    Error::Server(EtcdError::Timeout) => left.is_zero(),
                     _ => false,
                 };
                 let over = Error::Deadline { unreachable: None };

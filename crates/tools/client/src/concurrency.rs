@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quoin_api::mvccpb::event::EventType;
@@ -91,7 +91,7 @@ impl Session {
         let found = client.range(own).await?;
         // The lease may have expired during the wait.
         if found.kvs.is_empty() {
-            return Err(Error::Server(Known::SessionExpired));
+            return Err(Error::Server(EtcdError::SessionExpired));
         }
         let revision = if has_waited { revision(found.header) } else { created };
         Ok(Owned { found, revision })
@@ -110,7 +110,7 @@ async fn first_event(client: &Client, request: pb::WatchCreateRequest) -> Result
     while let Some(update) = watch.next().await {
         match update.error {
             // The caller reads the current state again.
-            Some(Error::Server(Known::Compacted)) => return Ok(()),
+            Some(Error::Server(EtcdError::Compacted)) => return Ok(()),
             Some(error) => return Err(error),
             None if !update.response.events.is_empty() => return Ok(()),
             None => {}
@@ -154,7 +154,7 @@ impl Leaders {
                 continue;
             };
             match update.error {
-                Some(Error::Server(Known::Compacted)) => self.watch = None,
+                Some(Error::Server(EtcdError::Compacted)) => self.watch = None,
                 Some(error) => return Err(error),
                 None => self.queue_events(update.response),
             }

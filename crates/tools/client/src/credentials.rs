@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{PoisonError, RwLock};
 
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
@@ -72,7 +72,7 @@ impl Token {
     pub(crate) fn set(&self, text: &str) -> Result<(), Error> {
         let token = match text {
             "" => None,
-            text => Some(text.parse().map_err(|_| Error::Server(Known::InvalidAuthToken))?),
+            text => Some(text.parse().map_err(|_| Error::Server(EtcdError::InvalidAuthToken))?),
         };
         *self.value.write().unwrap_or_else(PoisonError::into_inner) = token;
         Ok(())

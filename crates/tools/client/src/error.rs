@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use tonic::{Code, Status};
 
 /// An error from a client operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
     /// The server returned one of etcd's well-known errors.
-    Server(Known),
+    Server(EtcdError),
     /// The RPC failed with a gRPC status that is not a well-known etcd error.
     Status {
         /// The gRPC code.
@@ -65,7 +65,7 @@ impl Error {
             Self::Deadline { unreachable } => {
                 let message = match unreachable {
                     Some(reason) => reason.as_str(),
-                    None => Known::ContextDeadlineExceeded.message(),
+                    None => EtcdError::ContextDeadlineExceeded.message(),
                 };
                 (Code::DeadlineExceeded, message)
             }
@@ -104,7 +104,7 @@ impl Error {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
-        if let Some(known) = Known::from_message(status.message()) {
+        if let Some(known) = EtcdError::from_message(status.message()) {
             return Self::Server(known);
         }
         if let Some(message) = oversize(&status) {
@@ -131,7 +131,7 @@ impl fmt::Display for Error {
         match self {
             Self::Server(known) if is_known_to_go_client(*known) => f.write_str(known.message()),
             Self::Server(_) | Self::Status { .. } => f.write_str(&self.wire_text()),
-            Self::Deadline { .. } => f.write_str(Known::ContextDeadlineExceeded.message()),
+            Self::Deadline { .. } => f.write_str(EtcdError::ContextDeadlineExceeded.message()),
             Self::ChecksumMissing { bytes } => {
                 write!(f, "sha256 checksum not found [bytes: {bytes}]")
             }
@@ -153,30 +153,30 @@ impl std::error::Error for Error {}
 
 /// Returns whether etcd's Go client recognizes this error. It prints recognized errors as a bare
 /// message, and all others with their gRPC code.
-fn is_known_to_go_client(known: Known) -> bool {
+fn is_known_to_go_client(known: EtcdError) -> bool {
     !matches!(
         known,
-        Known::InvalidClientApiVersion
-            | Known::RangeStreamSort
-            | Known::RangeStreamFilter
-            | Known::NotPrimaryLessor
-            | Known::WatchCanceled
-            | Known::UnknownMethod
-            | Known::NoPasswordUser
-            | Known::PasswordTooLong
-            | Known::PermissionNotGiven
-            | Known::AuthVerifyOnly
-            | Known::TimeoutAppliedIndex
-            | Known::TimeoutLeaderTransfer
-            | Known::ProposalDropped
-            | Known::RequestCanceled
-            | Known::RequestDeadlineExceeded
-            | Known::ContextCanceled
-            | Known::ContextDeadlineExceeded
-            | Known::SessionExpired
-            | Known::ElectionNotLeader
-            | Known::ElectionNoLeader
-            | Known::ElectionMissingLeader
+        EtcdError::InvalidClientApiVersion
+            | EtcdError::RangeStreamSort
+            | EtcdError::RangeStreamFilter
+            | EtcdError::NotPrimaryLessor
+            | EtcdError::WatchCanceled
+            | EtcdError::UnknownMethod
+            | EtcdError::NoPasswordUser
+            | EtcdError::PasswordTooLong
+            | EtcdError::PermissionNotGiven
+            | EtcdError::AuthVerifyOnly
+            | EtcdError::TimeoutAppliedIndex
+            | EtcdError::TimeoutLeaderTransfer
+            | EtcdError::ProposalDropped
+            | EtcdError::RequestCanceled
+            | EtcdError::RequestDeadlineExceeded
+            | EtcdError::ContextCanceled
+            | EtcdError::ContextDeadlineExceeded
+            | EtcdError::SessionExpired
+            | EtcdError::ElectionNotLeader
+            | EtcdError::ElectionNoLeader
+            | EtcdError::ElectionMissingLeader
     )
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt as _};
 use http::uri::PathAndQuery;
 use quoin_api::BytesCodec;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Status};
@@ -46,7 +46,7 @@ impl Client {
     pub async fn forward(&self, call: &ForwardedCall, message: Bytes) -> Result<Bytes, Status> {
         self.check_size(&message)?;
         self.forward_attempts(call, message).await.map_err(|status| match status.code() {
-            Code::DeadlineExceeded | Code::Cancelled if !call.is_read => Known::Timeout.into(),
+            Code::DeadlineExceeded | Code::Cancelled if !call.is_read => EtcdError::Timeout.into(),
             _ => status,
         })
     }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::rpc::Rpc;
 use tokio::sync::mpsc;
@@ -68,7 +68,7 @@ impl Client {
             match timeout_at(deadline, self.renew(&mut stream, id, false)).await {
                 Err(_) => return Err(self.deadline_error()),
                 Ok(Ok(response)) if response.ttl <= 0 => {
-                    return Err(Error::Server(Known::LeaseNotFound));
+                    return Err(Error::Server(EtcdError::LeaseNotFound));
                 }
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(StreamFailure::Permanent(error))) => return Err(error),
@@ -158,7 +158,7 @@ impl KeepAlive {
                     (self.next, self.deadline) = (now + live / 3, now + live);
                     return Some(response);
                 }
-                Ok(Err(StreamFailure::Permanent(Error::Server(Known::NoLeader)))) | Err(_) => {
+                Ok(Err(StreamFailure::Permanent(Error::Server(EtcdError::NoLeader)))) | Err(_) => {
                     return None;
                 }
                 Ok(Err(StreamFailure::Transient | StreamFailure::Permanent(_))) => {

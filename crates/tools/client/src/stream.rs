@@ -11,7 +11,7 @@ use futures_util::TryFutureExt as _;
 use futures_util::stream::{Stream, poll_fn};
 use http::uri::PathAndQuery;
 use prost::Message;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -75,7 +75,7 @@ impl StreamFailure {
         }
         let error = Error::from(status);
         let is_transient = matches!(error.code(), Some(Code::Unavailable | Code::Internal));
-        if is_transient && error != Error::Server(Known::NoLeader) {
+        if is_transient && error != Error::Server(EtcdError::NoLeader) {
             return Self::Transient;
         }
         Self::Permanent(error)

@@ -17,7 +17,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::{etcdserverpb as pb, mvccpb};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -31,7 +31,7 @@ enum MockAction {
     /// Responds with these messages.
     Respond(Vec<Bytes>),
     /// Responds with a well-known etcd error.
-    Reject(Known),
+    Reject(EtcdError),
     /// Responds with an arbitrary gRPC status.
     Fail(Code, &'static str),
     /// Never responds.
@@ -156,7 +156,7 @@ async fn request_carries_the_api_version() {
 #[tokio::test]
 async fn reads_are_retried_while_unavailable() {
     let script = vec![
-        MockAction::Reject(Known::NoLeader),
+        MockAction::Reject(EtcdError::NoLeader),
         MockAction::Fail(Code::Unavailable, "going away"),
         MockAction::message(&range(&[], 0, false)),
     ];
@@ -180,10 +180,10 @@ async fn reads_are_retried_while_unavailable() {
 #[tokio::test]
 async fn writes_are_not_retried_once_sent() {
     let script =
-        vec![MockAction::Reject(Known::NoLeader), MockAction::Fail(Code::Unavailable, "x")];
+        vec![MockAction::Reject(EtcdError::NoLeader), MockAction::Fail(Code::Unavailable, "x")];
     let server = Server::start(script).await;
     let client = connect(&[&server.endpoint]);
-    assert_eq!(client.put(put()).await, Err(Error::Server(Known::NoLeader)));
+    assert_eq!(client.put(put()).await, Err(Error::Server(EtcdError::NoLeader)));
     let error = client.delete_range(pb::DeleteRangeRequest::default()).await.unwrap_err();
     assert_eq!(error.to_string(), "rpc error: code = Unavailable desc = x");
     assert_eq!(server.requests().len(), 2);
@@ -191,10 +191,10 @@ async fn writes_are_not_retried_once_sent() {
 
 #[tokio::test]
 async fn write_rejected_by_a_learner_is_retried_on_another_endpoint() {
-    let learner = Server::start(vec![MockAction::Reject(Known::NotSupportedForLearner)]).await;
+    let learner = Server::start(vec![MockAction::Reject(EtcdError::NotSupportedForLearner)]).await;
     let client = connect(&[&learner.endpoint]);
     let error = client.put(put()).await.unwrap_err();
-    assert_eq!(error, Error::Server(Known::NotSupportedForLearner));
+    assert_eq!(error, Error::Server(EtcdError::NotSupportedForLearner));
     for (endpoints, allowed) in [(1, false), (2, true)] {
         let left = Duration::from_secs(1);
         assert_eq!(RetryPolicy::IfUnprocessed.allows(&error, endpoints, left), allowed);
@@ -206,7 +206,7 @@ async fn write_rejected_by_a_learner_is_retried_on_another_endpoint() {
 /// deadline.
 #[tokio::test]
 async fn write_is_retried_after_the_server_times_out_without_a_leader() {
-    let server_timeout = || MockAction::Reject(Known::ContextDeadlineExceeded);
+    let server_timeout = || MockAction::Reject(EtcdError::ContextDeadlineExceeded);
     let script =
         vec![server_timeout(), server_timeout(), MockAction::message(&pb::PutResponse::default())];
     let server = Server::start(script).await;
@@ -224,7 +224,7 @@ async fn write_is_retried_after_the_server_times_out_without_a_leader() {
     connect(&[&server.endpoint]).put(put()).await.unwrap_err();
     assert_eq!(server.requests().len(), 1);
     // Close to the deadline, the server's timeout may be the RPC's own deadline.
-    let error = Error::Server(Known::ContextDeadlineExceeded);
+    let error = Error::Server(EtcdError::ContextDeadlineExceeded);
     assert!(!RetryPolicy::IfUnprocessed.allows(&error, 1, Duration::from_millis(50)));
 }
 
@@ -248,7 +248,7 @@ async fn a_forwarded_write_never_fails_with_a_retryable_code() {
         };
         let client = connect(&[&server.endpoint]);
         let status = client.forward(&call, Bytes::new()).await.unwrap_err();
-        assert_eq!(Error::from(status), Error::Server(Known::Timeout));
+        assert_eq!(Error::from(status), Error::Server(EtcdError::Timeout));
         assert!(server.requests().len() <= 1);
     }
 }
@@ -412,10 +412,10 @@ async fn streamed_range_chunks_are_merged() {
 #[test]
 fn errors_unknown_to_the_go_client_include_their_code() {
     let text = |known| Error::Server(known).to_string();
-    assert_eq!(text(Known::Compacted), Known::Compacted.message());
+    assert_eq!(text(EtcdError::Compacted), EtcdError::Compacted.message());
     let expected = "rpc error: code = Unimplemented desc = \
                     RangeStream does not support custom sort orders";
-    assert_eq!(text(Known::RangeStreamSort), expected);
+    assert_eq!(text(EtcdError::RangeStreamSort), expected);
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 //! Scripts parse its output and check its exit codes, so stdout, error messages and exit codes
 //! match etcdctl 3.7.1. Only the help texts differ.
 //!
-//! With `ETCDCTL_API=2`, and for v2-only commands, it delegates to the `quoin-ctl-v2` crate.
+//! With `ETCDCTL_API=2`, and for v2-only commands, it delegates to the `v2` module.
 //!
 //! `globals` builds a client from the global flags, `command` sends the requests, and `printer`
 //! formats the responses. See `quoin-cli` for command-line parsing, and `quoin-client` for

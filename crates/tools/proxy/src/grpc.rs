@@ -8,8 +8,6 @@
 //! Invariants:
 //! - The proxy forwards each RPC with the client's token, and the cluster authorizes it.
 //! - Connections, RPCs, buffered message bytes and unread responses are all bounded.
-//!
-//! See `quoin-proxy` for the TCP gateway.
 
 mod broadcasts;
 mod budget;

@@ -7,7 +7,7 @@
 //! - Bytes are forwarded unmodified, so TLS is end to end between client and server.
 //! - The number of connections is bounded. Those over the limit wait in the listen backlog.
 //!
-//! The JSON gateway is unrelated; see the crate `gateway`.
+//! The JSON gateway is unrelated; see `quoin_json_gateway`.
 
 mod address;
 mod command;

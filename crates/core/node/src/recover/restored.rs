@@ -23,7 +23,7 @@ use crate::DataDir;
 /// Buffer size for checksumming the checkpoint.
 const READ_BYTES: usize = 256 << 10;
 
-/// Writes the checkpoint for a store returned by [`Store::refound`].
+/// Writes the checkpoint for a store returned by [`Store::into_new_cluster`].
 ///
 /// # Errors
 /// Fails on an I/O error.

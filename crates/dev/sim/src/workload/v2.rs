@@ -14,7 +14,7 @@ use crate::rng::Rng;
 const BEGIN_NS: i64 = 1_800_000_000_000_000_000;
 const FILES: [&str; 6] = ["/1/a", "/1/b", "/1/dir/a", "/1/dir/b", "/1/dir/sub/a", "/1/queue/a"];
 const DIRECTORIES: [&str; 3] = ["/1/dir", "/1/dir/sub", "/1/queue"];
-/// TTLs in seconds. The last is longer than any run.
+/// TTLs of v2 keys in seconds. The last is longer than any run, so those keys never expire.
 const TTL_S: [u64; 5] = [1, 2, 3, 5, 600];
 
 /// A generator of random v2 requests.

@@ -12,7 +12,7 @@
 //!   so the client can safely retry even a write.
 //! - An RPC never expires before the client's deadline.
 //!
-//! In reading order: `keys` (the KV fast path), `call` (all other RPCs, and the shared state),
+//! In reading order: `kv_fast_path`, `call` (all other RPCs, and the shared state),
 //! `debug` (header logging).
 
 mod call;

@@ -35,7 +35,7 @@ use crate::quota::{StoreSize, put_cost, txn_cost};
 use crate::stats::RpcStats;
 use crate::{Caller, Reply, Services};
 
-/// What a request needs in order to make progress.
+/// The event that a request must wait for before its next stage.
 pub enum KvStep {
     /// A read index or a committed entry.
     Submit(Submission),

@@ -22,7 +22,8 @@ fn put_response() -> MockAction {
 
 #[tokio::test]
 async fn invalid_token_is_renewed_and_the_write_retried() {
-    for forgotten in [Known::InvalidAuthToken, Known::AuthOldRevision, Known::UserEmpty] {
+    for forgotten in [EtcdError::InvalidAuthToken, EtcdError::AuthOldRevision, EtcdError::UserEmpty]
+    {
         let script = vec![
             token("one"),
             put_response(),
@@ -49,7 +50,7 @@ async fn invalid_token_is_renewed_and_the_write_retried() {
 #[tokio::test]
 async fn a_server_without_authentication_needs_no_token() {
     let server =
-        Server::start(vec![MockAction::Reject(Known::AuthNotEnabled), put_response()]).await;
+        Server::start(vec![MockAction::Reject(EtcdError::AuthNotEnabled), put_response()]).await;
     let client = client(&server, password());
     client.authenticate().await.unwrap();
     client.put(put()).await.unwrap();
@@ -58,17 +59,17 @@ async fn a_server_without_authentication_needs_no_token() {
 
 #[tokio::test]
 async fn wrong_password_is_not_retried() {
-    let server = Server::start(vec![MockAction::Reject(Known::AuthFailed)]).await;
+    let server = Server::start(vec![MockAction::Reject(EtcdError::AuthFailed)]).await;
     let refused = client(&server, password()).authenticate().await;
-    assert_eq!(refused, Err(Error::Server(Known::AuthFailed)));
+    assert_eq!(refused, Err(Error::Server(EtcdError::AuthFailed)));
 }
 
 #[tokio::test]
 async fn external_token_is_never_renewed() {
-    let server = Server::start(vec![MockAction::Reject(Known::InvalidAuthToken)]).await;
+    let server = Server::start(vec![MockAction::Reject(EtcdError::InvalidAuthToken)]).await;
     let client = client(&server, Credentials::Token("given".to_owned()));
     client.authenticate().await.unwrap();
-    assert_eq!(client.put(put()).await, Err(Error::Server(Known::InvalidAuthToken)));
+    assert_eq!(client.put(put()).await, Err(Error::Server(EtcdError::InvalidAuthToken)));
     assert_eq!(server.requests(), ["/etcdserverpb.KV/Put 3.7 given"]);
 }
 

@@ -8,7 +8,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::{etcdserverpb as pb, mvccpb};
 use sha2::{Digest, Sha256};
@@ -169,9 +169,9 @@ async fn watch_is_canceled_when_the_server_has_no_leader() {
     let mut watch = watcher.watch(create("1")).await;
     let mut stream = server.stream().await;
     stream.created(0, 5).await;
-    stream.end(Known::NoLeader.code().into(), Known::NoLeader.message()).await;
+    stream.end(EtcdError::NoLeader.code().into(), EtcdError::NoLeader.message()).await;
     let update = watch.next().await.unwrap();
-    assert_eq!(update.error, Some(Error::Server(Known::NoLeader)));
+    assert_eq!(update.error, Some(Error::Server(EtcdError::NoLeader)));
     assert!(watch.next().await.is_none());
     // The watcher remains usable.
     let mut watch = watcher.watch(create("2")).await;
@@ -246,7 +246,7 @@ async fn renewing_an_unknown_lease_fails() {
         stream
     };
     let (_stream, renewed) = tokio::join!(serve, client.lease_keep_alive_once(7));
-    assert_eq!(renewed, Err(Error::Server(Known::LeaseNotFound)));
+    assert_eq!(renewed, Err(Error::Server(EtcdError::LeaseNotFound)));
 }
 
 #[tokio::test]

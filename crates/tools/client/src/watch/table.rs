@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use prost::Message;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
@@ -190,11 +190,11 @@ impl WatchTable {
     fn end(&mut self, key: u64, response: pb::WatchResponse) -> Option<Delivery> {
         let entry = self.watches.remove(&key)?;
         let error = if response.compact_revision != 0 {
-            Error::Server(Known::Compacted)
+            Error::Server(EtcdError::Compacted)
         } else if response.cancel_reason.is_empty() {
             // Before etcd 3.4, servers sent no cancel reason, and the only cause other than
             // compaction was a future revision.
-            Error::Server(Known::FutureRevision)
+            Error::Server(EtcdError::FutureRevision)
         } else {
             let reason = response.cancel_reason.as_str();
             let refused = || Status::failed_precondition(reason).into();

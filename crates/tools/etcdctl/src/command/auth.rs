@@ -1,6 +1,6 @@
 //! `auth enable`, `auth disable` and `auth status`.
 
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
     AuthUserGrantRoleRequest,
@@ -39,7 +39,7 @@ pub(super) async fn enable(invocation: &Invocation) -> Result<(), Exit> {
     reject_arguments(invocation, "enable")?;
     let client = Globals::read(invocation).await?.client().await?;
     let mut enabled = client.auth(AuthEnableRequest {}).await;
-    if matches!(&enabled, Err(Error::Server(Known::RootRoleNotExist))) {
+    if matches!(&enabled, Err(Error::Server(EtcdError::RootRoleNotExist))) {
         // The root user exists but lacks the root role. Create and grant the role, then retry.
         let root = || ROOT.to_owned();
         client.auth(AuthRoleAddRequest { name: root() }).await.map_err(rpc_error)?;

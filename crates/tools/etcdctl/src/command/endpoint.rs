@@ -4,7 +4,7 @@
 
 use std::time::Instant;
 
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::{AlarmResponse, AlarmType};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -87,7 +87,7 @@ async fn check_health(globals: &Globals, endpoint: String) -> Health {
     let took = GoDuration::from(start.elapsed()).to_string();
     let error = match result {
         // A permission error still shows that the request reached a working cluster.
-        Ok(_) | Err(Error::Server(Known::PermissionDenied)) => alarms(&client).await,
+        Ok(_) | Err(Error::Server(EtcdError::PermissionDenied)) => alarms(&client).await,
         Err(error) => error.to_string(),
     };
     Health { endpoint, healthy: error.is_empty(), took, error }

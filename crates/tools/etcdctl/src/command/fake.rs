@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::compare::TargetUnion;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
@@ -99,10 +99,10 @@ impl ClusterStore for FakeStore {
         let newest = self.revision();
         let revision = if request.revision == 0 { newest } else { request.revision };
         if revision < self.compacted.get() {
-            return Err(Error::Server(Known::Compacted));
+            return Err(Error::Server(EtcdError::Compacted));
         }
         if revision > newest {
-            return Err(Error::Server(Known::FutureRevision));
+            return Err(Error::Server(EtcdError::FutureRevision));
         }
         let in_range = |key: &Bytes| match &request.range_end[..] {
             b"" => *key == request.key,

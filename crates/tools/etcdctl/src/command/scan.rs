@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::watch_create_request::FilterType;
@@ -284,5 +284,5 @@ pub(super) fn read_error(error: Error, revision: i64) -> Exit {
 }
 
 pub(super) fn is_compacted(error: &Error) -> bool {
-    *error == Error::Server(Known::Compacted)
+    *error == Error::Server(EtcdError::Compacted)
 }

@@ -6,7 +6,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quoin_cli::output;
 use quoin_client::{Client, Error};
@@ -49,7 +49,7 @@ where
     let mut backoff = BACKOFF_MIN;
     for _ in 0..RETRIES_MAX {
         match request().await {
-            Err(Error::Server(Known::TooManyRequests)) => {}
+            Err(Error::Server(EtcdError::TooManyRequests)) => {}
             result => return result,
         }
         WARNING.call_once(|| {

@@ -32,7 +32,7 @@ pub(crate) async fn credentials(
 /// Prompts for a password and returns one line of stdin, trimmed of whitespace.
 ///
 /// # Errors
-/// Returns `refuse(reason)` if stdin cannot be read, or exit code 255 if the user interrupts.
+/// Returns `on_error(reason)` if stdin cannot be read, or exit code 255 if the user interrupts.
 pub(crate) async fn ask(prompt: &str, on_error: fn(String) -> Exit) -> Result<String, Exit> {
     output::print(prompt)?;
     let _intercepted = quoin_cli::process::Signal::Interrupt.intercept();

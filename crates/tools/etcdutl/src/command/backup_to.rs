@@ -174,7 +174,7 @@ impl BackupSource for RemoteSource {
         // The fields of one status response are not read atomically. Separate calls order them: the
         // revision is read before the index, and the term after it.
         //
-        // Some etcd releases require the root role for `SnapshotFileStatus`, so on failure retry
+        // Some etcd releases require the root role for `Status`, so on failure retry
         // after `linearize`, which logs in.
         let status = self.status().or_else(|_| self.linearize().and_then(|_| self.status()));
         let revision = status?.header.unwrap_or_default().revision;

@@ -18,7 +18,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http::uri::PathAndQuery;
 use prost::Message as _;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::watch_create_request::FilterType;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
@@ -442,10 +442,10 @@ impl Broadcasts {
             // opened the upstream watch.
             let reason = response.cancel_reason.as_str();
             let own = [
-                Known::PermissionDenied,
-                Known::InvalidAuthToken,
-                Known::AuthOldRevision,
-                Known::UserEmpty,
+                EtcdError::PermissionDenied,
+                EtcdError::InvalidAuthToken,
+                EtcdError::AuthOldRevision,
+                EtcdError::UserEmpty,
             ];
             let known = own.into_iter().find(|error| reason.contains(error.message()));
             return Err(known.map_or_else(|| Status::failed_precondition(reason), Status::from));
@@ -474,7 +474,7 @@ impl Broadcasts {
             cancel_reason: text.to_owned(),
             ..pb::WatchResponse::default()
         };
-        if error == Error::Server(Known::NoLeader) {
+        if error == Error::Server(EtcdError::NoLeader) {
             self.cancel_receivers(watched, id, |_, receiver| {
                 receiver.requires_leader.then(|| {
                     receiver.outbox.fail(status.clone());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use tonic::Status;
 
 /// Maximum total size of buffered requests and responses.
@@ -24,7 +24,11 @@ impl RpcMemoryBudget {
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<RpcMemoryPermit, Status> {
         let reserve = RpcMemoryPermit { budget: Arc::clone(self), bytes };
         let before = self.0.fetch_add(bytes, Ordering::Relaxed);
-        if before + bytes > BUDGET_BYTES { Err(Known::TooManyRequests.into()) } else { Ok(reserve) }
+        if before + bytes > BUDGET_BYTES {
+            Err(EtcdError::TooManyRequests.into())
+        } else {
+            Ok(reserve)
+        }
     }
 }
 
@@ -42,7 +46,7 @@ mod tests {
     fn budget_is_enforced_and_released_on_drop() {
         let budget = Arc::new(RpcMemoryBudget::default());
         let most = budget.reserve(BUDGET_BYTES).unwrap();
-        assert_eq!(budget.reserve(1).unwrap_err().message(), Known::TooManyRequests.message());
+        assert_eq!(budget.reserve(1).unwrap_err().message(), EtcdError::TooManyRequests.message());
         drop(most);
         assert!(budget.reserve(BUDGET_BYTES).is_ok());
         assert_eq!(budget.0.load(Ordering::Relaxed), 0);

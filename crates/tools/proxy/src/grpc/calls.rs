@@ -19,7 +19,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, Response};
 use hyper::body::Incoming;
 use quoin_api::BytesCodec;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::rpc::{self, Rpc, unknown_path_message};
 use quoin_client::{Error, ForwardedCall, Responses};
 use quoin_metrics::CallMetrics;
@@ -180,7 +180,7 @@ async fn dispatch(
     // Report a timeout for anything but a range read.
     let permit = proxy.budget.reserve(response.len());
     let permit =
-        permit.map_err(|full| if rpc == Rpc::Range { full } else { Known::Timeout.into() })?;
+        permit.map_err(|full| if rpc == Rpc::Range { full } else { EtcdError::Timeout.into() })?;
     Ok(Box::pin(stream::unfold((Some(response), permit), |(response, permit)| async move {
         response.map(|response| (Ok(response), (None, permit)))
     })))

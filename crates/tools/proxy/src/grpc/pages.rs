@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_client::{Client, Error, Tls, v2};
 use quoin_log as log;
@@ -103,9 +103,9 @@ impl HttpEndpoints {
 async fn check(client: &Client) -> Result<(), String> {
     let request = pb::RangeRequest { key: KEY.into(), ..pb::RangeRequest::default() };
     let reason = match timeout(READ_TIMEOUT, client.range(request)).await {
-        Ok(Ok(_) | Err(Error::Server(Known::PermissionDenied))) => return Ok(()),
+        Ok(Ok(_) | Err(Error::Server(EtcdError::PermissionDenied))) => return Ok(()),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => Known::ContextDeadlineExceeded.message().to_owned(),
+        Err(_) => EtcdError::ContextDeadlineExceeded.message().to_owned(),
     };
     Err(format!("GET ERROR:{reason}"))
 }

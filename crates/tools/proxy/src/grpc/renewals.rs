@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
 use http::uri::PathAndQuery;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::rpc::Rpc;
 use quoin_client::{ForwardedCall, Responses};
@@ -48,7 +48,7 @@ impl RenewalCoalescer {
 
     async fn renew(self, id: i64) -> RenewalResult {
         let (reply_tx, reply) = oneshot::channel();
-        let stopped = || Status::from(Known::Stopped);
+        let stopped = || Status::from(EtcdError::Stopped);
         self.0.send((id, reply_tx)).await.map_err(|_| stopped())?;
         reply.await.map_err(|_| stopped())?
     }
@@ -106,7 +106,7 @@ impl RenewalTask {
         let mut responses = match opened {
             Ok(Ok(responses)) => responses,
             Ok(Err(status)) => return status,
-            Err(_) => return Known::Timeout.into(),
+            Err(_) => return EtcdError::Timeout.into(),
         };
         loop {
             let oldest = self.in_flight.values().map(|waiters| waiters.since).min();
@@ -118,13 +118,13 @@ impl RenewalTask {
                     None => return Status::unavailable("the upstream stream closed"),
                 },
                 renewal = self.queue.recv() => {
-                    let Some((id, reply)) = renewal else { return Known::Stopped.into() };
+                    let Some((id, reply)) = renewal else { return EtcdError::Stopped.into() };
                     // The channel is unbounded but holds at most one request per in-flight lease.
                     if self.add(id, reply) {
                         requests.send(request(id)).ok();
                     }
                 }
-                () = until(deadline) => return Known::Timeout.into(),
+                () = until(deadline) => return EtcdError::Timeout.into(),
             }
         }
     }

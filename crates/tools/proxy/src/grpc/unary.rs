@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::rpc::Rpc;
@@ -100,7 +100,7 @@ impl GrpcProxy {
                 }
                 CacheLookup::Compacted => {
                     self.counts.cache_hits.add(1);
-                    return Err(Known::Compacted.into());
+                    return Err(EtcdError::Compacted.into());
                 }
             }
         };
@@ -210,7 +210,7 @@ impl GrpcProxy {
     /// Rejects an empty key, which the namespace prefix would otherwise turn into a valid key.
     fn check_key(&self, key: &Bytes) -> Result<(), Status> {
         let is_empty = key.is_empty() && !self.namespace.is_none();
-        if is_empty { Err(Known::EmptyKey.into()) } else { Ok(()) }
+        if is_empty { Err(EtcdError::EmptyKey.into()) } else { Ok(()) }
     }
 
     fn written(&self, ranges: impl IntoIterator<Item = ProxyKeyRange>) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::uri::PathAndQuery;
-use quoin_api::error::Error as Known;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::watch_create_request::FilterType;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
@@ -178,10 +178,10 @@ impl ProxyWatchStream {
             return Ok(Err("mvcc: watcher range is empty".to_owned()));
         }
         if create.start_revision < 0 {
-            return Ok(Err(Known::Compacted.message().to_owned()));
+            return Ok(Err(EtcdError::Compacted.message().to_owned()));
         }
         if self.watches.len() >= WATCHES_MAX {
-            return Err(Known::TooManyRequests.into());
+            return Err(EtcdError::TooManyRequests.into());
         }
         let id = match create.watch_id {
             0 => self.free_id(),
@@ -194,7 +194,7 @@ impl ProxyWatchStream {
         self.proxy.namespace.add_prefix(&mut create.key, &mut create.range_end);
         let range = ProxyKeyRange { key: create.key, end: create.range_end };
         let now = match self.read_current_revision(&range).await {
-            Err(status) if status.message() == Known::TooManyRequests.message() => {
+            Err(status) if status.message() == EtcdError::TooManyRequests.message() => {
                 match self.probe(&range).await {
                     Ok(created) if created.canceled => return Ok(Err(created.cancel_reason)),
                     created => created.map(|created| created.header.unwrap_or_default()),
@@ -206,7 +206,7 @@ impl ProxyWatchStream {
             Ok(header) => header,
             Err(status) => {
                 let error = Error::from(status.clone());
-                if error == Error::Server(Known::NoLeader) && self.call.requires_leader {
+                if error == Error::Server(EtcdError::NoLeader) && self.call.requires_leader {
                     return Err(status);
                 }
                 return Ok(Err(error.wire_text()));
@@ -281,9 +281,9 @@ impl ProxyWatchStream {
         let created = async {
             let mut responses =
                 self.proxy.upstream.client().forward_stream(&call, requests).await?;
-            decode(&responses.next().await.ok_or(Known::WatchCanceled)??)
+            decode(&responses.next().await.ok_or(EtcdError::WatchCanceled)??)
         };
-        timeout(PROBE_TIMEOUT, created).await.map_err(|_| Known::Timeout)?
+        timeout(PROBE_TIMEOUT, created).await.map_err(|_| EtcdError::Timeout)?
     }
 }
 

@@ -48,7 +48,7 @@ fn key() -> impl Strategy<Value = Bytes> {
     prop::sample::select(&KEYS[..]).prop_map(Bytes::from_static)
 }
 
-/// Generates a range end: empty, "all keys" or a key.
+/// Generates a range end: empty (one key), `\0` (no upper bound) or a key.
 fn end() -> impl Strategy<Value = Bytes> {
     prop_oneof![3 => Just(Bytes::new()), 2 => Just(Bytes::from_static(&[0])), 3 => key()]
 }

@@ -168,7 +168,7 @@ fn oversized_fragments_cancel_the_watch() {
 #[test]
 fn canceled_watch_reports_the_reason() {
     let mut fixture = WatchTableFixture::new();
-    let reason = Known::PermissionDenied.message().to_owned();
+    let reason = EtcdError::PermissionDenied.message().to_owned();
     for key in 1..=3 {
         fixture.add(key, 2);
     }
@@ -181,15 +181,15 @@ fn canceled_watch_reports_the_reason() {
         ..response(ALL, 9, &[])
     };
     assert_eq!(fixture.accept(refused), [2]);
-    assert_eq!(fixture.next(2).error, Some(Error::Server(Known::PermissionDenied)));
+    assert_eq!(fixture.next(2).error, Some(Error::Server(EtcdError::PermissionDenied)));
     fixture.created(1, 9);
     let compacted =
         pb::WatchResponse { canceled: true, compact_revision: 5, ..response(0, 0, &[]) };
     assert_eq!(fixture.accept(compacted), [1]);
-    assert_eq!(fixture.next(1).error, Some(Error::Server(Known::Compacted)));
+    assert_eq!(fixture.next(1).error, Some(Error::Server(EtcdError::Compacted)));
     let canceled = pb::WatchResponse { canceled: true, ..response(1, 0, &[]) };
     assert_eq!(fixture.accept(canceled), [3]);
-    assert_eq!(fixture.next(3).error, Some(Error::Server(Known::FutureRevision)));
+    assert_eq!(fixture.next(3).error, Some(Error::Server(EtcdError::FutureRevision)));
     assert!(fixture.table.is_empty());
 }
 

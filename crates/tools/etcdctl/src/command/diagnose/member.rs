@@ -164,7 +164,7 @@ fn clock(date: &str, sent_at: f64, received_at: f64) -> Option<ClockOffset> {
     Some(ClockOffset { low_s: date - received_at, high_s: date + 1.0 - sent_at })
 }
 
-/// Measures round-trip times in milliseconds until `end`, using `ObservedStatus` RPCs, which the
+/// Measures round-trip times in milliseconds until `end`, using `Status` RPCs, which the
 /// member serves from memory.
 async fn round_trips(client: &Client, endpoint: &str, end: Instant) -> Vec<f64> {
     let mut times = Vec::new();
