@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use quoin_bbolt::{BoltError, Db, Layout, Pair, Row, WriteError};
+use quoin_bbolt::{BboltError, BucketRow, Db, Layout, Pair, WriteError};
 use quoin_store::{Checkpoint, DbExport, DbImport};
 use quoin_vfs::{FileSystem, MemFs};
 
@@ -89,7 +89,7 @@ fn seal(bytes: &mut [u8], at: usize) {
     page[CHECKSUM_AT..].copy_from_slice(&hash.to_le_bytes());
 }
 
-fn walk(db: &Db) -> Result<Content, BoltError> {
+fn walk(db: &Db) -> Result<Content, BboltError> {
     let mut content = Content::new();
     for bucket in db.buckets() {
         let (name, bucket) = bucket?;
@@ -112,7 +112,7 @@ fn write_again(content: &Content) {
     };
     let rows = || {
         plain().map(|(bucket, pair)| {
-            Ok(Row { bucket, key: pair.key.clone(), value: pair.value.clone() })
+            Ok(BucketRow { bucket, key: pair.key.clone(), value: pair.value.clone() })
         })
     };
     let Ok(layout) = Layout::of::<_, WriteError>(&names, rows()) else { return };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
-use quoin_bbolt::{Layout, Row, WriteError};
+use quoin_bbolt::{BucketRow, Layout, WriteError};
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{Wal, WalMetadata, WalOptions};
@@ -102,7 +102,7 @@ fn small_file() -> Vec<u8> {
     let rows = || {
         (0..90_u8).map(|n| {
             let length = if n == 40 { 5_000 } else { 60 };
-            Ok(Row { bucket: "key", key: vec![n; 30].into(), value: vec![n; length].into() })
+            Ok(BucketRow { bucket: "key", key: vec![n; 30].into(), value: vec![n; length].into() })
         })
     };
     let layout =

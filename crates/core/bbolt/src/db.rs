@@ -14,9 +14,9 @@ use crate::format::{
     BUCKET_BYTES, HEADER_BYTES, META_BYTES, META_PAGES, Meta, PAGE_BYTES_MAX, PAGE_BYTES_MIN,
     PageHeader, u64_at,
 };
-use crate::page::{Page, PageKind};
+use crate::page::{PageKind, TreePage};
 use crate::pairs::{Pair, Pairs};
-use crate::{BoltError, Origin};
+use crate::{BboltError, Origin};
 
 /// Size limit for a page with its overflow pages, which are read into memory together. The largest
 /// page that bbolt writes for etcd holds a few maximum-size requests.
@@ -45,7 +45,7 @@ enum BucketRoot {
     Page(u64),
     /// An inline bucket: its only page, embedded in the bucket's value, and the number of the page
     /// that contains that value.
-    Inline(Page, u64),
+    Inline(TreePage, u64),
 }
 
 impl Db {
@@ -54,21 +54,21 @@ impl Db {
     /// # Errors
     /// Fails if the file is unreadable, has no valid meta page, or is shorter than the meta page
     /// specifies.
-    pub fn open(fs: &dyn FileSystem, path: &Path) -> Result<Self, BoltError> {
-        let io = |action| move |source| BoltError::Io { action, path: path.to_owned(), source };
+    pub fn open(fs: &dyn FileSystem, path: &Path) -> Result<Self, BboltError> {
+        let io = |action| move |source| BboltError::Io { action, path: path.to_owned(), source };
         let file = fs.open(path, OpenMode::Read).map_err(io("open"))?;
         if Origin::of(file.as_ref()).map_err(io("read"))? == Origin::Marker {
-            return Err(BoltError::Marker { path: path.to_owned() });
+            return Err(BboltError::Marker { path: path.to_owned() });
         }
         let bytes = file.len().map_err(io("measure"))?;
         let meta = newest_meta(file.as_ref(), bytes).map_err(io("read"))?;
-        let meta = meta.map_err(|reason| BoltError::NoMeta { path: path.to_owned(), reason })?;
+        let meta = meta.map_err(|reason| BboltError::NoMeta { path: path.to_owned(), reason })?;
         let db = Self { file: Arc::from(file), path: path.to_owned(), bytes, meta };
         // bbolt preallocates, so a longer file is normal. A shorter file was truncated, usually by
         // an incomplete copy.
         let expected = meta.pages.saturating_mul(u64::from(meta.page_bytes));
         if expected > bytes {
-            return Err(BoltError::Truncated { path: path.to_owned(), bytes, expected });
+            return Err(BboltError::Truncated { path: path.to_owned(), bytes, expected });
         }
         // Report a corrupt root page on open instead of on the first key lookup.
         db.load(meta.root)?;
@@ -110,12 +110,12 @@ impl Db {
     ///
     /// # Errors
     /// Fails if a page on the search path is unreadable or corrupt.
-    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>, BoltError> {
+    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>, BboltError> {
         self.root().bucket(name)
     }
 
     /// Returns all top-level buckets with their names, sorted by name.
-    pub fn buckets(&self) -> impl Iterator<Item = Result<(Bytes, Bucket<'_>), BoltError>> {
+    pub fn buckets(&self) -> impl Iterator<Item = Result<(Bytes, Bucket<'_>), BboltError>> {
         let mut pairs = self.root().pairs();
         std::iter::from_fn(move || {
             loop {
@@ -137,7 +137,7 @@ impl Db {
     }
 
     /// Decodes the bucket header in the value of `pair`, an element of page number `page`.
-    fn bucket_in(&self, pair: &Pair, page: u64) -> Result<Bucket<'_>, BoltError> {
+    fn bucket_in(&self, pair: &Pair, page: u64) -> Result<Bucket<'_>, BboltError> {
         let value = &pair.value;
         let short = || self.corrupt(page, "a bucket has no header");
         let root = u64_at(value, 0).ok_or_else(short)?;
@@ -146,7 +146,7 @@ impl Db {
         // without nested buckets.
         let root = if root == 0 {
             let start = pair.value_at.saturating_add(BUCKET_BYTES as u64);
-            let inline = Page::new(value.slice(BUCKET_BYTES..), start);
+            let inline = TreePage::new(value.slice(BUCKET_BYTES..), start);
             let inline = inline.map_err(|_| self.corrupt(page, "an inline bucket is corrupt"))?;
             if inline.kind == PageKind::Branch {
                 return Err(self.corrupt(page, "an inline bucket is not a leaf"));
@@ -159,7 +159,7 @@ impl Db {
     }
 
     /// Reads and validates page `number`, including its overflow pages.
-    pub(crate) fn load(&self, number: u64) -> Result<Page, BoltError> {
+    pub(crate) fn load(&self, number: u64) -> Result<TreePage, BboltError> {
         let page_bytes = u64::from(self.meta.page_bytes);
         // The page number comes from another page, which may be corrupt.
         if number < META_PAGES || number >= self.meta.pages {
@@ -189,16 +189,16 @@ impl Db {
             bytes.resize(length, 0);
             self.read(&mut bytes[first..], start + page_bytes)?;
         }
-        Page::new(Bytes::from(bytes), start).map_err(|reason| self.corrupt(number, reason))
+        TreePage::new(Bytes::from(bytes), start).map_err(|reason| self.corrupt(number, reason))
     }
 
-    fn read(&self, buf: &mut [u8], offset: u64) -> Result<(), BoltError> {
+    fn read(&self, buf: &mut [u8], offset: u64) -> Result<(), BboltError> {
         let read = self.file.read_exact_at(buf, offset);
-        read.map_err(|source| BoltError::Io { action: "read", path: self.path.clone(), source })
+        read.map_err(|source| BboltError::Io { action: "read", path: self.path.clone(), source })
     }
 
-    pub(crate) fn corrupt(&self, page: u64, reason: &'static str) -> BoltError {
-        BoltError::Corrupt { path: self.path.clone(), page, reason }
+    pub(crate) fn corrupt(&self, page: u64, reason: &'static str) -> BboltError {
+        BboltError::Corrupt { path: self.path.clone(), page, reason }
     }
 }
 
@@ -213,7 +213,7 @@ impl<'a> Bucket<'a> {
     ///
     /// # Errors
     /// Fails if a page on the search path is unreadable or corrupt.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, BoltError> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, BboltError> {
         let pair = self.pairs_from(key).next().transpose()?;
         // The iterator starts at the first key >= `key`, which may be a different key.
         Ok(pair.filter(|pair| pair.key == key && !pair.is_bucket).map(|pair| pair.value))
@@ -223,7 +223,7 @@ impl<'a> Bucket<'a> {
     ///
     /// # Errors
     /// Fails if a page on the search path is unreadable or corrupt.
-    pub fn bucket(&self, name: &[u8]) -> Result<Option<Self>, BoltError> {
+    pub fn bucket(&self, name: &[u8]) -> Result<Option<Self>, BboltError> {
         let mut pairs = self.pairs_from(name);
         match pairs.next().transpose()? {
             Some(pair) if pair.key == name && pair.is_bucket => {

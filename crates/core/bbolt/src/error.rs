@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// An error from reading a bbolt file.
 #[derive(Debug, thiserror::Error)]
-pub enum BoltError {
+pub enum BboltError {
     /// A file system operation failed.
     #[error("cannot {action} {path:?}: {source}")]
     Io {

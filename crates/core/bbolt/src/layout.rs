@@ -16,7 +16,7 @@ use crate::writer::Writer;
 
 /// A key-value pair to write, with its destination bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row<N> {
+pub struct BucketRow<N> {
     /// The name of the bucket.
     pub bucket: N,
     /// The key.
@@ -41,7 +41,7 @@ impl Layout {
     /// Returns the first error in `rows`, or a `WriteError` for an invalid bucket or pair.
     pub fn of<N, E>(
         names: &[&str],
-        rows: impl IntoIterator<Item = Result<Row<N>, E>>,
+        rows: impl IntoIterator<Item = Result<BucketRow<N>, E>>,
     ) -> Result<Self, E>
     where
         N: AsRef<[u8]>,
@@ -49,7 +49,7 @@ impl Layout {
     {
         let mut planner = Planner::new(names)?;
         for row in rows {
-            let Row { bucket, key, value } = row?;
+            let BucketRow { bucket, key, value } = row?;
             planner.pair(bucket.as_ref(), key.len(), value.len())?;
         }
         Ok(planner.finish())
@@ -71,7 +71,7 @@ impl Layout {
     /// computed. The iterator stops after the first error.
     pub fn write<N, E>(
         &self,
-        rows: impl IntoIterator<Item = Result<Row<N>, E>>,
+        rows: impl IntoIterator<Item = Result<BucketRow<N>, E>>,
     ) -> impl Iterator<Item = Result<Bytes, E>>
     where
         N: AsRef<[u8]>,
@@ -87,7 +87,7 @@ impl Layout {
                     return Some(Ok(chunk));
                 }
                 let step = match rows.next() {
-                    Some(Ok(Row { bucket, key, value })) => {
+                    Some(Ok(BucketRow { bucket, key, value })) => {
                         current.pair(bucket.as_ref(), key, value).map_err(E::from)
                     }
                     Some(Err(error)) => Err(error),

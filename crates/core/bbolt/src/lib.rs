@@ -45,9 +45,9 @@ mod tree;
 mod writer;
 
 pub use db::{Bucket, Db};
-pub use error::{BoltError, WriteError};
+pub use error::{BboltError, WriteError};
 pub use format::{KEY_BYTES_MAX, PAGE_BYTES, VALUE_BYTES_MAX};
-pub use layout::{Layout, Planner, Row};
+pub use layout::{BucketRow, Layout, Planner};
 pub use origin::{Origin, Stamp};
 pub use pairs::{Pair, Pairs};
 pub use writer::Writer;

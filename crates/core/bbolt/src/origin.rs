@@ -18,7 +18,7 @@ use std::path::Path;
 
 use quoin_vfs::{File, FileSystem, OpenMode};
 
-use crate::BoltError;
+use crate::BboltError;
 use crate::format::{META_PAGES, PAGE_BYTES, fnv1a, u64_at};
 
 const STAMP_MAGIC: &[u8] = b"quoindb1";
@@ -52,8 +52,8 @@ impl Origin {
     ///
     /// # Errors
     /// Fails if the file is missing or unreadable.
-    pub fn read(fs: &dyn FileSystem, path: &Path) -> Result<Self, BoltError> {
-        let io = |action| move |source| BoltError::Io { action, path: path.to_owned(), source };
+    pub fn read(fs: &dyn FileSystem, path: &Path) -> Result<Self, BboltError> {
+        let io = |action| move |source| BboltError::Io { action, path: path.to_owned(), source };
         let file = fs.open(path, OpenMode::Read).map_err(io("open"))?;
         Self::of(file.as_ref()).map_err(io("read"))
     }

@@ -22,7 +22,7 @@ pub(crate) enum PageKind {
 
 /// A branch or leaf page with its overflow pages.
 #[derive(Clone, Debug)]
-pub(crate) struct Page {
+pub(crate) struct TreePage {
     bytes: Bytes,
     /// File offset of the first byte.
     start: u64,
@@ -42,7 +42,7 @@ pub(crate) struct LeafElement {
 
 const OUT_OF_BOUNDS: &str = "an element points outside the page";
 
-impl Page {
+impl TreePage {
     /// Validates the header of a page that was read, with its overflow, from file offset `start`.
     pub(crate) fn new(bytes: Bytes, start: u64) -> Result<Self, &'static str> {
         let header = PageHeader::read(&bytes).ok_or("the page has no header")?;

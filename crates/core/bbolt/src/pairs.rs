@@ -7,8 +7,8 @@
 use bytes::Bytes;
 
 use crate::db::Db;
-use crate::page::{LeafElement, Page, PageKind};
-use crate::{BoltError, KEY_BYTES_MAX};
+use crate::page::{LeafElement, PageKind, TreePage};
+use crate::{BboltError, KEY_BYTES_MAX};
 
 /// Maximum tree depth. With at least two children per branch, no valid file can exceed it.
 const DEPTH_MAX: usize = 64;
@@ -43,7 +43,7 @@ pub struct Pairs<'a> {
 
 #[derive(Debug)]
 struct CursorFrame {
-    page: Page,
+    page: TreePage,
     number: u64,
     next: usize,
 }
@@ -62,7 +62,7 @@ impl<'a> Pairs<'a> {
     }
 
     /// Iterates over an inline bucket, whose `page` is embedded in a value on page `number`.
-    pub(crate) fn inline(db: &'a Db, page: Page, number: u64, start: &[u8]) -> Self {
+    pub(crate) fn inline(db: &'a Db, page: TreePage, number: u64, start: &[u8]) -> Self {
         let mut pairs = Self::new(db, number, start);
         pairs.pending_root = None;
         // If the search hits a corrupt element, start at 0: the iteration will report the error.
@@ -76,7 +76,7 @@ impl<'a> Pairs<'a> {
         self.stack.last().map_or(0, |frame| frame.number)
     }
 
-    fn step(&mut self) -> Result<Option<Pair>, BoltError> {
+    fn step(&mut self) -> Result<Option<Pair>, BboltError> {
         if let Some(root) = self.pending_root.take() {
             self.enter(root)?;
         }
@@ -109,7 +109,7 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    fn accept(&mut self, element: LeafElement, number: u64) -> Result<Pair, BoltError> {
+    fn accept(&mut self, element: LeafElement, number: u64) -> Result<Pair, BboltError> {
         let LeafElement { key, value, value_at, is_bucket } = element;
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             return Err(self.db.corrupt(number, "a key is empty or too long"));
@@ -123,7 +123,7 @@ impl<'a> Pairs<'a> {
     }
 
     /// Loads page `number` and pushes it on the stack, positioned at the first element to visit.
-    fn enter(&mut self, number: u64) -> Result<(), BoltError> {
+    fn enter(&mut self, number: u64) -> Result<(), BboltError> {
         // The page budget terminates any cycle without a set of visited pages.
         if self.stack.len() >= DEPTH_MAX || self.pages_left == 0 {
             return Err(self.db.corrupt(number, "page references form a cycle"));
@@ -144,7 +144,7 @@ impl<'a> Pairs<'a> {
 }
 
 impl Iterator for Pairs<'_> {
-    type Item = Result<Pair, BoltError>;
+    type Item = Result<Pair, BboltError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let step = self.step();

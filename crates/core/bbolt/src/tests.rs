@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use quoin_vfs::{FileSystem, MemFs};
 
 use crate::format::{FLAG_BRANCH, PageHeader};
-use crate::{BoltError, Db, Layout, Origin, PAGE_BYTES, Planner, Row, Stamp, WriteError};
+use crate::{BboltError, BucketRow, Db, Layout, Origin, PAGE_BYTES, Planner, Stamp, WriteError};
 
 mod corrupt_input;
 
@@ -19,11 +19,11 @@ fn path() -> &'static Path {
     Path::new(PATH)
 }
 
-fn rows(content: &Content) -> impl Iterator<Item = Result<Row<&String>, WriteError>> {
+fn rows(content: &Content) -> impl Iterator<Item = Result<BucketRow<&String>, WriteError>> {
     content.iter().flat_map(|(bucket, pairs)| {
         pairs.iter().map(move |(key, value)| {
             let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-            Ok(Row { bucket, key, value })
+            Ok(BucketRow { bucket, key, value })
         })
     })
 }
@@ -41,14 +41,14 @@ fn encode(content: &Content) -> Vec<u8> {
     bytes
 }
 
-fn open(bytes: &[u8]) -> Result<Db, BoltError> {
+fn open(bytes: &[u8]) -> Result<Db, BboltError> {
     let fs = MemFs::new();
     fs.create(path()).unwrap().write_at(bytes, 0).unwrap();
     Db::open(&fs, path())
 }
 
 /// Reads all pairs of all buckets through the iterators.
-fn decode(db: &Db) -> Result<Content, BoltError> {
+fn decode(db: &Db) -> Result<Content, BboltError> {
     let mut content = Content::new();
     for bucket in db.buckets() {
         let (name, bucket) = bucket?;
@@ -220,9 +220,9 @@ fn writer_rejects_pairs_that_differ_from_the_layout() {
     let layout = layout(&content);
     let row = |n: u32, length| {
         let (key, value) = (Bytes::copy_from_slice(&n.to_be_bytes()), vec![1; length].into());
-        Ok(Row { bucket: "key", key, value })
+        Ok(BucketRow { bucket: "key", key, value })
     };
-    let write = |rows: Vec<Result<Row<&str>, WriteError>>| {
+    let write = |rows: Vec<Result<BucketRow<&str>, WriteError>>| {
         layout.write(rows).collect::<Result<Vec<Bytes>, WriteError>>().map(|_| ())
     };
     assert_eq!(write((0..1000).map(|n| row(n, 100)).collect()), Ok(()));

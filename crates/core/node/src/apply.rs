@@ -136,7 +136,7 @@ impl<C: ClientWaiters> Node<C> {
     fn check_checkpoint(&mut self, turn: &mut Turn<C>) {
         // A checkpoint based on an installed snapshot must not become durable before the WAL
         // records that snapshot.
-        if self.received_snapshots.is_installing() || !self.checkpoints.begin_if_due(&self.store) {
+        if self.received_snapshots.is_installing() || !self.checkpoints.start_if_due(&self.store) {
             return;
         }
         let meta = self.snapshot_meta();

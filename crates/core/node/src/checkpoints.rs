@@ -192,7 +192,7 @@ impl CheckpointScheduler {
     }
 
     /// Returns true if a checkpoint should start now, and marks it as in progress.
-    pub(crate) fn begin_if_due(&mut self, store: &Store) -> bool {
+    pub(crate) fn start_if_due(&mut self, store: &Store) -> bool {
         let applied = Index(store.applied().0);
         let entries = applied.0.saturating_sub(self.last_index.0);
         // Each checkpoint writes an index of the whole store. With many keys and few changes, a

@@ -1,7 +1,7 @@
 //! The consensus phase of a turn: passes pending requests to Raft, and routes Raft's `Ready` to the
 //! WAL, the peers and the apply phase.
 
-use quoin_raft::{Body, Entry, Message, NodeId, ProgressState, Ready, Snapshot, SnapshotMeta};
+use quoin_raft::{Body, Entry, Message, NodeId, ProgressState, RaftSnapshot, Ready, SnapshotMeta};
 use quoin_store::{Checkpoint, ConfState};
 
 use crate::node::Node;
@@ -120,7 +120,7 @@ impl<C: ClientWaiters> Node<C> {
         let checkpoint = self.checkpoint_at(&meta);
         let data = checkpoint.snap_file().v2_store;
         self.retention.hold_after(message.to, meta.index, self.now);
-        let body = Body::Snapshot(Snapshot { meta, data });
+        let body = Body::Snapshot(RaftSnapshot { meta, data });
         turn.events.push(NodeEvent::SendSnapshot(Message { body, ..message }, checkpoint));
     }
 
@@ -131,7 +131,7 @@ impl<C: ClientWaiters> Node<C> {
     }
 
     /// Replaces the store with a snapshot received from the leader.
-    fn install(&mut self, snapshot: Snapshot, work: u64, turn: &mut Turn<C>) {
+    fn install(&mut self, snapshot: RaftSnapshot, work: u64, turn: &mut Turn<C>) {
         let meta = snapshot.meta;
         let store = self.received_snapshots.install(meta.id(), work);
         assert_eq!(

@@ -71,7 +71,7 @@ pub enum NodeInput<C: ClientWaiters> {
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
     /// Advance the election timer by this many ticks, so that the first election starts sooner.
-    HastenElection(u32),
+    AdvanceElectionTimer(u32),
     /// Start an election immediately.
     Campaign,
 }
@@ -209,7 +209,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::Backfilled(entries) => node.backfilled(entries),
         NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
-        NodeInput::HastenElection(ticks) => node.hasten_election(ticks),
+        NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),
         NodeInput::Campaign => node.campaign(),
     }
     Ok(())

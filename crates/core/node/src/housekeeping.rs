@@ -8,7 +8,7 @@ use quoin_store::Store;
 /// Number of keys scanned, or compacted records dropped, in one slice of garbage collection.
 const GARBAGE_PER_SLICE: usize = 256;
 /// Number of record chunks whose file locations are updated in one slice.
-const PLACED_PER_SLICE: usize = 1;
+const RELOCATED_PER_SLICE: usize = 1;
 /// Maximum slices per tick in turns that apply no entries. These let an idle store finish the work.
 const SLICES_PER_TICK: usize = 128;
 
@@ -24,7 +24,7 @@ pub(crate) struct Housekeeping {
 
 impl Housekeeping {
     /// Records that new background work is pending.
-    pub(crate) fn begin(&mut self) {
+    pub(crate) fn mark_pending(&mut self) {
         self.is_pending = true;
     }
 
@@ -54,7 +54,7 @@ impl Housekeeping {
     pub(crate) fn slice(&mut self, store: &mut Store, backlog_factor: usize) {
         let collects = store.collect(GARBAGE_PER_SLICE);
         // Records can be evicted only once their file location is known, so scale with the backlog.
-        let chunks = PLACED_PER_SLICE.saturating_mul(1 + backlog_factor);
+        let chunks = RELOCATED_PER_SLICE.saturating_mul(1 + backlog_factor);
         let is_pending = store.continue_install(chunks) || collects;
         // The last published view still references everything freed since. An idle store would
         // never replace that view, so request a new one.

@@ -299,7 +299,7 @@ impl<C: ClientWaiters> Node<C> {
         let index_bytes = written.as_ref().map(|(_, written)| written.index_bytes);
         self.checkpoints.finished(self.now, index_bytes);
         if let Some((meta, written)) = written {
-            self.housekeeping.begin();
+            self.housekeeping.mark_pending();
             self.store.install_checkpoint(written);
             self.checkpoints.announce(meta);
         }
@@ -317,7 +317,7 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Advances the election timer by `ticks`, up to one election timeout. Does nothing if a leader
     /// is known.
-    pub fn hasten_election(&mut self, ticks: u32) {
+    pub fn advance_election_timer(&mut self, ticks: u32) {
         for _ in 0..ticks.min(self.options.election_ticks) {
             // Extra ticks must not time out a known leader or a campaign in progress.
             if !self.raft.leader().is_none() || self.raft.role() != Role::Follower {

@@ -22,25 +22,25 @@ const ROUNDS_MAX: usize = 4;
 #[derive(Debug)]
 pub(crate) struct PendingReads<W> {
     /// Reads that have not joined a round yet.
-    arrived: Vec<Read<W>>,
+    arrived: Vec<WaitingRead<W>>,
     /// Unconfirmed rounds, oldest first.
-    rounds: VecDeque<Round<W>>,
+    rounds: VecDeque<ReadIndexRound<W>>,
     /// Confirmed reads, each waiting for its index to be applied.
-    confirmed: Vec<(Index, Read<W>)>,
+    confirmed: Vec<(Index, WaitingRead<W>)>,
     next_context: u64,
 }
 
 #[derive(Debug)]
-pub(crate) struct Read<W> {
+pub(crate) struct WaitingRead<W> {
     pub(crate) deadline: u64,
     pub(crate) waiter: W,
 }
 
 #[derive(Debug)]
-struct Round<W> {
+struct ReadIndexRound<W> {
     context: u64,
     retry_at: u64,
-    reads: Vec<Read<W>>,
+    reads: Vec<WaitingRead<W>>,
 }
 
 impl<W> PendingReads<W> {
@@ -56,7 +56,7 @@ impl<W> PendingReads<W> {
     }
 
     pub(crate) fn push(&mut self, deadline: u64, waiter: W) {
-        self.arrived.push(Read { deadline, waiter });
+        self.arrived.push(WaitingRead { deadline, waiter });
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -89,10 +89,10 @@ impl<W> PendingReads<W> {
         if reads.is_empty() { None } else { Some(self.push_round(reads, retry_at)) }
     }
 
-    fn push_round(&mut self, reads: Vec<Read<W>>, retry_at: u64) -> Bytes {
+    fn push_round(&mut self, reads: Vec<WaitingRead<W>>, retry_at: u64) -> Bytes {
         let context = self.next_context;
         self.next_context = self.next_context.wrapping_add(1);
-        self.rounds.push_back(Round { context, retry_at, reads });
+        self.rounds.push_back(ReadIndexRound { context, retry_at, reads });
         Bytes::copy_from_slice(&context.to_be_bytes())
     }
 
@@ -136,8 +136,8 @@ impl<W> PendingReads<W> {
 
     /// Removes and returns the reads that have timed out, at any stage.
     pub(crate) fn take_expired(&mut self, now: u64) -> Vec<W> {
-        let expired = |read: &mut Read<W>| read.deadline <= now;
-        let mut taken: Vec<Read<W>> = self.arrived.extract_if(.., expired).collect();
+        let expired = |read: &mut WaitingRead<W>| read.deadline <= now;
+        let mut taken: Vec<WaitingRead<W>> = self.arrived.extract_if(.., expired).collect();
         for round in &mut self.rounds {
             taken.extend(round.reads.extract_if(.., expired));
         }

@@ -272,7 +272,7 @@ impl<'a> SalvageSource<'a> {
         let older = self.checkpoints.iter().skip(1).filter_map(|(_, path)| {
             Some((path.display().to_string(), Salvage::from_checkpoint(self.fs, path).ok()?))
         });
-        let empty = self.begins_empty().then(Store::new);
+        let empty = self.starts_empty().then(Store::new);
         let empty = empty.map(|store| ("the first entry".to_owned(), Salvage::new(store)));
         // Try the database last, because it has no checksums.
         let database = database.map(|store| (DATABASE.to_owned(), Salvage::new(store)));
@@ -319,7 +319,7 @@ impl<'a> SalvageSource<'a> {
 
     /// Returns true if the log can be replayed from the empty state. A restored cluster's log
     /// cannot: it has only the entries that add the members, followed by a snapshot record.
-    fn begins_empty(&self) -> bool {
+    fn starts_empty(&self) -> bool {
         let is_request = |entry: &&Entry| entry.kind == EntryKind::Normal;
         let first = self.log.entries.values().find(is_request).map(|entry| entry.index);
         let is_restore = |it: &SnapshotMeta| it.index.0 > 0 && first.is_none_or(|at| it.index < at);

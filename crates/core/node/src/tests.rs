@@ -10,8 +10,8 @@ use quoin_api::etcdserverpb::InternalRaftRequest;
 use quoin_api::membershippb::ClusterVersionSetRequest;
 use quoin_api::raftpb;
 use quoin_raft::{
-    Body, ConfState, Entry, EntryKind, Index, Message, NodeId, Proposal, Rejection, Role, Snapshot,
-    SnapshotMeta, StepError, Term,
+    Body, ConfState, Entry, EntryKind, Index, Message, NodeId, Proposal, RaftSnapshot, Rejection,
+    Role, SnapshotMeta, StepError, Term,
 };
 
 use crate::{
@@ -147,7 +147,7 @@ fn bodies() -> Vec<Body> {
         Body::VoteResponse { reject: true },
         Body::PreVote { last_index: Index(8), last_term: Term(2) },
         Body::PreVoteResponse { reject: false },
-        Body::Snapshot(Snapshot { meta, data: context.clone() }),
+        Body::Snapshot(RaftSnapshot { meta, data: context.clone() }),
         Body::Propose {
             entries: vec![Proposal { kind: EntryKind::Normal, data: context.clone() }],
         },
@@ -498,7 +498,7 @@ fn election_can_be_hastened_until_leader_is_known() {
     let ticks_to_campaign = |hastened: u32| {
         let (mut node, mut wal) = follower();
         settle(&mut node, &mut wal);
-        node.hasten_election(hastened);
+        node.advance_election_timer(hastened);
         let mut ticks = 0;
         while node.raft().role() == Role::Follower {
             node.tick();
@@ -517,14 +517,14 @@ fn election_can_be_hastened_until_leader_is_known() {
     let body = Body::Heartbeat { commit: Index::ZERO, context: Bytes::new() };
     let heartbeat = Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };
     node.step(heartbeat).expect("the heartbeat is valid");
-    node.hasten_election(u32::MAX);
+    node.advance_election_timer(u32::MAX);
     assert_eq!((node.raft().role(), node.raft().leader()), (Role::Follower, NodeId(2)));
 }
 
 #[test]
 fn snapshot_message_without_data_is_rejected() {
     let (mut node, _wal) = follower();
-    let body = Body::Snapshot(Snapshot::default());
+    let body = Body::Snapshot(RaftSnapshot::default());
     let message = Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };
     assert!(node.step(message).is_err());
 }

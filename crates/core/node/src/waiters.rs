@@ -10,11 +10,11 @@ use crate::by_id::ById;
 /// Waiters by request ID. IDs increase over time, so the first waiter is the oldest.
 #[derive(Debug)]
 pub(crate) struct Waiters<W> {
-    by_id: ById<Waiting<W>>,
+    by_id: ById<TimedWaiter<W>>,
 }
 
 #[derive(Debug)]
-struct Waiting<W> {
+struct TimedWaiter<W> {
     deadline: u64,
     waiter: W,
 }
@@ -27,7 +27,7 @@ impl<W> Waiters<W> {
     /// Registers a waiter. Returns any previous waiter with the same ID, which the caller must
     /// fail.
     pub(crate) fn insert(&mut self, id: u64, deadline: u64, waiter: W) -> Option<W> {
-        self.by_id.insert(id, Waiting { deadline, waiter }).map(|old| old.waiter)
+        self.by_id.insert(id, TimedWaiter { deadline, waiter }).map(|old| old.waiter)
     }
 
     pub(crate) fn contains(&self, id: u64) -> bool {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quoin_api::raftpb;
 use quoin_raft::{
     Body, ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Index, Message,
-    NodeId, Proposal, Rejection, Snapshot, SnapshotMeta, Term,
+    NodeId, Proposal, RaftSnapshot, Rejection, SnapshotMeta, Term,
 };
 use quoin_store::AnnouncedSnapshot;
 use raftpb::MessageType as Type;
@@ -219,15 +219,15 @@ fn decode_proposal(wire: raftpb::Entry) -> Result<Proposal, WireError> {
 /// Returns the index, term, membership and v2 store that a snapshot message declares for the
 /// database that follows it.
 #[must_use]
-pub fn announced(snapshot: &Snapshot) -> AnnouncedSnapshot {
-    let Snapshot { meta: SnapshotMeta { index, term, conf }, data } = snapshot;
+pub fn announced(snapshot: &RaftSnapshot) -> AnnouncedSnapshot {
+    let RaftSnapshot { meta: SnapshotMeta { index, term, conf }, data } = snapshot;
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     let (voters, learners) = (ids(&conf.voters), ids(&conf.learners));
     let conf = quoin_store::ConfState { voters, learners };
     AnnouncedSnapshot { index: index.0, term: term.0, conf, v2_store: data.clone() }
 }
 
-fn encode_snapshot(snapshot: Snapshot) -> raftpb::Snapshot {
+fn encode_snapshot(snapshot: RaftSnapshot) -> raftpb::Snapshot {
     let SnapshotMeta { index, term, conf } = snapshot.meta;
     let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| node.0).collect();
     let conf_state = raftpb::ConfState {
@@ -240,7 +240,7 @@ fn encode_snapshot(snapshot: Snapshot) -> raftpb::Snapshot {
     raftpb::Snapshot { data: snapshot.data, metadata: Some(metadata) }
 }
 
-fn decode_snapshot(wire: raftpb::Snapshot) -> Result<Snapshot, WireError> {
+fn decode_snapshot(wire: raftpb::Snapshot) -> Result<RaftSnapshot, WireError> {
     let metadata = wire.metadata.ok_or(WireError::NoSnapshot)?;
     let conf = metadata.conf_state.unwrap_or_default();
     // A joint configuration needs two majorities. Treating it as a simple one would commit with
@@ -259,7 +259,7 @@ fn decode_snapshot(wire: raftpb::Snapshot) -> Result<Snapshot, WireError> {
         return Err(WireError::JointConfiguration);
     }
     let meta = SnapshotMeta { index: Index(metadata.index), term: Term(metadata.term), conf };
-    Ok(Snapshot { meta, data: wire.data })
+    Ok(RaftSnapshot { meta, data: wire.data })
 }
 
 /// Converts a raftpb configuration change to Raft's type. An unknown change type becomes a no-op,

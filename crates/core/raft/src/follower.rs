@@ -16,7 +16,7 @@ use crate::notice::Notice;
 use crate::raft::Raft;
 use crate::ready::ReadState;
 use crate::status::Role;
-use crate::types::{Entry, EntryId, Index, NodeId, Snapshot, Term};
+use crate::types::{Entry, EntryId, Index, NodeId, RaftSnapshot, Term};
 
 impl Raft {
     /// Appends entries from the leader, or rejects them with a hint of where the logs might match.
@@ -92,7 +92,7 @@ impl Raft {
     }
 
     /// Installs a snapshot from the leader, unless the log already contains its last entry.
-    pub(crate) fn handle_snapshot(&mut self, from: NodeId, mut snapshot: Snapshot) {
+    pub(crate) fn handle_snapshot(&mut self, from: NodeId, mut snapshot: RaftSnapshot) {
         snapshot.meta.conf.normalize();
         let meta = &snapshot.meta;
         // Ignore a snapshot that is stale, omits this node from its membership, or arrives while
@@ -124,7 +124,7 @@ impl Raft {
 
     /// Starts refilling a lost log by entering a new, higher term, if `body` is a message from a
     /// leader.
-    pub(crate) fn begin_refilling(&mut self, known: Term, from: NodeId, term: Term, body: &Body) {
+    pub(crate) fn start_refilling(&mut self, known: Term, from: NodeId, term: Term, body: &Body) {
         // Ignore other messages. In particular, do not respond to a candidate before entering a
         // term in which this node can safely reject its request.
         if !matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_)) {

@@ -21,7 +21,7 @@ mod transfer;
 
 use std::collections::BTreeMap;
 
-use self::removal::Removal;
+use self::removal::LeaderRemoval;
 use crate::config::Config;
 use crate::log::Log;
 use crate::message::Body;
@@ -46,7 +46,7 @@ pub(crate) struct LeaderState {
     /// The leadership transfer in progress, if any.
     transfer: Option<Transfer>,
     /// Set after the leader applies its own removal, while it waits for the voters to learn of it.
-    removal: Option<Removal>,
+    removal: Option<LeaderRemoval>,
     /// The highest index that may hold an unapplied membership change.
     pending_conf_index: Index,
     /// Payload bytes that this leader has appended but not yet committed.

@@ -113,5 +113,5 @@ pub use ready::{ReadState, Ready, SoftState};
 pub use status::{PeerStatus, RaftStatus, Role};
 pub use types::{
     ConfChange, ConfChangeKind, ConfState, Entry, EntryId, EntryKind, HardState, Index, NodeId,
-    Snapshot, SnapshotMeta, Term,
+    RaftSnapshot, SnapshotMeta, Term,
 };

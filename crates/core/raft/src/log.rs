@@ -16,7 +16,7 @@
 
 use std::collections::VecDeque;
 
-use crate::types::{Entry, EntryId, EntryKind, Index, Snapshot, Term};
+use crate::types::{Entry, EntryId, EntryKind, Index, RaftSnapshot, Term};
 
 /// A storage write that was issued to the driver but is not yet acknowledged.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,7 @@ struct Write {
 /// A received snapshot that storage and the state machine have not installed yet.
 #[derive(Clone, Debug)]
 struct PendingSnapshot {
-    snapshot: Snapshot,
+    snapshot: RaftSnapshot,
     is_issued: bool,
 }
 
@@ -222,7 +222,7 @@ impl Log {
     }
 
     /// Replaces the whole log with a snapshot, which the next `Ready` delivers for installation.
-    pub(crate) fn install(&mut self, snapshot: Snapshot) {
+    pub(crate) fn install(&mut self, snapshot: RaftSnapshot) {
         assert!(snapshot.meta.index > self.commit, "a snapshot must not lose committed entries");
         // The old log is a prefix of the snapshot only up to the commit index. Later entries,
         // including those in in-flight writes, may conflict with it.
@@ -244,7 +244,7 @@ impl Log {
 
     /// Issues write `number` and returns its contents: the pending snapshot, if any, and the
     /// unwritten entries.
-    pub(crate) fn next_unwritten(&mut self, number: u64) -> (Option<Snapshot>, Vec<Entry>) {
+    pub(crate) fn next_unwritten(&mut self, number: u64) -> (Option<RaftSnapshot>, Vec<Entry>) {
         let snapshot = self.install.as_mut().filter(|it| !it.is_issued).map(|it| {
             it.is_issued = true;
             it.snapshot.clone()

@@ -6,13 +6,13 @@ use crate::types::{ConfChange, ConfChangeKind, ConfState};
 
 /// The membership currently in effect.
 #[derive(Clone, Debug)]
-pub(crate) struct Membership {
+pub(crate) struct ActiveConf {
     conf: ConfState,
     /// While a snapshot is being installed, the older membership as of the last applied entry.
     superseded: Option<ConfState>,
 }
 
-impl Membership {
+impl ActiveConf {
     /// Creates the membership from its state at the applied index.
     pub(crate) fn new(mut conf: ConfState) -> Self {
         conf.normalize();
@@ -73,7 +73,7 @@ fn changed(conf: &ConfState, change: ConfChange) -> ConfState {
 
 #[cfg(test)]
 mod tests {
-    use super::Membership;
+    use super::ActiveConf;
     use crate::types::{ConfChange, ConfChangeKind, ConfState, NodeId};
 
     fn conf(voters: &[u64], learners: &[u64]) -> ConfState {
@@ -82,7 +82,7 @@ mod tests {
     }
 
     fn check(kind: ConfChangeKind, node: u64, expected: &ConfState) {
-        let mut membership = Membership::new(conf(&[1, 2], &[3]));
+        let mut membership = ActiveConf::new(conf(&[1, 2], &[3]));
         assert_eq!(membership.apply(ConfChange { kind, node: NodeId(node) }), expected);
         assert_eq!(membership.conf(), expected);
     }
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn last_voter_is_never_removed() {
-        let mut membership = Membership::new(conf(&[1], &[2]));
+        let mut membership = ActiveConf::new(conf(&[1], &[2]));
         let change = |kind| ConfChange { kind, node: NodeId(1) };
         assert_eq!(membership.apply(change(ConfChangeKind::Remove)), &conf(&[1], &[2]));
         assert_eq!(membership.apply(change(ConfChangeKind::AddLearner)), &conf(&[1], &[2]));
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn changes_older_than_snapshot_do_not_affect_its_membership() {
-        let mut membership = Membership::new(conf(&[1, 2], &[]));
+        let mut membership = ActiveConf::new(conf(&[1, 2], &[]));
         membership.install(conf(&[1, 2, 3, 4], &[]));
         let change = ConfChange { kind: ConfChangeKind::AddVoter, node: NodeId(3) };
         assert_eq!(membership.apply(change), &conf(&[1, 2, 3], &[]));

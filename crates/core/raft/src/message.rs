@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::types::{Entry, EntryKind, Index, NodeId, Snapshot, Term};
+use crate::types::{Entry, EntryKind, Index, NodeId, RaftSnapshot, Term};
 
 /// A message from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ pub enum Body {
     /// A snapshot that replaces entries the leader has compacted. The core emits it without data.
     /// The driver fills in [`Snapshot::data`], and may substitute a later index with its term and
     /// membership.
-    Snapshot(Snapshot),
+    Snapshot(RaftSnapshot),
     /// Proposals forwarded to the leader.
     Propose {
         /// The proposals, which the leader appends all together or not at all.

@@ -19,7 +19,7 @@ use crate::error::{ProposalDropped, ReadDropped, RestoreError, StepError};
 use crate::leader::Leader;
 use crate::log::Log;
 use crate::lost_log::LostLog;
-use crate::membership::Membership;
+use crate::membership::ActiveConf;
 use crate::message::{Body, Message, Proposal};
 use crate::notice::{Notice, VoteDecision, VoteKind};
 use crate::outbox::Outbox;
@@ -44,7 +44,7 @@ pub struct Raft {
     /// The current role and its role-specific state.
     pub(crate) role: RoleState,
     pub(crate) log: Log,
-    pub(crate) membership: Membership,
+    pub(crate) membership: ActiveConf,
     /// Progress in recovering from a lost log, if any.
     pub(crate) lost_log: LostLog,
     /// Storage writes in flight.
@@ -86,7 +86,7 @@ impl Raft {
             timer: ElectionTimer::new(&config),
             role: RoleState::new(),
             log,
-            membership: Membership::new(conf),
+            membership: ActiveConf::new(conf),
             lost_log: LostLog::restored(lost_log, hard_state.term),
             writes: WriteQueue::new(hard_state, config.election_ticks),
             outbox: Outbox::new(config.id),
@@ -111,7 +111,7 @@ impl Raft {
         validate::message(&message, self.config.id)?;
         let Message { to: _, from, term, body } = message;
         if let LostLog::Listening { known } = self.lost_log {
-            self.begin_refilling(known, from, term, &body);
+            self.start_refilling(known, from, term, &body);
             return Ok(());
         }
         // Accept requests from non-members, because a new member can hear from a leader before

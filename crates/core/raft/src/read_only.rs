@@ -29,7 +29,7 @@ pub(crate) struct ReadIndexRequest {
 
 /// A read waiting for its round to be confirmed.
 #[derive(Clone, Debug)]
-pub(crate) struct Read {
+pub(crate) struct QueuedReadIndex {
     round: u64,
     /// The commit index when the read's round started.
     pub(crate) index: Index,
@@ -44,7 +44,7 @@ pub(crate) struct ReadOnly {
     /// Whether the latest round has started but its heartbeats have not been sent.
     is_round_due: bool,
     /// Reads waiting for confirmation, in round order.
-    unconfirmed: VecDeque<Read>,
+    unconfirmed: VecDeque<QueuedReadIndex>,
     /// Requests waiting for the leader's first commit in this term.
     postponed: Vec<ReadIndexRequest>,
     /// The latest round that each follower has acknowledged.
@@ -124,12 +124,20 @@ impl ReadOnly {
         self.start_round();
         let round = self.round;
         let requests = mem::take(&mut self.postponed);
-        self.unconfirmed.extend(requests.into_iter().map(|request| Read { round, index, request }));
+        self.unconfirmed.extend(requests.into_iter().map(|request| QueuedReadIndex {
+            round,
+            index,
+            request,
+        }));
     }
 
     /// Removes and returns the reads whose round a majority has acknowledged. The leader implicitly
     /// acknowledges every round.
-    pub(crate) fn take_confirmed(&mut self, voters: &[NodeId], leader: NodeId) -> Vec<Read> {
+    pub(crate) fn take_confirmed(
+        &mut self,
+        voters: &[NodeId],
+        leader: NodeId,
+    ) -> Vec<QueuedReadIndex> {
         let acked = |node: NodeId| {
             if node == leader { self.round } else { self.acked.get(&node).copied().unwrap_or(0) }
         };

@@ -6,7 +6,7 @@
 
 use crate::message::Message;
 use crate::status::Role;
-use crate::types::{Entry, HardState, Index, NodeId, Snapshot};
+use crate::types::{Entry, HardState, Index, NodeId, RaftSnapshot};
 
 /// The index at which a read may be served.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct Ready {
     /// [`Raft::persisted`](crate::Raft::persisted) for this batch only after both the log *and* the
     /// state machine have durably installed it. That call also sets the applied index. No further
     /// `committed` entries are delivered until then.
-    pub snapshot: Option<Snapshot>,
+    pub snapshot: Option<RaftSnapshot>,
     /// Whether the write must be synced before it is acknowledged.
     ///
     /// If false, only the commit index changed, and it did not pass a membership change. The driver

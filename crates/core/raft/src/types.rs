@@ -226,7 +226,7 @@ impl SnapshotMeta {
 
 /// A copy of the state machine that replaces a prefix of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct RaftSnapshot {
     /// The snapshot's index, term and membership.
     pub meta: SnapshotMeta,
     /// The serialized state, opaque to this crate.

@@ -13,7 +13,7 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::raftpb::ConfChange;
 
-use crate::auth::{Access, Auth, AuthRequest, RequestUser};
+use crate::auth::{Auth, AuthOperation, PermissionChecker, RequestUser};
 use crate::cluster::ClusterMetadata;
 use crate::kv::{KvError, PendingOp, RecordSource, WriteTxn, run_txn};
 use crate::lease::LeaseChange;
@@ -202,7 +202,7 @@ impl Store {
     /// Adds the cost of authorizing a request to the replay work: for a non-root user,
     /// authorization scans all keys attached to the request's lease.
     fn note_lease_work(&mut self, user: &RequestUser, request: &Request) {
-        if Access::new(&self.auth, &self.leases, user).check_root().is_ok() {
+        if PermissionChecker::new(&self.auth, &self.leases, user).check_root().is_ok() {
             return;
         }
         let keys = |id| self.leases.get(id).map_or(0, |lease| lease.key_count() as u64);
@@ -248,7 +248,7 @@ impl Store {
         if !self.auth.is_enabled() {
             return Ok(());
         }
-        let access = Access::new(&self.auth, &self.leases, user);
+        let access = PermissionChecker::new(&self.auth, &self.leases, user);
         match request {
             Request::Range(request) => access.check_range(request),
             Request::Put(request) => access.check_put(request),
@@ -274,9 +274,9 @@ impl Store {
         &mut self,
         index: u64,
         user: &RequestUser,
-        request: AuthRequest,
+        request: AuthOperation,
     ) -> Result<ApplyOutput, Error> {
-        Access::new(&self.auth, &self.leases, user).check_auth(&request)?;
+        PermissionChecker::new(&self.auth, &self.leases, user).check_auth(&request)?;
         self.kv.work += self.auth.work(&request) as u64;
         let (reply, change) = Auth::run(&mut self.auth, index, request)?;
         self.auth_changes.extend(change);

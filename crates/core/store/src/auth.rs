@@ -24,10 +24,10 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-pub use access::{Access, RequestUser};
+pub use access::{PermissionChecker, RequestUser};
 pub use change::{AuthChange, AuthReply};
 use ranges::PermissionRanges;
-pub(crate) use request::AuthRequest;
+pub(crate) use request::AuthOperation;
 
 /// Name of both the administrator user and the role that has all permissions.
 pub(crate) const ROOT: &str = "root";
@@ -39,18 +39,18 @@ const FIRST_REVISION: u64 = 1;
 pub struct Auth {
     is_enabled: bool,
     revision: u64,
-    users: Arc<BTreeMap<Arc<str>, Arc<User>>>,
-    roles: Arc<BTreeMap<Arc<str>, Arc<Role>>>,
+    users: Arc<BTreeMap<Arc<str>, Arc<StoredUser>>>,
+    roles: Arc<BTreeMap<Arc<str>, Arc<StoredRole>>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-struct User {
+struct StoredUser {
     row: authpb::User,
 }
 
 /// A role, with the readable and writable key ranges derived from its permissions.
 #[derive(Clone, Debug, PartialEq)]
-struct Role {
+struct StoredRole {
     row: authpb::Role,
     reads: PermissionRanges,
     writes: PermissionRanges,
@@ -86,13 +86,16 @@ impl Auth {
         let mut auth = Self { is_enabled, revision, ..Self::default() };
         for role in roles {
             let name = Arc::from(std::str::from_utf8(&role.name).ok()?);
-            if Arc::make_mut(&mut auth.roles).insert(name, Arc::new(Role::new(role))).is_some() {
+            if Arc::make_mut(&mut auth.roles)
+                .insert(name, Arc::new(StoredRole::new(role)))
+                .is_some()
+            {
                 return None;
             }
         }
         for row in users {
             let name = Arc::from(std::str::from_utf8(&row.name).ok()?);
-            if Arc::make_mut(&mut auth.users).insert(name, Arc::new(User { row })).is_some() {
+            if Arc::make_mut(&mut auth.users).insert(name, Arc::new(StoredUser { row })).is_some() {
                 return None;
             }
         }
@@ -137,12 +140,15 @@ impl Auth {
         self.roles.values().map(|role| &role.row)
     }
 
-    fn roles_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Role> + Clone {
+    fn roles_of<'a>(
+        &'a self,
+        user: &'a StoredUser,
+    ) -> impl Iterator<Item = &'a StoredRole> + Clone {
         user.row.roles.iter().filter_map(|role| self.roles.get(role.as_str())).map(|role| &**role)
     }
 }
 
-impl Role {
+impl StoredRole {
     fn new(row: authpb::Role) -> Self {
         let permissions = || row.key_permission.iter();
         let (reads, writes) =
@@ -151,7 +157,7 @@ impl Role {
     }
 }
 
-impl User {
+impl StoredUser {
     fn is_root(&self) -> bool {
         self.row.roles.iter().any(|role| role == ROOT)
     }

@@ -21,7 +21,7 @@ use past::PastChanges;
 use states::PackedStates;
 
 /// The key index. Cloning is cheap and yields an immutable point-in-time copy.
-pub(crate) type Index = Tree<KeyState>;
+pub(crate) type KeyIndex = Tree<KeyState>;
 
 /// A put or deletion of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,7 +147,7 @@ impl KeyState {
 /// An index loaded from storage, with the state hash sums of its keys.
 #[derive(Default)]
 pub(crate) struct LoadedIndex {
-    pub(crate) index: Index,
+    pub(crate) index: KeyIndex,
     pub(crate) sums: KeySums,
 }
 
@@ -173,7 +173,7 @@ impl IndexBuilder {
     }
 }
 
-impl Index {
+impl KeyIndex {
     /// Records a put like [`KeyState::put`], but directly on the packed entry. Returns the key's
     /// metadata before and after the put.
     pub(crate) fn put(

@@ -11,7 +11,7 @@ use quoin_api::error::Error;
 
 use crate::file_error::CheckpointError;
 use crate::history::History;
-use crate::index::{Index, LoadedIndex};
+use crate::index::{KeyIndex, LoadedIndex};
 use crate::record::RecordEncoder;
 use crate::state_hash::KeySums;
 use crate::tally::Tally;
@@ -81,7 +81,7 @@ impl KvError {
 
 /// The mutable key space, owned by the single writer.
 pub(crate) struct Kv {
-    pub(crate) index: Index,
+    pub(crate) index: KeyIndex,
     pub(crate) history: History,
     records: RecordEncoder,
     pub(crate) revision: i64,

@@ -55,7 +55,7 @@ mod v2;
 mod view;
 mod watch;
 
-pub use auth::{Access, Auth, AuthChange, AuthReply, Password, RequestUser};
+pub use auth::{Auth, AuthChange, AuthReply, Password, PermissionChecker, RequestUser};
 pub use bbolt::{
     AnnouncedSnapshot, ClusterReplay, DbExport, DbImport, ExportError, ImportError, ReceiveError,
     ReceivedDatabase, SnapFile,

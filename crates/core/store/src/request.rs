@@ -15,7 +15,7 @@ use quoin_api::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
 };
 
-use crate::auth::{AuthRequest, RequestUser};
+use crate::auth::{AuthOperation, RequestUser};
 use crate::cluster::{CLUSTER_VERSION_PATH, member_of_attributes_path};
 use crate::membership::{ClusterVersion, read_attributes};
 use crate::store::Fatal;
@@ -39,7 +39,7 @@ pub(crate) enum Request {
     LeaseRevoke(LeaseRevokeRequest),
     LeaseCheckpoint(LeaseCheckpointRequest),
     Alarm(AlarmRequest),
-    Auth(AuthRequest),
+    Auth(AuthOperation),
     V2(V2Request),
 }
 
@@ -161,7 +161,7 @@ fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, EntryDecodeE
         Request::LeaseCheckpoint(request)
     } else if let Some(request) = envelope.alarm {
         Request::Alarm(request)
-    } else if let Some(request) = AuthRequest::of(envelope) {
+    } else if let Some(request) = AuthOperation::of(envelope) {
         Request::Auth(request)
     } else {
         // Skipping an unknown request is not safe: members that support it would apply it, and this

@@ -11,9 +11,9 @@ use quoin_api::etcdserverpb::{AlarmMember, RangeRequest, RangeResponse, TxnReque
 use quoin_api::mvccpb::KeyValue;
 
 use crate::alarm::Alarms;
-use crate::auth::{Access, Auth, RequestUser};
+use crate::auth::{Auth, PermissionChecker, RequestUser};
 use crate::history::HistoryView;
-use crate::index::Index;
+use crate::index::KeyIndex;
 use crate::kv::{
     self, BudgetedReadError, KeySpan, KvError, KvReader, RangeRead, ReadBudget, RecordSource,
 };
@@ -35,7 +35,7 @@ pub use usage::Usage;
 /// An immutable view of the store after one log entry. Cloning copies only pointers.
 #[derive(Clone)]
 pub struct View {
-    pub(crate) index: Index,
+    pub(crate) index: KeyIndex,
     pub(crate) history: HistoryView,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
@@ -256,8 +256,8 @@ impl View {
     }
 
     /// Returns a permission checker for `user` in this view.
-    pub fn access<'a>(&'a self, user: &'a RequestUser) -> Access<'a> {
-        Access::new(&self.auth, &self.leases, user)
+    pub fn access<'a>(&'a self, user: &'a RequestUser) -> PermissionChecker<'a> {
+        PermissionChecker::new(&self.auth, &self.leases, user)
     }
 
     /// Returns the cluster membership.

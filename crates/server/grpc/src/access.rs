@@ -126,7 +126,7 @@ impl Services {
         &self,
         caller: &Caller,
         view: &View,
-        check: impl FnOnce(quoin_store::Access<'_>) -> Result<(), Error>,
+        check: impl FnOnce(quoin_store::PermissionChecker<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         if !view.auth().is_enabled() {
             return Ok(());

@@ -21,7 +21,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_metrics::ReceivedCounter;
-use quoin_store::Access;
+use quoin_store::PermissionChecker;
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
@@ -180,7 +180,7 @@ fn permission_error(services: &Services, caller: &Caller, request: &WatchRequest
     }
     // An empty key means the smallest possible key.
     let key = if create.key.is_empty() { &[0][..] } else { &create.key };
-    let check = |access: Access<'_>| access.check_read(key, &create.range_end);
+    let check = |access: PermissionChecker<'_>| access.check_read(key, &create.range_end);
     services.check_read(caller, &services.member.view(), check).err()
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoin_bbolt::{BoltError, Db, Layout, Origin, Row, WriteError};
+use quoin_bbolt::{BboltError, BucketRow, Db, Layout, Origin, WriteError};
 use quoin_vfs::FileSystem;
 
 use crate::files::{failed, parent_of, sync_dir, wait_for_lock, write_file};
@@ -36,7 +36,7 @@ pub(crate) fn rewrite(
     let db = Db::open(fs, path).map_err(|error| error.to_string())?;
     let mut meta = Meta::new();
     for row in bucket_rows(&db, META) {
-        let Row { key, value, .. } = row.map_err(|DatabaseError(text)| text)?;
+        let BucketRow { key, value, .. } = row.map_err(|DatabaseError(text)| text)?;
         meta.insert(key, value);
     }
     if !change(&mut meta)? {
@@ -71,12 +71,12 @@ fn changed_rows<'a>(
     db: &'a Db,
     name: &'a str,
     meta: &'a Meta,
-) -> Box<dyn Iterator<Item = Result<Row<String>, DatabaseError>> + 'a> {
+) -> Box<dyn Iterator<Item = Result<BucketRow<String>, DatabaseError>> + 'a> {
     if name != META {
         return Box::new(bucket_rows(db, name));
     }
     let row = |(key, value): (&Bytes, &Bytes)| {
-        Ok(Row { bucket: META.to_owned(), key: key.clone(), value: value.clone() })
+        Ok(BucketRow { bucket: META.to_owned(), key: key.clone(), value: value.clone() })
     };
     Box::new(meta.iter().map(row))
 }
@@ -98,7 +98,7 @@ pub(crate) fn buckets(db: &Db) -> Result<Vec<String>, String> {
 pub(crate) fn bucket_rows<'a>(
     db: &'a Db,
     name: &str,
-) -> impl Iterator<Item = Result<Row<String>, DatabaseError>> + 'a {
+) -> impl Iterator<Item = Result<BucketRow<String>, DatabaseError>> + 'a {
     let owned = name.to_owned();
     let (found, error) = match db.bucket(name.as_bytes()) {
         Ok(bucket) => (bucket, None),
@@ -106,7 +106,11 @@ pub(crate) fn bucket_rows<'a>(
     };
     let pairs = found.map(|bucket| bucket.pairs()).into_iter().flatten();
     let rows = pairs.map(move |pair| {
-        Ok(pair.map(|pair| Row { bucket: owned.clone(), key: pair.key, value: pair.value })?)
+        Ok(pair.map(|pair| BucketRow {
+            bucket: owned.clone(),
+            key: pair.key,
+            value: pair.value,
+        })?)
     });
     error.into_iter().chain(rows)
 }
@@ -115,8 +119,8 @@ pub(crate) fn bucket_rows<'a>(
 #[derive(Debug)]
 pub(crate) struct DatabaseError(pub(crate) String);
 
-impl From<BoltError> for DatabaseError {
-    fn from(error: BoltError) -> Self {
+impl From<BboltError> for DatabaseError {
+    fn from(error: BboltError) -> Self {
         Self(error.to_string())
     }
 }

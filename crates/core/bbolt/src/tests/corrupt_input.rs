@@ -6,7 +6,7 @@ use super::*;
 const META_CHECKSUM: std::ops::Range<usize> = 72..80;
 
 /// Visits every reachable pair. Returns the number of pairs, or the first error.
-fn walk(bytes: &[u8]) -> Result<usize, BoltError> {
+fn walk(bytes: &[u8]) -> Result<usize, BboltError> {
     let db = open(bytes)?;
     let mut count = 0;
     for bucket in db.buckets() {
@@ -73,7 +73,7 @@ proptest! {
         let bytes = sample();
         let length = length.index(bytes.len());
         let error = walk(&bytes[..length]).unwrap_err();
-        let is_expected = matches!(error, BoltError::Truncated { .. } | BoltError::NoMeta { .. });
+        let is_expected = matches!(error, BboltError::Truncated { .. } | BboltError::NoMeta { .. });
         prop_assert!(is_expected, "{}", error);
     }
 

@@ -49,8 +49,8 @@ impl SchedulerFixture {
         self.checkpoints.applied(entry.len());
     }
 
-    fn begins(&mut self) -> bool {
-        self.checkpoints.begin_if_due(&self.store)
+    fn starts(&mut self) -> bool {
+        self.checkpoints.start_if_due(&self.store)
     }
 
     fn wait(&mut self, ticks: u64) {
@@ -63,13 +63,13 @@ impl SchedulerFixture {
 fn long_log_triggers_one_checkpoint_at_a_time() {
     let mut member = SchedulerFixture::new(10, 0);
     (0..9).for_each(|_| member.put(1));
-    assert!(!member.begins());
+    assert!(!member.starts());
     member.put(1);
-    assert!(member.begins());
+    assert!(member.starts());
     (0..20).for_each(|_| member.put(1));
-    assert!(!member.begins(), "a checkpoint is in progress");
+    assert!(!member.starts(), "a checkpoint is in progress");
     member.checkpoints.finished(member.now, Some(100));
-    assert!(member.begins());
+    assert!(member.starts());
 }
 
 /// etcd 3.6 panics if it replays the entry that raised the cluster version to 3.7.
@@ -78,12 +78,12 @@ fn downgrade_triggers_checkpoint_and_delays_stop() {
     let mut member = SchedulerFixture::new(10, 0);
     member.put(1);
     member.checkpoints.applied_downgrade(Index(1));
-    assert!(member.begins());
+    assert!(member.starts());
     assert!(!member.checkpoints.prepare_stop());
     member.checkpoints.finished(member.now, Some(100));
     member.checkpoints.announce(SnapshotMeta { index: Index(1), ..SnapshotMeta::default() });
     assert!(member.checkpoints.take_for_log().is_some() && member.checkpoints.prepare_stop());
-    assert!(!member.begins());
+    assert!(!member.starts());
 }
 
 /// A few small entries must not cause a large store to rewrite its index.
@@ -91,12 +91,12 @@ fn downgrade_triggers_checkpoint_and_delays_stop() {
 fn log_threshold_scales_with_index_size() {
     let mut member = SchedulerFixture::new(10, 0);
     (0..10).for_each(|_| member.put(1));
-    assert!(member.begins());
+    assert!(member.starts());
     member.checkpoints.finished(member.now, Some(40_000));
     (0..19).for_each(|_| member.put(1000));
-    assert!(!member.begins());
+    assert!(!member.starts());
     member.put(1000);
-    assert!(member.begins());
+    assert!(member.starts());
 }
 
 /// A log with few entries and bytes can still take minutes to replay.
@@ -112,11 +112,11 @@ fn expensive_entries_trigger_checkpoint() {
     let entry = Bytes::from(InternalRaftRequest { txn, ..Default::default() }.encode_to_vec());
     for _ in 0..2 {
         for _ in 0..REPLAY_WORK_MIN / (KEYS - 1) {
-            assert!(!member.begins());
+            assert!(!member.starts());
             let index = member.store.applied().0 + 1;
             member.store.apply(index, 1, EntryData::Normal(&entry)).unwrap();
         }
-        assert!(member.begins());
+        assert!(member.starts());
         member.checkpoints.finished(member.now, Some(100));
     }
 }
@@ -126,18 +126,18 @@ fn unflushed_bytes_trigger_checkpoint() {
     for (budget, bytes) in [(0, UNFLUSHED_MIN), (64 << 20, 32 << 20)] {
         let mut member = SchedulerFixture::new(10_000, budget);
         (0..bytes / (1 << 20) - 1).for_each(|_| member.put(1 << 20));
-        assert!(!member.begins());
+        assert!(!member.starts());
         member.put(1 << 20);
-        assert!(member.begins());
+        assert!(member.starts());
         // The write fails, for example on a full disk.
         member.checkpoints.finished(member.now, None);
         member.wait(RETRY_TICKS - 1);
-        assert!(!member.begins());
+        assert!(!member.starts());
         member.wait(1);
-        assert!(member.begins());
+        assert!(member.starts());
         member.checkpoints.finished(member.now, Some(1));
         member.wait(REWRITE_TICKS);
-        assert!(member.begins(), "the store still counts the records as unflushed");
+        assert!(member.starts(), "the store still counts the records as unflushed");
     }
 }
 
@@ -147,15 +147,15 @@ fn large_index_causes_cooldown_unless_memory_fills() {
     member.checkpoints.finished(member.now, Some(COOLDOWN_INDEX_BYTES + 1));
     member.put(UNFLUSHED_MIN);
     member.wait(COOLDOWN_TICKS - 1);
-    assert!(!member.begins());
+    assert!(!member.starts());
     member.wait(1);
-    assert!(member.begins());
+    assert!(member.starts());
     member.checkpoints.finished(member.now, Some(COOLDOWN_INDEX_BYTES + 1));
     for _ in 1..COOLDOWN_MULTIPLE {
-        assert!(!member.begins());
+        assert!(!member.starts());
         member.put(UNFLUSHED_MIN);
     }
-    assert!(member.begins());
+    assert!(member.starts());
 }
 
 #[test]
@@ -179,13 +179,13 @@ fn received_snapshot_triggers_checkpoint_until_one_succeeds() {
     let mut member = SchedulerFixture::new(10_000, 0);
     member.put(1);
     member.checkpoints.snapshot_decided();
-    assert!(!member.begins());
+    assert!(!member.starts());
     member.wait(REWRITE_TICKS);
-    assert!(member.begins());
+    assert!(member.starts());
     member.checkpoints.finished(member.now, None);
     member.wait(RETRY_TICKS);
-    assert!(member.begins());
+    assert!(member.starts());
     member.checkpoints.finished(member.now, Some(1));
     member.wait(RETRY_TICKS);
-    assert!(!member.begins());
+    assert!(!member.starts());
 }

@@ -168,7 +168,7 @@ impl Rebuild {
     ///
     /// # Errors
     /// Fails if another process uses the files, or on an I/O error.
-    pub fn begin(&self, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
+    pub fn start(&self, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
         // A process running on these files would keep using them after the move.
         let _lock = Wal::lock(fs, &dir.wal())?;
         let path = marker_path(dir);

@@ -137,7 +137,7 @@ impl Observer for Job<'_> {
 
 impl<'a> Subject<'a> {
     /// Starts the member. Panics if recovery fails, because it must succeed after any crash.
-    fn begin(fs: Arc<dyn FileSystem>, ledger: Option<&'a Mutex<Ledger>>) -> Self {
+    fn start(fs: Arc<dyn FileSystem>, ledger: Option<&'a Mutex<Ledger>>) -> Self {
         let machine = Machine::start(&fs, Path::new(ROOT), &SETTINGS);
         let job = Job { ledger, taken: None, written: None, checkpoints: 0 };
         Self { fs, machine, job }
@@ -184,7 +184,7 @@ fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode) {
     let mut ledger = lock(ledger);
     ledger.recoveries += 1;
     let after = disk.crash(mode);
-    let mut subject = Subject::begin(Arc::new(after.clone()), None);
+    let mut subject = Subject::start(Arc::new(after.clone()), None);
     let start_index = subject.node().store().applied().0;
     let last = subject.node().raft().last_entry().index.0;
     let what = format!("seed {}, operation {}, {mode:?}", ledger.seed, ledger.operations);
@@ -210,7 +210,7 @@ fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode) {
         (0..40).for_each(|nth| subject.step(&mut requests, 1_000_000 + nth));
         let expected = seen(&subject.node().store().view());
         drop(subject);
-        let mut again = Subject::begin(Arc::new(after.crash(CrashMode::KeepSynced)), None);
+        let mut again = Subject::start(Arc::new(after.crash(CrashMode::KeepSynced)), None);
         again.lead();
         assert_eq!(seen(&again.node().store().view()), expected, "{what}: a second start");
     }
@@ -237,7 +237,7 @@ fn run(seed: u64, requests: u64) {
         }
     };
     let fs = HookFs { disk, hook: Arc::new(hook) };
-    let mut subject = Subject::begin(Arc::new(fs), Some(&ledger));
+    let mut subject = Subject::start(Arc::new(fs), Some(&ledger));
     for index in 1..=subject.node().raft().last_entry().index.0 {
         let entries = subject.node().raft().entries_from(quoin_raft::Index(index), 1);
         entries.iter().take(1).for_each(|entry| lock(&ledger).append(entry));

@@ -9,7 +9,7 @@
 //! crashes before the other voter learns of the commit, that voter is stuck until the crashed node
 //! returns. Operators should transfer leadership before removing a leader.
 
-use super::removal::Removal;
+use super::removal::LeaderRemoval;
 use super::{Leader, LeaderOutcome};
 use crate::message::Body;
 use crate::progress::Progress;
@@ -29,7 +29,7 @@ impl Leader<'_> {
         self.advance_commit();
         self.confirm_reads();
         if !self.conf.is_voter(self.config.id) && self.state.removal.is_none() {
-            self.state.removal = Some(Removal::new(self.log.commit()));
+            self.state.removal = Some(LeaderRemoval::new(self.log.commit()));
             // Give the voters a full election timeout to learn of the removal.
             self.state.check_elapsed = 0;
             self.broadcast_heartbeat();

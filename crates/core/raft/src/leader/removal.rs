@@ -6,7 +6,7 @@ use crate::types::{Index, NodeId};
 
 /// Tracks which followers know that the leader's own removal is committed.
 #[derive(Clone, Debug)]
-pub(super) struct Removal {
+pub(super) struct LeaderRemoval {
     /// The commit index that the followers must learn.
     commit: Index,
     /// For each follower, the first heartbeat round that carried this commit index.
@@ -15,7 +15,7 @@ pub(super) struct Removal {
     acknowledged: BTreeSet<NodeId>,
 }
 
-impl Removal {
+impl LeaderRemoval {
     /// Starts tracking a removal that is committed at or before `commit`.
     pub(super) fn new(commit: Index) -> Self {
         Self { commit, notified: BTreeMap::new(), acknowledged: BTreeSet::new() }

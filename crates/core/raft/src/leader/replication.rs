@@ -12,7 +12,7 @@ use super::{Leader, LeaderOutcome};
 use crate::message::{Body, Rejection};
 use crate::progress::{Progress, ProgressState};
 use crate::quorum;
-use crate::types::{Index, NodeId, Snapshot, SnapshotMeta, Term};
+use crate::types::{Index, NodeId, RaftSnapshot, SnapshotMeta, Term};
 
 impl Leader<'_> {
     /// Sends each follower its missing entries, as far as flow control allows.
@@ -195,7 +195,7 @@ impl Leader<'_> {
         }
         progress.become_snapshot(index);
         let meta = SnapshotMeta { index, term, conf: self.conf.clone() };
-        self.send(to, Body::Snapshot(Snapshot { meta, data: Bytes::new() }));
+        self.send(to, Body::Snapshot(RaftSnapshot { meta, data: Bytes::new() }));
         true
     }
 }

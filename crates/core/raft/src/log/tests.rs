@@ -2,7 +2,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::{AppendOutcome, Log};
-use crate::types::{ConfState, Entry, EntryId, EntryKind, Index, Snapshot, SnapshotMeta, Term};
+use crate::types::{ConfState, Entry, EntryId, EntryKind, Index, RaftSnapshot, SnapshotMeta, Term};
 
 fn id(index: u64, term: u64) -> EntryId {
     EntryId { index: Index(index), term: Term(term) }
@@ -29,9 +29,9 @@ fn terms(log: &Log) -> Vec<u64> {
     log.slice(log.first_index(), u64::MAX).iter().map(|entry| entry.term.0).collect()
 }
 
-fn snapshot(index: u64, term: u64) -> Snapshot {
+fn snapshot(index: u64, term: u64) -> RaftSnapshot {
     let meta = SnapshotMeta { index: Index(index), term: Term(term), conf: ConfState::default() };
-    Snapshot { meta, data: Bytes::new() }
+    RaftSnapshot { meta, data: Bytes::new() }
 }
 
 fn check_append(own: &[u64], prev: EntryId, sent: &[u64], expected: AppendOutcome, after: &[u64]) {

@@ -2,8 +2,8 @@ use bytes::Bytes;
 
 use super::{LIMIT, message, restored};
 use crate::{
-    Body, Entry, EntryId, EntryKind, HardState, Index, Message, NodeId, Proposal, RestoreError,
-    Snapshot, SnapshotMeta, StepError, Term,
+    Body, Entry, EntryId, EntryKind, HardState, Index, Message, NodeId, Proposal, RaftSnapshot,
+    RestoreError, SnapshotMeta, StepError, Term,
 };
 
 fn entry(index: u64, term: u64) -> Entry {
@@ -42,7 +42,7 @@ fn snapshot_index_and_term_must_be_in_range() {
     let impossible = Err(StepError::Malformed("its snapshot index or term is out of range"));
     let snapshot = |index, term| {
         let meta = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
-        Body::Snapshot(Snapshot { meta, data: Bytes::new() })
+        Body::Snapshot(RaftSnapshot { meta, data: Bytes::new() })
     };
     check(snapshot(5, 3), Ok(()));
     check(snapshot(0, 3), impossible);

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quoin_raft::{
     Body, ConfChange, ConfChangeKind, ConfState, Config, Entry, EntryId, EntryKind, HardState,
-    Index, Message, NodeId, Raft, ReadState, Ready, Restored, Snapshot, SnapshotMeta, SoftState,
-    Term,
+    Index, Message, NodeId, Raft, RaftSnapshot, ReadState, Ready, Restored, SnapshotMeta,
+    SoftState, Term,
 };
 
 pub(crate) fn config(id: u64) -> Config {
@@ -45,13 +45,13 @@ impl App {
         self.hash = self.hash.rotate_left(7);
     }
 
-    fn to_snapshot(&self) -> Snapshot {
+    fn to_snapshot(&self) -> RaftSnapshot {
         let EntryId { index, term } = self.applied;
         let meta = SnapshotMeta { index, term, conf: self.conf.clone() };
-        Snapshot { meta, data: Bytes::copy_from_slice(&self.hash.to_le_bytes()) }
+        RaftSnapshot { meta, data: Bytes::copy_from_slice(&self.hash.to_le_bytes()) }
     }
 
-    fn from_snapshot(snapshot: &Snapshot) -> Self {
+    fn from_snapshot(snapshot: &RaftSnapshot) -> Self {
         let hash = u64::from_le_bytes(snapshot.data[..].try_into().expect("eight bytes"));
         Self { applied: snapshot.meta.id(), hash, conf: snapshot.meta.conf.clone() }
     }
@@ -71,7 +71,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    pub(crate) fn write_snapshot(&mut self, snapshot: &Snapshot) {
+    pub(crate) fn write_snapshot(&mut self, snapshot: &RaftSnapshot) {
         self.first = snapshot.meta.id();
         self.entries.clear();
         self.checkpoint = App::from_snapshot(snapshot);

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quoin_raft::{
     Body, ConfChange, ConfChangeKind, ConfState, Config, Entry, EntryId, EntryKind, HardState,
-    Index, Message, NodeId, Proposal, ProposalDropped, Raft, Rejection, Restored, Role, Snapshot,
-    SnapshotMeta, StepError, Term,
+    Index, Message, NodeId, Proposal, ProposalDropped, Raft, RaftSnapshot, Rejection, Restored,
+    Role, SnapshotMeta, StepError, Term,
 };
 
 use crate::harness::{Member, conf, config, encode_conf_change};
@@ -83,7 +83,7 @@ fn snapshot() -> impl Strategy<Value = Body> {
     (index(), term(), nodes(), nodes(), bytes()).prop_map(
         |(index, term, voters, learners, data)| {
             let conf = ConfState { voters, learners };
-            Body::Snapshot(Snapshot { meta: SnapshotMeta { index, term, conf }, data })
+            Body::Snapshot(RaftSnapshot { meta: SnapshotMeta { index, term, conf }, data })
         },
     )
 }
@@ -280,7 +280,7 @@ fn vote_counts_only_when_its_write_is_durable() {
 fn change_superseded_by_snapshot_has_no_effect() {
     let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
     let meta = SnapshotMeta { index: Index(9), term: Term(1), conf: conf(&[1, 2], &[]) };
-    let snapshot = Body::Snapshot(Snapshot { meta, data: Bytes::new() });
+    let snapshot = Body::Snapshot(RaftSnapshot { meta, data: Bytes::new() });
     member.raft.step(message(1, snapshot)).unwrap();
     let install = member.raft.ready().unwrap();
     let change = ConfChange { kind: ConfChangeKind::AddLearner, node: NodeId(4) };

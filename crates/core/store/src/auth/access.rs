@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest,
 };
 
-use super::{Auth, AuthRequest, PermissionRanges, User};
+use super::{Auth, AuthOperation, PermissionRanges, StoredUser};
 use crate::lease::{Lease, Leases};
 
 /// The identity behind a request. An anonymous user has an empty name and auth revision 0.
@@ -25,7 +25,7 @@ pub struct RequestUser {
 
 /// Checks one user's permissions against a fixed state of users, roles and leases.
 #[derive(Clone, Copy)]
-pub struct Access<'a> {
+pub struct PermissionChecker<'a> {
     auth: &'a Auth,
     leases: &'a Leases,
     user: &'a RequestUser,
@@ -38,7 +38,7 @@ enum AccessKind {
     Write,
 }
 
-impl<'a> Access<'a> {
+impl<'a> PermissionChecker<'a> {
     pub(crate) fn new(auth: &'a Auth, leases: &'a Leases, user: &'a RequestUser) -> Self {
         Self { auth, leases, user }
     }
@@ -160,26 +160,26 @@ impl<'a> Access<'a> {
 
     /// Authorizes an Auth service request. Most require `root`, but users may read their own user
     /// record and their own roles.
-    pub(crate) fn check_auth(&self, request: &AuthRequest) -> Result<(), Error> {
+    pub(crate) fn check_auth(&self, request: &AuthOperation) -> Result<(), Error> {
         match request {
-            AuthRequest::Status | AuthRequest::Authenticate(_) => Ok(()),
-            AuthRequest::UserGet(request) if request.name == self.user.name => Ok(()),
-            AuthRequest::RoleGet(request) if self.has_role(&request.role) => Ok(()),
-            AuthRequest::Enable
-            | AuthRequest::Disable
-            | AuthRequest::UserAdd(_)
-            | AuthRequest::UserDelete(_)
-            | AuthRequest::UserChangePassword(_)
-            | AuthRequest::UserGrantRole(_)
-            | AuthRequest::UserGet(_)
-            | AuthRequest::UserRevokeRole(_)
-            | AuthRequest::RoleAdd(_)
-            | AuthRequest::RoleGrantPermission(_)
-            | AuthRequest::RoleGet(_)
-            | AuthRequest::RoleRevokePermission(_)
-            | AuthRequest::RoleDelete(_)
-            | AuthRequest::UserList
-            | AuthRequest::RoleList => self.check_root(),
+            AuthOperation::Status | AuthOperation::Authenticate(_) => Ok(()),
+            AuthOperation::UserGet(request) if request.name == self.user.name => Ok(()),
+            AuthOperation::RoleGet(request) if self.has_role(&request.role) => Ok(()),
+            AuthOperation::Enable
+            | AuthOperation::Disable
+            | AuthOperation::UserAdd(_)
+            | AuthOperation::UserDelete(_)
+            | AuthOperation::UserChangePassword(_)
+            | AuthOperation::UserGrantRole(_)
+            | AuthOperation::UserGet(_)
+            | AuthOperation::UserRevokeRole(_)
+            | AuthOperation::RoleAdd(_)
+            | AuthOperation::RoleGrantPermission(_)
+            | AuthOperation::RoleGet(_)
+            | AuthOperation::RoleRevokePermission(_)
+            | AuthOperation::RoleDelete(_)
+            | AuthOperation::UserList
+            | AuthOperation::RoleList => self.check_root(),
         }
     }
 
@@ -188,7 +188,7 @@ impl<'a> Access<'a> {
     /// # Errors
     /// Fails if the request requires the `root` role and the user lacks it.
     pub fn check_auth_entry(&self, entry: &InternalRaftRequest) -> Result<(), Error> {
-        AuthRequest::of(entry.clone()).map_or(Ok(()), |request| self.check_auth(&request))
+        AuthOperation::of(entry.clone()).map_or(Ok(()), |request| self.check_auth(&request))
     }
 
     /// Authorizes a range, put, delete or transaction.
@@ -221,7 +221,7 @@ impl<'a> Access<'a> {
         }
         self.check_revision()?;
         let user = self.auth.users.get(self.user.name.as_str());
-        let is_permitted = |user: &User| {
+        let is_permitted = |user: &StoredUser| {
             let ranges = self.auth.roles_of(user).map(|role| match kind {
                 AccessKind::Read => &role.reads,
                 AccessKind::Write => &role.writes,

@@ -18,7 +18,7 @@ use quoin_api::etcdserverpb::{
 };
 use sha1::{Digest as _, Sha1};
 
-use super::{Auth, AuthRequest, Password, ROOT, ranges};
+use super::{Auth, AuthOperation, Password, ROOT, ranges};
 
 /// The bcrypt cost used when a log entry carries a plaintext password.
 const BCRYPT_COST: u32 = 10;
@@ -98,20 +98,24 @@ type AuthChangeResult = Result<Option<AuthChange>, Error>;
 impl Auth {
     /// Executes an already authorized request from the entry at `index`. Mutations are
     /// copy-on-write, because views share the state.
-    pub(crate) fn run(auth: &mut Arc<Self>, index: u64, request: AuthRequest) -> AuthRequestResult {
+    pub(crate) fn run(
+        auth: &mut Arc<Self>,
+        index: u64,
+        request: AuthOperation,
+    ) -> AuthRequestResult {
         let found = match request {
-            AuthRequest::Authenticate(request) => return auth.authenticate(index, request),
-            AuthRequest::Status => {
+            AuthOperation::Authenticate(request) => return auth.authenticate(index, request),
+            AuthOperation::Status => {
                 AuthReply::Status { is_enabled: auth.is_enabled, revision: auth.revision }
             }
-            AuthRequest::UserGet(request) => AuthReply::Names(auth.user(&request.name)?.roles),
-            AuthRequest::RoleGet(request) => {
+            AuthOperation::UserGet(request) => AuthReply::Names(auth.user(&request.name)?.roles),
+            AuthOperation::RoleGet(request) => {
                 let permissions = auth.permissions(&request.role)?;
                 let is_root = request.role == ROOT;
                 AuthReply::Permissions(if is_root { vec![root_permission()] } else { permissions })
             }
-            AuthRequest::UserList => AuthReply::Names(names(auth.users.keys())),
-            AuthRequest::RoleList => AuthReply::Names(names(auth.roles.keys())),
+            AuthOperation::UserList => AuthReply::Names(names(auth.users.keys())),
+            AuthOperation::RoleList => AuthReply::Names(names(auth.roles.keys())),
             change => return Arc::make_mut(auth).change(index, change),
         };
         Ok((found, None))
@@ -119,51 +123,51 @@ impl Auth {
 
     /// Estimates the cost of applying `request`. See
     /// [`Store::replay_work`](crate::Store::replay_work).
-    pub(crate) fn work(&self, request: &AuthRequest) -> usize {
+    pub(crate) fn work(&self, request: &AuthOperation) -> usize {
         let permissions =
             |role: &str| self.roles.get(role).map_or(0, |role| role.row.key_permission.len());
         let hashing = |password: &str, hashed: &str| {
             if password.is_empty() || !hashed.is_empty() { 0 } else { BCRYPT_WORK }
         };
         match request {
-            AuthRequest::UserAdd(it) => hashing(&it.password, &it.hashed_password),
-            AuthRequest::UserChangePassword(it) => hashing(&it.password, &it.hashed_password),
-            AuthRequest::RoleGrantPermission(request) => permissions(&request.name),
-            AuthRequest::RoleRevokePermission(request) => permissions(&request.role),
-            AuthRequest::RoleGet(request) => permissions(&request.role),
-            AuthRequest::RoleDelete(_) | AuthRequest::UserList => self.users.len(),
-            AuthRequest::RoleList => self.roles.len(),
-            AuthRequest::Enable
-            | AuthRequest::Disable
-            | AuthRequest::Status
-            | AuthRequest::Authenticate(_)
-            | AuthRequest::UserDelete(_)
-            | AuthRequest::UserGet(_)
-            | AuthRequest::UserGrantRole(_)
-            | AuthRequest::UserRevokeRole(_)
-            | AuthRequest::RoleAdd(_) => 0,
+            AuthOperation::UserAdd(it) => hashing(&it.password, &it.hashed_password),
+            AuthOperation::UserChangePassword(it) => hashing(&it.password, &it.hashed_password),
+            AuthOperation::RoleGrantPermission(request) => permissions(&request.name),
+            AuthOperation::RoleRevokePermission(request) => permissions(&request.role),
+            AuthOperation::RoleGet(request) => permissions(&request.role),
+            AuthOperation::RoleDelete(_) | AuthOperation::UserList => self.users.len(),
+            AuthOperation::RoleList => self.roles.len(),
+            AuthOperation::Enable
+            | AuthOperation::Disable
+            | AuthOperation::Status
+            | AuthOperation::Authenticate(_)
+            | AuthOperation::UserDelete(_)
+            | AuthOperation::UserGet(_)
+            | AuthOperation::UserGrantRole(_)
+            | AuthOperation::UserRevokeRole(_)
+            | AuthOperation::RoleAdd(_) => 0,
         }
     }
 
-    fn change(&mut self, index: u64, request: AuthRequest) -> AuthRequestResult {
+    fn change(&mut self, index: u64, request: AuthOperation) -> AuthRequestResult {
         let change = match request {
-            AuthRequest::Enable => self.enable(),
-            AuthRequest::Disable => Ok(self.disable()),
-            AuthRequest::UserAdd(request) => self.add_user(index, request),
-            AuthRequest::UserDelete(request) => self.delete_user(request.name),
-            AuthRequest::UserChangePassword(request) => self.change_password(index, request),
-            AuthRequest::UserGrantRole(request) => self.grant_role(request),
-            AuthRequest::UserRevokeRole(request) => self.revoke_role(request),
-            AuthRequest::RoleAdd(request) => self.add_role(request.name),
-            AuthRequest::RoleGrantPermission(request) => self.grant_permission(request),
-            AuthRequest::RoleRevokePermission(request) => self.revoke_permission(request),
-            AuthRequest::RoleDelete(request) => self.delete_role(request.role),
-            AuthRequest::Authenticate(_)
-            | AuthRequest::Status
-            | AuthRequest::UserGet(_)
-            | AuthRequest::RoleGet(_)
-            | AuthRequest::UserList
-            | AuthRequest::RoleList => Ok(None),
+            AuthOperation::Enable => self.enable(),
+            AuthOperation::Disable => Ok(self.disable()),
+            AuthOperation::UserAdd(request) => self.add_user(index, request),
+            AuthOperation::UserDelete(request) => self.delete_user(request.name),
+            AuthOperation::UserChangePassword(request) => self.change_password(index, request),
+            AuthOperation::UserGrantRole(request) => self.grant_role(request),
+            AuthOperation::UserRevokeRole(request) => self.revoke_role(request),
+            AuthOperation::RoleAdd(request) => self.add_role(request.name),
+            AuthOperation::RoleGrantPermission(request) => self.grant_permission(request),
+            AuthOperation::RoleRevokePermission(request) => self.revoke_permission(request),
+            AuthOperation::RoleDelete(request) => self.delete_role(request.role),
+            AuthOperation::Authenticate(_)
+            | AuthOperation::Status
+            | AuthOperation::UserGet(_)
+            | AuthOperation::RoleGet(_)
+            | AuthOperation::UserList
+            | AuthOperation::RoleList => Ok(None),
         }?;
         // As in etcd, enabling authentication does not increment the revision.
         let bumps_revision = change.as_ref().is_some_and(|change| *change != AuthChange::Enabled);
@@ -352,12 +356,12 @@ impl Auth {
 
     fn set_user(&mut self, row: User) {
         let name = String::from_utf8_lossy(&row.name).as_ref().into();
-        Arc::make_mut(&mut self.users).insert(name, Arc::new(super::User { row }));
+        Arc::make_mut(&mut self.users).insert(name, Arc::new(super::StoredUser { row }));
     }
 
     fn set_role(&mut self, name: &str, key_permission: Vec<Permission>) {
         let role = Role { name: Bytes::copy_from_slice(name.as_bytes()), key_permission };
-        Arc::make_mut(&mut self.roles).insert(name.into(), Arc::new(super::Role::new(role)));
+        Arc::make_mut(&mut self.roles).insert(name.into(), Arc::new(super::StoredRole::new(role)));
     }
 }
 

@@ -8,7 +8,7 @@ use quoin_api::etcdserverpb::{
 };
 
 /// An Auth service request extracted from an `InternalRaftRequest`.
-pub(crate) enum AuthRequest {
+pub(crate) enum AuthOperation {
     Authenticate(InternalAuthenticateRequest),
     Enable,
     Disable,
@@ -28,7 +28,7 @@ pub(crate) enum AuthRequest {
     RoleList,
 }
 
-impl AuthRequest {
+impl AuthOperation {
     /// Returns whether the request carries a hashed password, a field that etcd added in 3.5.
     pub(crate) fn has_hashed_password(&self) -> bool {
         match self {

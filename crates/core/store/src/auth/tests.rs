@@ -170,7 +170,7 @@ proptest! {
     ) {
         let granted: Vec<TestPermission> = granted.into_iter().filter(is_range).collect();
         let (auth, leases, user) = (auth_with(&granted), leases(), user());
-        let access = Access::new(&auth, &leases, &user);
+        let access = PermissionChecker::new(&auth, &leases, &user);
         let expected = reference_allows(&granted, Type::Read, &key, &end);
         prop_assert_eq!(access.check_read(&key, &end).is_ok(), expected);
     }
@@ -187,7 +187,7 @@ proptest! {
         let expected =
             needed.iter().all(|(kind, key, end)| reference_allows(&granted, *kind, key, end));
         let (auth, leases, user) = (auth_with(&granted), leases(), user());
-        let checked = Access::new(&auth, &leases, &user).check_txn(&txn);
+        let checked = PermissionChecker::new(&auth, &leases, &user).check_txn(&txn);
         prop_assert_eq!(checked, if expected { Ok(()) } else { Err(Error::PermissionDenied) });
     }
 }
@@ -198,7 +198,7 @@ proptest! {
 fn single_key_permission_does_not_cover_later_keys() {
     let granted = [(Type::Read, Bytes::from("k"), Bytes::new())];
     let (auth, leases, user) = (auth_with(&granted), leases(), user());
-    let access = Access::new(&auth, &leases, &user);
+    let access = PermissionChecker::new(&auth, &leases, &user);
     assert_eq!(access.check_read(b"k", b""), Ok(()));
     assert_eq!(access.check_read(b"k", b"\0"), Err(Error::PermissionDenied));
     assert_eq!(access.check_read(b"k", b"l"), Err(Error::PermissionDenied));
@@ -211,13 +211,13 @@ fn result_depends_on_user_and_auth_revision() {
     let (auth, leases) = (auth_with(&granted), leases());
     let check = |name: &str, auth_revision| {
         let user = RequestUser { name: name.to_owned(), auth_revision };
-        let access = Access::new(&auth, &leases, &user);
+        let access = PermissionChecker::new(&auth, &leases, &user);
         (access.check_read(b"k", b""), access.check_root())
     };
     // A transaction without keys needs no permission, but a stale auth revision still fails it.
     let check_revision = |auth_revision| {
         let user = RequestUser { name: "u".to_owned(), auth_revision };
-        Access::new(&auth, &leases, &user).check_revision()
+        PermissionChecker::new(&auth, &leases, &user).check_revision()
     };
     assert_eq!([0, 6, 7].map(check_revision), [Ok(()), Err(Error::AuthOldRevision), Ok(())]);
     assert_eq!(check("", 0), (Err(Error::UserEmpty), Err(Error::UserEmpty)));
@@ -234,7 +234,7 @@ fn grant_takes_effect_without_copying_users() {
     let (key, range_end) = ("b".into(), "c".into());
     let perm = Some(Permission { perm_type: Type::Write.into(), key, range_end });
     let grant = AuthRoleGrantPermissionRequest { name: "left".to_owned(), perm };
-    Auth::run(&mut auth, 1, AuthRequest::RoleGrantPermission(grant)).unwrap();
+    Auth::run(&mut auth, 1, AuthOperation::RoleGrantPermission(grant)).unwrap();
     assert!(Arc::ptr_eq(&auth.users, &before.users));
     assert_eq!(auth.writable_ranges("u"), [(&b"a"[..], &b"c"[..])]);
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use quoin_api::etcdserverpb::AlarmMember;
 use quoin_api::leasepb;
-use quoin_bbolt::{BoltError, Bucket, Db, Pair};
+use quoin_bbolt::{BboltError, Bucket, Db, Pair};
 use quoin_vfs::FileSystem;
 
 use super::keys::{KeyImporter, read_row_key};
@@ -36,7 +36,7 @@ const NEWEST_MINOR: u64 = 7;
 pub enum ImportError {
     /// The file is unreadable or corrupt.
     #[error(transparent)]
-    File(#[from] BoltError),
+    File(#[from] BboltError),
     /// A row is malformed.
     #[error("{path:?} has a bad row in bucket {bucket:?}: {reason}")]
     Row {
@@ -297,7 +297,7 @@ impl<'a> RowReader<'a> {
     fn rows(
         self,
         bucket: &'static str,
-    ) -> Result<impl Iterator<Item = Result<Pair, BoltError>> + use<'a>, ImportError> {
+    ) -> Result<impl Iterator<Item = Result<Pair, BboltError>> + use<'a>, ImportError> {
         let bucket = self.db.bucket(bucket.as_bytes())?;
         Ok(bucket.map(|bucket: Bucket<'a>| bucket.pairs()).into_iter().flatten())
     }
@@ -420,7 +420,7 @@ impl<'a> RowReader<'a> {
 
     /// Decodes all values of `bucket` as protobuf messages.
     fn messages<T: Message + Default>(self, bucket: &'static str) -> Result<Vec<T>, ImportError> {
-        let decode = |pair: Result<Pair, BoltError>| {
+        let decode = |pair: Result<Pair, BboltError>| {
             T::decode(pair?.value).map_err(|_| self.bad_row(bucket, "not a message"))
         };
         self.rows(bucket)?.map(decode).collect()

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use quoin_bbolt::{Db, Pair};
 use quoin_vfs::File;
 
-use crate::history::segment::{Location, Segment};
+use crate::history::segment::{Segment, SegmentLocation};
 use crate::history::{CHUNK_SLOTS, Chunk, History, LocationsBuilder, SegmentList};
-use crate::index::{Index, KeyChange, KeyState, LoadedIndex};
+use crate::index::{KeyChange, KeyIndex, KeyState, LoadedIndex};
 use crate::lease::Leases;
 use crate::record;
 use crate::revision::Revision;
@@ -26,7 +26,7 @@ const TRIM_STEP: usize = 4096;
 
 /// Builds the index and history from the rows of the `key` bucket, in revision order.
 pub(super) struct KeyImporter {
-    index: Index,
+    index: KeyIndex,
     records: DatabaseRecords,
     last: Revision,
 }
@@ -34,7 +34,7 @@ pub(super) struct KeyImporter {
 impl KeyImporter {
     pub(super) fn of(db: &Db) -> Self {
         let records = DatabaseRecords::new(db.path().to_owned(), db.file());
-        Self { index: Index::default(), records, last: Revision::default() }
+        Self { index: KeyIndex::default(), records, last: Revision::default() }
     }
 
     /// Returns the highest revision added so far.
@@ -130,7 +130,8 @@ impl DatabaseRecords {
         at: u64,
         length: usize,
     ) -> Result<(), &'static str> {
-        let length = u32::try_from(length).ok().filter(|length| Location::is_valid_length(*length));
+        let length =
+            u32::try_from(length).ok().filter(|length| SegmentLocation::is_valid_length(*length));
         let length = length.ok_or("a record that is too long")?;
         if self.chunk.len() == CHUNK_SLOTS {
             self.end_chunk();
@@ -144,7 +145,7 @@ impl DatabaseRecords {
         });
         // The truncated high bits are the part number.
         let offset = at as u32;
-        self.chunk.push(&Location { segment, offset, revision, tombstone, length });
+        self.chunk.push(&SegmentLocation { segment, offset, revision, tombstone, length });
         Ok(())
     }
 

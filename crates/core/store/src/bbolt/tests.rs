@@ -10,7 +10,7 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
 use quoin_api::raftpb::{self, ConfChange};
 use quoin_api::snappb;
-use quoin_bbolt::{Db, Layout, Row, WriteError};
+use quoin_bbolt::{BucketRow, Db, Layout, WriteError};
 use quoin_vfs::{FileSystem, MemFs};
 
 use super::{
@@ -57,7 +57,7 @@ fn encode(rows: &Rows) -> Vec<u8> {
     let rows = || {
         rows.iter().map(|((bucket, key), value)| {
             let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-            Ok(Row { bucket, key, value })
+            Ok(BucketRow { bucket, key, value })
         })
     };
     let layout = Layout::of::<_, WriteError>(&names, rows()).unwrap();

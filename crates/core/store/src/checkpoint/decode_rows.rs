@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::blocks::BlockReader;
 use super::format::{END, ROW};
 use crate::file_error::CheckpointError;
-use crate::history::segment::{Location, Segment, SegmentEntry, record_fits};
+use crate::history::segment::{Segment, SegmentEntry, SegmentLocation, record_fits};
 use crate::history::{ChunkSorter, History, ListedSegment, SegmentList};
 use crate::index::{IndexBuilder, KeyChange, KeyState, LoadedIndex};
 use crate::lease::Leases;
@@ -152,11 +152,11 @@ impl KeyRowDecoder<'_> {
         let listed = self.segments.get(segment as usize);
         let listed = listed.filter(|listed| record_fits(listed.length, offset, length));
         let Some(ListedSegment { segment, .. }) =
-            listed.filter(|_| Location::is_valid_length(length))
+            listed.filter(|_| SegmentLocation::is_valid_length(length))
         else {
             return Err(self.content.corrupt("an invalid record location"));
         };
-        locations.push(&Location { segment, offset, revision, tombstone, length });
+        locations.push(&SegmentLocation { segment, offset, revision, tombstone, length });
         Ok(KeyChange { revision, tombstone })
     }
 

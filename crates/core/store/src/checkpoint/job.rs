@@ -25,7 +25,7 @@ use super::received::ReceivedId;
 use super::rows;
 use super::state::Checkpoint;
 use crate::file_error::CheckpointError;
-use crate::history::segment::{self, Location, SegmentWriter};
+use crate::history::segment::{self, SegmentLocation, SegmentWriter};
 use crate::history::{
     CachedRecords, Chunk, FlushedSegments, HistoryView, Locations, LocationsBuilder, MovedChunk,
     Records, SegmentList, filled, read_locations,
@@ -306,7 +306,7 @@ impl CheckpointJob<'_> {
         rewritten: &BTreeSet<u64>,
     ) -> Result<Locations, CheckpointError> {
         let checkpoint = self.checkpoint;
-        let moves = |location: &Location<'_>| rewritten.contains(&location.segment.number());
+        let moves = |location: &SegmentLocation<'_>| rewritten.contains(&location.segment.number());
         let mut after = LocationsBuilder::default();
         let mut from = 0;
         while from < before.len() {
@@ -339,14 +339,17 @@ impl CheckpointJob<'_> {
     }
 
     /// Reads the records to copy. Yields `None` for a corrupt record that can be left in place.
-    fn read(&mut self, wanted: &[Location<'_>]) -> Result<Vec<Option<Bytes>>, CheckpointError> {
+    fn read(
+        &mut self,
+        wanted: &[SegmentLocation<'_>],
+    ) -> Result<Vec<Option<Bytes>>, CheckpointError> {
         match read_locations(wanted) {
             Ok(records) => return Ok(records.into_iter().map(Some).collect()),
             // An imported database must be copied completely or not at all.
             Err(error) if self.checkpoint.segments.by_number.is_empty() => return Err(error),
             Err(_) => {}
         }
-        let read_one = |location: &Location<'_>| {
+        let read_one = |location: &SegmentLocation<'_>| {
             let error = match read_locations(&[*location]) {
                 Ok(mut records) => return Ok(records.pop()),
                 Err(error) => error,
@@ -366,7 +369,7 @@ impl CheckpointJob<'_> {
         wanted.iter().map(read_one).collect()
     }
 
-    fn append(&mut self, record: &Record) -> Result<Location<'_>, CheckpointError> {
+    fn append(&mut self, record: &Record) -> Result<SegmentLocation<'_>, CheckpointError> {
         let size = (segment::RECORD_HEADER_BYTES + record.bytes.len()) as u64;
         let is_full =
             |writer: &SegmentWriter| writer.len().saturating_add(size) > self.full_segment_bytes;
@@ -380,7 +383,7 @@ impl CheckpointJob<'_> {
                 let number = self.segments.next_number;
                 let next = number.checked_add(1).ok_or_else(|| self.numbers_exhausted())?;
                 self.segments.next_number = next;
-                SegmentWriter::begin(self.fs, self.dir, number)?
+                SegmentWriter::create(self.fs, self.dir, number)?
             }
         };
         self.writer.insert(writer).append(record, &mut *self.pace)

@@ -13,7 +13,7 @@ use super::format::{BLOCK_BYTES, END, INDEX_VERSION, ROW, put_list};
 use super::state::Checkpoint;
 use super::v2::V2Encoder;
 use crate::file_error::CheckpointError;
-use crate::history::segment::Location;
+use crate::history::segment::SegmentLocation;
 use crate::history::{HistoryView, RecordPosition, SegmentList};
 use crate::index::KeyState;
 use crate::revision::Revision;
@@ -117,7 +117,7 @@ struct KeyRowEncoder<'a> {
     last_record: Option<RecordPosition>,
     key: Vec<u8>,
     revisions: Vec<Revision>,
-    locations: Vec<Location<'a>>,
+    locations: Vec<SegmentLocation<'a>>,
     row: Vec<u8>,
 }
 
@@ -165,7 +165,7 @@ impl<'a> KeyRowEncoder<'a> {
         put_varint(out, latest.lease as u64);
         put_varint(out, self.locations.len() as u64);
         let mut before = 0;
-        for &Location { segment, offset, revision, tombstone, length } in &self.locations {
+        for &SegmentLocation { segment, offset, revision, tombstone, length } in &self.locations {
             let Ok(position) = self.numbers.binary_search(&segment.number()) else {
                 // The record was not copied out of its dropped segment because its stored key is
                 // not live, yet the index lists this revision under a live key. The record must be

@@ -30,7 +30,7 @@ struct RaftAttributes<'a> {
 }
 
 #[derive(Serialize)]
-struct Attributes<'a> {
+struct AttributesValue<'a> {
     #[serde(skip_serializing_if = "str::is_empty")]
     name: &'a str,
     #[serde(rename = "clientURLs", skip_serializing_if = "<[String]>::is_empty")]
@@ -91,7 +91,7 @@ pub(super) fn write_attributes(v2: &mut V2Store, member: &Member) {
     let Member { id, name, client_urls, .. } = member;
     ignore_result(v2.set_file(
         &format!("{MEMBERS}/{id:x}/{ATTRIBUTES}"),
-        &json(&Attributes { name, client_urls }),
+        &json(&AttributesValue { name, client_urls }),
     ));
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::cached::CachedRecords;
 use super::locations::Locations;
-use super::segment::Location;
+use super::segment::SegmentLocation;
 use crate::record::Record;
 use crate::revision::Revision;
 
@@ -31,18 +31,18 @@ pub(crate) struct Chunk {
 #[derive(Clone, Debug)]
 pub(crate) enum Records {
     /// The records exist only in memory.
-    Unflushed(Slots),
+    Unflushed(RecordSlots),
     /// The records are on disk, and also in `cached` until the chunk is evicted from the cache.
     Flushed { locations: Arc<Locations>, cached: Option<Arc<CachedRecords>> },
 }
 
 /// Write-once record slots that a single writer fills in order. Only the filled prefix may be read.
-pub(crate) type Slots = Arc<[OnceLock<Record>]>;
+pub(crate) type RecordSlots = Arc<[OnceLock<Record>]>;
 
 /// The result of looking up a slot: the record if it is in memory, or else its file location.
 pub(crate) enum RecordOrLocation<'a> {
     Record(Record),
-    Location(Location<'a>),
+    Location(SegmentLocation<'a>),
 }
 
 impl Chunk {

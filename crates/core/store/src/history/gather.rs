@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::chunk::{CHUNK_SLOTS, Chunk};
 use super::locations::LocationsBuilder;
-use super::segment::Location;
+use super::segment::SegmentLocation;
 use crate::revision::Revision;
 
 #[cfg(test)]
@@ -24,7 +24,7 @@ pub(crate) struct ChunkSorter {
 }
 
 impl ChunkSorter {
-    pub(crate) fn push(&mut self, location: &Location<'_>) {
+    pub(crate) fn push(&mut self, location: &SegmentLocation<'_>) {
         let revision = location.revision;
         let chunk = match self.chunks.range_mut(..=revision).next_back() {
             Some((_, chunk)) if chunk.len() < CHUNK_SLOTS => chunk,

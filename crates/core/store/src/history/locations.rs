@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-use super::segment::{Location, Segment};
+use super::segment::{Segment, SegmentLocation};
 use crate::revision::Revision;
 
 #[cfg(test)]
@@ -81,11 +81,11 @@ impl Locations {
         (self.columns.lengths[slot] & !TOMBSTONE) as usize
     }
 
-    pub(crate) fn location(&self, slot: usize) -> Location<'_> {
+    pub(crate) fn location(&self, slot: usize) -> SegmentLocation<'_> {
         self.columns.location(slot, self.mains.at(slot))
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Location<'_>> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = SegmentLocation<'_>> + '_ {
         (0..self.len()).map(|slot| self.location(slot))
     }
 }
@@ -115,7 +115,7 @@ impl MainRevisions {
 }
 
 impl Columns {
-    fn push(&mut self, location: &Location<'_>) {
+    fn push(&mut self, location: &SegmentLocation<'_>) {
         let slot = self.offsets.len();
         // Search backward: adjacent records are usually in the most recently added segment.
         let known = self.segments.iter().rposition(|known| Arc::ptr_eq(known, location.segment));
@@ -131,9 +131,9 @@ impl Columns {
         self.lengths.push(location.length | if location.tombstone { TOMBSTONE } else { 0 });
     }
 
-    fn location(&self, slot: usize, main: i64) -> Location<'_> {
+    fn location(&self, slot: usize, main: i64) -> SegmentLocation<'_> {
         let length = self.lengths[slot];
-        Location {
+        SegmentLocation {
             segment: &self.segments[usize::from(at(&self.segment_indexes, slot))],
             offset: self.offsets[slot],
             revision: Revision { main, sub: at(&self.subs, slot) },
@@ -173,7 +173,7 @@ pub(crate) struct LocationsBuilder {
 }
 
 impl LocationsBuilder {
-    pub(crate) fn push(&mut self, location: &Location<'_>) {
+    pub(crate) fn push(&mut self, location: &SegmentLocation<'_>) {
         self.mains.push(location.revision.main);
         self.columns.push(location);
     }

@@ -6,7 +6,7 @@ use std::vec;
 use bytes::Bytes;
 
 use super::chunk::{CHUNK_SLOTS, RecordOrLocation};
-use super::segment::{Location, check_record};
+use super::segment::{SegmentLocation, check_record};
 use super::view::{HistoryView, RecordPosition};
 use crate::file_error::CheckpointError;
 use crate::record::Record;
@@ -92,7 +92,7 @@ struct ReadBatch<'a> {
     records: Vec<Record>,
     missing: Vec<usize>,
     /// The file locations of the records listed in `missing`.
-    locations: Vec<Location<'a>>,
+    locations: Vec<SegmentLocation<'a>>,
 }
 
 impl<'a> ReadBatch<'a> {
@@ -206,7 +206,9 @@ impl Iterator for RecordIter<'_> {
 
 /// Reads and verifies the records at `locations`, which may be in any order. Records that are close
 /// together in a file are fetched with one read.
-pub(crate) fn read_locations(locations: &[Location<'_>]) -> Result<Vec<Bytes>, CheckpointError> {
+pub(crate) fn read_locations(
+    locations: &[SegmentLocation<'_>],
+) -> Result<Vec<Bytes>, CheckpointError> {
     let mut order: Vec<usize> = (0..locations.len()).collect();
     order.sort_unstable_by_key(|&at| (locations[at].segment.number(), locations[at].span()));
     let mut found = vec![Bytes::new(); locations.len()];

@@ -89,7 +89,7 @@ pub(crate) struct SegmentEntry {
 
 /// The position of a record in a segment, with the revision, kind and length expected there.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Location<'a> {
+pub(crate) struct SegmentLocation<'a> {
     pub(crate) segment: &'a Arc<Segment>,
     pub(crate) offset: u32,
     pub(crate) revision: Revision,
@@ -232,7 +232,7 @@ impl Segment {
     }
 }
 
-impl Location<'_> {
+impl SegmentLocation<'_> {
     /// Returns whether `length` is a valid record length. The highest bit is reserved for the
     /// tombstone flag, both in memory and on disk.
     pub(crate) fn is_valid_length(length: u32) -> bool {
@@ -274,10 +274,10 @@ pub(crate) fn record_fits(segment_length: u64, offset: u32, length: u32) -> bool
 /// Verifies the bytes read from `location`, and returns the record's payload as a slice of
 /// `stored`.
 pub(crate) fn check_record(
-    location: &Location<'_>,
+    location: &SegmentLocation<'_>,
     stored: &Bytes,
 ) -> Result<Bytes, CheckpointError> {
-    let Location { segment, revision, tombstone, .. } = *location;
+    let SegmentLocation { segment, revision, tombstone, .. } = *location;
     let (bytes, fits) = match segment.format {
         SegmentFormat::Native => {
             let header: [u8; RECORD_HEADER_BYTES] =
@@ -323,8 +323,8 @@ fn encode_footer(count: u64, length: u64, checksum: u32) -> [u8; FOOTER_BYTES] {
 }
 
 /// Builds the on-disk header for a record with payload `bytes` at `location`.
-fn record_header(location: &Location<'_>, bytes: &[u8]) -> [u8; RECORD_HEADER_BYTES] {
-    let Location { segment, offset, revision, tombstone, .. } = *location;
+fn record_header(location: &SegmentLocation<'_>, bytes: &[u8]) -> [u8; RECORD_HEADER_BYTES] {
+    let SegmentLocation { segment, offset, revision, tombstone, .. } = *location;
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     let length = if tombstone { length | TOMBSTONE } else { length };
     // The checksum covers the segment number and offset without storing them. This rejects an

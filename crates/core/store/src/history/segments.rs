@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::segment::{Location, Segment};
+use super::segment::{Segment, SegmentLocation};
 
 /// A segment is rewritten when its live fraction falls below `MIN_LIVE_NUMERATOR` /
 /// `MIN_LIVE_DENOMINATOR`.
@@ -47,14 +47,14 @@ impl ListedSegment {
 
 impl SegmentList {
     /// Adds a record to its segment's live bytes.
-    pub(super) fn add_live(&mut self, location: &Location<'_>) {
+    pub(super) fn add_live(&mut self, location: &SegmentLocation<'_>) {
         if let Some(listed) = self.by_number.get_mut(&location.segment.number()) {
             listed.live_bytes += location.stored_bytes();
         }
     }
 
     /// Subtracts a record from its segment's live bytes.
-    pub(super) fn remove_live(&mut self, location: &Location<'_>) {
+    pub(super) fn remove_live(&mut self, location: &SegmentLocation<'_>) {
         if let Some(listed) = self.by_number.get_mut(&location.segment.number()) {
             // Saturate instead of panicking: the count only decides when to rewrite the segment, so
             // an accounting error must not stop the member.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::History;
 use super::cached::CachedRecords;
-use super::chunk::{CHUNK_BYTES, CHUNK_SLOTS, Chunk, Records, Slots, filled};
+use super::chunk::{CHUNK_BYTES, CHUNK_SLOTS, Chunk, RecordSlots, Records, filled};
 use super::locations::LocationsBuilder;
 use crate::record;
 
@@ -117,7 +117,8 @@ impl History {
                 });
                 // Copy the bytes, or a few live records would keep their large shared blocks
                 // allocated.
-                let slots: Slots = record::copy_to_new_block(records).map(OnceLock::from).collect();
+                let slots: RecordSlots =
+                    record::copy_to_new_block(records).map(OnceLock::from).collect();
                 Chunk { first, len: slots.len(), records: Records::Unflushed(slots) }
             }
             Records::Flushed { .. } => {

@@ -8,7 +8,7 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_vfs::{FileSystem, MemFs};
 
 use super::read::read_locations;
-use super::segment::{Location, SegmentWriter};
+use super::segment::{SegmentLocation, SegmentWriter};
 use super::{CHUNK_SLOTS, Chunk, History, HistoryView, Records};
 use crate::record::{self, Record};
 use crate::revision::Revision;
@@ -132,7 +132,7 @@ fn view_does_not_see_later_records() {
 fn sparse_records_do_not_pin_the_read_buffer() {
     let (fs, dir) = (MemFs::new(), Path::new("/store"));
     fs.create_dir_all(dir).unwrap();
-    let mut writer = SegmentWriter::begin(&fs, dir, 0).unwrap();
+    let mut writer = SegmentWriter::create(&fs, dir, 0).unwrap();
     let mut written = Vec::new();
     for main in 1..=100 {
         let pair = KeyValue {
@@ -150,7 +150,7 @@ fn sparse_records_do_not_pin_the_read_buffer() {
     let segment = writer.finish(&mut |_| ()).unwrap().segment;
     let read = |step: usize| {
         let wanted = written.iter().step_by(step);
-        let locations = wanted.clone().map(|(offset, record)| Location {
+        let locations = wanted.clone().map(|(offset, record)| SegmentLocation {
             segment: &segment,
             offset: *offset,
             revision: record.revision,

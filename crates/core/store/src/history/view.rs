@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::chunk::Chunk;
-use super::segment::Location;
+use super::segment::SegmentLocation;
 use crate::revision::Revision;
 
 /// An immutable point-in-time view of the history, shared by any number of readers.
@@ -106,14 +106,14 @@ impl HistoryView {
 
     /// Returns the file location of the record at `revision`, or `None` if the record is missing or
     /// unflushed.
-    pub(crate) fn location(&self, revision: Revision) -> Option<Location<'_>> {
+    pub(crate) fn location(&self, revision: Revision) -> Option<SegmentLocation<'_>> {
         let (chunk, slot) = self.find(revision)?;
         self.chunks[chunk].locations().map(|locations| locations.location(slot))
     }
 
     /// Returns the file location of `record`, or `None` if it is unflushed.
     #[inline]
-    pub(crate) fn location_of(&self, record: RecordPosition) -> Option<Location<'_>> {
+    pub(crate) fn location_of(&self, record: RecordPosition) -> Option<SegmentLocation<'_>> {
         self.chunks[record.chunk].locations().map(|locations| locations.location(record.slot))
     }
 

@@ -26,11 +26,11 @@ pub(super) struct PastChanges {
 /// A long, append-only list of changes, stored as a copy-on-write tree.
 #[derive(Clone, Debug)]
 pub(super) struct ChangeTree {
-    root: Arc<Node>,
+    root: Arc<ChangeListNode>,
 }
 
 #[derive(Clone, Debug)]
-enum Node {
+enum ChangeListNode {
     Leaf(Vec<KeyChange>),
     Inner(Vec<Arc<Self>>),
 }
@@ -83,7 +83,7 @@ impl FromIterator<KeyChange> for PastChanges {
 
 impl Default for ChangeTree {
     fn default() -> Self {
-        Self { root: Arc::new(Node::Leaf(Vec::new())) }
+        Self { root: Arc::new(ChangeListNode::Leaf(Vec::new())) }
     }
 }
 
@@ -91,7 +91,7 @@ impl ChangeTree {
     fn push(&mut self, change: KeyChange) {
         if let Some(next) = Arc::make_mut(&mut self.root).push(change) {
             // The root is full. Add a new root above it, which keeps all leaves at the same depth.
-            self.root = Arc::new(Node::Inner(vec![self.root.clone(), next]));
+            self.root = Arc::new(ChangeListNode::Inner(vec![self.root.clone(), next]));
         }
     }
 
@@ -100,11 +100,11 @@ impl ChangeTree {
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Leaf(changes) => {
+                ChangeListNode::Leaf(changes) => {
                     let older = changes.partition_point(|change| change.revision.main <= at);
                     return older.checked_sub(1).map(|last| changes[last]);
                 }
-                Node::Inner(children) => {
+                ChangeListNode::Inner(children) => {
                     let older = children.partition_point(|child| child.first().revision.main <= at);
                     node = &children[older.checked_sub(1)?];
                 }
@@ -117,7 +117,7 @@ impl ChangeTree {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = KeyChange> + '_ {
-        let mut open: Vec<&Node> = vec![&self.root];
+        let mut open: Vec<&ChangeListNode> = vec![&self.root];
         let mut leaf: std::slice::Iter<'_, KeyChange> = [].iter();
         std::iter::from_fn(move || {
             loop {
@@ -125,8 +125,8 @@ impl ChangeTree {
                     return Some(*change);
                 }
                 match open.pop()? {
-                    Node::Leaf(changes) => leaf = changes.iter(),
-                    Node::Inner(children) => {
+                    ChangeListNode::Leaf(changes) => leaf = changes.iter(),
+                    ChangeListNode::Inner(children) => {
                         // `open` is a stack, so push the children in reverse order.
                         open.extend(children.iter().rev().map(|child| &**child));
                     }
@@ -136,7 +136,7 @@ impl ChangeTree {
     }
 }
 
-impl Node {
+impl ChangeListNode {
     /// Appends a change. If this node is full, returns a new right sibling that holds the change.
     fn push(&mut self, change: KeyChange) -> Option<Arc<Self>> {
         match self {

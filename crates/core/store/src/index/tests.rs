@@ -2,7 +2,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::states::PackedStates;
-use super::{Index, KeyChange, KeyMetadata, KeyState};
+use super::{KeyChange, KeyIndex, KeyMetadata, KeyState};
 use crate::revision::Revision;
 use crate::tree::{Column, Entry};
 
@@ -31,8 +31,8 @@ impl Model {
 }
 
 /// Builds an index that contains one key with the given state.
-fn index_of(state: &KeyState) -> Index {
-    let mut index = Index::default();
+fn index_of(state: &KeyState) -> KeyIndex {
+    let mut index = KeyIndex::default();
     index.upsert(b"key", |slot| *slot = state.clone());
     index
 }

@@ -20,7 +20,7 @@ use super::budget::{BudgetedReadError, ReadBudget};
 use super::select::pair_bytes;
 use super::{KeySpan, KvError, KvReader};
 use crate::history::HistoryView;
-use crate::index::Index;
+use crate::index::KeyIndex;
 use crate::revision::Revision;
 
 /// The state saved from one operation in order to build its response later.
@@ -41,7 +41,7 @@ pub(crate) enum PendingOp {
 
 #[derive(Clone)]
 pub(crate) struct PendingRange {
-    pub(crate) index: Index,
+    pub(crate) index: KeyIndex,
     pub(crate) revision: i64,
     pub(crate) request: RangeRequest,
 }
@@ -51,7 +51,7 @@ pub(crate) struct PendingDelete {
     pub(crate) revision: i64,
     pub(crate) deleted: i64,
     /// The index before the delete, and the request. Set only if `prev_kv` was requested.
-    pub(crate) before: Option<(Index, DeleteRangeRequest)>,
+    pub(crate) before: Option<(KeyIndex, DeleteRangeRequest)>,
 }
 
 /// The history view and compacted revision from which deferred responses read their records.
@@ -62,7 +62,7 @@ pub(crate) struct RecordSource {
 }
 
 impl RecordSource {
-    fn reader<'a>(&'a self, index: &'a Index, revision: i64) -> KvReader<'a> {
+    fn reader<'a>(&'a self, index: &'a KeyIndex, revision: i64) -> KvReader<'a> {
         KvReader { index, history: &self.history, revision, compacted: self.compacted }
     }
 }
@@ -159,7 +159,7 @@ fn pairs(
         located.push(at);
     }
     // The records are already located, so an empty index is sufficient.
-    let index = Index::default();
+    let index = KeyIndex::default();
     Ok(stored.reader(&index, 0).located_pairs(&located)?)
 }
 

@@ -6,7 +6,7 @@ use quoin_api::mvccpb::KeyValue;
 
 use crate::file_error::CheckpointError;
 use crate::history::{HistoryView, RecordPosition};
-use crate::index::{Index, KeyMetadata, KeyState};
+use crate::index::{KeyIndex, KeyMetadata, KeyState};
 use crate::record;
 use crate::revision::Revision;
 use crate::tree::Slot;
@@ -14,7 +14,7 @@ use crate::tree::Slot;
 /// A borrowed, read-only view of the key space at one revision.
 #[derive(Clone, Copy)]
 pub(crate) struct KvReader<'a> {
-    pub(crate) index: &'a Index,
+    pub(crate) index: &'a KeyIndex,
     pub(crate) history: &'a HistoryView,
     /// The newest revision visible to this reader.
     pub(crate) revision: i64,

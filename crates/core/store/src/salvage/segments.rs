@@ -13,7 +13,7 @@ use quoin_vfs::FileSystem;
 use super::{KeyLoss, Salvage};
 use crate::checkpoint;
 use crate::file_error::CheckpointError;
-use crate::history::segment::{self, Location, Segment};
+use crate::history::segment::{self, Segment, SegmentLocation};
 use crate::history::{ChunkSorter, History, SegmentList};
 use crate::index::{IndexBuilder, KeyChange, KeyMetadata, KeyState};
 use crate::kv::{FIRST_REVISION, Kv};
@@ -108,7 +108,13 @@ impl Salvage {
             let mut state = KeyState::default();
             state.restore(KeyChange { revision, tombstone }, created, version, lease);
             index.push(key, state);
-            locations.push(&Location { segment: &segment, offset, revision, tombstone, length });
+            locations.push(&SegmentLocation {
+                segment: &segment,
+                offset,
+                revision,
+                tombstone,
+                length,
+            });
         }
         let chunks = locations.finish().expect("each revision was pushed once");
         let history = History::from_segments(chunks, SegmentList::default());
@@ -124,7 +130,8 @@ impl ScannedRecords {
         for number in names?.iter().filter_map(|name| segment::parse(name)) {
             let segment = Arc::new(Segment::open_unchecked(fs, dir, number)?);
             let is_intact = segment.scan(|location, pair| {
-                let Location { offset, revision: modified, tombstone, length, .. } = location;
+                let SegmentLocation { offset, revision: modified, tombstone, length, .. } =
+                    location;
                 if modified.main > revision_max {
                     return;
                 }

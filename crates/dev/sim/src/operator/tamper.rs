@@ -180,7 +180,7 @@ impl OperatorRun {
         ensure(metadata == own, || format!("member {id} is rebuilt as {}", metadata.node))?;
         self.note(&format!("{id} is rebuilt"));
         let rebuild = Rebuild { metadata, term: remains.term, contacts: Vec::new() };
-        rebuild.begin(&disk, &data_dir()).map_err(unexpected)?;
+        rebuild.start(&disk, &data_dir()).map_err(unexpected)?;
         let after = DirectoryImage::read(&disk, DATA_ROOT);
         for (path, content) in before.contents().filter(|(path, _)| holds_data(path)) {
             ensure(after.contents().any(|(_, kept)| kept == content), || {

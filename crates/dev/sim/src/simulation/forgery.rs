@@ -9,8 +9,8 @@ use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_api::raftpb;
 use quoin_node::wire;
 use quoin_raft::{
-    Body, ConfState, Entry, EntryKind, Index, Message, NodeId, Proposal, Snapshot, SnapshotMeta,
-    Term,
+    Body, ConfState, Entry, EntryKind, Index, Message, NodeId, Proposal, RaftSnapshot,
+    SnapshotMeta, Term,
 };
 use quoin_store::{EntryData, Member};
 
@@ -57,7 +57,7 @@ impl Simulation {
         let from = (victim + self.faults.between(1, self.members.len() as u64 - 1) as usize)
             % self.members.len();
         let meta = SnapshotMeta { index: Index(index), term: Term(1), conf };
-        let body = Body::Snapshot(Snapshot { meta, data: checkpoint.snap_file().v2_store });
+        let body = Body::Snapshot(RaftSnapshot { meta, data: checkpoint.snap_file().v2_store });
         let (to, sender) = (self.members[victim].id, self.members[from].id);
         let message = Message { to, from: sender, term: Term(1), body };
         let header = Bytes::from(wire::encode(message).encode_to_vec());

@@ -425,7 +425,7 @@ impl Simulation {
         self.coverage.hit(Mark::CorruptDisk);
         self.note(TraceEvent::CorruptDisk { member });
         let rebuild = Rebuild { metadata, term: remains.term, contacts: Vec::new() };
-        match rebuild.begin(&disk, &data_dir()) {
+        match rebuild.start(&disk, &data_dir()) {
             Ok(()) => self.members[member].shadow.start_rebuild(),
             // The machine crashed partway. The next start finds either all the old files or only
             // the rebuild marker.

@@ -61,7 +61,7 @@ pub(super) async fn advance_ticks(
         "election-timeout" => duration(election_ticks * config.heartbeat_interval),
         "active-remote-members" => active);
     // This is only an optimization, so skip it if the input queue is full.
-    member.input(Input::HastenElection(ticks)).ok();
+    member.input(Input::AdvanceElectionTimer(ticks)).ok();
 }
 
 /// Formats milliseconds as a Go duration.

@@ -103,7 +103,7 @@ pub(super) fn prepare(
     if corruption.is_divergence() {
         mark_corrupt(fs, dir, &format!("{corruption}; {DIVERGED}")).map_err(RecoverError::from)?;
     }
-    let started = Rebuild { metadata, term: remains.term, contacts }.begin(fs, dir);
+    let started = Rebuild { metadata, term: remains.term, contacts }.start(fs, dir);
     started.map_err(RecoverError::from)?;
     log::warn!("moved the corrupt files aside; rebuilding from the leader",
         "local-member-id" => format!("{:x}", metadata.node.0));

@@ -116,7 +116,7 @@ fn corruption_marker_fails_next_startup() {
     let refused = start(&fs).unwrap_err();
     assert!(refused.is_corruption());
     assert!(refused.to_string().contains("segment-1 is damaged at byte 7"), "{refused}");
-    rebuild().begin(&fs, &dir()).unwrap();
+    rebuild().start(&fs, &dir()).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
 }
 
@@ -127,7 +127,7 @@ fn crash_leaves_original_or_empty_member() {
     for operations in 0.. {
         let fs = prepared();
         fs.stop_after(operations);
-        let started = rebuild().begin(&fs, &dir()).map_err(RecoverError::from);
+        let started = rebuild().start(&fs, &dir()).map_err(RecoverError::from);
         let started = started.and_then(|()| start(&fs).map(drop));
         let completed = !fs.stopped();
         assert!(started.is_ok() || !completed, "{started:?}");
@@ -164,11 +164,11 @@ fn crash_leaves_original_or_empty_member() {
 fn crash_while_restarting_rebuild_leaves_empty_member() {
     for operations in 0.. {
         let fs = prepared();
-        rebuild().begin(&fs, &dir()).unwrap();
+        rebuild().start(&fs, &dir()).unwrap();
         drop(start(&fs).unwrap());
         mark_corrupt(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
         fs.stop_after(operations);
-        let started = rebuild().begin(&fs, &dir());
+        let started = rebuild().start(&fs, &dir());
         let completed = !fs.stopped();
         assert!(started.is_ok() || !completed, "{started:?}");
         for seed in 0..4 {
@@ -178,7 +178,7 @@ fn crash_while_restarting_rebuild_leaves_empty_member() {
                 // Nothing was removed yet, so startup reports the corruption again.
                 Err(error) => {
                     assert!(error.is_corruption(), "{error}");
-                    rebuild().begin(&fs, &dir()).unwrap();
+                    rebuild().start(&fs, &dir()).unwrap();
                     assert!(start(&fs).unwrap().node.raft().is_refilling());
                 }
             }
@@ -195,9 +195,9 @@ fn crash_while_restarting_rebuild_leaves_empty_member() {
 #[test]
 fn member_without_wal_can_be_rebuilt() {
     let fs = prepared();
-    rebuild().begin(&fs, &dir()).unwrap();
+    rebuild().start(&fs, &dir()).unwrap();
     assert!(!fs.exists(&dir().wal()).unwrap());
-    rebuild().begin(&fs, &dir()).unwrap();
+    rebuild().start(&fs, &dir()).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
 }
 
@@ -205,7 +205,7 @@ fn member_without_wal_can_be_rebuilt() {
 fn force_new_cluster_is_rejected_during_rebuild() {
     let fs = prepared();
     mark_corrupt(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
-    rebuild().begin(&fs, &dir()).unwrap();
+    rebuild().start(&fs, &dir()).unwrap();
     drop(start(&fs).unwrap());
     let refused = start_with(&fs, OtherMembers::Removed).unwrap_err();
     assert!(refused.to_string().contains("store.damaged"), "{refused}");
@@ -229,7 +229,7 @@ fn files_are_kept_if_peers_diverged_or_have_less_data() {
         for operations in 0..100 {
             let fs = prepared();
             mark_corrupt(&fs, &dir(), reason).unwrap();
-            rebuild().begin(&fs, &dir()).unwrap();
+            rebuild().start(&fs, &dir()).unwrap();
             refill(&fs, refilled);
             let fs = fs.crash(CrashMode::KeepAll);
             fs.stop_after(operations);
@@ -253,7 +253,7 @@ fn files_are_kept_if_peers_diverged_or_have_less_data() {
 #[test]
 fn rebuild_continues_if_marker_is_deleted() {
     let fs = prepared();
-    rebuild().begin(&fs, &dir()).unwrap();
+    rebuild().start(&fs, &dir()).unwrap();
     refill(&fs, 3);
     fs.remove(&marker_path(&dir())).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
@@ -264,7 +264,7 @@ fn rebuild_continues_if_marker_is_deleted() {
 fn operator_subdirectory_is_kept_and_does_not_block_startup() {
     let fs = prepared();
     fs.create_dir_all(&dir().snap().join("old/copy")).unwrap();
-    rebuild().begin(&fs, &dir()).unwrap();
+    rebuild().start(&fs, &dir()).unwrap();
     refill(&fs, ENTRIES);
     finish(&fs, &dir()).unwrap();
     assert!(start(&fs).unwrap().rebuild.is_none());
@@ -282,9 +282,9 @@ fn operator_directory_with_quarantine_name_is_kept() {
 #[test]
 fn old_wal_does_not_complete_rebuild() {
     let fs = prepared();
-    rebuild().begin(&fs, &dir()).unwrap();
+    rebuild().start(&fs, &dir()).unwrap();
     write_log(&(Arc::new(fs.clone()) as Arc<dyn FileSystem>), &entries(None, 3), 3);
     assert!(start(&fs).unwrap_err().is_corruption());
-    rebuild().begin(&fs, &dir()).unwrap();
+    rebuild().start(&fs, &dir()).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quoin_raft::{Body, ConfState, Index, Message, NodeId, Snapshot, Term};
+use quoin_raft::{Body, ConfState, Index, Message, NodeId, RaftSnapshot, Term};
 use quoin_store::{ReceivedDatabase, Store};
 use quoin_vfs::{CrashMode, MemFs};
 
@@ -42,7 +42,7 @@ fn sent(term: Term) -> (Store, Vec<u8>, Message) {
     let voters = vec![NodeId(1), NodeId(2)];
     let conf = ConfState { voters, learners: vec![] };
     let meta = SnapshotMeta { index: Index(SENT), term, conf };
-    let body = Body::Snapshot(Snapshot { meta, data: Bytes::new() });
+    let body = Body::Snapshot(RaftSnapshot { meta, data: Bytes::new() });
     (store, bytes, Message { from: NodeId(2), to: NodeId(1), term, body })
 }
 
@@ -94,11 +94,11 @@ fn rejected_snapshot_is_never_used_at_startup() {
     let (_, bytes, stale) = sent(Term(TERM.0 - 1));
     // The same holds for a snapshot with a malformed message.
     let (_, malformed_bytes, malformed) = sent(TERM);
-    check_refused(&malformed_bytes, &Message { term: stale.term, ..malformed });
-    check_refused(&bytes, &stale);
+    check_rejected(&malformed_bytes, &Message { term: stale.term, ..malformed });
+    check_rejected(&bytes, &stale);
 }
 
-fn check_refused(bytes: &[u8], message: &Message) {
+fn check_rejected(bytes: &[u8], message: &Message) {
     for stop in 0.. {
         let (fs, own) = prepared();
         fs.stop_after(fs.ops() + stop);

@@ -54,7 +54,7 @@ struct Victim {
 impl Victim {
     fn new(seed: u64) -> Self {
         let disk = MemFs::new();
-        let mut subject = Subject::begin(Arc::new(disk.clone()), None);
+        let mut subject = Subject::start(Arc::new(disk.clone()), None);
         subject.lead();
         let mut script = Requests::new(seed);
         (1..=200).for_each(|id| subject.step(&mut script, id));

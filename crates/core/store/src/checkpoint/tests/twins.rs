@@ -98,7 +98,7 @@ fn events(view: &View) -> Vec<crate::Event> {
     view.events_from(from).unwrap().map(Result::unwrap).collect()
 }
 
-fn check_twins(found: &View, expected: &View) {
+fn check_same_views(found: &View, expected: &View) {
     assert_eq!(found.hash_kv(0), expected.hash_kv(0));
     assert_eq!(found.state_point().state, expected.state_point().state);
     assert_eq!(events(found), events(expected));
@@ -166,7 +166,7 @@ fn run(steps: &[Step]) {
     on_disk.reload();
     kept.push((on_disk.store.view(), twin.view()));
     assert_eq!(on_disk.store.unflushed_bytes(), 0);
-    kept.iter().for_each(|(found, expected)| check_twins(found, expected));
+    kept.iter().for_each(|(found, expected)| check_same_views(found, expected));
 }
 
 proptest! {
@@ -213,5 +213,5 @@ fn chunks_are_not_merged_across_an_installation() {
     put(&mut on_disk, |key| key % 12 != 0);
     on_disk.install(usize::MAX);
     checkpoint(&mut on_disk, usize::MAX);
-    check_twins(&on_disk.store.view(), &twin.view());
+    check_same_views(&on_disk.store.view(), &twin.view());
 }

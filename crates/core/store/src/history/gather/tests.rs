@@ -11,7 +11,7 @@ fn check(revisions: &[(i64, u32)]) -> Vec<Chunk> {
     let location = |(nth, &(main, sub)): (usize, &(i64, u32))| {
         let (segment, offset) = (&segments[nth % 3], u32::try_from(nth).unwrap());
         let (length, tombstone) = (offset % 7, nth.is_multiple_of(5));
-        Location { segment, offset, revision: Revision { main, sub }, tombstone, length }
+        SegmentLocation { segment, offset, revision: Revision { main, sub }, tombstone, length }
     };
     let mut gathered = ChunkSorter::default();
     revisions.iter().enumerate().for_each(|row| gathered.push(&location(row)));
@@ -19,8 +19,8 @@ fn check(revisions: &[(i64, u32)]) -> Vec<Chunk> {
     let mut expected: Vec<_> = revisions.iter().enumerate().map(location).collect();
     expected.sort_by_key(|location| location.revision);
     let found = chunks.iter().flat_map(|chunk| chunk.locations().unwrap().iter());
-    let fields = |location: &Location<'_>| {
-        let Location { segment, offset, revision, tombstone, length } = *location;
+    let fields = |location: &SegmentLocation<'_>| {
+        let SegmentLocation { segment, offset, revision, tombstone, length } = *location;
         (segment.number(), offset, revision, tombstone, length)
     };
     assert!(found.map(|location| fields(&location)).eq(expected.iter().map(fields)));
@@ -57,7 +57,7 @@ fn duplicate_revision_is_detected() {
     let segments = segments(1);
     let location = |main, sub| {
         let revision = Revision { main, sub };
-        Location { segment: &segments[0], offset: 24, revision, tombstone: false, length: 1 }
+        SegmentLocation { segment: &segments[0], offset: 24, revision, tombstone: false, length: 1 }
     };
     for duplicate in [1, 511, 512, 513, 1023, 1024, 1025, 3000] {
         for then in [0, 1, 5000] {

@@ -9,7 +9,7 @@ use crate::history::segment::SegmentWriter;
 pub(crate) fn segments(count: u64) -> Vec<Arc<Segment>> {
     let fs = MemFs::new();
     fs.create_dir_all(Path::new("/store")).unwrap();
-    let begin = |number| SegmentWriter::begin(&fs, Path::new("/store"), number).unwrap();
+    let begin = |number| SegmentWriter::create(&fs, Path::new("/store"), number).unwrap();
     let finish = |writer: SegmentWriter| writer.finish(&mut |_| ()).unwrap().segment;
     (0..count).map(begin).map(finish).collect()
 }
@@ -17,10 +17,10 @@ pub(crate) fn segments(count: u64) -> Vec<Arc<Segment>> {
 /// (main, sub, segment index, offset, length, tombstone)
 type Row = (i64, u32, usize, u32, u32, bool);
 
-fn location<'a>(segments: &'a [Arc<Segment>], row: &Row) -> Location<'a> {
+fn location<'a>(segments: &'a [Arc<Segment>], row: &Row) -> SegmentLocation<'a> {
     let &(main, sub, segment, offset, length, tombstone) = row;
     let revision = Revision { main, sub };
-    Location { segment: &segments[segment], offset, revision, tombstone, length }
+    SegmentLocation { segment: &segments[segment], offset, revision, tombstone, length }
 }
 
 /// Asserts that `rows` round-trip through `Locations`. Returns the size of the columns in bytes.
@@ -30,8 +30,8 @@ fn check(segments: &[Arc<Segment>], rows: &[Row]) -> usize {
     let locations = builder.finish().unwrap();
     assert_eq!(locations.len(), rows.len());
     assert_eq!(locations.bytes(), rows.iter().map(|row| row.4 as usize).sum::<usize>());
-    let fields = |location: &Location<'_>| {
-        let Location { segment, offset, revision, tombstone, length } = *location;
+    let fields = |location: &SegmentLocation<'_>| {
+        let SegmentLocation { segment, offset, revision, tombstone, length } = *location;
         (segment.number(), offset, revision, tombstone, length)
     };
     let expected: Vec<_> = rows.iter().map(|row| fields(&location(segments, row))).collect();

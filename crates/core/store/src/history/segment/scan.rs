@@ -8,7 +8,7 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
 
 use super::{
-    FOOTER_BYTES, HEADER_BYTES, Location, RECORD_HEADER_BYTES, Segment, TOMBSTONE, path,
+    FOOTER_BYTES, HEADER_BYTES, RECORD_HEADER_BYTES, Segment, SegmentLocation, TOMBSTONE, path,
     record_header,
 };
 use crate::file_error::CheckpointError;
@@ -38,7 +38,10 @@ impl Segment {
     }
 
     /// Calls `visit` for every intact record. Returns `true` if no corrupt bytes had to be skipped.
-    pub(crate) fn scan(self: &Arc<Self>, mut visit: impl FnMut(Location<'_>, KeyValue)) -> bool {
+    pub(crate) fn scan(
+        self: &Arc<Self>,
+        mut visit: impl FnMut(SegmentLocation<'_>, KeyValue),
+    ) -> bool {
         let bytes = self.read_sectors();
         let (mut at, mut skipped) = (HEADER_BYTES, 0);
         while at < bytes.len() {
@@ -66,7 +69,11 @@ impl Segment {
         bytes.into()
     }
 
-    fn record_at(self: &Arc<Self>, bytes: &Bytes, at: usize) -> Option<(Location<'_>, KeyValue)> {
+    fn record_at(
+        self: &Arc<Self>,
+        bytes: &Bytes,
+        at: usize,
+    ) -> Option<(SegmentLocation<'_>, KeyValue)> {
         let head: &[u8; RECORD_HEADER_BYTES] = bytes[at..].first_chunk()?;
         let word = u32::from_le_bytes(*head.first_chunk()?);
         let main = i64::from_le_bytes(*head[8..].first_chunk()?);
@@ -77,7 +84,8 @@ impl Segment {
         // Decode first: that rejects almost every wrong offset and is cheaper than the checksum.
         let pair =
             record::decode(&body).filter(|it| record::is_valid_for(&body, it, main, tombstone))?;
-        let location = Location { segment: self, offset: at as u32, revision, tombstone, length };
+        let location =
+            SegmentLocation { segment: self, offset: at as u32, revision, tombstone, length };
         (*head == record_header(&location, &body)).then_some((location, pair))
     }
 }

@@ -1,6 +1,8 @@
 //! Scrubbing: verifies a whole segment to detect corruption early.
 
-use super::{FOOTER_BYTES, HEADER_BYTES, Location, RECORD_HEADER_BYTES, TOMBSTONE, record_header};
+use super::{
+    FOOTER_BYTES, HEADER_BYTES, RECORD_HEADER_BYTES, SegmentLocation, TOMBSTONE, record_header,
+};
 use crate::file_error::CheckpointError;
 use crate::history::segments::ListedSegment;
 use crate::revision::Revision;
@@ -46,7 +48,7 @@ impl ListedSegment {
             let main = stored[8..].first_chunk().map_or(0, |main| i64::from_le_bytes(*main));
             let sub = stored[16..].first_chunk().map_or(0, |sub| u32::from_le_bytes(*sub));
             let (revision, tombstone) = (Revision { main, sub }, word & TOMBSTONE != 0);
-            let location = Location { segment, offset, revision, tombstone, length };
+            let location = SegmentLocation { segment, offset, revision, tombstone, length };
             if stored[..RECORD_HEADER_BYTES]
                 != record_header(&location, &stored[RECORD_HEADER_BYTES..])
             {

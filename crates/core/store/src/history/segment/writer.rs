@@ -7,8 +7,8 @@ use std::sync::Arc;
 use quoin_vfs::FileSystem;
 
 use super::{
-    FOOTER_BYTES, HEADER_BYTES, Location, RECORD_HEADER_BYTES, Segment, encode_footer, header,
-    path, record_header,
+    FOOTER_BYTES, HEADER_BYTES, RECORD_HEADER_BYTES, Segment, SegmentLocation, encode_footer,
+    header, path, record_header,
 };
 use crate::file_error::CheckpointError;
 use crate::history::segments::ListedSegment;
@@ -38,7 +38,7 @@ pub(crate) struct SegmentWriter {
 impl SegmentWriter {
     /// Creates segment `number` in `dir`. Overwrites any existing file with that name, which is
     /// safe because no checkpoint references it.
-    pub(crate) fn begin(
+    pub(crate) fn create(
         fs: &dyn FileSystem,
         dir: &Path,
         number: u64,
@@ -65,15 +65,17 @@ impl SegmentWriter {
         &mut self,
         record: &Record,
         pace: &mut dyn FnMut(usize),
-    ) -> Result<Location<'_>, CheckpointError> {
+    ) -> Result<SegmentLocation<'_>, CheckpointError> {
         let &Record { revision, tombstone, ref bytes } = record;
         let offset = u32::try_from(self.written + self.buffer.len() as u64).ok();
-        let length =
-            u32::try_from(bytes.len()).ok().filter(|length| Location::is_valid_length(*length));
+        let length = u32::try_from(bytes.len())
+            .ok()
+            .filter(|length| SegmentLocation::is_valid_length(*length));
         let (Some(offset), Some(length)) = (offset, length) else {
             return Err(self.failed(io::ErrorKind::FileTooLarge.into()));
         };
-        let location = Location { segment: &self.segment, offset, revision, tombstone, length };
+        let location =
+            SegmentLocation { segment: &self.segment, offset, revision, tombstone, length };
         let head = record_header(&location, bytes);
         self.buffer.reserve(RECORD_HEADER_BYTES + bytes.len());
         self.buffer.extend_from_slice(&head);
@@ -82,7 +84,7 @@ impl SegmentWriter {
         if self.buffer.len() >= BLOCK_BYTES {
             self.flush(pace)?;
         }
-        Ok(Location { segment: &self.segment, offset, revision, tombstone, length })
+        Ok(SegmentLocation { segment: &self.segment, offset, revision, tombstone, length })
     }
 
     /// Writes the footer and syncs the file. Does not sync the directory, so the file name is not

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quoin_bbolt::{BoltError, Db, Layout, Row, WriteError};
+use quoin_bbolt::{BboltError, BucketRow, Db, Layout, WriteError};
 use quoin_raft::{Index, Term};
 use quoin_store::{DbExport, View};
 use quoin_vfs::{FileSystem, Lock};
@@ -43,7 +43,7 @@ pub(super) enum Database {
 
 /// Returns the consistent index of an etcd database, or 0 if it has none.
 pub(super) fn index(fs: &dyn FileSystem, path: &Path) -> Result<u64, String> {
-    let read = || -> Result<Option<Bytes>, BoltError> {
+    let read = || -> Result<Option<Bytes>, BboltError> {
         let db = Db::open(fs, path)?;
         let meta = db.bucket(META.as_bytes())?;
         meta.map_or(Ok(None), |meta| meta.get(CONSISTENT_INDEX.as_bytes()))
@@ -117,9 +117,9 @@ fn rows<'a>(
     db: &'a Db,
     names: &'a [String],
     cluster: &'a NewCluster,
-) -> impl Iterator<Item = Result<Row<String>, DatabaseError>> + 'a {
+) -> impl Iterator<Item = Result<BucketRow<String>, DatabaseError>> + 'a {
     names.iter().flat_map(
-        move |name| -> Box<dyn Iterator<Item = Result<Row<String>, DatabaseError>> + 'a> {
+        move |name| -> Box<dyn Iterator<Item = Result<BucketRow<String>, DatabaseError>> + 'a> {
             match name.as_str() {
                 MEMBERS => Box::new(std::iter::once(Ok(member_row(cluster)))),
                 CLUSTER | MEMBERS_REMOVED => Box::new(std::iter::empty()),
@@ -133,27 +133,30 @@ fn rows<'a>(
     )
 }
 
-fn meta(db: &Db, cluster: &NewCluster) -> Result<Vec<Row<String>>, DatabaseError> {
+fn meta(db: &Db, cluster: &NewCluster) -> Result<Vec<BucketRow<String>>, DatabaseError> {
     let mut rows = BTreeMap::new();
     for row in bucket_rows(db, META) {
-        let Row { key, value, .. } = row?;
+        let BucketRow { key, value, .. } = row?;
         rows.insert(key, value);
     }
     if let Some(value) = rows.get_mut(CONF_STATE.as_bytes()) {
         *value = Bytes::from(conf_state(cluster));
     }
-    Ok(rows.into_iter().map(|(key, value)| Row { bucket: META.to_owned(), key, value }).collect())
+    Ok(rows
+        .into_iter()
+        .map(|(key, value)| BucketRow { bucket: META.to_owned(), key, value })
+        .collect())
 }
 
 fn conf_state(cluster: &NewCluster) -> String {
     format!("{{\"voters\":[{}],\"auto_leave\":false}}", cluster.node)
 }
 
-fn member_row(cluster: &NewCluster) -> Row<String> {
+fn member_row(cluster: &NewCluster) -> BucketRow<String> {
     let member = cluster.member();
     row(MEMBERS, &format!("{:x}", member.id), Bytes::from(member.to_json(None)))
 }
 
-fn row(bucket: &str, key: &str, value: Bytes) -> Row<String> {
-    Row { bucket: bucket.to_owned(), key: Bytes::copy_from_slice(key.as_bytes()), value }
+fn row(bucket: &str, key: &str, value: Bytes) -> BucketRow<String> {
+    BucketRow { bucket: bucket.to_owned(), key: Bytes::copy_from_slice(key.as_bytes()), value }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest, Request, RequestHeader};
-use quoin_bbolt::{Db, Layout, Row, WriteError};
+use quoin_bbolt::{BucketRow, Db, Layout, WriteError};
 use quoin_cli::flags;
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{DbImport, EntryData, Member, Store};
@@ -126,7 +126,7 @@ fn database() -> Vec<u8> {
     let rows = || {
         rows.iter().map(|(bucket, key, value)| {
             let key = Bytes::copy_from_slice(key.as_bytes());
-            Ok(Row { bucket, key, value: value.clone().into() })
+            Ok(BucketRow { bucket, key, value: value.clone().into() })
         })
     };
     let layout = Layout::of::<_, WriteError>(&names, rows()).unwrap();
