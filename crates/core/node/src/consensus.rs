@@ -2,7 +2,7 @@
 //! WAL, the peers and the apply phase.
 
 use quoin_raft::{Body, Entry, Message, NodeId, ProgressState, RaftSnapshot, Ready, SnapshotMeta};
-use quoin_store::{Checkpoint, ConfState};
+use quoin_store::{Checkpoint, StoredConfState};
 
 use crate::node::Node;
 use crate::received_snapshots::received_id;
@@ -127,7 +127,7 @@ impl<C: ClientWaiters> Node<C> {
     pub(crate) fn checkpoint_at(&mut self, meta: &SnapshotMeta) -> Checkpoint {
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
         let (voters, learners) = (ids(&meta.conf.voters), ids(&meta.conf.learners));
-        self.store.checkpoint(ConfState { voters, learners })
+        self.store.checkpoint(StoredConfState { voters, learners })
     }
 
     /// Replaces the store with a snapshot received from the leader.

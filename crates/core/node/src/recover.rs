@@ -200,7 +200,7 @@ fn check_refilled_log(
     rebuild: Option<&Rebuild>,
 ) -> Result<(), RecoverError> {
     let Some(rebuild) = rebuild else { return Ok(()) };
-    let term = quoin_wal::remains(fs, &dir.wal()).term;
+    let term = quoin_wal::summarize_corrupt_log(fs, &dir.wal()).term;
     if Term::ZERO < term && term <= rebuild.term {
         let reason = "the log of this rebuild was replaced by an older one".to_owned();
         return Err(RecoverError::MarkedCorrupt { path: dir.wal(), reason });

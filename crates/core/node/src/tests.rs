@@ -255,7 +255,7 @@ fn member_with_missing_wal_does_not_bootstrap_again() {
     let mut store = Store::new();
     let empty = Bytes::new();
     store.apply(1, 1, EntryData::Normal(&empty)).expect("an empty entry is valid");
-    let checkpoint = store.checkpoint(quoin_store::ConfState::default());
+    let checkpoint = store.checkpoint(quoin_store::StoredConfState::default());
     checkpoint.write(fs.as_ref(), &dir.store()).expect("in-memory writes succeed");
     assert!(matches!(start(&fs, &dir), Err(RecoverError::NoLog { .. })));
 }

@@ -20,7 +20,7 @@ use crate::lease::LeaseChange;
 use crate::membership::{ClusterVersion, Downgrade, MembershipChange};
 use crate::pending::{ApplyOutput, PendingReply, SimpleResult};
 use crate::request::{
-    Envelope, Request, is_supported_by, may_read_values, read, read_cluster_request,
+    EntryRequest, Envelope, is_supported_by, may_read_values, read, read_cluster_request,
 };
 use crate::state_hash::STATE_POINT_INTERVAL;
 use crate::store::{Applied, COLLECT_PER_ENTRY, EntryData, Fatal, Store};
@@ -78,18 +78,22 @@ impl Store {
         let needs_response = is_awaited(request_id);
         // Compute these first, because executing the request consumes it.
         let (kind, lease_change) = (kind(&request), lease_change(&request));
-        let is_v2 = matches!(request, Request::V2(_));
+        let is_v2 = matches!(request, EntryRequest::V2(_));
         if self.auth.is_enabled() {
             self.note_lease_work(&user, &request);
         }
         let result = match request {
-            Request::ClusterVersion(_) | Request::MemberAttributes(_) | Request::Downgrade(_) => {
+            EntryRequest::ClusterVersion(_)
+            | EntryRequest::MemberAttributes(_)
+            | EntryRequest::Downgrade(_) => {
                 change_cluster(&mut self.cluster, index, request)?;
                 Ok(ApplyOutput::Nothing)
             }
-            Request::V2(request) => Ok(ApplyOutput::V2(Box::new(self.cluster.apply_v2(&request)))),
-            Request::Nothing => Ok(ApplyOutput::Nothing),
-            Request::Auth(request) => self.run_auth(index, &user, request),
+            EntryRequest::V2(request) => {
+                Ok(ApplyOutput::V2(Box::new(self.cluster.apply_v2(&request))))
+            }
+            EntryRequest::Nothing => Ok(ApplyOutput::Nothing),
+            EntryRequest::Auth(request) => self.run_auth(index, &user, request),
             // Check alarms before permissions, as etcd does. The order determines the error when
             // both checks fail.
             request => {
@@ -159,7 +163,7 @@ impl Store {
         match entry {
             EntryData::Normal(entry) if entry.is_empty() => true,
             EntryData::Normal(entry) => match read(entry).map(|it| it.request) {
-                Ok(Request::ClusterVersion(request)) => {
+                Ok(EntryRequest::ClusterVersion(request)) => {
                     request.ver.parse::<ClusterVersion>().is_ok()
                 }
                 Ok(_) => true,
@@ -181,9 +185,9 @@ impl Store {
         let Envelope { id, user, request } = read(entry).ok()?;
         // If the user is not authorized, apply rejects the request without reading any value.
         self.authorize(&user, &request).ok()?;
-        let readable = if let Request::Put(put) = &request {
+        let readable = if let EntryRequest::Put(put) = &request {
             self.kv.reader().check_put_readable(put)
-        } else if let Request::Txn(txn) = &request {
+        } else if let EntryRequest::Txn(txn) = &request {
             self.kv.reader().check_txn_readable(txn)
         } else {
             Ok(())
@@ -201,36 +205,36 @@ impl Store {
 
     /// Adds the cost of authorizing a request to the replay work: for a non-root user,
     /// authorization scans all keys attached to the request's lease.
-    fn note_lease_work(&mut self, user: &RequestUser, request: &Request) {
+    fn note_lease_work(&mut self, user: &RequestUser, request: &EntryRequest) {
         if PermissionChecker::new(&self.auth, &self.leases, user).check_root().is_ok() {
             return;
         }
         let keys = |id| self.leases.get(id).map_or(0, |lease| lease.key_count() as u64);
-        if let Request::Put(put) = request {
+        if let EntryRequest::Put(put) = request {
             self.kv.work += keys(put.lease);
-        } else if let Request::Txn(txn) = request {
+        } else if let EntryRequest::Txn(txn) = request {
             self.kv.work += largest_lease(txn, &keys);
         }
     }
 
     /// Rejects a request that an active `CORRUPT` or `NOSPACE` alarm forbids.
-    fn check_alarms(&self, request: &Request) -> Result<(), Error> {
+    fn check_alarms(&self, request: &EntryRequest) -> Result<(), Error> {
         let corrupt = self.alarms.corrupt();
         let (reads_or_writes, grows) = match request {
-            Request::Put(_) | Request::LeaseGrant(_) => (true, true),
-            Request::Txn(txn) => (true, puts(txn)),
-            Request::Range(_)
-            | Request::DeleteRange(_)
-            | Request::Compaction(_)
-            | Request::LeaseRevoke(_) => (true, false),
-            Request::LeaseCheckpoint(_)
-            | Request::Alarm(_)
-            | Request::Auth(_)
-            | Request::Nothing
-            | Request::ClusterVersion(_)
-            | Request::MemberAttributes(_)
-            | Request::Downgrade(_)
-            | Request::V2(_) => (false, false),
+            EntryRequest::Put(_) | EntryRequest::LeaseGrant(_) => (true, true),
+            EntryRequest::Txn(txn) => (true, puts(txn)),
+            EntryRequest::Range(_)
+            | EntryRequest::DeleteRange(_)
+            | EntryRequest::Compaction(_)
+            | EntryRequest::LeaseRevoke(_) => (true, false),
+            EntryRequest::LeaseCheckpoint(_)
+            | EntryRequest::Alarm(_)
+            | EntryRequest::Auth(_)
+            | EntryRequest::Nothing
+            | EntryRequest::ClusterVersion(_)
+            | EntryRequest::MemberAttributes(_)
+            | EntryRequest::Downgrade(_)
+            | EntryRequest::V2(_) => (false, false),
         };
         // Check `CORRUPT` before `NOSPACE`, as etcd does. The order determines the error when both
         // alarms are active.
@@ -244,28 +248,28 @@ impl Store {
     }
 
     /// Rejects a request that `user` is not permitted to make.
-    fn authorize(&self, user: &RequestUser, request: &Request) -> Result<(), Error> {
+    fn authorize(&self, user: &RequestUser, request: &EntryRequest) -> Result<(), Error> {
         if !self.auth.is_enabled() {
             return Ok(());
         }
         let access = PermissionChecker::new(&self.auth, &self.leases, user);
         match request {
-            Request::Range(request) => access.check_range(request),
-            Request::Put(request) => access.check_put(request),
-            Request::DeleteRange(request) => access.check_delete(request),
-            Request::Txn(request) => access.check_txn(request),
-            Request::LeaseRevoke(request) => access.check_lease_id(request.id),
+            EntryRequest::Range(request) => access.check_range(request),
+            EntryRequest::Put(request) => access.check_put(request),
+            EntryRequest::DeleteRange(request) => access.check_delete(request),
+            EntryRequest::Txn(request) => access.check_txn(request),
+            EntryRequest::LeaseRevoke(request) => access.check_lease_id(request.id),
             // As in etcd, these requests are authorized before they are proposed.
-            Request::Compaction(_)
-            | Request::LeaseGrant(_)
-            | Request::LeaseCheckpoint(_)
-            | Request::Alarm(_)
-            | Request::ClusterVersion(_)
-            | Request::MemberAttributes(_)
-            | Request::Downgrade(_)
-            | Request::Nothing => Ok(()),
+            EntryRequest::Compaction(_)
+            | EntryRequest::LeaseGrant(_)
+            | EntryRequest::LeaseCheckpoint(_)
+            | EntryRequest::Alarm(_)
+            | EntryRequest::ClusterVersion(_)
+            | EntryRequest::MemberAttributes(_)
+            | EntryRequest::Downgrade(_)
+            | EntryRequest::Nothing => Ok(()),
             // The v2 API has its own users, and `run_auth` authorizes auth requests.
-            Request::V2(_) | Request::Auth(_) => Ok(()),
+            EntryRequest::V2(_) | EntryRequest::Auth(_) => Ok(()),
         }
     }
 
@@ -284,14 +288,14 @@ impl Store {
     }
 
     /// Executes a request. Saves the state needed for the response only if `needs_response` is set.
-    fn run(&mut self, request: Request, needs_response: bool) -> Result<ApplyOutput, KvError> {
+    fn run(&mut self, request: EntryRequest, needs_response: bool) -> Result<ApplyOutput, KvError> {
         let pending = match request {
-            Request::Range(request) => {
+            EntryRequest::Range(request) => {
                 let reader = self.kv.reader();
                 reader.check_range(&request)?;
                 if needs_response { reader.pending_range(&request) } else { PendingOp::Nothing }
             }
-            Request::Put(request) => {
+            EntryRequest::Put(request) => {
                 let mut write = WriteTxn::begin(&mut self.kv, &mut self.leases);
                 // Validate before the first change, because a rejected request must have no effect.
                 write.check_put(&request)?;
@@ -299,13 +303,13 @@ impl Store {
                 write.finish();
                 pending
             }
-            Request::DeleteRange(request) => {
+            EntryRequest::DeleteRange(request) => {
                 let mut write = WriteTxn::begin(&mut self.kv, &mut self.leases);
                 let pending = write.delete_range(&request, needs_response);
                 write.finish();
                 pending
             }
-            Request::Txn(request) => {
+            EntryRequest::Txn(request) => {
                 let mut write = WriteTxn::begin(&mut self.kv, &mut self.leases);
                 // Finish the write even on error, so that metrics count the comparisons of a
                 // rejected transaction.
@@ -338,9 +342,9 @@ impl Store {
     }
 
     /// Executes a compaction, lease or alarm request.
-    fn run_other(&mut self, request: Request) -> Result<ApplyOutput, KvError> {
+    fn run_other(&mut self, request: EntryRequest) -> Result<ApplyOutput, KvError> {
         let done = match request {
-            Request::Compaction(request) => {
+            EntryRequest::Compaction(request) => {
                 // Keep the view from before the compaction: lagging watchers and the compaction
                 // hash still need the compacted records.
                 let before = self.view();
@@ -349,11 +353,11 @@ impl Store {
                 self.compaction = Some(CompactionHash::new(before, request.revision));
                 SimpleResult::Compaction
             }
-            Request::LeaseGrant(request) => {
+            EntryRequest::LeaseGrant(request) => {
                 self.leases.grant(request.id, request.ttl)?;
                 SimpleResult::LeaseGrant { id: request.id, ttl_s: request.ttl }
             }
-            Request::LeaseRevoke(request) => {
+            EntryRequest::LeaseRevoke(request) => {
                 // Remove the lease first, so that its keys need not be detached one by one. All
                 // keys are deleted atomically, in one revision.
                 let keys = self.leases.revoke(request.id)?;
@@ -362,7 +366,7 @@ impl Store {
                 write.finish();
                 SimpleResult::LeaseRevoke
             }
-            Request::LeaseCheckpoint(request) => {
+            EntryRequest::LeaseCheckpoint(request) => {
                 // `checkpoint` skips leases that were revoked in the meantime, so that it cannot
                 // recreate them.
                 for checkpoint in request.checkpoints {
@@ -370,20 +374,20 @@ impl Store {
                 }
                 SimpleResult::LeaseCheckpoint
             }
-            Request::Alarm(request) => match self.run_alarm(request) {
+            EntryRequest::Alarm(request) => match self.run_alarm(request) {
                 Some(done) => done,
                 None => return Ok(ApplyOutput::Nothing),
             },
-            Request::Range(_)
-            | Request::Put(_)
-            | Request::DeleteRange(_)
-            | Request::Txn(_)
-            | Request::ClusterVersion(_)
-            | Request::MemberAttributes(_)
-            | Request::Downgrade(_)
-            | Request::Auth(_)
-            | Request::V2(_)
-            | Request::Nothing => return Ok(ApplyOutput::Nothing),
+            EntryRequest::Range(_)
+            | EntryRequest::Put(_)
+            | EntryRequest::DeleteRange(_)
+            | EntryRequest::Txn(_)
+            | EntryRequest::ClusterVersion(_)
+            | EntryRequest::MemberAttributes(_)
+            | EntryRequest::Downgrade(_)
+            | EntryRequest::Auth(_)
+            | EntryRequest::V2(_)
+            | EntryRequest::Nothing => return Ok(ApplyOutput::Nothing),
         };
         Ok(ApplyOutput::SimpleResult(self.kv.revision, done))
     }
@@ -435,85 +439,85 @@ impl Store {
 fn change_cluster(
     cluster: &mut ClusterMetadata,
     index: u64,
-    request: Request,
+    request: EntryRequest,
 ) -> Result<(), Fatal> {
     match request {
-        Request::ClusterVersion(request) => {
+        EntryRequest::ClusterVersion(request) => {
             let version = request.ver.parse().map_err(|()| {
                 let what = format!("cluster version {:?}", request.ver);
                 Fatal::Unsupported { index, what }
             })?;
             cluster.set_version(version);
         }
-        Request::MemberAttributes(request) => {
+        EntryRequest::MemberAttributes(request) => {
             let attributes = request.member_attributes.unwrap_or_default();
             let (name, urls) = (attributes.name, attributes.client_urls);
             cluster.set_attributes(request.member_id, name, urls);
         }
-        Request::Downgrade(request) => {
+        EntryRequest::Downgrade(request) => {
             // A request that cancels a downgrade still carries the old target version.
             let target_version = request.enabled.then_some(request.ver);
             cluster.set_downgrade(Downgrade { target_version });
         }
         // Discard the result: it matters only to the client.
-        Request::V2(request) => drop(cluster.apply_v2(&request)),
-        Request::Nothing
-        | Request::Range(_)
-        | Request::Put(_)
-        | Request::DeleteRange(_)
-        | Request::Txn(_)
-        | Request::Compaction(_)
-        | Request::LeaseGrant(_)
-        | Request::LeaseRevoke(_)
-        | Request::LeaseCheckpoint(_)
-        | Request::Alarm(_)
-        | Request::Auth(_) => {}
+        EntryRequest::V2(request) => drop(cluster.apply_v2(&request)),
+        EntryRequest::Nothing
+        | EntryRequest::Range(_)
+        | EntryRequest::Put(_)
+        | EntryRequest::DeleteRange(_)
+        | EntryRequest::Txn(_)
+        | EntryRequest::Compaction(_)
+        | EntryRequest::LeaseGrant(_)
+        | EntryRequest::LeaseRevoke(_)
+        | EntryRequest::LeaseCheckpoint(_)
+        | EntryRequest::Alarm(_)
+        | EntryRequest::Auth(_) => {}
     }
     Ok(())
 }
 
 /// Returns the request's kind for metrics, or `None` if it is not counted.
-fn kind(request: &Request) -> Option<RequestKind> {
+fn kind(request: &EntryRequest) -> Option<RequestKind> {
     Some(match request {
-        Request::ClusterVersion(_) => RequestKind::ClusterVersionSet,
-        Request::MemberAttributes(_) => RequestKind::ClusterMemberAttrSet,
-        Request::Downgrade(_) => RequestKind::DowngradeInfoSet,
-        Request::Nothing | Request::Auth(_) | Request::V2(_) => return None,
-        Request::Range(_) => RequestKind::Range,
-        Request::Put(_) => RequestKind::Put,
-        Request::DeleteRange(_) => RequestKind::DeleteRange,
-        Request::Txn(_) => RequestKind::Txn,
-        Request::Compaction(_) => RequestKind::Compaction,
-        Request::LeaseGrant(_) => RequestKind::LeaseGrant,
-        Request::LeaseRevoke(_) => RequestKind::LeaseRevoke,
-        Request::LeaseCheckpoint(_) => RequestKind::LeaseCheckpoint,
-        Request::Alarm(_) => RequestKind::Alarm,
+        EntryRequest::ClusterVersion(_) => RequestKind::ClusterVersionSet,
+        EntryRequest::MemberAttributes(_) => RequestKind::ClusterMemberAttrSet,
+        EntryRequest::Downgrade(_) => RequestKind::DowngradeInfoSet,
+        EntryRequest::Nothing | EntryRequest::Auth(_) | EntryRequest::V2(_) => return None,
+        EntryRequest::Range(_) => RequestKind::Range,
+        EntryRequest::Put(_) => RequestKind::Put,
+        EntryRequest::DeleteRange(_) => RequestKind::DeleteRange,
+        EntryRequest::Txn(_) => RequestKind::Txn,
+        EntryRequest::Compaction(_) => RequestKind::Compaction,
+        EntryRequest::LeaseGrant(_) => RequestKind::LeaseGrant,
+        EntryRequest::LeaseRevoke(_) => RequestKind::LeaseRevoke,
+        EntryRequest::LeaseCheckpoint(_) => RequestKind::LeaseCheckpoint,
+        EntryRequest::Alarm(_) => RequestKind::Alarm,
     })
 }
 
 /// Returns the change that the request makes to the lease table if it succeeds.
-fn lease_change(request: &Request) -> Option<LeaseChange> {
+fn lease_change(request: &EntryRequest) -> Option<LeaseChange> {
     match request {
-        Request::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
+        EntryRequest::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
             Some(LeaseChange::Granted { id: *id, ttl_s: *ttl })
         }
-        Request::LeaseRevoke(LeaseRevokeRequest { id }) => Some(LeaseChange::Revoked(*id)),
-        Request::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }) => {
+        EntryRequest::LeaseRevoke(LeaseRevokeRequest { id }) => Some(LeaseChange::Revoked(*id)),
+        EntryRequest::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }) => {
             let remaining = checkpoints.iter().map(|it| (it.id, it.remaining_ttl));
             Some(LeaseChange::Checkpointed(remaining.collect()))
         }
-        Request::ClusterVersion(_)
-        | Request::MemberAttributes(_)
-        | Request::Downgrade(_)
-        | Request::Nothing
-        | Request::Range(_)
-        | Request::Put(_)
-        | Request::DeleteRange(_)
-        | Request::Txn(_)
-        | Request::Compaction(_)
-        | Request::Alarm(_)
-        | Request::Auth(_)
-        | Request::V2(_) => None,
+        EntryRequest::ClusterVersion(_)
+        | EntryRequest::MemberAttributes(_)
+        | EntryRequest::Downgrade(_)
+        | EntryRequest::Nothing
+        | EntryRequest::Range(_)
+        | EntryRequest::Put(_)
+        | EntryRequest::DeleteRange(_)
+        | EntryRequest::Txn(_)
+        | EntryRequest::Compaction(_)
+        | EntryRequest::Alarm(_)
+        | EntryRequest::Auth(_)
+        | EntryRequest::V2(_) => None,
     }
 }
 

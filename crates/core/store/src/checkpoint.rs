@@ -81,7 +81,7 @@ use std::sync::Arc;
 use quoin_vfs::FileSystem;
 
 use crate::file_error::CheckpointError;
-use crate::membership::ConfState;
+use crate::membership::StoredConfState;
 use crate::store::Store;
 use crate::view::View;
 
@@ -111,7 +111,7 @@ pub use state::Checkpoint;
 impl Store {
     /// Captures the current state for writing as a checkpoint. `conf` must be Raft's configuration
     /// at the last applied entry.
-    pub fn checkpoint(&mut self, conf: ConfState) -> Checkpoint {
+    pub fn checkpoint(&mut self, conf: StoredConfState) -> Checkpoint {
         // Seal before taking the view: sealing evicts cached records, and an earlier view would pin
         // them until the checkpoint is written.
         let segments = self.kv.history.seal();
@@ -148,7 +148,7 @@ impl Checkpoint {
         &self.view
     }
 
-    pub(crate) fn conf(&self) -> &ConfState {
+    pub(crate) fn conf(&self) -> &StoredConfState {
         &self.conf
     }
 

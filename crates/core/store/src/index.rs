@@ -10,7 +10,7 @@
 
 use crate::revision::Revision;
 use crate::state_hash::KeySums;
-use crate::tree::{Builder, Entry, Slot, Tree};
+use crate::tree::{Builder, Slot, Tree, TreeValue};
 
 mod past;
 mod states;
@@ -52,7 +52,7 @@ pub(crate) struct KeyState {
     past: PastChanges,
 }
 
-impl Entry for KeyState {
+impl TreeValue for KeyState {
     type Column = PackedStates;
 
     fn is_live(&self) -> bool {

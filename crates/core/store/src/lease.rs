@@ -10,7 +10,7 @@
 use quoin_api::error::Error;
 
 use crate::state_hash::lease_hash;
-use crate::tree::{Entry, Tree};
+use crate::tree::{Tree, TreeValue};
 
 /// Maximum TTL of a lease, in seconds.
 pub const MAX_LEASE_TTL_S: i64 = 9_000_000_000;
@@ -31,7 +31,7 @@ struct LeaseEntry {
     keys: Tree<()>,
 }
 
-impl Entry for LeaseEntry {
+impl TreeValue for LeaseEntry {
     type Column = Vec<Self>;
 
     fn is_live(&self) -> bool {

@@ -73,8 +73,8 @@ pub use file_error::CheckpointError;
 pub use kv::{RangeRead, ReadBudget, SelectedRange};
 pub use lease::{Lease, LeaseChange, MAX_LEASE_TTL_S};
 pub use membership::{
-    ClusterVersion, ConfState, DEFAULT_MAX_LEARNERS, Downgrade, MalformedConfChange, Member,
-    Membership, cluster_id, member_id,
+    ClusterVersion, DEFAULT_MAX_LEARNERS, Downgrade, MalformedConfChange, Member, Membership,
+    StoredConfState, cluster_id, member_id,
 };
 pub use pending::{Effect, EntryReply, PendingReply};
 pub use revision::Revision;
@@ -86,5 +86,5 @@ pub use v2::{
     V2Row, V2Stats, V2Store, V2View, V2Watch, V2WatchHub, V2WatchOptions, V2WatcherId,
     push_json_string,
 };
-pub use view::{CompactionHash, Event, HashKv, Usage, View};
+pub use view::{CompactionHash, HashKv, HistoryEvent, RangeUsage, View};
 pub use watch::{WatchHub, WatchLimits, WatchOptions, WatchStats, WatchStreamId};

@@ -68,7 +68,7 @@ pub struct Membership {
 
 /// Raft's voters and learners as of a checkpoint's last applied entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConfState {
+pub struct StoredConfState {
     /// IDs of the voters.
     pub voters: Vec<u64>,
     /// IDs of the learners.
@@ -116,12 +116,12 @@ impl Membership {
     }
 
     /// Returns the voter and learner IDs.
-    pub(crate) fn conf(&self) -> ConfState {
+    pub(crate) fn conf(&self) -> StoredConfState {
         let ids = |learners: bool| {
             let members = self.members().filter(move |member| member.is_learner == learners);
             members.map(|member| member.id).collect()
         };
-        ConfState { voters: ids(false), learners: ids(true) }
+        StoredConfState { voters: ids(false), learners: ids(true) }
     }
 
     /// Returns the cluster version, or `None` if it has not been decided yet.

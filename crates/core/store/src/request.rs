@@ -25,7 +25,7 @@ mod fast_decode;
 pub(crate) use fast_decode::may_read_values;
 
 /// The decoded request of a log entry.
-pub(crate) enum Request {
+pub(crate) enum EntryRequest {
     ClusterVersion(ClusterVersionSetRequest),
     MemberAttributes(ClusterMemberAttrSetRequest),
     Downgrade(DowngradeInfoSetRequest),
@@ -53,7 +53,7 @@ pub(crate) enum EntryDecodeError {
 pub(crate) struct Envelope {
     pub(crate) id: u64,
     pub(crate) user: RequestUser,
-    pub(crate) request: Request,
+    pub(crate) request: EntryRequest,
 }
 
 /// Decodes a non-empty entry, trying the fast path first.
@@ -75,7 +75,9 @@ fn read_any(entry: &Bytes) -> Result<Envelope, EntryDecodeError> {
 
 /// Decodes a non-empty entry if it affects the membership or the v2 store. Returns `None` for all
 /// other entries.
-pub(crate) fn read_cluster_request(entry: &Bytes) -> Result<Option<Request>, EntryDecodeError> {
+pub(crate) fn read_cluster_request(
+    entry: &Bytes,
+) -> Result<Option<EntryRequest>, EntryDecodeError> {
     let affects_cluster = InternalRaftRequest::decode(entry.clone()).map(|envelope| {
         envelope.v2.is_some()
             || envelope.cluster_version_set.is_some()
@@ -103,12 +105,12 @@ pub(crate) fn is_supported_by(entry: &Bytes, version: ClusterVersion) -> bool {
         return false;
     }
     match read(entry).map(|it| it.request) {
-        Ok(Request::ClusterVersion(request)) => {
+        Ok(EntryRequest::ClusterVersion(request)) => {
             request.ver.parse().is_ok_and(|wanted: ClusterVersion| wanted <= version)
         }
-        Ok(Request::V2(_)) => !since(6),
+        Ok(EntryRequest::V2(_)) => !since(6),
         // etcd before 3.5 ignores the hashed password and would give the user an empty one.
-        Ok(Request::Auth(request)) => since(5) || !request.has_hashed_password(),
+        Ok(EntryRequest::Auth(request)) => since(5) || !request.has_hashed_password(),
         Ok(_) => true,
         Err(_) => false,
     }
@@ -136,33 +138,33 @@ fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, EntryDecodeE
     let id = if envelope.id != 0 { envelope.id } else { id };
     let user = RequestUser { name: username, auth_revision };
     let request = if let Some(request) = envelope.cluster_version_set {
-        Request::ClusterVersion(request)
+        EntryRequest::ClusterVersion(request)
     } else if let Some(request) = envelope.cluster_member_attr_set {
-        Request::MemberAttributes(request)
+        EntryRequest::MemberAttributes(request)
     } else if let Some(request) = envelope.downgrade_info_set {
-        Request::Downgrade(request)
+        EntryRequest::Downgrade(request)
     } else if envelope.downgrade_version_test.is_some() {
-        Request::Nothing
+        EntryRequest::Nothing
     } else if let Some(request) = envelope.range {
-        Request::Range(request)
+        EntryRequest::Range(request)
     } else if let Some(request) = envelope.put {
-        Request::Put(request)
+        EntryRequest::Put(request)
     } else if let Some(request) = envelope.delete_range {
-        Request::DeleteRange(request)
+        EntryRequest::DeleteRange(request)
     } else if let Some(request) = envelope.txn {
-        Request::Txn(request)
+        EntryRequest::Txn(request)
     } else if let Some(request) = envelope.compaction {
-        Request::Compaction(request)
+        EntryRequest::Compaction(request)
     } else if let Some(request) = envelope.lease_grant {
-        Request::LeaseGrant(request)
+        EntryRequest::LeaseGrant(request)
     } else if let Some(request) = envelope.lease_revoke {
-        Request::LeaseRevoke(request)
+        EntryRequest::LeaseRevoke(request)
     } else if let Some(request) = envelope.lease_checkpoint {
-        Request::LeaseCheckpoint(request)
+        EntryRequest::LeaseCheckpoint(request)
     } else if let Some(request) = envelope.alarm {
-        Request::Alarm(request)
+        EntryRequest::Alarm(request)
     } else if let Some(request) = AuthOperation::of(envelope) {
-        Request::Auth(request)
+        EntryRequest::Auth(request)
     } else {
         // Skipping an unknown request is not safe: members that support it would apply it, and this
         // member would diverge.
@@ -181,7 +183,7 @@ fn read_v2(request: V2Request) -> Result<Envelope, EntryDecodeError> {
     let is_condition =
         request.prev_exist.is_some() || request.prev_index > 0 || !request.prev_value.is_empty();
     if request.method != "PUT" || is_condition {
-        return Ok(of(Request::V2(request)));
+        return Ok(of(EntryRequest::V2(request)));
     }
     let path = String::from_utf8_lossy(&request.path);
     let refused = || EntryDecodeError::Unsupported(format!("v2 {} {path}", request.method));
@@ -190,13 +192,13 @@ fn read_v2(request: V2Request) -> Result<Envelope, EntryDecodeError> {
         // either agree on it or stop.
         let ver = String::from_utf8(request.val.to_vec()).map_err(|_| refused())?;
         let version = ClusterVersionSetRequest { ver };
-        return Ok(of(Request::ClusterVersion(version)));
+        return Ok(of(EntryRequest::ClusterVersion(version)));
     }
     let Some(member_id) = member_of_attributes_path(&path) else {
-        return Ok(of(Request::V2(request)));
+        return Ok(of(EntryRequest::V2(request)));
     };
     let (name, client_urls) = read_attributes(&request.val).ok_or_else(refused)?;
     let member_attributes = Some(Attributes { name, client_urls });
     let attributes = ClusterMemberAttrSetRequest { member_id, member_attributes };
-    Ok(of(Request::MemberAttributes(attributes)))
+    Ok(of(EntryRequest::MemberAttributes(attributes)))
 }

@@ -103,8 +103,8 @@ impl Tally {
     }
 
     /// Adds the reads, puts and deletes of one request.
-    pub(crate) fn note_operations(&mut self, operations: Operations) {
-        let Operations { ranges, puts, put_bytes, deletes } = operations;
+    pub(crate) fn note_operations(&mut self, operations: OperationCounts) {
+        let OperationCounts { ranges, puts, put_bytes, deletes } = operations;
         self.ranges += ranges;
         self.puts += puts;
         self.put_bytes += put_bytes;
@@ -116,7 +116,7 @@ impl Tally {
 
 /// The operation counts of one request.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Operations {
+pub(crate) struct OperationCounts {
     pub(crate) ranges: u64,
     pub(crate) puts: u64,
     pub(crate) put_bytes: u64,
@@ -137,10 +137,10 @@ mod tests {
     #[test]
     fn single_operation_is_not_counted_as_a_txn() {
         let mut tally = Tally::default();
-        let put = Operations { puts: 1, put_bytes: 7, ..Operations::default() };
+        let put = OperationCounts { puts: 1, put_bytes: 7, ..OperationCounts::default() };
         tally.note_operations(put);
         assert_eq!((tally.puts, tally.put_bytes, tally.txns), (1, 7, 0));
-        tally.note_operations(Operations { ranges: 1, ..put });
+        tally.note_operations(OperationCounts { ranges: 1, ..put });
         assert_eq!((tally.puts, tally.ranges, tally.txns), (2, 1, 1));
     }
 }

@@ -22,28 +22,28 @@ mod packed;
 mod tests;
 
 pub(crate) use builder::Builder;
-pub(crate) use column::{Column, Entry};
+pub(crate) use column::{Column, TreeValue};
 pub(crate) use cursor::Cursor;
 pub(crate) use node::Slot;
-use node::{Count, Node};
+use node::{KeyCounts, TreeNode};
 
 /// A copy-on-write ordered map. Cloning is cheap, and later writes to either copy do not affect the
 /// other.
 #[derive(Clone)]
-pub(crate) struct Tree<V: Entry> {
-    root: Option<Arc<Node<V>>>,
+pub(crate) struct Tree<V: TreeValue> {
+    root: Option<Arc<TreeNode<V>>>,
 }
 
-impl<V: Entry> Default for Tree<V> {
+impl<V: TreeValue> Default for Tree<V> {
     fn default() -> Self {
         Self { root: None }
     }
 }
 
-impl<V: Entry> Tree<V> {
+impl<V: TreeValue> Tree<V> {
     /// Returns the total and live key counts.
-    pub(crate) fn count(&self) -> Count {
-        self.root.as_ref().map_or_else(Count::default, |root| root.count())
+    pub(crate) fn count(&self) -> KeyCounts {
+        self.root.as_ref().map_or_else(KeyCounts::default, |root| root.count())
     }
 
     /// Returns a copy of the value for `key`, if present.
@@ -69,11 +69,11 @@ impl<V: Entry> Tree<V> {
         key: &[u8],
         edit: impl FnOnce(&mut V::Column, usize) -> R,
     ) -> R {
-        let root = self.root.get_or_insert_with(|| Arc::new(Node::empty()));
+        let root = self.root.get_or_insert_with(|| Arc::new(TreeNode::empty()));
         let (result, split) = Arc::make_mut(root).edit(key, edit);
         if let Some(split) = split {
             let left = root.clone();
-            *root = Arc::new(Node::new_root(left, split));
+            *root = Arc::new(TreeNode::new_root(left, split));
         }
         result
     }
@@ -96,9 +96,9 @@ impl<V: Entry> Tree<V> {
     }
 
     /// Counts the keys in `from..end`. An `end` of `None` means unbounded.
-    pub(crate) fn count_range(&self, from: &[u8], end: Option<&[u8]>) -> Count {
+    pub(crate) fn count_range(&self, from: &[u8], end: Option<&[u8]>) -> KeyCounts {
         if end.is_some_and(|end| end <= from) {
-            return Count::default();
+            return KeyCounts::default();
         }
         // Two descents suffice for any range size, which makes the exact `count` of a limited range
         // cheap.
@@ -107,8 +107,8 @@ impl<V: Entry> Tree<V> {
     }
 
     /// Counts the keys that are less than `key`.
-    pub(crate) fn rank(&self, key: &[u8]) -> Count {
-        self.root.as_ref().map_or_else(Count::default, |root| root.rank(key))
+    pub(crate) fn rank(&self, key: &[u8]) -> KeyCounts {
+        self.root.as_ref().map_or_else(KeyCounts::default, |root| root.rank(key))
     }
 
     /// Iterates over the keys in `from..end` in ascending order.

@@ -30,7 +30,7 @@ mod usage;
 
 pub use hash::{CompactionHash, HashKv};
 pub(crate) use kept::KeptRevisions;
-pub use usage::Usage;
+pub use usage::RangeUsage;
 
 /// An immutable view of the store after one log entry. Cloning copies only pointers.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ pub struct View {
 
 /// A put or deletion of a key, as read from the history.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Event {
+pub struct HistoryEvent {
     /// The revision of the change.
     pub revision: Revision,
     /// Whether the key was deleted.
@@ -203,7 +203,7 @@ impl View {
     pub fn events_from(
         &self,
         from: i64,
-    ) -> Result<impl Iterator<Item = Result<Event, Error>> + '_, Error> {
+    ) -> Result<impl Iterator<Item = Result<HistoryEvent, Error>> + '_, Error> {
         self.events_at(Revision::first_of(from))
     }
 
@@ -211,7 +211,7 @@ impl View {
     pub(crate) fn events_at(
         &self,
         from: Revision,
-    ) -> Result<impl Iterator<Item = Result<Event, Error>> + '_, Error> {
+    ) -> Result<impl Iterator<Item = Result<HistoryEvent, Error>> + '_, Error> {
         // All events at the compacted revision, including deletions, are still available, so a
         // watch may start exactly there.
         if from.main < self.compacted {
@@ -226,7 +226,7 @@ impl View {
             if record.tombstone {
                 pair.mod_revision = record.revision.main;
             }
-            Ok(Event { revision: record.revision, is_delete: record.tombstone, pair })
+            Ok(HistoryEvent { revision: record.revision, is_delete: record.tombstone, pair })
         }))
     }
 

@@ -59,10 +59,10 @@ use encoded::SharedBytes;
 use large::LargeRevision;
 use matcher::Matcher;
 use response::ResponseEncoder;
-use slots::Slots;
-use stream::Stream;
+use slots::Slab;
+use stream::WatchStreamState;
 pub use watcher::WatchStreamId;
-use watcher::Watcher;
+use watcher::WatcherState;
 
 /// Maximum number of views queued for dispatch. Only the newest view and those from just before a
 /// compaction are kept. Beyond this limit, synced watchers may be canceled as compacted.
@@ -165,10 +165,10 @@ pub struct WatchHub {
     /// Events up to this revision have been dispatched to all synced watchers.
     published: i64,
     /// The revision after `published`, while it is being dispatched over several slices.
-    large: Option<LargeRevision>,
+    large_revision: Option<LargeRevision>,
     synced: Matcher,
-    watchers: Slots<Watcher>,
-    streams: Slots<Stream>,
+    watchers: Slab<WatcherState>,
+    streams: Slab<WatchStreamState>,
     /// Total queued bytes that belong to a single stream.
     own_queued: usize,
     /// Total queued bytes that are shared between streams.
@@ -189,10 +189,10 @@ impl WatchHub {
             encoder: ResponseEncoder::new(options.cluster_id, options.member_id),
             views: VecDeque::new(),
             published: 0,
-            large: None,
+            large_revision: None,
             synced: Matcher::new(options.seed),
-            watchers: Slots::default(),
-            streams: Slots::default(),
+            watchers: Slab::default(),
+            streams: Slab::default(),
             own_queued: 0,
             shared: SharedBytes::default(),
             taken_events: 0,
@@ -323,7 +323,7 @@ impl WatchHub {
         self.views.back().expect("a hub with streams has a view")
     }
 
-    fn stream_mut(&mut self, id: WatchStreamId) -> &mut Stream {
+    fn stream_mut(&mut self, id: WatchStreamId) -> &mut WatchStreamState {
         &mut self.streams[id.0]
     }
 

@@ -41,7 +41,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::mvccpb::KeyValue;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_store::{
-    Checkpoint, ConfState, EntryData, EntryReply, Member, Store, check_delete, check_put,
+    Checkpoint, EntryData, EntryReply, Member, Store, StoredConfState, check_delete, check_put,
     check_range, check_txn,
 };
 use quoin_vfs::{FileSystem, MemFs};
@@ -229,7 +229,7 @@ impl Runner {
     fn reload(&mut self) -> String {
         let (fs, dir) = (MemFs::new(), Path::new("/store"));
         fs.create_dir_all(dir).unwrap();
-        self.store.checkpoint(ConfState::default()).write(&fs, dir).unwrap();
+        self.store.checkpoint(StoredConfState::default()).write(&fs, dir).unwrap();
         self.store = Checkpoint::load_newest(&fs, dir).unwrap().unwrap().store;
         "ok\n".to_owned()
     }

@@ -13,7 +13,7 @@
 use bytes::Bytes;
 use quoin_raft::{Entry, EntryKind, Index, Term};
 
-use crate::wire::{self, DecodeError, Fields};
+use crate::wire::{self, DecodeError, WireFields};
 
 /// Appends the protobuf encoding of `entry` to `buffer`.
 pub fn encode_entry(buffer: &mut Vec<u8>, entry: &Entry) {
@@ -28,7 +28,7 @@ pub fn encode_entry(buffer: &mut Vec<u8>, entry: &Entry) {
 /// Fails if `message` is not a valid entry.
 pub fn decode_entry(message: &Bytes) -> Result<Entry, DecodeError> {
     let mut entry = Entry::default();
-    let mut fields = Fields::new(message);
+    let mut fields = WireFields::new(message);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => entry.kind = kind(value.number()?)?,

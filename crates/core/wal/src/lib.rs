@@ -75,7 +75,7 @@ pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
 pub use open::{read, read_filtered, snapshots};
 pub use position::{WalPosition, continues, synced_position};
-pub use remains::{CorruptLogSummary, metadata, remains};
+pub use remains::{CorruptLogSummary, metadata, summarize_corrupt_log};
 pub use salvage::{SalvagedLog, salvage};
 pub use span::EntrySpan;
 pub use spare::{Spare, SpareJob};

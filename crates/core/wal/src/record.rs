@@ -6,7 +6,7 @@ use quoin_raft::{ConfState, Entry, HardState, Index, NodeId, SnapshotMeta, Term}
 use crate::WalMetadata;
 use crate::entry;
 use crate::frame::FrameSize;
-use crate::wire::{self, DecodeError, Fields};
+use crate::wire::{self, DecodeError, WireFields};
 
 /// Field number of the restored state's digest in a snapshot record. etcd ignores the field.
 const DIGEST_FIELD: u8 = 15;
@@ -34,7 +34,7 @@ impl<'a> WalRecord<'a> {
     /// strictly.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let (mut kind, mut checksum, mut payload) = (0, None, None);
-        let mut fields = Fields::new(bytes);
+        let mut fields = WireFields::new(bytes);
         while let Some((field, value)) = fields.next()? {
             match field {
                 1 => kind = value.number()?,
@@ -156,7 +156,7 @@ pub(crate) fn encode_metadata(metadata: &WalMetadata) -> Vec<u8> {
 
 pub(crate) fn decode_metadata(payload: &[u8]) -> Result<WalMetadata, DecodeError> {
     let mut metadata = WalMetadata::default();
-    let mut fields = Fields::new(payload);
+    let mut fields = WireFields::new(payload);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => metadata.node = NodeId(value.number()?),
@@ -172,7 +172,7 @@ pub(crate) fn decode_metadata(payload: &[u8]) -> Result<WalMetadata, DecodeError
 pub(crate) fn decode_state(payload: &[u8]) -> Result<HardState, DecodeError> {
     let mut state = HardState::default();
     let mut term = None;
-    let mut fields = Fields::new(payload);
+    let mut fields = WireFields::new(payload);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => term = Some(Term(value.number()?)),
@@ -204,7 +204,7 @@ fn put_snapshot_payload(buffer: &mut Vec<u8>, snapshot: &SnapshotMeta) {
 
 pub(crate) fn decode_snapshot(payload: &[u8]) -> Result<SnapshotMeta, DecodeError> {
     let mut snapshot = SnapshotMeta::default();
-    let mut fields = Fields::new(payload);
+    let mut fields = WireFields::new(payload);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => snapshot.index = Index(value.number()?),
@@ -218,7 +218,7 @@ pub(crate) fn decode_snapshot(payload: &[u8]) -> Result<SnapshotMeta, DecodeErro
 
 fn decode_conf(message: &[u8]) -> Result<ConfState, DecodeError> {
     let mut conf = ConfState::default();
-    let mut fields = Fields::new(message);
+    let mut fields = WireFields::new(message);
     while let Some((field, value)) = fields.next()? {
         let nodes = match field {
             1 => &mut conf.voters,

@@ -35,7 +35,7 @@ pub struct CorruptLogSummary {
 /// Summarizes a corrupt log by reading each segment up to its first invalid record. Ignores I/O
 /// errors.
 #[must_use]
-pub fn remains(fs: &dyn FileSystem, dir: &Path) -> CorruptLogSummary {
+pub fn summarize_corrupt_log(fs: &dyn FileSystem, dir: &Path) -> CorruptLogSummary {
     let mut found = CorruptLogSummary::default();
     for name in segment::list(fs, dir).unwrap_or_default() {
         // Ignore errors: the records read before them are already in `found`.

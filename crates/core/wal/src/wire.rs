@@ -34,11 +34,11 @@ impl<'a> WalFieldValue<'a> {
 }
 
 /// Iterates over the fields of a protobuf message in wire order.
-pub(crate) struct Fields<'a> {
+pub(crate) struct WireFields<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Fields<'a> {
+impl<'a> WireFields<'a> {
     pub(crate) fn new(message: &'a [u8]) -> Self {
         Self { rest: message }
     }
@@ -135,7 +135,7 @@ mod tests {
             &[0x0d, 0, 0, 0],
         ];
         for bytes in broken {
-            Fields::new(bytes).next().unwrap_err();
+            WireFields::new(bytes).next().unwrap_err();
         }
     }
 }

@@ -58,26 +58,26 @@ impl ClientSecurity {
     }
 
     /// Performs the TLS handshake on a blocking socket, if TLS is enabled.
-    pub(crate) fn open(&self, mut socket: TcpStream) -> io::Result<Socket<TcpStream>> {
-        let Some(config) = &self.tls else { return Ok(Socket::Plain(socket)) };
+    pub(crate) fn open(&self, mut socket: TcpStream) -> io::Result<BenchSocket<TcpStream>> {
+        let Some(config) = &self.tls else { return Ok(BenchSocket::Plain(socket)) };
         let server = ServerName::from(socket.peer_addr()?.ip());
         let connection = ClientConnection::new(Arc::clone(config), server);
         let mut connection = connection.map_err(io::Error::other)?;
         while connection.is_handshaking() {
             connection.complete_io(&mut socket)?;
         }
-        Ok(Socket::Tls(Box::new(StreamOwned::new(connection, socket))))
+        Ok(BenchSocket::Tls(Box::new(StreamOwned::new(connection, socket))))
     }
 }
 
 /// A plaintext or TLS socket.
 #[derive(Debug)]
-pub(crate) enum Socket<S: Read + Write> {
+pub(crate) enum BenchSocket<S: Read + Write> {
     Plain(S),
     Tls(Box<StreamOwned<ClientConnection, S>>),
 }
 
-impl<S: Read + Write> Socket<S> {
+impl<S: Read + Write> BenchSocket<S> {
     /// Returns the underlying socket.
     pub(crate) fn get_mut(&mut self) -> &mut S {
         match self {
@@ -87,12 +87,12 @@ impl<S: Read + Write> Socket<S> {
     }
 
     /// Converts the underlying socket with `change`, keeping the TLS session.
-    pub(crate) fn map<T: Read + Write>(self, change: impl FnOnce(S) -> T) -> Socket<T> {
+    pub(crate) fn map<T: Read + Write>(self, change: impl FnOnce(S) -> T) -> BenchSocket<T> {
         match self {
-            Self::Plain(socket) => Socket::Plain(change(socket)),
+            Self::Plain(socket) => BenchSocket::Plain(change(socket)),
             Self::Tls(stream) => {
                 let (connection, socket) = stream.into_parts();
-                Socket::Tls(Box::new(StreamOwned::new(connection, change(socket))))
+                BenchSocket::Tls(Box::new(StreamOwned::new(connection, change(socket))))
             }
         }
     }
@@ -103,7 +103,7 @@ impl<S: Read + Write> Socket<S> {
     }
 }
 
-impl<S: Read + Write> Read for Socket<S> {
+impl<S: Read + Write> Read for BenchSocket<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Plain(socket) => socket.read(buffer),
@@ -112,7 +112,7 @@ impl<S: Read + Write> Read for Socket<S> {
     }
 }
 
-impl<S: Read + Write> Write for Socket<S> {
+impl<S: Read + Write> Write for BenchSocket<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(socket) => socket.write(bytes),

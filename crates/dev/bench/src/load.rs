@@ -13,7 +13,7 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
 use crate::Error;
-use crate::access::{ClientSecurity, Socket};
+use crate::access::{BenchSocket, ClientSecurity};
 use crate::connection::LoadConnection;
 use crate::http2::connection::{CallStatus, CompletedCall};
 use crate::process::{self, MachineTime};
@@ -120,7 +120,7 @@ impl CpuTimes {
 }
 
 struct LoadClient {
-    socket: Socket<TcpStream>,
+    socket: BenchSocket<TcpStream>,
     connection: LoadConnection,
     is_lost: bool,
 }
@@ -369,7 +369,7 @@ pub(crate) fn open(
     token: Token,
     endpoint: SocketAddr,
     access: &ClientSecurity,
-) -> io::Result<Socket<TcpStream>> {
+) -> io::Result<BenchSocket<TcpStream>> {
     let socket = std::net::TcpStream::connect_timeout(&endpoint, CONNECT_TIMEOUT)?;
     socket.set_nodelay(true)?;
     let mut socket = access.open(socket)?;

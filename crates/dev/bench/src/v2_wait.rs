@@ -16,7 +16,7 @@ use mio::{Events, Poll, Token};
 use serde_json::{Value, json};
 
 use crate::Error;
-use crate::access::{ClientSecurity, Socket};
+use crate::access::{BenchSocket, ClientSecurity};
 use crate::compare::{BenchCluster, ENABLE_V2, median};
 use crate::http1::Connection;
 use crate::http2::connection::{CallStatus, CompletedCall};
@@ -169,7 +169,7 @@ fn set(endpoint: SocketAddr, keys: u64) -> Result<(), Error> {
 }
 
 struct LongPoll {
-    socket: Socket<TcpStream>,
+    socket: BenchSocket<TcpStream>,
     connection: Connection,
 }
 

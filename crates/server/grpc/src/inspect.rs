@@ -15,7 +15,7 @@ use quoin_api::keys::{directory_ends, prefix_end, prefix_range};
 use quoin_api::quoinpb::{
     UsageEntry, UsageRequest, UsageResponse, WatchedRange, WatchedRequest, WatchedResponse,
 };
-use quoin_store::{Usage, View};
+use quoin_store::{RangeUsage, View};
 use tonic::Status;
 
 use super::watch::WatchShard;
@@ -83,7 +83,8 @@ fn usage_page(view: &View, request: &UsageRequest) -> UsageResponse {
             Some(length) => (key.slice(..length), prefix_end(&key[..length])),
             None => (key.clone(), [&key[..], b"\0"].concat().into()),
         };
-        let Usage { keys, key_bytes, value_bytes, history_bytes } = view.usage(&path, &path_end);
+        let RangeUsage { keys, key_bytes, value_bytes, history_bytes } =
+            view.usage(&path, &path_end);
         if keys > 0 || history_bytes > 0 {
             page.entries.push(UsageEntry { path, keys, key_bytes, value_bytes, history_bytes });
         }

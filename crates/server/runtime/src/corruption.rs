@@ -183,7 +183,7 @@ fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
 mod tests {
     use std::path::Path;
 
-    use quoin_store::{ConfState, Store};
+    use quoin_store::{Store, StoredConfState};
     use quoin_vfs::{Fault, FaultFs, MemFs, OpKind};
 
     use super::*;
@@ -198,7 +198,10 @@ mod tests {
             let (metadata, options) = Default::default();
             drop(wal::Wal::create(Arc::new(fs.clone()), &dir.wal(), &metadata, &options).unwrap());
             if has_checkpoint {
-                Store::new().checkpoint(ConfState::default()).write(&fs, &dir.store()).unwrap();
+                Store::new()
+                    .checkpoint(StoredConfState::default())
+                    .write(&fs, &dir.store())
+                    .unwrap();
             }
             assert_eq!(scrub_once(&fs, &dir), Ok(0));
             fs.count_only(&[OpKind::Read]);

@@ -94,7 +94,7 @@ impl SurvivingState {
     /// Reads the identity and membership from the intact parts of the files in `dir`.
     #[must_use]
     pub fn read(fs: &dyn FileSystem, dir: &DataDir) -> Self {
-        let log = quoin_wal::remains(fs, &dir.wal());
+        let log = quoin_wal::summarize_corrupt_log(fs, &dir.wal());
         // Distrust a WAL with mixed IDs: a rebuild under another member's ID would give it two
         // votes.
         let metadata = log.metadata.filter(|_| !log.is_mixed);
@@ -153,7 +153,8 @@ impl Rebuild {
             return Ok(None);
         }
         // The old WAL may or may not have been quarantined yet.
-        let logs = [quarantine_path(&dir.wal()), dir.wal()].map(|wal| quoin_wal::remains(fs, &wal));
+        let logs = [quarantine_path(&dir.wal()), dir.wal()]
+            .map(|wal| quoin_wal::summarize_corrupt_log(fs, &wal));
         let known = logs.iter().find_map(|log| Some((log.metadata?, log.term)));
         let unknown = || failed(io::Error::other("no file identifies the member to rebuild"));
         let (metadata, term) = known.ok_or_else(unknown)?;
@@ -303,9 +304,10 @@ fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     let Ok(reason) = read_text(fs, &store.join(CORRUPTION_MARKER)) else { return false };
     let checkpoints = Checkpoint::list(fs, &store).unwrap_or_default();
     let applied = checkpoints.last().map_or(Index::ZERO, |id| Index(id.index));
-    let committed = quoin_wal::remains(fs, &quarantine_path(&dir.wal())).commit.max(applied);
+    let committed =
+        quoin_wal::summarize_corrupt_log(fs, &quarantine_path(&dir.wal())).commit.max(applied);
     !reason.is_some_and(|reason| reason.ends_with(DIVERGED.as_bytes()))
-        && committed <= quoin_wal::remains(fs, &dir.wal()).last
+        && committed <= quoin_wal::summarize_corrupt_log(fs, &dir.wal()).last
 }
 
 /// Returns true if an alarm raised for this member before its rebuild may still be active. Only

@@ -95,7 +95,7 @@ fn write(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) {
 pub(crate) fn write_database(fs: &dyn FileSystem, path: &Path, store: &Store) {
     // Write an empty `ConfState`, which is wrong, as it is after restoring a backup.
     let export =
-        quoin_store::DbExport::new(store.view(), &quoin_store::ConfState::default()).unwrap();
+        quoin_store::DbExport::new(store.view(), &quoin_store::StoredConfState::default()).unwrap();
     write(fs, path, &export.map(Result::unwrap).collect::<Vec<_>>().concat());
 }
 
@@ -162,7 +162,7 @@ fn membership_comes_from_wal_or_snap_file() {
         write_database(fs.as_ref(), &database(), &expected);
         add_snapshot_record(&fs, 9);
         if with_snap_file {
-            let conf = quoin_store::ConfState::default();
+            let conf = quoin_store::StoredConfState::default();
             let file = store_at(&entries, 9).checkpoint(conf).snap_file();
             let path = dir().snap().join(SnapFile::name(9, TERM.0));
             write(fs.as_ref(), &path, &file.encode());

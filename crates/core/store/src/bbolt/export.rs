@@ -11,7 +11,7 @@ use super::BUCKETS;
 use super::rows::{DbRow, DbRows};
 use super::v2::SnapFile;
 use crate::checkpoint::Checkpoint;
-use crate::membership::{ConfState, Member, Membership};
+use crate::membership::{Member, Membership, StoredConfState};
 use crate::view::View;
 
 /// An error from exporting a view as a database file.
@@ -57,7 +57,7 @@ impl Checkpoint {
 
 impl View {
     /// Returns the voters and learners, derived from the membership.
-    pub fn conf(&self) -> ConfState {
+    pub fn conf(&self) -> StoredConfState {
         self.membership().conf()
     }
 
@@ -77,7 +77,7 @@ impl DbExport {
     ///
     /// # Errors
     /// Fails if a stored record is unreadable.
-    pub fn new(view: View, conf: &ConfState) -> Result<Self, ExportError> {
+    pub fn new(view: View, conf: &StoredConfState) -> Result<Self, ExportError> {
         Self::from_rows(DbRows::new(view, conf))
     }
 

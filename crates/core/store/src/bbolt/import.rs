@@ -24,7 +24,9 @@ use crate::checkpoint::LoadedStore;
 use crate::cluster::ClusterMetadata;
 use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
-use crate::membership::{ClusterVersion, ConfState, Downgrade, Member, Membership, read_member};
+use crate::membership::{
+    ClusterVersion, Downgrade, Member, Membership, StoredConfState, read_member,
+};
 use crate::store::Store;
 use crate::v2::V2Store;
 
@@ -68,7 +70,7 @@ pub struct DbImport {
     index: u64,
     /// Only present if the file and its cluster version are from etcd 3.5 or later.
     term: Option<u64>,
-    conf: Option<ConfState>,
+    conf: Option<StoredConfState>,
     /// True for files from etcd 3.6 or later.
     has_storage_version: bool,
     v2_store: Option<Bytes>,
@@ -139,7 +141,7 @@ impl DbImport {
     }
 
     /// Returns the voters and learners stored in the file. They are stale in a restored backup.
-    pub fn conf(&self) -> Option<&ConfState> {
+    pub fn conf(&self) -> Option<&StoredConfState> {
         self.conf.as_ref()
     }
 
@@ -274,7 +276,7 @@ impl DbImport {
 struct MetaRows {
     index: u64,
     term: Option<u64>,
-    conf: Option<ConfState>,
+    conf: Option<StoredConfState>,
     compacted: i64,
 }
 
@@ -352,7 +354,7 @@ impl<'a> RowReader<'a> {
         Ok(MetaRows { index, term: self.number(META, TERM)?, conf, compacted })
     }
 
-    fn conf(self, value: &[u8]) -> Result<ConfState, ImportError> {
+    fn conf(self, value: &[u8]) -> Result<StoredConfState, ImportError> {
         // Go encodes an empty list as `null` or omits it.
         let row: ConfStateRow = serde_json::from_slice(value)
             .map_err(|_| self.bad_row(META, "confState is not valid JSON of the expected form"))?;
@@ -364,7 +366,7 @@ impl<'a> RowReader<'a> {
             );
         }
         let (voters, learners) = (row.voters.unwrap_or_default(), row.learners.unwrap_or_default());
-        Ok(ConfState { voters, learners })
+        Ok(StoredConfState { voters, learners })
     }
 
     fn revision(self, key: &[u8]) -> Result<i64, ImportError> {

@@ -12,7 +12,7 @@ use super::import::{DbImport, ImportError};
 use crate::checkpoint::{LoadedStore, ReceivedId};
 use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
-use crate::membership::ConfState;
+use crate::membership::StoredConfState;
 
 /// Name of the temporary file for an incoming snapshot.
 const RECEIVED: &str = "database-received.tmp";
@@ -25,7 +25,7 @@ pub struct AnnouncedSnapshot {
     /// Term of the last entry in the snapshot.
     pub term: u64,
     /// Voters and learners as of that entry.
-    pub conf: ConfState,
+    pub conf: StoredConfState,
     /// The v2 store as JSON, including the membership. etcd before 3.8 sends it with the snapshot.
     pub v2_store: Bytes,
 }

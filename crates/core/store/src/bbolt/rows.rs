@@ -14,7 +14,7 @@ use super::{
     TERM, is_pre_3_5_cluster,
 };
 use crate::lease::Lease;
-use crate::membership::ConfState;
+use crate::membership::StoredConfState;
 use crate::record::Record;
 use crate::revision::Revision;
 use crate::view::View;
@@ -57,7 +57,7 @@ pub(super) struct DowngradeRow {
 #[derive(Clone)]
 pub(super) struct DbRows {
     view: View,
-    conf: ConfState,
+    conf: StoredConfState,
     next: RowPosition,
     /// An extra row to add to the `meta` bucket.
     pub(super) extra_meta: Option<(&'static [u8], Bytes)>,
@@ -75,7 +75,7 @@ enum RowPosition {
 }
 
 impl DbRows {
-    pub(super) fn new(view: View, conf: &ConfState) -> Self {
+    pub(super) fn new(view: View, conf: &StoredConfState) -> Self {
         Self { view, conf: conf.clone(), next: RowPosition::BeforeRecords, extra_meta: None }
     }
 

@@ -19,7 +19,8 @@ use super::{
 };
 use crate::checkpoint::tests::{check_same, full_store};
 use crate::{
-    Checkpoint, ConfState, DbExport, EntryData, LoadedStore, Member, Password, ReceivedId, Store,
+    Checkpoint, DbExport, EntryData, LoadedStore, Member, Password, ReceivedId, Store,
+    StoredConfState,
 };
 
 mod large;
@@ -30,8 +31,8 @@ fn path() -> &'static Path {
     Path::new("db")
 }
 
-fn conf() -> ConfState {
-    ConfState { voters: vec![1, 3], learners: vec![4] }
+fn conf() -> StoredConfState {
+    StoredConfState { voters: vec![1, 3], learners: vec![4] }
 }
 
 fn bytes_of(checkpoint: &Checkpoint) -> Vec<u8> {
@@ -96,7 +97,7 @@ fn export_round_trips_through_import() {
     assert!(import.has_authoritative_members(2) && !import.has_authoritative_members(3));
     let loaded = import.into_loaded(2);
     assert_eq!((loaded.index, loaded.term), store.applied());
-    assert_eq!(loaded.conf, ConfState { voters: vec![1], learners: vec![] });
+    assert_eq!(loaded.conf, StoredConfState { voters: vec![1], learners: vec![] });
     check_same(&loaded.store.view(), &store.view());
 }
 
@@ -114,10 +115,10 @@ fn conf_state_overrides_learner_flags() {
         rows.insert(row("members", id.to_string()), member(id, rest).into_bytes());
     }
     let loaded = import(&rows).unwrap().into_loaded(2);
-    assert_eq!(loaded.conf, ConfState { voters: vec![1, 3], learners: vec![4, 5] });
+    assert_eq!(loaded.conf, StoredConfState { voters: vec![1, 3], learners: vec![4, 5] });
     // If the term does not match the file's, `confState` is ignored and the member rows apply.
     let loaded = import(&rows).unwrap().into_loaded(3);
-    assert_eq!(loaded.conf, ConfState { voters: vec![1, 4], learners: vec![3, 5] });
+    assert_eq!(loaded.conf, StoredConfState { voters: vec![1, 4], learners: vec![3, 5] });
 }
 
 /// Servers reject empty keys, but apply accepts one if it is proposed, as etcd does. Databases and
@@ -130,7 +131,7 @@ fn empty_key_round_trips() {
     let request = InternalRaftRequest { put, ..InternalRaftRequest::default() };
     let entry = Bytes::from(request.encode_to_vec());
     store.apply(1, 1, EntryData::Normal(&entry)).unwrap();
-    let checkpoint = store.checkpoint(ConfState::default());
+    let checkpoint = store.checkpoint(StoredConfState::default());
     let import = DbImport::read(&file(&bytes_of(&checkpoint)), path()).unwrap();
     check_same(&import.into_loaded(1).store.view(), &store.view());
     let (fs, id) = (MemFs::new(), checkpoint.id());
@@ -468,7 +469,7 @@ fn unpublished_members_keep_their_names() {
     let put = Some(PutRequest { key: Bytes::from_static(b"a"), ..PutRequest::default() });
     let put = Bytes::from(InternalRaftRequest { put, ..Default::default() }.encode_to_vec());
     store.apply(2, 1, EntryData::Normal(&put)).unwrap();
-    let conf = ConfState { voters: vec![8], learners: Vec::new() };
+    let conf = StoredConfState { voters: vec![8], learners: Vec::new() };
     let checkpoint = store.checkpoint(conf.clone());
     let v2_store = checkpoint.snap_file().v2_store;
     assert!(!v2_store.is_empty());

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::{raftpb, snappb};
 
-use crate::membership::ConfState;
+use crate::membership::StoredConfState;
 
 /// A decoded etcd `.snap` file: the v2 store as of one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct SnapFile {
     /// Term of the last applied entry.
     pub term: u64,
     /// Voters and learners as of that entry.
-    pub conf: ConfState,
+    pub conf: StoredConfState,
     /// The v2 store as JSON. It includes the members, but not the downgrade state.
     pub v2_store: Bytes,
 }
@@ -44,14 +44,14 @@ impl SnapFile {
         Ok(Self {
             index: metadata.index,
             term: metadata.term,
-            conf: ConfState { voters: conf.voters, learners: conf.learners },
+            conf: StoredConfState { voters: conf.voters, learners: conf.learners },
             v2_store: data,
         })
     }
 
     /// Encodes the contents of a `.snap` file.
     pub fn encode(&self) -> Vec<u8> {
-        let ConfState { voters, learners } = self.conf.clone();
+        let StoredConfState { voters, learners } = self.conf.clone();
         let conf_state = Some(raftpb::ConfState { voters, learners, ..Default::default() });
         let (index, term) = (self.index, self.term);
         let snapshot = raftpb::Snapshot {

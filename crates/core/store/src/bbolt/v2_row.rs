@@ -16,7 +16,7 @@ use prost::Message;
 
 use super::export::{DbExport, ExportError};
 use super::rows::DbRows;
-use crate::membership::ConfState;
+use crate::membership::StoredConfState;
 use crate::v2::{V2Event, V2Row, V2Store};
 use crate::view::View;
 
@@ -52,7 +52,7 @@ impl DbExport {
     ///
     /// # Errors
     /// Fails if a stored record is unreadable.
-    pub fn with_v2(view: View, conf: &ConfState) -> Result<Self, ExportError> {
+    pub fn with_v2(view: View, conf: &StoredConfState) -> Result<Self, ExportError> {
         let row = view.v2().is_used().then(|| {
             let stored = |V2Row { path, created_index, modified_index, expiration_ns, value }| {
                 StoredNode { path, created_index, modified_index, expiration_ns, value }

@@ -20,11 +20,11 @@ use crate::history::segment::{Segment, SegmentEntry};
 use crate::index::{IndexBuilder, KeyChange, KeyState, LoadedIndex};
 use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
-use crate::membership::{ClusterVersion, ConfState, Downgrade, Member, Membership};
+use crate::membership::{ClusterVersion, Downgrade, Member, Membership, StoredConfState};
 use crate::record;
 use crate::revision::Revision;
 use crate::store::Store;
-use crate::tree::Entry;
+use crate::tree::TreeValue;
 
 /// A store loaded from disk, with its Raft position.
 pub struct LoadedStore {
@@ -35,7 +35,7 @@ pub struct LoadedStore {
     /// Term of the last applied entry.
     pub term: u64,
     /// Voters and learners as of that entry.
-    pub conf: ConfState,
+    pub conf: StoredConfState,
 }
 
 /// Loads the checkpoint at `path`. Rejects the entire file if any part is invalid.
@@ -100,7 +100,7 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
         return Err(CheckpointError::Version { path: content.path().to_owned(), version });
     }
     let (index, term) = (content.u64()?, content.u64()?);
-    let conf = ConfState {
+    let conf = StoredConfState {
         voters: content.list(BlockReader::u64)?,
         learners: content.list(BlockReader::u64)?,
     };

@@ -10,7 +10,7 @@ use crate::history::{ChunkSorter, History, ListedSegment, SegmentList};
 use crate::index::{IndexBuilder, KeyChange, KeyState, LoadedIndex};
 use crate::lease::Leases;
 use crate::revision::Revision;
-use crate::tree::Entry;
+use crate::tree::TreeValue;
 
 /// Reads the segment list and the key rows of an index-form checkpoint.
 pub(super) fn read(

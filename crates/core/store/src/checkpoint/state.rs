@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::history::SegmentList;
-use crate::membership::ConfState;
+use crate::membership::StoredConfState;
 use crate::view::View;
 
 /// An immutable state that can be written to disk while the store keeps applying entries. Cheap to
@@ -12,7 +12,7 @@ use crate::view::View;
 #[derive(Clone)]
 pub struct Checkpoint {
     pub(super) view: View,
-    pub(super) conf: ConfState,
+    pub(super) conf: StoredConfState,
     /// The segments referenced by the previous checkpoint.
     pub(super) segments: SegmentList,
     /// Memory budget, in bytes, for caching flushed records.

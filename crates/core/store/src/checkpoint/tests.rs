@@ -19,8 +19,8 @@ use quoin_vfs::{CrashMode, FaultFs, FileSystem, MemFs, OpKind, OpenMode};
 use super::blocks::{block, trailer_block};
 use super::format::BLOCK_BYTES;
 use crate::{
-    Checkpoint, CheckpointError, CheckpointId, ConfState, EntryData, LoadedStore, Member,
-    ReceivedId, Store, View, WriteOptions,
+    Checkpoint, CheckpointError, CheckpointId, EntryData, LoadedStore, Member, ReceivedId, Store,
+    StoredConfState, View, WriteOptions,
 };
 
 const DIR: &str = "/store";
@@ -78,8 +78,8 @@ pub(crate) fn full_store() -> Store {
     store
 }
 
-fn conf() -> ConfState {
-    ConfState { voters: vec![1, 3], learners: vec![4] }
+fn conf() -> StoredConfState {
+    StoredConfState { voters: vec![1, 3], learners: vec![4] }
 }
 
 pub(crate) fn check_same(found: &View, expected: &View) {
@@ -301,7 +301,7 @@ fn golden_bytes_of_a_whole_state() {
     let lease_grant = Some(LeaseGrantRequest { id: 5, ttl: 60 });
     apply(&mut store, &InternalRaftRequest { lease_grant, ..Default::default() });
     put(&mut store, "k", b"v", 5);
-    let conf = ConfState { voters: vec![1], learners: vec![] };
+    let conf = StoredConfState { voters: vec![1], learners: vec![] };
     let bytes = streamed(&store.checkpoint(conf));
     let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let content = [

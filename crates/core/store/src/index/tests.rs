@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use super::states::PackedStates;
 use super::{KeyChange, KeyIndex, KeyMetadata, KeyState};
 use crate::revision::Revision;
-use crate::tree::{Column, Entry};
+use crate::tree::{Column, TreeValue};
 
 /// A reference model that stores a key's changes in a plain list.
 #[derive(Clone, Default)]

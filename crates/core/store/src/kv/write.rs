@@ -9,7 +9,7 @@ use super::pending::PendingDelete;
 use super::{KeySpan, Kv, KvError, KvReader, PendingOp};
 use crate::lease::Leases;
 use crate::revision::Revision;
-use crate::tally::Operations;
+use crate::tally::OperationCounts;
 
 /// Bytes read per unit of replay work. Reading this much costs about the same as changing one key.
 const BYTES_PER_WORK: usize = 1024;
@@ -19,12 +19,12 @@ pub(crate) struct WriteTxn<'a> {
     kv: &'a mut Kv,
     leases: &'a mut Leases,
     changes: u32,
-    operations: Operations,
+    operations: OperationCounts,
 }
 
 impl<'a> WriteTxn<'a> {
     pub(crate) fn begin(kv: &'a mut Kv, leases: &'a mut Leases) -> Self {
-        Self { kv, leases, changes: 0, operations: Operations::default() }
+        Self { kv, leases, changes: 0, operations: OperationCounts::default() }
     }
 
     /// Completes the request and returns the store's revision, which advances if any key changed.
@@ -45,7 +45,7 @@ impl<'a> WriteTxn<'a> {
     /// Records the reads made by a transaction's comparisons, which metrics count as a separate
     /// request.
     pub(crate) fn note_compared(&mut self, ranges: u64) {
-        self.kv.tally.note_operations(Operations { ranges, ..Operations::default() });
+        self.kv.tally.note_operations(OperationCounts { ranges, ..OperationCounts::default() });
     }
 
     /// Adds the keys and bytes that this request read to the replay work estimate.

@@ -30,7 +30,7 @@ struct MemberJsonRow {
 /// A member's published attributes in the v2 JSON form.
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct Attributes {
+struct AttributesJson {
     #[serde(deserialize_with = "or_null")]
     name: String,
     #[serde(rename = "clientURLs", deserialize_with = "or_null")]
@@ -69,7 +69,7 @@ pub(super) fn write_member(
 
 /// Parses a member's name and client URLs from its attributes JSON.
 pub(crate) fn read_attributes(json: &[u8]) -> Option<(String, Vec<String>)> {
-    let attributes: Attributes = serde_json::from_slice(json).ok()?;
+    let attributes: AttributesJson = serde_json::from_slice(json).ok()?;
     Some((attributes.name, attributes.client_urls))
 }
 

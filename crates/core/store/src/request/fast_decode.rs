@@ -18,7 +18,7 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::varint;
 
-use super::{Envelope, Request};
+use super::{EntryRequest, Envelope};
 use crate::auth::RequestUser;
 
 /// Protobuf tags (field number and wire type) of `InternalRaftRequest`.
@@ -35,7 +35,7 @@ const fn tag(field: u64, kind: u64) -> u64 {
 
 /// Decodes an entry, or returns `None` if it needs the general decoder.
 pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
-    let mut fields = Fields::of(entry, 0..entry.len());
+    let mut fields = FieldCursor::of(entry, 0..entry.len());
     let (mut request, mut header) = (None, None);
     while !fields.is_at_end() {
         let (tag, value) = (fields.number()?, fields.bytes()?);
@@ -54,8 +54,8 @@ pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
         None => (0, RequestUser::default()),
     };
     let request = match request? {
-        (PUT, put) => Request::Put(read_put(entry, put)?),
-        (_, txn) => Request::Txn(read_txn(entry, txn)?),
+        (PUT, put) => EntryRequest::Put(read_put(entry, put)?),
+        (_, txn) => EntryRequest::Txn(read_txn(entry, txn)?),
     };
     Some(Envelope { id, user, request })
 }
@@ -64,7 +64,7 @@ fn read_header(entry: &Bytes, range: Range<usize>) -> Option<(u64, RequestUser)>
     const ID: u64 = tag(1, NUMBER);
     const USER: u64 = tag(2, BYTES);
     const AUTH_REVISION: u64 = tag(3, NUMBER);
-    let (mut fields, mut id) = (Fields::of(entry, range), 0);
+    let (mut fields, mut id) = (FieldCursor::of(entry, range), 0);
     let mut user = RequestUser::default();
     while !fields.is_at_end() {
         match fields.number()? {
@@ -85,7 +85,7 @@ fn read_put(entry: &Bytes, range: Range<usize>) -> Option<PutRequest> {
     const IGNORE_VALUE: u64 = tag(5, NUMBER);
     const IGNORE_LEASE: u64 = tag(6, NUMBER);
     let mut put = PutRequest::default();
-    let mut fields = Fields::of(entry, range);
+    let mut fields = FieldCursor::of(entry, range);
     while !fields.is_at_end() {
         // As in protobuf, the last occurrence of a repeated scalar field wins.
         match fields.number()? {
@@ -106,7 +106,7 @@ fn read_txn(entry: &Bytes, range: Range<usize>) -> Option<TxnRequest> {
     const SUCCESS: u64 = tag(2, BYTES);
     const FAILURE: u64 = tag(3, BYTES);
     let mut txn = TxnRequest::default();
-    let mut fields = Fields::of(entry, range);
+    let mut fields = FieldCursor::of(entry, range);
     while !fields.is_at_end() {
         match (fields.number()?, fields.bytes()?) {
             (COMPARE, part) => push(&mut txn.compare, read_compare(entry, part)?),
@@ -138,7 +138,7 @@ fn read_compare(entry: &Bytes, range: Range<usize>) -> Option<Compare> {
     const LEASE: u64 = tag(8, NUMBER);
     const RANGE_END: u64 = tag(64, BYTES);
     let mut compare = Compare::default();
-    let mut fields = Fields::of(entry, range);
+    let mut fields = FieldCursor::of(entry, range);
     while !fields.is_at_end() {
         let operand = match fields.number()? {
             RESULT => {
@@ -173,7 +173,7 @@ fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
     const RANGE: u64 = tag(1, BYTES);
     const PUT: u64 = tag(2, BYTES);
     const DELETE_RANGE: u64 = tag(3, BYTES);
-    let mut fields = Fields::of(entry, range);
+    let mut fields = FieldCursor::of(entry, range);
     let (tag, part) = (fields.number()?, fields.bytes()?);
     // Fall back on trailing fields, which prost would merge.
     if !fields.is_at_end() {
@@ -207,7 +207,7 @@ enum MessageKind {
 }
 
 fn find_read(entry: &Bytes, range: Range<usize>, part: MessageKind) -> Option<bool> {
-    let mut fields = Fields::of(entry, range);
+    let mut fields = FieldCursor::of(entry, range);
     while !fields.is_at_end() {
         let tag = fields.number()?;
         let reads = match (tag & 7, part, tag >> 3) {
@@ -244,12 +244,12 @@ fn find_read(entry: &Bytes, range: Range<usize>, part: MessageKind) -> Option<bo
 
 /// A cursor over the varints and length-delimited fields of a protobuf message. Reads return `None`
 /// on malformed or truncated input.
-struct Fields<'a> {
+struct FieldCursor<'a> {
     message: &'a [u8],
     at: usize,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldCursor<'a> {
     /// Creates a cursor over the message at `range` within `entry`.
     fn of(entry: &'a Bytes, range: Range<usize>) -> Self {
         Self { message: &entry[..range.end], at: range.start }

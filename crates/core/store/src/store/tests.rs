@@ -475,7 +475,7 @@ fn unsupported_entry_is_fatal_and_changes_nothing() {
 }
 
 /// Generates corrupted or entirely random entries.
-fn hostile_entry() -> impl Strategy<Value = Vec<u8>> {
+fn malformed_entry() -> impl Strategy<Value = Vec<u8>> {
     let valid = prop_oneof![
         Just(put_request(PutRequest { lease: 3, prev_kv: true, ..put("a", "1") })),
         Just(delete_request("a")),
@@ -511,7 +511,7 @@ proptest! {
 
     /// For any entry, two members either apply it identically, or both fail and keep their state.
     #[test]
-    fn apply_is_deterministic(entries in vec((any::<bool>(), hostile_entry()), 1..40)) {
+    fn apply_is_deterministic(entries in vec((any::<bool>(), malformed_entry()), 1..40)) {
         let (mut left, mut right) = (Store::new(), Store::new());
         for (is_change, entry) in entries {
             let entry = Bytes::from(entry);

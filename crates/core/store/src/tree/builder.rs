@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::Tree;
-use super::column::{Column, Entry};
-use super::node::{Inner, Leaf, MAX_LEAF_BYTES, Node};
+use super::column::{Column, TreeValue};
+use super::node::{Inner, Leaf, MAX_LEAF_BYTES, TreeNode};
 use super::packed::{PackedKeys, separator};
 
 /// Number of entries per bulk-loaded node. Less than the maximum, so that the next inserts do not
@@ -12,16 +12,16 @@ use super::packed::{PackedKeys, separator};
 const FILL: usize = 56;
 
 /// Builds a tree from keys supplied in ascending order.
-pub(crate) struct Builder<V: Entry> {
+pub(crate) struct Builder<V: TreeValue> {
     keys: Vec<Vec<u8>>,
     values: V::Column,
     size: usize,
     /// Completed leaves, each with the separator to its left.
-    leaves: Vec<(Vec<u8>, Arc<Node<V>>)>,
+    leaves: Vec<(Vec<u8>, Arc<TreeNode<V>>)>,
     last: Vec<u8>,
 }
 
-impl<V: Entry> Builder<V> {
+impl<V: TreeValue> Builder<V> {
     pub(crate) fn new() -> Self {
         let (keys, values, leaves) = (Vec::new(), V::Column::default(), Vec::new());
         Self { keys, values, size: 0, leaves, last: Vec::new() }
@@ -61,14 +61,16 @@ impl<V: Entry> Builder<V> {
         let live = values.live_before(values.len());
         values.shrink();
         let leaf = Leaf { keys: Arc::new(PackedKeys::pack(&self.keys)), values, live };
-        self.leaves.push((before, Arc::new(Node::Leaf(leaf))));
+        self.leaves.push((before, Arc::new(TreeNode::Leaf(leaf))));
         self.keys.clear();
         self.size = 0;
         self.last = last;
     }
 }
 
-fn level_above<V: Entry>(level: Vec<(Vec<u8>, Arc<Node<V>>)>) -> Vec<(Vec<u8>, Arc<Node<V>>)> {
+fn level_above<V: TreeValue>(
+    level: Vec<(Vec<u8>, Arc<TreeNode<V>>)>,
+) -> Vec<(Vec<u8>, Arc<TreeNode<V>>)> {
     let mut above = Vec::with_capacity(level.len() / FILL + 1);
     let mut nodes = level.into_iter().peekable();
     while nodes.peek().is_some() {
@@ -78,7 +80,7 @@ fn level_above<V: Entry>(level: Vec<(Vec<u8>, Arc<Node<V>>)>) -> Vec<(Vec<u8>, A
         let counts = children.iter().map(|child| child.count()).collect();
         let separators = PackedKeys::pack(&separators);
         children.shrink_to_fit();
-        above.push((before, Arc::new(Node::Inner(Inner::new(separators, children, counts)))));
+        above.push((before, Arc::new(TreeNode::Inner(Inner::new(separators, children, counts)))));
     }
     above
 }

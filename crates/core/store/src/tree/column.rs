@@ -1,7 +1,7 @@
 //! Traits for tree values and for their storage within a leaf.
 
 /// A value that can be stored in the tree.
-pub(crate) trait Entry: Clone + Default {
+pub(crate) trait TreeValue: Clone + Default {
     /// The container in which a leaf stores values of this type.
     type Column: Column<Self>;
 
@@ -9,7 +9,7 @@ pub(crate) trait Entry: Clone + Default {
     fn is_live(&self) -> bool;
 }
 
-impl Entry for () {
+impl TreeValue for () {
     type Column = Vec<()>;
 
     fn is_live(&self) -> bool {
@@ -53,7 +53,7 @@ pub(crate) trait Column<V>: Clone + Default {
 }
 
 /// The default column, for value types that need no packed format.
-impl<V: Entry> Column<V> for Vec<V> {
+impl<V: TreeValue> Column<V> for Vec<V> {
     fn len(&self) -> usize {
         self.len()
     }

@@ -1,10 +1,10 @@
 //! Iteration over a key range of the tree.
 
-use super::column::{Column, Entry};
-use super::node::{Inner, Leaf, Node, Slot};
+use super::column::{Column, TreeValue};
+use super::node::{Inner, Leaf, Slot, TreeNode};
 
 /// An iterator that yields a [`Slot`] for each key, in ascending order.
-pub(crate) struct Cursor<'a, V: Entry> {
+pub(crate) struct Cursor<'a, V: TreeValue> {
     /// The stack of the current leaf's ancestors, each with the index of the next child to visit.
     ancestors: Vec<(&'a Inner<V>, usize)>,
     leaf: Option<&'a Leaf<V>>,
@@ -15,20 +15,24 @@ pub(crate) struct Cursor<'a, V: Entry> {
     live_only: bool,
 }
 
-impl<'a, V: Entry> Cursor<'a, V> {
+impl<'a, V: TreeValue> Cursor<'a, V> {
     /// Creates a cursor at the first key that is at least `from`.
-    pub(super) fn at_key(root: Option<&'a Node<V>>, from: &[u8], end: Option<&'a [u8]>) -> Self {
+    pub(super) fn at_key(
+        root: Option<&'a TreeNode<V>>,
+        from: &[u8],
+        end: Option<&'a [u8]>,
+    ) -> Self {
         let mut cursor = Self::new(end, false);
         let mut node = root;
         while let Some(current) = node {
             node = match current {
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     let at = inner.child_for(from);
                     // Descend into child `at` now, and resume at the following child.
                     cursor.ancestors.push((inner, at + 1));
                     Some(&inner.children[at])
                 }
-                Node::Leaf(leaf) => {
+                TreeNode::Leaf(leaf) => {
                     cursor.enter(leaf, leaf.keys.lower_bound(from));
                     None
                 }
@@ -39,7 +43,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
 
     /// Creates a cursor over live keys only, skipping the first `position` of them.
     pub(super) fn at_live(
-        root: Option<&'a Node<V>>,
+        root: Option<&'a TreeNode<V>>,
         position: usize,
         end: Option<&'a [u8]>,
     ) -> Self {
@@ -48,7 +52,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
         let mut node = root;
         while let Some(current) = node {
             node = match current {
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     let mut at = 0;
                     // If `position` is past all live keys, this descends into the last leaf, finds
                     // no slot there, and the cursor yields nothing.
@@ -59,7 +63,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
                     cursor.ancestors.push((inner, at + 1));
                     Some(&inner.children[at])
                 }
-                Node::Leaf(leaf) => {
+                TreeNode::Leaf(leaf) => {
                     let mut live = (0..leaf.values.len()).filter(|at| leaf.values.is_live(*at));
                     let first = live.nth(skip).unwrap_or(leaf.values.len());
                     cursor.enter(leaf, first);
@@ -101,8 +105,8 @@ impl<'a, V: Entry> Cursor<'a, V> {
             let Some(child) = candidates.find(wanted) else { continue };
             self.ancestors.push((inner, child + 1));
             match &*inner.children[child] {
-                Node::Inner(below) => self.ancestors.push((below, 0)),
-                Node::Leaf(leaf) => {
+                TreeNode::Inner(below) => self.ancestors.push((below, 0)),
+                TreeNode::Leaf(leaf) => {
                     self.enter(leaf, 0);
                     return true;
                 }
@@ -112,7 +116,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
     }
 }
 
-impl<'a, V: Entry> Iterator for Cursor<'a, V> {
+impl<'a, V: TreeValue> Iterator for Cursor<'a, V> {
     type Item = Slot<'a, V>;
 
     fn next(&mut self) -> Option<Slot<'a, V>> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::column::{Column, Entry};
+use super::column::{Column, TreeValue};
 use super::packed::{PackedKeys, separator};
 
 /// Maximum number of keys in a leaf, or of children in an inner node.
@@ -19,14 +19,14 @@ const MERGED_LEAF_BYTES: usize = 12 * 1024;
 
 /// A node of the B+tree.
 #[derive(Clone)]
-pub(super) enum Node<V: Entry> {
+pub(super) enum TreeNode<V: TreeValue> {
     Leaf(Leaf<V>),
     Inner(Inner<V>),
 }
 
 /// A leaf node. The keys are behind their own `Arc`, because most writes change only a value.
 #[derive(Clone, Default)]
-pub(super) struct Leaf<V: Entry> {
+pub(super) struct Leaf<V: TreeValue> {
     pub(super) keys: Arc<PackedKeys>,
     pub(super) values: V::Column,
     pub(super) live: usize,
@@ -34,30 +34,30 @@ pub(super) struct Leaf<V: Entry> {
 
 /// An inner node: its children, the separators between them, and each child's key counts.
 #[derive(Clone)]
-pub(super) struct Inner<V: Entry> {
+pub(super) struct Inner<V: TreeValue> {
     pub(super) separators: Arc<PackedKeys>,
-    pub(super) children: Vec<Arc<Node<V>>>,
-    pub(super) counts: Vec<Count>,
+    pub(super) children: Vec<Arc<TreeNode<V>>>,
+    pub(super) counts: Vec<KeyCounts>,
     /// The sum of `counts`.
-    pub(super) total: Count,
+    pub(super) total: KeyCounts,
 }
 
 /// The result of splitting a node: the new right sibling and the separator to its left.
-pub(super) struct Split<V: Entry> {
+pub(super) struct Split<V: TreeValue> {
     pub(super) separator: Vec<u8>,
-    pub(super) right: Arc<Node<V>>,
+    pub(super) right: Arc<TreeNode<V>>,
 }
 
 /// The key counts of a subtree or key range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Count {
+pub(crate) struct KeyCounts {
     /// Number of keys, live or not.
     pub(crate) total: usize,
     /// Number of keys whose value is live.
     pub(crate) live: usize,
 }
 
-impl Count {
+impl KeyCounts {
     fn plus(self, other: Self) -> Self {
         Self { total: self.total + other.total, live: self.live + other.live }
     }
@@ -68,12 +68,12 @@ impl Count {
 }
 
 /// A reference to one entry of a leaf.
-pub(crate) struct Slot<'a, V: Entry> {
+pub(crate) struct Slot<'a, V: TreeValue> {
     pub(super) leaf: &'a Leaf<V>,
     pub(super) at: usize,
 }
 
-impl<'a, V: Entry> Slot<'a, V> {
+impl<'a, V: TreeValue> Slot<'a, V> {
     pub(crate) fn value(&self) -> V {
         self.leaf.values.get(self.at)
     }
@@ -106,7 +106,7 @@ impl<'a, V: Entry> Slot<'a, V> {
     }
 }
 
-impl<V: Entry> Node<V> {
+impl<V: TreeValue> TreeNode<V> {
     /// Creates an empty leaf.
     pub(super) fn empty() -> Self {
         Self::Leaf(Leaf::default())
@@ -119,9 +119,9 @@ impl<V: Entry> Node<V> {
         Self::Inner(Inner::new(separators, vec![left, split.right], counts))
     }
 
-    pub(super) fn count(&self) -> Count {
+    pub(super) fn count(&self) -> KeyCounts {
         match self {
-            Self::Leaf(leaf) => Count { total: leaf.values.len(), live: leaf.live },
+            Self::Leaf(leaf) => KeyCounts { total: leaf.values.len(), live: leaf.live },
             Self::Inner(inner) => inner.total,
         }
     }
@@ -152,8 +152,8 @@ impl<V: Entry> Node<V> {
     }
 
     /// Counts the keys in this subtree that are less than `key`.
-    pub(super) fn rank(&self, key: &[u8]) -> Count {
-        let mut below = Count::default();
+    pub(super) fn rank(&self, key: &[u8]) -> KeyCounts {
+        let mut below = KeyCounts::default();
         let mut node = self;
         loop {
             match node {
@@ -163,7 +163,7 @@ impl<V: Entry> Node<V> {
                     // inspected.
                     let all_live = leaf.live == leaf.values.len();
                     let live = if all_live { total } else { leaf.values.live_before(total) };
-                    return below.plus(Count { total, live });
+                    return below.plus(KeyCounts { total, live });
                 }
                 Self::Inner(inner) => {
                     let at = inner.child_for(key);
@@ -250,7 +250,7 @@ impl<V: Entry> Node<V> {
     }
 }
 
-impl<V: Entry> Leaf<V> {
+impl<V: TreeValue> Leaf<V> {
     fn edit<R>(
         &mut self,
         key: &[u8],
@@ -307,7 +307,7 @@ impl<V: Entry> Leaf<V> {
         }
         let last = self.values.len() - 1;
         let separator = separator(&self.keys.key(last), &sibling.keys.key(0));
-        (result, Some(Split { separator, right: Arc::new(Node::Leaf(sibling)) }))
+        (result, Some(Split { separator, right: Arc::new(TreeNode::Leaf(sibling)) }))
     }
 
     /// Splits the leaf in the middle, or just before the last key if that key was just inserted, so
@@ -320,15 +320,15 @@ impl<V: Entry> Leaf<V> {
         let values = self.values.split_off(at);
         let live = values.live_before(values.len());
         self.live -= live;
-        Split { separator, right: Arc::new(Node::Leaf(Self { keys, values, live })) }
+        Split { separator, right: Arc::new(TreeNode::Leaf(Self { keys, values, live })) }
     }
 }
 
-impl<V: Entry> Inner<V> {
+impl<V: TreeValue> Inner<V> {
     pub(super) fn new(
         separators: PackedKeys,
-        children: Vec<Arc<Node<V>>>,
-        counts: Vec<Count>,
+        children: Vec<Arc<TreeNode<V>>>,
+        counts: Vec<KeyCounts>,
     ) -> Self {
         let total = sum(&counts);
         Self { separators: Arc::new(separators), children, counts, total }
@@ -373,7 +373,7 @@ impl<V: Entry> Inner<V> {
         let counts = self.counts.split_off(at);
         let right = Self::new(separators, children, counts);
         self.total = self.total.minus(right.total);
-        Split { separator, right: Arc::new(Node::Inner(right)) }
+        Split { separator, right: Arc::new(TreeNode::Inner(right)) }
     }
 
     /// Removes child `at` if it is empty, or merges it with a sibling if it is underfull.
@@ -409,6 +409,6 @@ impl<V: Entry> Inner<V> {
     }
 }
 
-pub(super) fn sum(counts: &[Count]) -> Count {
-    counts.iter().fold(Count::default(), |sum, &count| sum.plus(count))
+pub(super) fn sum(counts: &[KeyCounts]) -> KeyCounts {
+    counts.iter().fold(KeyCounts::default(), |sum, &count| sum.plus(count))
 }

@@ -3,14 +3,14 @@ use std::collections::BTreeMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::node::{Count, MAX_LEAF_BYTES, MAX_WIDTH, Node, sum};
-use super::{Builder, Entry, Tree};
+use super::node::{KeyCounts, MAX_LEAF_BYTES, MAX_WIDTH, TreeNode, sum};
+use super::{Builder, Tree, TreeValue};
 
 /// A value that is live when it is even.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Number(u32);
 
-impl Entry for Number {
+impl TreeValue for Number {
     type Column = Vec<Self>;
 
     fn is_live(&self) -> bool {
@@ -49,10 +49,10 @@ fn contents(tree: &Tree<Number>) -> Vec<(Vec<u8>, Number)> {
     tree.iter().map(|slot| (slot.key(), slot.value())).collect()
 }
 
-fn model_count(model: &Model, from: &[u8], end: Option<&[u8]>) -> Count {
+fn model_count(model: &Model, from: &[u8], end: Option<&[u8]>) -> KeyCounts {
     let wanted = |key: &[u8]| key >= from && end.is_none_or(|end| key < end);
     let values: Vec<_> = model.iter().filter(|(key, _)| wanted(key)).map(|(_, v)| v).collect();
-    Count { total: values.len(), live: values.iter().filter(|value| value.is_live()).count() }
+    KeyCounts { total: values.len(), live: values.iter().filter(|value| value.is_live()).count() }
 }
 
 fn check_invariants(tree: &Tree<Number>) {
@@ -67,9 +67,9 @@ fn check_invariants(tree: &Tree<Number>) {
     }
 }
 
-fn check_node(node: &Node<Number>, depth: usize, depths: &mut Vec<usize>) {
+fn check_node(node: &TreeNode<Number>, depth: usize, depths: &mut Vec<usize>) {
     match node {
-        Node::Leaf(leaf) => {
+        TreeNode::Leaf(leaf) => {
             assert_eq!(leaf.keys.len(), leaf.values.len());
             assert!(!leaf.values.is_empty(), "an empty leaf");
             assert!(leaf.values.len() <= MAX_WIDTH);
@@ -78,7 +78,7 @@ fn check_node(node: &Node<Number>, depth: usize, depths: &mut Vec<usize>) {
             assert_eq!(leaf.live, leaf.values.iter().filter(|v| v.is_live()).count());
             depths.push(depth);
         }
-        Node::Inner(inner) => {
+        TreeNode::Inner(inner) => {
             assert_eq!(inner.children.len(), inner.separators.len() + 1);
             assert_eq!(inner.children.len(), inner.counts.len());
             assert!(inner.children.len() <= MAX_WIDTH);
@@ -178,10 +178,12 @@ fn ascending_inserts_produce_full_leaves() {
     }
 }
 
-fn count_leaves<V: Entry>(node: &Node<V>, leaves: &mut usize) {
+fn count_leaves<V: TreeValue>(node: &TreeNode<V>, leaves: &mut usize) {
     match node {
-        Node::Leaf(_) => *leaves += 1,
-        Node::Inner(inner) => inner.children.iter().for_each(|child| count_leaves(child, leaves)),
+        TreeNode::Leaf(_) => *leaves += 1,
+        TreeNode::Inner(inner) => {
+            inner.children.iter().for_each(|child| count_leaves(child, leaves))
+        }
     }
 }
 
@@ -199,5 +201,5 @@ fn removing_all_keys_empties_the_tree() {
         }
     }
     assert!(tree.root.is_none());
-    assert_eq!(tree.count(), Count::default());
+    assert_eq!(tree.count(), KeyCounts::default());
 }

@@ -94,7 +94,7 @@ impl<'a> NodeChange<'a> {
 impl V2Store {
     /// Applies a v2 request from the log. As in etcd, an unknown method is a no-op.
     pub fn apply(&mut self, request: &Request) -> Result<V2Outcome, V2Error> {
-        self.run(request).map_err(|refusal| refusal.to_error())
+        self.run(request).map_err(|rejection| rejection.to_error())
     }
 
     /// Like `apply`, but returns the error without formatting its cause.
@@ -210,23 +210,23 @@ impl V2Store {
         if !path::is_within_bounds(path) {
             let cause =
                 RejectionCause::Text(Bytes::from_static(b"the path is too long or too deep"));
-            return Err(self.state.refusal(V2ErrorCode::InvalidField, cause));
+            return Err(self.state.rejection(V2ErrorCode::InvalidField, cause));
         }
         if let Err(file) = self.make_directories(key) {
             // etcd counts this as a failed set, regardless of the operation.
             let fail = &mut self.state.stats.set_fail;
             *fail = fail.wrapping_add(1);
             let file = RejectionCause::Node(key.slice(..file));
-            return Err(self.state.refusal(V2ErrorCode::NotDir, file));
+            return Err(self.state.rejection(V2ErrorCode::NotDir, file));
         }
         if let Some(node) = self.state.nodes.get(key) {
             // Only a set may replace a node, and only a file: replacing a directory would drop its
             // children without an event.
             if action != V2Action::Set {
-                return Err(self.refusal(V2ErrorCode::NodeExists, change));
+                return Err(self.rejection(V2ErrorCode::NodeExists, change));
             }
             if node.is_directory() {
-                return Err(self.refusal(V2ErrorCode::NotFile, change));
+                return Err(self.rejection(V2ErrorCode::NotFile, change));
             }
         }
         let index = self.state.index + 1;
@@ -252,7 +252,7 @@ impl V2Store {
         let node = self.state.lookup(&change.key)?;
         // An update without a value only changes the TTL, which is valid for directories too.
         if node.is_directory() && !change.value.is_empty() {
-            return Err(self.refusal(V2ErrorCode::NotFile, change).counted_as_success());
+            return Err(self.rejection(V2ErrorCode::NotFile, change).counted_as_success());
         }
         Ok(self.replace(change, node, V2Action::Update))
     }
@@ -268,10 +268,10 @@ impl V2Store {
         self.check_writable(change)?;
         let node = self.state.lookup(&change.key)?;
         if node.is_directory() {
-            return Err(self.refusal(V2ErrorCode::NotFile, change));
+            return Err(self.rejection(V2ErrorCode::NotFile, change));
         }
         if let Err(cause) = change.compare(&node) {
-            return Err(self.state.refusal(V2ErrorCode::TestFailed, cause));
+            return Err(self.state.rejection(V2ErrorCode::TestFailed, cause));
         }
         Ok(self.replace(change, node, V2Action::CompareAndSwap))
     }
@@ -315,10 +315,10 @@ impl V2Store {
             let (from, end) = path::descendant_range(&change.key);
             // etcd requires `dir=true` to delete a directory, even an empty one.
             if !change.dir {
-                return Err(self.refusal(V2ErrorCode::NotFile, change));
+                return Err(self.rejection(V2ErrorCode::NotFile, change));
             }
             if self.state.nodes.range(&from, Some(&end)).next().is_some() {
-                return Err(self.refusal(V2ErrorCode::DirNotEmpty, change));
+                return Err(self.rejection(V2ErrorCode::DirNotEmpty, change));
             }
         }
         Ok(self.remove_node(&change.key, &node, V2Action::Delete))
@@ -336,11 +336,11 @@ impl V2Store {
     fn try_compare_and_delete(&mut self, change: &NodeChange<'_>) -> NodeChangeResult {
         let node = self.state.lookup(&change.key)?;
         if node.is_directory() {
-            return Err(self.refusal(V2ErrorCode::NotFile, change).counted_as_success());
+            return Err(self.rejection(V2ErrorCode::NotFile, change).counted_as_success());
         }
         if let Err(cause) = change.compare(&node) {
-            let refusal = self.state.refusal(V2ErrorCode::TestFailed, cause);
-            return Err(refusal.counted_as_success());
+            let rejection = self.state.rejection(V2ErrorCode::TestFailed, cause);
+            return Err(rejection.counted_as_success());
         }
         Ok(self.remove_node(&change.key, &node, V2Action::CompareAndDelete))
     }
@@ -381,14 +381,14 @@ impl V2Store {
     }
 
     /// Returns an error whose cause is the request's path.
-    fn refusal(&self, code: V2ErrorCode, change: &NodeChange<'_>) -> V2ApplyError {
-        self.state.refusal(code, RejectionCause::Text(change.path.clone()))
+    fn rejection(&self, code: V2ErrorCode, change: &NodeChange<'_>) -> V2ApplyError {
+        self.state.rejection(code, RejectionCause::Text(change.path.clone()))
     }
 
     /// Returns the read-only error. etcd reports `/` as the cause for any of its root directories.
     fn read_only(&self) -> V2ApplyError {
         self.state
-            .refusal(V2ErrorCode::RootReadOnly, RejectionCause::Text(Bytes::from_static(b"/")))
+            .rejection(V2ErrorCode::RootReadOnly, RejectionCause::Text(Bytes::from_static(b"/")))
     }
 
     /// Increments the success or failure counter for `changed` and passes the result through.
@@ -397,7 +397,7 @@ impl V2Store {
         // even where etcd counts a failure as a success.
         let (success, fail) = counts(&mut self.state.stats);
         let is_success =
-            changed.as_ref().map_or_else(|refusal| refusal.counts_as_success, |_| true);
+            changed.as_ref().map_or_else(|rejection| rejection.counts_as_success, |_| true);
         count(is_success, success, fail);
         changed
     }

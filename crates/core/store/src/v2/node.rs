@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{V2Node, V2View};
-use crate::tree::Entry;
+use crate::tree::TreeValue;
 
 /// A stored v2 node, without its path. The default is a directory created at index 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub(super) struct V2TreeNode {
 }
 
 /// The tree's "live" count and filter select the nodes that have a TTL.
-impl Entry for V2TreeNode {
+impl TreeValue for V2TreeNode {
     type Column = Vec<Self>;
 
     fn is_live(&self) -> bool {

@@ -88,7 +88,7 @@ impl V2View {
     /// asks for sorting.
     pub fn get(&self, path: &[u8], recursive: bool) -> Result<V2Listing, V2Error> {
         let key = Bytes::from(path::encode(&path::clean(path)));
-        let node = self.lookup(&key).map_err(|refusal| refusal.to_error())?;
+        let node = self.lookup(&key).map_err(|rejection| rejection.to_error())?;
         let below = if node.is_directory() { self.list(&key, recursive) } else { Vec::new() };
         // etcd returns the path as requested, without normalizing it.
         Ok(V2Listing { node: node.to_v2_node(Bytes::copy_from_slice(path)), descendants: below })
@@ -138,12 +138,12 @@ impl V2View {
                 Some(node) if !node.is_directory() => V2ErrorCode::NotDir,
                 Some(_) => continue,
             };
-            return Err(self.refusal(code, RejectionCause::Node(key.slice(..length))));
+            return Err(self.rejection(code, RejectionCause::Node(key.slice(..length))));
         }
-        Err(self.refusal(V2ErrorCode::KeyNotFound, RejectionCause::Node(key.clone())))
+        Err(self.rejection(V2ErrorCode::KeyNotFound, RejectionCause::Node(key.clone())))
     }
 
-    pub(super) fn refusal(&self, code: V2ErrorCode, cause: RejectionCause) -> V2ApplyError {
+    pub(super) fn rejection(&self, code: V2ErrorCode, cause: RejectionCause) -> V2ApplyError {
         V2ApplyError { code, cause, index: self.index, counts_as_success: false }
     }
 }

@@ -17,7 +17,7 @@ const BATCH_MAX: usize = if cfg!(test) { 5 } else { 512 << 10 };
 
 /// The storage usage of a key range. Equal on all members at the same applied index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct RangeUsage {
     /// Number of live keys.
     pub keys: u64,
     /// Total size of the live keys in bytes.
@@ -28,7 +28,7 @@ pub struct Usage {
     pub history_bytes: u64,
 }
 
-impl Usage {
+impl RangeUsage {
     /// Returns the total size in bytes of the live keys and their values.
     pub fn live_bytes(&self) -> u64 {
         self.key_bytes + self.value_bytes
@@ -38,9 +38,12 @@ impl Usage {
 impl View {
     /// Returns the usage of the keys selected by `key` and `range_end`, interpreted as in a range
     /// request.
-    pub fn usage(&self, key: &[u8], range_end: &[u8]) -> Usage {
-        let mut counter =
-            Counter { history: &self.history, batch: Vec::new(), usage: Usage::default() };
+    pub fn usage(&self, key: &[u8], range_end: &[u8]) -> RangeUsage {
+        let mut counter = UsageAccumulator {
+            history: &self.history,
+            batch: Vec::new(),
+            usage: RangeUsage::default(),
+        };
         let add = |slot| counter.add(&slot, self.compacted);
         match KeySpan::new(key, range_end) {
             KeySpan::Key(key) => self.index.find(key).into_iter().for_each(add),
@@ -75,13 +78,13 @@ struct Lookup {
     other_bytes: u32,
 }
 
-struct Counter<'a> {
+struct UsageAccumulator<'a> {
     history: &'a HistoryView,
     batch: Vec<Lookup>,
-    usage: Usage,
+    usage: RangeUsage,
 }
 
-impl Counter<'_> {
+impl UsageAccumulator<'_> {
     fn add(&mut self, slot: &Slot<'_, KeyState>, compacted: i64) {
         // Exclude compacted changes, because each member garbage collects them at its own pace.
         let is_kept = |at: Revision| at.main > compacted || slot.survivor(compacted) == Some(at);

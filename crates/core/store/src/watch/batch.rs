@@ -19,7 +19,7 @@ use super::encoded::{EncodedEvents, EncodedSpan, SharedBytes};
 use super::queue::StreamOutput;
 use super::slots::WatcherSlot;
 use crate::revision::Revision;
-use crate::view::{Event, View};
+use crate::view::{HistoryEvent, View};
 
 /// Protobuf tags of `WatchResponse.events` and of the fields of `Event`.
 const EVENTS: u8 = 0x5a;
@@ -43,7 +43,7 @@ pub(super) struct EventBatch {
     events: Vec<EncodedEvent>,
     plain: EncodedEvents,
     with_previous: EncodedEvents,
-    deliveries: Vec<Delivery>,
+    deliveries: Vec<WatcherDelivery>,
     /// Index in `deliveries` of the first delivery that includes the latest event and can still be
     /// extended.
     last_deliveries: usize,
@@ -78,13 +78,13 @@ impl EncodedEvent {
 
 /// A run of consecutive events for one watcher, whose encoded bytes are contiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Delivery {
+pub(super) struct WatcherDelivery {
     to: Recipient,
     first: u32,
     last: u32,
 }
 
-impl Delivery {
+impl WatcherDelivery {
     pub(super) fn slot(&self) -> WatcherSlot {
         self.to.slot
     }
@@ -100,11 +100,15 @@ impl Delivery {
 }
 
 /// Splits `deliveries` into single-event deliveries, preserving the event order.
-pub(super) fn split_into_single_events(deliveries: &[Delivery]) -> Vec<Delivery> {
-    let mut single = Vec::with_capacity(deliveries.iter().map(Delivery::events).sum());
+pub(super) fn split_into_single_events(deliveries: &[WatcherDelivery]) -> Vec<WatcherDelivery> {
+    let mut single = Vec::with_capacity(deliveries.iter().map(WatcherDelivery::events).sum());
     for same in deliveries.chunk_by(|left, right| left.first == right.first) {
         for event in same[0].first..=same[0].last {
-            single.extend(same.iter().map(|it| Delivery { to: it.to, first: event, last: event }));
+            single.extend(same.iter().map(|it| WatcherDelivery {
+                to: it.to,
+                first: event,
+                last: event,
+            }));
         }
     }
     single
@@ -112,8 +116,8 @@ pub(super) fn split_into_single_events(deliveries: &[Delivery]) -> Vec<Delivery>
 
 /// Groups consecutive deliveries by watcher.
 pub(super) fn by_watcher(
-    deliveries: &[Delivery],
-) -> impl Iterator<Item = (WatcherSlot, &[Delivery])> {
+    deliveries: &[WatcherDelivery],
+) -> impl Iterator<Item = (WatcherSlot, &[WatcherDelivery])> {
     deliveries.chunk_by(|left, right| left.slot() == right.slot()).map(|run| (run[0].slot(), run))
 }
 
@@ -162,7 +166,7 @@ impl EventBatch {
         self.delivered_events
     }
 
-    pub(super) fn deliveries(&self) -> &[Delivery] {
+    pub(super) fn deliveries(&self) -> &[WatcherDelivery] {
         &self.deliveries
     }
 
@@ -174,7 +178,7 @@ impl EventBatch {
     pub(super) fn add(
         &mut self,
         view: &View,
-        event: &Event,
+        event: &HistoryEvent,
         recipients: &[Recipient],
     ) -> Result<(), Error> {
         if recipients.is_empty() {
@@ -216,7 +220,8 @@ impl EventBatch {
             let copied: usize = lengths.filter(|bytes| *bytes < self.shared_min_bytes).sum();
             self.copied_bytes += copied;
             self.last_deliveries = self.deliveries.len();
-            let new = recipients.iter().map(|&to| Delivery { to, first: number, last: number });
+            let new =
+                recipients.iter().map(|&to| WatcherDelivery { to, first: number, last: number });
             self.deliveries.extend(new);
         }
         self.delivered_events += recipients.len();
@@ -244,14 +249,17 @@ impl EventBatch {
 
     /// Sorts the deliveries by watcher, keeping each watcher's events in order.
     pub(super) fn sort(&mut self) {
-        self.deliveries.sort_unstable_by_key(Delivery::order);
+        self.deliveries.sort_unstable_by_key(WatcherDelivery::order);
     }
 
     /// Removes and returns the deliveries of the watchers that match `is_taken`, sorted by watcher
     /// and event.
-    pub(super) fn take_sorted(&mut self, is_taken: impl Fn(WatcherSlot) -> bool) -> Vec<Delivery> {
+    pub(super) fn take_sorted(
+        &mut self,
+        is_taken: impl Fn(WatcherSlot) -> bool,
+    ) -> Vec<WatcherDelivery> {
         let mut taken: Vec<_> = self.deliveries.extract_if(.., |it| is_taken(it.slot())).collect();
-        taken.sort_unstable_by_key(Delivery::order);
+        taken.sort_unstable_by_key(WatcherDelivery::order);
         taken
     }
 
@@ -265,7 +273,7 @@ impl EventBatch {
             let count = rest.partition_point(|delivery| (delivery.first as usize) < end);
             let (deliveries, later) = rest.split_at_mut(count);
             if events.len() > 1 {
-                deliveries.sort_unstable_by_key(Delivery::order);
+                deliveries.sort_unstable_by_key(WatcherDelivery::order);
             }
             rest = later;
         }
@@ -285,27 +293,27 @@ impl EventBatch {
         self.with_previous.seal();
     }
 
-    pub(super) fn first_revision(&self, delivery: Delivery) -> i64 {
+    pub(super) fn first_revision(&self, delivery: WatcherDelivery) -> i64 {
         self.events[delivery.first as usize].revision
     }
 
-    pub(super) fn last_revision(&self, delivery: Delivery) -> i64 {
+    pub(super) fn last_revision(&self, delivery: WatcherDelivery) -> i64 {
         self.events[delivery.last as usize].revision
     }
 
     /// Returns the number of distinct revisions in a delivery.
-    pub(super) fn revisions(&self, delivery: Delivery) -> usize {
+    pub(super) fn revisions(&self, delivery: WatcherDelivery) -> usize {
         let up_to = |event: u32| self.events[event as usize].revisions;
         up_to(delivery.last) - up_to(delivery.first) + 1
     }
 
     /// Returns the encoded size in bytes of the events in `deliveries`.
-    pub(super) fn length(&self, deliveries: &[Delivery]) -> usize {
+    pub(super) fn length(&self, deliveries: &[WatcherDelivery]) -> usize {
         deliveries.iter().map(|delivery| self.length_of(*delivery)).sum()
     }
 
     /// Returns the location of a delivery's encoded bytes.
-    pub(super) fn run(&self, delivery: Delivery) -> EventRun {
+    pub(super) fn run(&self, delivery: WatcherDelivery) -> EventRun {
         let with_previous = delivery.to.previous;
         let span_of = |number: u32| {
             let event = &self.events[number as usize];
@@ -316,7 +324,7 @@ impl EventBatch {
     }
 
     /// Writes one watcher's events to `out`, coalescing contiguous deliveries.
-    pub(super) fn write(&self, deliveries: &[Delivery], out: &mut StreamOutput) {
+    pub(super) fn write(&self, deliveries: &[WatcherDelivery], out: &mut StreamOutput) {
         let Some((first, others)) = deliveries.split_first() else { return };
         // A prefix watcher typically gets most of the batch's events consecutively, so they can be
         // shared or copied as one run.
@@ -337,14 +345,14 @@ impl EventBatch {
         encoded.write(run.span, out);
     }
 
-    fn length_of(&self, delivery: Delivery) -> usize {
+    fn length_of(&self, delivery: WatcherDelivery) -> usize {
         self.run(delivery).span.length()
     }
 }
 
 /// Returns the key-value pair that the event replaced, or `None` if the key was new or the previous
 /// revision is compacted.
-fn previous(view: &View, event: &Event) -> Result<Option<KeyValue>, Error> {
+fn previous(view: &View, event: &HistoryEvent) -> Result<Option<KeyValue>, Error> {
     let (pair, before) = (&event.pair, event.revision.main - 1);
     // If the previous revision is compacted, etcd omits the previous value instead of failing.
     let is_create = !event.is_delete && pair.create_revision == pair.mod_revision;
@@ -354,7 +362,7 @@ fn previous(view: &View, event: &Event) -> Result<Option<KeyValue>, Error> {
     view.value_at(&pair.key, before)
 }
 
-fn append(out: &mut Vec<u8>, event: &Event, previous: Option<&KeyValue>) {
+fn append(out: &mut Vec<u8>, event: &HistoryEvent, previous: Option<&KeyValue>) {
     // A put has event type 0, which protobuf omits.
     let pair = event.pair.encoded_len();
     let kind = if event.is_delete { 2 } else { 0 };

@@ -159,7 +159,7 @@ impl WatchHub {
     /// `published` to it. Those watchers then catch up from the remaining history.
     pub(super) fn unsync_all(&mut self, revision: i64) {
         let next = self.published.saturating_add(1);
-        self.large = None;
+        self.large_revision = None;
         for slot in self.synced.slots() {
             if self.watchers[slot as usize].next <= revision {
                 self.unsync(slot, next);

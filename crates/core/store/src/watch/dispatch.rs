@@ -3,12 +3,12 @@
 use quoin_api::error::Error;
 
 use super::WatchHub;
-use super::batch::{Covered, Delivery, EventBatch, by_watcher, split_into_single_events};
+use super::batch::{Covered, EventBatch, WatcherDelivery, by_watcher, split_into_single_events};
 use super::large::{LargeRevision, SliceOutcome};
 use super::matcher::CollectParams;
 use super::queue::{EventsSize, StreamOutput};
 use super::recipients::Recipients;
-use super::response::{Grouping, ResponseHead, TOO_LARGE};
+use super::response::{Grouping, TOO_LARGE, WatchResponseHead};
 use super::slots::WatcherSlot;
 use super::watcher::{CancelReason, WatchStreamId};
 use crate::revision::Revision;
@@ -20,7 +20,7 @@ impl WatchHub {
         while let Some(view) = self.views.front().cloned() {
             if self.published < view.revision() {
                 if self.synced.is_empty() {
-                    (self.large, self.published) = (None, view.revision());
+                    (self.large_revision, self.published) = (None, view.revision());
                 } else if self.published.saturating_add(1) < view.compact_revision() {
                     // Undispatched events were compacted because the view queue overflowed.
                     // Catch-up determines which watchers are affected.
@@ -44,7 +44,7 @@ impl WatchHub {
 
     /// Dispatches one slice: several whole revisions, or part of a large revision.
     fn dispatch_slice(&mut self, view: &View) {
-        if let Some(large) = self.large.take() {
+        if let Some(large) = self.large_revision.take() {
             return self.dispatch_large(large, view);
         }
         let from = self.published + 1;
@@ -64,7 +64,7 @@ impl WatchHub {
                 batch.sort();
                 let mut large = LargeRevision::new(batch, next, next.main);
                 self.assign_events(&mut large);
-                self.large = Some(large);
+                self.large_revision = Some(large);
             }
             // The next revision is unreadable. Catch-up cancels only the watchers that need it.
             Err(_) => self.unsync_all(view.revision()),
@@ -73,7 +73,7 @@ impl WatchHub {
 
     /// Removes and returns the deliveries of streams that would get more than `burst_responses`
     /// responses from this batch.
-    fn take_bursts(&mut self, batch: &mut EventBatch) -> Vec<Delivery> {
+    fn take_bursts(&mut self, batch: &mut EventBatch) -> Vec<WatcherDelivery> {
         let limit = self.options.limits.burst_responses;
         if batch.delivered_events() <= limit {
             return Vec::new();
@@ -94,7 +94,7 @@ impl WatchHub {
 
     /// Queues deliveries for synced watchers, and marks a watcher as unsynced if its stream's queue
     /// is full.
-    fn offer(&mut self, grouping: Grouping, batch: &EventBatch, deliveries: &[Delivery]) {
+    fn offer(&mut self, grouping: Grouping, batch: &EventBatch, deliveries: &[WatcherDelivery]) {
         for (slot, deliveries) in by_watcher(deliveries) {
             // An earlier revision of this batch may have canceled or unsynced the watcher.
             if self.watchers.get_mut(slot as usize).is_none_or(|it| it.is_unsynced) {
@@ -126,12 +126,12 @@ impl WatchHub {
                 Err(_) => return self.unsync_all(view.revision()),
             }
         }
-        self.large = Some(large);
+        self.large_revision = Some(large);
     }
 
     /// Returns the newest revision whose dispatch to synced watchers has started or completed.
     pub(super) fn dispatched(&self) -> i64 {
-        self.large.as_ref().map_or(self.published, |large| large.revision)
+        self.large_revision.as_ref().map_or(self.published, |large| large.revision)
     }
 
     /// Collects one slice of matching events from revision `from` on. Returns the batch and how far
@@ -217,7 +217,7 @@ impl WatchHub {
         slot: WatcherSlot,
         grouping: Grouping,
         batch: &EventBatch,
-        deliveries: &[Delivery],
+        deliveries: &[WatcherDelivery],
     ) -> Result<(), i64> {
         let is_grouped = grouping != Grouping::EachRevision;
         let limit = if is_grouped { self.options.limits.response_bytes } else { 0 };
@@ -239,7 +239,7 @@ impl WatchHub {
             let (response, others) = rest.split_at(count);
             let last = batch.last_revision(response[count - 1]);
             let revision = if let Grouping::CatchUp { newest } = grouping { newest } else { last };
-            let head = ResponseHead { revision, watch_id, fragment: false };
+            let head = WatchResponseHead { revision, watch_id, fragment: false };
             let length = self.encoder.length(head, batch.length(response));
             if watcher.options.fragments && length >= self.options.fragment_bytes {
                 self.send_fragments(stream, head, batch, &split_into_single_events(response));
@@ -264,14 +264,14 @@ impl WatchHub {
     fn send_fragments(
         &mut self,
         stream: WatchStreamId,
-        head: ResponseHead,
+        head: WatchResponseHead,
         batch: &EventBatch,
-        deliveries: &[Delivery],
+        deliveries: &[WatcherDelivery],
     ) {
         let limit = self.options.fragment_bytes;
         let mut rest = deliveries;
         while !rest.is_empty() {
-            let empty = self.encoder.length(ResponseHead { fragment: true, ..head }, 0);
+            let empty = self.encoder.length(WatchResponseHead { fragment: true, ..head }, 0);
             let (mut length, mut count) = (empty, 0);
             for delivery in rest {
                 length += batch.length(std::slice::from_ref(delivery));
@@ -281,7 +281,7 @@ impl WatchHub {
                 count += 1;
             }
             let (part, others) = rest.split_at(count);
-            let head = ResponseHead { fragment: !others.is_empty(), ..head };
+            let head = WatchResponseHead { fragment: !others.is_empty(), ..head };
             self.send_one(stream, head, batch, part);
             rest = others;
         }
@@ -290,11 +290,11 @@ impl WatchHub {
     fn send_one(
         &mut self,
         id: WatchStreamId,
-        head: ResponseHead,
+        head: WatchResponseHead,
         batch: &EventBatch,
-        deliveries: &[Delivery],
+        deliveries: &[WatcherDelivery],
     ) {
-        let events = deliveries.iter().map(Delivery::events).sum();
+        let events = deliveries.iter().map(WatcherDelivery::events).sum();
         let size = EventsSize { bytes: batch.length(deliveries), events };
         self.queue_events(id, head, size, |out| batch.write(deliveries, out));
     }
@@ -303,7 +303,7 @@ impl WatchHub {
     pub(super) fn queue_events(
         &mut self,
         id: WatchStreamId,
-        head: ResponseHead,
+        head: WatchResponseHead,
         size: EventsSize,
         write: impl FnOnce(&mut StreamOutput),
     ) {
@@ -326,12 +326,12 @@ fn end_within(batch: &mut EventBatch, from: Revision, next: Revision) -> Covered
 
 /// Returns how many of a watcher's single-event deliveries go into its next response: as many whole
 /// revisions as fit in `limit` bytes, but at least one.
-fn response_len(batch: &EventBatch, deliveries: &[Delivery], limit: usize) -> usize {
+fn response_len(batch: &EventBatch, deliveries: &[WatcherDelivery], limit: usize) -> usize {
     if deliveries.len() == 1 {
         return 1;
     }
     let (mut count, mut bytes) = (0, 0);
-    let is_same = |left: &Delivery, right: &Delivery| {
+    let is_same = |left: &WatcherDelivery, right: &WatcherDelivery| {
         batch.last_revision(*left) == batch.first_revision(*right)
     };
     for revision in deliveries.chunk_by(is_same) {

@@ -35,24 +35,24 @@ impl UpperBound {
     }
 }
 
-type Link = Option<Box<Node>>;
+type IntervalLink = Option<Box<IntervalNode>>;
 
 /// An interval tree that maps key ranges to their watchers.
 #[derive(Debug)]
 pub(super) struct Intervals {
-    root: Link,
+    root: IntervalLink,
     random: Rng,
 }
 
 #[derive(Debug)]
-struct Node {
+struct IntervalNode {
     from: Bytes,
     end: UpperBound,
     max_end: UpperBound,
     priority: u64,
     slots: BTreeSet<WatcherSlot>,
-    left: Link,
-    right: Link,
+    left: IntervalLink,
+    right: IntervalLink,
 }
 
 impl Intervals {
@@ -66,7 +66,7 @@ impl Intervals {
         if let Some(node) = find(&mut self.root, from, end) {
             return node.slots.insert(slot);
         }
-        let node = Node {
+        let node = IntervalNode {
             from: from.clone(),
             end: end.clone(),
             max_end: end.clone(),
@@ -104,7 +104,7 @@ impl Intervals {
     }
 }
 
-impl Node {
+impl IntervalNode {
     fn compare(&self, from: &Bytes, end: &UpperBound) -> Ordering {
         from.cmp(&self.from).then_with(|| end.cmp(&self.end))
     }
@@ -121,7 +121,11 @@ impl Node {
     }
 }
 
-fn find<'a>(link: &'a mut Link, from: &Bytes, end: &UpperBound) -> Option<&'a mut Node> {
+fn find<'a>(
+    link: &'a mut IntervalLink,
+    from: &Bytes,
+    end: &UpperBound,
+) -> Option<&'a mut IntervalNode> {
     let node = link.as_deref_mut()?;
     match node.compare(from, end) {
         Ordering::Less => find(&mut node.left, from, end),
@@ -130,7 +134,7 @@ fn find<'a>(link: &'a mut Link, from: &Bytes, end: &UpperBound) -> Option<&'a mu
     }
 }
 
-fn insert_node(link: Link, mut node: Box<Node>) -> Box<Node> {
+fn insert_node(link: IntervalLink, mut node: Box<IntervalNode>) -> Box<IntervalNode> {
     let Some(mut top) = link else { return node };
     // Insert the node at the depth that its priority dictates, splitting the subtree there. The
     // shape then depends only on the random priorities, so no order of client requests can
@@ -150,7 +154,7 @@ fn insert_node(link: Link, mut node: Box<Node>) -> Box<Node> {
 }
 
 /// Splits a tree into the ranges that sort before `from..end` and those that sort after it.
-fn split(link: Link, from: &Bytes, end: &UpperBound) -> (Link, Link) {
+fn split(link: IntervalLink, from: &Bytes, end: &UpperBound) -> (IntervalLink, IntervalLink) {
     let Some(mut top) = link else { return (None, None) };
     if top.compare(from, end) == Ordering::Less {
         let (before, after) = split(top.left.take(), from, end);
@@ -166,7 +170,7 @@ fn split(link: Link, from: &Bytes, end: &UpperBound) -> (Link, Link) {
 }
 
 /// Joins two trees. Every range in `before` must sort before those in `after`.
-fn join(before: Link, after: Link) -> Link {
+fn join(before: IntervalLink, after: IntervalLink) -> IntervalLink {
     match (before, after) {
         (None, link) | (link, None) => link,
         (Some(mut left), Some(mut right)) => {
@@ -185,7 +189,7 @@ fn join(before: Link, after: Link) -> Link {
     }
 }
 
-fn unlink(link: Link, from: &Bytes, end: &UpperBound) -> Link {
+fn unlink(link: IntervalLink, from: &Bytes, end: &UpperBound) -> IntervalLink {
     let mut top = link?;
     match top.compare(from, end) {
         Ordering::Less => top.left = unlink(top.left.take(), from, end),
@@ -196,7 +200,11 @@ fn unlink(link: Link, from: &Bytes, end: &UpperBound) -> Link {
     Some(top)
 }
 
-fn visit<'a>(link: &'a Link, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<WatcherSlot>)) {
+fn visit<'a>(
+    link: &'a IntervalLink,
+    key: &[u8],
+    found: &mut impl FnMut(&'a BTreeSet<WatcherSlot>),
+) {
     let Some(node) = link.as_deref() else { return };
     // Every range in this subtree lies before the key.
     if !node.max_end.is_after(key) {
@@ -213,7 +221,7 @@ fn visit<'a>(link: &'a Link, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<Wat
     }
 }
 
-fn for_each(link: &Link, found: &mut impl FnMut(WatcherSlot)) {
+fn for_each(link: &IntervalLink, found: &mut impl FnMut(WatcherSlot)) {
     let Some(node) = link.as_deref() else { return };
     for_each(&node.left, found);
     node.slots.iter().for_each(|slot| found(*slot));

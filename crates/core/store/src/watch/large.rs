@@ -21,12 +21,14 @@ use std::collections::BTreeMap;
 use quoin_api::error::Error;
 
 use super::WatchHub;
-use super::batch::{Covered, Delivery, EventBatch, EventRun, by_watcher, split_into_single_events};
+use super::batch::{
+    Covered, EventBatch, EventRun, WatcherDelivery, by_watcher, split_into_single_events,
+};
 use super::matcher::CollectParams;
 use super::queue::{EventsSize, StreamOutput};
-use super::response::{ResponseHead, TOO_LARGE};
+use super::response::{TOO_LARGE, WatchResponseHead};
 use super::slots::WatcherSlot;
-use super::watcher::{CancelReason, WatchStreamId, Watcher};
+use super::watcher::{CancelReason, WatchStreamId, WatcherState};
 use crate::revision::Revision;
 use crate::view::View;
 
@@ -121,13 +123,14 @@ impl WatchHub {
     /// etcd does: each fragment is below the size limit unless it holds a single event.
     fn add_deliveries(
         &self,
-        watcher: &Watcher,
+        watcher: &WatcherState,
         header_revision: i64,
         batch: &EventBatch,
-        deliveries: &[Delivery],
+        deliveries: &[WatcherDelivery],
         pending: &mut PendingEvents,
     ) {
-        let head = ResponseHead { revision: header_revision, watch_id: watcher.id, fragment: true };
+        let head =
+            WatchResponseHead { revision: header_revision, watch_id: watcher.id, fragment: true };
         for delivery in &split_into_single_events(deliveries) {
             let bytes = batch.length(std::slice::from_ref(delivery));
             // Without fragmentation, all events go into one response regardless of its size.
@@ -221,7 +224,7 @@ impl WatchHub {
         watcher.next = large.revision + 1;
         watcher.is_idle = false;
         let (id, watch_id) = (watcher.stream, watcher.id);
-        let head = ResponseHead { revision: large.header_revision, watch_id, fragment: false };
+        let head = WatchResponseHead { revision: large.header_revision, watch_id, fragment: false };
         let bytes = pending.fragments.iter().map(|part| part.size.bytes).sum();
         let length = self.encoder.length(head, bytes);
         if length > self.options.limits.message_bytes && pending.fragments.len() == 1 {
@@ -237,7 +240,7 @@ impl WatchHub {
         }
         let last = pending.fragments.len().saturating_sub(1);
         for (number, part) in pending.fragments.iter().enumerate() {
-            let head = ResponseHead { fragment: number < last, ..head };
+            let head = WatchResponseHead { fragment: number < last, ..head };
             self.queue_events(id, head, part.size, |out| part.write(&large.batch, out));
         }
     }

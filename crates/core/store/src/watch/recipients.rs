@@ -8,15 +8,15 @@ use std::ptr;
 
 use super::batch::Recipient;
 use super::matcher::Matcher;
-use super::slots::{Slots, WatcherSlot};
-use super::watcher::{Watcher, WatcherOptions};
-use crate::view::Event;
+use super::slots::{Slab, WatcherSlot};
+use super::watcher::{WatcherOptions, WatcherState};
+use crate::view::HistoryEvent;
 
 /// Finds the recipients of a sequence of events, which must be in revision order.
 #[derive(Debug)]
 pub(super) struct Recipients<'a> {
     matcher: &'a Matcher,
-    watchers: &'a Slots<Watcher>,
+    watchers: &'a Slab<WatcherState>,
     /// The watcher sets of the key and ranges that the previous event matched.
     matched: Vec<&'a BTreeSet<WatcherSlot>>,
     is_delete: bool,
@@ -28,14 +28,14 @@ pub(super) struct Recipients<'a> {
 }
 
 impl<'a> Recipients<'a> {
-    pub(super) fn new(matcher: &'a Matcher, watchers: &'a Slots<Watcher>) -> Self {
+    pub(super) fn new(matcher: &'a Matcher, watchers: &'a Slab<WatcherState>) -> Self {
         let (matched, list) = (Vec::new(), Vec::new());
         Self { matcher, watchers, matched, is_delete: false, next_start_revision: i64::MAX, list }
     }
 
     /// Returns the watchers whose keys and filters match `event` and that have not yet processed
     /// its revision.
-    pub(super) fn of(&mut self, event: &Event) -> &[Recipient] {
+    pub(super) fn of(&mut self, event: &HistoryEvent) -> &[Recipient] {
         let revision = event.revision.main;
         let is_same_match = self.match_key(&event.pair.key);
         if is_same_match && self.is_delete == event.is_delete && revision < self.next_start_revision

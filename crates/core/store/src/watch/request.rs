@@ -13,7 +13,7 @@ use super::intervals::UpperBound;
 use super::matcher::WatchedKeys;
 use super::slots::WatcherSlot;
 use super::stream::IdState;
-use super::watcher::{CancelReason, WatchStreamId, Watcher, WatcherOptions};
+use super::watcher::{CancelReason, WatchStreamId, WatcherOptions, WatcherState};
 
 /// The watch ID in the response to a failed create request.
 const NO_WATCHER: i64 = -1;
@@ -115,7 +115,7 @@ impl WatchHub {
         }
         // A partly dispatched large revision counts as past, because its set of recipients is
         // fixed. A watcher that starts there catches up from the history.
-        let watcher = Watcher {
+        let watcher = WatcherState {
             stream: id,
             id: watch_id,
             keys,

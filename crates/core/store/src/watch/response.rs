@@ -34,7 +34,7 @@ struct EncodedHeader {
 
 /// The fields of a watch response that precede its events.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ResponseHead {
+pub(super) struct WatchResponseHead {
     /// The revision in the response header.
     pub(super) revision: i64,
     pub(super) watch_id: i64,
@@ -78,7 +78,7 @@ impl ResponseEncoder {
     }
 
     /// Returns the encoded size of a response with this head and `events` bytes of events.
-    pub(super) fn length(&self, head: ResponseHead, events: usize) -> usize {
+    pub(super) fn length(&self, head: WatchResponseHead, events: usize) -> usize {
         let fragment = if head.fragment { 2 } else { 0 };
         let header = if self.last.is_of(head.revision) {
             self.last.bytes.len()
@@ -107,7 +107,7 @@ impl ResponseEncoder {
     pub(super) fn push_events(
         &mut self,
         queue: &mut StreamQueue,
-        head: ResponseHead,
+        head: WatchResponseHead,
         size: EventsSize,
         write: impl FnOnce(&mut StreamOutput),
     ) -> usize {
@@ -133,7 +133,7 @@ impl ResponseEncoder {
     }
 
     /// Encodes the response fields that precede the events.
-    fn put_head(&mut self, head: ResponseHead, out: &mut Vec<u8>) {
+    fn put_head(&mut self, head: WatchResponseHead, out: &mut Vec<u8>) {
         // Write fields in field number order, as etcd does. `events` is field 11 and comes last, so
         // its bytes can be shared unchanged.
         out.extend_from_slice(self.encoded_header(head.revision));

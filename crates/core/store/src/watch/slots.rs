@@ -7,18 +7,18 @@ pub(super) type WatcherSlot = u32;
 
 /// A slab of values with reusable integer indexes.
 #[derive(Debug)]
-pub(super) struct Slots<T> {
+pub(super) struct Slab<T> {
     values: Vec<Option<T>>,
     free: Vec<usize>,
 }
 
-impl<T> Default for Slots<T> {
+impl<T> Default for Slab<T> {
     fn default() -> Self {
         Self { values: Vec::new(), free: Vec::new() }
     }
 }
 
-impl<T> Slots<T> {
+impl<T> Slab<T> {
     pub(super) fn len(&self) -> usize {
         self.values.len() - self.free.len()
     }
@@ -47,7 +47,7 @@ impl<T> Slots<T> {
     }
 }
 
-impl<T> Index<usize> for Slots<T> {
+impl<T> Index<usize> for Slab<T> {
     type Output = T;
 
     fn index(&self, number: usize) -> &T {
@@ -55,7 +55,7 @@ impl<T> Index<usize> for Slots<T> {
     }
 }
 
-impl<T> IndexMut<usize> for Slots<T> {
+impl<T> IndexMut<usize> for Slab<T> {
     fn index_mut(&mut self, number: usize) -> &mut T {
         self.values[number].as_mut().expect("the indexed slot is occupied")
     }

@@ -9,7 +9,7 @@ use super::large::LargeRevision;
 use super::matcher::Matcher;
 use super::queue::StreamQueue;
 use super::slots::WatcherSlot;
-use super::watcher::{CancelReason, WatchStreamId, Watcher};
+use super::watcher::{CancelReason, WatchStreamId, WatcherState};
 use crate::view::View;
 
 /// The watch ID in a progress response that applies to all watchers of the stream.
@@ -17,7 +17,7 @@ const ALL_WATCHERS: i64 = -1;
 
 /// One client's watch stream, with its watchers and outgoing queue.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct WatchStreamState {
     pub(super) watchers: BTreeMap<i64, IdState>,
     /// The next watch ID to assign if the client does not choose one.
     pub(super) next_id: i64,
@@ -55,7 +55,7 @@ pub(super) struct Unsynced {
 }
 
 impl Unsynced {
-    pub(super) fn insert(&mut self, watcher: &Watcher, slot: WatcherSlot) {
+    pub(super) fn insert(&mut self, watcher: &WatcherState, slot: WatcherSlot) {
         if self.large.as_ref().is_some_and(|large| watcher.next <= large.revision) {
             // The large revision was partly collected without the new watcher, so restart its
             // collection. No pending watcher has received any of its events.
@@ -66,7 +66,7 @@ impl Unsynced {
         self.slots.insert(slot);
     }
 
-    pub(super) fn remove(&mut self, watcher: &Watcher, slot: WatcherSlot) {
+    pub(super) fn remove(&mut self, watcher: &WatcherState, slot: WatcherSlot) {
         self.matcher.remove(&watcher.keys, slot);
         self.slots.remove(&slot);
         if let Some(large) = &mut self.large {
@@ -87,7 +87,7 @@ impl WatchHub {
             cursor: i64::MAX,
             large: None,
         };
-        let stream = Stream {
+        let stream = WatchStreamState {
             watchers: BTreeMap::new(),
             next_id: 0,
             queue: StreamQueue::default(),
@@ -116,7 +116,7 @@ impl WatchHub {
         if self.streams.len() == 0 {
             // Release the views, which pin memory. The next `open` supplies a new one.
             self.views.clear();
-            self.large = None;
+            self.large_revision = None;
         }
     }
 
@@ -161,7 +161,7 @@ impl WatchHub {
         let is_synced = stream.unsynced.slots.is_empty() && stream.future.is_empty();
         // While a large revision is being dispatched, some watchers may already have received it.
         // Wait until it completes, so that the reported revision does not go backward.
-        let is_synced = is_synced && self.large.is_none();
+        let is_synced = is_synced && self.large_revision.is_none();
         if is_synced && since <= published && has_capacity {
             stream.progress_since = None;
             self.progress_waiting.remove(&id);
@@ -199,7 +199,7 @@ impl WatchHub {
     }
 
     /// Removes a watcher from the hub, except for its entry in the stream's watch ID map.
-    pub(super) fn remove_watcher(&mut self, slot: WatcherSlot) -> Watcher {
+    pub(super) fn remove_watcher(&mut self, slot: WatcherSlot) -> WatcherState {
         let watcher = self.watchers.remove(slot as usize);
         let stream = &mut self.streams[watcher.stream.0];
         stream.future.remove(&(watcher.next, watcher.id));
@@ -207,7 +207,7 @@ impl WatchHub {
             stream.unsynced.remove(&watcher, slot);
         } else {
             self.synced.remove(&watcher.keys, slot);
-            if let Some(large) = &mut self.large {
+            if let Some(large) = &mut self.large_revision {
                 large.remove(slot);
             }
         }

@@ -8,7 +8,7 @@ pub struct WatchStreamId(pub(super) usize);
 
 /// A watcher of a key or key range on a stream.
 #[derive(Debug)]
-pub(super) struct Watcher {
+pub(super) struct WatcherState {
     pub(super) stream: WatchStreamId,
     /// The client-visible watch ID. Unique only within the stream.
     pub(super) id: i64,

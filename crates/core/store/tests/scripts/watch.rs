@@ -69,14 +69,18 @@ impl WatchScriptState {
                 self.hub.close(id);
             }
             ["watch", name, key, ref options @ ..] => {
-                self.ask(name, view, RequestUnion::CreateRequest(create(key, options)));
+                self.send_request(name, view, RequestUnion::CreateRequest(create(key, options)));
             }
             ["cancel", name, id] => {
                 let cancel = WatchCancelRequest { watch_id: number(id) };
-                self.ask(name, view, RequestUnion::CancelRequest(cancel));
+                self.send_request(name, view, RequestUnion::CancelRequest(cancel));
             }
             ["ask", name] => {
-                self.ask(name, view, RequestUnion::ProgressRequest(WatchProgressRequest {}));
+                self.send_request(
+                    name,
+                    view,
+                    RequestUnion::ProgressRequest(WatchProgressRequest {}),
+                );
             }
             ["tick", name] => self.hub.notify_progress(self.streams[name]),
             ["view"] => self.hub.publish(view),
@@ -94,7 +98,7 @@ impl WatchScriptState {
         Some(String::new())
     }
 
-    fn ask(&mut self, name: &str, view: View, union: RequestUnion) {
+    fn send_request(&mut self, name: &str, view: View, union: RequestUnion) {
         self.hub.publish(view);
         self.hub.request(self.streams[name], WatchRequest { request_union: Some(union) });
     }

@@ -47,7 +47,7 @@ impl Simulation {
             let members = store.membership().members();
             members.filter(|member| member.is_learner == learners).map(|member| member.id).collect()
         };
-        let known = quoin_store::ConfState { voters: ids(false), learners: ids(true) };
+        let known = quoin_store::StoredConfState { voters: ids(false), learners: ids(true) };
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
         let conf = ConfState { voters: nodes(&known.voters), learners: nodes(&known.learners) };
         let checkpoint = store.checkpoint(known);

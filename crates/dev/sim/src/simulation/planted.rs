@@ -14,7 +14,7 @@ use quoin_node::wire;
 use quoin_raft::{
     Body, Entry, EntryId, EntryKind, Index, Message, NodeId, Proposal, Role, SnapshotMeta, Term,
 };
-use quoin_store::{Checkpoint, ConfState};
+use quoin_store::{Checkpoint, StoredConfState};
 use quoin_vfs::MemFs;
 
 use super::forgery::NON_MEMBER;
@@ -130,8 +130,10 @@ impl Simulation {
         let disk = &self.members[member].disk;
         let is_first = Checkpoint::list(disk, &data_dir().store()).is_ok_and(|ids| ids.is_empty());
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-        let conf =
-            || ConfState { voters: ids(&meta.conf.voters), learners: ids(&meta.conf.learners) };
+        let conf = || StoredConfState {
+            voters: ids(&meta.conf.voters),
+            learners: ids(&meta.conf.learners),
+        };
         let has_data = |entry: &Entry| entry.kind == EntryKind::Normal && !entry.data.is_empty();
         if !is_first || !self.agreement.entry(meta.index).is_some_and(has_data) {
             return Ok((meta, checkpoint));

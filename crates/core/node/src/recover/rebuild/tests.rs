@@ -20,7 +20,7 @@ fn prepared() -> MemFs {
     dir().store().ancestors().for_each(|path| shared.sync_dir(path).unwrap());
     let entries = &entries(Some("3.7.0"), 30)[..usize::try_from(ENTRIES).unwrap()];
     write_log(&shared, entries, ENTRIES);
-    let conf = quoin_store::ConfState { voters: vec![1, 2], learners: vec![] };
+    let conf = quoin_store::StoredConfState { voters: vec![1, 2], learners: vec![] };
     store_at(entries, 8).checkpoint(conf).write(&fs, &dir().store()).unwrap();
     fs
 }
@@ -241,7 +241,7 @@ fn files_are_kept_if_peers_diverged_or_have_less_data() {
             }
             let kept = kept_directories(&fs, &dir());
             assert_eq!(kept.len(), 3, "{reason} {operations}: {kept:?}");
-            assert_eq!(quoin_wal::remains(&fs, &kept[0]).last, Index(ENTRIES));
+            assert_eq!(quoin_wal::summarize_corrupt_log(&fs, &kept[0]).last, Index(ENTRIES));
             if is_finished {
                 break;
             }
@@ -257,7 +257,10 @@ fn rebuild_continues_if_marker_is_deleted() {
     refill(&fs, 3);
     fs.remove(&marker_path(&dir())).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
-    assert_eq!(quoin_wal::remains(&fs, &quarantine_path(&dir().wal())).last, Index(ENTRIES));
+    assert_eq!(
+        quoin_wal::summarize_corrupt_log(&fs, &quarantine_path(&dir().wal())).last,
+        Index(ENTRIES)
+    );
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn prepared() -> (MemFs, Store) {
     dir().store().ancestors().for_each(|path| shared.sync_dir(path).unwrap());
     let own = &entries(Some("3.7.0"), 30)[..usize::try_from(OWN).unwrap()];
     write_log(&shared, own, OWN);
-    let conf = quoin_store::ConfState { voters: vec![1, 2], learners: vec![] };
+    let conf = quoin_store::StoredConfState { voters: vec![1, 2], learners: vec![] };
     store_at(own, 8).checkpoint(conf).write(&fs, &dir().store()).unwrap();
     (fs, store_at(own, OWN))
 }
@@ -36,7 +36,7 @@ fn sent(term: Term) -> (Store, Vec<u8>, Message) {
     let mut entries = entries(Some("3.7.0"), 30);
     entries.iter_mut().for_each(|entry| entry.term = term);
     let mut store = store_at(&entries, SENT);
-    let conf = quoin_store::ConfState { voters: vec![1, 2], learners: vec![] };
+    let conf = quoin_store::StoredConfState { voters: vec![1, 2], learners: vec![] };
     let export = store.checkpoint(conf).export().unwrap();
     let bytes = export.map(Result::unwrap).collect::<Vec<_>>().concat();
     let voters = vec![NodeId(1), NodeId(2)];
@@ -170,7 +170,7 @@ fn own_checkpoint_is_not_replaced_by_snapshot_at_same_index() {
     let (fs, own) = prepared();
     {
         let Recovered { node, mut wal, .. } = start(&fs).unwrap();
-        let conf = quoin_store::ConfState { voters: vec![1, 2], learners: vec![] };
+        let conf = quoin_store::StoredConfState { voters: vec![1, 2], learners: vec![] };
         let mut store = store_at(&entries(Some("3.7.0"), 30), OWN);
         store.checkpoint(conf).write(&fs, &dir().store()).unwrap();
         let conf = node.raft().conf().clone();
@@ -184,7 +184,7 @@ fn own_checkpoint_is_not_replaced_by_snapshot_at_same_index() {
         let data = crate::recover::data_of(entry).unwrap();
         foreign.apply(entry.index.0, entry.term.0, data).unwrap();
     }
-    let conf = quoin_store::ConfState::default();
+    let conf = quoin_store::StoredConfState::default();
     let bytes = foreign.checkpoint(conf).export().unwrap();
     let bytes = bytes.map(Result::unwrap).collect::<Vec<_>>().concat();
     let shared: Arc<dyn FileSystem> = Arc::new(fs.clone());

@@ -196,7 +196,7 @@ fn checkpoint_preserves_users_and_roles() {
 
     let (fs, dir, mut script) = (MemFs::new(), Path::new("d"), prepared());
     fs.create_dir_all(dir).unwrap();
-    script.store.checkpoint(crate::ConfState::default()).write(&fs, dir).unwrap();
+    script.store.checkpoint(crate::StoredConfState::default()).write(&fs, dir).unwrap();
     let loaded = crate::Checkpoint::load_newest(&fs, dir).unwrap().unwrap();
     assert_eq!(loaded.store.auth(), script.store.auth());
 }

@@ -40,7 +40,7 @@ fn golden_bytes_of_an_index_and_a_segment() {
     put(&mut store, "k", b"v", 5);
     put(&mut store, "kk", b"", 0);
     let fs = new_fs();
-    let conf = ConfState { voters: vec![1], learners: vec![] };
+    let conf = StoredConfState { voters: vec![1], learners: vec![] };
     store.checkpoint(conf).write(&fs, Path::new(DIR)).unwrap();
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let segment = [

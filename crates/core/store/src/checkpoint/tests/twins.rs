@@ -93,7 +93,7 @@ fn live(store: &Store) -> Vec<(u64, u64)> {
     listed.map(|(number, listed)| (*number, listed.live_bytes)).collect()
 }
 
-fn events(view: &View) -> Vec<crate::Event> {
+fn events(view: &View) -> Vec<crate::HistoryEvent> {
     let from = (view.compact_revision() + 1).max(0);
     view.events_from(from).unwrap().map(Result::unwrap).collect()
 }

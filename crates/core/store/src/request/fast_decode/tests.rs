@@ -70,8 +70,8 @@ fn check(entry: &Bytes) -> bool {
     let Ok(expected) = read_any(entry) else { panic!("only the fast path decodes {entry:x?}") };
     assert_eq!((found.id, found.user), (expected.id, expected.user));
     match (found.request, expected.request) {
-        (Request::Put(put), Request::Put(expected)) => assert_eq!(put, expected),
-        (Request::Txn(txn), Request::Txn(expected)) => assert_eq!(txn, expected),
+        (EntryRequest::Put(put), EntryRequest::Put(expected)) => assert_eq!(put, expected),
+        (EntryRequest::Txn(txn), EntryRequest::Txn(expected)) => assert_eq!(txn, expected),
         _ => panic!("the decoders return different request types for {entry:x?}"),
     }
     true

@@ -15,7 +15,7 @@ use quoin_api::mvccpb::KeyValue;
 
 use crate::record;
 use crate::revision::Revision;
-use crate::view::Usage;
+use crate::view::RangeUsage;
 
 pub(super) type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -96,8 +96,8 @@ impl Model {
         &self.states[usize::try_from(revision - 1).unwrap()]
     }
 
-    pub(super) fn usage(&self, is_named: impl Fn(&[u8]) -> bool) -> Usage {
-        let mut usage = Usage::default();
+    pub(super) fn usage(&self, is_named: impl Fn(&[u8]) -> bool) -> RangeUsage {
+        let mut usage = RangeUsage::default();
         let changes = self.changes.iter().enumerate();
         for (at, (revision, is_delete, pair)) in changes.filter(|(_, it)| is_named(&it.2.key)) {
             let next = self.changes[at + 1..].iter().find(|later| later.2.key == pair.key);

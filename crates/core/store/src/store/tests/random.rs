@@ -13,7 +13,7 @@ use super::model::Model;
 use super::*;
 use crate::bbolt::DbImport;
 use crate::checkpoint::{Checkpoint, WriteOptions, WrittenCheckpoint};
-use crate::membership::ConfState;
+use crate::membership::StoredConfState;
 use crate::view::View;
 use crate::{PendingReply, RangeRead, ReadBudget};
 use quoin_api::etcdserverpb::range_request::SortTarget;
@@ -208,7 +208,7 @@ fn make_ends_literal(txn: &mut TxnRequest) {
 fn reload_database(store: &mut Store) -> Store {
     let fs = MemFs::new();
     let path = Path::new("db");
-    let export = store.checkpoint(ConfState::default()).export().unwrap();
+    let export = store.checkpoint(StoredConfState::default()).export().unwrap();
     let bytes: Result<Vec<Bytes>, _> = export.collect();
     fs.create(path).unwrap().write_at(&bytes.unwrap().concat(), 0).unwrap();
     let import = DbImport::read(&fs, path).unwrap();
@@ -252,10 +252,10 @@ impl Files {
     }
 
     pub(super) fn reload(&mut self, store: &mut Store) {
-        self.taken.get_or_insert_with(|| store.checkpoint(ConfState::default()));
+        self.taken.get_or_insert_with(|| store.checkpoint(StoredConfState::default()));
         self.write(store);
         self.install(store, usize::MAX);
-        self.taken = Some(store.checkpoint(ConfState::default()));
+        self.taken = Some(store.checkpoint(StoredConfState::default()));
         self.write(store);
         let newest = Checkpoint::list(&self.fs, Path::new(DIR)).unwrap();
         assert_eq!(newest.len(), 1);
@@ -328,7 +328,7 @@ pub(super) fn run(store: &mut Store, model: &mut Model, files: &mut Files, step:
         Step::Take
             if files.written.is_none() && files.taken.is_none() && !store.continue_install(0) =>
         {
-            files.taken = Some(store.checkpoint(ConfState::default()));
+            files.taken = Some(store.checkpoint(StoredConfState::default()));
         }
         Step::Take => {}
         Step::Write => files.write(store),
@@ -416,7 +416,7 @@ pub(super) fn compare(view: &View, model: &Model) {
             if *is_delete {
                 pair.mod_revision = revision.main;
             }
-            crate::view::Event { revision: *revision, is_delete: *is_delete, pair }
+            crate::view::HistoryEvent { revision: *revision, is_delete: *is_delete, pair }
         })
         .collect();
     assert_eq!(events, expected);

@@ -157,7 +157,7 @@ fn watchers_can_be_added_and_removed_between_slices() {
     delete_all(&mut store);
     let start_revision = store.view().revision();
     hub.publish(store.view());
-    assert!(hub.dispatch() && hub.large.is_some());
+    assert!(hub.dispatch() && hub.large_revision.is_some());
     let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 1 });
     hub.request(one, WatchRequest { request_union: Some(cancel) });
     // The new watcher reuses the canceled watcher's slot.

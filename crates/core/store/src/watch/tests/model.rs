@@ -119,7 +119,7 @@ impl Run {
     }
 
     fn step(&mut self) {
-        self.totals.large += usize::from(self.hub.large.is_some());
+        self.totals.large += usize::from(self.hub.large_revision.is_some());
         self.totals.late += self
             .streams
             .iter()
@@ -137,7 +137,7 @@ impl Run {
             }
             17 => self.create(),
             18 => self.cancel(),
-            _ => self.ask_progress(),
+            _ => self.request_progress(),
         }
     }
 
@@ -186,7 +186,7 @@ impl Run {
         self.store.apply(index, 1, EntryData::Normal(&entry)).unwrap();
     }
 
-    fn ask(&mut self, stream: usize, union: RequestUnion) {
+    fn send_request(&mut self, stream: usize, union: RequestUnion) {
         self.hub.publish(self.store.view());
         self.hub.request(self.streams[stream].0, WatchRequest { request_union: Some(union) });
     }
@@ -216,7 +216,7 @@ impl Run {
             fragment: self.random.bool(),
         };
         let next = if start_revision == 0 { newest + 1 } else { start_revision };
-        self.ask(stream, RequestUnion::CreateRequest(request.clone()));
+        self.send_request(stream, RequestUnion::CreateRequest(request.clone()));
         let clients = &mut self.streams[stream].1;
         // The server assigns watch IDs sequentially per stream.
         let id = clients.keys().next_back().map_or(0, |last| last + 1);
@@ -228,7 +228,7 @@ impl Run {
         let live: Vec<i64> = self.live(stream);
         if live.len() > 3 {
             let watch_id = live[self.random.usize(..live.len())];
-            self.ask(stream, RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+            self.send_request(stream, RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
         }
     }
 
@@ -237,10 +237,10 @@ impl Run {
         clients.filter(|(_, client)| client.next < i64::MAX).map(|(id, _)| *id).collect()
     }
 
-    fn ask_progress(&mut self) {
+    fn request_progress(&mut self) {
         let stream = self.random.usize(..STREAMS);
         if self.random.bool() {
-            self.ask(stream, RequestUnion::ProgressRequest(WatchProgressRequest {}));
+            self.send_request(stream, RequestUnion::ProgressRequest(WatchProgressRequest {}));
         } else {
             self.hub.notify_progress(self.streams[stream].0);
         }

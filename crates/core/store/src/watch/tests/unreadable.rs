@@ -13,7 +13,7 @@ use quoin_vfs::{Fault, FaultFs, FileSystem, MemFs, OpKind};
 
 use super::overload::{hub, put};
 use crate::checkpoint::Checkpoint;
-use crate::membership::ConfState;
+use crate::membership::StoredConfState;
 use crate::store::Store;
 use crate::watch::{WatchHub, WatchLimits, WatchStreamId};
 
@@ -33,7 +33,7 @@ fn cold_store() -> (Store, FaultFs) {
     for _ in 2..=NEWEST {
         put(&mut store);
     }
-    store.checkpoint(ConfState::default()).write(&fs, dir).unwrap();
+    store.checkpoint(StoredConfState::default()).write(&fs, dir).unwrap();
     let loaded = Checkpoint::load_newest(&fs, dir).unwrap().unwrap();
     fs.count_only(&[OpKind::Read]);
     (loaded.store, fs)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::raftpb;
 use quoin_raft::NodeId;
-use quoin_store::{ConfState, Member};
+use quoin_store::{Member, StoredConfState};
 use quoin_wal::WalMetadata;
 
 /// The peer URL that etcd assigns to such a member until the operator updates it.
@@ -38,8 +38,8 @@ impl NewCluster {
         Member { id: self.node, peer_urls: vec![PEER_URL.to_owned()], ..Member::default() }
     }
 
-    pub(super) fn conf(&self) -> ConfState {
-        ConfState { voters: vec![self.node], learners: Vec::new() }
+    pub(super) fn conf(&self) -> StoredConfState {
+        StoredConfState { voters: vec![self.node], learners: Vec::new() }
     }
 
     /// Returns the encoded `ConfChange` that adds the new member.

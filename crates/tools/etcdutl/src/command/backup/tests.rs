@@ -106,7 +106,7 @@ fn meta(index: u64) -> SnapshotMeta {
 }
 
 fn snap_file(index: u64) -> Vec<u8> {
-    let conf = quoin_store::ConfState { voters: vec![1, 2], learners: Vec::new() };
+    let conf = quoin_store::StoredConfState { voters: vec![1, 2], learners: Vec::new() };
     SnapFile { index, term: TERM.0, conf, v2_store: Bytes::from(v2_store()) }.encode()
 }
 
