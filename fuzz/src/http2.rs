@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderValue};
 use quoin_http_codec::frame::{
     self, END_HEADERS, END_STREAM, FrameHeader, FrameType, HEADER_LEN, PREFACE,
 };
-use quoin_http_codec::{Connection, Event, Http2Limits, KeepAliveTimes, hpack};
+use quoin_http_codec::{Http2Event, Http2Limits, Http2ServerConnection, KeepAliveTimes, hpack};
 
 use crate::input::Input;
 
@@ -47,7 +47,7 @@ pub fn http2(data: &[u8]) {
 
 /// Returns the events that `bytes` produce when the application never responds.
 fn listen(bytes: &[u8], piece: usize) -> Vec<String> {
-    let mut connection = Connection::new(LIMITS, TIMES, 0);
+    let mut connection = Http2ServerConnection::new(LIMITS, TIMES, 0);
     let mut buffer = Vec::new();
     let mut said = Vec::new();
     for piece in bytes.chunks(piece) {
@@ -69,17 +69,19 @@ fn listen(bytes: &[u8], piece: usize) -> Vec<String> {
     said
 }
 
-fn push(said: &mut Vec<String>, event: &Event<'_>) {
+fn push(said: &mut Vec<String>, event: &Http2Event<'_>) {
     said.push(match event {
-        Event::Request { stream, head, is_end } => format!("{stream} {:?} {is_end}", head.path),
-        Event::Data { stream, bytes, is_end } => format!("{stream} {bytes:?} {is_end}"),
-        Event::Reset { stream, code } => format!("{stream} reset {code}"),
+        Http2Event::Request { stream, head, is_end } => {
+            format!("{stream} {:?} {is_end}", head.path)
+        }
+        Http2Event::Data { stream, bytes, is_end } => format!("{stream} {bytes:?} {is_end}"),
+        Http2Event::Reset { stream, code } => format!("{stream} reset {code}"),
     });
 }
 
 /// Responds to every request, and periodically drains the connection's output.
 fn answer(bytes: &[u8], piece: usize) {
-    let mut connection = Connection::new(LIMITS, TIMES, 0);
+    let mut connection = Http2ServerConnection::new(LIMITS, TIMES, 0);
     let mut buffer = Vec::new();
     let mut headers = HeaderMap::new();
     headers.insert("content-type", HeaderValue::from_static("application/grpc"));
@@ -88,8 +90,10 @@ fn answer(bytes: &[u8], piece: usize) {
         let mut rest = &buffer[..];
         while let Ok(Some(event)) = connection.next(&mut rest, now_ms) {
             match event {
-                Event::Request { stream, .. } => connection.send_head(stream, 200, &headers, false),
-                Event::Data { stream, bytes, is_end } => {
+                Http2Event::Request { stream, .. } => {
+                    connection.send_head(stream, 200, &headers, false)
+                }
+                Http2Event::Data { stream, bytes, is_end } => {
                     assert!(bytes.len() <= LIMITS.stream_window as usize);
                     let length = u32::try_from(bytes.len()).expect("a frame");
                     connection.release(stream, length);
@@ -100,7 +104,7 @@ fn answer(bytes: &[u8], piece: usize) {
                         connection.send_end(stream, Some(&headers));
                     }
                 }
-                Event::Reset { .. } => {}
+                Http2Event::Reset { .. } => {}
             }
             assert!(connection.open_streams() <= LIMITS.streams_max as usize);
         }

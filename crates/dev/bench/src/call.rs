@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::Error;
 use crate::access::ClientSecurity;
-use crate::http2::connection::{CallStatus, CompletedCall, Connection, MESSAGE_PREFIX};
+use crate::http2::connection::{CallStatus, CompletedCall, Http2ClientConnection, MESSAGE_PREFIX};
 
 /// Calls the gRPC method at `path` and returns its response, or fails after `timeout`.
 pub fn call<R: Message + Default>(
@@ -52,7 +52,7 @@ fn exchange(
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(left()?))?;
     let mut socket = access.open(socket)?;
-    let mut connection = Connection::new(&endpoint.to_string(), path, true);
+    let mut connection = Http2ClientConnection::new(&endpoint.to_string(), path, true);
     let mut message = vec![0; MESSAGE_PREFIX];
     request.encode(&mut message).map_err(std::io::Error::other)?;
     let length = u32::try_from(message.len() - MESSAGE_PREFIX).map_err(std::io::Error::other)?;

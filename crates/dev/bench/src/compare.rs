@@ -24,7 +24,7 @@ use crate::{Error, process, watch};
 
 pub(crate) use cluster::BenchCluster;
 pub(crate) use table::median;
-pub use table::{ComparisonTable, Concurrency, Sample, WorkloadCase};
+pub use table::{ComparisonTable, Concurrency, RunSample, WorkloadCase};
 
 /// Concurrency used to preload keys.
 const FILL: Concurrency = Concurrency { connections: 20, streams: 50 };
@@ -98,7 +98,7 @@ pub fn run(
 /// One server's results in one round.
 struct RoundResults {
     memory_bytes: Option<u64>,
-    samples: Vec<(WorkloadCase, Sample)>,
+    samples: Vec<(WorkloadCase, RunSample)>,
 }
 
 /// Starts a cluster of `program`, takes all samples of one round, and stops the cluster.
@@ -134,7 +134,8 @@ fn samples(
             if !report.is_complete {
                 return Err(Error::Server(format!("{}: {report}", program.display())));
             }
-            samples.push((WorkloadCase { name: mode.name(), load: *load }, Sample::from(&report)));
+            samples
+                .push((WorkloadCase { name: mode.name(), load: *load }, RunSample::from(&report)));
             samples.extend(
                 events.map(|events| (WorkloadCase { name: "events", load: *load }, events)),
             );
@@ -155,7 +156,7 @@ fn sample(
     endpoints: &[SocketAddr],
     mode: RequestMode,
     load: Concurrency,
-) -> Result<(LoadReport, Option<Sample>), Error> {
+) -> Result<(LoadReport, Option<RunSample>), Error> {
     let load = load::LoadOptions {
         endpoints: endpoints.to_vec(),
         connections: load.connections,
@@ -172,13 +173,13 @@ fn sample(
     let outcome = watch::run(watchers, &load)?;
     let is_write = matches!(mode, RequestMode::Put | RequestMode::Txn);
     let each = if is_write { outcome.writes.succeeded() } else { 0 };
-    let events = Sample {
+    let events = RunSample {
         // Measure up to the last event, so that a server gains nothing by letting watchers lag.
         throughput: outcome.events as f64 / outcome.elapsed.as_secs_f64(),
         server_us: outcome.writes.server_cpu_us.unwrap_or(0) as f64 / outcome.during.max(1) as f64,
         failed: outcome.events.abs_diff(each * (watchers.streams * watchers.watchers) as u64),
         p99_ms: None,
-        ..Sample::from(&outcome.writes)
+        ..RunSample::from(&outcome.writes)
     };
     Ok((outcome.writes, Some(events)))
 }

@@ -9,18 +9,18 @@ use quoin_http_codec::ProtocolError;
 #[derive(Debug)]
 pub(crate) enum LoadConnection {
     /// For the v2 API.
-    Http1(http1::Connection),
+    Http1(http1::Http1ClientConnection),
     /// For gRPC.
-    Http2(Box<http2::Connection>),
+    Http2(Box<http2::Http2ClientConnection>),
 }
 
 impl LoadConnection {
     /// Creates a connection for `mode`. gRPC requests carry `token` unless it is empty.
     pub(crate) fn new(mode: RequestMode, authority: &str, token: &str) -> Self {
         if mode.is_v2() {
-            return Self::Http1(http1::Connection::default());
+            return Self::Http1(http1::Http1ClientConnection::default());
         }
-        let connection = http2::Connection::new(authority, mode.path(), false);
+        let connection = http2::Http2ClientConnection::new(authority, mode.path(), false);
         Self::Http2(Box::new(connection.with_token(token)))
     }
 

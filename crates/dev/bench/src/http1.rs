@@ -32,7 +32,7 @@ enum ResponseParseState {
 
 /// The call in flight.
 #[derive(Clone, Copy, Debug)]
-struct Call {
+struct Http1Call {
     started_ns: u64,
     status: u16,
     bytes: u64,
@@ -40,8 +40,8 @@ struct Call {
 
 /// The client side of an HTTP/1.1 connection.
 #[derive(Debug)]
-pub struct Connection {
-    call: Option<Call>,
+pub struct Http1ClientConnection {
+    call: Option<Http1Call>,
     expected: ResponseParseState,
     /// Whether the server closes the connection after this response.
     closes: bool,
@@ -51,7 +51,7 @@ pub struct Connection {
     sent: usize,
 }
 
-impl Default for Connection {
+impl Default for Http1ClientConnection {
     fn default() -> Self {
         Self {
             call: None,
@@ -64,7 +64,7 @@ impl Default for Connection {
     }
 }
 
-impl Connection {
+impl Http1ClientConnection {
     /// Returns whether a new call can start.
     pub fn can_start(&self) -> bool {
         self.call.is_none() && !self.closes
@@ -102,7 +102,7 @@ impl Connection {
     /// Starts a call with a fully encoded request. The caller must check [`Self::can_start`] first.
     pub fn start(&mut self, request: &[u8], now_ns: u64) {
         self.output.extend_from_slice(request);
-        self.call = Some(Call { started_ns: now_ns, status: 0, bytes: 0 });
+        self.call = Some(Http1Call { started_ns: now_ns, status: 0, bytes: 0 });
     }
 
     /// Processes bytes read from the socket and appends completed calls to `completions`.
@@ -194,7 +194,7 @@ impl Connection {
     }
 }
 
-fn completion(call: Call, outcome: CallStatus, now_ns: u64) -> CompletedCall {
+fn completion(call: Http1Call, outcome: CallStatus, now_ns: u64) -> CompletedCall {
     let latency_ns = now_ns.saturating_sub(call.started_ns);
     CompletedCall { outcome, latency_ns, bytes: call.bytes, body: Vec::new() }
 }
@@ -281,7 +281,11 @@ mod tests {
     const LAST: &[u8] = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
     /// Starts a call and delivers `response` in fragments of `piece` bytes.
-    fn exchange(connection: &mut Connection, response: &[u8], piece: usize) -> Vec<CompletedCall> {
+    fn exchange(
+        connection: &mut Http1ClientConnection,
+        response: &[u8],
+        piece: usize,
+    ) -> Vec<CompletedCall> {
         assert!(connection.can_start());
         connection.start(b"GET / HTTP/1.1\r\n\r\n", 10);
         assert!(!connection.can_start() && connection.open_calls() == 1);
@@ -298,7 +302,7 @@ mod tests {
     #[test]
     fn responses_parse_at_any_fragment_size() {
         for piece in 1..CHUNKED.len() {
-            let mut connection = Connection::default();
+            let mut connection = Http1ClientConnection::default();
             for (response, outcome) in [
                 (PLAIN, CallStatus::Ok),
                 (CHUNKED, CallStatus::Ok),
@@ -319,7 +323,7 @@ mod tests {
 
     #[test]
     fn long_poll_reports_head_before_body() {
-        let mut connection = Connection::default();
+        let mut connection = Http1ClientConnection::default();
         connection.start(b"GET / HTTP/1.1\r\n\r\n", 0);
         let (head, rest) = CHUNKED.split_at(47);
         let mut completions = Vec::new();
@@ -342,7 +346,7 @@ mod tests {
             b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\nmore",
             &[b'x'; MAX_HEAD + 1],
         ] {
-            let mut connection = Connection::default();
+            let mut connection = Http1ClientConnection::default();
             connection.start(b"GET / HTTP/1.1\r\n\r\n", 0);
             let text = String::from_utf8_lossy(malformed);
             assert!(connection.receive(malformed, 1, &mut Vec::new()).is_err(), "{text}");
@@ -351,7 +355,7 @@ mod tests {
 
     #[test]
     fn interrupted_call_is_reported_lost_once() {
-        let mut connection = Connection::default();
+        let mut connection = Http1ClientConnection::default();
         connection.start(b"GET / HTTP/1.1\r\n\r\n", 5);
         let mut completions = Vec::new();
         connection.receive(&PLAIN[..20], 6, &mut completions).unwrap();

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::Error;
 use crate::access::{BenchSocket, ClientSecurity};
 use crate::compare::{BenchCluster, ENABLE_V2, median};
-use crate::http1::Connection;
+use crate::http1::Http1ClientConnection;
 use crate::http2::connection::{CallStatus, CompletedCall};
 use crate::load::{self, StopAfter, open};
 use crate::process;
@@ -170,7 +170,7 @@ fn set(endpoint: SocketAddr, keys: u64) -> Result<(), Error> {
 
 struct LongPoll {
     socket: BenchSocket<TcpStream>,
-    connection: Connection,
+    connection: Http1ClientConnection,
 }
 
 /// A set of long polls, each on its own connection.
@@ -188,7 +188,7 @@ impl LongPolls {
         for index in 0..count {
             let socket = open(&poll, Token(index), endpoint, &ClientSecurity::default())
                 .map_err(|cause| Error::io(format!("{endpoint}, connection {index}"), cause))?;
-            watchers.push(LongPoll { socket, connection: Connection::default() });
+            watchers.push(LongPoll { socket, connection: Http1ClientConnection::default() });
         }
         Ok(Self { poll, watchers, completions: Vec::new(), buffer: vec![0; READ_BYTES] })
     }

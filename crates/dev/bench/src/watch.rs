@@ -14,7 +14,7 @@ use prost::Message;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
-use crate::http2::connection::{Connection, MESSAGE_PREFIX};
+use crate::http2::connection::{Http2ClientConnection, MESSAGE_PREFIX};
 use crate::report::LoadReport;
 use crate::{Error, load};
 
@@ -88,7 +88,7 @@ pub fn run(options: &WatchLoadOptions, load: &load::LoadOptions) -> Result<Watch
 struct WatchConnection {
     endpoint: SocketAddr,
     socket: TcpStream,
-    connection: Connection,
+    connection: Http2ClientConnection,
     counter: EventCounter,
 }
 
@@ -101,7 +101,7 @@ impl WatchConnection {
             Ok(socket)
         };
         let socket = connect().map_err(|cause| Error::io(format!("{endpoint}"), cause))?;
-        let connection = Connection::new(&endpoint.to_string(), METHOD, false);
+        let connection = Http2ClientConnection::new(&endpoint.to_string(), METHOD, false);
         let mut watching = Self { endpoint, socket, connection, counter: EventCounter::default() };
         let mut buffer = vec![0; READ_BYTES];
         while !watching.connection.can_start() {

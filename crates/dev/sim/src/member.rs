@@ -52,7 +52,7 @@ pub(crate) struct SimProcess {
     /// The view published to readers.
     pub(crate) view: View,
     /// Inputs queued for the consensus thread.
-    pub(crate) inbox: VecDeque<Input>,
+    pub(crate) inbox: VecDeque<SimInput>,
     /// Whether a run of the consensus thread is already scheduled.
     pub(crate) is_scheduled: bool,
     pub(crate) ticks: u64,
@@ -99,7 +99,7 @@ impl ClientWaiters for Requests {
 }
 
 /// An input to a simulated node.
-pub(crate) type Input = quoin_node::NodeInput<Requests>;
+pub(crate) type SimInput = quoin_node::NodeInput<Requests>;
 
 impl SimProcess {
     pub(crate) fn id(&self) -> NodeId {

@@ -11,11 +11,11 @@ pub(crate) struct Network {
     rng: Rng,
     plan: NetworkPlan,
     members: usize,
-    links: Vec<Link>,
+    links: Vec<SimLink>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Link {
+struct SimLink {
     /// Number of active faults that cut this link.
     cuts: u32,
     /// The latest arrival time scheduled on this link.
@@ -36,7 +36,7 @@ pub(crate) type Cut = Vec<(usize, usize)>;
 
 impl Network {
     pub(crate) fn new(rng: Rng, plan: NetworkPlan, members: usize) -> Self {
-        Self { rng, plan, members, links: vec![Link::default(); members * members] }
+        Self { rng, plan, members, links: vec![SimLink::default(); members * members] }
     }
 
     /// Decides whether and when a message sent at `now` arrives. `may_duplicate` is false for
@@ -116,7 +116,7 @@ impl Network {
         (*lost, *twice, *late, *snapshot_broken) = (0, 0, 0, 0);
     }
 
-    fn link(&mut self, from: usize, to: usize) -> &mut Link {
+    fn link(&mut self, from: usize, to: usize) -> &mut SimLink {
         &mut self.links[from * self.members + to]
     }
 }

@@ -57,7 +57,7 @@ use crate::check::{CheckResult, Violation};
 use crate::coverage::Coverage;
 use crate::event::{FaultKind, ProcessEvent, SimEvent};
 use crate::history::HistoryChecker;
-use crate::member::{Input, SimMachine};
+use crate::member::{SimInput, SimMachine};
 use crate::network::Network;
 use crate::plan::{Plan, SharedSettings};
 use crate::queue::{MS, Queue, Time};
@@ -101,7 +101,7 @@ pub(crate) enum TraceEvent {
     CheckpointWritten { member: usize, index: u64 },
     SnapshotSent { from: usize, to: u64, index: u64, bytes: usize, truncated: bool },
     SnapshotStored { member: usize, index: u64 },
-    SnapshotRefused { member: usize },
+    SnapshotRejected { member: usize },
     StaleSnapshot { member: usize, index: u64 },
     NonMemberMessage { member: usize, kind: &'static str },
     BadProposal { member: usize },
@@ -153,7 +153,7 @@ impl TraceEvent {
             | Self::CheckpointWritten { .. }
             | Self::SnapshotSent { .. }
             | Self::SnapshotStored { .. }
-            | Self::SnapshotRefused { .. }
+            | Self::SnapshotRejected { .. }
             | Self::Requested { .. }
             | Self::Responded { .. } => false,
         }
@@ -384,7 +384,7 @@ impl Simulation {
             ProcessEvent::Tick => {
                 let tick = self.members[member].tick;
                 self.schedule_in_process(member, tick, ProcessEvent::Tick);
-                self.input(member, Input::Tick);
+                self.input(member, SimInput::Tick);
                 Ok(())
             }
             ProcessEvent::Turn => self.take_turns(member),
@@ -393,25 +393,25 @@ impl Simulation {
                 self.write_checkpoint(member, meta, *checkpoint)
             }
             ProcessEvent::CheckpointWritten(written) => {
-                self.input(member, Input::Checkpointed(written));
+                self.input(member, SimInput::Checkpointed(written));
                 Ok(())
             }
             ProcessEvent::Spare(job) => self.prepare_segment(member, job),
             ProcessEvent::Backfill(span) => self.backfill(member, span),
             ProcessEvent::SenderConfirmed(sender) => {
-                self.input(member, Input::SenderConfirmed(sender));
+                self.input(member, SimInput::SenderConfirmed(sender));
                 Ok(())
             }
             ProcessEvent::Unreachable(peer) => {
-                self.input(member, Input::Unreachable(peer));
+                self.input(member, SimInput::Unreachable(peer));
                 Ok(())
             }
             ProcessEvent::SnapshotSent(peer, ok) => {
-                self.input(member, Input::SnapshotSent(peer, ok));
+                self.input(member, SimInput::SnapshotSent(peer, ok));
                 Ok(())
             }
             ProcessEvent::SnapshotStored(message, store) => {
-                self.input(member, Input::Snapshot(message, store));
+                self.input(member, SimInput::Snapshot(message, store));
                 Ok(())
             }
             ProcessEvent::Serve(request) => self.serve(member, request),

@@ -27,7 +27,7 @@ use crate::error::{ConnectionError, Http2ErrorCode};
 use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, DEFAULT_WINDOW, FrameType};
 use crate::head::Http2Head;
 use crate::hpack::{Decoder, Encoder};
-use crate::keep_alive::{KeepAlive, KeepAliveAction, KeepAliveTimes};
+use crate::keep_alive::{KeepAliveAction, KeepAliveState, KeepAliveTimes};
 use crate::output::OutputBuffer;
 use crate::streams::{InactiveState, StreamTable};
 use unary::EncodedEnvelope;
@@ -45,7 +45,7 @@ const PING: [u8; 8] = *b"are you?";
 
 /// An event caused by client input. Byte slices borrow from the input buffer.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Event<'a> {
+pub enum Http2Event<'a> {
     /// The client started a request.
     Request {
         /// The stream ID, which is used to respond.
@@ -114,7 +114,7 @@ struct CachedHeaderBlock {
 
 /// The server side of an HTTP/2 connection.
 #[derive(Debug)]
-pub struct Connection {
+pub struct Http2ServerConnection {
     limits: Http2Limits,
     handshake: HandshakeState,
     decoder: Decoder,
@@ -142,7 +142,7 @@ pub struct Connection {
     /// Response bytes that are queued on streams and not yet in the output buffer.
     waiting_bytes: usize,
     budgets: FrameBudgets,
-    keep_alive: KeepAlive,
+    keep_alive: KeepAliveState,
     /// Time at which the current partial preface, frame or header block started to arrive.
     partial_since_ms: Option<u64>,
     /// The highest stream ID that is still served. Set once graceful shutdown starts.
@@ -151,7 +151,7 @@ pub struct Connection {
     is_closed: bool,
 }
 
-impl Connection {
+impl Http2ServerConnection {
     /// Creates a connection, with the server's SETTINGS frame already in the output buffer.
     pub fn new(limits: Http2Limits, times: KeepAliveTimes, now_ms: u64) -> Self {
         let mut output = OutputBuffer::default();
@@ -187,7 +187,7 @@ impl Connection {
             output,
             waiting_bytes: 0,
             budgets: FrameBudgets::default(),
-            keep_alive: KeepAlive::new(times, now_ms),
+            keep_alive: KeepAliveState::new(times, now_ms),
             partial_since_ms: Some(now_ms),
             last_stream: None,
             is_closed: false,

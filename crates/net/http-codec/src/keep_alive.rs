@@ -23,7 +23,7 @@ pub struct KeepAliveTimes {
 
 /// The keepalive state of one connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct KeepAlive {
+pub(crate) struct KeepAliveState {
     times: KeepAliveTimes,
     /// Time of the last input from the client.
     last_input_ms: u64,
@@ -45,7 +45,7 @@ pub(crate) enum KeepAliveAction {
     TimedOut,
 }
 
-impl KeepAlive {
+impl KeepAliveState {
     pub(crate) fn new(times: KeepAliveTimes, now_ms: u64) -> Self {
         let (ping_sent_ms, client_ping_ms, resets_strikes) = (None, None, false);
         Self {
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn idle_client_is_pinged_then_timed_out() {
-        let mut state = KeepAlive::new(TIMES, 1_000);
+        let mut state = KeepAliveState::new(TIMES, 1_000);
         assert_eq!(state.due(1_099), KeepAliveAction::Nothing);
         assert_eq!(state.due(1_100), KeepAliveAction::SendPing);
         assert_eq!(state.due(1_119), KeepAliveAction::Nothing);
@@ -124,16 +124,16 @@ mod tests {
         assert_eq!(state.due(1_219), KeepAliveAction::SendPing);
         assert_eq!(state.due(1_239), KeepAliveAction::TimedOut);
         let never = KeepAliveTimes { interval_ms: None, ..TIMES };
-        assert_eq!(KeepAlive::new(never, 0).due(u64::MAX), KeepAliveAction::Nothing);
+        assert_eq!(KeepAliveState::new(never, 0).due(u64::MAX), KeepAliveAction::Nothing);
     }
 
     #[test]
     fn client_that_pings_too_often_is_rejected() {
         // As in etcd: the first PING is free, and the third strike closes the connection.
-        let mut state = KeepAlive::new(TIMES, 0);
+        let mut state = KeepAliveState::new(TIMES, 0);
         let allow_ping = [0, 10, 20, 30].map(|now_ms| state.allow_ping(now_ms, true));
         assert_eq!(allow_ping, [true, true, true, false]);
-        let mut state = KeepAlive::new(TIMES, 0);
+        let mut state = KeepAliveState::new(TIMES, 0);
         for number in 0..10 {
             assert!(state.allow_ping(number * 5_000, true), "{number}");
         }
@@ -141,7 +141,7 @@ mod tests {
         assert!(state.allow_ping(50_000, false) && state.allow_ping(55_000, false));
         assert!(!state.allow_ping(60_000, false));
         // A response between PINGs resets the strikes.
-        let mut state = KeepAlive::new(TIMES, 0);
+        let mut state = KeepAliveState::new(TIMES, 0);
         for number in 0..100 {
             state.on_response();
             assert!(state.allow_ping(number, true));
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn zero_min_time_allows_any_ping_rate() {
-        let mut state = KeepAlive::new(KeepAliveTimes { min_time_ms: 0, ..TIMES }, 0);
+        let mut state = KeepAliveState::new(KeepAliveTimes { min_time_ms: 0, ..TIMES }, 0);
         assert!((0..10).all(|now_ms| state.allow_ping(now_ms, false)));
     }
 }

@@ -26,7 +26,7 @@ mod streams;
 mod target;
 
 pub use bounds::Http2Limits;
-pub use connection::{Connection, Event, ResponseEnvelope};
+pub use connection::{Http2Event, Http2ServerConnection, ResponseEnvelope};
 pub use error::{ConnectionError, Http2ErrorCode};
 pub use head::Http2Head;
 pub use keep_alive::{KeepAliveTimes, TOO_MANY_PINGS};

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use http::header::AGE;
 use http::{HeaderMap, HeaderValue, Request};
 use proptest::prelude::*;
-use quoin_http_codec::{Connection, Event, Http2ErrorCode, Http2Limits, KeepAliveTimes};
+use quoin_http_codec::{
+    Http2ErrorCode, Http2Event, Http2Limits, Http2ServerConnection, KeepAliveTimes,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 const TIMES: KeepAliveTimes =
@@ -110,7 +112,7 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
         waiting_bytes: 16 << 20,
         partial_input_timeout_ms: 60_000,
     };
-    let mut connection = Connection::new(limits, TIMES, 0);
+    let mut connection = Http2ServerConnection::new(limits, TIMES, 0);
     let mut sums: std::collections::BTreeMap<u32, (String, u64)> = Default::default();
     let mut buffer = Vec::new();
     let mut piece = vec![0; plan.piece];
@@ -133,14 +135,16 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
             connection.next(&mut rest, 0).expect("the client follows the protocol")
         {
             match event {
-                Event::Request { stream, head, .. } if head.path.as_str().ends_with("Early") => {
+                Http2Event::Request { stream, head, .. }
+                    if head.path.as_str().ends_with("Early") =>
+                {
                     reply(&mut connection, stream, head.path.as_str(), 0);
                 }
-                Event::Request { stream, head, is_end } => {
+                Http2Event::Request { stream, head, is_end } => {
                     sums.insert(stream, (head.path.to_string(), 0));
                     finished.extend(is_end.then_some(stream));
                 }
-                Event::Data { stream, bytes, is_end } => {
+                Http2Event::Data { stream, bytes, is_end } => {
                     // A stream that got an early response may still send data.
                     if let Some((path, sum)) = sums.get_mut(&stream) {
                         if path.ends_with("Refused") {
@@ -152,7 +156,7 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
                     }
                     connection.release(stream, u32::try_from(bytes.len()).expect("a frame"));
                 }
-                Event::Reset { stream, .. } => {
+                Http2Event::Reset { stream, .. } => {
                     sums.remove(&stream);
                     finished.retain(|other| *other != stream);
                 }
@@ -166,7 +170,7 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
     }
 }
 
-fn reply(connection: &mut Connection, stream: u32, path: &str, sum: u64) {
+fn reply(connection: &mut Http2ServerConnection, stream: u32, path: &str, sum: u64) {
     let mut parts = path[1..].split('/');
     let size: usize = parts.next().expect("a size").parse().expect("a number");
     let wants_trailers = parts.next() == Some("true");

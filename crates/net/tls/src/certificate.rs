@@ -63,7 +63,7 @@ const SIGNS_CERTIFICATES: u8 = 0x04;
 
 /// The validity period of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Validity {
+pub struct ValidityPeriod {
     /// The start of the period.
     pub not_before: UnixTime,
     /// The expiry time.
@@ -200,15 +200,15 @@ impl<'a> Certificate<'a> {
     }
 
     /// Returns the validity period, or `None` if it is malformed.
-    pub(crate) fn validity(&self) -> Option<Validity> {
+    pub(crate) fn validity(&self) -> Option<ValidityPeriod> {
         let mut times = self.validity;
         let mut next_time = || next(&mut times).as_ref().and_then(unix_time);
-        Some(Validity { not_before: next_time()?, not_after: next_time()? })
+        Some(ValidityPeriod { not_before: next_time()?, not_after: next_time()? })
     }
 
     /// Returns an error if `time` is outside the validity period.
     pub(crate) fn check_time(&self, time: UnixTime) -> Result<(), Error> {
-        let Validity { not_before, not_after } = self.validity().ok_or(Error::BadDerTime)?;
+        let ValidityPeriod { not_before, not_after } = self.validity().ok_or(Error::BadDerTime)?;
         if time < not_before {
             return Err(Error::CertNotValidYet { time, not_before });
         }

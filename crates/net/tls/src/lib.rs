@@ -45,7 +45,7 @@ mod tests;
 mod trust;
 
 pub use acceptor::{Acceptor, RejectedConnection};
-pub use certificate::{Validity, key_of_certificate};
+pub use certificate::{ValidityPeriod, key_of_certificate};
 pub use connector::Connector;
 pub use dial::{DialError, dial};
 pub use listener::{BoundSocket, SocketFile, SocketListener};

@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use crate::certificate::{Certificate, Validity};
+use crate::certificate::{Certificate, ValidityPeriod};
 use crate::client_verifier::is_valid_for;
 use crate::socket::Socket;
 use crate::subject::common_name;
@@ -63,7 +63,7 @@ impl MaybeTlsStream {
     }
 
     /// Returns the validity period of the remote side's certificate, if it presented one.
-    pub fn peer_validity(&self) -> Option<Validity> {
+    pub fn peer_validity(&self) -> Option<ValidityPeriod> {
         let Self::Tls(stream) = self else { return None };
         let certificate = stream.get_ref().1.peer_certificates()?.first()?;
         Certificate::read(certificate)?.validity()

@@ -8,7 +8,7 @@
 //!
 //! See `der` for the encoding.
 
-use crate::certificate::{Certificate, Validity};
+use crate::certificate::{Certificate, ValidityPeriod};
 use crate::der::next;
 use crate::files::{certificates, malformed};
 
@@ -32,7 +32,7 @@ pub fn common_name_of_file(path: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// Returns Go's error message if the file cannot be read or parsed.
-pub fn validity_of_file(path: &str) -> Result<Validity, String> {
+pub fn validity_of_file(path: &str) -> Result<ValidityPeriod, String> {
     let chain = certificates(path)?;
     let first = chain.first().and_then(|first| Certificate::read(first));
     first.and_then(|certificate| certificate.validity()).ok_or_else(malformed)

@@ -28,7 +28,7 @@ use std::path::Path;
 use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
-use quoin_log::{self as log, Clock, RotatedFile, Rotation};
+use quoin_log::{self as log, LogClock, RotatedFile, Rotation};
 
 use queue::AuditQueue;
 pub use queue::RecordCounts;
@@ -57,7 +57,7 @@ impl AuditLog {
         if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
             rotation.max_bytes = u64::MAX;
         }
-        let file = RotatedFile::open(path, rotation, Clock::system())?;
+        let file = RotatedFile::open(path, rotation, LogClock::system())?;
         let mut writer = AuditWriter::new(file, has_partial_last_line(path).unwrap_or(false));
         let queue = QUEUE.get_or_init(AuditQueue::default);
         AuditRecord::begin(queue, "AuditStart", None).end("OK");

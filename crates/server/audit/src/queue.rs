@@ -30,12 +30,12 @@ pub struct RecordCounts {
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct AuditQueue {
-    state: Mutex<State>,
+    state: Mutex<AuditQueueState>,
     flush_due: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct AuditQueueState {
     lines: Vec<u8>,
     /// Number of records dropped since `lines` filled up.
     dropped: u64,
@@ -45,14 +45,14 @@ struct State {
 }
 
 impl AuditQueue {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, AuditQueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends a line made of the current timestamp and `fields`. Drops it if the queue is full.
     pub(crate) fn push(&self, fields: &[u8]) {
         let mut state = self.lock();
-        let State { lines, dropped, counts, timestamps, .. } = &mut *state;
+        let AuditQueueState { lines, dropped, counts, timestamps, .. } = &mut *state;
         counts.records += 1;
         let before = lines.len();
         if before >= QUEUED_BYTES_MAX {
@@ -72,7 +72,8 @@ impl AuditQueue {
     /// Blocks until a batch is full or the flush interval elapses. Returns false once the queue is
     /// closed.
     pub(crate) fn wait(&self) -> bool {
-        let is_early = |state: &mut State| state.lines.len() < BATCH_BYTES && !state.is_closed;
+        let is_early =
+            |state: &mut AuditQueueState| state.lines.len() < BATCH_BYTES && !state.is_closed;
         let waited = self.flush_due.wait_timeout_while(self.lock(), WRITE_INTERVAL, is_early);
         !waited.unwrap_or_else(PoisonError::into_inner).0.is_closed
     }

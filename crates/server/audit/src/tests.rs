@@ -195,7 +195,7 @@ fn moved_file_is_reopened_or_records_count_as_lost() {
         uses_local_time: false,
         compresses: false,
     };
-    let file = RotatedFile::open(&path, rotation, Clock::system()).unwrap();
+    let file = RotatedFile::open(&path, rotation, LogClock::system()).unwrap();
     let (queue, mut writer) = (queue(), AuditWriter::new(file, false));
     let mut record = |operation| {
         AuditRecord::begin(queue, operation, None).end("OK");

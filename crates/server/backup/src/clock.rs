@@ -10,7 +10,7 @@ use time::macros::format_description;
 const NANOS_PER_MS: i128 = 1_000_000;
 
 /// Provides wall-clock and monotonic time. The simulation substitutes its own implementation.
-pub(crate) trait Clock: Send + Sync {
+pub(crate) trait BackupClock: Send + Sync {
     /// Returns the wall-clock time, which can jump in either direction.
     fn now(&self) -> Timestamp;
     fn monotonic(&self) -> Instant;
@@ -18,7 +18,7 @@ pub(crate) trait Clock: Send + Sync {
 
 pub(crate) struct SystemClock;
 
-impl Clock for SystemClock {
+impl BackupClock for SystemClock {
     fn now(&self) -> Timestamp {
         Timestamp::now()
     }

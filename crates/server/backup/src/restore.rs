@@ -98,7 +98,7 @@ fn replay_from_first_intact(
         if let Some(error) = &failure {
             log::warn!("trying an older snapshot of the backup", "error" => format!("{error}"));
         }
-        match Replay::start(repository, timeline, scratch, *snapshot) {
+        match TimelineReplay::start(repository, timeline, scratch, *snapshot) {
             Ok(mut replay) => {
                 replay.run_to(goal)?;
                 return replay.into_store();
@@ -112,7 +112,7 @@ fn replay_from_first_intact(
 }
 
 /// A replay in progress: a store to which the entries of a timeline are being applied.
-pub(crate) struct Replay<'a> {
+pub(crate) struct TimelineReplay<'a> {
     repository: &'a Repository,
     timeline: &'a Timeline,
     scratch: &'a Scratch,
@@ -125,7 +125,7 @@ pub(crate) struct Replay<'a> {
     is_flushed: bool,
 }
 
-impl<'a> Replay<'a> {
+impl<'a> TimelineReplay<'a> {
     pub(crate) fn start(
         repository: &'a Repository,
         timeline: &'a Timeline,

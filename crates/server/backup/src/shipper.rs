@@ -30,7 +30,7 @@ use crate::repository::Repository;
 use crate::source::BackupSource;
 use log_shipping::LogShipping;
 pub use shared::BackupSettings;
-use shared::Shared;
+use shared::ShipperContext;
 
 /// How long `stop` waits for the remaining entries to be shipped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ const SNAPSHOT_NICE: i32 = 10;
 
 /// A handle to a running continuous backup.
 pub struct Shipper {
-    shared: Arc<Shared>,
+    shared: Arc<ShipperContext>,
 }
 
 impl Shipper {
@@ -60,8 +60,8 @@ impl Shipper {
         settings: BackupSettings,
     ) -> Result<Self, Error> {
         let (clock, fs) = (Box::new(SystemClock), Arc::new(OsFs));
-        let shared = Arc::new(Shared::new(repository, source, settings, clock, fs));
-        let spawn = |name: &str, body: fn(&Arc<Shared>)| {
+        let shared = Arc::new(ShipperContext::new(repository, source, settings, clock, fs));
+        let spawn = |name: &str, body: fn(&Arc<ShipperContext>)| {
             let shared = Arc::clone(&shared);
             let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || body(&shared));
             spawned.map(drop).map_err(Error::local)

@@ -9,7 +9,7 @@ use crate::lineage::find_fork;
 use crate::names::Point;
 use crate::plan::Goal;
 use crate::repository::Repository;
-use crate::restore::Replay;
+use crate::restore::TimelineReplay;
 use crate::scratch::Scratch;
 use crate::snapshot::{Manifest, digest};
 use crate::timeline::Timeline;
@@ -51,7 +51,7 @@ pub(crate) fn test_restore(
 ) -> Result<(), Error> {
     let scratch = Scratch::create(scratch)?;
     let next = timeline.snapshots.iter().find(|next| **next > snapshot).copied();
-    let mut replay = Replay::start(repository, timeline, &scratch, snapshot)?;
+    let mut replay = TimelineReplay::start(repository, timeline, &scratch, snapshot)?;
     replay.run_to(Goal::Entry(next.unwrap_or_else(|| timeline.end()).index))?;
     let restored = digest(&replay.reload()?.view())?;
     match next {

@@ -34,7 +34,7 @@ const CONFIRMED_MAX: usize = 32;
 /// Rate-limits lookups of unknown senders and caches the confirmed ones.
 #[derive(Debug)]
 pub(crate) struct UnknownSenders {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SenderLookups>>,
     /// The peer URLs that the operator configured.
     seed_urls: Arc<[String]>,
     dialer: Dialer,
@@ -42,7 +42,7 @@ pub(crate) struct UnknownSenders {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct SenderLookups {
     confirmed: BTreeSet<u64>,
     /// When the next lookup may start.
     next: NextLookup,
@@ -125,6 +125,6 @@ async fn is_listed(
 }
 
 /// Locks `state`, ignoring poisoning: no update can leave it inconsistent.
-fn locked(state: &Mutex<State>) -> std::sync::MutexGuard<'_, State> {
+fn locked(state: &Mutex<SenderLookups>) -> std::sync::MutexGuard<'_, SenderLookups> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }

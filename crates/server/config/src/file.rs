@@ -13,7 +13,7 @@ use quoin_gocompat::yaml::YamlNode;
 use quoin_log::{Record, record};
 
 use super::legacy;
-use super::settings::{Config, ROWS, Row};
+use super::settings::{Config, ROWS, SettingRow};
 use super::value::LoadValueError;
 
 /// An error in the configuration file that prevents startup.
@@ -127,7 +127,7 @@ fn flatten(
     Ok(())
 }
 
-fn load_error(row: &Row, error: LoadValueError) -> FileError {
+fn load_error(row: &SettingRow, error: LoadValueError) -> FileError {
     let field = go_field(row.key, row.is_indirect || is_security(row.key));
     let wrong_type = |found: &str, go_type: &str| {
         mismatch(&format!(

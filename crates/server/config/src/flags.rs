@@ -8,7 +8,7 @@ use quoin_gocompat::{parse_bool, quote, split_flag};
 use quoin_log::{Record, record};
 
 use super::legacy::{self, LegacyFlag};
-use super::settings::{Config, ROWS, Row, row};
+use super::settings::{Config, ROWS, SettingRow, row};
 
 /// Obsolete etcd flags that are accepted and silently ignored.
 const IGNORED: [&str; 15] = [
@@ -35,7 +35,7 @@ const DEPRECATED: [(&str, &str); 1] =
 
 /// The category of a known flag.
 enum FlagCategory {
-    Setting(&'static Row),
+    Setting(&'static SettingRow),
     Legacy(&'static LegacyFlag),
     ConfigFile,
     DiscoveryFallback,

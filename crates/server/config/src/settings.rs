@@ -21,7 +21,7 @@ use super::gates::FeatureGates;
 use super::value::{ClusterState, Hosts, LoadValueError, Origins, Setting};
 
 /// One setting in the table, with type-erased accessors.
-pub(super) struct Row {
+pub(super) struct SettingRow {
     pub(super) flag: &'static str,
     /// The dotted key path in the configuration file. Empty if the setting has no file key.
     pub(super) key: &'static str,
@@ -35,7 +35,7 @@ pub(super) struct Row {
     pub(super) show: fn(&Config) -> String,
 }
 
-impl Row {
+impl SettingRow {
     /// Converts a duration or size with a unit suffix to flag syntax. Returns `None` unless this is
     /// a quoin-only setting: etcd's own settings take no units in the file, so that the file stays
     /// valid for etcd.
@@ -51,7 +51,7 @@ impl Row {
 }
 
 /// Looks up a row by flag name.
-pub(super) fn row(flag: &str) -> Option<&'static Row> {
+pub(super) fn row(flag: &str) -> Option<&'static SettingRow> {
     ROWS.iter().find(|row| row.flag == flag && !flag.is_empty())
 }
 
@@ -96,7 +96,7 @@ macro_rules! settings {
         }
 
         /// Every setting, in the order of the help text.
-        pub(super) static ROWS: &[Row] = &[ $( $( Row {
+        pub(super) static ROWS: &[SettingRow] = &[ $( $( SettingRow {
             flag: $flag,
             key: [$( $key, )? $flag][0],
             group: $group,

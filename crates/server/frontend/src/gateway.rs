@@ -45,12 +45,12 @@ const RESERVED: [&str; 3] = ["content-type", "te", "user-agent"];
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// A boxed future that resolves to an HTTP response.
-pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+pub(crate) type GatewayFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// The gRPC server that the gateway forwards its calls to.
 pub(crate) trait GrpcBackend: Send + Sync + 'static {
     /// Serves a gRPC request.
-    fn call(self: &Arc<Self>, request: Request<Body>) -> ResponseFuture;
+    fn call(self: &Arc<Self>, request: Request<Body>) -> GatewayFuture;
     /// Returns the maximum size of a request message.
     fn message_bytes_max(&self) -> usize;
     /// Returns the semaphore that limits concurrent gateway calls. etcd's gateway uses a single

@@ -46,7 +46,7 @@ use quoin_api_v2::{self as v2, FastPathResponse, V2Service};
 
 /// The JSON body of a `/health` response.
 #[derive(Serialize)]
-struct Health {
+struct HealthBody {
     health: String,
     reason: String,
 }
@@ -344,7 +344,7 @@ async fn health(member: &NodeHandle, method: &Method, query: &str) -> Response<F
     let serializable = parameters(query, "serializable").first().is_some_and(|it| it == "true");
     let reason = unhealthy(member, &parameters(query, "exclude"), serializable).await;
     let health = if reason.is_empty() { "true" } else { "false" }.to_owned();
-    let body = serde_json::to_string(&Health { health, reason: reason.clone() })
+    let body = serde_json::to_string(&HealthBody { health, reason: reason.clone() })
         .expect("strings always serialize");
     // etcd sends this JSON as plain text.
     if reason.is_empty() {

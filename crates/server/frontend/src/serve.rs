@@ -36,7 +36,7 @@ use limits::{ConnectionLimiter, ConnectionPermit};
 pub use router::Router;
 
 use crate::exporter::Exporter;
-use crate::tls::{ClientListener, Traffic};
+use crate::tls::{ClientListener, ListenerTraffic};
 
 /// The capacity of each network thread's queue of accepted connections.
 const ACCEPT_QUEUE_MAX: usize = 1024;
@@ -175,7 +175,7 @@ struct AcceptedConnection {
     tls: Option<Arc<Acceptor>>,
     /// Whether the listener also accepts plaintext connections.
     accepts_plaintext: bool,
-    traffic: Traffic,
+    traffic: ListenerTraffic,
     permit: ConnectionPermit,
 }
 
@@ -183,12 +183,12 @@ struct AcceptedConnection {
 ///
 /// As in etcd, TLS connections skip the host check. DNS rebinding cannot work over TLS, because
 /// this member's certificate does not contain the attacker's host name.
-fn router_of(router: &Router, is_tls: bool, traffic: Traffic) -> Router {
+fn router_of(router: &Router, is_tls: bool, traffic: ListenerTraffic) -> Router {
     let checks_host = router.exporter.checks_host && !is_tls;
     let exporter = Exporter { checks_host, ..Exporter::clone(&router.exporter) };
     let mut keep_alive = router.keep_alive;
     // etcd serves a shared TLS port through net/http, which has no ping policy.
-    if is_tls && traffic == Traffic::All {
+    if is_tls && traffic == ListenerTraffic::All {
         keep_alive.min_time_ms = 0;
     }
     Router { exporter: Arc::new(exporter), traffic, keep_alive, ..router.clone() }

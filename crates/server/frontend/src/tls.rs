@@ -30,12 +30,12 @@ pub struct ClientListener {
     /// Whether a TLS listener also accepts plaintext connections.
     pub accepts_plaintext: bool,
     /// The kinds of requests to serve.
-    pub traffic: Traffic,
+    pub traffic: ListenerTraffic,
 }
 
 /// The kinds of requests that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Traffic {
+pub enum ListenerTraffic {
     /// Both gRPC and plain HTTP.
     All,
     /// Only gRPC.
@@ -44,7 +44,7 @@ pub enum Traffic {
     Http,
 }
 
-impl Traffic {
+impl ListenerTraffic {
     /// Returns the name used in etcd's log lines.
     pub fn name(self) -> &'static str {
         match self {

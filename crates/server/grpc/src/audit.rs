@@ -19,7 +19,7 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::rpc::Rpc;
 use quoin_audit::AuditRecord;
-use quoin_runtime::{Proposal, ProposalOutcome, audit};
+use quoin_runtime::{EncodedProposal, ProposalOutcome, audit};
 use quoin_store::PendingReply;
 use tonic::{Code, Status};
 
@@ -132,7 +132,7 @@ impl RpcAudit {
     /// waiting.
     pub(super) fn note_delivery(
         &mut self,
-        proposal: &Proposal,
+        proposal: &EncodedProposal,
         outcome: &ProposalOutcome,
         is_awaited: bool,
     ) {
@@ -169,7 +169,11 @@ impl RpcAudit {
     }
 
     /// Finishes the record of a write with the effect of its applied entry.
-    pub(super) fn end_write(&mut self, proposal: &Proposal, reply: &Result<PendingReply, Error>) {
+    pub(super) fn end_write(
+        &mut self,
+        proposal: &EncodedProposal,
+        reply: &Result<PendingReply, Error>,
+    ) {
         if let (Some(record), Ok(reply)) = (&mut self.0, reply) {
             audit::add_effect(record, reply.effect());
             let branches = reply.nested_branches();

@@ -41,7 +41,7 @@ pub(crate) struct MessageFramer<B> {
     /// Whether the RPC takes a single request. If so, nothing is yielded and the request counts as
     /// incomplete until the end of the body, even if the message is complete or has not started.
     is_unary: bool,
-    has_ended: bool,
+    is_finished: bool,
 }
 
 impl<B> MessageFramer<B> {
@@ -60,7 +60,7 @@ impl<B> MessageFramer<B> {
             charge: None,
             receive_timeout: ReceiveTimeout::default(),
             is_unary: false,
-            has_ended: false,
+            is_finished: false,
         }
     }
 
@@ -205,11 +205,11 @@ where
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = &mut *self;
         loop {
-            if this.complete > 0 && (this.has_ended || !this.is_unary) {
+            if this.complete > 0 && (this.is_finished || !this.is_unary) {
                 this.complete -= 1;
                 return Poll::Ready(this.buffered.pop_front().map(|data| Ok(Frame::data(data))));
             }
-            if this.has_ended {
+            if this.is_finished {
                 return Poll::Ready(this.at_end().err().map(|status| Err(status.into())));
             }
             let Poll::Ready(next) = Pin::new(&mut this.body).poll_frame(context) else {
@@ -220,7 +220,7 @@ where
                 Some(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
                 None => {
                     this.finished();
-                    this.has_ended = true;
+                    this.is_finished = true;
                     continue;
                 }
             };

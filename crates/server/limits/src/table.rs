@@ -32,11 +32,11 @@ pub struct LimitTable {
 #[derive(Debug, Default)]
 pub struct LimitPermit {
     demands: Vec<(Arc<Account>, Demand)>,
-    reservation: Reservation,
+    reservation: ReservationState,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-enum Reservation {
+enum ReservationState {
     #[default]
     None,
     Held,
@@ -113,7 +113,7 @@ impl LimitTable {
 
     fn permit_of(&self, demands: impl IntoIterator<Item = (usize, Demand)>) -> LimitPermit {
         let demands = demands.into_iter().map(|(at, it)| (Arc::clone(&self.accounts[at]), it));
-        LimitPermit { demands: demands.collect(), reservation: Reservation::None }
+        LimitPermit { demands: demands.collect(), reservation: ReservationState::None }
     }
 }
 
@@ -157,14 +157,14 @@ impl LimitPermit {
         for (account, demand) in &self.demands[..full.unwrap_or(0)] {
             account.cancel(demand.growth);
         }
-        self.reservation = full.map_or(Reservation::Held, Reservation::Rejected);
+        self.reservation = full.map_or(ReservationState::Held, ReservationState::Rejected);
         full.is_none()
     }
 
     /// Returns whether the reservation failed only because of writes that are not yet measured.
     /// Those writes may fail, or may create the same key as this request.
     pub fn may_fit_later(&self) -> bool {
-        let Reservation::Rejected(position) = self.reservation else { return false };
+        let ReservationState::Rejected(position) = self.reservation else { return false };
         let (account, demand) = &self.demands[position];
         account.may_fit_later(demand.growth)
     }
@@ -173,21 +173,21 @@ impl LimitPermit {
     /// request.
     pub fn renew(&mut self, mut newer: Self) {
         assert!(
-            !matches!(self.reservation, Reservation::Held),
+            !matches!(self.reservation, ReservationState::Held),
             "renewing a held permit would leak its reservation"
         );
         self.demands = std::mem::take(&mut newer.demands);
-        self.reservation = Reservation::None;
+        self.reservation = ReservationState::None;
     }
 
     /// Records that the write has become visible or has failed.
     pub fn settle(&mut self) {
         match std::mem::take(&mut self.reservation) {
-            Reservation::None => {}
-            Reservation::Held => {
+            ReservationState::None => {}
+            ReservationState::Held => {
                 self.demands.iter().for_each(|(account, it)| account.settle(it.growth))
             }
-            Reservation::Rejected(position) => self.demands[position].0.count_size_rejection(),
+            ReservationState::Rejected(position) => self.demands[position].0.count_size_rejection(),
         }
     }
 }

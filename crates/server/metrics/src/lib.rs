@@ -251,13 +251,13 @@ pub struct ClientPortMetrics {
     /// The connection limit, above which new connections are rejected.
     pub connections_max: AtomicU64,
     /// The number of connections rejected because of the limit.
-    pub connections_refused: Counter,
+    pub connections_rejected: Counter,
     /// The number of HTTP/2 calls in flight on all connections.
     pub calls: AtomicU64,
     /// The limit on calls in flight, above which new calls are rejected.
     pub calls_max: AtomicU64,
     /// The number of calls rejected because of the limit.
-    pub calls_refused: Counter,
+    pub calls_rejected: Counter,
     /// The number of connections closed because the client sent too many pings.
     pub too_many_pings: Counter,
 }

@@ -140,8 +140,8 @@ impl PeerMetrics {
 
 /// A metric type and the accessor for its value. `COUNTS` is in the same order as `SENT` and
 /// `RECEIVED`.
-type Count = (MetricKind, fn(&SnapshotTransferStats) -> f64);
-const COUNTS: [Count; 3] = [
+type SnapshotMetric = (MetricKind, fn(&SnapshotTransferStats) -> f64);
+const COUNTS: [SnapshotMetric; 3] = [
     (MetricKind::Counter, |it| it.successes as f64),
     (MetricKind::Counter, |it| it.failures as f64),
     (MetricKind::Gauge, |it| it.started.len() as f64),

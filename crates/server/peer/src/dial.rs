@@ -22,7 +22,7 @@ use super::dialer::ConnectError;
 use super::io::TimeoutIo;
 use super::limits;
 use super::shared::TransportContext;
-use super::urls::{PeerUrl, Scheme};
+use super::urls::{PeerScheme, PeerUrl};
 
 /// The body of a request to a peer.
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
@@ -141,7 +141,7 @@ pub(super) fn request(
     let headers = request.headers_mut();
     headers.insert(HOST, url.host_header());
     shared.identity.add_headers(headers);
-    if url.scheme == Scheme::Http {
+    if url.scheme == PeerScheme::Http {
         quoin_tls::prepare_request(&mut request, &url.authority);
     }
     request

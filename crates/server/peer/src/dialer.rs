@@ -10,7 +10,7 @@ use quoin_tls::{
 };
 use tokio::net::UnixStream;
 
-use super::urls::{PeerUrl, Scheme, UrlError};
+use super::urls::{PeerScheme, PeerUrl, UrlError};
 
 /// Connects to peers with this member's TLS settings and source address. Clones share their state.
 #[derive(Clone, Debug, Default)]
@@ -86,12 +86,13 @@ impl Dialer {
     /// Opens the underlying TCP or Unix connection, without TLS.
     pub(super) async fn open_socket(&self, url: &PeerUrl) -> Result<Socket, ConnectError> {
         let failed = |error| ConnectError::unreachable(url, error);
-        if matches!(url.scheme, Scheme::Unix | Scheme::Unixs) {
+        if matches!(url.scheme, PeerScheme::Unix | PeerScheme::Unixs) {
             return UnixStream::connect(&url.authority).await.map(Socket::Unix).map_err(failed);
         }
         // The source address matters because peers check it against this member's certificate. On a
         // multihomed host, the OS could pick an address that the certificate does not list.
-        let route = if url.scheme == Scheme::Http { ProxyMode::Forward } else { ProxyMode::Tunnel };
+        let route =
+            if url.scheme == PeerScheme::Http { ProxyMode::Forward } else { ProxyMode::Tunnel };
         Ok(Socket::Tcp(dial(&url.authority, route, self.shared.local_address).await?))
     }
 
@@ -102,10 +103,10 @@ impl Dialer {
         url: &PeerUrl,
     ) -> Result<MaybeTlsStream, ConnectError> {
         match url.scheme {
-            Scheme::Http | Scheme::Unix => Ok(MaybeTlsStream::Plain(socket)),
+            PeerScheme::Http | PeerScheme::Unix => Ok(MaybeTlsStream::Plain(socket)),
             // Offer no ALPN protocol: etcd's server advertises only HTTP/2, and speaks HTTP/1.1 to
             // clients that do not use ALPN.
-            Scheme::Https | Scheme::Unixs => {
+            PeerScheme::Https | PeerScheme::Unixs => {
                 let connected = self.connector()?.connect(socket, url.host()).await;
                 connected.map_err(ConnectError::Tls)
             }

@@ -128,9 +128,9 @@ impl LocalIdentity {
     /// Checks that a request's sender has a compatible version and the same cluster ID.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), IdentityMismatch> {
         let server =
-            stated_version(headers, &SERVER_VERSION).ok_or(IdentityMismatch::MinorVersion)?;
+            header_version(headers, &SERVER_VERSION).ok_or(IdentityMismatch::MinorVersion)?;
         let min_cluster =
-            stated_version(headers, &MIN_CLUSTER_VERSION).ok_or(IdentityMismatch::MinorVersion)?;
+            header_version(headers, &MIN_CLUSTER_VERSION).ok_or(IdentityMismatch::MinorVersion)?;
         // Either side may be newer. Each must be at least the other's minimum cluster version.
         if server < self.min_cluster || min_cluster > self.server {
             return Err(IdentityMismatch::MinorVersion);
@@ -145,7 +145,7 @@ impl LocalIdentity {
 
 /// Returns whether the server version in a peer's response headers supports these stream types.
 pub(super) fn has_streams(response_headers: &HeaderMap) -> bool {
-    stated_version(response_headers, &SERVER_VERSION).is_some_and(|remote| remote >= OLDEST_STREAMS)
+    header_version(response_headers, &SERVER_VERSION).is_some_and(|remote| remote >= OLDEST_STREAMS)
 }
 
 /// Returns a header's value, or an empty string if it is missing or not ASCII.
@@ -153,7 +153,7 @@ pub(super) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-fn stated_version(headers: &HeaderMap, name: &HeaderName) -> Option<MinorVersion> {
+fn header_version(headers: &HeaderMap, name: &HeaderName) -> Option<MinorVersion> {
     let stated = headers.get(name).map_or(Ok(""), HeaderValue::to_str).ok()?;
     MinorVersion::parse(if stated.is_empty() { DEFAULT_VERSION } else { stated })
 }

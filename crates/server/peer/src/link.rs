@@ -12,7 +12,7 @@ use quoin_log::{Record, record};
 
 use super::inbound::MessageRejected;
 use super::shared::TransportContext;
-use super::traffic::{FollowerStats, PeerReport, Traffic};
+use super::traffic::{FollowerStats, PeerReport, PeerTraffic};
 use super::urls::{PeerUrl, UrlError, UrlPicker};
 use super::{codec, id_text, limits, locked};
 
@@ -21,7 +21,7 @@ pub(super) struct PeerLink {
     pub(super) id: u64,
     pub(super) shared: Arc<TransportContext>,
     /// Traffic counters. In an `Arc` because an incoming snapshot body also updates them.
-    pub(super) traffic: Arc<Traffic>,
+    pub(super) traffic: Arc<PeerTraffic>,
     /// Latency statistics of the appends sent to the peer.
     appends: Mutex<FollowerStats>,
     picker: Mutex<UrlPicker>,

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use super::codec::{FrameError, MessageDecoder};
 use super::limits;
-use super::traffic::Traffic;
+use super::traffic::PeerTraffic;
 
 pub(super) use sender::send;
 
@@ -44,7 +44,7 @@ pub(super) fn index(header: &Message) -> u64 {
 pub struct SnapshotBody {
     first: Option<Bytes>,
     rest: Incoming,
-    traffic: Option<Arc<Traffic>>,
+    traffic: Option<Arc<PeerTraffic>>,
 }
 
 /// An error in reading the message at the start of a snapshot upload.
@@ -84,7 +84,7 @@ impl SnapshotBody {
     }
 
     /// Counts the database bytes in the sender's `traffic` as they are read.
-    pub(super) fn counted_by(self, traffic: Option<Arc<Traffic>>) -> Self {
+    pub(super) fn counted_by(self, traffic: Option<Arc<PeerTraffic>>) -> Self {
         Self { traffic, ..self }
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// Per-peer counters, exported as the metrics of the same names.
 #[derive(Debug, Default)]
-pub(super) struct Traffic {
+pub(super) struct PeerTraffic {
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
     sent_failures: AtomicU64,
@@ -13,7 +13,7 @@ pub(super) struct Traffic {
     disconnected: AtomicU64,
 }
 
-impl Traffic {
+impl PeerTraffic {
     pub(super) fn sent(&self, bytes: u64) {
         add(&self.sent_bytes, bytes);
     }

@@ -16,7 +16,7 @@ pub enum UrlError {
 
 /// The scheme of a peer URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scheme {
+pub(super) enum PeerScheme {
     Http,
     Https,
     /// A Unix socket.
@@ -28,7 +28,7 @@ pub(super) enum Scheme {
 /// A parsed peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerUrl {
-    pub(super) scheme: Scheme,
+    pub(super) scheme: PeerScheme,
     /// `host:port`, or the path of a Unix socket.
     pub(super) authority: String,
 }
@@ -41,8 +41,8 @@ impl PeerUrl {
         }
         let uri: Uri = text.parse().map_err(|_| malformed())?;
         let scheme = match uri.scheme_str() {
-            Some("http") => Scheme::Http,
-            Some("https") => Scheme::Https,
+            Some("http") => PeerScheme::Http,
+            Some("https") => PeerScheme::Https,
             _ => return Err(malformed()),
         };
         let authority = uri.authority().ok_or_else(malformed)?;
@@ -59,8 +59,8 @@ impl PeerUrl {
     fn parse_unix(text: &str) -> Option<Self> {
         let (scheme, rest) = text.split_once(':')?;
         let scheme = match scheme {
-            "unix" => Scheme::Unix,
-            "unixs" => Scheme::Unixs,
+            "unix" => PeerScheme::Unix,
+            "unixs" => PeerScheme::Unixs,
             _ => return None,
         };
         let path = rest.strip_prefix("//").unwrap_or(rest);
@@ -71,8 +71,8 @@ impl PeerUrl {
     /// Returns Go's name for the network type.
     pub(super) fn network(&self) -> &'static str {
         match self.scheme {
-            Scheme::Http | Scheme::Https => "tcp",
-            Scheme::Unix | Scheme::Unixs => "unix",
+            PeerScheme::Http | PeerScheme::Https => "tcp",
+            PeerScheme::Unix | PeerScheme::Unixs => "unix",
         }
     }
 
@@ -80,9 +80,9 @@ impl PeerUrl {
     /// be a valid host.
     pub(super) fn host_header(&self) -> HeaderValue {
         match self.scheme {
-            Scheme::Http | Scheme::Https => HeaderValue::try_from(&self.authority)
+            PeerScheme::Http | PeerScheme::Https => HeaderValue::try_from(&self.authority)
                 .expect("a URI authority is a valid header value"),
-            Scheme::Unix | Scheme::Unixs => HeaderValue::from_static("localhost"),
+            PeerScheme::Unix | PeerScheme::Unixs => HeaderValue::from_static("localhost"),
         }
     }
 

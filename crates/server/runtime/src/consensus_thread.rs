@@ -32,7 +32,7 @@ use crate::background::{BackgroundThrottle, yield_to_requests};
 use crate::corruption::{self, restart_for_rebuild};
 use crate::hashes::{CompactionHashes, store_bytes};
 use crate::inputs::{Input, QueuedInput};
-use crate::log_thread::{LogThread, SlowSyncs, die};
+use crate::log_thread::{LogThread, SlowSyncs, exit_fatal};
 use crate::member::NodeHandle;
 use crate::member_log_lines::KnownMembers;
 use crate::node_metrics::{record_storage, record_turn};
@@ -437,7 +437,7 @@ impl ConsensusThread {
             drop(inputs.send(Input::Checkpointed(written).into()));
         });
         if let Err(error) = spawned {
-            die("failed to start a thread", &error.to_string());
+            exit_fatal("failed to start a thread", &error.to_string());
         }
     }
 }
@@ -585,14 +585,14 @@ impl Environment for ConsensusThread {
             (NodeFatal::Apply(_), Some(corruption)) if has_others => {
                 restart_for_rebuild(fs, dir, &corruption)
             }
-            (NodeFatal::Apply(reason), _) => die("failed to apply an entry", &reason),
+            (NodeFatal::Apply(reason), _) => exit_fatal("failed to apply an entry", &reason),
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other
             // log may be the corrupt one, and this member may hold the last copy of a committed
             // entry.
             (NodeFatal::Log(error @ StepError::LogLost { .. }), _) if has_others => {
                 restart_for_rebuild(fs, dir, &error.to_string())
             }
-            (NodeFatal::Log(error), _) => die(
+            (NodeFatal::Log(error), _) => exit_fatal(
                 "this member's log conflicts with the entries that it acknowledged",
                 &error.to_string(),
             ),

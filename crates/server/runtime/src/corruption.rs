@@ -23,7 +23,7 @@ use quoin_store::{Checkpoint, CheckpointError};
 use quoin_vfs::FileSystem;
 
 use crate::background::yield_to_requests;
-use crate::log_thread::die;
+use crate::log_thread::exit_fatal;
 
 /// The read rate of a scrub, in bytes per second.
 const SCRUB_BYTES_PER_S: u64 = 16 << 20;
@@ -86,7 +86,7 @@ pub fn restart_for_rebuild(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> 
     log::error!("found corruption; restarting to rebuild this member from its peers",
         "error" => reason.to_owned());
     if let Err(error) = rebuild::mark_corrupt(fs, dir, reason) {
-        die("failed to write the corruption marker", &error.to_string());
+        exit_fatal("failed to write the corruption marker", &error.to_string());
     }
     let mut arguments = std::env::args_os();
     let mut program = Command::new("/proc/self/exe");
@@ -94,7 +94,7 @@ pub fn restart_for_rebuild(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> 
         program.arg0(name);
     }
     let error = program.args(arguments).exec();
-    die("failed to restart the process", &error.to_string())
+    exit_fatal("failed to restart the process", &error.to_string())
 }
 
 /// Spawns a thread that slowly reads all stored data shortly after startup and then every `period`,

@@ -52,7 +52,7 @@ pub use hashes::{CompactionHashes, store_bytes};
 pub use inputs::{INPUTS_MAX, Input, PeerQueuePermit, QueuedInput};
 pub use member::{NodeHandle, QueueStats, RequestLimits};
 pub use peer_network::PeerNetwork;
-pub use proposal::{Proposal, ProposalOutcome};
+pub use proposal::{EncodedProposal, ProposalOutcome};
 pub use responses::{ReadWaiters, ResponseQueue, RuntimeWaiters, Waiter, error_of};
 pub use state_points::StatePoints;
 pub use view_notifier::{ViewNotifier, ViewNotifiers};

@@ -52,7 +52,7 @@ impl LogThread {
                 batch.push(next);
             }
             if let Err(error) = self.write(&batch) {
-                die("failed to save the Raft log", &error);
+                exit_fatal("failed to save the Raft log", &error);
             }
             self.report_durable(batch);
             self.prepare_segment();
@@ -163,7 +163,7 @@ impl SlowSyncs {
 
 /// Logs a fatal error and exits. A member whose log or state may contradict what it has
 /// acknowledged must not send anything more.
-pub(super) fn die(message: &str, reason: &str) -> ! {
+pub(super) fn exit_fatal(message: &str, reason: &str) -> ! {
     log::fatal!(message.to_owned(), "error" => reason.to_owned());
     std::process::exit(1);
 }

@@ -26,7 +26,7 @@ use crate::audit::{self, SharedRecord};
 use crate::corruption::CorruptionState;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{PeerQueuePermit, QueuedInput};
-use crate::proposal::{Proposal, ProposalOutcome};
+use crate::proposal::{EncodedProposal, ProposalOutcome};
 use crate::requests::{ClientRequestQueue, QueuedRequest, REQUESTS_BYTES_MAX, REQUESTS_MAX};
 use crate::responses::{Waiter, error_of};
 use crate::state_points::StatePoints;
@@ -249,14 +249,14 @@ impl NodeHandle {
 
     /// Proposes a request and waits until this member has applied it.
     pub async fn propose(&self, request: InternalRaftRequest) -> Result<Applied, Error> {
-        self.wait_for(Proposal::new(self.ids.next(), request)).await
+        self.wait_for(EncodedProposal::new(self.ids.next(), request)).await
     }
 
     /// Assigns an ID to a v2 request, proposes it and waits until this member has applied it. The
     /// reply is [`EntryReply::V2`](quoin_store::EntryReply::V2), or empty for a membership request.
     pub async fn propose_v2(&self, request: V2Request) -> Result<Applied, Error> {
         let is_read = request.method == "QGET";
-        let applied = self.wait_for(Proposal::from_v2(self.ids.next(), request));
+        let applied = self.wait_for(EncodedProposal::from_v2(self.ids.next(), request));
         // A call may do a quorum read before its write; the read must not be audited as the
         // outcome.
         if is_read { audit::track(&mut None, applied).await } else { applied.await }
@@ -269,9 +269,9 @@ impl NodeHandle {
         request: Operation,
         user: RequestUser,
         remote: Option<SocketAddr>,
-    ) -> Proposal {
+    ) -> EncodedProposal {
         let demand = WriteDemand::of(&request, remote);
-        let mut proposal = Proposal::from_kv(self.ids.next(), request, user);
+        let mut proposal = EncodedProposal::from_kv(self.ids.next(), request, user);
         proposal.demand = demand;
         proposal
     }
@@ -280,7 +280,7 @@ impl NodeHandle {
     /// rejects the proposal, `then` runs before this method returns.
     pub fn propose_then(
         &self,
-        proposal: &Proposal,
+        proposal: &EncodedProposal,
         then: impl FnOnce(ProposalOutcome) + Send + 'static,
     ) {
         let pending = proposal.start_timer(&self.metrics);
@@ -295,7 +295,7 @@ impl NodeHandle {
     ///
     /// # Errors
     /// Fails if the proposal is rejected, or if its outcome is unknown, as after a timeout.
-    pub async fn wait_for(&self, mut proposal: Proposal) -> Result<Applied, Error> {
+    pub async fn wait_for(&self, mut proposal: EncodedProposal) -> Result<Applied, Error> {
         self.check_size(&proposal)?;
         let (sender, receiver) = oneshot::channel();
         let metrics = Arc::clone(&self.metrics);
@@ -336,7 +336,7 @@ impl NodeHandle {
     ///
     /// # Errors
     /// Returns `RequestTooLarge` if the proposal exceeds the limit.
-    pub fn check_size(&self, proposal: &Proposal) -> Result<(), Error> {
+    pub fn check_size(&self, proposal: &EncodedProposal) -> Result<(), Error> {
         let fits = proposal.data.len() <= self.limits.request_bytes;
         if fits { Ok(()) } else { Err(Error::RequestTooLarge) }
     }

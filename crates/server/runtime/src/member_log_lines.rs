@@ -25,7 +25,7 @@ impl KnownMembers {
         let mut lines = Vec::new();
         for member in view.membership().members() {
             let line = known
-                .about("recovered/added member from store")
+                .member_record("recovered/added member from store")
                 .with("recovered-remote-peer-id", format!("{:x}", member.id))
                 .with("recovered-remote-peer-urls", member.peer_urls.clone())
                 .with("recovered-remote-peer-is-learner", member.is_learner);
@@ -54,11 +54,11 @@ impl KnownMembers {
         {
             let text = minor_text(new);
             lines.push(match self.version {
-                None => {
-                    self.about("set initial cluster version").with("cluster-version", text.clone())
-                }
+                None => self
+                    .member_record("set initial cluster version")
+                    .with("cluster-version", text.clone()),
                 Some(old) => self
-                    .about("updated cluster version")
+                    .member_record("updated cluster version")
                     .with("from", minor_text(old))
                     .with("to", text.clone()),
             });
@@ -74,7 +74,7 @@ impl KnownMembers {
             members.map(|member| (member.id, member.clone())).collect();
         for removed in self.members.values().filter(|member| !now.contains_key(&member.id)) {
             lines.push(
-                self.about("removed member")
+                self.member_record("removed member")
                     .with("removed-remote-peer-id", format!("{:x}", removed.id))
                     .with("removed-remote-peer-urls", removed.peer_urls.clone())
                     .with("removed-remote-peer-is-learner", removed.is_learner),
@@ -90,24 +90,24 @@ impl KnownMembers {
         let id = format!("{:x}", now.id);
         let Some(before) = before else {
             let added = self
-                .about("added member")
+                .member_record("added member")
                 .with("added-peer-id", id)
                 .with("added-peer-peer-urls", now.peer_urls.clone())
                 .with("added-peer-is-learner", now.is_learner);
             return Some(added);
         };
         if before.is_learner && !now.is_learner {
-            return Some(self.about("promote member").with("promoted-member-id", id));
+            return Some(self.member_record("promote member").with("promoted-member-id", id));
         }
         (before.peer_urls != now.peer_urls).then(|| {
-            self.about("updated member")
+            self.member_record("updated member")
                 .with("updated-remote-peer-id", id)
                 .with("updated-remote-peer-urls", now.peer_urls.clone())
                 .with("updated-remote-peer-is-learner", now.is_learner)
         })
     }
 
-    fn about(&self, message: &'static str) -> Record {
+    fn member_record(&self, message: &'static str) -> Record {
         record!(
             Info, message,
             "cluster-id" => &self.cluster,

@@ -19,7 +19,7 @@ use crate::responses::error_of;
 
 /// An encoded request that includes its request ID.
 #[derive(Clone, Debug)]
-pub struct Proposal {
+pub struct EncodedProposal {
     pub(crate) id: u64,
     pub(crate) data: Bytes,
     pub(crate) demand: WriteDemand,
@@ -59,7 +59,7 @@ struct KvEntry {
     header: Option<RequestHeader>,
 }
 
-impl Proposal {
+impl EncodedProposal {
     /// Encodes a v3 request, setting `id` in its header and keeping the header's user.
     pub(crate) fn new(id: u64, request: InternalRaftRequest) -> Self {
         let kind = kind_of(&request);
@@ -224,8 +224,8 @@ mod tests {
             ),
             (Request::RequestTxn(txn.clone()), InternalRaftRequest { txn: Some(txn), ..whole() }),
         ] {
-            let made = Proposal::from_kv(9, request.clone(), user.clone());
-            let expected = Proposal::new(9, entry);
+            let made = EncodedProposal::from_kv(9, request.clone(), user.clone());
+            let expected = EncodedProposal::new(9, entry);
             assert_eq!((&made.data, made.kind), (&expected.data, expected.kind));
             assert_eq!(made.kv_request(), Some(request));
         }

@@ -107,15 +107,15 @@ struct RequestQueueState {
     /// Number of linearizable reads that were drained and have not completed.
     reads_in_flight: usize,
     /// Whether the consensus thread is blocked or about to block.
-    is_asleep: bool,
+    is_parked: bool,
     is_closed: bool,
 }
 
 impl Default for RequestQueueState {
     fn default() -> Self {
         // Start as asleep, so that the first request sends a wakeup.
-        let (waiting, is_asleep) = (RequestBatch::default(), true);
-        Self { waiting, bytes: 0, reads_in_flight: 0, is_asleep, is_closed: false }
+        let (waiting, is_parked) = (RequestBatch::default(), true);
+        Self { waiting, bytes: 0, reads_in_flight: 0, is_parked, is_closed: false }
     }
 }
 
@@ -194,7 +194,7 @@ impl ClientRequestQueue {
         std::mem::swap(&mut queue.waiting, batch);
         queue.bytes = 0;
         queue.reads_in_flight += batch.reads.len();
-        queue.is_asleep = will_sleep && batch.is_empty();
+        queue.is_parked = will_sleep && batch.is_empty();
     }
 
     /// Records that `count` drained reads have completed, freeing their capacity.
@@ -231,7 +231,7 @@ impl RequestQueueState {
 
     /// Clears `is_asleep` and returns its old value, so that exactly one producer sends the wakeup.
     fn claim_wakeup(&mut self) -> bool {
-        std::mem::take(&mut self.is_asleep)
+        std::mem::take(&mut self.is_parked)
     }
 }
 

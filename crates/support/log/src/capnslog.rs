@@ -16,7 +16,7 @@ use quoin_gocompat::{GoDuration, quote};
 use time::OffsetDateTime;
 
 use super::capnslog_table::{CapnslogTemplate, When, lines_of};
-use super::clock::Clock;
+use super::clock::LogClock;
 use super::encode::put;
 use super::record::{Level, Record, Value};
 
@@ -48,7 +48,7 @@ pub(super) fn encode(line: &mut String, record: &Record, now: OffsetDateTime) {
 /// 15:04:05.000000 I | text`.
 pub fn capnslog_line(text: &str) -> String {
     let mut line = String::new();
-    time_and_letter(&mut line, 'I', Clock::system().local_time());
+    time_and_letter(&mut line, 'I', LogClock::system().local_time());
     push_escaped(&mut line, text);
     line.push('\n');
     line

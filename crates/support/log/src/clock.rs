@@ -6,14 +6,14 @@ use time::{OffsetDateTime, UtcOffset};
 
 /// A time source and the local UTC offset.
 #[derive(Clone, Copy)]
-pub struct Clock {
+pub struct LogClock {
     /// Returns the current time.
     pub now: fn() -> SystemTime,
     /// The UTC offset used in timestamps.
     pub offset: UtcOffset,
 }
 
-impl Clock {
+impl LogClock {
     /// Returns the system clock with the current local offset.
     ///
     /// The offset can be read safely only while the process is single-threaded, so create the first

@@ -28,7 +28,7 @@ mod rotated;
 mod tests;
 
 pub use capnslog::capnslog_line;
-pub use clock::Clock;
+pub use clock::LogClock;
 pub use encode::Format;
 pub use logger::{LogSettings, Logger, Output};
 pub use record::{Caller, Level, Record, Value};

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 use quoin_gocompat::system_error;
 
-use super::clock::Clock;
+use super::clock::LogClock;
 use super::encode::{Format, encode};
 use super::journal::{self, Journal};
 use super::record::{Level, Record};
@@ -58,7 +58,7 @@ pub struct Logger {
     /// The minimum [`Level`], stored as its discriminant.
     level: AtomicU8,
     format: Format,
-    clock: Clock,
+    clock: LogClock,
     state: Mutex<State>,
 }
 
@@ -75,7 +75,7 @@ impl Logger {
     pub fn new(
         level: Level,
         format: Format,
-        clock: Clock,
+        clock: LogClock,
         sinks: Vec<Box<dyn Write + Send>>,
     ) -> Self {
         Self {
@@ -89,7 +89,7 @@ impl Logger {
     /// Creates the logger used before the configuration is parsed.
     pub fn early() -> Self {
         let sinks = duplicate(std::io::stderr()).into_iter().collect();
-        Self::new(Level::Info, Format::Json, Clock::system(), sinks)
+        Self::new(Level::Info, Format::Json, LogClock::system(), sinks)
     }
 
     /// Opens the configured outputs and creates a logger for them.
@@ -98,7 +98,7 @@ impl Logger {
     ///
     /// Returns etcd's error message if an output cannot be opened.
     pub fn open(settings: &LogSettings) -> Result<Self, String> {
-        let clock = Clock::system();
+        let clock = LogClock::system();
         let mut sinks: Vec<Box<dyn Write + Send>> = Vec::new();
         let mut journal = None;
         for output in &settings.outputs {

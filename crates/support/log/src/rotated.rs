@@ -21,7 +21,7 @@ use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 use time::{Duration, OffsetDateTime, PrimitiveDateTime, UtcOffset};
 
-use crate::clock::Clock;
+use crate::clock::LogClock;
 
 /// The permissions of a newly created log file, as in etcd.
 const MODE: u32 = 0o600;
@@ -49,7 +49,7 @@ pub struct Rotation {
 pub struct RotatedFile {
     path: PathBuf,
     rotation: Rotation,
-    clock: Clock,
+    clock: LogClock,
     file: File,
     bytes: u64,
     /// The timestamp in the name of the most recently rotated file.
@@ -60,7 +60,7 @@ pub struct RotatedFile {
 
 impl RotatedFile {
     /// Opens the file for appending, creating it and its directory if necessary.
-    pub fn open(path: &Path, rotation: Rotation, clock: Clock) -> io::Result<Self> {
+    pub fn open(path: &Path, rotation: Rotation, clock: LogClock) -> io::Result<Self> {
         if let Some(directory) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             fs::create_dir_all(directory)?;
         }
@@ -256,7 +256,7 @@ mod tests {
         let path = dir.join("logs/etcd.log");
         // Use a frozen clock to check that rotations within one millisecond do not overwrite each
         // other.
-        let clock = Clock { now: || SystemTime::UNIX_EPOCH, offset: UtcOffset::UTC };
+        let clock = LogClock { now: || SystemTime::UNIX_EPOCH, offset: UtcOffset::UTC };
         let mut file = RotatedFile::open(&path, rotation(), clock).unwrap();
         let other = dir.join("logs/etcd-other.log");
         fs::write(&other, "not ours").unwrap();

@@ -38,7 +38,7 @@ fn instant() -> SystemTime {
 
 fn logger(level: Level, format: Format, offset: UtcOffset) -> (Logger, Writes) {
     let writes = Writes::default();
-    let clock = Clock { now: instant, offset };
+    let clock = LogClock { now: instant, offset };
     (Logger::new(level, format, clock, vec![Box::new(writes.clone())]), writes)
 }
 
@@ -161,7 +161,7 @@ fn failing_output_does_not_affect_other_outputs() {
         }
     }
     let writes = Writes::default();
-    let clock = Clock { now: instant, offset: UtcOffset::UTC };
+    let clock = LogClock { now: instant, offset: UtcOffset::UTC };
     let sinks: Vec<Box<dyn Write + Send>> = vec![Box::new(Broken), Box::new(writes.clone())];
     let logger = Logger::new(Level::Info, Format::Json, clock, sinks);
     logger.write(&record!(Info, "m"));

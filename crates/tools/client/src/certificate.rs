@@ -21,10 +21,10 @@ pub struct Validity {
     pub ends: SystemTime,
 }
 
-impl From<quoin_tls::Validity> for Validity {
-    fn from(validity: quoin_tls::Validity) -> Self {
+impl From<quoin_tls::ValidityPeriod> for Validity {
+    fn from(validity: quoin_tls::ValidityPeriod) -> Self {
         let time = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
-        let quoin_tls::Validity { not_before, not_after } = validity;
+        let quoin_tls::ValidityPeriod { not_before, not_after } = validity;
         Self { begins: time(not_before.as_secs()), ends: time(not_after.as_secs()) }
     }
 }

@@ -31,7 +31,7 @@ pub struct WorkloadCase {
 
 /// The measurements that the table keeps from one load run.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Sample {
+pub struct RunSample {
     /// Successful calls per second.
     pub throughput: f64,
     /// 99th percentile latency, or `None` for watch events.
@@ -44,7 +44,7 @@ pub struct Sample {
     pub failed: u64,
 }
 
-impl From<&LoadReport> for Sample {
+impl From<&LoadReport> for RunSample {
     fn from(report: &LoadReport) -> Self {
         Self {
             throughput: report.throughput(),
@@ -57,29 +57,29 @@ impl From<&LoadReport> for Sample {
 }
 
 #[derive(Clone, Debug)]
-struct Row {
+struct ComparisonRow {
     cell: WorkloadCase,
-    rounds: Vec<Round>,
+    rounds: Vec<RoundSamples>,
 }
 
 /// Both servers' samples from one round.
 #[derive(Clone, Copy, Debug)]
-struct Round {
-    reference: Sample,
-    candidate: Sample,
+struct RoundSamples {
+    reference: RunSample,
+    candidate: RunSample,
 }
 
-impl Row {
-    fn median(&self, of: impl Fn(&Round) -> f64) -> f64 {
+impl ComparisonRow {
+    fn median(&self, of: impl Fn(&RoundSamples) -> f64) -> f64 {
         median(self.rounds.iter().map(of).collect())
     }
 
-    fn p99_ms(&self, of: fn(&Round) -> &Sample) -> Option<f64> {
+    fn p99_ms(&self, of: fn(&RoundSamples) -> &RunSample) -> Option<f64> {
         self.rounds.iter().map(|round| of(round).p99_ms).collect::<Option<_>>().map(median)
     }
 
     /// Returns the spread of a per-round ratio, or `None` if background load was too high.
-    fn ratio(&self, of: fn(&Round) -> f64) -> Option<Spread> {
+    fn ratio(&self, of: fn(&RoundSamples) -> f64) -> Option<Spread> {
         let is_quiet = self.other_load() <= OTHER_LOAD_MAX;
         is_quiet.then(|| Spread::of(self.rounds.iter().map(of).collect()))
     }
@@ -129,17 +129,17 @@ struct Memory {
 /// as the maximum instead, because one disturbed sample invalidates its row.
 #[derive(Clone, Debug, Default)]
 pub struct ComparisonTable {
-    rows: Vec<Row>,
+    rows: Vec<ComparisonRow>,
     memory: Option<Memory>,
 }
 
 impl ComparisonTable {
     /// Adds the samples of one round.
-    pub fn add(&mut self, cell: WorkloadCase, reference: Sample, candidate: Sample) {
-        let round = Round { reference, candidate };
+    pub fn add(&mut self, cell: WorkloadCase, reference: RunSample, candidate: RunSample) {
+        let round = RoundSamples { reference, candidate };
         match self.rows.iter_mut().find(|row| row.cell == cell) {
             Some(row) => row.rounds.push(round),
-            None => self.rows.push(Row { cell, rounds: vec![round] }),
+            None => self.rows.push(ComparisonRow { cell, rounds: vec![round] }),
         }
     }
 
@@ -153,8 +153,8 @@ impl ComparisonTable {
 
     /// Returns the medians as JSON.
     pub fn to_json(&self) -> Value {
-        let row = |row: &Row| {
-            let side = |of: fn(&Round) -> &Sample, failed: u64| {
+        let row = |row: &ComparisonRow| {
+            let side = |of: fn(&RoundSamples) -> &RunSample, failed: u64| {
                 json!({
                     "throughput": row.median(|round| of(round).throughput),
                     "p99_ms": row.p99_ms(of),
@@ -222,12 +222,12 @@ impl fmt::Display for ComparisonTable {
 }
 
 /// Returns the tested server's throughput relative to the reference. Higher is better.
-fn throughput_ratio(round: &Round) -> f64 {
+fn throughput_ratio(round: &RoundSamples) -> f64 {
     ratio(round.candidate.throughput, round.reference.throughput)
 }
 
 /// Returns the reference's CPU time per call relative to the tested server. Higher is better.
-fn cpu_ratio(round: &Round) -> f64 {
+fn cpu_ratio(round: &RoundSamples) -> f64 {
     ratio(round.reference.server_us, round.candidate.server_us)
 }
 
@@ -250,8 +250,8 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 mod tests {
     use super::*;
 
-    fn sample(throughput: f64, server_us: f64, failed: u64) -> Sample {
-        Sample { throughput, p99_ms: Some(1.0), server_us, other_load: 0.03, failed }
+    fn sample(throughput: f64, server_us: f64, failed: u64) -> RunSample {
+        RunSample { throughput, p99_ms: Some(1.0), server_us, other_load: 0.03, failed }
     }
 
     #[test]
@@ -284,7 +284,7 @@ mod tests {
         let cell = WorkloadCase { name: "put", load: Concurrency { connections: 1, streams: 1 } };
         let (mut table, quiet) = (ComparisonTable::default(), sample(1.0, 1.0, 0));
         table.add(cell, quiet, quiet);
-        table.add(cell, Sample { other_load: 0.3, ..quiet }, quiet);
+        table.add(cell, RunSample { other_load: 0.3, ..quiet }, quiet);
         assert_eq!(table.to_json()[0]["throughput_ratio"], Value::Null);
         assert_eq!(table.to_string().matches("too busy").count(), 2);
     }

@@ -97,7 +97,7 @@ struct OpenBlock {
 
 /// The client side of an HTTP/2 connection whose calls all use one gRPC method.
 #[derive(Debug)]
-pub struct Connection {
+pub struct Http2ClientConnection {
     authority: String,
     path: String,
     /// The auth token, or empty for anonymous requests.
@@ -121,7 +121,7 @@ pub struct Connection {
     sent: usize,
 }
 
-impl Connection {
+impl Http2ClientConnection {
     /// Creates a connection and queues the client preface. If `keep_bodies` is set, completed calls
     /// include the response message.
     pub fn new(authority: &str, path: &str, keep_bodies: bool) -> Self {

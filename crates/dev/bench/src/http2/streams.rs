@@ -9,7 +9,7 @@ use quoin_http_codec::frame::MAX_31_BIT;
 
 /// An in-flight call.
 #[derive(Debug, Default)]
-pub(super) struct Stream {
+pub(super) struct CallStream {
     /// Start time of the call.
     pub(super) started_ns: u64,
     /// Response bytes received, including the 5-byte gRPC prefix.
@@ -26,7 +26,7 @@ pub(super) struct Stream {
 #[derive(Debug)]
 pub(super) struct Streams {
     oldest: u32,
-    queue: VecDeque<Option<Stream>>,
+    queue: VecDeque<Option<CallStream>>,
     open: usize,
 }
 
@@ -51,18 +51,18 @@ impl Streams {
 
     /// Opens the next stream.
     pub(super) fn push(&mut self, started_ns: u64) {
-        self.queue.push_back(Some(Stream { started_ns, ..Stream::default() }));
+        self.queue.push_back(Some(CallStream { started_ns, ..CallStream::default() }));
         self.open += 1;
     }
 
     /// Returns stream `id` if it is open.
-    pub(super) fn find(&mut self, id: u32) -> Option<&mut Stream> {
+    pub(super) fn find(&mut self, id: u32) -> Option<&mut CallStream> {
         let index = self.index(id)?;
         self.queue.get_mut(index)?.as_mut()
     }
 
     /// Removes and returns stream `id` if it is open.
-    pub(super) fn close(&mut self, id: u32) -> Option<Stream> {
+    pub(super) fn close(&mut self, id: u32) -> Option<CallStream> {
         let index = self.index(id)?;
         let stream = self.queue.get_mut(index)?.take()?;
         self.open -= 1;

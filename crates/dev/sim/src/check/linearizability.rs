@@ -22,11 +22,11 @@ pub(crate) struct LinearizabilityChecker {
     clock: u64,
     /// Requests without a response, keyed by request number, with their call times.
     open: BTreeMap<u64, (u64, Request)>,
-    completed: Operations,
+    completed: OperationsByKey,
 }
 
 /// The operations on each key.
-type Operations = BTreeMap<Bytes, Vec<KeyOperation>>;
+type OperationsByKey = BTreeMap<Bytes, Vec<KeyOperation>>;
 
 /// The per-key reads and writes of one request.
 #[derive(Default)]
@@ -40,7 +40,12 @@ struct Accesses {
 impl LinearizabilityChecker {
     /// Creates a checker for a workload that uses `keys`.
     pub(crate) fn new(keys: &[Bytes]) -> Self {
-        Self { keys: keys.to_vec(), clock: 0, open: BTreeMap::new(), completed: Operations::new() }
+        Self {
+            keys: keys.to_vec(),
+            clock: 0,
+            open: BTreeMap::new(),
+            completed: OperationsByKey::new(),
+        }
     }
 
     /// Records that a request reached a member.
@@ -155,7 +160,12 @@ impl Accesses {
         }
     }
 
-    fn record(mut self, operations: &mut Operations, called_at: u64, returned_at: Option<u64>) {
+    fn record(
+        mut self,
+        operations: &mut OperationsByKey,
+        called_at: u64,
+        returned_at: Option<u64>,
+    ) {
         let mut push = |key, operation| operations.entry(key).or_default().push(operation);
         let none = KeyOperation { called_at, returned_at, observed: None, writes: None };
         for (key, content) in self.writes {

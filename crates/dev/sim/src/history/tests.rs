@@ -10,7 +10,7 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn begin() -> Self {
+    fn start() -> Self {
         let mut scenario = Self { history: HistoryChecker::new() };
         for id in 1..=2 {
             scenario.history.write_started(id).unwrap();
@@ -55,7 +55,7 @@ fn assert_violation(result: Result<(), HistoryViolation>, reason: &str) {
 
 #[test]
 fn linearizable_history_is_accepted() {
-    let mut scenario = Scenario::begin();
+    let mut scenario = Scenario::start();
     scenario.history.read_started(9);
     scenario.history.write_started(3).unwrap();
     scenario.commit(3).unwrap();
@@ -68,7 +68,7 @@ fn linearizable_history_is_accepted() {
 
 #[test]
 fn write_without_response_may_or_may_not_commit() {
-    let mut scenario = Scenario::begin();
+    let mut scenario = Scenario::start();
     scenario.history.write_started(3).unwrap();
     scenario.history.write_started(4).unwrap();
     scenario.commit(4).unwrap();
@@ -77,24 +77,24 @@ fn write_without_response_may_or_may_not_commit() {
 
 #[test]
 fn response_to_uncommitted_write_is_a_violation() {
-    let mut scenario = Scenario::begin();
+    let mut scenario = Scenario::start();
     scenario.history.write_started(3).unwrap();
     assert_violation(scenario.respond(3, 4), "is not committed");
 }
 
 #[test]
 fn duplicate_commit_is_a_violation() {
-    assert_violation(Scenario::begin().commit(2), "committed again");
+    assert_violation(Scenario::start().commit(2), "committed again");
 }
 
 #[test]
 fn commit_of_unsent_request_is_a_violation() {
-    assert_violation(Scenario::begin().commit(7), "no client sent");
+    assert_violation(Scenario::start().commit(7), "no client sent");
 }
 
 #[test]
 fn wrong_response_is_a_violation() {
-    let mut scenario = Scenario::begin();
+    let mut scenario = Scenario::start();
     scenario.history.write_started(3).unwrap();
     scenario.commit(3).unwrap();
     assert_violation(scenario.respond(3, 5), "expected");
@@ -102,17 +102,17 @@ fn wrong_response_is_a_violation() {
 
 #[test]
 fn second_response_is_a_violation() {
-    assert_violation(Scenario::begin().respond(2, 3), "received two responses");
+    assert_violation(Scenario::start().respond(2, 3), "received two responses");
 }
 
 #[test]
 fn commit_of_rejected_write_is_a_violation() {
-    let mut scenario = Scenario::begin();
+    let mut scenario = Scenario::start();
     scenario.history.write_started(3).unwrap();
     scenario.history.write_rejected(3).unwrap();
     assert_violation(scenario.commit(3), "was rejected");
 
-    let mut scenario = Scenario::begin();
+    let mut scenario = Scenario::start();
     scenario.history.write_started(3).unwrap();
     scenario.commit(3).unwrap();
     assert_violation(scenario.history.write_rejected(3), "is committed");
@@ -120,14 +120,14 @@ fn commit_of_rejected_write_is_a_violation() {
 
 #[test]
 fn read_missing_an_acknowledged_write_is_a_violation() {
-    let mut scenario = Scenario::begin();
+    let mut scenario = Scenario::start();
     scenario.history.read_started(9);
     assert_violation(scenario.read(9, 1), "was observed before it was sent");
 }
 
 #[test]
 fn read_older_than_an_earlier_read_is_a_violation() {
-    let mut scenario = Scenario::begin();
+    let mut scenario = Scenario::start();
     scenario.history.write_started(3).unwrap();
     scenario.commit(3).unwrap();
     scenario.history.read_started(9);
@@ -138,7 +138,7 @@ fn read_older_than_an_earlier_read_is_a_violation() {
 
 #[test]
 fn read_of_uncommitted_state_is_a_violation() {
-    let mut scenario = Scenario::begin();
+    let mut scenario = Scenario::start();
     scenario.history.read_started(9);
     let request = Workload::everything();
     let response = scenario.history.model().range(&request, 2);
@@ -148,7 +148,7 @@ fn read_of_uncommitted_state_is_a_violation() {
 
 #[test]
 fn read_with_wrong_content_is_a_violation() {
-    let scenario = Scenario::begin();
+    let scenario = Scenario::start();
     let request = Workload::everything();
     let old = scenario.history.model().range(&request, 1);
     assert_violation(scenario.history.check_range(2, &request, &old).map(drop), "expected");
@@ -156,7 +156,7 @@ fn read_with_wrong_content_is_a_violation() {
 
 #[test]
 fn serializable_read_may_be_stale() {
-    let scenario = Scenario::begin();
+    let scenario = Scenario::start();
     let request = Workload::everything();
     for (index, is_old) in [(1, true), (2, false)] {
         let response = scenario.history.model().range(&request, index);
@@ -166,5 +166,5 @@ fn serializable_read_may_be_stale() {
 
 #[test]
 fn reused_request_id_is_a_violation() {
-    assert_violation(Scenario::begin().history.write_started(2), "issued twice");
+    assert_violation(Scenario::start().history.write_started(2), "issued twice");
 }

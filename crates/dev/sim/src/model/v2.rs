@@ -15,15 +15,15 @@ const ROOT: &str = "/1";
 
 /// The v2 nodes below [`ROOT`], keyed by path. No name contains a byte that sorts before `/`, so a
 /// directory directly precedes its contents.
-pub(crate) type Tree = BTreeMap<Bytes, V2Node>;
+pub(crate) type V2ModelTree = BTreeMap<Bytes, V2Node>;
 
 /// The reference v2 store, with its full history.
 #[derive(Debug, Default)]
 pub(crate) struct V2Model {
     index: u64,
-    tree: Tree,
+    tree: V2ModelTree,
     /// The v2 index and tree after each entry that changed them, keyed by log index.
-    history: BTreeMap<usize, (u64, Arc<Tree>)>,
+    history: BTreeMap<usize, (u64, Arc<V2ModelTree>)>,
     /// Number of membership keys: one per member for peer URLs, one per named member for
     /// attributes, and one per removed member.
     member_files: u64,
@@ -97,7 +97,7 @@ impl V2Model {
     }
 
     /// Returns the v2 index and tree after `entry`.
-    pub(crate) fn after(&self, entry: usize) -> (u64, Arc<Tree>) {
+    pub(crate) fn after(&self, entry: usize) -> (u64, Arc<V2ModelTree>) {
         let last = self.history.range(..=entry).next_back();
         last.map(|(_, state)| state.clone()).unwrap_or_default()
     }

@@ -7,7 +7,7 @@ use quoin_store::ReceivedDatabase;
 
 use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
-use crate::member::Input;
+use crate::member::SimInput;
 use crate::queue::{MS, Time};
 use crate::simulation::data_dir;
 use crate::workload::{ClientKnowledge, ClientRequest, Workload, entry, v2};
@@ -80,11 +80,11 @@ impl OperatorRun {
             return Ok(());
         }
         let id = self.last_request;
-        self.submit(member, Input::Propose { id, data, urgency: Urgency::Normal, waiter: id })
+        self.submit(member, SimInput::Propose { id, data, urgency: Urgency::Normal, waiter: id })
     }
 
     /// Passes an input to a member and delivers all resulting messages.
-    pub(super) fn submit(&mut self, id: NodeId, input: Input) -> CheckResult {
+    pub(super) fn submit(&mut self, id: NodeId, input: SimInput) -> CheckResult {
         self.react(id, input)?;
         for _ in 0..MESSAGES_MAX {
             let Some(packet) = self.network.pop_front() else { return Ok(()) };
@@ -100,22 +100,26 @@ impl OperatorRun {
         let process = self.machines.get(&to).and_then(|machine| machine.process.as_ref());
         let disk = process.filter(|_| !is_cut).map(|process| process.disk.clone());
         let Body::Snapshot(snapshot) = &message.body else {
-            return if disk.is_some() { self.react(to, Input::Message(message)) } else { Ok(()) };
+            return if disk.is_some() {
+                self.react(to, SimInput::Message(message))
+            } else {
+                Ok(())
+            };
         };
         let (Some(disk), Some(database)) = (disk, database) else {
-            return self.react(from, Input::SnapshotSent(to, false));
+            return self.react(from, SimInput::SnapshotSent(to, false));
         };
         let received = ReceivedDatabase::begin(std::sync::Arc::new(disk), &data_dir().store());
         let mut received = received.map_err(unexpected)?;
         received.push(&database).map_err(unexpected)?;
         let loaded = received.finish(&wire::announced(snapshot)).map_err(unexpected)?;
-        self.react(to, Input::Snapshot(message, Box::new(loaded.store)))?;
-        self.react(from, Input::SnapshotSent(to, true))
+        self.react(to, SimInput::Snapshot(message, Box::new(loaded.store)))?;
+        self.react(from, SimInput::SnapshotSent(to, true))
     }
 
     pub(super) fn tick(&mut self) -> CheckResult {
         self.now += TICK;
-        self.ids().into_iter().try_for_each(|id| self.submit(id, Input::Tick))
+        self.ids().into_iter().try_for_each(|id| self.submit(id, SimInput::Tick))
     }
 
     /// Ticks until there is a leader, for at most `ELECTION_TICKS`.

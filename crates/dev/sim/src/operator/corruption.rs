@@ -42,7 +42,7 @@ impl OperatorRun {
             let disk = files.mount();
             rebuild::mark_corrupt(&disk, &data_dir(), "corrupt value").map_err(unexpected)?;
             self.machine(id).stopped.files = DirectoryImage::read(&disk, DATA_ROOT);
-            if !self.begin_rebuild(id, true)? {
+            if !self.start_rebuild(id, true)? {
                 self.check_salvage(id, &files)?;
                 return self.roll_back();
             }

@@ -15,7 +15,7 @@ use super::machine::OperatorProcess;
 use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
-use crate::member::{Input, Requests};
+use crate::member::{Requests, SimInput};
 use crate::sabotage::Sabotage;
 use crate::simulation::data_dir;
 
@@ -41,7 +41,7 @@ impl From<Violation> for OperatorStop {
 
 impl OperatorRun {
     /// Passes an input to a member, if it is running, and runs turns until it is idle.
-    pub(super) fn react(&mut self, id: NodeId, input: Input) -> CheckResult {
+    pub(super) fn react(&mut self, id: NodeId, input: SimInput) -> CheckResult {
         let process = self.machines.get_mut(&id).and_then(|machine| machine.process.as_mut());
         let Some(process) = process else { return Ok(()) };
         process.inbox.push_back(input);
@@ -168,7 +168,7 @@ impl Environment for OperatorEnvironment<'_> {
                     .map_err(unexpected)?;
                 write_snap_file(&disk, &data_dir(), checkpoint.view()).map_err(unexpected)?;
                 self.run.refresh_database(self.id, checkpoint.view());
-                Input::Checkpointed(Some(Box::new((meta, written))))
+                SimInput::Checkpointed(Some(Box::new((meta, written))))
             }
             NodeEvent::SendSnapshot(message, checkpoint) => {
                 let chunks = checkpoint.export().and_then(Iterator::collect::<Result<Vec<_>, _>>);
@@ -179,12 +179,12 @@ impl Environment for OperatorEnvironment<'_> {
                         return Ok(());
                     }
                     Err(_) if self.run.machine(self.id).is_corrupt => {
-                        Input::SnapshotSent(message.to, false)
+                        SimInput::SnapshotSent(message.to, false)
                     }
                     Err(error) => return Err(unexpected(error).into()),
                 }
             }
-            NodeEvent::Backfill(span) => Input::Backfilled(span.read(&disk, &data_dir().wal())),
+            NodeEvent::Backfill(span) => SimInput::Backfilled(span.read(&disk, &data_dir().wal())),
             NodeEvent::Refilled => {
                 self.run.coverage.hit(Mark::RebuiltAfterEdit);
                 self.run.machine(self.id).is_rebuilding = false;
@@ -210,7 +210,7 @@ impl Environment for OperatorEnvironment<'_> {
 
     fn verify_sender(&mut self, sender: NodeId) {
         if self.run.machines.contains_key(&sender) {
-            self.process().inbox.push_back(Input::SenderConfirmed(sender));
+            self.process().inbox.push_back(SimInput::SenderConfirmed(sender));
         }
     }
 

@@ -10,7 +10,7 @@ use quoin_vfs::MemFs;
 use quoin_wal::{Wal, WalMetadata};
 
 use super::files::DirectoryImage;
-use crate::member::{Input, Requests};
+use crate::member::{Requests, SimInput};
 use crate::rng::Rng;
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) struct StoppedMember {
     pub(super) files: DirectoryImage,
     pub(super) promises: Promises,
     /// `--initial-cluster`, which is empty for a member that joined.
-    pub(super) founders: Vec<Member>,
+    pub(super) initial_members: Vec<Member>,
     /// Whether `--force-new-cluster` is set.
     pub(super) has_force_flag: bool,
 }
@@ -57,7 +57,7 @@ pub(super) struct OperatorProcess {
     pub(super) segment_bytes: u64,
     /// `--max-learners`, which the server checks before it proposes an addition.
     pub(super) max_learners: usize,
-    pub(super) inbox: VecDeque<Input>,
+    pub(super) inbox: VecDeque<SimInput>,
     /// The highest sequence number of log work that is durable.
     pub(super) durable: u64,
     /// Committed entries up to this index were compared with the history.
@@ -72,9 +72,9 @@ impl OperatorMachine {
 
 impl StoppedMember {
     /// Creates a member that has never run.
-    pub(super) fn new(metadata: WalMetadata, founders: Vec<Member>) -> Self {
+    pub(super) fn new(metadata: WalMetadata, initial_members: Vec<Member>) -> Self {
         let promises = Promises { metadata, ..Promises::default() };
-        Self { files: DirectoryImage::default(), promises, founders, has_force_flag: false }
+        Self { files: DirectoryImage::default(), promises, initial_members, has_force_flag: false }
     }
 }
 

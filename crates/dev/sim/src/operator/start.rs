@@ -16,7 +16,7 @@ use super::histories::HistoryBranch;
 use super::machine::{OperatorProcess, Promises, draw_options};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
-use crate::member::{Input, Requests};
+use crate::member::{Requests, SimInput};
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::simulation::{DATA_ROOT, data_dir};
@@ -81,7 +81,7 @@ impl OperatorRun {
         let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
         // Once a member has run, `--initial-cluster-state` may have either value.
         let is_new = stopped.promises.last_index() == Index::ZERO || self.rng.chance(700);
-        let members = if is_new { stopped.founders.clone() } else { Vec::new() };
+        let members = if is_new { stopped.initial_members.clone() } else { Vec::new() };
         let bootstrap = Bootstrap { metadata: stopped.promises.metadata, members };
         let others =
             if stopped.has_force_flag { OtherMembers::Removed } else { OtherMembers::Kept };
@@ -139,7 +139,7 @@ impl OperatorRun {
         machine.is_rebuilding = started.process.node.raft().is_refilling();
         machine.exit = None;
         machine.process = Some(Box::new(started.process));
-        self.submit(id, Input::Tick)
+        self.submit(id, SimInput::Tick)
     }
 
     pub(super) fn check_promises(&self, id: NodeId, started: &RecoveredProcess) -> CheckResult {

@@ -144,7 +144,7 @@ impl OperatorRun {
     /// Handles a refused start by rebuilding the member, as the server would, or by undoing the
     /// edit.
     fn resolve(&mut self, RefusedStart { id, error, change }: RefusedStart) -> CheckResult {
-        if error.is_corruption() && self.begin_rebuild(id, change.keeps_id())? {
+        if error.is_corruption() && self.start_rebuild(id, change.keeps_id())? {
             return self.continue_rebuild(id);
         }
         self.undo(id, &change)
@@ -164,7 +164,7 @@ impl OperatorRun {
     /// Starts a rebuild by moving the member's files aside, if the cluster can spare the member.
     /// Returns false otherwise. Unless `knows_id` is set, only the WAL identifies the member, and
     /// the WAL may be foreign.
-    pub(super) fn begin_rebuild(&mut self, id: NodeId, knows_id: bool) -> Result<bool, Violation> {
+    pub(super) fn start_rebuild(&mut self, id: NodeId, knows_id: bool) -> Result<bool, Violation> {
         let stopped = &self.machines[&id].stopped;
         let (before, own) = (stopped.files.clone(), stopped.promises.metadata);
         let disk = before.mount();

@@ -11,7 +11,7 @@ use super::request::{PendingRequest, SimClient};
 use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
 use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
-use crate::member::{Input, Requests};
+use crate::member::{Requests, SimInput};
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::workload::{ClientKnowledge, ClientRequest, entry, v2};
@@ -29,24 +29,36 @@ impl Simulation {
         if self.rng.chance(100) {
             *member = self.rng.below(self.members.len());
         }
-        let (ask, mut member) = (self.workload.next(knowledge, self.now), *member);
+        let (send_request, mut member) = (self.workload.next(knowledge, self.now), *member);
         // Real members forward lease requests to the leader, so send most of them there.
-        if matches!(ask, ClientRequest::Lease(_)) && self.rng.chance(800) {
+        if matches!(send_request, ClientRequest::Lease(_)) && self.rng.chance(800) {
             member = self.leader().unwrap_or(member);
         }
-        let request = self.ask(member, ask, Some(client));
+        let request = self.send_request(member, send_request, Some(client));
         self.clients[client].waits_for = Some(request);
         let timeout = self.plan.load.request_timeout;
         self.queue.push(self.now + timeout, SimEvent::ClientTimeout { client, request });
     }
 
     /// Sends a request to a member and returns the request number.
-    pub(super) fn ask(&mut self, member: usize, ask: ClientRequest, client: Option<usize>) -> u64 {
+    pub(super) fn send_request(
+        &mut self,
+        member: usize,
+        send_request: ClientRequest,
+        client: Option<usize>,
+    ) -> u64 {
         self.next_request += 1;
         let number = self.next_request;
         self.requests.insert(
             number,
-            PendingRequest { client, member, ask, id: 0, arrival_tick: 0, arrived_at: 0 },
+            PendingRequest {
+                client,
+                member,
+                operation: send_request,
+                id: 0,
+                arrival_tick: 0,
+                arrived_at: 0,
+            },
         );
         let after = self.rng.between(MS / 10, 3 * MS);
         self.queue.push(self.now + after, SimEvent::RequestArrival { member, request: number });
@@ -75,15 +87,15 @@ impl Simulation {
         };
         request.arrival_tick = process.ticks;
         request.arrived_at = self.now;
-        self.linearizability.record_call(number, &request.ask);
-        let (what, input) = match &request.ask {
+        self.linearizability.record_call(number, &request.operation);
+        let (what, input) = match &request.operation {
             ClientRequest::Write(write) => {
                 request.id = process.ids.next();
                 self.history.write_started(request.id)?;
                 let data = entry(write, request.id);
                 (
                     "write",
-                    Input::Propose {
+                    SimInput::Propose {
                         id: request.id,
                         data,
                         urgency: Urgency::Normal,
@@ -97,7 +109,7 @@ impl Simulation {
                 let data = v2::entry(write, request.id);
                 (
                     "v2 request",
-                    Input::Propose {
+                    SimInput::Propose {
                         id: request.id,
                         data,
                         urgency: Urgency::Normal,
@@ -112,21 +124,24 @@ impl Simulation {
                 if self.has_bug(Sabotage::UnconfirmedRead) || is_early {
                     return self.serve(member, number);
                 }
-                ("read", Input::Read(number))
+                ("read", SimInput::Read(number))
             }
             ClientRequest::SerializableRead(_) => return self.serve_serializable(member, number),
             ClientRequest::Change(change) => {
                 request.id = process.ids.next();
                 let (id, promotes) = (request.id, change.promotes());
                 let data = change.encode(id);
-                ("membership change", Input::ChangeMembers { id, data, promotes, waiter: number })
+                (
+                    "membership change",
+                    SimInput::ChangeMembers { id, data, promotes, waiter: number },
+                )
             }
             ClientRequest::Lease(LeaseCall::Renew(_))
                 if self.plan.sabotage == Some(Sabotage::PhantomRenewal) =>
             {
                 return self.lease_completed(member, number, Some(PHANTOM));
             }
-            ClientRequest::Lease(call) => ("lease", Input::Lease(*call, number)),
+            ClientRequest::Lease(call) => ("lease", SimInput::Lease(*call, number)),
         };
         self.note(TraceEvent::Requested { member, request: number, what });
         self.input(member, input);
@@ -167,7 +182,7 @@ impl Simulation {
         let Some(request) = self.requests.remove(&number) else {
             return Err(format!("request {number} received a second response").into());
         };
-        let ClientRequest::Lease(call) = request.ask else {
+        let ClientRequest::Lease(call) = request.operation else {
             return Err(format!("request {number} is not a lease request").into());
         };
         self.leases.check_response(call, time, request.arrived_at, self.now)?;
@@ -191,7 +206,7 @@ impl Simulation {
         ensure(applied.request_id == request.id, || {
             format!("request {:x} received the response to {:x}", request.id, applied.request_id)
         })?;
-        if let ClientRequest::Change(_) = &request.ask {
+        if let ClientRequest::Change(_) = &request.operation {
             self.note(TraceEvent::Responded { member, request: number, what: "members changed" });
             return match &result {
                 Ok(EntryReply::Members(members)) => self.check_members(members),
@@ -252,7 +267,7 @@ impl Simulation {
         };
         let view = self.process(member).view.clone();
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
-        let response = match &request.ask {
+        let response = match &request.operation {
             ClientRequest::Read(range) => {
                 let response = view.range(range);
                 if let Ok(response) = &response {
@@ -289,7 +304,7 @@ impl Simulation {
 
     fn serve_serializable(&mut self, member: usize, number: u64) -> CheckResult {
         let Some(request) = self.requests.remove(&number) else { return Ok(()) };
-        let ClientRequest::SerializableRead(range) = &request.ask else { return Ok(()) };
+        let ClientRequest::SerializableRead(range) = &request.operation else { return Ok(()) };
         let view = &self.process(member).view;
         let response = view.range(range);
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
@@ -318,7 +333,7 @@ impl Simulation {
             RequestFailure::Stopped => "stopped",
         };
         self.note(TraceEvent::Responded { member, request: number, what });
-        match (&request.ask, failure) {
+        match (&request.operation, failure) {
             (
                 ClientRequest::Write(_) | ClientRequest::V2(_),
                 RequestFailure::Timeout | RequestFailure::LeaderFailed,

@@ -15,7 +15,7 @@ use super::{ProcessEvent, Simulation, TraceEvent, data_dir};
 use crate::check::watches::{Incarnation, WatchCheckContext};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
-use crate::member::{Input, Requests, SimProcess};
+use crate::member::{Requests, SimInput, SimProcess};
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::workload::{ClientRequest, v2};
@@ -29,7 +29,7 @@ const V2_SYNC_TICKS: u64 = 5;
 
 impl Simulation {
     /// Queues an input and wakes the consensus thread.
-    pub(super) fn input(&mut self, member: usize, input: Input) {
+    pub(super) fn input(&mut self, member: usize, input: SimInput) {
         let Some(process) = &mut self.members[member].process else { return };
         process.inbox.push_back(input);
         self.wake(member);
@@ -62,7 +62,7 @@ impl Simulation {
     /// Runs the consensus thread until it is idle or preempted.
     fn run_thread(&mut self, member: usize) -> Result<(), SimStop> {
         while let Some(input) = self.process(member).inbox.pop_front() {
-            if matches!(input, Input::Tick) {
+            if matches!(input, SimInput::Tick) {
                 self.before_tick(member)?;
             }
             driver::handle_input(&mut SimEnvironment::of(self, member), input)?;
@@ -109,7 +109,11 @@ impl Simulation {
         let due = process.ticks.is_multiple_of(V2_SYNC_TICKS);
         if due && process.node.status().is_leader && process.view.v2().has_expiring() {
             let ahead_ms = self.members[member].clock_ahead_ms;
-            self.ask(member, ClientRequest::V2(Box::new(v2::sync(self.now, ahead_ms))), None);
+            self.send_request(
+                member,
+                ClientRequest::V2(Box::new(v2::sync(self.now, ahead_ms))),
+                None,
+            );
         }
     }
 
@@ -149,7 +153,7 @@ impl Simulation {
             self.coverage.hit(Mark::SnapshotStale);
         }
         self.process(member).work.push_back(work);
-        self.begin_sync(member)
+        self.start_sync(member)
     }
 
     /// Publishes a view after checking that its entries are durable and that it matches the model

@@ -6,7 +6,7 @@ use super::{SimEvent, Simulation, TraceEvent};
 use crate::check::CheckResult;
 use crate::coverage::Mark;
 use crate::event::FaultKind;
-use crate::member::Input;
+use crate::member::SimInput;
 use crate::network::Cut;
 use crate::queue::{MS, SECOND, Time};
 use crate::rng::Rng;
@@ -322,14 +322,14 @@ impl Simulation {
         if self.faults.chance(300) {
             self.coverage.hit(Mark::Campaign);
             self.note(TraceEvent::Campaign { member: victim });
-            self.input(victim, Input::Campaign);
+            self.input(victim, SimInput::Campaign);
             return;
         }
         // A follower forwards the request to the leader.
         let to = self.members[self.faults.below(self.members.len())].id;
         self.coverage.hit(Mark::Transfer);
         self.note(TraceEvent::Transfer { member: victim, to: to.0 });
-        self.input(victim, Input::TransferLeader(to));
+        self.input(victim, SimInput::TransferLeader(to));
     }
 }
 

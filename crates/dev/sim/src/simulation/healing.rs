@@ -71,7 +71,7 @@ impl Simulation {
             return;
         }
         let ask = if probe.succeeded == 0 { self.workload.plain_put() } else { read_everything() };
-        let request = self.ask(member, ask, None);
+        let request = self.send_request(member, ask, None);
         if let Some(probe) = self.probe_of(member) {
             probe.waits_for = Some((request, now));
         }

@@ -14,7 +14,7 @@ use quoin_store::member_id;
 use super::request::PendingRequest;
 use super::{SimEvent, Simulation, TraceEvent, data_dir, machine, peer_urls};
 use crate::check::{CheckResult, ensure};
-use crate::member::{Input, SimMachine};
+use crate::member::{SimInput, SimMachine};
 use crate::queue::{SECOND, Time};
 use crate::workload::ClientRequest;
 
@@ -35,7 +35,7 @@ impl Simulation {
         if self.faults.chance(800) {
             asked = self.leader().unwrap_or(asked);
         }
-        self.ask(asked, ClientRequest::Change(Box::new(change)), None);
+        self.send_request(asked, ClientRequest::Change(Box::new(change)), None);
     }
 
     fn draw_change(&mut self) -> Option<MemberChange> {
@@ -81,7 +81,7 @@ impl Simulation {
     /// Returns whether a membership change may have been requested but not yet applied.
     pub(super) fn members_are_changing(&self) -> bool {
         let asked = |request: &PendingRequest| {
-            matches!(request.ask, ClientRequest::Change(_))
+            matches!(request.operation, ClientRequest::Change(_))
                 && request.arrived_at + CHANGE_MAX > self.now
         };
         let pending = |machine: &SimMachine| {
@@ -102,7 +102,7 @@ impl Simulation {
         };
         let next = voters.iter().find(|voter| **voter != removed);
         if let Some(next) = next.filter(|_| self.faults.chance(700)) {
-            self.input(leader, Input::TransferLeader(*next));
+            self.input(leader, SimInput::TransferLeader(*next));
         }
     }
 

@@ -18,7 +18,7 @@ pub(crate) struct PendingRequest {
     /// The client that sent the request, or `None` for the simulator's own requests.
     pub(super) client: Option<usize>,
     pub(super) member: usize,
-    pub(super) ask: ClientRequest,
+    pub(super) operation: ClientRequest,
     /// The request ID of a write, assigned when it reaches its member.
     pub(super) id: u64,
     /// The member's tick count when the request arrived.

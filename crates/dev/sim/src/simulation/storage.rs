@@ -16,7 +16,7 @@ use super::{ProcessEvent, SimEvent, Simulation, TICK, TraceEvent, counting_reads
 use crate::check::shadow::ShadowLog;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Mark;
-use crate::member::{Input, PlantedBugState, Requests, SimMachine, SimProcess};
+use crate::member::{PlantedBugState, Requests, SimInput, SimMachine, SimProcess};
 use crate::plan::{DiskPlan, LocalSettings, SharedSettings};
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
@@ -40,7 +40,7 @@ enum SettleOutcome {
 
 impl Simulation {
     /// Starts writing and syncing a batch of queued log work, unless a sync is in progress.
-    pub(super) fn begin_sync(&mut self, member: usize) -> CheckResult {
+    pub(super) fn start_sync(&mut self, member: usize) -> CheckResult {
         let DiskPlan { sync, written_early, .. } = self.plan.disk;
         let slow = self.now < self.members[member].slow_until;
         let process = self.process(member);
@@ -122,7 +122,7 @@ impl Simulation {
             let after = self.rng.between(0, 100 * MS);
             self.schedule_in_process(member, after, ProcessEvent::Spare(job));
         }
-        self.begin_sync(member)
+        self.start_sync(member)
     }
 
     /// Adopts or discards received snapshots as `batch` directs. The member may crash first.
@@ -192,7 +192,7 @@ impl Simulation {
         for entry in entries.iter().flatten() {
             self.agreement.committed(id, term, entry)?;
         }
-        self.input(member, Input::Backfilled(entries));
+        self.input(member, SimInput::Backfilled(entries));
         Ok(())
     }
 

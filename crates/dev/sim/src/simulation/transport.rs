@@ -20,7 +20,7 @@ use super::{ProcessEvent, SimEvent, Simulation, TraceEvent, data_dir};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::event::SnapshotInTransit;
-use crate::member::Input;
+use crate::member::SimInput;
 use crate::network::SendOutcome;
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
@@ -106,7 +106,7 @@ impl Simulation {
         let message = read(bytes)?;
         self.note(TraceEvent::Received { to, from: message.from.0, hash });
         let message = self.plant_in_message(to, message);
-        self.input(to, Input::Message(message));
+        self.input(to, SimInput::Message(message));
         Ok(())
     }
 
@@ -195,7 +195,7 @@ impl Simulation {
                 } else {
                     Mark::SnapshotInterrupted
                 });
-                self.note(TraceEvent::SnapshotRefused { member: to });
+                self.note(TraceEvent::SnapshotRejected { member: to });
                 self.report_snapshot(to, from, from_incarnation, false);
                 Ok(())
             }

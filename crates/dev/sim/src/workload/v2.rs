@@ -11,7 +11,7 @@ use crate::rng::Rng;
 
 /// Start time of a run, in nanoseconds since the Unix epoch. etcd treats expiration times before
 /// the year 2000 as unset.
-const BEGIN_NS: i64 = 1_800_000_000_000_000_000;
+const START_NS: i64 = 1_800_000_000_000_000_000;
 const FILES: [&str; 6] = ["/1/a", "/1/b", "/1/dir/a", "/1/dir/b", "/1/dir/sub/a", "/1/queue/a"];
 const DIRECTORIES: [&str; 3] = ["/1/dir", "/1/dir/sub", "/1/queue"];
 /// TTLs of v2 keys in seconds. The last is longer than any run, so those keys never expire.
@@ -110,7 +110,7 @@ impl V2Workload {
 
 /// Converts simulated time to nanoseconds since the Unix epoch.
 pub(crate) fn unix_ns(now: Time) -> i64 {
-    BEGIN_NS + i64::try_from(now).expect("a run is short") * 1000
+    START_NS + i64::try_from(now).expect("a run is short") * 1000
 }
 
 /// Returns the `SYNC` request with which a leader expires v2 keys according to its own clock.

@@ -1,7 +1,9 @@
 //! Handles the control frames: SETTINGS, PING and WINDOW_UPDATE.
 
 use super::receive::{ReceiveResult, enhance_your_calm};
-use super::{Connection, ENABLE_PUSH, HEADER_TABLE_SIZE, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE};
+use super::{
+    ENABLE_PUSH, HEADER_TABLE_SIZE, Http2ServerConnection, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE,
+};
 use crate::error::{ConnectionError, Http2ErrorCode};
 use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, FrameHeader, FrameType, MAX_31_BIT};
 use crate::keep_alive::TOO_MANY_PINGS;
@@ -13,7 +15,7 @@ const MAX_24_BIT: u32 = 0x00ff_ffff;
 /// other streams.
 const SEND_FRAME_MAX: u32 = 64 << 10;
 
-impl Connection {
+impl Http2ServerConnection {
     pub(super) fn on_settings(
         &mut self,
         header: FrameHeader,

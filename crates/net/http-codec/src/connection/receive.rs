@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::Method;
 
-use super::{Connection, Event, HandshakeState, PartialHeaderBlock};
+use super::{HandshakeState, Http2Event, Http2ServerConnection, PartialHeaderBlock};
 use crate::error::{ConnectionError, Http2ErrorCode};
 use crate::frame::{
     self, ACK, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, FrameType, HEADER_LEN,
@@ -24,9 +24,9 @@ const CACHED_FIELDS_MAX: usize = 32;
 /// Maximum number of frames per header block (CONTINUATION flood, CVE-2024-27316).
 const BLOCK_FRAMES_MAX: usize = 32;
 
-pub(super) type ReceiveResult<'a> = Result<Option<Event<'a>>, ConnectionError>;
+pub(super) type ReceiveResult<'a> = Result<Option<Http2Event<'a>>, ConnectionError>;
 
-impl Connection {
+impl Http2ServerConnection {
     /// Consumes complete frames from the front of `input` until one produces an event. Returns
     /// `None` if no complete frame remains. The caller must pass the unconsumed bytes again,
     /// followed by any new input.
@@ -198,7 +198,7 @@ impl Connection {
         if content.is_empty() && !is_end {
             return Ok(None);
         }
-        Ok(Some(Event::Data { stream: header.stream, bytes: content, is_end }))
+        Ok(Some(Http2Event::Data { stream: header.stream, bytes: content, is_end }))
     }
 
     fn on_headers<'a>(
@@ -290,7 +290,7 @@ impl Connection {
             return self.stream_error(id, Http2ErrorCode::Protocol, now_ms);
         }
         stream.is_request_complete = true;
-        Ok(Some(Event::Data { stream: id, bytes: &[], is_end: true }))
+        Ok(Some(Http2Event::Data { stream: id, bytes: &[], is_end: true }))
     }
 
     fn on_request<'a>(
@@ -333,7 +333,7 @@ impl Connection {
         let stream = StreamState::new(send_window, self.limits.stream_window, head.content_length);
         let is_head_only = head.method == Method::HEAD;
         self.streams.open(id, StreamState { is_request_complete: is_end, is_head_only, ..stream });
-        Ok(Some(Event::Request { stream: id, head, is_end }))
+        Ok(Some(Http2Event::Request { stream: id, head, is_end }))
     }
 
     /// Decodes request headers after a cache miss, and caches them if possible. The inner error is
@@ -415,7 +415,7 @@ impl Connection {
             return Err(enhance_your_calm("too many streams reset by the client"));
         }
         self.drop_stream(id, InactiveState::Closed);
-        Ok(Some(Event::Reset { stream: id, code }))
+        Ok(Some(Http2Event::Reset { stream: id, code }))
     }
 
     /// Resets a stream because of a client error, and charges the reset to its rate limit.
@@ -430,7 +430,7 @@ impl Connection {
         }
         let was_open = self.streams.contains(id);
         self.reset(id, code);
-        Ok(was_open.then(|| Event::Reset { stream: id, code: code.number() }))
+        Ok(was_open.then(|| Http2Event::Reset { stream: id, code: code.number() }))
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::HeaderMap;
 
-use super::{CachedHeaderBlock, Connection};
+use super::{CachedHeaderBlock, Http2ServerConnection};
 use crate::error::Http2ErrorCode;
 use crate::frame::{self, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, FrameType};
 use crate::streams::{InactiveState, ResponseEnd};
@@ -15,7 +15,7 @@ const CACHED_BLOCKS_MAX: usize = 8;
 /// compacted.
 const STALE_QUEUE_ENTRIES_MAX: usize = 64;
 
-impl Connection {
+impl Http2ServerConnection {
     /// Sends the response headers. Repeated calls are ignored. If `is_end` is set, the response has
     /// no body.
     pub fn send_head(&mut self, id: u32, status: u16, headers: &HeaderMap, is_end: bool) {

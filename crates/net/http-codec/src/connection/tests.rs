@@ -27,7 +27,7 @@ const TIMES: KeepAliveTimes =
 type SentFrame = (FrameType, u8, u32, Vec<u8>);
 
 struct Client {
-    connection: Connection,
+    connection: Http2ServerConnection,
     now_ms: u64,
 }
 
@@ -43,7 +43,7 @@ impl Client {
     }
 
     fn before_handshake() -> Self {
-        Self { connection: Connection::new(LIMITS, TIMES, 0), now_ms: 0 }
+        Self { connection: Http2ServerConnection::new(LIMITS, TIMES, 0), now_ms: 0 }
     }
 
     /// Feeds `bytes` to the connection and returns the resulting events as strings.
@@ -99,15 +99,15 @@ impl Client {
     }
 }
 
-fn show(event: &Event<'_>) -> String {
+fn show(event: &Http2Event<'_>) -> String {
     match event {
-        Event::Request { stream, head, is_end } => {
+        Http2Event::Request { stream, head, is_end } => {
             format!("{stream}: {} {} end={is_end}", head.method, head.path)
         }
-        Event::Data { stream, bytes, is_end } => {
+        Http2Event::Data { stream, bytes, is_end } => {
             format!("{stream}: {} bytes end={is_end}", bytes.len())
         }
-        Event::Reset { stream, code } => format!("{stream}: reset {code}"),
+        Http2Event::Reset { stream, code } => format!("{stream}: reset {code}"),
     }
 }
 

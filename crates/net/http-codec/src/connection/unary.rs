@@ -8,7 +8,7 @@ use std::ptr;
 use http::HeaderMap;
 
 use super::send::write_block_frames;
-use super::{CachedHeaderBlock, Connection};
+use super::{CachedHeaderBlock, Http2ServerConnection};
 use crate::frame::{END_STREAM, FrameHeader, FrameType};
 
 /// The status, headers and trailers that all responses of one kind share.
@@ -32,7 +32,7 @@ pub(super) struct EncodedEnvelope {
     tail: Vec<u8>,
 }
 
-impl Connection {
+impl Http2ServerConnection {
     /// Sends a complete response. `write` must append exactly `length` bytes of body to the buffer
     /// that it is given.
     pub fn send_unary(

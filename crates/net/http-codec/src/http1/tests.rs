@@ -8,7 +8,7 @@ fn parse(head: &str) -> Result<RequestHead, HeadError> {
 }
 
 #[track_caller]
-fn refused(head: &str, refusal: HeadError) {
+fn assert_rejected(head: &str, refusal: HeadError) {
     assert_eq!(parse(head).map(|head| head.target), Err(refusal), "{head:?}");
 }
 
@@ -64,21 +64,24 @@ fn malformed_head_errors_match_go() {
     for line in
         ["GET /", "GET  / HTTP/1.1", "GET / x HTTP/1.1", "GET / HTTP/2.0", "GET / HTTP/1.10"]
     {
-        refused(&format!("{line}\r\nHost: h\r\n\r\n"), HeadError::NotHttp1);
+        assert_rejected(&format!("{line}\r\nHost: h\r\n\r\n"), HeadError::NotHttp1);
     }
-    refused("\r\n\r\n", HeadError::NotHttp1);
-    refused("G@T / HTTP/1.1\r\nHost: h\r\n\r\n", MALFORMED);
-    refused("GET /%2x HTTP/1.1\r\nHost: h\r\n\r\n", MALFORMED);
-    refused("GET version HTTP/1.1\r\nHost: h\r\n\r\n", MALFORMED);
-    refused("GET / HTTP/1.1\r\n Host: h\r\n\r\n", MALFORMED);
-    refused("GET / HTTP/1.1\r\nHost\r\n\r\n", MALFORMED);
-    refused("GET / HTTP/1.1\r\nHost: h\r\nHost: h\r\n\r\n", MALFORMED);
-    refused("GET / HTTP/1.1\r\n\r\n", HeadError::Malformed("missing required Host header"));
-    refused("GET / HTTP/1.1\r\nHost: h/\r\n\r\n", HeadError::Malformed("malformed Host header"));
+    assert_rejected("\r\n\r\n", HeadError::NotHttp1);
+    assert_rejected("G@T / HTTP/1.1\r\nHost: h\r\n\r\n", MALFORMED);
+    assert_rejected("GET /%2x HTTP/1.1\r\nHost: h\r\n\r\n", MALFORMED);
+    assert_rejected("GET version HTTP/1.1\r\nHost: h\r\n\r\n", MALFORMED);
+    assert_rejected("GET / HTTP/1.1\r\n Host: h\r\n\r\n", MALFORMED);
+    assert_rejected("GET / HTTP/1.1\r\nHost\r\n\r\n", MALFORMED);
+    assert_rejected("GET / HTTP/1.1\r\nHost: h\r\nHost: h\r\n\r\n", MALFORMED);
+    assert_rejected("GET / HTTP/1.1\r\n\r\n", HeadError::Malformed("missing required Host header"));
+    assert_rejected(
+        "GET / HTTP/1.1\r\nHost: h/\r\n\r\n",
+        HeadError::Malformed("malformed Host header"),
+    );
     let name = HeadError::Malformed("invalid header name");
-    refused("GET / HTTP/1.1\r\nHost: h\r\nA : b\r\n\r\n", name);
+    assert_rejected("GET / HTTP/1.1\r\nHost: h\r\nA : b\r\n\r\n", name);
     let value = HeadError::Malformed("invalid header value");
-    refused("GET / HTTP/1.1\r\nHost: h\r\nA: \x01\r\n\r\n", value);
+    assert_rejected("GET / HTTP/1.1\r\nHost: h\r\nA: \x01\r\n\r\n", value);
     let text = String::from_utf8(value.response()).expect("the response is UTF-8");
     assert!(text.starts_with("HTTP/1.1 400 Bad Request: invalid header value\r\n"), "{text}");
 }

@@ -14,7 +14,7 @@ use quoin_log as log;
 use quoin_raft::{EntryId, Index, Term};
 use quoin_wal::{Tailer, WalMetadata};
 
-use super::shared::{CLOCK_SKEW_MAX, IDLE_INTERVALS, Shared, TimelineProgress};
+use super::shared::{CLOCK_SKEW_MAX, IDLE_INTERVALS, ShipperContext, TimelineProgress};
 use crate::batch::{Anchor, LogBatch};
 use crate::error::Error;
 use crate::marks::{Mark, Marks};
@@ -28,14 +28,14 @@ const BATCH_BYTES: usize = 4 << 20;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct LogShipping {
-    shared: Arc<Shared>,
+    shared: Arc<ShipperContext>,
     writer: Option<TimelineWriter>,
     /// Whether the object store may hold a timeline to resume.
     may_resume: bool,
 }
 
 impl LogShipping {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<ShipperContext>) -> Self {
         Self { shared, writer: None, may_resume: true }
     }
 
@@ -67,7 +67,7 @@ impl LogShipping {
             self.may_resume = false;
         }
         if self.writer.is_none() && observation.is_current {
-            self.writer = Some(TimelineWriter::begin(&self.shared, observation, mark)?);
+            self.writer = Some(TimelineWriter::start(&self.shared, observation, mark)?);
         }
         self.writer.as_mut().map_or(Ok(()), TimelineWriter::step)
     }
@@ -75,7 +75,7 @@ impl LogShipping {
 
 /// Builds and uploads the batches of one timeline.
 struct TimelineWriter {
-    shared: Arc<Shared>,
+    shared: Arc<ShipperContext>,
     id: TimelineId,
     tailer: Tailer,
     /// Marks whose entries have not been read from the WAL yet.
@@ -89,7 +89,7 @@ struct TimelineWriter {
 
 impl TimelineWriter {
     /// Resumes the member's newest timeline. Returns `None` if there is none to resume.
-    fn resume(shared: &Arc<Shared>, identity: WalMetadata) -> Result<Option<Self>, Error> {
+    fn resume(shared: &Arc<ShipperContext>, identity: WalMetadata) -> Result<Option<Self>, Error> {
         let repository = &shared.repository;
         let mut ids = repository.timelines()?;
         ids.retain(|id| id.belongs_to(identity));
@@ -123,7 +123,11 @@ impl TimelineWriter {
     }
 
     /// Starts a new timeline at the member's current state.
-    fn begin(shared: &Arc<Shared>, observation: Observation, mark: Mark) -> Result<Self, Error> {
+    fn start(
+        shared: &Arc<ShipperContext>,
+        observation: Observation,
+        mark: Mark,
+    ) -> Result<Self, Error> {
         let Observation { identity, committed, .. } = observation;
         let dir = &shared.settings.wal_dir;
         let (tailer, anchor) = match shared.open_log_after(committed.index, committed) {
@@ -146,7 +150,7 @@ impl TimelineWriter {
     }
 
     fn new(
-        shared: &Arc<Shared>,
+        shared: &Arc<ShipperContext>,
         id: TimelineId,
         tailer: Tailer,
         anchor: Anchor,

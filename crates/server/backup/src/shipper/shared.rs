@@ -11,7 +11,7 @@ use quoin_vfs::FileSystem;
 use quoin_wal::Tailer;
 
 use crate::batch::Anchor;
-use crate::clock::{Clock, Timestamp};
+use crate::clock::{BackupClock, Timestamp};
 use crate::error::Error;
 use crate::marks::{Mark, Marks};
 use crate::metrics::BackupMetrics;
@@ -76,12 +76,12 @@ impl BackupSettings {
     }
 }
 
-pub(super) struct Shared {
+pub(super) struct ShipperContext {
     pub(super) repository: Repository,
     pub(super) source: Box<dyn BackupSource>,
     pub(super) settings: BackupSettings,
     pub(super) metrics: Arc<BackupMetrics>,
-    pub(super) clock: Box<dyn Clock>,
+    pub(super) clock: Box<dyn BackupClock>,
     /// The file system that holds the member's WAL.
     pub(super) fs: Arc<dyn FileSystem>,
     state: Mutex<ShipperState>,
@@ -116,12 +116,12 @@ pub(super) struct TimelineProgress {
     pub(super) restart_reason: Option<&'static str>,
 }
 
-impl Shared {
+impl ShipperContext {
     pub(super) fn new(
         repository: Repository,
         source: Box<dyn BackupSource>,
         settings: BackupSettings,
-        clock: Box<dyn Clock>,
+        clock: Box<dyn BackupClock>,
         fs: Arc<dyn FileSystem>,
     ) -> Self {
         let (verifies, prunes) = (settings.verifies, !settings.retention.is_zero());

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use quoin_log as log;
 use quoin_raft::Index;
 
-use super::shared::{CLOCK_SKEW_MAX, Shared, ShipperState, TimelineProgress};
+use super::shared::{CLOCK_SKEW_MAX, ShipperContext, ShipperState, TimelineProgress};
 use crate::error::Error;
 use crate::lineage::find_fork;
 use crate::names::{Point, TimelineId};
@@ -28,7 +28,7 @@ const LIST_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) type Wait<'a> = &'a mut dyn FnMut(&dyn Fn(&ShipperState) -> bool);
 
 pub(super) struct Snapshots {
-    shared: Arc<Shared>,
+    shared: Arc<ShipperContext>,
     /// The timeline that needs no snapshot work, and the time until which that holds.
     idle: Option<(TimelineId, Instant)>,
     /// The snapshot whose test restore found corruption. A new snapshot is taken to make the
@@ -39,12 +39,12 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<ShipperContext>) -> Self {
         Self { shared, idle: None, corrupt: None, pruned: None }
     }
 
     pub(super) fn step(&mut self, wait: Wait<'_>) -> Result<(), Error> {
-        let Shared { repository, settings, metrics, clock, .. } = &*self.shared;
+        let ShipperContext { repository, settings, metrics, clock, .. } = &*self.shared;
         let Some(TimelineProgress { id, .. }) = self.shared.state().current else { return Ok(()) };
         if self.idle.is_some_and(|(idle, until)| idle == id && clock.monotonic() < until) {
             return Ok(());
@@ -88,7 +88,7 @@ impl Snapshots {
     }
 
     fn take(&self, timeline: &Timeline, wait: Wait<'_>) -> Result<Point, Error> {
-        let Shared { repository, source, metrics, .. } = &*self.shared;
+        let ShipperContext { repository, source, metrics, .. } = &*self.shared;
         let (id, started) = (timeline.id, Instant::now());
         // Clean up parts of interrupted uploads. Ignore errors, so that a store that forbids
         // deletes still receives snapshots.
@@ -137,7 +137,7 @@ impl Snapshots {
     /// Test-restores the newest snapshot, and also the previous snapshot plus the log between the
     /// two.
     fn verify(&self, id: TimelineId, newest: Point) -> Result<(), Error> {
-        let Shared { repository, metrics, clock, .. } = &*self.shared;
+        let ShipperContext { repository, metrics, clock, .. } = &*self.shared;
         let started = Instant::now();
         let timeline = self.list_without_fork(id)?;
         let previous = timeline.snapshots.iter().rfind(|snapshot| **snapshot < newest);

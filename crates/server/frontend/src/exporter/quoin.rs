@@ -148,12 +148,12 @@ impl Exporter {
         for (name, value, help) in [
             (
                 "quoin_client_connections_refused_total",
-                client_port.connections_refused.load(),
+                client_port.connections_rejected.load(),
                 "The total number of client connections rejected at the connection limit.",
             ),
             (
                 "quoin_client_calls_refused_total",
-                client_port.calls_refused.load(),
+                client_port.calls_rejected.load(),
                 "The total number of client RPCs rejected at the in-flight limit.",
             ),
             (

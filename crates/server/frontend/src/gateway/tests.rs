@@ -29,7 +29,7 @@ impl MockBackend {
 }
 
 impl GrpcBackend for MockBackend {
-    fn call(self: &Arc<Self>, request: Request<Body>) -> ResponseFuture {
+    fn call(self: &Arc<Self>, request: Request<Body>) -> GatewayFuture {
         let this = Arc::clone(self);
         Box::pin(async move {
             let (head, body) = request.into_parts();

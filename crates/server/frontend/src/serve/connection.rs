@@ -15,7 +15,7 @@ use super::limits::ConnectionPermit;
 use super::router::Router;
 use super::{http1, http2};
 use crate::clock::request_timeout;
-use crate::tls::{self, Traffic};
+use crate::tls::{self, ListenerTraffic};
 
 /// How long shutdown waits for reads, streams and stalled clients.
 const STOP_GRACE: Duration = Duration::from_secs(1);
@@ -86,7 +86,7 @@ pub(super) async fn serve(
     let Ok(detected) = detected else { return log_closed("the client sent no data") };
     match detected {
         // Close the connection, as etcd's gRPC-only server does for another protocol.
-        Ok(Some((_, HttpVersion::Http1))) if router.traffic == Traffic::Grpc => {
+        Ok(Some((_, HttpVersion::Http1))) if router.traffic == ListenerTraffic::Grpc => {
             log_closed("HTTP/1 is not served on a gRPC-only listener");
         }
         // Box each protocol's state so that it is allocated only once the protocol is known.

@@ -36,7 +36,8 @@ use quoin_grpc::call::is_grpc_type;
 use quoin_grpc::partial_requests::ConnectionBudget;
 use quoin_grpc::yielding::yield_to_sockets;
 use quoin_http_codec::{
-    Connection, ConnectionError, Event, Http2ErrorCode, Http2Head, Http2Limits, TOO_MANY_PINGS,
+    ConnectionError, Http2ErrorCode, Http2Event, Http2Head, Http2Limits, Http2ServerConnection,
+    TOO_MANY_PINGS,
 };
 use thiserror::Error;
 use tokio::io::AsyncWrite;
@@ -48,7 +49,7 @@ use self::kv_fast_path::{FastPathRpc, KvHeaderCache, KvHeaders, single_message};
 use super::client_socket::{ClientSocket, LINGER, READ_BYTES, THROTTLE_DELAY, with_read};
 use super::limits::{UNSENT_BYTES_MAX, UnsentBytes};
 use super::router::Router;
-use crate::gateway::ResponseFuture;
+use crate::gateway::GatewayFuture;
 
 /// The flow-control receive window of each stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -142,7 +143,7 @@ impl Http2Connection {
             partial_input_timeout_ms: RECEIVE_TIMEOUT_MS,
         };
         let started = Instant::now();
-        let connection = Connection::new(limits, router.keep_alive, 0);
+        let connection = Http2ServerConnection::new(limits, router.keep_alive, 0);
         let timer = Box::pin(tokio::time::sleep_until(started));
         let unsent = UnsentBytes::new(&router.rpc_limiter);
         let request_budget = router.partial_requests.connection();
@@ -356,7 +357,7 @@ impl Http2Connection {
             let Some(event) = state.connection.next(&mut rest, now_ms)? else { break };
             self.idle_bytes = 0;
             match event {
-                Event::Request { stream, head, is_end } => {
+                Http2Event::Request { stream, head, is_end } => {
                     self.is_muted = false;
                     if !self.router.rpc_limiter.try_acquire(state.connection.open_streams()) {
                         state.connection.reset(stream, Http2ErrorCode::RefusedStream);
@@ -369,7 +370,7 @@ impl Http2Connection {
                     self.demote_pending_kv();
                     self.start_rpc(stream, head, is_end);
                 }
-                Event::Data { stream, bytes, is_end } => {
+                Http2Event::Data { stream, bytes, is_end } => {
                     if self
                         .pending_kv
                         .as_ref()
@@ -381,7 +382,7 @@ impl Http2Connection {
                         state.push_data(stream, bytes, is_end);
                     }
                 }
-                Event::Reset { stream, .. } => {
+                Http2Event::Reset { stream, .. } => {
                     state.cancel(stream);
                     drop(state);
                     self.pending_kv.take_if(|pending_kv| pending_kv.slot.stream == stream);
@@ -424,7 +425,7 @@ impl Http2Connection {
                 self.shared.lock().connection.release(stream, count);
                 let due_ms = pending_kv.keys.deadline.map(|timeout| due_ms(now_ms, timeout));
                 let slot = pending_kv.slot.with_deadline(due_ms, pending_kv.keys.deadline_error());
-                FastPathRpc::begin(slot, &pending_kv.keys, message);
+                FastPathRpc::start(slot, &pending_kv.keys, message);
             }
             Some(_) => {
                 if !has_body {
@@ -513,7 +514,7 @@ impl Drop for Http2Connection {
 /// A response that completes earlier is followed by `RST_STREAM`. RFC 9113 allows this, but curl
 /// 7.88 then reports a stream error and drops the response.
 async fn after_request(
-    response_future: ResponseFuture,
+    response_future: GatewayFuture,
     mut request: Http2RequestBody,
 ) -> Response<Body> {
     let response = response_future.await;

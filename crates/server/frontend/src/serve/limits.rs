@@ -109,7 +109,7 @@ impl ConnectionLimiter {
                 Some(ConnectionPermit { _permit: permit, metrics: Arc::clone(&self.metrics) })
             }
             None => {
-                client_port.connections_refused.add(1);
+                client_port.connections_rejected.add(1);
                 if self.rejections.is_log_due() {
                     log::warn!("rejected client connections: too many are open",
                         "max-connections" => client_port.connections_max.load(Ordering::Relaxed));
@@ -151,7 +151,7 @@ impl RpcLimiter {
             return true;
         }
         self.release();
-        client_port.calls_refused.add(1);
+        client_port.calls_rejected.add(1);
         if self.rejections.is_log_due() {
             log::warn!("rejected client RPCs: too many are in flight",
                 "max-calls" => self.max, "calls-on-connection" => open_streams);
@@ -234,7 +234,7 @@ mod tests {
         let first = limiter.try_acquire(3).expect("a free permit");
         let second = limiter.try_acquire(3).expect("a free permit");
         assert!(limiter.try_acquire(3).is_none() && limiter.try_acquire(3).is_none());
-        assert_eq!(metrics.client_port.connections_refused.load(), 2);
+        assert_eq!(metrics.client_port.connections_rejected.load(), 2);
         assert_eq!(metrics.client_port.connections.load(Ordering::Relaxed), 2);
         drop(first);
         let third = limiter.try_acquire(3).expect("the released permit");
@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(taken, 750);
         let taken = (1..=2000).filter(|_| limiter.try_acquire(1)).count();
         assert_eq!(taken, 250, "connections with few RPCs get the reserved slots");
-        assert_eq!(metrics.client_port.calls_refused.load(), 1250 + 1750);
+        assert_eq!(metrics.client_port.calls_rejected.load(), 1250 + 1750);
         (0..1000).for_each(|_| limiter.release());
         assert_eq!(metrics.client_port.calls.load(Ordering::Relaxed), 0);
         assert!(limiter.try_acquire(LIGHT_CONNECTION_RPCS + 1));

@@ -26,9 +26,9 @@ use super::limits::RpcLimiter;
 use super::traced;
 use crate::clock::request_timeout;
 use crate::exporter::Exporter;
-use crate::gateway::{GrpcBackend, ResponseFuture};
+use crate::gateway::{GatewayFuture, GrpcBackend};
 use crate::http as endpoints;
-use crate::tls::Traffic;
+use crate::tls::ListenerTraffic;
 
 /// How far a gRPC message may exceed the maximum request size, as in etcd.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
@@ -51,7 +51,7 @@ pub struct Router {
     pub(super) keep_alive: KeepAliveTimes,
     pub(super) partial_requests: Arc<PartialRequestBudget>,
     pub(super) rpc_limiter: Arc<RpcLimiter>,
-    pub(super) traffic: Traffic,
+    pub(super) traffic: ListenerTraffic,
     /// Limits the number of concurrent JSON gateway calls.
     pub(super) gateway_permits: Arc<Semaphore>,
     /// Creates RPC spans; `None` if distributed tracing is disabled.
@@ -85,7 +85,7 @@ impl Router {
             keep_alive: keep_alive_times(config),
             partial_requests,
             rpc_limiter,
-            traffic: Traffic::All,
+            traffic: ListenerTraffic::All,
             gateway_permits: Arc::new(Semaphore::new(streams_max as usize)),
             tracing,
             gate: Arc::default(),
@@ -117,12 +117,12 @@ impl Router {
 
 impl Router {
     /// Dispatches a gRPC or plain HTTP request.
-    pub(super) fn dispatch<B>(self: &Arc<Self>, request: Request<B>) -> ResponseFuture
+    pub(super) fn dispatch<B>(self: &Arc<Self>, request: Request<B>) -> GatewayFuture
     where
         B: HttpBody<Data = Bytes> + Send + Sync + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + std::fmt::Display,
     {
-        if call::is_grpc(&request) && self.traffic != Traffic::Http {
+        if call::is_grpc(&request) && self.traffic != ListenerTraffic::Http {
             return self.serve_grpc(request);
         }
         if self.must_wait(&request) {
@@ -140,7 +140,7 @@ impl Router {
                 }
             });
         }
-        if self.traffic == Traffic::Grpc {
+        if self.traffic == ListenerTraffic::Grpc {
             let rejection = reject_content_type(request.headers());
             return Box::pin(async move { rejection });
         }
@@ -153,7 +153,7 @@ impl Router {
     }
 
     /// Serves a gRPC request once the member is ready, inside a span if the request is sampled.
-    fn serve_grpc<B>(self: &Arc<Self>, request: Request<B>) -> ResponseFuture
+    fn serve_grpc<B>(self: &Arc<Self>, request: Request<B>) -> GatewayFuture
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -168,7 +168,7 @@ impl Router {
                 router.serve_grpc(request).await
             });
         }
-        let spans = self.tracing.as_ref().and_then(|tracing| traced::begin(tracing, &request));
+        let spans = self.tracing.as_ref().and_then(|tracing| traced::start_span(tracing, &request));
         let (services, limit) = (&self.services, self.message_bytes);
         let Some(spans) = spans else { return call::serve(services, request, limit) };
         let dispatch = call::serve(services, traced::wrap_request(request, &spans), limit);
@@ -186,7 +186,7 @@ fn reject_content_type(headers: &HeaderMap) -> Response<Body> {
 }
 
 impl GrpcBackend for Router {
-    fn call(self: &Arc<Self>, request: Request<Body>) -> ResponseFuture {
+    fn call(self: &Arc<Self>, request: Request<Body>) -> GatewayFuture {
         self.serve_grpc(request)
     }
 

@@ -35,7 +35,7 @@ pub(super) struct RpcSpans {
 pub(super) type SharedSpans = Arc<Mutex<RpcSpans>>;
 
 /// Starts the span of an RPC, or returns `None` if the RPC is not sampled.
-pub(super) fn begin<B>(tracing: &Tracing, request: &Request<B>) -> Option<SharedSpans> {
+pub(super) fn start_span<B>(tracing: &Tracing, request: &Request<B>) -> Option<SharedSpans> {
     let call = tracing.call(request.uri().path(), request.headers())?;
     Some(Arc::new(Mutex::new(RpcSpans { call: Some(call), requests: Vec::new() })))
 }

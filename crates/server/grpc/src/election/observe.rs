@@ -26,7 +26,7 @@ pub(crate) fn observe(
     caller: Caller,
     requires_leader: bool,
 ) -> impl Stream<Item = Reply<LeaderResponse>> + Send + use<> {
-    let observer = Observer {
+    let observer = ElectionObserver {
         client: LocalClient::new(services, caller),
         requires_leader,
         name: request.name,
@@ -42,7 +42,7 @@ pub(crate) fn observe(
     })
 }
 
-struct Observer {
+struct ElectionObserver {
     client: LocalClient,
     requires_leader: bool,
     name: Bytes,
@@ -63,7 +63,7 @@ enum ObserverState {
     Leader(InternalWatch),
 }
 
-impl Observer {
+impl ElectionObserver {
     async fn next(&mut self) -> Reply<LeaderResponse> {
         loop {
             if let Some(next) = self.queued.pop_front() {

@@ -14,7 +14,7 @@ use quoin_store::{EntryReply, PendingReply, ReadBudget, SelectedRange, View};
 use crate::encoded::{EncodedPairs, KvResult};
 
 /// The result of building a response on the network thread.
-pub(super) enum Progress {
+pub(super) enum InlineOutcome {
     Done(KvResult),
     /// The response is too large to build inline. The future builds it on a worker thread.
     Deferred(Pin<Box<dyn Future<Output = KvResult> + Send>>),

@@ -26,7 +26,7 @@ use quoin_store::{
 };
 use tokio::sync::oneshot;
 
-use super::large::Progress;
+use super::large::InlineOutcome;
 use super::read::{KvRead, ReadRequest};
 use super::write::KvWrite;
 use crate::encoded::KvResult;
@@ -85,11 +85,11 @@ impl Submission {
     }
 }
 
-impl From<Progress> for KvStep {
-    fn from(progress: Progress) -> Self {
+impl From<InlineOutcome> for KvStep {
+    fn from(progress: InlineOutcome) -> Self {
         match progress {
-            Progress::Done(result) => Self::Done(result),
-            Progress::Deferred(work) => Self::Wait(work),
+            InlineOutcome::Done(result) => Self::Done(result),
+            InlineOutcome::Deferred(work) => Self::Wait(work),
         }
     }
 }

@@ -18,7 +18,7 @@ use quoin_store::{RangeRead, SelectedRange, View, is_txn_serializable};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
-use super::large::{LargeRange, LargeTxn, Progress, read_selected_pairs, timed_range};
+use super::large::{InlineOutcome, LargeRange, LargeTxn, read_selected_pairs, timed_range};
 use crate::encoded::{KvResponse, KvResult};
 use crate::slow_reads::SlowRead;
 use crate::stats::RpcStats;
@@ -65,7 +65,7 @@ impl KvRead {
         mut self,
         services: &Arc<Services>,
         confirmed: Result<(), Error>,
-    ) -> Progress {
+    ) -> InlineOutcome {
         // A lagging member may have learned the token only while waiting for the read index.
         self.stats.audit.identify(services, &self.caller);
         let member = &services.member;
@@ -98,14 +98,14 @@ impl KvRead {
             }
         });
         match read {
-            Ok(Some(response)) => Progress::Done(self.end(services, Ok(response.into()))),
+            Ok(Some(response)) => InlineOutcome::Done(self.end(services, Ok(response.into()))),
             Ok(None) => {
                 if let Some(chosen) = chosen.take_if(|chosen| chosen.bytes() <= bound.bytes) {
                     let response = Response::ResponseRange(chosen.response().clone());
                     let read = read_selected_pairs(member, &chosen).map_err(Status::from);
                     let kv_response =
                         read.map(|pairs| KvResponse { response, pairs, reservation: None });
-                    return Progress::Done(self.end(services, kv_response));
+                    return InlineOutcome::Done(self.end(services, kv_response));
                 }
                 let services = Arc::clone(services);
                 // Keep the selected keys only if their response budget is available now, which
@@ -116,14 +116,14 @@ impl KvRead {
                         .try_acquire(chosen.bytes())
                         .map(|permit| (chosen, permit))
                 });
-                Progress::Deferred(match reserved {
+                InlineOutcome::Deferred(match reserved {
                     Some((chosen, permit)) => {
                         Box::pin(self.read_selected(services, chosen, permit))
                     }
                     None => Box::pin(self.read_large(services)),
                 })
             }
-            Err(error) => Progress::Done(self.end(services, Err(error.into()))),
+            Err(error) => InlineOutcome::Done(self.end(services, Err(error.into()))),
         }
     }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_response_budget::{INLINE, LargeReadError};
-use quoin_runtime::{Proposal, ProposalOutcome};
+use quoin_runtime::{EncodedProposal, ProposalOutcome};
 use quoin_store::{EntryReply, PendingReply};
 use tonic::Status;
 
-use super::large::{LargeReply, Progress};
+use super::large::{InlineOutcome, LargeReply};
 use crate::Services;
 use crate::encoded::{KvResponse, KvResult};
 use crate::stats::RpcStats;
@@ -17,7 +17,7 @@ use crate::stats::RpcStats;
 /// A write that holds a quota reservation.
 pub(super) struct KvWrite {
     pub(super) stats: RpcStats,
-    pub(super) proposal: Proposal,
+    pub(super) proposal: EncodedProposal,
     /// The reserved bytes, which are released when the outcome is known.
     pub(super) cost: i64,
 }
@@ -65,21 +65,21 @@ impl KvWrite {
 
 impl CompletedWrite {
     /// Builds the response from the result of the applied entry.
-    pub(super) fn respond(self, services: &Arc<Services>) -> Progress {
+    pub(super) fn respond(self, services: &Arc<Services>) -> InlineOutcome {
         let Self { write, reply } = self;
         let pending = match reply {
             Ok(pending) => pending,
-            Err(error) => return Progress::Done(write.end(services, Err(error.into()))),
+            Err(error) => return InlineOutcome::Done(write.end(services, Err(error.into()))),
         };
         let mut bound = INLINE;
         match pending.build_within(&mut bound) {
             Ok(Some(reply)) => {
                 let response = response_of(reply).map(KvResponse::from);
-                Progress::Done(write.end(services, response))
+                InlineOutcome::Done(write.end(services, response))
             }
             Ok(None) => {
                 let services = Arc::clone(services);
-                Progress::Deferred(Box::pin(async move {
+                InlineOutcome::Deferred(Box::pin(async move {
                     let read = services.response_budget.read(LargeReply(pending)).await;
                     let response = match read {
                         Ok((reply, reservation)) => {
@@ -94,7 +94,7 @@ impl CompletedWrite {
                     write.end(&services, response)
                 }))
             }
-            Err(error) => Progress::Done(write.end(services, Err(error.into()))),
+            Err(error) => InlineOutcome::Done(write.end(services, Err(error.into()))),
         }
     }
 }

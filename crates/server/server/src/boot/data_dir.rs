@@ -77,7 +77,7 @@ pub(super) fn follow_links(mut path: PathBuf) -> PathBuf {
 
 /// Returns the reason, if any, that the member's directories cannot be renamed. A rebuild starts by
 /// renaming them.
-pub(super) fn rebuild_obstacle(dir: &DataDir) -> Option<String> {
+pub(super) fn rebuild_blocker(dir: &DataDir) -> Option<String> {
     [dir.wal(), dir.store(), dir.snap()].into_iter().find_map(|path| {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let reason = if path.is_symlink() {

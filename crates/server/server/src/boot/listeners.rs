@@ -11,7 +11,7 @@ use quoin_tls::{AlpnProtocols, BoundSocket, TlsOptions};
 
 use super::error::BootError;
 use super::sockets::{self, SocketBindError, has_descriptors};
-use quoin_frontend::tls::{self, ClientListener, PeerTls, Traffic};
+use quoin_frontend::tls::{self, ClientListener, ListenerTraffic, PeerTls};
 
 /// etcd's error message for an HTTPS metrics URL without a certificate.
 const METRICS_WITHOUT_TLS: &str =
@@ -73,7 +73,7 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     let mut metrics = Vec::new();
     for url in urls {
         let only = std::slice::from_ref(url);
-        let (protocols, traffic) = (AlpnProtocols::Http1, Traffic::Http);
+        let (protocols, traffic) = (AlpnProtocols::Http1, ListenerTraffic::Http);
         let listeners = listen(settings.as_ref(), only, protocols, traffic, reuse_port)?;
         metrics.extend(listeners.into_iter().map(|listener| (url.to_string(), listener)));
     }
@@ -81,10 +81,13 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
 }
 
 /// Returns the two groups of client URLs, each with the traffic that it serves.
-pub(super) fn client_urls(config: &Config) -> [(&[Url], Traffic); 2] {
+pub(super) fn client_urls(config: &Config) -> [(&[Url], ListenerTraffic); 2] {
     let is_split = !config.listen_client_http_urls.is_empty();
-    let traffic = if is_split { Traffic::Grpc } else { Traffic::All };
-    [(&config.listen_client_urls, traffic), (&config.listen_client_http_urls, Traffic::Http)]
+    let traffic = if is_split { ListenerTraffic::Grpc } else { ListenerTraffic::All };
+    [
+        (&config.listen_client_urls, traffic),
+        (&config.listen_client_http_urls, ListenerTraffic::Http),
+    ]
 }
 
 fn bind_one(url: &Url, reuse_port: bool) -> Result<BoundSocket, BootError> {
@@ -99,7 +102,7 @@ fn listen(
     settings: Option<&TlsOptions>,
     urls: &[Url],
     protocols: AlpnProtocols,
-    traffic: Traffic,
+    traffic: ListenerTraffic,
     reuse_port: bool,
 ) -> Result<Vec<ClientListener>, BootError> {
     let tls = tls::acceptor(settings, urls, protocols).map_err(BootError::Tls)?;

@@ -13,7 +13,7 @@ use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
 use super::bootstrap::while_serving_peers;
-use super::data_dir::rebuild_obstacle;
+use super::data_dir::rebuild_blocker;
 use super::error::BootError;
 use super::listeners::PeerListeners;
 
@@ -31,7 +31,7 @@ pub(super) fn is_forced(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> 
 
 /// Returns whether the directory layout allows an automatic rebuild, and warns if it does not.
 pub(super) fn is_possible(dir: &DataDir) -> bool {
-    let obstacle = rebuild_obstacle(dir);
+    let obstacle = rebuild_blocker(dir);
     if let Some(obstacle) = &obstacle {
         log::warn!("this member cannot be rebuilt automatically", "reason" => obstacle);
     }
@@ -89,7 +89,7 @@ pub(super) fn prepare(
             "error" => "its WAL belongs to a member with different peer URLs");
         return Err(corruption.into());
     }
-    if let Some(obstacle) = rebuild_obstacle(dir) {
+    if let Some(obstacle) = rebuild_blocker(dir) {
         log::error!("cannot rebuild this member from its peers", "error" => obstacle);
         return Err(corruption.into());
     }

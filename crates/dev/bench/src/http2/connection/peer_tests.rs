@@ -40,7 +40,8 @@ async fn exchange(server: Builder, messages: &[Vec<u8>], piece: usize) -> Vec<Co
     // The buffer holds all messages, so neither side blocks on a write.
     let (mut socket, server_socket) = tokio::io::duplex(16 << 20);
     tokio::spawn(serve(server, server_socket));
-    let mut connection = Connection::new("localhost:2379", PATH, true).with_token("secret");
+    let mut connection =
+        Http2ClientConnection::new("localhost:2379", PATH, true).with_token("secret");
     let (mut unsent, mut completions, mut buffer) = (messages.iter(), Vec::new(), vec![0; piece]);
     while completions.len() < messages.len() {
         while connection.can_start()

@@ -30,18 +30,19 @@ fn response(stream: u32, status: &str) -> Vec<u8> {
     [head, server(FrameType::Data, 0, stream, REPLY), trailers(stream, status)].concat()
 }
 
-fn receive(connection: &mut Connection, bytes: &[u8]) -> Vec<CompletedCall> {
+fn receive(connection: &mut Http2ClientConnection, bytes: &[u8]) -> Vec<CompletedCall> {
     let mut completions = Vec::new();
     connection.receive(bytes, 100, &mut completions).unwrap();
     completions
 }
 
-fn outcomes(connection: &mut Connection, bytes: &[u8]) -> Vec<CallStatus> {
+fn outcomes(connection: &mut Http2ClientConnection, bytes: &[u8]) -> Vec<CallStatus> {
     receive(connection, bytes).into_iter().map(|completion| completion.outcome).collect()
 }
 
-fn ready(pairs: &[(u16, u32)]) -> Connection {
-    let mut connection = Connection::new("127.0.0.1:2379", "/etcdserverpb.KV/Put", false);
+fn ready(pairs: &[(u16, u32)]) -> Http2ClientConnection {
+    let mut connection =
+        Http2ClientConnection::new("127.0.0.1:2379", "/etcdserverpb.KV/Put", false);
     assert!(!connection.can_start());
     assert_eq!(outcomes(&mut connection, &settings(pairs)), []);
     assert!(connection.can_start());
@@ -50,7 +51,7 @@ fn ready(pairs: &[(u16, u32)]) -> Connection {
 }
 
 /// Drains the connection's output and parses it into frames.
-fn sent(connection: &mut Connection) -> Vec<(FrameType, u8, u32, Vec<u8>)> {
+fn sent(connection: &mut Http2ClientConnection) -> Vec<(FrameType, u8, u32, Vec<u8>)> {
     let output = connection.output().to_vec();
     connection.advance_output(output.len());
     let mut rest = output.strip_prefix(frame::PREFACE).unwrap_or(&output);
@@ -65,7 +66,7 @@ fn sent(connection: &mut Connection) -> Vec<(FrameType, u8, u32, Vec<u8>)> {
     frames
 }
 
-fn data_sent(connection: &mut Connection) -> Vec<(u32, usize, bool)> {
+fn data_sent(connection: &mut Http2ClientConnection) -> Vec<(u32, usize, bool)> {
     let frames = sent(connection).into_iter().filter(|(kind, ..)| *kind == FrameType::Data);
     frames.map(|(_, flags, stream, data)| (stream, data.len(), flags == END_STREAM)).collect()
 }
@@ -107,7 +108,7 @@ fn input_parses_at_any_fragment_size() {
 fn each_failure_maps_to_its_status() {
     let mut connection = ready(&[]);
     (0..6).for_each(|_| connection.start(MESSAGE, 0));
-    let check = |connection: &mut Connection, bytes: &[u8], expected| {
+    let check = |connection: &mut Http2ClientConnection, bytes: &[u8], expected| {
         assert_eq!(outcomes(connection, bytes), [expected]);
     };
     check(&mut connection, &trailers(1, "8"), CallStatus::Status(8));
@@ -224,7 +225,7 @@ fn header_block_spans_continuation_frames() {
 
 #[test]
 fn body_is_kept_when_enabled() {
-    let mut connection = Connection::new("a", "/b", true);
+    let mut connection = Http2ClientConnection::new("a", "/b", true);
     receive(&mut connection, &settings(&[]));
     connection.start(MESSAGE, 0);
     let completions = receive(&mut connection, &response(1, "0"));

@@ -14,10 +14,10 @@ use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{Wal, WalMetadata, WalOptions};
 
 use super::super::log_shipping::LogShipping;
-use super::super::shared::{BackupSettings, Shared};
+use super::super::shared::{BackupSettings, ShipperContext};
 use super::super::snapshots::Snapshots;
 use super::bucket::Bucket;
-use crate::clock::{Clock, Timestamp};
+use crate::clock::{BackupClock, Timestamp};
 use crate::{BackupSource, Error, Observation, Repository, Scratch, SnapshotFile};
 
 pub(super) const WAL_DIR: &str = "/member/wal";
@@ -63,7 +63,7 @@ pub(super) struct Member {
 }
 
 pub(super) struct Process {
-    shared: Arc<Shared>,
+    shared: Arc<ShipperContext>,
     shipping: LogShipping,
     snapshots: Snapshots,
 }
@@ -105,7 +105,7 @@ impl Clocks {
     }
 }
 
-impl Clock for Clocks {
+impl BackupClock for Clocks {
     fn now(&self) -> Timestamp {
         let now = EPOCH_MS + self.elapsed().as_millis() as u64;
         Timestamp(now.saturating_add_signed(self.error_ms.load(Ordering::Relaxed)))
@@ -140,7 +140,7 @@ impl Member {
 
     pub(super) fn start(&mut self, bucket: &Bucket, settings: &BackupSettings) {
         let (identity, clocks, view) = (self.identity, self.clocks.clone(), Arc::clone(&self.view));
-        let shared = Arc::new(Shared::new(
+        let shared = Arc::new(ShipperContext::new(
             Repository::with_store(bucket.clone()).unwrap(),
             Box::new(Observed { identity, clocks, view }),
             settings.clone(),
@@ -180,7 +180,7 @@ impl Member {
     }
 }
 
-fn ship(clocks: &Clocks, shared: &Shared, shipping: &mut LogShipping) {
+fn ship(clocks: &Clocks, shared: &ShipperContext, shipping: &mut LogShipping) {
     clocks.advance(7);
     shared.mark().unwrap();
     shipping.step().ok();

@@ -44,7 +44,7 @@ use tonic::body::Body;
 
 use self::partial_message::{ChargedStream, next_message};
 use super::Http1Connection;
-use crate::gateway::ResponseFuture;
+use crate::gateway::GatewayFuture;
 use crate::http::{plain_error, reject_common_name, reject_host, reject_origin, without_beta};
 use crate::serve::client_socket::{ClientSocket, with_read};
 
@@ -223,7 +223,7 @@ async fn relay(
 /// Splits a gateway response into lines.
 struct ResponseLines {
     /// The pending response; `None` once it has resolved.
-    response: Option<ResponseFuture>,
+    response: Option<GatewayFuture>,
     /// The response body; `None` before the response resolves and after the body finishes.
     body: Option<Body>,
     text: BytesMut,
@@ -232,7 +232,7 @@ struct ResponseLines {
 }
 
 impl ResponseLines {
-    fn new(response: ResponseFuture) -> Self {
+    fn new(response: GatewayFuture) -> Self {
         Self { response: Some(response), body: None, text: BytesMut::new(), searched: 0 }
     }
 

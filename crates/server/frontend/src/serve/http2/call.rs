@@ -20,12 +20,12 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quoin_api::error::Error;
 use quoin_grpc::kv::pipeline::KvStep;
 use quoin_grpc::{Caller, Services, call};
-use quoin_http_codec::{Connection, Http2ErrorCode, Http2Head, ResponseEnvelope};
+use quoin_http_codec::{Http2ErrorCode, Http2Head, Http2ServerConnection, ResponseEnvelope};
 use quoin_metrics::CallMetrics;
 use tonic::body::Body;
 use tonic::{Code as GrpcCode, Status};
 
-use crate::gateway::ResponseFuture;
+use crate::gateway::GatewayFuture;
 use crate::serve::router::Router;
 
 /// The headers and trailers of every successful unary response.
@@ -48,7 +48,7 @@ pub(in crate::serve) struct SharedConnection {
 
 #[derive(Debug)]
 pub(super) struct Http2State {
-    pub(super) connection: Connection,
+    pub(super) connection: Http2ServerConnection,
     /// The request state of each in-flight RPC by stream ID, except RPCs on the KV fast path.
     pub(super) inbound: BTreeMap<u32, InboundStream>,
     /// The wakers of the RPCs that are waiting for send capacity, by stream ID.
@@ -86,7 +86,11 @@ pub(super) struct InboundStream {
 }
 
 impl SharedConnection {
-    pub(super) fn new(connection: Connection, router: Arc<Router>, caller: Caller) -> Self {
+    pub(super) fn new(
+        connection: Http2ServerConnection,
+        router: Arc<Router>,
+        caller: Caller,
+    ) -> Self {
         let state = Http2State {
             connection,
             inbound: BTreeMap::new(),
@@ -400,7 +404,7 @@ pub(super) struct RunningRpc {
 enum RpcPhase {
     /// A KV step that waits for send capacity; `None` once it has been taken.
     DeferredStep(Option<(DeferredStep, CallMetrics)>),
-    Handling(ResponseFuture),
+    Handling(GatewayFuture),
     Sending {
         /// The response headers, until they are sent together with the first frame.
         head: Option<Box<response::Parts>>,
@@ -415,7 +419,7 @@ impl std::fmt::Debug for RunningRpc {
 }
 
 impl RunningRpc {
-    pub(super) fn new(slot: RpcSlot, response_future: ResponseFuture) -> Self {
+    pub(super) fn new(slot: RpcSlot, response_future: GatewayFuture) -> Self {
         Self { slot, phase: RpcPhase::Handling(response_future) }
     }
 
@@ -433,7 +437,7 @@ impl RunningRpc {
 
     /// Starts sending a response. Returns true if the response has no body and is therefore
     /// complete.
-    fn begin(&mut self, response: Response<Body>) -> bool {
+    fn start_response(&mut self, response: Response<Body>) -> bool {
         let (head, body) = response.into_parts();
         let is_end = body.is_end_stream();
         // Like etcd, delay gRPC headers until the first message, because clients do not wait for
@@ -479,7 +483,7 @@ impl RunningRpc {
                 }
                 RpcPhase::Handling(response_future) => {
                     let response = ready!(response_future.as_mut().poll(context));
-                    if self.begin(response) {
+                    if self.start_response(response) {
                         return Poll::Ready(());
                     }
                 }

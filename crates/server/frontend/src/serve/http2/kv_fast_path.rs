@@ -26,7 +26,7 @@ use quoin_metrics::{CallMetrics, ClientVersionCounters, UnaryCallMetrics};
 
 use super::call::{DeferredStep, RpcSlot, SUCCESS};
 use crate::serve::router::Router;
-use crate::tls::Traffic;
+use crate::tls::ListenerTraffic;
 
 /// The number of parsed header blocks cached per connection.
 const CACHED_HEADERS_MAX: usize = 16;
@@ -78,7 +78,7 @@ impl KvHeaders {
         let decode = call::kv_decoder(rpc)?;
         let preflight = Preflight::new(Some(rpc), &head.headers);
         // The slow path creates spans and reports invalid headers.
-        if router.traffic == Traffic::Http
+        if router.traffic == ListenerTraffic::Http
             || router.tracing.is_some()
             || !preflight.has_valid_version
         {
@@ -125,7 +125,7 @@ pub(super) struct FastPathRpc {
 
 impl FastPathRpc {
     /// Decodes `message` and starts the KV pipeline.
-    pub(super) fn begin(slot: RpcSlot, head: &KvHeaders, message: &[u8]) {
+    pub(super) fn start(slot: RpcSlot, head: &KvHeaders, message: &[u8]) {
         let router = Arc::clone(&slot.shared.router);
         head.version.count(false);
         let counted = router.member.metrics.rpcs.begin(head.rpc, message.len());
