@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_log::{Level, Record};
+use quoin_log::{Level, LogRecord};
 use rustls::server::{Accepted, Acceptor as HelloAcceptor};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
@@ -201,7 +201,7 @@ impl From<io::Error> for HandshakeFailure {
 
 impl RejectedConnection {
     /// Adds the client's address, its names and the rejection reason to a log record.
-    pub fn describe(self, mut line: Record) -> Record {
+    pub fn describe(self, mut line: LogRecord) -> LogRecord {
         // Load balancer health checks connect and disconnect, so log these at debug level.
         if self.is_eof {
             line.level = Level::Debug;

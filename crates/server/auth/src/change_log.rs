@@ -2,7 +2,7 @@
 
 use quoin_api::authpb::Permission;
 use quoin_api::authpb::permission::Type;
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 use quoin_store::AuthChange;
 
 fn name_of(permission: &Permission) -> &'static str {
@@ -11,7 +11,7 @@ fn name_of(permission: &Permission) -> &'static str {
 
 /// Returns the log record for `change`. Logins and replacements of the whole auth state are not
 /// logged.
-pub(crate) fn record_for(change: &AuthChange) -> Option<Record> {
+pub(crate) fn record_for(change: &AuthChange) -> Option<LogRecord> {
     Some(match change {
         AuthChange::Authenticated { .. } | AuthChange::Replaced => return None,
         AuthChange::Enabled => record!(Info, "enabled authentication",),

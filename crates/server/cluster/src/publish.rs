@@ -13,7 +13,7 @@ use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request};
 use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
 use quoin_config::version;
 use quoin_gocompat::json_string;
-use quoin_log::{self as log, Record, record};
+use quoin_log::{self as log, LogRecord, record};
 use quoin_runtime::NodeHandle;
 use quoin_store::{Applied, ClusterVersion, EntryReply};
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ pub async fn attributes(
     timeout: Duration,
 ) {
     let member = &peer_versions.member;
-    let with_member_fields = |record: Record| {
+    let with_member_fields = |record: LogRecord| {
         record
             .with("local-member-id", format!("{:x}", member.id))
             .with("local-member-attributes", attributes_text(name, client_urls))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quoin_gocompat::{GoDuration, Scheme, Url, quote};
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 
 use super::settings::Config;
 use super::validate::url_strings;
@@ -192,7 +192,7 @@ impl Config {
 
     /// Returns warnings about flags that the operator may have forgotten, to log when bootstrap
     /// fails. Older etcd releases print these hints, but etcd 3.7 does not.
-    pub fn bootstrap_hints(&self) -> Vec<Record> {
+    pub fn bootstrap_hints(&self) -> Vec<LogRecord> {
         let mut hints = Vec::new();
         if self.initial_cluster == self.single_member_cluster(&self.name) {
             hints.push(record!(Warn, "forgot to set --initial-cluster?"));
@@ -222,7 +222,10 @@ impl Config {
     /// - An advertised URL left at its default uses `default_host` if the listener binds `0.0.0.0`.
     /// - A member with a name but no `--initial-cluster` forms a single-member cluster.
     /// - An empty data directory defaults to `<name>.etcd`.
-    pub fn apply_derived_defaults(&mut self, default_host: Result<String, String>) -> Vec<Record> {
+    pub fn apply_derived_defaults(
+        &mut self,
+        default_host: Result<String, String>,
+    ) -> Vec<LogRecord> {
         let mut notes = Vec::new();
         let default = Self::default();
         let is_single_member =

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use quoin_gocompat::quote;
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 
 use super::flags::{PartialConfig, names};
 
@@ -17,7 +17,7 @@ pub(super) enum EnvError {
     /// A variable has an invalid value.
     Value(String),
     /// A variable and its flag are both set. Holds the fatal log record.
-    Conflict(Record),
+    Conflict(LogRecord),
 }
 
 /// Returns the name of the environment variable for a flag.
@@ -36,7 +36,7 @@ pub(super) fn lookup<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a 
 pub(super) fn apply(
     draft: &mut PartialConfig,
     env: &[(String, String)],
-    notes: &mut Vec<Record>,
+    notes: &mut Vec<LogRecord>,
 ) -> Result<(), EnvError> {
     let version = variable("version");
     let special = lookup(env, &version);

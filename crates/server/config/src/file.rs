@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use quoin_gocompat::yaml::YamlNode;
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 
 use super::legacy;
 use super::settings::{Config, ROWS, SettingRow};
@@ -29,7 +29,7 @@ pub(super) enum FileError {
 pub(super) fn load(
     config: &mut Config,
     bytes: &[u8],
-) -> Result<(Vec<Record>, Vec<String>), FileError> {
+) -> Result<(Vec<LogRecord>, Vec<String>), FileError> {
     let file = quoin_gocompat::yaml::read(bytes)
         .map_err(|reason| FileError::Logged(format!("error converting YAML to JSON: {reason}")))?;
     let entries = match file.root {

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use quoin_gocompat::{parse_bool, quote, split_flag};
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 
 use super::legacy::{self, LegacyFlag};
 use super::settings::{Config, ROWS, SettingRow, row};
@@ -87,7 +87,7 @@ pub(super) struct PartialConfig {
     pub(super) version: bool,
     pub(super) fallback_is_proxy: bool,
     /// Warnings about the legacy flags that were used.
-    pub(super) renamed: Vec<Record>,
+    pub(super) renamed: Vec<LogRecord>,
 }
 
 /// A reason to stop parsing the command line and exit.
@@ -189,7 +189,7 @@ impl PartialConfig {
 }
 
 /// Returns a warning for each deprecated flag for which `is_given` returns true.
-pub(super) fn deprecations(is_given: impl Fn(&str) -> bool) -> Vec<Record> {
+pub(super) fn deprecations(is_given: impl Fn(&str) -> bool) -> Vec<LogRecord> {
     let used = DEPRECATED.iter().filter(|(name, _)| is_given(name));
     used.map(|(_, message)| record!(Warn, *message)).collect()
 }

@@ -5,7 +5,7 @@
 
 use quoin_gocompat::parse_bool;
 use quoin_gocompat::yaml::YamlNode;
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 
 use super::gates::Feature;
 use super::settings::{Config, row};
@@ -124,7 +124,7 @@ impl LegacyFlag {
     }
 
     /// Applies a command-line value to the flag's replacement. Returns the warning to log.
-    pub(super) fn set(&self, config: &mut Config, text: &str) -> Result<Record, String> {
+    pub(super) fn set(&self, config: &mut Config, text: &str) -> Result<LogRecord, String> {
         match self.action {
             Renamed(target) => {
                 if let Some(row) = row(target) {
@@ -146,7 +146,7 @@ impl LegacyFlag {
         &self,
         config: &mut Config,
         node: &YamlNode,
-    ) -> Result<Record, LoadValueError> {
+    ) -> Result<LogRecord, LoadValueError> {
         match self.action {
             Renamed(target) => {
                 let Some(row) = row(target) else { return Ok(self.note()) };
@@ -184,7 +184,7 @@ impl LegacyFlag {
         }
     }
 
-    fn note(&self) -> Record {
+    fn note(&self) -> LogRecord {
         let name = self.name;
         match self.action {
             Renamed(target) => {

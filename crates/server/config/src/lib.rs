@@ -42,7 +42,7 @@ use std::io;
 use std::path::Path;
 
 use quoin_gocompat::{GoDuration, quote, system_error};
-use quoin_log::{LogSettings, Record, record};
+use quoin_log::{LogRecord, LogSettings, record};
 
 use self::env::EnvError;
 use self::file::FileError;
@@ -52,9 +52,9 @@ use self::flags::{PartialConfig, ScanError};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigLogRecords {
     /// Records that are written to standard error as JSON, regardless of the logging configuration.
-    pub early: Vec<Record>,
+    pub early: Vec<LogRecord>,
     /// Records that are written to the configured log outputs.
-    pub configured: Vec<Record>,
+    pub configured: Vec<LogRecord>,
 }
 
 /// A complete and validated configuration.
@@ -249,17 +249,17 @@ fn invalid_config(
 }
 
 /// Returns the log record that reports an invalid configuration.
-pub fn failed(reason: &str) -> Record {
+pub fn failed(reason: &str) -> LogRecord {
     record!(Warn, "failed to verify flags", "error" => reason.to_owned())
 }
 
-fn running(args: &[String]) -> Record {
+fn running(args: &[String]) -> LogRecord {
     record!(Info, "Running: ", "args" => args)
 }
 
 /// Raises the peer timeouts to their minimum, which exists so that a briefly slow peer is not
 /// disconnected.
-fn raise_peer_timeouts(config: &mut Config, notes: &mut Vec<Record>) {
+fn raise_peer_timeouts(config: &mut Config, notes: &mut Vec<LogRecord>) {
     const FLOOR: GoDuration = GoDuration::from_secs(5);
     let timeouts = [
         ("raft-read-timeout", &mut config.raft_read_timeout),

@@ -1,7 +1,7 @@
 //! Startup and shutdown log records that echo the configuration. Their messages and fields match
 //! etcd's, because external tools search for them.
 
-use quoin_log::{Record, Value, record};
+use quoin_log::{LogRecord, LogValue, record};
 
 use super::gates::Feature;
 use super::settings::{Config, ROWS};
@@ -16,19 +16,19 @@ const V2_DEPRECATION: &str = "write-only";
 
 impl Config {
     /// Returns the record to log before binding the peer listeners.
-    pub fn peer_listeners_record(&self) -> Record {
+    pub fn peer_listeners_record(&self) -> LogRecord {
         let urls = url_strings(&self.listen_peer_urls);
         record!(Info, "configuring peer listeners", "listen-peer-urls" => urls)
     }
 
     /// Returns the record to log before binding the client listeners.
-    pub fn client_listeners_record(&self) -> Record {
+    pub fn client_listeners_record(&self) -> LogRecord {
         let urls = url_strings(&self.listen_client_urls);
         record!(Info, "configuring client listeners", "listen-client-urls" => urls)
     }
 
     /// Returns the record to log once all listeners are serving.
-    pub fn serving_record(&self, member_id: u64) -> Record {
+    pub fn serving_record(&self, member_id: u64) -> LogRecord {
         record!(
             Info,
             "now serving peer/client/metrics",
@@ -42,7 +42,7 @@ impl Config {
     }
 
     /// Returns the two shutdown records: one to log before shutdown and one after.
-    pub fn closing_records(&self) -> [Record; 2] {
+    pub fn closing_records(&self) -> [LogRecord; 2] {
         let closing = |message: &'static str| {
             record!(
                 Info,
@@ -63,7 +63,7 @@ impl Config {
 
     /// Returns the record to log before the member starts. The initial cluster fields are empty if
     /// the member is already initialized, because they are ignored in that case.
-    pub fn starting_record(&self, member_initialized: bool) -> Record {
+    pub fn starting_record(&self, member_initialized: bool) -> LogRecord {
         let mut record = record!(
             Info,
             "starting an etcd server",
@@ -91,39 +91,39 @@ impl Config {
             .with("v2-deprecation", V2_DEPRECATION)
     }
 
-    fn add_member_fields(&self, fields: &mut Vec<(&'static str, Value)>) {
+    fn add_member_fields(&self, fields: &mut Vec<(&'static str, LogValue)>) {
         let has_address = self.feature_gates.enabled(Feature::SetMemberLocalAddr);
         let local_address = self.local_address().filter(|_| has_address);
         let local_address = local_address.map(|it| it.to_string()).unwrap_or_default();
         let election = self.heartbeat() * u32::try_from(self.election_ticks()).unwrap_or(u32::MAX);
         fields.extend([
-            ("name", Value::from(&self.name)),
-            ("data-dir", Value::from(&self.data_dir)),
-            ("wal-dir", Value::from(&self.wal_dir)),
-            ("wal-dir-dedicated", Value::from(&self.wal_dir)),
-            ("member-dir", Value::from(self.member_dir().display().to_string())),
-            ("force-new-cluster", Value::from(self.force_new_cluster)),
-            ("heartbeat-interval", Value::from(self.heartbeat())),
-            ("election-timeout", Value::from(election)),
-            ("initial-election-tick-advance", Value::from(self.initial_election_tick_advance)),
-            ("snapshot-count", Value::from(self.snapshot_count)),
-            ("max-wals", Value::from(self.max_wals)),
-            ("max-snapshots", Value::from(self.max_snapshots)),
-            ("snapshot-catchup-entries", Value::from(self.snapshot_catchup_entries)),
+            ("name", LogValue::from(&self.name)),
+            ("data-dir", LogValue::from(&self.data_dir)),
+            ("wal-dir", LogValue::from(&self.wal_dir)),
+            ("wal-dir-dedicated", LogValue::from(&self.wal_dir)),
+            ("member-dir", LogValue::from(self.member_dir().display().to_string())),
+            ("force-new-cluster", LogValue::from(self.force_new_cluster)),
+            ("heartbeat-interval", LogValue::from(self.heartbeat())),
+            ("election-timeout", LogValue::from(election)),
+            ("initial-election-tick-advance", LogValue::from(self.initial_election_tick_advance)),
+            ("snapshot-count", LogValue::from(self.snapshot_count)),
+            ("max-wals", LogValue::from(self.max_wals)),
+            ("max-snapshots", LogValue::from(self.max_snapshots)),
+            ("snapshot-catchup-entries", LogValue::from(self.snapshot_catchup_entries)),
             ("initial-advertise-peer-urls", url_strings(&self.initial_advertise_peer_urls).into()),
             ("listen-peer-urls", url_strings(&self.listen_peer_urls).into()),
             ("advertise-client-urls", url_strings(&self.advertise_client_urls).into()),
             ("listen-client-urls", url_strings(&self.listen_client_urls).into()),
             ("listen-metrics-urls", url_strings(&self.listen_metrics_urls).into()),
-            ("local-address", Value::from(local_address)),
-            ("cors", Value::Texts(self.cors.0.iter().cloned().collect())),
-            ("host-whitelist", Value::Texts(self.host_whitelist.0.iter().cloned().collect())),
+            ("local-address", LogValue::from(local_address)),
+            ("cors", LogValue::Texts(self.cors.0.iter().cloned().collect())),
+            ("host-whitelist", LogValue::Texts(self.host_whitelist.0.iter().cloned().collect())),
         ]);
     }
 
     fn add_cluster_fields(
         &self,
-        fields: &mut Vec<(&'static str, Value)>,
+        fields: &mut Vec<(&'static str, LogValue)>,
         member_initialized: bool,
     ) {
         let (members, token) = if member_initialized {
@@ -133,37 +133,37 @@ impl Config {
             (members.to_string(), self.initial_cluster_token.clone())
         };
         fields.extend([
-            ("initial-cluster", Value::from(members)),
-            ("initial-cluster-state", Value::from(self.initial_cluster_state.to_string())),
-            ("initial-cluster-token", Value::from(token)),
+            ("initial-cluster", LogValue::from(members)),
+            ("initial-cluster-state", LogValue::from(self.initial_cluster_state.to_string())),
+            ("initial-cluster-token", LogValue::from(token)),
         ]);
     }
 
-    fn add_feature_fields(&self, fields: &mut Vec<(&'static str, Value)>) {
-        let retention = Value::Nanos(self.auto_compaction_nanos().unwrap_or(0));
+    fn add_feature_fields(&self, fields: &mut Vec<(&'static str, LogValue)>) {
+        let retention = LogValue::Nanos(self.auto_compaction_nanos().unwrap_or(0));
         fields.extend([
-            ("quota-backend-bytes", Value::from(self.quota_bytes())),
-            ("max-request-bytes", Value::from(self.max_request_bytes)),
-            ("max-concurrent-streams", Value::from(self.max_concurrent_streams)),
-            ("pre-vote", Value::from(self.pre_vote)),
-            ("feature-gates", Value::from(self.feature_gates.to_string())),
+            ("quota-backend-bytes", LogValue::from(self.quota_bytes())),
+            ("max-request-bytes", LogValue::from(self.max_request_bytes)),
+            ("max-concurrent-streams", LogValue::from(self.max_concurrent_streams)),
+            ("pre-vote", LogValue::from(self.pre_vote)),
+            ("feature-gates", LogValue::from(self.feature_gates.to_string())),
             (
                 "initial-corrupt-check",
-                Value::from(self.feature_gates.enabled(Feature::InitialCorruptCheck)),
+                LogValue::from(self.feature_gates.enabled(Feature::InitialCorruptCheck)),
             ),
-            ("corrupt-check-time-interval", Value::from(self.corrupt_check_time.to_string())),
-            ("compact-check-time-interval", Value::Nanos(self.compact_hash_check_time.nanos())),
-            ("auto-compaction-mode", Value::from(&self.auto_compaction_mode)),
+            ("corrupt-check-time-interval", LogValue::from(self.corrupt_check_time.to_string())),
+            ("compact-check-time-interval", LogValue::Nanos(self.compact_hash_check_time.nanos())),
+            ("auto-compaction-mode", LogValue::from(&self.auto_compaction_mode)),
             ("auto-compaction-retention", retention.clone()),
             ("auto-compaction-interval", retention),
         ]);
     }
 
     /// Appends a log field with the name and current value of a flag.
-    fn add_setting(&self, fields: &mut Vec<(&'static str, Value)>, flag: &str) {
+    fn add_setting(&self, fields: &mut Vec<(&'static str, LogValue)>, flag: &str) {
         if let Some(row) = ROWS.iter().find(|row| row.flag == flag) {
             let value = (row.show)(self);
-            let value = if row.is_bool { Value::Bool(value == "true") } else { value.into() };
+            let value = if row.is_bool { LogValue::Bool(value == "true") } else { value.into() };
             fields.push((row.flag, value));
         }
     }

@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use quoin_log::{Format, Level, Output, Value};
+use quoin_log::{Level, LineFormat, LogOutput, LogValue};
 
 use super::settings::row;
 use super::*;
@@ -53,11 +53,11 @@ fn urls(config: &[Url]) -> Vec<&str> {
 
 /// Formats each record as `level message key=value`, early records first.
 fn lines(notes: &ConfigLogRecords) -> Vec<String> {
-    let line = |record: &Record| {
+    let line = |record: &LogRecord| {
         let mut text = format!("{} {}", record.level.name(), record.message);
         for (key, value) in &record.fields {
             match value {
-                Value::Text(value) => text.push_str(&format!(" {key}={value}")),
+                LogValue::Text(value) => text.push_str(&format!(" {key}={value}")),
                 other => text.push_str(&format!(" {key}={other:?}")),
             }
         }
@@ -70,7 +70,7 @@ fn error_of(exit: &EarlyExit) -> Option<String> {
     let fields = exit.notes.configured.iter().rev().flat_map(|record| &record.fields);
     let mut errors = fields.filter(|(key, _)| *key == "error");
     match errors.next() {
-        Some((_, Value::Text(text))) => Some(text.to_string()),
+        Some((_, LogValue::Text(text))) => Some(text.to_string()),
         _ => None,
     }
 }
@@ -446,8 +446,8 @@ fn capnslog_selects_the_old_format_and_warns() {
     let args: &[&[&str]] = &[&["--logger=capnslog"], &["--logger=capnslog", "--log-format=json"]];
     for args in args {
         let parsed = parse(args, &[], None).expect("the logger is known");
-        assert_eq!(parsed.log.format, Format::Capnslog);
-        let warned = |note: &Record| note.message.starts_with("deprecated logger is set");
+        assert_eq!(parsed.log.format, LineFormat::Capnslog);
+        let warned = |note: &LogRecord| note.message.starts_with("deprecated logger is set");
         assert!(parsed.notes.configured.iter().any(warned));
     }
 }
@@ -461,10 +461,15 @@ fn legacy_logging_keys_are_accepted_in_the_file() {
         let text = format!("{file}log-output: {output}\n");
         let parsed = parse(&["--config-file=c.yml"], &[], Some(&text));
         let log = parsed.expect("the file is valid").log;
-        let outputs = BTreeSet::from([Output::Stdout]);
+        let outputs = BTreeSet::from([LogOutput::Stdout]);
         assert_eq!(
             log,
-            LogSettings { level: Level::Debug, format: Format::Capnslog, outputs, rotation: None }
+            LogSettings {
+                level: Level::Debug,
+                format: LineFormat::Capnslog,
+                outputs,
+                rotation: None
+            }
         );
     }
 }
@@ -506,12 +511,13 @@ fn logging_is_configured_before_the_rest_is_checked() {
         "--election-timeout=1",
     ];
     let exit = parse(&args, &[], None).expect_err("the election timeout is wrong");
-    let outputs = BTreeSet::from([Output::Stdout, Output::File("/x".into())]);
-    let log = LogSettings { level: Level::Warn, format: Format::Console, outputs, rotation: None };
+    let outputs = BTreeSet::from([LogOutput::Stdout, LogOutput::File("/x".into())]);
+    let log =
+        LogSettings { level: Level::Warn, format: LineFormat::Console, outputs, rotation: None };
     assert_eq!(exit.log.as_deref(), Some(&log));
     assert_eq!(exit.notes.early, []);
     let discard = config(&["--log-outputs=/dev/null,stderr"]).log_settings().expect("it is valid");
-    assert_eq!(discard.outputs, BTreeSet::from([Output::File("/dev/null".into())]));
+    assert_eq!(discard.outputs, BTreeSet::from([LogOutput::File("/dev/null".into())]));
 }
 
 #[test]
@@ -1177,9 +1183,9 @@ fn startup_record_has_etcd_fields() {
         let field = record.fields.iter().find(|(key, _)| *key == name);
         field.map(|(_, value)| value.clone())
     };
-    assert_eq!(value("snapshot-catchup-entries"), Some(Value::Uint(1000)));
+    assert_eq!(value("snapshot-catchup-entries"), Some(LogValue::Uint(1000)));
     assert_eq!(value("initial-cluster"), Some("default=http://localhost:2380".into()));
-    assert_eq!(value("quota-backend-bytes"), Some(Value::Int(2_147_483_648)));
+    assert_eq!(value("quota-backend-bytes"), Some(LogValue::Int(2_147_483_648)));
     assert_eq!(value("election-timeout"), Some(Duration::from_secs(1).into()));
     assert_eq!(value("member-dir"), Some("default.etcd/member".into()));
     assert_eq!(value("discovery-insecure-transport"), Some(true.into()));

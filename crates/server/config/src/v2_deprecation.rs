@@ -2,7 +2,7 @@
 //! `write-only-skip-check` also refuse to start if v2 data would become unreachable.
 
 use quoin_gocompat::quote;
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 
 use crate::Config;
 
@@ -42,7 +42,7 @@ impl Config {
     ///
     /// # Errors
     /// Fails if the stage forbids v2 data.
-    pub fn check_v2_content(&self) -> Result<Option<Record>, String> {
+    pub fn check_v2_content(&self) -> Result<Option<LogRecord>, String> {
         match self.v2_deprecation.as_str() {
             SKIP_CHECK => {
                 Ok(Some(record!(Warn, "v2 content is kept, but --v2-deprecation hides it")))

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use quoin_gocompat::{Url, quote};
-use quoin_log::{Format, Level, LogSettings, Output, Record, Rotation, record};
+use quoin_log::{Level, LineFormat, LogOutput, LogRecord, LogSettings, Rotation, record};
 
 use super::gates::Feature;
 use super::rotation;
@@ -46,9 +46,9 @@ impl Config {
         let level = Level::parse(&self.log_level)
             .ok_or_else(|| format!("unrecognized level: {}", quote(&self.log_level)))?;
         let format = match self.log_format.as_str() {
-            _ if is_old => Format::Capnslog,
-            "json" | "" => Format::Json,
-            "console" => Format::Console,
+            _ if is_old => LineFormat::Capnslog,
+            "json" | "" => LineFormat::Json,
+            "console" => LineFormat::Console,
             other => {
                 return Err(format!("unknown log format: {other}, supported values json, console"));
             }
@@ -94,24 +94,24 @@ impl Config {
         Ok(())
     }
 
-    fn parsed_log_outputs(&self) -> BTreeSet<Output> {
+    fn parsed_log_outputs(&self) -> BTreeSet<LogOutput> {
         let discard = "/dev/null";
         if self.log_outputs.contains(discard) {
-            return BTreeSet::from([Output::File(PathBuf::from(discard))]);
+            return BTreeSet::from([LogOutput::File(PathBuf::from(discard))]);
         }
         let parse = |output: &String| match output.as_str() {
-            "default" | "stderr" => Output::Stderr,
-            JOURNAL => Output::Journal,
-            "stdout" => Output::Stdout,
-            path => Output::File(PathBuf::from(path)),
+            "default" | "stderr" => LogOutput::Stderr,
+            JOURNAL => LogOutput::Journal,
+            "stdout" => LogOutput::Stdout,
+            path => LogOutput::File(PathBuf::from(path)),
         };
-        let outputs: BTreeSet<Output> = self.log_outputs.iter().map(parse).collect();
-        if outputs.is_empty() { BTreeSet::from([Output::Stderr]) } else { outputs }
+        let outputs: BTreeSet<LogOutput> = self.log_outputs.iter().map(parse).collect();
+        if outputs.is_empty() { BTreeSet::from([LogOutput::Stderr]) } else { outputs }
     }
 
     /// Validates everything except the logging settings. Appends warnings to `notes`, even on
     /// failure.
-    pub(super) fn validate(&self, notes: &mut Vec<Record>) -> Result<(), String> {
+    pub(super) fn validate(&self, notes: &mut Vec<LogRecord>) -> Result<(), String> {
         if self.logger == OLD_LOGGER {
             let message = "deprecated logger is set; use zap instead";
             notes.push(record!(Warn, message, "logger" => &self.logger));
@@ -145,7 +145,7 @@ impl Config {
         self.validate_tls()
     }
 
-    fn validate_urls(&self, notes: &mut Vec<Record>) -> Result<(), String> {
+    fn validate_urls(&self, notes: &mut Vec<LogRecord>) -> Result<(), String> {
         let clients = self.listen_client_urls.iter().chain(&self.listen_client_http_urls);
         self.listen_peer_urls.iter().chain(clients).try_for_each(Url::check_bindable)?;
         let http = &self.listen_client_http_urls;
@@ -221,7 +221,7 @@ impl Config {
         Ok(())
     }
 
-    fn validate_features(&self, notes: &mut Vec<Record>) -> Result<(), String> {
+    fn validate_features(&self, notes: &mut Vec<LogRecord>) -> Result<(), String> {
         let rate = self.distributed_tracing_sampling_rate;
         let wrong_rate = match rate {
             ..0 => Some("tracing sampling rate must be positive".to_owned()),

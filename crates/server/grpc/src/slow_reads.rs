@@ -8,7 +8,7 @@ use std::time::Duration;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, TxnRequest};
-use quoin_log::{self as log, Record, record};
+use quoin_log::{self as log, LogRecord, record};
 
 use super::encoded::{KvResponse, response_len};
 
@@ -59,7 +59,7 @@ impl SlowRead {
         log::write(&self.record(text, response));
     }
 
-    fn record(self, request: String, response: Result<String, &str>) -> Record {
+    fn record(self, request: String, response: Result<String, &str>) -> LogRecord {
         let record = record!(
             Warn, "apply request took too long",
             "took" => self.took,

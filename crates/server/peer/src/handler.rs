@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use quoin_api::raftpb::Message;
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 use quoin_tls::PeerCertificate;
 
 use super::codec::{self, HEAD_BYTES, MessagePrefix, StreamKind};
@@ -209,7 +209,7 @@ impl Transport {
         self.check_addresses(&header)?;
         self.check_certificate(header.from, certificate)?;
         let (from, index) = (header.from, snapshot::index(&header));
-        let log_progress = |record: Record| {
+        let log_progress = |record: LogRecord| {
             let local = id_text(self.shared.options.node_id);
             let record = record.with("local-member-id", local);
             let record = record.with("remote-snapshot-sender-id", id_text(from));

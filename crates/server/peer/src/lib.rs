@@ -55,7 +55,7 @@ mod writer;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quoin_log::{self as log, Record};
+use quoin_log::{self as log, LogRecord};
 
 pub use dialer::{ConnectError, Dialer};
 pub use early::serve_starting;
@@ -71,7 +71,7 @@ pub use transport::Transport;
 pub use urls::UrlError;
 
 /// A callback that receives the transport's log records.
-pub type LogSink = Arc<dyn Fn(&Record) + Send + Sync>;
+pub type LogSink = Arc<dyn Fn(&LogRecord) + Send + Sync>;
 
 /// Configuration of the peer transport.
 #[derive(Clone)]

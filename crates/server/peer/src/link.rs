@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quoin_api::raftpb::Message;
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 
 use super::inbound::MessageRejected;
 use super::shared::TransportContext;
@@ -191,7 +191,7 @@ impl PeerLink {
     }
 
     /// Logs `record` with the local and remote member IDs added before any `error` field.
-    pub(super) fn log(&self, mut record: Record) {
+    pub(super) fn log(&self, mut record: LogRecord) {
         // Keep `error` as the last field, as in etcd.
         let error = record.fields.pop_if(|(key, _)| *key == "error");
         let (local, remote) = (id_text(self.shared.options.node_id), id_text(self.id));
@@ -201,7 +201,7 @@ impl PeerLink {
     }
 
     /// Logs `record` with only the remote member ID added before any `error` field.
-    pub(super) fn log_peer(&self, mut record: Record) {
+    pub(super) fn log_peer(&self, mut record: LogRecord) {
         let error = record.fields.pop_if(|(key, _)| *key == "error");
         record = record.with("remote-peer-id", id_text(self.id));
         record.fields.extend(error);
@@ -209,7 +209,7 @@ impl PeerLink {
     }
 
     /// Logs a dropped message, with rate limiting, because a full queue drops thousands in a row.
-    fn log_drop(&self, mut record: Record) {
+    fn log_drop(&self, mut record: LogRecord) {
         let mut drops = locked(&self.drops);
         let now = Instant::now();
         if drops.logged_at.is_some_and(|at| now - at < limits::DROP_LOG_INTERVAL) {

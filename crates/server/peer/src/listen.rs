@@ -12,7 +12,7 @@ use std::time::Duration;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 use quoin_tls::{Acceptor, MaybeTlsStream, Socket, SocketListener};
 use tokio::task::JoinSet;
 
@@ -71,7 +71,7 @@ async fn accept(listener: PeerListener, transport: Arc<Transport>, mut shutdown:
                 let (tls, transport) = (listener.tls.clone(), Arc::clone(&transport));
                 // Run the handshake in the connection's task, so that it does not block accepting.
                 connections.spawn(async move {
-                    let log = |record: &Record| transport.shared.log(record);
+                    let log = |record: &LogRecord| transport.shared.log(record);
                     let opened = open(stream, tls.as_deref(), log).await;
                     if let Some(stream) = opened {
                         serve_connection(stream, transport).await;
@@ -93,7 +93,7 @@ async fn accept(listener: PeerListener, transport: Arc<Transport>, mut shutdown:
 pub(super) async fn open(
     socket: Socket,
     tls: Option<&Acceptor>,
-    log: impl Fn(&Record),
+    log: impl Fn(&LogRecord),
 ) -> Option<MaybeTlsStream> {
     let Some(tls) = tls else { return Some(MaybeTlsStream::Plain(socket)) };
     let rejected = match tls.accept(socket).await {

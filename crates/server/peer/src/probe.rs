@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
-use quoin_log::{Value, record};
+use quoin_log::{LogValue, record};
 use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -79,8 +79,8 @@ pub(super) async fn run(link: Arc<PeerLink>) {
 }
 
 /// Converts a signed duration to a log field value.
-fn nanos(span: time::Duration) -> Value {
-    Value::Nanos(i64::try_from(span.whole_nanoseconds()).unwrap_or(i64::MAX))
+fn nanos(span: time::Duration) -> LogValue {
+    LogValue::Nanos(i64::try_from(span.whole_nanoseconds()).unwrap_or(i64::MAX))
 }
 
 /// Sends one probe on a new connection. Returns the round-trip time and the peer's clock reading.

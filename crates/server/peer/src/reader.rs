@@ -10,7 +10,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::HeaderValue;
 use hyper::{Method, Response, StatusCode};
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 use tokio::time::{Instant, sleep_until};
 
 use super::codec::{FrameError, StreamDecoder, StreamFrame, StreamKind};
@@ -199,7 +199,7 @@ impl StreamReader {
         Ok(())
     }
 
-    fn with_stream_type(&self, record: Record) -> Record {
+    fn with_stream_type(&self, record: LogRecord) -> LogRecord {
         record.with("stream-reader-type", self.kind.name())
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_log::Record;
+use quoin_log::LogRecord;
 use tokio::runtime::Handle;
 
 use super::TransportOptions;
@@ -19,7 +19,7 @@ pub(super) struct TransportContext {
 }
 
 impl TransportContext {
-    pub(super) fn log(&self, record: &Record) {
+    pub(super) fn log(&self, record: &LogRecord) {
         (self.options.log)(record);
     }
 

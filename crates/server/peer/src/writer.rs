@@ -17,7 +17,7 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame};
 use quoin_api::raftpb::Message;
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
 use super::codec::{StreamEncoder, StreamKind};
@@ -89,7 +89,7 @@ impl StreamSlot {
 
     /// Closes the attached stream.
     pub(super) fn close(&self) {
-        let stopped = |record: Record| {
+        let stopped = |record: LogRecord| {
             self.link.log_peer(record.with("stream-writer-type", self.kind.name()));
         };
         if locked(&self.attached).sender.take().is_some() {
@@ -116,7 +116,7 @@ impl StreamSlot {
         }
     }
 
-    fn log(&self, record: Record) {
+    fn log(&self, record: LogRecord) {
         self.link.log(record.with("stream-writer-type", self.kind.name()));
     }
 }

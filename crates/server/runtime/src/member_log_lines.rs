@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 use quoin_store::{ClusterVersion, Member, View};
 
 /// The membership and cluster version as last logged.
@@ -19,7 +19,7 @@ pub(super) struct KnownMembers {
 
 impl KnownMembers {
     /// Initializes from a recovered view, and returns the log records that describe it.
-    pub(super) fn recovered(cluster_id: u64, id: u64, view: &View) -> (Self, Vec<Record>) {
+    pub(super) fn recovered(cluster_id: u64, id: u64, view: &View) -> (Self, Vec<LogRecord>) {
         let (cluster, local) = (format!("{cluster_id:x}"), format!("{id:x}"));
         let mut known = Self { cluster, local, members: BTreeMap::new(), version: None };
         let mut lines = Vec::new();
@@ -43,7 +43,7 @@ impl KnownMembers {
 
     /// Returns log records for the changes in `view`. Compares the members only if
     /// `members_changed` is set, and the cluster version always.
-    pub(super) fn update(&mut self, view: &View, members_changed: bool) -> Vec<Record> {
+    pub(super) fn update(&mut self, view: &View, members_changed: bool) -> Vec<LogRecord> {
         let mut lines = Vec::new();
         if members_changed {
             self.update_members(view, &mut lines);
@@ -68,7 +68,7 @@ impl KnownMembers {
         lines
     }
 
-    fn update_members(&mut self, view: &View, lines: &mut Vec<Record>) {
+    fn update_members(&mut self, view: &View, lines: &mut Vec<LogRecord>) {
         let members = view.membership().members();
         let now: BTreeMap<u64, Member> =
             members.map(|member| (member.id, member.clone())).collect();
@@ -86,7 +86,7 @@ impl KnownMembers {
         self.members = now;
     }
 
-    fn change(&self, before: Option<&Member>, now: &Member) -> Option<Record> {
+    fn change(&self, before: Option<&Member>, now: &Member) -> Option<LogRecord> {
         let id = format!("{:x}", now.id);
         let Some(before) = before else {
             let added = self
@@ -107,7 +107,7 @@ impl KnownMembers {
         })
     }
 
-    fn member_record(&self, message: &'static str) -> Record {
+    fn member_record(&self, message: &'static str) -> LogRecord {
         record!(
             Info, message,
             "cluster-id" => &self.cluster,
@@ -121,7 +121,7 @@ fn minor_text(version: ClusterVersion) -> String {
     format!("{}.{}", version.major, version.minor)
 }
 
-fn capabilities(version: &str) -> Record {
+fn capabilities(version: &str) -> LogRecord {
     record!(
         Info, "enabled capabilities for version",
         "cluster-version" => version.to_owned(),

@@ -3,14 +3,14 @@
 //! The messages match etcd's exactly, because operators and tools search for them. The exceptions
 //! are events that etcd does not have, such as a stalled disk.
 
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 use quoin_node::raft::{EntryId, Index, NodeId, Notice, Role, Term, VoteDecision, VoteKind};
 
 /// The logger name, as in etcd.
 const LOGGER: &str = "raft";
 
 /// Returns the log record for a Raft event on the node `id`.
-pub(super) fn notice_record(id: NodeId, notice: &Notice) -> Record {
+pub(super) fn notice_record(id: NodeId, notice: &Notice) -> LogRecord {
     let text = text(id, notice);
     let record = match notice {
         Notice::QuorumLost | Notice::DiskStalled { .. } => record!(Warn, text),
@@ -34,7 +34,7 @@ pub(super) fn notice_record(id: NodeId, notice: &Notice) -> Record {
 }
 
 /// Returns the log record for an elected, changed or lost leader.
-pub(super) fn leader_record(id: NodeId, before: NodeId, now: NodeId, term: Term) -> Record {
+pub(super) fn leader_record(id: NodeId, before: NodeId, now: NodeId, term: Term) -> LogRecord {
     let text = if now.is_none() {
         format!("raft.node: {id} lost leader {before} at term {term}")
     } else if before.is_none() {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use quoin_config::AutoCompaction;
-use quoin_log::{self as log, Record, record};
+use quoin_log::{self as log, LogRecord, record};
 use quoin_runtime::NodeHandle;
 use tokio::time::Instant;
 
@@ -124,7 +124,7 @@ impl CompactionSchedule {
     }
 
     /// Adds the retention setting to a log record.
-    fn with_retention(&self, record: Record) -> Record {
+    fn with_retention(&self, record: LogRecord) -> LogRecord {
         match self {
             Self::Periodic(periodic) => record.with("compact-period", periodic.retention),
             Self::Revision { keep, .. } => record.with("revision-compaction-retention", *keep),

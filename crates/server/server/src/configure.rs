@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use quoin_config::{self as config, Config, EarlyExit, ParsedConfig, Url};
 use quoin_gocompat::{read_file, system_error};
-use quoin_log::{self as log, Format, Logger};
+use quoin_log::{self as log, LineFormat, Logger};
 
 /// The maximum size of a configuration file. etcd's sample file is 4 KiB.
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -34,7 +34,7 @@ pub fn load() -> Result<Config, ExitCode> {
     let ParsedConfig { mut config, log, notes } = parsed;
     // As in etcd, lines logged before the logger is configured are JSON, except in the legacy
     // capnslog format.
-    let is_capnslog = log.format == Format::Capnslog;
+    let is_capnslog = log.format == LineFormat::Capnslog;
     if !is_capnslog {
         notes.early.iter().for_each(|note| log::early().write(note));
     }

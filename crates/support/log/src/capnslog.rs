@@ -18,10 +18,10 @@ use time::OffsetDateTime;
 use super::capnslog_table::{CapnslogTemplate, When, lines_of};
 use super::clock::LogClock;
 use super::encode::put;
-use super::record::{Level, Record, Value};
+use super::record::{Level, LogRecord, LogValue};
 
 /// Appends the lines for `record`, without a trailing newline.
-pub(super) fn encode(line: &mut String, record: &Record, now: OffsetDateTime) {
+pub(super) fn encode(line: &mut String, record: &LogRecord, now: OffsetDateTime) {
     // Raft messages are complete sentences and are the same in both formats.
     if !record.logger.is_empty() {
         head(line, letter(record.level), record.logger, now);
@@ -109,7 +109,7 @@ fn push_escaped(line: &mut String, text: &str) {
     }
 }
 
-fn fields(line: &mut String, record: &Record) {
+fn fields(line: &mut String, record: &LogRecord) {
     for (position, (key, value)) in record.fields.iter().enumerate() {
         line.push_str(if position == 0 { " (" } else { ", " });
         put(line, format_args!("{key}="));
@@ -122,7 +122,7 @@ fn fields(line: &mut String, record: &Record) {
 
 /// Substitutes the record's fields for the `{key}` and `{key:form}` placeholders of a template.
 /// Returns `None` if the template's condition is false or a field is missing.
-fn fill(template: &CapnslogTemplate, record: &Record) -> Option<String> {
+fn fill(template: &CapnslogTemplate, record: &LogRecord) -> Option<String> {
     let value_of = |key: &str| {
         let field = record.fields.iter().find(|(name, _)| *name == key);
         field.map(|(_, value)| value)
@@ -130,7 +130,7 @@ fn fill(template: &CapnslogTemplate, record: &Record) -> Option<String> {
     let applies = match template.when {
         When::Always => true,
         When::Has(key) => value_of(key).is_some(),
-        When::IsTrue(key) => value_of(key) == Some(&Value::Bool(true)),
+        When::IsTrue(key) => value_of(key) == Some(&LogValue::Bool(true)),
         When::HasText(key) => {
             value_of(key).is_some_and(|it| !format_value(it, FieldFormat::Plain).is_empty())
         }
@@ -179,23 +179,23 @@ impl FieldFormat {
     }
 }
 
-fn format_value(value: &Value, form: FieldFormat) -> String {
+fn format_value(value: &LogValue, form: FieldFormat) -> String {
     let mut text = String::new();
     match value {
-        Value::Text(it) if form == FieldFormat::Quoted => text = quote(&**it),
-        Value::Text(it) if form == FieldFormat::Base => {
+        LogValue::Text(it) if form == FieldFormat::Quoted => text = quote(&**it),
+        LogValue::Text(it) if form == FieldFormat::Base => {
             text.push_str(it.rsplit_once('/').map_or(it, |(base, _)| base));
         }
-        Value::Text(it) => text.push_str(it),
-        Value::Texts(texts) if form == FieldFormat::Commas => text = texts.join(","),
-        Value::Texts(texts) => put(&mut text, format_args!("[{}]", texts.join(" "))),
-        Value::Bool(flag) => put(&mut text, format_args!("{flag}")),
-        Value::Int(number) => put(&mut text, format_args!("{number}")),
-        Value::Uint(number) => put(&mut text, format_args!("{number}")),
-        Value::Nanos(nanos) if form == FieldFormat::Millis => {
+        LogValue::Text(it) => text.push_str(it),
+        LogValue::Texts(texts) if form == FieldFormat::Commas => text = texts.join(","),
+        LogValue::Texts(texts) => put(&mut text, format_args!("[{}]", texts.join(" "))),
+        LogValue::Bool(flag) => put(&mut text, format_args!("{flag}")),
+        LogValue::Int(number) => put(&mut text, format_args!("{number}")),
+        LogValue::Uint(number) => put(&mut text, format_args!("{number}")),
+        LogValue::Nanos(nanos) if form == FieldFormat::Millis => {
             put(&mut text, format_args!("{}ms", nanos / 1_000_000));
         }
-        Value::Nanos(nanos) => text = GoDuration::from_nanos(*nanos).to_string(),
+        LogValue::Nanos(nanos) => text = GoDuration::from_nanos(*nanos).to_string(),
     }
     text
 }
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
     use crate::capnslog_table::TABLE;
     use crate::record;
-    use crate::record::Caller;
+    use crate::record::CallSite;
 
     /// 2020-10-19 20:37:26.303167 in UTC.
     fn instant() -> OffsetDateTime {
@@ -217,7 +217,7 @@ mod tests {
         time + Duration::from_micros(303_167)
     }
 
-    fn lines(record: &Record) -> Vec<String> {
+    fn lines(record: &LogRecord) -> Vec<String> {
         let mut text = String::new();
         encode(&mut text, record, instant());
         let lines = text.lines();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(record: Record, expected: &[&str]) {
+    fn check(record: LogRecord, expected: &[&str]) {
         assert_eq!(lines(&record), expected);
     }
 
@@ -350,10 +350,10 @@ mod tests {
     fn unmapped_record_keeps_its_message_and_fields() {
         let mut record = record!(Warn, "news", "a" => "b c", "list" => vec!["x".to_owned()],
             "n" => 1_u32, "took" => Duration::from_millis(1500));
-        record.caller = Caller { file: "crates/server/peer/src/x.rs", line: 1 };
+        record.caller = CallSite { file: "crates/server/peer/src/x.rs", line: 1 };
         check(record, &["W | rafthttp: news (a=b c, list=[x], n=1, took=1.5s)"]);
         let mut record = record!(Fatal, "the end");
-        record.caller = Caller { file: "crates/server/server/src/driver.rs", line: 1 };
+        record.caller = CallSite { file: "crates/server/server/src/driver.rs", line: 1 };
         check(record, &["C | etcdserver: the end"]);
     }
 

@@ -6,11 +6,11 @@ use quoin_gocompat::GoDuration;
 use time::OffsetDateTime;
 
 use super::capnslog;
-use super::record::{Record, Value};
+use super::record::{LogRecord, LogValue};
 
 /// The log line format, set by `--log-format` and `--logger`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum LineFormat {
     /// One JSON object per line.
     Json,
     /// Tab-separated columns, with the fields as a JSON object in the last column.
@@ -22,24 +22,29 @@ pub enum Format {
 }
 
 /// Appends the encoded `record` and a newline to `line`.
-pub(super) fn encode(line: &mut String, format: Format, record: &Record, now: OffsetDateTime) {
+pub(super) fn encode(
+    line: &mut String,
+    format: LineFormat,
+    record: &LogRecord,
+    now: OffsetDateTime,
+) {
     match format {
-        Format::Json => json(line, record, now),
-        Format::Console => {
+        LineFormat::Json => json(line, record, now),
+        LineFormat::Console => {
             timestamp(line, now);
             console(line, record);
         }
-        Format::ShortConsole => {
+        LineFormat::ShortConsole => {
             seconds(line, now);
             offset(line, now, ":");
             console(line, record);
         }
-        Format::Capnslog => capnslog::encode(line, record, now),
+        LineFormat::Capnslog => capnslog::encode(line, record, now),
     }
     line.push('\n');
 }
 
-fn json(line: &mut String, record: &Record, now: OffsetDateTime) {
+fn json(line: &mut String, record: &LogRecord, now: OffsetDateTime) {
     line.push_str("{\"level\":\"");
     line.push_str(record.level.name());
     line.push_str("\",\"ts\":\"");
@@ -58,7 +63,7 @@ fn json(line: &mut String, record: &Record, now: OffsetDateTime) {
 }
 
 /// Appends the console columns that follow the timestamp.
-fn console(line: &mut String, record: &Record) {
+fn console(line: &mut String, record: &LogRecord) {
     put(line, format_args!("\t{}\t", record.level.name()));
     if !record.logger.is_empty() {
         put(line, format_args!("{}\t", record.logger));
@@ -74,13 +79,13 @@ fn console(line: &mut String, record: &Record) {
 }
 
 /// Appends `"key":value`, with `space` after each colon and comma.
-fn field(line: &mut String, key: &str, value: &Value, space: &str) {
+fn field(line: &mut String, key: &str, value: &LogValue, space: &str) {
     string(line, key);
     line.push(':');
     line.push_str(space);
     match value {
-        Value::Text(text) => string(line, text),
-        Value::Texts(texts) => {
+        LogValue::Text(text) => string(line, text),
+        LogValue::Texts(texts) => {
             line.push('[');
             for (position, text) in texts.iter().enumerate() {
                 if position > 0 {
@@ -91,10 +96,10 @@ fn field(line: &mut String, key: &str, value: &Value, space: &str) {
             }
             line.push(']');
         }
-        Value::Bool(flag) => put(line, format_args!("{flag}")),
-        Value::Int(number) => put(line, format_args!("{number}")),
-        Value::Uint(number) => put(line, format_args!("{number}")),
-        Value::Nanos(nanos) => put(line, format_args!("\"{}\"", GoDuration::from_nanos(*nanos))),
+        LogValue::Bool(flag) => put(line, format_args!("{flag}")),
+        LogValue::Int(number) => put(line, format_args!("{number}")),
+        LogValue::Uint(number) => put(line, format_args!("{number}")),
+        LogValue::Nanos(nanos) => put(line, format_args!("\"{}\"", GoDuration::from_nanos(*nanos))),
     }
 }
 

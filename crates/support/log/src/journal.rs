@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quoin_gocompat::system_error;
 
-use super::record::{Level, Record};
+use super::record::{Level, LogRecord};
 
 /// The path of journald's socket.
 pub(crate) const SOCKET: &str = "/run/systemd/journal/socket";
@@ -53,7 +53,7 @@ impl Journal {
     }
 
     /// Sends `record`, using the formatted `line` as its message.
-    pub(crate) fn send(&self, record: &Record, line: &str) -> io::Result<()> {
+    pub(crate) fn send(&self, record: &LogRecord, line: &str) -> io::Result<()> {
         let priority = match record.level {
             Level::Debug => 7,
             Level::Info => 6,

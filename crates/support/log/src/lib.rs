@@ -29,9 +29,9 @@ mod tests;
 
 pub use capnslog::capnslog_line;
 pub use clock::LogClock;
-pub use encode::Format;
-pub use logger::{LogSettings, Logger, Output};
-pub use record::{Caller, Level, Record, Value};
+pub use encode::LineFormat;
+pub use logger::{LogOutput, LogSettings, Logger};
+pub use record::{CallSite, Level, LogRecord, LogValue};
 pub use rotated::{RotatedFile, Rotation};
 
 use std::sync::OnceLock;
@@ -58,7 +58,7 @@ pub fn early() -> &'static Logger {
 }
 
 /// Writes a record to the global logger.
-pub fn write(record: &Record) {
+pub fn write(record: &LogRecord) {
     logger().write(record);
 }
 
@@ -66,12 +66,12 @@ pub fn write(record: &Record) {
 #[macro_export]
 macro_rules! record {
     ($level:ident, $message:expr $(, $key:literal => $value:expr)* $(,)?) => {
-        $crate::Record {
+        $crate::LogRecord {
             level: $crate::Level::$level,
             logger: "",
-            caller: $crate::Caller { file: file!(), line: line!() },
+            caller: $crate::CallSite { file: file!(), line: line!() },
             message: ::std::borrow::Cow::from($message),
-            fields: vec![$(($key, $crate::Value::from($value))),*],
+            fields: vec![$(($key, $crate::LogValue::from($value))),*],
         }
     };
 }

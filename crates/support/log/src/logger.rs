@@ -12,9 +12,9 @@ use std::sync::{Mutex, PoisonError};
 use quoin_gocompat::system_error;
 
 use super::clock::LogClock;
-use super::encode::{Format, encode};
+use super::encode::{LineFormat, encode};
 use super::journal::{self, Journal};
-use super::record::{Level, Record};
+use super::record::{Level, LogRecord};
 use super::rotated::{RotatedFile, Rotation};
 
 /// Maximum capacity of the reused line buffer. A larger buffer is freed after the write.
@@ -22,7 +22,7 @@ const KEPT_LINE_BYTES: usize = 64 << 10;
 
 /// A log destination from `--log-outputs`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Output {
+pub enum LogOutput {
     /// Standard error, also called `default`.
     Stderr,
     /// Standard output.
@@ -39,17 +39,17 @@ pub struct LogSettings {
     /// The minimum level to log.
     pub level: Level,
     /// The line format.
-    pub format: Format,
+    pub format: LineFormat,
     /// The destinations. Each receives every line.
-    pub outputs: BTreeSet<Output>,
+    pub outputs: BTreeSet<LogOutput>,
     /// The rotation settings for log files, or `None` to disable rotation.
     pub rotation: Option<Rotation>,
 }
 
 impl Default for LogSettings {
     fn default() -> Self {
-        let outputs = BTreeSet::from([Output::Stderr]);
-        Self { level: Level::Info, format: Format::Json, outputs, rotation: None }
+        let outputs = BTreeSet::from([LogOutput::Stderr]);
+        Self { level: Level::Info, format: LineFormat::Json, outputs, rotation: None }
     }
 }
 
@@ -57,12 +57,12 @@ impl Default for LogSettings {
 pub struct Logger {
     /// The minimum [`Level`], stored as its discriminant.
     level: AtomicU8,
-    format: Format,
+    format: LineFormat,
     clock: LogClock,
-    state: Mutex<State>,
+    state: Mutex<LoggerState>,
 }
 
-struct State {
+struct LoggerState {
     sinks: Vec<Box<dyn Write + Send>>,
     /// The systemd journal. It is not a plain sink, because it also needs the record's level and
     /// caller.
@@ -74,7 +74,7 @@ impl Logger {
     /// Creates a logger that writes to `sinks`, which should be unbuffered.
     pub fn new(
         level: Level,
-        format: Format,
+        format: LineFormat,
         clock: LogClock,
         sinks: Vec<Box<dyn Write + Send>>,
     ) -> Self {
@@ -82,14 +82,14 @@ impl Logger {
             level: AtomicU8::new(level as u8),
             format,
             clock,
-            state: Mutex::new(State { sinks, journal: None, line: String::new() }),
+            state: Mutex::new(LoggerState { sinks, journal: None, line: String::new() }),
         }
     }
 
     /// Creates the logger used before the configuration is parsed.
     pub fn early() -> Self {
         let sinks = duplicate(std::io::stderr()).into_iter().collect();
-        Self::new(Level::Info, Format::Json, LogClock::system(), sinks)
+        Self::new(Level::Info, LineFormat::Json, LogClock::system(), sinks)
     }
 
     /// Opens the configured outputs and creates a logger for them.
@@ -103,9 +103,9 @@ impl Logger {
         let mut journal = None;
         for output in &settings.outputs {
             match output {
-                Output::Stderr => sinks.extend(duplicate(std::io::stderr())),
-                Output::Stdout => sinks.extend(duplicate(std::io::stdout())),
-                Output::File(given) => {
+                LogOutput::Stderr => sinks.extend(duplicate(std::io::stderr())),
+                LogOutput::Stdout => sinks.extend(duplicate(std::io::stdout())),
+                LogOutput::File(given) => {
                     let name = given.display();
                     let path =
                         &file_of(given).map_err(|why| format!("open sink \"{name}\": {why}"))?;
@@ -123,10 +123,10 @@ impl Logger {
                         format!("open sink \"{name}\": open {}: {reason}", path.display())
                     })?);
                 }
-                Output::Journal => journal = Some(Journal::find(journal::SOCKET)?),
+                LogOutput::Journal => journal = Some(Journal::find(journal::SOCKET)?),
             }
         }
-        let state = Mutex::new(State { sinks, journal, line: String::new() });
+        let state = Mutex::new(LoggerState { sinks, journal, line: String::new() });
         Ok(Self {
             level: AtomicU8::new(settings.level as u8),
             format: settings.format,
@@ -147,13 +147,13 @@ impl Logger {
 
     /// Writes a record if its level is enabled. Write errors are ignored, because there is nowhere
     /// to report them, and do not affect the other outputs.
-    pub fn write(&self, record: &Record) {
+    pub fn write(&self, record: &LogRecord) {
         if !self.enabled(record.level) {
             return;
         }
         let now = self.clock.local_time();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let State { sinks, journal, line } = &mut *state;
+        let LoggerState { sinks, journal, line } = &mut *state;
         line.clear();
         encode(line, self.format, record, now);
         for sink in sinks {

@@ -55,14 +55,14 @@ impl Level {
 
 /// The source location that created a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Caller {
+pub struct CallSite {
     /// The source path, from `file!()`.
     pub file: &'static str,
     /// The line number.
     pub line: u32,
 }
 
-impl fmt::Display for Caller {
+impl fmt::Display for CallSite {
     /// Formats as `directory/file:line`, like zap's short caller. Skips `src`, so that the crate's
     /// directory appears instead.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -77,7 +77,7 @@ impl fmt::Display for Caller {
 
 /// The value of a log field, with one variant per JSON representation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum LogValue {
     /// A string.
     Text(Cow<'static, str>),
     /// A list of strings.
@@ -92,79 +92,79 @@ pub enum Value {
     Nanos(i64),
 }
 
-impl From<&'static str> for Value {
+impl From<&'static str> for LogValue {
     fn from(text: &'static str) -> Self {
         Self::Text(Cow::Borrowed(text))
     }
 }
 
-impl From<String> for Value {
+impl From<String> for LogValue {
     fn from(text: String) -> Self {
         Self::Text(Cow::Owned(text))
     }
 }
 
-impl From<&String> for Value {
+impl From<&String> for LogValue {
     fn from(text: &String) -> Self {
         Self::Text(Cow::Owned(text.clone()))
     }
 }
 
-impl From<Vec<String>> for Value {
+impl From<Vec<String>> for LogValue {
     fn from(texts: Vec<String>) -> Self {
         Self::Texts(texts)
     }
 }
 
-impl From<&[String]> for Value {
+impl From<&[String]> for LogValue {
     fn from(texts: &[String]) -> Self {
         Self::Texts(texts.to_vec())
     }
 }
 
-impl From<bool> for Value {
+impl From<bool> for LogValue {
     fn from(flag: bool) -> Self {
         Self::Bool(flag)
     }
 }
 
-impl From<i32> for Value {
+impl From<i32> for LogValue {
     fn from(number: i32) -> Self {
         Self::Int(number.into())
     }
 }
 
-impl From<i64> for Value {
+impl From<i64> for LogValue {
     fn from(number: i64) -> Self {
         Self::Int(number)
     }
 }
 
-impl From<isize> for Value {
+impl From<isize> for LogValue {
     fn from(number: isize) -> Self {
         Self::Int(number as i64)
     }
 }
 
-impl From<u32> for Value {
+impl From<u32> for LogValue {
     fn from(number: u32) -> Self {
         Self::Uint(number.into())
     }
 }
 
-impl From<u64> for Value {
+impl From<u64> for LogValue {
     fn from(number: u64) -> Self {
         Self::Uint(number)
     }
 }
 
-impl From<usize> for Value {
+impl From<usize> for LogValue {
     fn from(number: usize) -> Self {
         Self::Uint(number as u64)
     }
 }
 
-impl From<Duration> for Value {
+impl From<Duration> for LogValue {
     fn from(span: Duration) -> Self {
         Self::Nanos(i64::try_from(span.as_nanos()).unwrap_or(i64::MAX))
     }
@@ -172,20 +172,20 @@ impl From<Duration> for Value {
 
 /// A log entry. The logger adds the timestamp when it writes the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct LogRecord {
     /// The severity.
     pub level: Level,
     /// The name of the logging component, such as `raft`. Usually empty.
     pub logger: &'static str,
     /// The source location that created the record.
-    pub caller: Caller,
+    pub caller: CallSite,
     /// The log message.
     pub message: Cow<'static, str>,
     /// The structured fields, in output order.
-    pub fields: Vec<(&'static str, Value)>,
+    pub fields: Vec<(&'static str, LogValue)>,
 }
 
-impl Record {
+impl LogRecord {
     /// Sets the name of the logging component.
     #[must_use]
     pub fn named(mut self, logger: &'static str) -> Self {
@@ -195,7 +195,7 @@ impl Record {
 
     /// Appends a field.
     #[must_use]
-    pub fn with(mut self, key: &'static str, value: impl Into<Value>) -> Self {
+    pub fn with(mut self, key: &'static str, value: impl Into<LogValue>) -> Self {
         self.fields.push((key, value.into()));
         self
     }

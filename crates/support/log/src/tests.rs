@@ -36,20 +36,20 @@ fn instant() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(1_136_214_245) + Duration::from_micros(42)
 }
 
-fn logger(level: Level, format: Format, offset: UtcOffset) -> (Logger, Writes) {
+fn logger(level: Level, format: LineFormat, offset: UtcOffset) -> (Logger, Writes) {
     let writes = Writes::default();
     let clock = LogClock { now: instant, offset };
     (Logger::new(level, format, clock, vec![Box::new(writes.clone())]), writes)
 }
 
 /// Gives a record a fixed source location.
-fn at(mut record: Record) -> Record {
-    record.caller = Caller { file: "crates/server/server/src/config.rs", line: 7 };
+fn at(mut record: LogRecord) -> LogRecord {
+    record.caller = CallSite { file: "crates/server/server/src/config.rs", line: 7 };
     record
 }
 
 #[track_caller]
-fn check(format: Format, record: Record, line: &str) {
+fn check(format: LineFormat, record: LogRecord, line: &str) {
     let (logger, writes) = logger(Level::Debug, format, UtcOffset::UTC);
     logger.write(&at(record));
     assert_eq!(writes.take(), [format!("{line}\n")]);
@@ -60,7 +60,7 @@ const HEAD: &str = r#""ts":"2006-01-02T15:04:05.000042Z""#;
 #[test]
 fn json_line_matches_zap() {
     check(
-        Format::Json,
+        LineFormat::Json,
         record!(Info, "ready to serve client requests"),
         &format!(
             r#"{{"level":"info",{HEAD},"caller":"server/config.rs:7",{}}}"#,
@@ -80,7 +80,7 @@ fn json_line_matches_zap() {
         "long" => Duration::from_secs(3_661),
     );
     check(
-        Format::Json,
+        LineFormat::Json,
         everything.named("raft"),
         &format!(
             "{{\"level\":\"warn\",{HEAD},\"logger\":\"raft\",\"caller\":\"server/config.rs:7\",\
@@ -94,7 +94,7 @@ fn json_line_matches_zap() {
 #[test]
 fn newlines_and_quotes_are_escaped() {
     check(
-        Format::Json,
+        LineFormat::Json,
         record!(Error, "a\"b\\c\nd\re\tf\u{1}", "k" => "\n"),
         &format!(
             r#"{{"level":"error",{HEAD},"caller":"server/config.rs:7",{}}}"#,
@@ -106,13 +106,13 @@ fn newlines_and_quotes_are_escaped() {
 #[test]
 fn console_line_matches_zap() {
     check(
-        Format::Console,
+        LineFormat::Console,
         record!(Info, "Running: ", "args" => vec!["a".to_owned(), "b".to_owned()], "n" => 1),
         "2006-01-02T15:04:05.000042Z\tinfo\tserver/config.rs:7\tRunning: \t{\"args\": [\"a\", \
          \"b\"], \"n\": 1}",
     );
     check(
-        Format::Console,
+        LineFormat::Console,
         record!(Fatal, "m").named("raft"),
         "2006-01-02T15:04:05.000042Z\tfatal\traft\tserver/config.rs:7\tm",
     );
@@ -122,7 +122,7 @@ fn console_line_matches_zap() {
 fn short_console_format_uses_whole_seconds() {
     let record = record!(Info, "done", "path" => "a \"b\"", "size" => 3);
     let columns = "\tinfo\tserver/config.rs:7\tdone\t{\"path\": \"a \\\"b\\\"\", \"size\": 3}";
-    check(Format::ShortConsole, record, &format!("2006-01-02T15:04:05Z{columns}"));
+    check(LineFormat::ShortConsole, record, &format!("2006-01-02T15:04:05Z{columns}"));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn local_time_includes_its_offset() {
         [(1, 0, "16:04:05.000042+0100"), (-3, -30, "11:34:05.000042-0330")]
     {
         let offset = UtcOffset::from_hms(hours, minutes, 0).expect("it is an offset");
-        let (logger, writes) = logger(Level::Info, Format::Console, offset);
+        let (logger, writes) = logger(Level::Info, LineFormat::Console, offset);
         logger.write(&at(record!(Info, "m")));
         assert_eq!(writes.take(), [format!("2006-01-02T{text}\tinfo\tserver/config.rs:7\tm\n")]);
     }
@@ -139,7 +139,7 @@ fn local_time_includes_its_offset() {
 
 #[test]
 fn lines_below_the_level_are_dropped() {
-    let (logger, writes) = logger(Level::Warn, Format::Json, UtcOffset::UTC);
+    let (logger, writes) = logger(Level::Warn, LineFormat::Json, UtcOffset::UTC);
     logger.write(&record!(Debug, "a"));
     logger.write(&record!(Info, "b"));
     assert_eq!(writes.take(), Vec::<String>::new());
@@ -163,7 +163,7 @@ fn failing_output_does_not_affect_other_outputs() {
     let writes = Writes::default();
     let clock = LogClock { now: instant, offset: UtcOffset::UTC };
     let sinks: Vec<Box<dyn Write + Send>> = vec![Box::new(Broken), Box::new(writes.clone())];
-    let logger = Logger::new(Level::Info, Format::Json, clock, sinks);
+    let logger = Logger::new(Level::Info, LineFormat::Json, clock, sinks);
     logger.write(&record!(Info, "m"));
     assert_eq!(writes.take().len(), 1);
 }
@@ -192,7 +192,7 @@ fn caller_is_shortened_and_omits_src() {
         ("src/main.rs", "main.rs:1"),
     ];
     for (file, short) in cases {
-        assert_eq!(Caller { file, line: 1 }.to_string(), short);
+        assert_eq!(CallSite { file, line: 1 }.to_string(), short);
     }
 }
 
@@ -200,7 +200,7 @@ fn caller_is_shortened_and_omits_src() {
 fn file_output_appends_and_reports_a_missing_directory() {
     let path = std::env::temp_dir().join(format!("quoin-log-{}", std::process::id()));
     std::fs::write(&path, "before\n").expect("the directory can be written to");
-    let outputs = std::collections::BTreeSet::from([Output::File(path.clone())]);
+    let outputs = std::collections::BTreeSet::from([LogOutput::File(path.clone())]);
     let settings = LogSettings { outputs, ..LogSettings::default() };
     Logger::open(&settings).expect("the file exists").write(&record!(Info, "m"));
     let text = std::fs::read_to_string(&path).expect("the file exists");
@@ -208,7 +208,7 @@ fn file_output_appends_and_reports_a_missing_directory() {
     assert!(text.starts_with("before\n{\"level\":\"info\""), "{text}");
     assert!(text.ends_with("\"msg\":\"m\"}\n"), "{text}");
 
-    let outputs = std::collections::BTreeSet::from([Output::File("/nonexistent/foo".into())]);
+    let outputs = std::collections::BTreeSet::from([LogOutput::File("/nonexistent/foo".into())]);
     let settings = LogSettings { outputs, ..LogSettings::default() };
     let reason = "open sink \"/nonexistent/foo\": open /nonexistent/foo: no such file or directory";
     assert_eq!(Logger::open(&settings).err().as_deref(), Some(reason));
@@ -218,7 +218,7 @@ fn file_output_appends_and_reports_a_missing_directory() {
 #[test]
 fn output_urls_must_use_the_file_scheme() {
     let refused = |output: &str| {
-        let outputs = std::collections::BTreeSet::from([Output::File(output.into())]);
+        let outputs = std::collections::BTreeSet::from([LogOutput::File(output.into())]);
         Logger::open(&LogSettings { outputs, ..LogSettings::default() }).err().unwrap_or_default()
     };
     let reason = "open sink \"http://a/b\": no sink found for scheme \"http\"";

@@ -9,7 +9,7 @@
 
 use quoin_gocompat::{quote, split_flag};
 
-use crate::flags::{Argument, Flag, FlagError, FlagKind, FlagValues, ParsedArgs, Value};
+use crate::flags::{Argument, Flag, FlagError, FlagKind, FlagValue, FlagValues, ParsedArgs};
 
 /// Parses flags up to the first positional argument.
 ///
@@ -167,7 +167,7 @@ impl FlagValues {
     fn push(&mut self, flag: &'static Flag, text: &str) {
         let mut list = self.list(flag.name);
         list.push(text.to_owned());
-        self.put(flag, Value::List(list));
+        self.put(flag, FlagValue::List(list));
     }
 }
 

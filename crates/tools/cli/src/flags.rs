@@ -101,27 +101,27 @@ impl Flag {
         self
     }
 
-    fn read(&self, text: &str) -> Result<Value, String> {
+    fn read(&self, text: &str) -> Result<FlagValue, String> {
         let number = match self.kind {
-            FlagKind::Bool => parse_bool(text).map(Value::Bool),
-            FlagKind::Int => parse_int(text, Base::Prefixed).map(Value::Int),
+            FlagKind::Bool => parse_bool(text).map(FlagValue::Bool),
+            FlagKind::Int => parse_int(text, Base::Prefixed).map(FlagValue::Int),
             FlagKind::Duration => {
-                return GoDuration::parse(text).map(|span| Value::Duration(span.nanos()));
+                return GoDuration::parse(text).map(|span| FlagValue::Duration(span.nanos()));
             }
-            FlagKind::Text => return Ok(Value::Text(text.to_owned())),
-            FlagKind::List => return list::read(text).map(Value::List),
+            FlagKind::Text => return Ok(FlagValue::Text(text.to_owned())),
+            FlagKind::List => return list::read(text).map(FlagValue::List),
         };
         number.map_err(|error| error.to_string())
     }
 
-    fn default_value(&self) -> Value {
+    fn default_value(&self) -> FlagValue {
         self.read(self.default).expect("flag defaults are valid values")
     }
 }
 
 /// The value of a flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum FlagValue {
     /// A boolean.
     Bool(bool),
     /// An integer.
@@ -134,7 +134,7 @@ pub enum Value {
     List(Vec<String>),
 }
 
-impl fmt::Display for Value {
+impl fmt::Display for FlagValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Bool(value) => value.fmt(f),
@@ -166,7 +166,7 @@ impl fmt::Display for FlagError {
 #[derive(Clone, Debug)]
 pub struct FlagValues {
     flags: Vec<&'static Flag>,
-    set: BTreeMap<&'static str, Value>,
+    set: BTreeMap<&'static str, FlagValue>,
 }
 
 impl FlagValues {
@@ -178,7 +178,7 @@ impl FlagValues {
         &self.flags
     }
 
-    pub(crate) fn put(&mut self, flag: &'static Flag, value: Value) {
+    pub(crate) fn put(&mut self, flag: &'static Flag, value: FlagValue) {
         self.set.insert(flag.name, value);
     }
 
@@ -190,7 +190,9 @@ impl FlagValues {
     /// Parses `text` and stores it as the flag's value. For a list flag, appends to earlier values.
     pub fn set(&mut self, flag: &'static Flag, text: &str) -> Result<(), String> {
         let mut value = flag.read(text)?;
-        if let (Value::List(new), Some(Value::List(old))) = (&mut value, self.set.get(flag.name)) {
+        if let (FlagValue::List(new), Some(FlagValue::List(old))) =
+            (&mut value, self.set.get(flag.name))
+        {
             new.splice(..0, old.iter().cloned());
         }
         self.set.insert(flag.name, value);
@@ -198,7 +200,7 @@ impl FlagValues {
     }
 
     /// Returns the value of a flag, or its default if the flag is not set.
-    pub fn value(&self, name: &str) -> Value {
+    pub fn value(&self, name: &str) -> FlagValue {
         if let Some(value) = self.set.get(name) {
             return value.clone();
         }
@@ -208,30 +210,36 @@ impl FlagValues {
 
     /// Returns the value of a boolean flag.
     pub fn bool(&self, name: &str) -> bool {
-        matches!(self.value(name), Value::Bool(true))
+        matches!(self.value(name), FlagValue::Bool(true))
     }
 
     /// Returns the value of an integer flag, or of a duration flag in nanoseconds.
     pub fn int(&self, name: &str) -> i64 {
         match self.value(name) {
-            Value::Int(value) | Value::Duration(value) => value,
-            Value::Bool(_) | Value::Text(_) | Value::List(_) => 0,
+            FlagValue::Int(value) | FlagValue::Duration(value) => value,
+            FlagValue::Bool(_) | FlagValue::Text(_) | FlagValue::List(_) => 0,
         }
     }
 
     /// Returns the value of a string flag.
     pub fn text(&self, name: &str) -> String {
         match self.value(name) {
-            Value::Text(value) => value,
-            Value::Bool(_) | Value::Int(_) | Value::Duration(_) | Value::List(_) => String::new(),
+            FlagValue::Text(value) => value,
+            FlagValue::Bool(_)
+            | FlagValue::Int(_)
+            | FlagValue::Duration(_)
+            | FlagValue::List(_) => String::new(),
         }
     }
 
     /// Returns the value of a list flag.
     pub fn list(&self, name: &str) -> Vec<String> {
         match self.value(name) {
-            Value::List(values) => values,
-            Value::Bool(_) | Value::Int(_) | Value::Duration(_) | Value::Text(_) => Vec::new(),
+            FlagValue::List(values) => values,
+            FlagValue::Bool(_)
+            | FlagValue::Int(_)
+            | FlagValue::Duration(_)
+            | FlagValue::Text(_) => Vec::new(),
         }
     }
 }

@@ -47,12 +47,12 @@ pub enum Measure {
 /// A guard that shows the progress indicator until it is dropped.
 #[derive(Debug)]
 #[must_use]
-pub struct Progress {
+pub struct ProgressGuard {
     /// Dropping this sender stops the drawing thread.
     _running: Sender<()>,
 }
 
-impl Progress {
+impl ProgressGuard {
     /// Starts the indicator. `label` names the operation, such as `copying`.
     pub fn start(label: &'static str, measure: Measure) -> Self {
         let (running, stopped) = mpsc::channel();
@@ -90,7 +90,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressGuard {
     fn drop(&mut self) {
         if let Some(bar) = current().take() {
             bar.finish_and_clear();

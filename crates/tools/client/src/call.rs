@@ -21,7 +21,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::connection::{Connection, PREFACE_ERROR, Unprocessed};
+use crate::connection::{EndpointConnection, PREFACE_ERROR, Unprocessed};
 use crate::pool::Pool;
 use crate::{API_VERSION, Addresses, Client, Error, FailedAttempt};
 
@@ -296,7 +296,7 @@ impl Client {
         request
     }
 
-    pub(crate) fn grpc(&self, connection: Connection) -> Grpc<Connection> {
+    pub(crate) fn grpc(&self, connection: EndpointConnection) -> Grpc<EndpointConnection> {
         let origin = connection.origin.clone();
         // `request` checks the send limit instead of tonic, to return etcd's error message.
         Grpc::with_origin(connection, origin).max_decoding_message_size(self.options.recv_limit())

@@ -37,7 +37,7 @@ use crate::{Addresses, Options};
 
 /// The sending half of a connection; clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Connection {
+pub(crate) struct EndpointConnection {
     sender: http2::SendRequest<Body>,
     /// The scheme and authority for requests on this connection.
     pub(crate) origin: Uri,
@@ -48,7 +48,7 @@ pub(crate) struct Connection {
 /// The future that drives a connection's I/O. It completes when the connection closes.
 pub(crate) type Driver = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
-impl Connection {
+impl EndpointConnection {
     /// Connects and waits for the server's HTTP/2 preface. If `preface_wait` is set, proceeds
     /// without the preface after that time. The error is a user-facing message.
     pub(crate) async fn dial(
@@ -102,7 +102,7 @@ async fn open(
     addresses: Option<Addresses>,
     options: &Options,
     preface_wait: Option<Duration>,
-) -> Result<(Connection, Driver), String> {
+) -> Result<(EndpointConnection, Driver), String> {
     let origin = origin(endpoint, handshake.is_some());
     let Some(handshake) = handshake else {
         return http2_handshake(socket, origin, addresses, options, preface_wait).await;
@@ -140,7 +140,7 @@ async fn http2_handshake(
     addresses: Option<Addresses>,
     options: &Options,
     preface_wait: Option<Duration>,
-) -> Result<(Connection, Driver), String> {
+) -> Result<(EndpointConnection, Driver), String> {
     let failed = |error: &dyn fmt::Display| format!("{PREFACE_ERROR}: {error}");
     let (preface_sender, preface) = oneshot::channel();
     let stream = PrefaceSniffer { stream, head: Vec::new(), preface_sender: Some(preface_sender) };
@@ -159,12 +159,12 @@ async fn http2_handshake(
         // Check the preface first: the driver also fails on an invalid preface, but with a less
         // specific error.
         Ok(preface) = preface => match preface {
-            ServerPreface::Settings => Ok((Connection { sender, origin, addresses }, driver)),
+            ServerPreface::Settings => Ok((EndpointConnection { sender, origin, addresses }, driver)),
             ServerPreface::Http1 => Err(failed(&HTTP1_PREFACE_ERROR)),
             ServerPreface::Other => Err(failed(&"http2: frame too large")),
         },
         () = tokio::time::sleep(preface_wait.unwrap_or_default()), if preface_wait.is_some() => {
-            Ok((Connection { sender, origin, addresses }, driver))
+            Ok((EndpointConnection { sender, origin, addresses }, driver))
         }
         closed = &mut driver => match closed {
             Ok(()) => Err(failed(&"EOF")),
@@ -275,7 +275,7 @@ fn transport_status(error: &hyper::Error) -> Status {
     Status::unavailable(text)
 }
 
-impl tower_service::Service<http::Request<Body>> for Connection {
+impl tower_service::Service<http::Request<Body>> for EndpointConnection {
     type Response = http::Response<MapErr<Incoming, fn(hyper::Error) -> Status>>;
     type Error = Status;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Status>> + Send>>;

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::call::{Method, NO_TIMEOUT};
-use crate::stream::{Inbound, REQUEST_QUEUE_CAPACITY, StreamFailure};
+use crate::stream::{InboundResponses, REQUEST_QUEUE_CAPACITY, StreamFailure};
 use crate::{Client, Error};
 
 const KEEP_ALIVE: &str = Rpc::LeaseKeepAlive.path();
@@ -120,7 +120,7 @@ impl Client {
 /// An open `LeaseKeepAlive` stream.
 struct KeepAliveStream {
     requests: mpsc::Sender<pb::LeaseKeepAliveRequest>,
-    responses: Inbound<pb::LeaseKeepAliveResponse>,
+    responses: InboundResponses<pb::LeaseKeepAliveResponse>,
 }
 
 /// A handle that renews one lease periodically.

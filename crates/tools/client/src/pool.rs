@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::connection::Connection;
+use crate::connection::EndpointConnection;
 use crate::endpoint::{Endpoint, Security};
 use crate::tls::{Handshake, Tls};
 use crate::{Error, Options};
@@ -29,7 +29,7 @@ const STABLE: Duration = Duration::from_secs(1);
 /// Connections to a list of endpoints.
 #[derive(Debug)]
 pub(crate) struct Pool {
-    slots: Arc<Slots>,
+    slots: Arc<EndpointSlots>,
     cursor: AtomicUsize,
     tasks: Vec<JoinHandle<()>>,
     first: String,
@@ -37,14 +37,14 @@ pub(crate) struct Pool {
 
 /// The connection state of each endpoint, and a counter that notifies waiters of changes.
 #[derive(Debug)]
-struct Slots {
-    states: Mutex<Vec<State>>,
+struct EndpointSlots {
+    states: Mutex<Vec<EndpointState>>,
     changed: watch::Sender<u64>,
 }
 
 #[derive(Clone, Debug)]
-enum State {
-    Up(Connection),
+enum EndpointState {
+    Up(EndpointConnection),
     /// Not connected. Holds the last error, or `None` before the first failure.
     Down(Option<String>),
 }
@@ -68,8 +68,8 @@ impl Pool {
             Some(Security::Plain) | None => None,
         };
         let first = parsed.first().map(|endpoint| endpoint.authority.clone());
-        let slots = Arc::new(Slots {
-            states: Mutex::new(vec![State::Down(None); parsed.len()]),
+        let slots = Arc::new(EndpointSlots {
+            states: Mutex::new(vec![EndpointState::Down(None); parsed.len()]),
             changed: watch::Sender::new(0),
         });
         let keep = |(index, endpoint)| {
@@ -99,7 +99,7 @@ impl Pool {
     }
 
     /// Waits until a connection is ready and returns it, choosing round-robin.
-    pub(crate) async fn next(&self) -> Connection {
+    pub(crate) async fn next(&self) -> EndpointConnection {
         let mut changed = self.slots.changed.subscribe();
         loop {
             if let Some(connection) = self.next_open() {
@@ -110,12 +110,12 @@ impl Pool {
         }
     }
 
-    fn next_open(&self) -> Option<Connection> {
+    fn next_open(&self) -> Option<EndpointConnection> {
         let states = self.slots.lock();
         let count = states.len();
         for _ in 0..count {
             let cursor = self.cursor.fetch_add(1, Ordering::Relaxed) % count;
-            if let State::Up(connection) = &states[cursor]
+            if let EndpointState::Up(connection) = &states[cursor]
                 && connection.is_open()
             {
                 return Some(connection.clone());
@@ -127,8 +127,8 @@ impl Pool {
     /// Returns the last connection error of the first endpoint that has one.
     pub(crate) fn last_failure(&self) -> Option<String> {
         self.slots.lock().iter().find_map(|state| match state {
-            State::Down(reason) => reason.clone(),
-            State::Up(_) => None,
+            EndpointState::Down(reason) => reason.clone(),
+            EndpointState::Up(_) => None,
         })
     }
 }
@@ -141,13 +141,13 @@ impl Drop for Pool {
     }
 }
 
-impl Slots {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<State>> {
+impl EndpointSlots {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<EndpointState>> {
         // Poisoning is harmless: each state is replaced in a single assignment.
         self.states.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set(&self, index: usize, state: State) {
+    fn set(&self, index: usize, state: EndpointState) {
         self.lock()[index] = state;
         self.changed.send_modify(|count| *count = count.wrapping_add(1));
     }
@@ -159,7 +159,7 @@ struct Reconnector {
     endpoint: Endpoint,
     /// The TLS connector, or `None` for plaintext.
     handshake: Option<Handshake>,
-    slots: Arc<Slots>,
+    slots: Arc<EndpointSlots>,
     options: Options,
     preface_wait: Option<Duration>,
 }
@@ -171,12 +171,12 @@ impl Reconnector {
             match self.dial().await {
                 Ok((connection, driver)) => {
                     let since = Instant::now();
-                    self.slots.set(self.index, State::Up(connection));
+                    self.slots.set(self.index, EndpointState::Up(connection));
                     let reason = match driver.await {
                         Ok(()) => "connection closed by the server".to_owned(),
                         Err(error) => format!("connection lost: {error}"),
                     };
-                    self.slots.set(self.index, State::Down(Some(reason)));
+                    self.slots.set(self.index, EndpointState::Down(Some(reason)));
                     backoff = MIN_BACKOFF;
                     // Back off after a short-lived connection, to avoid a busy loop against a
                     // server that accepts and immediately closes.
@@ -184,15 +184,15 @@ impl Reconnector {
                         continue;
                     }
                 }
-                Err(reason) => self.slots.set(self.index, State::Down(Some(reason))),
+                Err(reason) => self.slots.set(self.index, EndpointState::Down(Some(reason))),
             }
             sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
-    async fn dial(&self) -> Result<(Connection, crate::connection::Driver), String> {
-        let dial = Connection::dial(
+    async fn dial(&self) -> Result<(EndpointConnection, crate::connection::Driver), String> {
+        let dial = EndpointConnection::dial(
             &self.endpoint,
             self.handshake.as_ref(),
             &self.options,

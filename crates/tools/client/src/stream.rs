@@ -18,14 +18,14 @@ use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
 use crate::call::is_unprocessed;
-use crate::connection::Connection;
+use crate::connection::EndpointConnection;
 use crate::{Client, Error};
 
 /// The capacity of a stream's request channel.
 pub(crate) const REQUEST_QUEUE_CAPACITY: usize = 16;
 
 /// The stream of responses from the server.
-pub(crate) type Inbound<Resp> = Pin<Box<dyn Stream<Item = Result<Resp, Status>> + Send>>;
+pub(crate) type InboundResponses<Resp> = Pin<Box<dyn Stream<Item = Result<Resp, Status>> + Send>>;
 
 impl Client {
     /// Opens a bidirectional stream. Nothing is sent until the returned stream is polled.
@@ -33,11 +33,11 @@ impl Client {
     /// With `requires_leader`, the server closes the stream when it loses its leader.
     pub(crate) fn open<Req, Resp>(
         &self,
-        connection: Connection,
+        connection: EndpointConnection,
         path: &'static str,
         mut requests: mpsc::Receiver<Req>,
         requires_leader: bool,
-    ) -> Inbound<Resp>
+    ) -> InboundResponses<Resp>
     where
         Req: Message + 'static,
         Resp: Message + Default + 'static,

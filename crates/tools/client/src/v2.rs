@@ -25,7 +25,7 @@ use std::time::Duration;
 use base64::Engine;
 use tokio::time::Instant;
 
-use transport::{Limits, MAX_BODY_BYTES, Request, Response, dial_error, round_trip};
+use transport::{Limits, MAX_BODY_BYTES, Response, V2HttpRequest, dial_error, round_trip};
 
 pub use auth::{Access, Role, User};
 pub use error::Error;
@@ -94,7 +94,7 @@ enum Failover {
 
 /// A request that is not yet bound to an endpoint.
 #[derive(Clone, Debug)]
-struct Call {
+struct UnboundRequest {
     method: &'static str,
     /// The unescaped path, relative to the endpoint's path.
     path: Vec<u8>,
@@ -106,7 +106,7 @@ struct Call {
     is_long_poll: bool,
 }
 
-impl Call {
+impl UnboundRequest {
     fn new(method: &'static str, path: impl Into<Vec<u8>>) -> Self {
         let (query, body) = (String::new(), None);
         Self { method, path: path.into(), keeps_slash: false, query, body, is_long_poll: false }
@@ -172,7 +172,7 @@ impl Client {
     /// Sends `call` to each endpoint in turn until one responds without a server error.
     async fn call(
         &mut self,
-        call: &Call,
+        call: &UnboundRequest,
         failover: Failover,
         deadline: Deadline,
     ) -> Result<Response, Error> {
@@ -219,7 +219,7 @@ impl Client {
     async fn call_one(
         &self,
         endpoint: &Url,
-        call: &Call,
+        call: &UnboundRequest,
         deadline: Deadline,
         sent: &AtomicBool,
     ) -> Result<Response, Error> {
@@ -232,7 +232,7 @@ impl Client {
         let name = endpoint.to_string();
         let mut url = call.url(endpoint);
         for _ in 0..=MAX_REDIRECTS {
-            let request = Request {
+            let request = V2HttpRequest {
                 method: call.method,
                 url,
                 body: call.body.clone(),
@@ -257,7 +257,7 @@ impl Client {
         Err(Error::TooManyRedirects)
     }
 
-    fn show(&self, request: &Request) {
+    fn show(&self, request: &V2HttpRequest) {
         if let Some(trace) = self.trace {
             let body = request.body.as_ref().map(|(_, body)| format!(" -d {body:?}"));
             let body = body.unwrap_or_default();
@@ -289,7 +289,7 @@ pub struct Page {
 /// # Errors
 /// Fails if the server does not respond.
 pub async fn fetch_page(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<Page, Error> {
-    let request = Request {
+    let request = V2HttpRequest {
         method: "GET",
         url: Url::parse(url)?,
         body: None,

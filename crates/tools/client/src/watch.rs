@@ -26,10 +26,10 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::Client;
-use crate::connection::Connection;
-use crate::stream::{Inbound, REQUEST_QUEUE_CAPACITY, StreamFailure};
+use crate::connection::EndpointConnection;
+use crate::stream::{InboundResponses, REQUEST_QUEUE_CAPACITY, StreamFailure};
 
-use table::{Delivery, WatchTable};
+use table::{PendingUpdate, WatchTable};
 
 pub use table::WatchUpdate;
 
@@ -44,19 +44,19 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// A set of watches that share one gRPC stream.
 #[derive(Clone, Debug)]
 pub struct Watcher {
-    shared: Arc<Shared>,
+    shared: Arc<WatcherTask>,
 }
 
 /// The handle to the watcher task. The task is aborted once the watcher and all of its watches are
 /// dropped.
 #[derive(Debug)]
-struct Shared {
-    commands: mpsc::Sender<Command>,
+struct WatcherTask {
+    commands: mpsc::Sender<WatcherCommand>,
     next_key: AtomicU64,
     task: JoinHandle<()>,
 }
 
-impl Drop for Shared {
+impl Drop for WatcherTask {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -64,7 +64,7 @@ impl Drop for Shared {
 
 /// A request to the watcher task.
 #[derive(Debug)]
-enum Command {
+enum WatcherCommand {
     Create(u64, pb::WatchCreateRequest, mpsc::Sender<WatchUpdate>),
     Cancel(u64),
     Progress,
@@ -78,7 +78,7 @@ impl Client {
         let limit = self.options.recv_limit();
         let task = Task { client: self.clone(), commands: waiting, table: WatchTable::new(limit) };
         let task = tokio::spawn(task.run());
-        Watcher { shared: Arc::new(Shared { commands, next_key: AtomicU64::new(0), task }) }
+        Watcher { shared: Arc::new(WatcherTask { commands, next_key: AtomicU64::new(0), task }) }
     }
 }
 
@@ -88,13 +88,13 @@ impl Watcher {
         let key = self.shared.next_key.fetch_add(1, Ordering::Relaxed);
         let (sender, updates) = mpsc::channel(UPDATE_QUEUE_CAPACITY);
         // If the task has exited, the failed send drops `sender`, which closes the watch.
-        self.shared.commands.send(Command::Create(key, request, sender)).await.ok();
+        self.shared.commands.send(WatcherCommand::Create(key, request, sender)).await.ok();
         Watch { key, updates, shared: Arc::clone(&self.shared) }
     }
 
     /// Requests a progress notification for all watches. Does nothing if there are no watches.
     pub async fn request_progress(&self) {
-        self.shared.commands.send(Command::Progress).await.ok();
+        self.shared.commands.send(WatcherCommand::Progress).await.ok();
     }
 }
 
@@ -103,7 +103,7 @@ impl Watcher {
 pub struct Watch {
     key: u64,
     updates: mpsc::Receiver<WatchUpdate>,
-    shared: Arc<Shared>,
+    shared: Arc<WatcherTask>,
 }
 
 impl Watch {
@@ -116,13 +116,13 @@ impl Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         // If the channel is full, the task cancels the watch when its next delivery fails.
-        self.shared.commands.try_send(Command::Cancel(self.key)).ok();
+        self.shared.commands.try_send(WatcherCommand::Cancel(self.key)).ok();
     }
 }
 
 struct Task {
     client: Client,
-    commands: mpsc::Receiver<Command>,
+    commands: mpsc::Receiver<WatcherCommand>,
     table: WatchTable,
 }
 
@@ -161,15 +161,15 @@ impl Task {
         }
     }
 
-    fn handle_command(&mut self, command: Command) {
+    fn handle_command(&mut self, command: WatcherCommand) {
         match command {
-            Command::Create(key, request, updates) => self.table.add(key, request, updates),
-            Command::Cancel(key) => self.table.remove(key),
-            Command::Progress => self.table.request_progress(),
+            WatcherCommand::Create(key, request, updates) => self.table.add(key, request, updates),
+            WatcherCommand::Cancel(key) => self.table.remove(key),
+            WatcherCommand::Progress => self.table.request_progress(),
         }
     }
 
-    async fn connection(&mut self) -> Option<Connection> {
+    async fn connection(&mut self) -> Option<EndpointConnection> {
         let pool = Arc::clone(&self.client.pool);
         loop {
             tokio::select! {
@@ -181,9 +181,9 @@ impl Task {
 
     /// Serves the watches on one stream until it breaks or becomes idle. Returns `None` if all
     /// handles were dropped.
-    async fn serve(&mut self, connection: Connection) -> Option<WatchStreamExit> {
+    async fn serve(&mut self, connection: EndpointConnection) -> Option<WatchStreamExit> {
         let (requests, waiting) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-        let mut inbound: Inbound<pb::WatchResponse> =
+        let mut inbound: InboundResponses<pb::WatchResponse> =
             self.client.open(connection, WATCH, waiting, true);
         self.table.reset_for_new_stream();
         while !self.table.is_empty() {
@@ -209,8 +209,8 @@ impl Task {
         Some(WatchStreamExit::Idle)
     }
 
-    async fn deliver(&mut self, deliveries: Vec<Delivery>) {
-        for Delivery { key, updates, update } in deliveries {
+    async fn deliver(&mut self, deliveries: Vec<PendingUpdate>) {
+        for PendingUpdate { key, updates, update } in deliveries {
             if updates.send(update).await.is_err() {
                 self.table.remove(key);
             }

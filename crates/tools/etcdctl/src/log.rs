@@ -2,7 +2,7 @@
 
 use quoin_cli::progress;
 use quoin_client::{Addresses, Error, FailedAttempt};
-use quoin_log::{Record, record};
+use quoin_log::{LogRecord, record};
 
 /// Logs a failure to open a stream.
 pub(crate) fn failed_stream(error: &Error) {
@@ -15,7 +15,7 @@ pub(crate) fn failed_attempt(logger: &'static str, attempt: &FailedAttempt<'_>) 
     progress::suspend(|| quoin_log::write(&failed_attempt_record(attempt).named(logger)));
 }
 
-fn failed_attempt_record(attempt: &FailedAttempt<'_>) -> Record {
+fn failed_attempt_record(attempt: &FailedAttempt<'_>) -> LogRecord {
     let peer = match attempt.addresses {
         Some(Addresses { remote, local, is_secure }) => {
             let security = if is_secure { "tls" } else { "insecure" };
@@ -36,7 +36,7 @@ fn failed_attempt_record(attempt: &FailedAttempt<'_>) -> Record {
 
 #[cfg(test)]
 mod tests {
-    use quoin_log::Value;
+    use quoin_log::LogValue;
 
     use super::*;
 
@@ -51,11 +51,11 @@ mod tests {
             error: &error,
         };
         let expected = [
-            ("target", Value::from("etcd-endpoints:///127.0.0.1:1")),
-            ("peer", Value::from("Peer{Addr: <nil>, LocalAddr: <nil>, AuthInfo: <nil>}")),
-            ("method", Value::from("/etcdserverpb.KV/Range")),
-            ("attempt", Value::from(0_u32)),
-            ("error", Value::from("rpc error: code = DeadlineExceeded desc = refused")),
+            ("target", LogValue::from("etcd-endpoints:///127.0.0.1:1")),
+            ("peer", LogValue::from("Peer{Addr: <nil>, LocalAddr: <nil>, AuthInfo: <nil>}")),
+            ("method", LogValue::from("/etcdserverpb.KV/Range")),
+            ("attempt", LogValue::from(0_u32)),
+            ("error", LogValue::from("rpc error: code = DeadlineExceeded desc = refused")),
         ];
         assert_eq!(failed_attempt_record(&attempt).fields, expected);
     }

@@ -17,7 +17,7 @@ mod status;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
-use quoin_cli::progress::{Measure, Progress};
+use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_cli::{completion, output, program, usage};
 
 use crate::action::{Action, Command, Invocation};
@@ -69,7 +69,7 @@ const HELP: Command = Command {
 /// Dispatches an invocation to its command.
 pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
     let action = invocation.path.last().map_or(Action::Group, |command| command.action);
-    let _progress = Progress::start("working", Measure::Time);
+    let _progress = ProgressGuard::start("working", Measure::Time);
     match action {
         Action::Group => output::print(&usage::help(&invocation.path)),
         Action::Backup if invocation.flags.is_set("to") => backup_to::run(invocation),

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Argument;
 use quoin_cli::{process, program, progress};
-use quoin_log::{Format, Level, LogClock, Logger};
+use quoin_log::{Level, LineFormat, LogClock, Logger};
 use quoin_vfs::OsFs;
 
 use action::Invocation;
@@ -34,7 +34,12 @@ pub fn main() -> ExitCode {
     process::exit_on_signals();
     process::raise_file_limit();
     let outputs: Vec<Box<dyn Write + Send>> = vec![Box::new(progress::Stderr)];
-    quoin_log::install(Logger::new(Level::Info, Format::ShortConsole, LogClock::system(), outputs));
+    quoin_log::install(Logger::new(
+        Level::Info,
+        LineFormat::ShortConsole,
+        LogClock::system(),
+        outputs,
+    ));
     let arguments = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
-use quoin_log::{Record, Value};
+use quoin_log::{LogRecord, LogValue};
 use quoin_tls::SocketListener;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -162,7 +162,7 @@ impl TestPeer {
         let mut options = TransportOptions::new(id, CLUSTER, "3.7.1");
         options.local_peer_urls = vec![format!("http://{address}")];
         let log = sender.clone();
-        options.log = Arc::new(move |record: &Record| {
+        options.log = Arc::new(move |record: &LogRecord| {
             log.send(TransportEvent::Log(record.message.to_string(), stream_of(record))).ok();
         });
         adjust(&mut options);
@@ -247,9 +247,9 @@ impl TestPeer {
     }
 }
 
-fn stream_of(record: &Record) -> String {
-    let field = |(key, value): &(&str, Value)| {
-        let Value::Text(text) = value else { return None };
+fn stream_of(record: &LogRecord) -> String {
+    let field = |(key, value): &(&str, LogValue)| {
+        let LogValue::Text(text) = value else { return None };
         key.strip_prefix("stream-")?.strip_suffix("-type").map(|end| format!("{end} {text}"))
     };
     record.fields.iter().find_map(field).unwrap_or_default()

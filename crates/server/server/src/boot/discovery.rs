@@ -17,7 +17,7 @@ use bytes::Bytes;
 use quoin_api::{etcdserverpb as pb, mvccpb};
 use quoin_client::{Client, Credentials, Options, Tls, prefix_end};
 use quoin_config::{Config, InitialCluster};
-use quoin_log::{self as log, Record, Value, record};
+use quoin_log::{self as log, LogRecord, LogValue, record};
 use tokio::time::sleep;
 
 /// The key prefix of all discovery tokens, as in etcd.
@@ -227,10 +227,10 @@ impl Discovery {
     }
 
     /// Logs `record` with the discovery token and endpoints as its first fields.
-    fn log_record(&self, mut record: Record) {
+    fn log_record(&self, mut record: LogRecord) {
         let service = [
-            ("discovery-token", Value::from(&self.token)),
-            ("discovery-endpoints", Value::from(&self.endpoints)),
+            ("discovery-token", LogValue::from(&self.token)),
+            ("discovery-endpoints", LogValue::from(&self.endpoints)),
         ];
         drop(record.fields.splice(0..0, service));
         log::write(&record);

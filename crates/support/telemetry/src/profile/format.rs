@@ -16,9 +16,9 @@ pub(crate) struct Profile {
     #[prost(message, repeated, tag = "1")]
     pub(crate) sample_type: Vec<ValueType>,
     #[prost(message, repeated, tag = "2")]
-    pub(crate) sample: Vec<Sample>,
+    pub(crate) sample: Vec<ProfileSample>,
     #[prost(message, repeated, tag = "4")]
-    location: Vec<Location>,
+    location: Vec<ProfileLocation>,
     #[prost(message, repeated, tag = "5")]
     function: Vec<Function>,
     #[prost(string, repeated, tag = "6")]
@@ -44,7 +44,7 @@ pub(crate) struct ValueType {
 
 /// The values recorded for one stack, innermost frame first.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Sample {
+pub(crate) struct ProfileSample {
     #[prost(uint64, repeated, tag = "1")]
     location_id: Vec<u64>,
     #[prost(int64, repeated, tag = "2")]
@@ -62,15 +62,15 @@ struct Label {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Location {
+struct ProfileLocation {
     #[prost(uint64, tag = "1")]
     id: u64,
     #[prost(message, repeated, tag = "4")]
-    line: Vec<Line>,
+    line: Vec<ProfileLine>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Line {
+struct ProfileLine {
     #[prost(uint64, tag = "1")]
     function_id: u64,
     #[prost(int64, tag = "2")]
@@ -114,7 +114,7 @@ impl Profile {
 
     /// Formats the profile as text, like Go's `debug=1` output.
     pub(crate) fn text(&self, name: &str) -> String {
-        let count = |sample: &Sample| sample.value.first().copied().unwrap_or(0);
+        let count = |sample: &ProfileSample| sample.value.first().copied().unwrap_or(0);
         let total: i64 = self.sample.iter().map(count).sum();
         let mut text = format!("{name} profile: total {total}\n");
         for sample in &self.sample {
@@ -178,7 +178,7 @@ impl ProfileBuilder {
             stack.into_iter().map(|source_lines| self.location(source_lines)).collect();
         let label = thread.map(|name| Label { key: self.text("thread"), text: self.text(name) });
         let label = label.into_iter().collect();
-        self.profile.sample.push(Sample { location_id, value, label });
+        self.profile.sample.push(ProfileSample { location_id, value, label });
     }
 
     pub(crate) fn finish(self) -> Profile {
@@ -205,14 +205,14 @@ impl ProfileBuilder {
         }
         let line = source_lines
             .iter()
-            .map(|source_line| Line {
+            .map(|source_line| ProfileLine {
                 function_id: self.function(source_line),
                 line: source_line.line,
             })
             .collect();
         let id = self.locations.len() as u64 + 1;
         self.locations.insert(source_lines, id);
-        self.profile.location.push(Location { id, line });
+        self.profile.location.push(ProfileLocation { id, line });
         id
     }
 

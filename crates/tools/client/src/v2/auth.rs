@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Call, Client, Deadline, Error, Failover, Response, check, read};
+use super::{Client, Deadline, Error, Failover, Response, UnboundRequest, check, read};
 
 const USERS: &str = "/v2/auth/users";
 const ROLES: &str = "/v2/auth/roles";
@@ -68,7 +68,7 @@ impl Client {
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn enable_auth(&mut self, enable: bool, deadline: Deadline) -> Result<(), Error> {
         let method = if enable { "PUT" } else { "DELETE" };
-        self.done(&Call::new(method, ENABLE), deadline).await
+        self.done(&UnboundRequest::new(method, ENABLE), deadline).await
     }
 
     /// Lists the names of all users.
@@ -76,7 +76,7 @@ impl Client {
     /// # Errors
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn users(&mut self, deadline: Deadline) -> Result<Vec<String>, Error> {
-        let list = self.found(&Call::new("GET", USERS), deadline).await?;
+        let list = self.found(&UnboundRequest::new("GET", USERS), deadline).await?;
         Ok(names(&list["users"], "user"))
     }
 
@@ -90,7 +90,7 @@ impl Client {
         password: &str,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let call = Call::new("PUT", named(USERS, user)).json(user_body(user, password));
+        let call = UnboundRequest::new("PUT", named(USERS, user)).json(user_body(user, password));
         self.done(&call, deadline).await
     }
 
@@ -99,7 +99,7 @@ impl Client {
     /// # Errors
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn remove_user(&mut self, user: &str, deadline: Deadline) -> Result<(), Error> {
-        self.done(&Call::new("DELETE", named(USERS, user)), deadline).await
+        self.done(&UnboundRequest::new("DELETE", named(USERS, user)), deadline).await
     }
 
     /// Returns a user and its roles.
@@ -107,7 +107,7 @@ impl Client {
     /// # Errors
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn user(&mut self, user: &str, deadline: Deadline) -> Result<User, Error> {
-        let found = self.found(&Call::new("GET", named(USERS, user)), deadline).await?;
+        let found = self.found(&UnboundRequest::new("GET", named(USERS, user)), deadline).await?;
         let has_whole_roles =
             found["roles"].as_array().is_some_and(|roles| roles.iter().any(Value::is_object));
         let roles = names(&found["roles"], "role");
@@ -128,7 +128,7 @@ impl Client {
     ) -> Result<(), Error> {
         let what = if grant { "grant" } else { "revoke" };
         let body = format!(r#"{{"user":{},"roles":null,"{what}":{}}}"#, json!(user), json!(roles));
-        let call = Call::new("PUT", named(USERS, user)).json(body);
+        let call = UnboundRequest::new("PUT", named(USERS, user)).json(body);
         self.found(&call, deadline).await.map(drop)
     }
 
@@ -142,7 +142,7 @@ impl Client {
         password: &str,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let call = Call::new("PUT", named(USERS, user)).json(user_body(user, password));
+        let call = UnboundRequest::new("PUT", named(USERS, user)).json(user_body(user, password));
         self.found(&call, deadline).await.map(drop)
     }
 
@@ -151,7 +151,8 @@ impl Client {
     /// # Errors
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn roles(&mut self, deadline: Deadline) -> Result<Vec<String>, Error> {
-        let response = self.call(&Call::new("GET", ROLES), Failover::All, deadline).await?;
+        let response =
+            self.call(&UnboundRequest::new("GET", ROLES), Failover::All, deadline).await?;
         check(&response, &[OK])?;
         Ok(names(&read::<Value>(&response)?["roles"], "role"))
     }
@@ -161,7 +162,7 @@ impl Client {
     /// # Errors
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn add_role(&mut self, role: &str, deadline: Deadline) -> Result<(), Error> {
-        let call = Call::new("PUT", named(ROLES, role)).json(role_body(role, ""));
+        let call = UnboundRequest::new("PUT", named(ROLES, role)).json(role_body(role, ""));
         self.done(&call, deadline).await
     }
 
@@ -170,7 +171,7 @@ impl Client {
     /// # Errors
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn remove_role(&mut self, role: &str, deadline: Deadline) -> Result<(), Error> {
-        self.done(&Call::new("DELETE", named(ROLES, role)), deadline).await
+        self.done(&UnboundRequest::new("DELETE", named(ROLES, role)), deadline).await
     }
 
     /// Returns a role and its permissions.
@@ -178,7 +179,7 @@ impl Client {
     /// # Errors
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn role(&mut self, role: &str, deadline: Deadline) -> Result<Role, Error> {
-        let found = self.found(&Call::new("GET", named(ROLES, role)), deadline).await?;
+        let found = self.found(&UnboundRequest::new("GET", named(ROLES, role)), deadline).await?;
         serde_json::from_value(found).map_err(|error| Error::Text(error.to_string()))
     }
 
@@ -203,20 +204,20 @@ impl Client {
         let what = if grant { "grant" } else { "revoke" };
         let kv = json!(Paths { read, write });
         let change = format!(r#","{what}":{{"kv":{kv}}}"#);
-        let call = Call::new("PUT", named(ROLES, role)).json(role_body(role, &change));
+        let call = UnboundRequest::new("PUT", named(ROLES, role)).json(role_body(role, &change));
         let found = self.found(&call, deadline).await?;
         serde_json::from_value(found).map_err(|error| Error::Text(error.to_string()))
     }
 
     /// Sends `call` and returns its JSON response body.
-    async fn found(&mut self, call: &Call, deadline: Deadline) -> Result<Value, Error> {
+    async fn found(&mut self, call: &UnboundRequest, deadline: Deadline) -> Result<Value, Error> {
         let response = self.call(call, Failover::All, deadline).await?;
         accept(&response, &[OK])?;
         read(&response)
     }
 
     /// Sends `call` and checks only that it succeeded.
-    async fn done(&mut self, call: &Call, deadline: Deadline) -> Result<(), Error> {
+    async fn done(&mut self, call: &UnboundRequest, deadline: Deadline) -> Result<(), Error> {
         let response = self.call(call, Failover::All, deadline).await?;
         accept(&response, &[OK, CREATED])
     }

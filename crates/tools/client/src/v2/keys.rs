@@ -5,7 +5,7 @@ mod json;
 use serde::Deserialize;
 
 use super::url::escape_query;
-use super::{Call, Client, Deadline, Error, Failover, Response};
+use super::{Client, Deadline, Error, Failover, Response, UnboundRequest};
 
 const PREFIX: &str = "/v2/keys";
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -215,10 +215,10 @@ impl Client {
     }
 }
 
-fn key_call(method: &'static str, key: &[u8]) -> Call {
+fn key_call(method: &'static str, key: &[u8]) -> UnboundRequest {
     let slash: &[u8] = if key.is_empty() || key.starts_with(b"/") { b"" } else { b"/" };
     let path = [PREFIX.as_bytes(), slash, key].concat();
-    Call { keeps_slash: true, ..Call::new(method, path) }
+    UnboundRequest { keeps_slash: true, ..UnboundRequest::new(method, path) }
 }
 
 /// Encodes the form body, with the fields sorted by name.

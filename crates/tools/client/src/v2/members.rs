@@ -5,7 +5,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Call, Client, Deadline, Error, Failover, Url, check, fetch, json_error, read};
+use super::{
+    Client, Deadline, Error, Failover, UnboundRequest, Url, check, fetch, json_error, read,
+};
 use crate::Tls;
 
 const PATH: &str = "/v2/members";
@@ -50,7 +52,8 @@ impl Client {
     /// # Errors
     /// Fails if no endpoint responds or the response is not a member list.
     pub async fn members(&mut self, deadline: Deadline) -> Result<Vec<Member>, Error> {
-        let response = self.call(&Call::new("GET", PATH), Failover::All, deadline).await?;
+        let response =
+            self.call(&UnboundRequest::new("GET", PATH), Failover::All, deadline).await?;
         check(&response, &[OK])?;
         let list: Members = read(&response)?;
         Ok(list.members.unwrap_or_default())
@@ -61,7 +64,7 @@ impl Client {
     /// # Errors
     /// Fails if no endpoint responds or none has a leader.
     pub async fn leader(&mut self, deadline: Deadline) -> Result<Member, Error> {
-        let call = Call::new("GET", format!("{PATH}/leader"));
+        let call = UnboundRequest::new("GET", format!("{PATH}/leader"));
         let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[OK])?;
         read(&response)
@@ -72,7 +75,7 @@ impl Client {
     /// # Errors
     /// Fails if the URL is invalid, the server rejects the request, or no endpoint responds.
     pub async fn add_member(&mut self, url: &str, deadline: Deadline) -> Result<Member, Error> {
-        let call = Call::new("POST", PATH).json(body(&peer_urls(&[url])?));
+        let call = UnboundRequest::new("POST", PATH).json(body(&peer_urls(&[url])?));
         let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[CREATED, CONFLICT])?;
         if response.status != CREATED {
@@ -91,7 +94,7 @@ impl Client {
         urls: &[&str],
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let call = Call::new("PUT", format!("{PATH}/{id}")).json(body(&peer_urls(urls)?));
+        let call = UnboundRequest::new("PUT", format!("{PATH}/{id}")).json(body(&peer_urls(urls)?));
         let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[NO_CONTENT, NOT_FOUND, CONFLICT])?;
         if response.status != NO_CONTENT {
@@ -105,7 +108,7 @@ impl Client {
     /// # Errors
     /// Fails if the server rejects the request or no endpoint responds.
     pub async fn remove_member(&mut self, id: &str, deadline: Deadline) -> Result<(), Error> {
-        let call = Call::new("DELETE", format!("{PATH}/{id}"));
+        let call = UnboundRequest::new("DELETE", format!("{PATH}/{id}"));
         let response = self.call(&call, Failover::All, deadline).await?;
         check(&response, &[NO_CONTENT, GONE])
     }

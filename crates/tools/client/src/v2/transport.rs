@@ -30,7 +30,7 @@ pub(super) const MAX_BODY_BYTES: usize = 1 << 30;
 
 /// An HTTP request to one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Request {
+pub(super) struct V2HttpRequest {
     pub(super) method: &'static str,
     pub(super) url: Url,
     /// The content type and the body. Requests that set a value have a body even if it is empty.
@@ -74,7 +74,7 @@ pub(super) struct Limits {
 /// Sends a request and returns the complete response. `endpoint` names the server in errors. `sent`
 /// is set as soon as the server may have received the request.
 pub(super) async fn round_trip(
-    request: Request,
+    request: V2HttpRequest,
     endpoint: &str,
     limits: Limits,
     sent: &AtomicBool,
@@ -110,7 +110,7 @@ pub(super) async fn dial_error(url: &Url, dial: Duration, deadline: Deadline) ->
 
 /// Connects, sends the request and returns once the response headers arrive.
 async fn exchange(
-    request: Request,
+    request: V2HttpRequest,
     dial: Duration,
     sent: &AtomicBool,
 ) -> Result<http::Response<Incoming>, Error> {
@@ -137,7 +137,7 @@ async fn exchange(
 
 /// Sends the request on `stream` and returns once the response headers arrive.
 async fn send(
-    request: &Request,
+    request: &V2HttpRequest,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     local: SocketAddr,
     remote: SocketAddr,
@@ -156,7 +156,7 @@ async fn send(
     sender.send_request(message).await.map_err(connection_error)
 }
 
-fn message(request: &Request) -> Result<http::Request<Full<Bytes>>, Error> {
+fn message(request: &V2HttpRequest) -> Result<http::Request<Full<Bytes>>, Error> {
     let mut builder = http::Request::builder()
         .method(request.method)
         .uri(request.url.request_target())

@@ -32,14 +32,14 @@ pub struct WatchUpdate {
 
 /// An update and the channel to deliver it on.
 #[derive(Debug)]
-pub(super) struct Delivery {
+pub(super) struct PendingUpdate {
     pub(super) key: u64,
     pub(super) updates: mpsc::Sender<WatchUpdate>,
     pub(super) update: WatchUpdate,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct WatchEntry {
     request: pb::WatchCreateRequest,
     updates: mpsc::Sender<WatchUpdate>,
     /// The server-assigned watch ID, or `None` until the watch is created on the current stream.
@@ -51,7 +51,7 @@ struct Entry {
 /// The state of all watches on one stream.
 #[derive(Debug)]
 pub(super) struct WatchTable {
-    watches: BTreeMap<u64, Entry>,
+    watches: BTreeMap<u64, WatchEntry>,
     /// Maps server-assigned watch IDs to keys of `watches`.
     keys: BTreeMap<i64, u64>,
     /// Watches waiting to be created. The create request of the first one is in flight.
@@ -85,7 +85,7 @@ impl WatchTable {
         request: pb::WatchCreateRequest,
         updates: mpsc::Sender<WatchUpdate>,
     ) {
-        self.watches.insert(key, Entry { request, updates, id: None, fragments: None });
+        self.watches.insert(key, WatchEntry { request, updates, id: None, fragments: None });
         self.queue.push_back(key);
         if self.queue.len() == 1 {
             self.create_first();
@@ -95,7 +95,7 @@ impl WatchTable {
     /// Removes a watch whose handle was dropped, and cancels it on the server. A watch with a
     /// create request in flight stays in `queue`, so that the response still matches it.
     pub(super) fn remove(&mut self, key: u64) {
-        if let Some(Entry { id: Some(id), .. }) = self.watches.remove(&key) {
+        if let Some(WatchEntry { id: Some(id), .. }) = self.watches.remove(&key) {
             self.keys.remove(&id);
             self.cancel(id);
         }
@@ -133,23 +133,23 @@ impl WatchTable {
     }
 
     /// Removes all watches and returns a final update with `error` for each.
-    pub(super) fn cancel_all(&mut self, error: &Error) -> Vec<Delivery> {
+    pub(super) fn cancel_all(&mut self, error: &Error) -> Vec<PendingUpdate> {
         self.queue.clear();
         self.keys.clear();
-        let end = |(key, entry): (u64, Entry)| {
+        let end = |(key, entry): (u64, WatchEntry)| {
             let response = pb::WatchResponse {
                 header: Some(pb::ResponseHeader::default()),
                 canceled: true,
                 ..pb::WatchResponse::default()
             };
             let update = WatchUpdate { response, error: Some(error.clone()) };
-            Delivery { key, updates: entry.updates, update }
+            PendingUpdate { key, updates: entry.updates, update }
         };
         std::mem::take(&mut self.watches).into_iter().map(end).collect()
     }
 
     /// Handles a response from the server and returns the updates to deliver.
-    pub(super) fn accept(&mut self, response: pb::WatchResponse) -> Vec<Delivery> {
+    pub(super) fn accept(&mut self, response: pb::WatchResponse) -> Vec<PendingUpdate> {
         if response.created {
             return self.created(response).into_iter().collect();
         }
@@ -166,7 +166,7 @@ impl WatchTable {
         key.and_then(|key| self.update(key, response)).into_iter().collect()
     }
 
-    fn created(&mut self, response: pb::WatchResponse) -> Option<Delivery> {
+    fn created(&mut self, response: pb::WatchResponse) -> Option<PendingUpdate> {
         let key = self.queue.pop_front()?;
         let mut end = None;
         if response.canceled || response.watch_id == ALL {
@@ -187,7 +187,7 @@ impl WatchTable {
     }
 
     /// Removes a watch that the server canceled, and returns its final update.
-    fn end(&mut self, key: u64, response: pb::WatchResponse) -> Option<Delivery> {
+    fn end(&mut self, key: u64, response: pb::WatchResponse) -> Option<PendingUpdate> {
         let entry = self.watches.remove(&key)?;
         let error = if response.compact_revision != 0 {
             Error::Server(EtcdError::Compacted)
@@ -201,12 +201,12 @@ impl WatchTable {
             Error::from_wire_text(reason).unwrap_or_else(refused)
         };
         let update = WatchUpdate { response, error: Some(error) };
-        Some(Delivery { key, updates: entry.updates, update })
+        Some(PendingUpdate { key, updates: entry.updates, update })
     }
 
     /// Records the progress of one watch and returns its update. Returns `None` while more
     /// fragments are expected.
-    fn update(&mut self, key: u64, response: pb::WatchResponse) -> Option<Delivery> {
+    fn update(&mut self, key: u64, response: pb::WatchResponse) -> Option<PendingUpdate> {
         let entry = self.watches.get_mut(&key)?;
         let is_fragment = response.fragment;
         let response = match entry.fragments.take() {
@@ -232,7 +232,7 @@ impl WatchTable {
         let next = seen.saturating_add(1).max(entry.request.start_revision);
         entry.request.start_revision = next;
         let updates = entry.updates.clone();
-        Some(Delivery { key, updates, update: WatchUpdate { response, error: None } })
+        Some(PendingUpdate { key, updates, update: WatchUpdate { response, error: None } })
     }
 
     /// Cancels a watch whose reassembled response exceeds the size limit.
@@ -241,13 +241,13 @@ impl WatchTable {
         key: u64,
         fragments: pb::WatchResponse,
         size: usize,
-    ) -> Option<Delivery> {
+    ) -> Option<PendingUpdate> {
         let updates = self.watches.get(&key)?.updates.clone();
         self.remove(key);
         let message = format!("grpc: received message larger than max ({size} vs. {})", self.limit);
         let error = Error::Status { code: Code::ResourceExhausted, message };
         let response = pb::WatchResponse { canceled: true, events: Vec::new(), ..fragments };
-        Some(Delivery { key, updates, update: WatchUpdate { response, error: Some(error) } })
+        Some(PendingUpdate { key, updates, update: WatchUpdate { response, error: Some(error) } })
     }
 
     /// Queues the create request of the first waiting watch, skipping watches that were removed.

@@ -4,7 +4,7 @@ use quoin_api::etcdserverpb::CompactionRequest;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_cli::progress::{Measure, Progress};
+use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_gocompat::{Base, parse_int};
 
 use crate::action::{Action, Command, Invocation, group};
@@ -29,7 +29,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         parse_int(&String::from_utf8_lossy(revision), Base::Ten).map_err(Exit::failure)?;
     let physical = invocation.flags.bool("physical");
     let client = Globals::read(invocation).await?.client().await?;
-    let _progress = Progress::start("compacting", Measure::Time);
+    let _progress = ProgressGuard::start("compacting", Measure::Time);
     client.compact(CompactionRequest { revision, physical }).await.map_err(rpc_error)?;
     output::print(&format!("compacted revision {revision}\n"))
 }

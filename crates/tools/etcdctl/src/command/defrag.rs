@@ -7,7 +7,7 @@ use std::time::Instant;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_cli::progress::{Measure, Progress};
+use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_gocompat::GoDuration;
 
 use super::endpoint::endpoints;
@@ -31,7 +31,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
             .client_of(vec![endpoint.clone()], "etcd-client")
             .await
             .map_err(connect_error)?;
-        let _progress = Progress::start("defragmenting", Measure::Time);
+        let _progress = ProgressGuard::start("defragmenting", Measure::Time);
         let start = Instant::now();
         let result = client.defragment(&endpoint).await;
         let took = GoDuration::from(start.elapsed());

@@ -25,7 +25,7 @@ use quoin_api::mvccpb::event::EventType;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_cli::progress::{self, Measure, Progress};
+use quoin_cli::progress::{self, Measure, ProgressGuard};
 use quoin_client::Error;
 use quoin_limits::RULES_PREFIX;
 use tokio::time::interval;
@@ -206,7 +206,7 @@ impl Mirror {
             let mut page =
                 self.source.range(page).await.map_err(|error| self.source_error(error))?;
             let keys = Measure::KeysOf(page.count.unsigned_abs());
-            progress.get_or_insert_with(|| Progress::start("copying", keys));
+            progress.get_or_insert_with(|| ProgressGuard::start("copying", keys));
             if revision == 0 {
                 revision = page.header.map_or(0, |header| header.revision);
             }

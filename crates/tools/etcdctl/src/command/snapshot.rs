@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
-use quoin_cli::progress::{self, Measure, Progress};
+use quoin_cli::progress::{self, Measure, ProgressGuard};
 use quoin_client::{Client, Error, Snapshot};
 use quoin_gocompat::system_error;
 use quoin_log::info;
@@ -117,7 +117,7 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, S
 
 /// Writes the whole snapshot to `file` and returns its size in bytes.
 async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, String> {
-    let _progress = Progress::start("saving", Measure::BytesOf(snapshot.announced_bytes()));
+    let _progress = ProgressGuard::start("saving", Measure::BytesOf(snapshot.announced_bytes()));
     let mut size: u64 = 0;
     loop {
         match snapshot.next().await {

@@ -3,7 +3,7 @@
 //! See [`super::Print`] for single responses, which are printed all at once.
 
 use quoin_cli::exit::Exit;
-use quoin_cli::progress::{Measure, Progress};
+use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_gocompat::{hex_escape, one_line};
 
 use super::json::Object;
@@ -43,8 +43,8 @@ impl Rows {
 
     /// Starts a progress indicator, except for JSON: the indicator would overwrite its unfinished
     /// line.
-    pub(crate) fn progress(&self, label: &'static str, measure: Measure) -> Option<Progress> {
-        (!self.is_json).then(|| Progress::start(label, measure))
+    pub(crate) fn progress(&self, label: &'static str, measure: Measure) -> Option<ProgressGuard> {
+        (!self.is_json).then(|| ProgressGuard::start(label, measure))
     }
 
     /// Writes the JSON prefix, which includes `revision`. Writes nothing in the simple format.

@@ -45,7 +45,7 @@ impl WatchTableFixture {
 
     fn accept(&mut self, response: pb::WatchResponse) -> Vec<u64> {
         let deliveries = self.table.accept(response);
-        let deliver = |Delivery { key, updates, update }: Delivery| {
+        let deliver = |PendingUpdate { key, updates, update }: PendingUpdate| {
             updates.try_send(update).unwrap();
             key
         };

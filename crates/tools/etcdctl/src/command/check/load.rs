@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::PutRequest;
 use quoin_cli::exit::Exit;
-use quoin_cli::progress::{self, Measure, Progress};
+use quoin_cli::progress::{self, Measure, ProgressGuard};
 use quoin_client::Client;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -70,7 +70,7 @@ impl Load {
             Pace::Count(count) => count,
             Pace::Rate { per_second, seconds } => u64::from(per_second) * seconds,
         };
-        let _progress = Progress::start("writing", Measure::KeysOf(writes));
+        let _progress = ProgressGuard::start("writing", Measure::KeysOf(writes));
         let start = Instant::now();
         let mut workers = JoinSet::new();
         for client in clients {
