@@ -6,7 +6,7 @@ use quoin_cli::{program, tree};
 
 /// The action that a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum CtlAction {
     /// A command group, which only prints its help.
     Group,
     Get,
@@ -81,10 +81,10 @@ pub(crate) enum Action {
 }
 
 /// The definition of an `etcdctl` command.
-pub(crate) type Command = tree::Command<Action>;
+pub(crate) type CtlCommand = tree::Command<CtlAction>;
 
 /// An `etcdctl` command together with its parsed flags and arguments.
-pub(crate) type Invocation = program::Invocation<Action>;
+pub(crate) type CtlInvocation = program::Invocation<CtlAction>;
 
 /// The headings that group the commands in the top-level help.
 pub(crate) mod group {

@@ -57,11 +57,11 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Argument;
 use quoin_cli::{completion, flags, manual, output, program, tree, usage};
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals;
 
 /// The root command. "Did you mean" suggestions list the subcommands in this order.
-pub(crate) static ROOT: Command = Command {
+pub(crate) static ROOT: CtlCommand = CtlCommand {
     short: concat!("A command-line client for etcd (quoin ", env!("CARGO_PKG_VERSION"), ")."),
     shared_flags: globals::FLAGS,
     headings: &[
@@ -118,106 +118,108 @@ pub(crate) static ROOT: Command = Command {
         HELP,
         MANUAL,
     ],
-    ..Command::new("etcdctl", Action::Group)
+    ..CtlCommand::new("etcdctl", CtlAction::Group)
 };
 
-const COMPLETION: Command = Command {
+const COMPLETION: CtlCommand = CtlCommand {
     arguments: completion::SHELLS,
     short: "Generates a shell completion script",
     group: group::UTILITY,
-    ..Command::new("completion", Action::Completion)
+    ..CtlCommand::new("completion", CtlAction::Completion)
 };
 
-const HELP: Command = Command {
+const HELP: CtlCommand = CtlCommand {
     arguments: "[command]",
     short: "Shows the help for a command",
     group: group::UTILITY,
-    ..Command::new("help", Action::Help)
+    ..CtlCommand::new("help", CtlAction::Help)
 };
 
-const MANUAL: Command = Command {
+const MANUAL: CtlCommand = CtlCommand {
     short: "Prints the man page (view it with: etcdctl manual | man -l -)",
     group: group::UTILITY,
     exact_match_only: true,
-    ..Command::new("manual", Action::Manual)
+    ..CtlCommand::new("manual", CtlAction::Manual)
 };
 
 /// Runs the invoked command.
 #[expect(clippy::too_many_lines, reason = "one table of all commands")]
-pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(crate) fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     match invocation.action() {
-        Action::Group => output::print(&usage::help(&invocation.path)),
-        Action::Get => block_on(get::run(invocation)),
-        Action::Put => block_on(put::run(invocation)),
-        Action::Del => block_on(del::run(invocation)),
-        Action::Txn => block_on(transaction::run(invocation)),
-        Action::Compaction => block_on(compaction::run(invocation)),
-        Action::Ls => ls(invocation),
-        Action::Tree => block_on(list::tree(invocation)),
-        Action::Find => block_on(find::run(invocation)),
-        Action::Du => block_on(du::run(invocation)),
-        Action::History => block_on(history::run(invocation)),
-        Action::Diff => block_on(diff::run(invocation)),
-        Action::Undo => block_on(undo::run(invocation)),
-        Action::Edit => block_on(edit::run(invocation)),
-        Action::Top => block_on(top::run(invocation)),
-        Action::Diagnose => block_on(diagnose::run(invocation)),
-        Action::Console => block_on(console::run(invocation)),
-        Action::MemberAdd => block_on(member::add(invocation)),
-        Action::MemberRemove => block_on(member::remove(invocation)),
-        Action::MemberUpdate => block_on(member::update(invocation)),
-        Action::MemberList => block_on(member::list(invocation)),
-        Action::MemberPromote => block_on(member::promote(invocation)),
-        Action::EndpointHealth => block_on(endpoint::health(invocation)),
-        Action::EndpointStatus => block_on(endpoint::status(invocation)),
-        Action::EndpointHashKv => block_on(endpoint::hash_kv(invocation)),
-        Action::Watch => block_on(watch::run(invocation)),
-        Action::LeaseGrant => block_on(lease::grant(invocation)),
-        Action::LeaseRevoke => block_on(lease::revoke(invocation)),
-        Action::LeaseTimeToLive => block_on(lease::time_to_live(invocation)),
-        Action::LeaseList => block_on(lease::list(invocation)),
-        Action::LeaseKeepAlive => block_on(lease::keep_alive(invocation)),
-        Action::AlarmList => block_on(alarm::list(invocation)),
-        Action::AlarmDisarm => block_on(alarm::disarm(invocation)),
-        Action::Offline => offline::run(invocation),
-        Action::LimitSet => block_on(limit::set(invocation)),
-        Action::LimitList => block_on(limit::list(invocation)),
-        Action::LimitRemove => block_on(limit::remove(invocation)),
-        Action::Defrag if !invocation.flags.text("data-dir").is_empty() => offline::run(invocation),
-        Action::Defrag => block_on(defrag::run(invocation)),
-        Action::SnapshotSave => block_on(snapshot::save(invocation)),
-        Action::CheckPerf => block_on(check::perf(invocation)),
-        Action::CheckDatascale => block_on(check::datascale(invocation)),
-        Action::MoveLeader => block_on(move_leader::run(invocation)),
-        Action::DowngradeValidate => {
+        CtlAction::Group => output::print(&usage::help(&invocation.path)),
+        CtlAction::Get => block_on(get::run(invocation)),
+        CtlAction::Put => block_on(put::run(invocation)),
+        CtlAction::Del => block_on(del::run(invocation)),
+        CtlAction::Txn => block_on(transaction::run(invocation)),
+        CtlAction::Compaction => block_on(compaction::run(invocation)),
+        CtlAction::Ls => ls(invocation),
+        CtlAction::Tree => block_on(list::tree(invocation)),
+        CtlAction::Find => block_on(find::run(invocation)),
+        CtlAction::Du => block_on(du::run(invocation)),
+        CtlAction::History => block_on(history::run(invocation)),
+        CtlAction::Diff => block_on(diff::run(invocation)),
+        CtlAction::Undo => block_on(undo::run(invocation)),
+        CtlAction::Edit => block_on(edit::run(invocation)),
+        CtlAction::Top => block_on(top::run(invocation)),
+        CtlAction::Diagnose => block_on(diagnose::run(invocation)),
+        CtlAction::Console => block_on(console::run(invocation)),
+        CtlAction::MemberAdd => block_on(member::add(invocation)),
+        CtlAction::MemberRemove => block_on(member::remove(invocation)),
+        CtlAction::MemberUpdate => block_on(member::update(invocation)),
+        CtlAction::MemberList => block_on(member::list(invocation)),
+        CtlAction::MemberPromote => block_on(member::promote(invocation)),
+        CtlAction::EndpointHealth => block_on(endpoint::health(invocation)),
+        CtlAction::EndpointStatus => block_on(endpoint::status(invocation)),
+        CtlAction::EndpointHashKv => block_on(endpoint::hash_kv(invocation)),
+        CtlAction::Watch => block_on(watch::run(invocation)),
+        CtlAction::LeaseGrant => block_on(lease::grant(invocation)),
+        CtlAction::LeaseRevoke => block_on(lease::revoke(invocation)),
+        CtlAction::LeaseTimeToLive => block_on(lease::time_to_live(invocation)),
+        CtlAction::LeaseList => block_on(lease::list(invocation)),
+        CtlAction::LeaseKeepAlive => block_on(lease::keep_alive(invocation)),
+        CtlAction::AlarmList => block_on(alarm::list(invocation)),
+        CtlAction::AlarmDisarm => block_on(alarm::disarm(invocation)),
+        CtlAction::Offline => offline::run(invocation),
+        CtlAction::LimitSet => block_on(limit::set(invocation)),
+        CtlAction::LimitList => block_on(limit::list(invocation)),
+        CtlAction::LimitRemove => block_on(limit::remove(invocation)),
+        CtlAction::Defrag if !invocation.flags.text("data-dir").is_empty() => {
+            offline::run(invocation)
+        }
+        CtlAction::Defrag => block_on(defrag::run(invocation)),
+        CtlAction::SnapshotSave => block_on(snapshot::save(invocation)),
+        CtlAction::CheckPerf => block_on(check::perf(invocation)),
+        CtlAction::CheckDatascale => block_on(check::datascale(invocation)),
+        CtlAction::MoveLeader => block_on(move_leader::run(invocation)),
+        CtlAction::DowngradeValidate => {
             block_on(downgrade::run(invocation, DowngradeAction::Validate))
         }
-        Action::DowngradeEnable => block_on(downgrade::run(invocation, DowngradeAction::Enable)),
-        Action::DowngradeCancel => block_on(downgrade::run(invocation, DowngradeAction::Cancel)),
-        Action::MakeMirror => block_on(make_mirror::run(invocation)),
-        Action::Lock => block_on(lock::lock(invocation)),
-        Action::Elect => block_on(lock::elect(invocation)),
-        Action::AuthEnable => block_on(auth::enable(invocation)),
-        Action::AuthDisable => block_on(auth::disable(invocation)),
-        Action::AuthStatus => block_on(auth::status(invocation)),
-        Action::UserAdd => block_on(user::add(invocation)),
-        Action::UserDelete => block_on(user::delete(invocation)),
-        Action::UserGet => block_on(user::get(invocation)),
-        Action::UserList => block_on(user::list(invocation)),
-        Action::UserPasswd => block_on(user::passwd(invocation)),
-        Action::UserGrantRole => block_on(user::grant_role(invocation)),
-        Action::UserRevokeRole => block_on(user::revoke_role(invocation)),
-        Action::RoleAdd => block_on(role::add(invocation)),
-        Action::RoleDelete => block_on(role::delete(invocation)),
-        Action::RoleGet => block_on(role::get(invocation)),
-        Action::RoleList => block_on(role::list(invocation)),
-        Action::RoleGrantPermission => block_on(role::grant_permission(invocation)),
-        Action::RoleRevokePermission => block_on(role::revoke_permission(invocation)),
-        Action::Completion => completion::run(&invocation.path, &invocation.arguments),
-        Action::Version => version::run(),
-        Action::Options => options::run(),
-        Action::Help => program::help(&ROOT, &invocation.arguments),
-        Action::Manual => manual(),
+        CtlAction::DowngradeEnable => block_on(downgrade::run(invocation, DowngradeAction::Enable)),
+        CtlAction::DowngradeCancel => block_on(downgrade::run(invocation, DowngradeAction::Cancel)),
+        CtlAction::MakeMirror => block_on(make_mirror::run(invocation)),
+        CtlAction::Lock => block_on(lock::lock(invocation)),
+        CtlAction::Elect => block_on(lock::elect(invocation)),
+        CtlAction::AuthEnable => block_on(auth::enable(invocation)),
+        CtlAction::AuthDisable => block_on(auth::disable(invocation)),
+        CtlAction::AuthStatus => block_on(auth::status(invocation)),
+        CtlAction::UserAdd => block_on(user::add(invocation)),
+        CtlAction::UserDelete => block_on(user::delete(invocation)),
+        CtlAction::UserGet => block_on(user::get(invocation)),
+        CtlAction::UserList => block_on(user::list(invocation)),
+        CtlAction::UserPasswd => block_on(user::passwd(invocation)),
+        CtlAction::UserGrantRole => block_on(user::grant_role(invocation)),
+        CtlAction::UserRevokeRole => block_on(user::revoke_role(invocation)),
+        CtlAction::RoleAdd => block_on(role::add(invocation)),
+        CtlAction::RoleDelete => block_on(role::delete(invocation)),
+        CtlAction::RoleGet => block_on(role::get(invocation)),
+        CtlAction::RoleList => block_on(role::list(invocation)),
+        CtlAction::RoleGrantPermission => block_on(role::grant_permission(invocation)),
+        CtlAction::RoleRevokePermission => block_on(role::revoke_permission(invocation)),
+        CtlAction::Completion => completion::run(&invocation.path, &invocation.arguments),
+        CtlAction::Version => version::run(),
+        CtlAction::Options => options::run(),
+        CtlAction::Help => program::help(&ROOT, &invocation.arguments),
+        CtlAction::Manual => manual(),
     }
 }
 
@@ -237,7 +239,7 @@ fn manual() -> Result<(), Exit> {
 }
 
 /// Runs `ls`. If v3 has no such directory and `ETCDCTL_API` is unset, falls back to the v2 store.
-fn ls(invocation: &Invocation) -> Result<(), Exit> {
+fn ls(invocation: &CtlInvocation) -> Result<(), Exit> {
     let found = block_on(list::ls(invocation))?;
     // v2 has no equivalent of these flags.
     let is_v2_compatible = !["separator", "depth", "name", "limit", "rev", "write-out"]

@@ -14,10 +14,10 @@ use quoin_client::{Client, Credentials, Observer, Options, Tls, discover};
 use quoin_gocompat::quote;
 use quoin_log::{fatal, warn};
 
-use crate::action::{Action, Invocation};
+use crate::action::{CtlAction, CtlInvocation};
 use crate::errors::connect_error;
 use crate::log;
-use crate::printer::{Format, Printer, Style};
+use crate::printer::{CtlFormat, Printer, Style};
 
 const PREFIX: &str = "ETCDCTL_";
 /// The variable that selects the API version. etcd's own etcdctl honored it until 3.5.
@@ -89,10 +89,10 @@ pub(crate) struct Globals {
 
 impl Globals {
     /// Merges the environment variables into the flags and validates the result.
-    pub(crate) async fn read(invocation: &Invocation) -> Result<Self, Exit> {
+    pub(crate) async fn read(invocation: &CtlInvocation) -> Result<Self, Exit> {
         let mut flags = invocation.flags.clone();
         let inherited = inherited(invocation);
-        let is_watch = invocation.path.last().is_some_and(|last| last.action == Action::Watch);
+        let is_watch = invocation.path.last().is_some_and(|last| last.action == CtlAction::Watch);
         let own =
             |name: &str| name == ASK_VARIABLE || (is_watch && WATCH_VARIABLES.contains(&name));
         // `fill_from_env` warns about any other unknown `ETCDCTL_` variable, as a likely typo.
@@ -108,14 +108,14 @@ impl Globals {
                 return Err(Exit::bad_arguments(message));
             }
         }
-        let Some(format) = Format::parse(&flags.text("write-out")) else {
+        let Some(format) = CtlFormat::parse(&flags.text("write-out")) else {
             return Err(Exit::bad_feature("unsupported output format"));
         };
         let style = Style { hex: flags.bool("hex"), value_only: false };
         let printer = Printer { format, style };
         let credentials = credentials(&flags).await?;
         let options = Options { credentials, tls: tls(&flags), ..options(&flags) };
-        if format == Format::Protobuf {
+        if format == CtlFormat::Protobuf {
             output::disable_escaping();
         }
         let globals = Self { endpoints, printer, options, flags };
@@ -233,7 +233,7 @@ impl Globals {
 
 /// Returns the flags that the command inherits from its parents. Only these have environment
 /// variables.
-fn inherited(invocation: &Invocation) -> Vec<&'static Flag> {
+fn inherited(invocation: &CtlInvocation) -> Vec<&'static Flag> {
     let Some((_, above)) = invocation.path.split_last() else {
         return Vec::new();
     };

@@ -26,7 +26,7 @@ use std::process::ExitCode;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Argument;
 
-use action::Invocation;
+use action::CtlInvocation;
 
 /// Runs the program with the arguments and the environment of this process.
 pub fn main() -> ExitCode {
@@ -55,7 +55,7 @@ fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
             return Err(Exit::line(format!("unsupported API version {other}\n")));
         }
     }
-    match Invocation::read(&command::ROOT, arguments)? {
+    match CtlInvocation::read(&command::ROOT, arguments)? {
         Some(invocation) => command::run(&invocation),
         None => Ok(()),
     }

@@ -27,7 +27,7 @@ use quoin_cli::table;
 
 /// The output format selected by `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum CtlFormat {
     /// Plain lines, for humans and shell scripts.
     Simple,
     /// One line per field.
@@ -40,7 +40,7 @@ pub(crate) enum Format {
     Table,
 }
 
-impl Format {
+impl CtlFormat {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         Some(match name {
             "simple" => Self::Simple,
@@ -65,19 +65,19 @@ pub(crate) struct Style {
 /// Writes responses in the selected format and style.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
-    pub(crate) format: Format,
+    pub(crate) format: CtlFormat,
     pub(crate) style: Style,
 }
 
-type Output<'a> = &'a mut dyn Write;
+type CtlWriter<'a> = &'a mut dyn Write;
 
 /// A response that can be printed in each output format.
 pub(crate) trait Print {
     /// Writes [`Format::Simple`].
-    fn simple(&self, output: Output<'_>, style: Style) -> Result<(), Exit>;
+    fn simple(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit>;
 
     /// Writes [`Format::Fields`].
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit>;
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit>;
 
     /// Returns [`Format::Json`], without a trailing newline.
     fn json(&self, style: Style) -> String;
@@ -96,16 +96,16 @@ pub(crate) struct Table {
 }
 
 impl Printer {
-    pub(crate) fn print(&self, output: Output<'_>, response: &impl Print) -> Result<(), Exit> {
+    pub(crate) fn print(&self, output: CtlWriter<'_>, response: &impl Print) -> Result<(), Exit> {
         match self.format {
-            Format::Simple => response.simple(output, self.style),
-            Format::Fields => response.fields(output, self.style),
-            Format::Json => Ok(writeln!(output, "{}", response.json(self.style))?),
-            Format::Protobuf => {
+            CtlFormat::Simple => response.simple(output, self.style),
+            CtlFormat::Fields => response.fields(output, self.style),
+            CtlFormat::Json => Ok(writeln!(output, "{}", response.json(self.style))?),
+            CtlFormat::Protobuf => {
                 let message = response.protobuf().ok_or_else(|| unsupported("protobuf"))?;
                 Ok(output.write_all(&message)?)
             }
-            Format::Table => {
+            CtlFormat::Table => {
                 let Table { columns, rows } =
                     response.table().ok_or_else(|| unsupported("table"))?;
                 Ok(table::draw(output, columns, &rows)?)

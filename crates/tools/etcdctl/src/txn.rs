@@ -16,13 +16,13 @@ use quoin_cli::flags::{self, Argument, ParsedArgs};
 use quoin_cli::tree::{self, CommandMatch};
 use quoin_gocompat::{Base, Quoted, parse_int, quote, split_quoted, unquote};
 
-use crate::action::{Action, Command};
+use crate::action::{CtlAction, CtlCommand};
 use crate::command::{del, get, put};
 
 /// The commands allowed in a transaction.
-static OPERATIONS: Command = Command {
+static OPERATIONS: CtlCommand = CtlCommand {
     subcommands: &[put::COMMAND, get::IN_TXN, del::IN_TXN],
-    ..Command::new("txn", Action::Group)
+    ..CtlCommand::new("txn", CtlAction::Group)
 };
 
 /// Parses lines up to an empty line. Fails if the input has no empty line.
@@ -149,12 +149,12 @@ pub(crate) fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
         return Err(invalid());
     }
     let action = path.last().map(|command| command.action);
-    let request = if action == Some(Action::Put) {
+    let request = if action == Some(CtlAction::Put) {
         // Stdin holds the transaction, so `put` must not read its value from there.
         Request::RequestPut(put::request(&flags, &arguments, &mut empty())?)
-    } else if action == Some(Action::Get) {
+    } else if action == Some(CtlAction::Get) {
         Request::RequestRange(get::request(&flags, &arguments)?)
-    } else if action == Some(Action::Del) {
+    } else if action == Some(CtlAction::Del) {
         Request::RequestDeleteRange(del::request(&flags, &arguments)?)
     } else {
         return Err(invalid());

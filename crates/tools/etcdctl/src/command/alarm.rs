@@ -4,22 +4,25 @@ use quoin_api::etcdserverpb::AlarmResponse;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Manages alarms (see `etcdctl alarm --help`)",
     long: "Manages alarms. An active alarm makes the cluster reject writes.",
     group: group::CLUSTER,
     subcommands: &[
-        Command { short: "Disarms all alarms", ..Command::new("disarm", Action::AlarmDisarm) },
-        Command { short: "Lists all alarms", ..Command::new("list", Action::AlarmList) },
+        CtlCommand {
+            short: "Disarms all alarms",
+            ..CtlCommand::new("disarm", CtlAction::AlarmDisarm)
+        },
+        CtlCommand { short: "Lists all alarms", ..CtlCommand::new("list", CtlAction::AlarmList) },
     ],
-    ..Command::new("alarm", Action::Group)
+    ..CtlCommand::new("alarm", CtlAction::Group)
 };
 
-pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("alarm list command accepts no arguments"));
     }
@@ -28,7 +31,7 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &response))
 }
 
-pub(super) async fn disarm(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn disarm(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("alarm disarm command accepts no arguments"));
     }

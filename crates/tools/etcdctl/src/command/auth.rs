@@ -9,33 +9,36 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::Error;
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 
 /// The name of the user and the role that must exist before authentication can be enabled.
 const ROOT: &str = "root";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "<enable or disable>",
     short: "Enables or disables authentication (see `etcdctl auth --help`)",
     long: "Enables or disables authentication",
     group: group::AUTHENTICATION,
     subcommands: &[
-        Command { short: "Enables authentication", ..Command::new("enable", Action::AuthEnable) },
-        Command {
-            short: "Disables authentication",
-            ..Command::new("disable", Action::AuthDisable)
+        CtlCommand {
+            short: "Enables authentication",
+            ..CtlCommand::new("enable", CtlAction::AuthEnable)
         },
-        Command {
+        CtlCommand {
+            short: "Disables authentication",
+            ..CtlCommand::new("disable", CtlAction::AuthDisable)
+        },
+        CtlCommand {
             short: "Shows whether authentication is enabled",
-            ..Command::new("status", Action::AuthStatus)
+            ..CtlCommand::new("status", CtlAction::AuthStatus)
         },
     ],
-    ..Command::new("auth", Action::Group)
+    ..CtlCommand::new("auth", CtlAction::Group)
 };
 
-pub(super) async fn enable(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn enable(invocation: &CtlInvocation) -> Result<(), Exit> {
     reject_arguments(invocation, "enable")?;
     let client = Globals::read(invocation).await?.client().await?;
     let mut enabled = client.auth(AuthEnableRequest {}).await;
@@ -51,21 +54,21 @@ pub(super) async fn enable(invocation: &Invocation) -> Result<(), Exit> {
     output::print("Authentication Enabled\n")
 }
 
-pub(super) async fn disable(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn disable(invocation: &CtlInvocation) -> Result<(), Exit> {
     reject_arguments(invocation, "disable")?;
     let client = Globals::read(invocation).await?.client().await?;
     client.auth(AuthDisableRequest {}).await.map_err(rpc_error)?;
     output::print("Authentication Disabled\n")
 }
 
-pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn status(invocation: &CtlInvocation) -> Result<(), Exit> {
     reject_arguments(invocation, "status")?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.auth(AuthStatusRequest {}).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
-fn reject_arguments(invocation: &Invocation, name: &str) -> Result<(), Exit> {
+fn reject_arguments(invocation: &CtlInvocation, name: &str) -> Result<(), Exit> {
     if invocation.arguments.is_empty() {
         return Ok(());
     }

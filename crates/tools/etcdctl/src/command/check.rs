@@ -22,7 +22,7 @@ use quoin_gocompat::quote;
 
 use super::key::ZERO;
 use super::{metric, throttle};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::{connect_error, rpc_error};
 use crate::globals::Globals;
 
@@ -78,27 +78,27 @@ static DATASCALE_FLAGS: &[Flag] = &[
     DEFRAG,
 ];
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Checks performance and memory usage (see `etcdctl check --help`)",
     long: "Checks the performance and memory usage of a cluster",
     group: group::UTILITY,
     subcommands: &[
-        Command {
+        CtlCommand {
             arguments: "[options]",
             short: "Checks the write performance of the cluster",
             long: PERF_HELP,
             flags: PERF_FLAGS,
-            ..Command::new("perf", Action::CheckPerf)
+            ..CtlCommand::new("perf", CtlAction::CheckPerf)
         },
-        Command {
+        CtlCommand {
             arguments: "[options]",
             short: "Measures a server's memory usage for a given number of keys",
             long: DATASCALE_HELP,
             flags: DATASCALE_FLAGS,
-            ..Command::new("datascale", Action::CheckDatascale)
+            ..CtlCommand::new("datascale", CtlAction::CheckDatascale)
         },
     ],
-    ..Command::new("check", Action::Group)
+    ..CtlCommand::new("check", CtlAction::Group)
 };
 
 const PERF_SECONDS: u64 = 60;
@@ -155,7 +155,7 @@ impl Size {
     }
 }
 
-pub(super) async fn perf(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn perf(invocation: &CtlInvocation) -> Result<(), Exit> {
     process::raise_file_limit();
     let size = Size::read(&invocation.flags)?;
     let check = Check::new(invocation, size).await?;
@@ -169,7 +169,7 @@ pub(super) async fn perf(invocation: &Invocation) -> Result<(), Exit> {
     if passed { Ok(()) } else { Err(Exit::silent()) }
 }
 
-pub(super) async fn datascale(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn datascale(invocation: &CtlInvocation) -> Result<(), Exit> {
     process::raise_file_limit();
     let size = Size::read(&invocation.flags)?;
     let check = Check::new(invocation, size).await?;
@@ -202,7 +202,7 @@ struct Check {
 }
 
 impl Check {
-    async fn new(invocation: &Invocation, size: Size) -> Result<Self, Exit> {
+    async fn new(invocation: &CtlInvocation, size: Size) -> Result<Self, Exit> {
         let globals = Globals::read(invocation).await?;
         let prefix = invocation.flags.text("prefix");
         let mut clients = Vec::new();

@@ -7,21 +7,21 @@ use quoin_cli::output;
 use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_gocompat::{Base, parse_int};
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 
 static FLAGS: &[Flag] = &[Flag::bool("physical", "wait until old revisions are removed from disk")];
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] <revision>",
     short: "Compacts the key history before a revision",
     group: group::KEY_VALUE,
     flags: FLAGS,
-    ..Command::new("compaction", Action::Compaction)
+    ..CtlCommand::new("compaction", CtlAction::Compaction)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [revision] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("compaction command needs 1 argument"));
     };

@@ -8,7 +8,7 @@ use quoin_tls::BoundSocket;
 
 use super::diagnose::without_user;
 use super::metric;
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 
 static FLAGS: &[Flag] = &[
@@ -17,16 +17,16 @@ static FLAGS: &[Flag] = &[
     Flag::bool("writable", "allow changing keys and revoking leases"),
 ];
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options]",
     short: "Serves a web console for the cluster and prints its URL",
     group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
-    ..Command::new("console", Action::Console)
+    ..CtlCommand::new("console", CtlAction::Console)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("console command accepts no arguments"));
     }

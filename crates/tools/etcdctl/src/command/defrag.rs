@@ -11,19 +11,19 @@ use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_gocompat::GoDuration;
 
 use super::endpoint::endpoints;
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::connect_error;
 use crate::globals::Globals;
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Defragments the storage of the given endpoints to release unused space",
     group: group::CLUSTER,
     flags: &[Flag::text("data-dir", "run `etcdutl defrag` on this directory instead")],
     shared_flags: &[Flag::bool("cluster", "use the endpoints of all cluster members")],
-    ..Command::new("defrag", Action::Defrag)
+    ..CtlCommand::new("defrag", CtlAction::Defrag)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let mut failed = false;
     for endpoint in endpoints(&globals).await? {

@@ -13,10 +13,10 @@ use quoin_gocompat::{parse_bool, quote};
 
 use super::key::{KeySelection, check_range_flags};
 use super::{confirm, limit};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::{ASK_VARIABLE, Globals};
-use crate::printer::Format;
+use crate::printer::CtlFormat;
 
 const PREFIX: Flag = Flag::bool("prefix", "delete all keys with the given prefix");
 const PREV_KV: Flag = Flag::bool("prev-kv", "print the deleted key-value pairs");
@@ -43,22 +43,22 @@ With --ask or ETCDCTL_ASK=true, the command counts the keys in the range and ask
 before deleting them. It does not ask if standard input or output is not a terminal.
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] <key> [range_end]",
     short: "Deletes a key or a range of keys [key, range_end)",
     long: HELP,
     group: group::KEY_VALUE,
     flags: FLAGS,
-    ..Command::new("del", Action::Del)
+    ..CtlCommand::new("del", CtlAction::Del)
 };
 
 /// The definition of `del` as an operation inside `txn`.
-pub(crate) const IN_TXN: Command = Command { flags: REQUEST_FLAGS, ..COMMAND };
+pub(crate) const IN_TXN: CtlCommand = CtlCommand { flags: REQUEST_FLAGS, ..COMMAND };
 
 /// The delay that lets the user cancel a range delete given without `--range`.
 const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
     let should_confirm = should_confirm(flags)? && confirm::is_possible();
     let (request, is_implicit_range) = read(flags, &invocation.arguments)?;
@@ -71,7 +71,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
             output::eprint(&format!("Warning: this includes {}.\n", limit::format_count(limits)));
         }
         // Escape newlines, so that a key or value cannot forge an entry in the preview.
-        if globals.printer.format == Format::Simple && !globals.printer.style.hex {
+        if globals.printer.format == CtlFormat::Simple && !globals.printer.style.hex {
             for pair in &mut response.prev_kvs {
                 pair.key = output::display_key(&pair.key).into();
                 pair.value = output::display_key(&pair.value).into();

@@ -17,7 +17,7 @@ use quoin_cli::output;
 use quoin_client::Validity;
 use quoin_diagnose::{CertificateValidity, Diagnosis};
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::rows::Rows;
 
@@ -38,14 +38,14 @@ $ diagnose
 nothing is wrong
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options]",
     short: "Finds problems in the cluster and suggests fixes",
     long: HELP,
     group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
-    ..Command::new("diagnose", Action::Diagnose)
+    ..CtlCommand::new("diagnose", CtlAction::Diagnose)
 };
 
 /// The timeout for one RPC.
@@ -55,7 +55,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(6500);
 /// The sampling window for metric counters and watched writes.
 const SAMPLE_WINDOW: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("diagnose command accepts no arguments"));
     }

@@ -15,7 +15,7 @@ use quoin_cli::progress::Measure;
 
 use super::du::next_page_keys;
 use super::scan::{ClusterStore, Scan};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::{Globals, destination};
 use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows, format_key};
@@ -47,17 +47,17 @@ the other cluster, and '-' one that exists only in this cluster. --rev then sele
 this cluster and --to a revision of the other; both are optional.
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "(--rev=<revision> | --dest=<endpoint>) [options] [prefix]",
     short: "Shows which keys differ between two revisions or clusters",
     long: HELP,
     group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
-    ..Command::new("diff", Action::Diff)
+    ..CtlCommand::new("diff", CtlAction::Diff)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let prefix = match invocation.arguments.as_slice() {
         [] => &[][..],
         [prefix] => prefix,

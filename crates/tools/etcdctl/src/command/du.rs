@@ -17,7 +17,7 @@ use quoin_gocompat::size;
 
 use super::list::{PathSplitter, directory, directory_and_separator, parse_depth};
 use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::{Object, base64};
@@ -45,14 +45,14 @@ $ du /registry
 2422047\t901220\t1240\t/registry/
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] [directory]",
     short: "Shows the key count and size of each entry of a directory",
     long: HELP,
     group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
-    ..Command::new("du", Action::Du)
+    ..CtlCommand::new("du", CtlAction::Du)
 };
 
 /// The key limit of the first page. It is small because the value sizes are still unknown.
@@ -63,7 +63,7 @@ const PAGE_BYTES: u64 = 1 << 20;
 
 /// The key count and byte totals of one directory entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Usage {
+struct DirectoryUsage {
     path: Bytes,
     keys: u64,
     key_bytes: u64,
@@ -73,7 +73,7 @@ struct Usage {
     is_human: bool,
 }
 
-impl Usage {
+impl DirectoryUsage {
     fn add(&mut self, pair: &KeyValue) {
         self.keys += 1;
         self.key_bytes += pair.key.len() as u64;
@@ -98,7 +98,7 @@ impl Usage {
     }
 }
 
-impl Row for Usage {
+impl Row for DirectoryUsage {
     fn line(&self, hex: bool) -> Vec<u8> {
         let text = |bytes: u64| if self.is_human { size(bytes) } else { bytes.to_string() };
         let live = text(self.key_bytes.saturating_add(self.value_bytes));
@@ -112,7 +112,7 @@ impl Row for Usage {
     }
 }
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let (given, separator) = directory_and_separator(invocation)?;
     let flags = &invocation.flags;
     let depth = parse_depth(flags)?.max(1);
@@ -147,8 +147,8 @@ struct UsageCounter<'a, S> {
     scan: Scan<'a, S>,
     paths: PathSplitter,
     /// The entry that the client-side scan is accumulating.
-    current: Option<Usage>,
-    total: Usage,
+    current: Option<DirectoryUsage>,
+    total: DirectoryUsage,
     /// The start key of the next `Usage` RPC, or `None` when scanning on the client or finished.
     server_start: Option<Bytes>,
     /// The revision of the latest page.
@@ -158,7 +158,7 @@ struct UsageCounter<'a, S> {
 
 impl UsageCounter<'_, Client> {
     /// Returns the next batch of entries, or `None` after the last one.
-    async fn next(&mut self) -> Result<Option<Vec<Usage>>, Exit> {
+    async fn next(&mut self) -> Result<Option<Vec<DirectoryUsage>>, Exit> {
         let Some(start) = self.server_start.take() else { return self.scan_page().await };
         let request = UsageRequest {
             prefix: self.total.path.clone(),
@@ -185,7 +185,7 @@ impl UsageCounter<'_, Client> {
         self.total.history_bytes.get_or_insert(0);
         let usages = page.entries.iter().map(|entry| {
             let (path, is_human) = (entry.path.clone(), self.total.is_human);
-            let mut usage = Usage { path, is_human, ..Usage::default() };
+            let mut usage = DirectoryUsage { path, is_human, ..DirectoryUsage::default() };
             usage.add_entry(entry);
             progress::advance(entry.keys);
             self.total.add_entry(entry);
@@ -206,14 +206,14 @@ impl<'a, S: ClusterStore> UsageCounter<'a, S> {
         let mut scan = Scan::of_prefix(store, prefix, revision);
         scan.page_keys = FIRST_PAGE_KEYS;
         let path = Bytes::copy_from_slice(prefix);
-        let total = Usage { path, is_human, ..Usage::default() };
+        let total = DirectoryUsage { path, is_human, ..DirectoryUsage::default() };
         let server_start = (revision <= 0).then(Bytes::new);
         Self { scan, paths, current: None, total, server_start, revision, is_done: false }
     }
 
     /// Scans one page of keys and returns the entries that it completed, or `None` after the last
     /// page.
-    async fn scan_page(&mut self) -> Result<Option<Vec<Usage>>, Exit> {
+    async fn scan_page(&mut self) -> Result<Option<Vec<DirectoryUsage>>, Exit> {
         if self.is_done {
             return Ok(None);
         }
@@ -233,7 +233,7 @@ impl<'a, S: ClusterStore> UsageCounter<'a, S> {
                 continue;
             }
             let (path, is_human) = (entry.path, self.total.is_human);
-            let mut usage = Usage { path, is_human, ..Usage::default() };
+            let mut usage = DirectoryUsage { path, is_human, ..DirectoryUsage::default() };
             usage.add(pair);
             completed.extend(self.current.replace(usage));
         }

@@ -26,7 +26,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::child::describe_exit;
 use super::key::mod_revision_equals;
 use super::scan::read_one;
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 
@@ -42,20 +42,20 @@ key in the meantime, nothing is stored and your text is kept in a temporary file
 $ edit /registry/configmaps/default/settings
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "<key>",
     short: "Opens the value of a key in an editor",
     long: HELP,
     group: group::INSPECTION,
     exact_match_only: true,
-    ..Command::new("edit", Action::Edit)
+    ..CtlCommand::new("edit", CtlAction::Edit)
 };
 
 /// The maximum size of the edited file. It is far above any request limit, because YAML is larger
 /// than the encoded object.
 const EDITED_BYTES_MAX: u64 = 64 << 20;
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [key] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("edit command needs one argument as key"));
     };

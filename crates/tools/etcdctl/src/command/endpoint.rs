@@ -13,7 +13,7 @@ use quoin_client::{Client, Code, Error};
 use quoin_gocompat::GoDuration;
 use tokio::task::JoinSet;
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::connect_error;
 use crate::globals::Globals;
 use crate::printer::endpoint::{Hash, Health, Status};
@@ -27,31 +27,31 @@ is learner, Raft term, Raft index, Raft applied index, errors, downgrade target 
 enabled.
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Queries individual endpoints (see `etcdctl endpoint --help`)",
     long: "Queries individual endpoints",
     group: group::CLUSTER,
     shared_flags: &[Flag::bool("cluster", "use the endpoints of all cluster members")],
     subcommands: &[
-        Command {
+        CtlCommand {
             short: "Checks the health of each endpoint",
-            ..Command::new("health", Action::EndpointHealth)
+            ..CtlCommand::new("health", CtlAction::EndpointHealth)
         },
-        Command {
+        CtlCommand {
             short: "Shows the status of each endpoint",
             long: STATUS_HELP,
-            ..Command::new("status", Action::EndpointStatus)
+            ..CtlCommand::new("status", CtlAction::EndpointStatus)
         },
-        Command {
+        CtlCommand {
             short: "Shows the hash of each endpoint's key history",
             flags: &[Flag::int("rev", "last revision to hash (0 means the latest)")],
-            ..Command::new("hashkv", Action::EndpointHashKv)
+            ..CtlCommand::new("hashkv", CtlAction::EndpointHashKv)
         },
     ],
-    ..Command::new("endpoint", Action::Group)
+    ..CtlCommand::new("endpoint", CtlAction::Group)
 };
 
-pub(super) async fn health(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn health(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let mut checks = JoinSet::new();
     for endpoint in endpoints(&globals).await? {
@@ -113,7 +113,7 @@ async fn alarms(client: &Client) -> String {
     format!("Active Alarm(s): {names}")
 }
 
-pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn status(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let (mut list, mut failed) = (Vec::new(), false);
     for endpoint in endpoints(&globals).await? {
@@ -137,7 +137,7 @@ pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
     Ok(())
 }
 
-pub(super) async fn hash_kv(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn hash_kv(invocation: &CtlInvocation) -> Result<(), Exit> {
     let revision = invocation.flags.int("rev");
     let globals = Globals::read(invocation).await?;
     let (mut list, mut failure) = (Vec::new(), None);

@@ -18,7 +18,7 @@ use super::scan::ClusterStore;
 
 /// A put, or a delete if `value` is `None`.
 #[derive(Clone, Debug)]
-struct Change {
+struct FakeChange {
     revision: i64,
     key: Bytes,
     value: Option<Bytes>,
@@ -27,7 +27,7 @@ struct Change {
 
 #[derive(Debug, Default)]
 pub(super) struct FakeStore {
-    changes: RefCell<Vec<Change>>,
+    changes: RefCell<Vec<FakeChange>>,
     compacted: Cell<i64>,
     /// The leases that have not expired.
     pub(super) leases: RefCell<Vec<i64>>,
@@ -47,7 +47,7 @@ impl FakeStore {
     }
 
     fn change(&self, revision: i64, key: &Bytes, value: Option<Bytes>, lease: i64) {
-        self.changes.borrow_mut().push(Change { revision, key: key.clone(), value, lease });
+        self.changes.borrow_mut().push(FakeChange { revision, key: key.clone(), value, lease });
     }
 
     pub(super) fn put(&self, key: &str, value: &str) {
@@ -72,7 +72,7 @@ impl FakeStore {
         let mut pairs: BTreeMap<Bytes, KeyValue> = BTreeMap::new();
         for change in self.changes.borrow().iter().take_while(|change| change.revision <= revision)
         {
-            let Change { revision: mod_revision, key, value, lease } = change.clone();
+            let FakeChange { revision: mod_revision, key, value, lease } = change.clone();
             let Some(value) = value else {
                 pairs.remove(&key);
                 continue;

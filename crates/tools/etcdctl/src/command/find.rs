@@ -12,7 +12,7 @@ use super::list::{
     Entry, FIRST_PAGE_KEYS, LIMIT, NAME, REV, SEPARATOR, directory_and_separator, glob_matches,
 };
 use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::json::Object;
 use crate::printer::rows::Rows;
@@ -29,17 +29,17 @@ $ find '/registry/*/kube-system'
 /registry/secrets/kube-system/token
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] [pattern]",
     short: "Lists the keys that match a pattern",
     long: HELP,
     group: group::INSPECTION,
     flags: &[SEPARATOR, NAME, LIMIT, REV],
     exact_match_only: true,
-    ..Command::new("find", Action::Find)
+    ..CtlCommand::new("find", CtlAction::Find)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let (pattern, separator) = directory_and_separator(invocation)?;
     let flags = &invocation.flags;
     let name = if flags.is_set("name") { flags.text("name") } else { "*".to_owned() };

@@ -11,10 +11,10 @@ use quoin_cli::output;
 use quoin_gocompat::quote;
 
 use super::key::{KeySelection, check_range_flags};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::{Format, Printer, Style};
+use crate::printer::{CtlFormat, Printer, Style};
 
 use documents::DocumentFormat;
 
@@ -37,19 +37,19 @@ static FLAGS: &[Flag] = &[
     Flag::bool("stream", "stream the result from the server in chunks"),
 ];
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] <key> [range_end]",
     short: "Gets a key or a range of keys",
     group: group::KEY_VALUE,
     flags: FLAGS,
     shared_flags: &[documents::FLAG],
-    ..Command::new("get", Action::Get)
+    ..CtlCommand::new("get", CtlAction::Get)
 };
 
 /// The definition of `get` as an operation inside `txn`, which does not support `--output`.
-pub(crate) const IN_TXN: Command = Command { shared_flags: &[], ..COMMAND };
+pub(crate) const IN_TXN: CtlCommand = CtlCommand { shared_flags: &[], ..COMMAND };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
     let request = request(flags, &invocation.arguments)?;
     let form = DocumentFormat::read(flags)?;
@@ -89,12 +89,12 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 /// Validates `--count-only` and `--print-value-only` against the output format, and returns the
 /// adjusted printer.
 fn printer(flags: &FlagValues, printer: Printer) -> Result<Printer, Exit> {
-    if flags.bool("count-only") && printer.format != Format::Fields {
+    if flags.bool("count-only") && printer.format != CtlFormat::Fields {
         let message = "--count-only is only for `--write-out=fields`";
         return Err(Exit::bad_arguments(message));
     }
     let value_only = flags.bool("print-value-only");
-    if value_only && printer.format != Format::Simple {
+    if value_only && printer.format != CtlFormat::Simple {
         let message = "print-value-only is only for `--write-out=simple`";
         return Err(Exit::bad_arguments(message));
     }

@@ -11,7 +11,7 @@ use quoin_cli::output;
 use quoin_gocompat::{hex_escape, quote};
 
 use super::scan::{ClusterStore, is_compacted, newest, read_error, read_one};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::json::{self, Object};
 use crate::printer::rows::{Row, Rows};
@@ -28,20 +28,20 @@ The list goes back as far as the last compaction. Long values are truncated; use
 `get --rev` to see them in full.
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] <key>",
     short: "Shows the changes of a key, newest first",
     long: HELP,
     group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
-    ..Command::new("history", Action::History)
+    ..CtlCommand::new("history", CtlAction::History)
 };
 
 /// The maximum number of value bytes to print per line.
 const SHOWN_BYTES: usize = 60;
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [key] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("history command needs one argument as key"));
     };
@@ -51,7 +51,8 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let mut rows = Rows::new("changes", globals.printer)?;
     // Do not log failed attempts: the walk normally stops at a compaction error.
     let client = globals.silent_client().await?;
-    let mut history = History::new(&client, Bytes::copy_from_slice(key), flags.int("rev")).await?;
+    let mut history =
+        HistoryPager::new(&client, Bytes::copy_from_slice(key), flags.int("rev")).await?;
     output::with(|output| rows.begin(output, history.next))?;
     for shown in 0..limit.unwrap_or(u64::MAX) {
         let Some(change) = history.next().await? else {
@@ -68,13 +69,13 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 
 /// A put or a delete of the key.
 #[derive(Debug, PartialEq)]
-struct Change {
+struct KeyVersion {
     /// For a deletion, only `key` and `mod_revision` are set.
     pair: KeyValue,
     is_deletion: bool,
 }
 
-impl Row for Change {
+impl Row for KeyVersion {
     fn line(&self, hex: bool) -> Vec<u8> {
         let KeyValue { mod_revision, version, value, .. } = &self.pair;
         if self.is_deletion {
@@ -94,7 +95,7 @@ impl Row for Change {
     }
 }
 
-struct History<'a, S> {
+struct HistoryPager<'a, S> {
     store: &'a S,
     key: Bytes,
     /// The revision to read next, or 0 once the history is exhausted.
@@ -103,7 +104,7 @@ struct History<'a, S> {
     deletions: Option<Vec<i64>>,
 }
 
-impl<'a, S: ClusterStore> History<'a, S> {
+impl<'a, S: ClusterStore> HistoryPager<'a, S> {
     /// Starts at `revision`, or at the latest revision if it is 0.
     async fn new(store: &'a S, key: Bytes, revision: i64) -> Result<Self, Exit> {
         let revision = revision.max(0);
@@ -114,12 +115,12 @@ impl<'a, S: ClusterStore> History<'a, S> {
     }
 
     /// Returns the next older change, or `None` once the history is exhausted or compacted.
-    async fn next(&mut self) -> Result<Option<Change>, Exit> {
+    async fn next(&mut self) -> Result<Option<KeyVersion>, Exit> {
         if self.next <= 0 {
             return Ok(None);
         }
         let change = match read_one(self.store, self.key.clone(), self.next, false).await {
-            Ok(Some(pair)) => Some(Change { pair, is_deletion: false }),
+            Ok(Some(pair)) => Some(KeyVersion { pair, is_deletion: false }),
             Ok(None) => self.deletion().await?,
             Err(error) if is_compacted(&error) => None,
             Err(error) => return Err(read_error(error, self.next)),
@@ -132,7 +133,7 @@ impl<'a, S: ClusterStore> History<'a, S> {
     }
 
     /// Returns the latest deletion at or before revision `self.next`.
-    async fn deletion(&mut self) -> Result<Option<Change>, Exit> {
+    async fn deletion(&mut self) -> Result<Option<KeyVersion>, Exit> {
         if self.deletions.is_none() {
             let found = self.store.deletions(self.key.clone(), self.next).await;
             self.deletions = Some(found.map_err(|error| read_error(error, self.next))?);
@@ -141,7 +142,7 @@ impl<'a, S: ClusterStore> History<'a, S> {
         let last = deletions.filter(|&revision| revision <= self.next).max();
         Ok(last.map(|mod_revision| {
             let pair = KeyValue { key: self.key.clone(), mod_revision, ..KeyValue::default() };
-            Change { pair, is_deletion: true }
+            KeyVersion { pair, is_deletion: true }
         }))
     }
 }
@@ -152,7 +153,7 @@ mod tests {
     use crate::command::fake::FakeStore;
 
     async fn lines(store: &FakeStore, revision: i64) -> String {
-        let mut history = History::new(store, "k".into(), revision).await.unwrap();
+        let mut history = HistoryPager::new(store, "k".into(), revision).await.unwrap();
         let mut lines = Vec::new();
         while let Some(change) = history.next().await.unwrap() {
             lines.extend(change.line(false));
@@ -180,7 +181,7 @@ mod tests {
         store.compact(3);
         let expected = format!("revision 7: deleted\n{long}{before}");
         assert_eq!(lines(&store, 0).await, expected, "the history stops at the compaction");
-        let gone = History::new(&store, "k".into(), 2).await;
+        let gone = HistoryPager::new(&store, "k".into(), 2).await;
         assert!(gone.is_err(), "a compacted start revision is an error");
     }
 

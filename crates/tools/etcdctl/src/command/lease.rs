@@ -6,44 +6,44 @@ use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
 use quoin_gocompat::{Base, format_id, parse_int};
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
-use crate::printer::Format;
+use crate::printer::CtlFormat;
 use crate::printer::lease::{LiveLease, Revoked, TimeToLive};
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Manages leases (see `etcdctl lease --help`)",
     long: "Manages leases. When a lease expires or is revoked, its keys are deleted.",
     group: group::KEY_VALUE,
     subcommands: &[
-        Command {
+        CtlCommand {
             arguments: "<ttl>",
             short: "Grants a lease with a TTL in seconds",
-            ..Command::new("grant", Action::LeaseGrant)
+            ..CtlCommand::new("grant", CtlAction::LeaseGrant)
         },
-        Command {
+        CtlCommand {
             arguments: "<leaseID>",
             short: "Revokes a lease and deletes its keys",
-            ..Command::new("revoke", Action::LeaseRevoke)
+            ..CtlCommand::new("revoke", CtlAction::LeaseRevoke)
         },
-        Command {
+        CtlCommand {
             arguments: "<leaseID> [options]",
             short: "Shows the remaining TTL of a lease",
             flags: &[Flag::bool("keys", "also show the keys attached to the lease")],
-            ..Command::new("timetolive", Action::LeaseTimeToLive)
+            ..CtlCommand::new("timetolive", CtlAction::LeaseTimeToLive)
         },
-        Command { short: "Lists all leases", ..Command::new("list", Action::LeaseList) },
-        Command {
+        CtlCommand { short: "Lists all leases", ..CtlCommand::new("list", CtlAction::LeaseList) },
+        CtlCommand {
             arguments: "[options] <leaseID>",
             short: "Keeps a lease alive until interrupted",
             flags: &[Flag::bool("once", "renew the lease once and exit")],
-            ..Command::new("keep-alive", Action::LeaseKeepAlive)
+            ..CtlCommand::new("keep-alive", CtlAction::LeaseKeepAlive)
         },
     ],
-    ..Command::new("lease", Action::Group)
+    ..CtlCommand::new("lease", CtlAction::Group)
 };
 
-pub(super) async fn grant(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn grant(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [ttl] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("lease grant command needs TTL argument"));
     };
@@ -58,7 +58,7 @@ pub(super) async fn grant(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &granted))
 }
 
-pub(super) async fn revoke(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn revoke(invocation: &CtlInvocation) -> Result<(), Exit> {
     let id = id(&invocation.arguments, "lease revoke command needs 1 argument")?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.lease_revoke(id).await;
@@ -68,7 +68,7 @@ pub(super) async fn revoke(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &revoked))
 }
 
-pub(super) async fn time_to_live(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn time_to_live(invocation: &CtlInvocation) -> Result<(), Exit> {
     let missing = "lease timetolive command needs lease ID as argument";
     let id = id(&invocation.arguments, missing)?;
     let with_keys = invocation.flags.bool("keys");
@@ -81,13 +81,13 @@ pub(super) async fn time_to_live(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &shown))
 }
 
-pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.lease_list().await.map_err(Exit::bad_connection)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
-pub(super) async fn keep_alive(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn keep_alive(invocation: &CtlInvocation) -> Result<(), Exit> {
     let missing = "lease keep-alive command needs lease ID as argument";
     let id = id(&invocation.arguments, missing)?;
     let globals = Globals::read(invocation).await?;
@@ -103,7 +103,7 @@ pub(super) async fn keep_alive(invocation: &Invocation) -> Result<(), Exit> {
         output::with(|output| globals.printer.print(output, &renewed))?;
     }
     // This message is not a server response, so etcdctl prints it only in the simple format.
-    if globals.printer.format == Format::Simple {
+    if globals.printer.format == CtlFormat::Simple {
         output::print(&format!("lease {} expired or revoked.\n", format_id(id)))?;
     }
     Ok(())

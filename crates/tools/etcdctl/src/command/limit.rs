@@ -10,7 +10,7 @@ use quoin_client::Client;
 use quoin_gocompat::{parse_size, quote};
 use quoin_limits::{Limit, RULES_END, RULES_PREFIX, Rule, Subject};
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::Object;
@@ -26,34 +26,34 @@ static FLAGS: &[Flag] = &[
     ),
 ];
 
-const SET: Command = Command {
+const SET: CtlCommand = CtlCommand {
     arguments: "[options] <user|prefix> <name>",
     short: "Sets the limit of a user or a prefix",
     long: "Replaces the limit of a user or a prefix. Omitted amounts are unlimited.\n\n\
            Members that run etcd store limits but do not enforce them.\n\n\
            $ limit set prefix /team-a/ --bytes 100MB --rate 500\n",
     flags: FLAGS,
-    ..Command::new("set", Action::LimitSet)
+    ..CtlCommand::new("set", CtlAction::LimitSet)
 };
 
-const REMOVE: Command = Command {
+const REMOVE: CtlCommand = CtlCommand {
     arguments: "<user|prefix> <name>",
     short: "Removes the limit of a user or a prefix",
-    ..Command::new("remove", Action::LimitRemove)
+    ..CtlCommand::new("remove", CtlAction::LimitRemove)
 };
 
-const LIST: Command =
-    Command { short: "Lists all limits", ..Command::new("list", Action::LimitList) };
+const LIST: CtlCommand =
+    CtlCommand { short: "Lists all limits", ..CtlCommand::new("list", CtlAction::LimitList) };
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Manages size and rate limits for users and prefixes (not in etcd)",
     group: group::CLUSTER,
     subcommands: &[LIST, REMOVE, SET],
     exact_match_only: true,
-    ..Command::new("limit", Action::Group)
+    ..CtlCommand::new("limit", CtlAction::Group)
 };
 
-pub(super) async fn set(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn set(invocation: &CtlInvocation) -> Result<(), Exit> {
     let subject = subject(invocation)?;
     let amount = |flag: &str, parse: fn(&str) -> Option<u64>, example: &str| {
         let wrong = format!("--{flag} needs an amount of at least 1, such as {example}");
@@ -76,7 +76,7 @@ pub(super) async fn set(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &response))
 }
 
-pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn remove(invocation: &CtlInvocation) -> Result<(), Exit> {
     let subject = subject(invocation)?;
     let globals = Globals::read(invocation).await?;
     let request = DeleteRangeRequest { key: subject.key(), ..DeleteRangeRequest::default() };
@@ -87,7 +87,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &response))
 }
 
-pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("limit list command accepts no arguments"));
     }
@@ -147,7 +147,7 @@ pub(super) fn format_count(count: i64) -> String {
     if count == 1 { "1 limit".to_owned() } else { format!("{count} limits") }
 }
 
-fn subject(invocation: &Invocation) -> Result<Subject, Exit> {
+fn subject(invocation: &CtlInvocation) -> Result<Subject, Exit> {
     match &invocation.arguments[..] {
         [kind, prefix] if kind == b"prefix" => Ok(Subject::Prefix(prefix.clone().into())),
         [kind, name] if kind == b"user" && !name.is_empty() => {

@@ -14,7 +14,7 @@ use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 
 use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan, read_error, read_one};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows, format_key};
@@ -75,24 +75,24 @@ $ tree --depth=2 /registry
     web
 ";
 
-pub(crate) const LS: Command = Command {
+pub(crate) const LS: CtlCommand = CtlCommand {
     arguments: "[options] [directory]",
     short: "Lists the keys and subdirectories in a directory",
     long: LS_HELP,
     group: group::INSPECTION,
     flags: LS_FLAGS,
     exact_match_only: true,
-    ..Command::new("ls", Action::Ls)
+    ..CtlCommand::new("ls", CtlAction::Ls)
 };
 
-pub(crate) const TREE: Command = Command {
+pub(crate) const TREE: CtlCommand = CtlCommand {
     arguments: "[options] [directory]",
     short: "Shows keys as a tree of directories",
     long: TREE_HELP,
     group: group::INSPECTION,
     flags: TREE_FLAGS,
     exact_match_only: true,
-    ..Command::new("tree", Action::Tree)
+    ..CtlCommand::new("tree", CtlAction::Tree)
 };
 
 /// The maximum depth of `tree`. It bounds the output for keys with many separators, since each
@@ -110,7 +110,7 @@ pub(super) struct LsOutcome {
     pub(super) is_empty: bool,
 }
 
-pub(super) async fn ls(invocation: &Invocation) -> Result<LsOutcome, Exit> {
+pub(super) async fn ls(invocation: &CtlInvocation) -> Result<LsOutcome, Exit> {
     let flags = &invocation.flags;
     let depth = match parse_depth(flags)? {
         _ if flags.bool("recursive") => usize::MAX,
@@ -120,7 +120,7 @@ pub(super) async fn ls(invocation: &Invocation) -> Result<LsOutcome, Exit> {
     run(invocation, depth, ListLayout::Paths).await
 }
 
-pub(super) async fn tree(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn tree(invocation: &CtlInvocation) -> Result<(), Exit> {
     let depth = match parse_depth(&invocation.flags)? {
         0 => TREE_DEPTH_MAX,
         depth => depth.min(TREE_DEPTH_MAX),
@@ -136,7 +136,7 @@ pub(super) fn parse_depth(flags: &FlagValues) -> Result<usize, Exit> {
 
 /// Returns the directory argument and the value of `--separator`.
 pub(super) fn directory_and_separator(
-    invocation: &Invocation,
+    invocation: &CtlInvocation,
 ) -> Result<(Argument, Vec<u8>), Exit> {
     let separator = invocation.flags.text("separator").into_bytes();
     if separator.is_empty() {
@@ -149,7 +149,11 @@ pub(super) fn directory_and_separator(
     }
 }
 
-async fn run(invocation: &Invocation, depth: usize, form: ListLayout) -> Result<LsOutcome, Exit> {
+async fn run(
+    invocation: &CtlInvocation,
+    depth: usize,
+    form: ListLayout,
+) -> Result<LsOutcome, Exit> {
     let (given, separator) = directory_and_separator(invocation)?;
     let flags = &invocation.flags;
     let limit = usize::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0);

@@ -19,7 +19,7 @@ use quoin_client::{Client, Owned, Session};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::child::{describe_exit, describe_spawn_error};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::Printer;
@@ -37,7 +37,7 @@ while the command runs, and etcdctl exits with the command's exit code. The comm
 lock key in ETCD_LOCK_KEY and the revision at which it was acquired in ETCD_LOCK_REV.
 ";
 
-pub(crate) const LOCK: Command = Command {
+pub(crate) const LOCK: CtlCommand = CtlCommand {
     arguments: "<lockname> [exec-command arg1 arg2 ...]",
     short: "Acquires a named lock and optionally runs a command",
     long: LOCK_HELP,
@@ -47,17 +47,17 @@ pub(crate) const LOCK: Command = Command {
         "session TTL in seconds, after which a dead client's lock is released",
     )
     .with_default("10")],
-    ..Command::new("lock", Action::Lock)
+    ..CtlCommand::new("lock", CtlAction::Lock)
 };
 
-pub(crate) const ELECT: Command = Command {
+pub(crate) const ELECT: CtlCommand = CtlCommand {
     arguments: "<election-name> [proposal]",
     short: "Campaigns in a leader election or observes it",
     group: group::CONCURRENCY,
     flags: &[
         Flag::bool("listen", "observe the election and print each leader's proposal").letter('l')
     ],
-    ..Command::new("elect", Action::Elect)
+    ..CtlCommand::new("elect", CtlAction::Elect)
 };
 
 /// Listeners for SIGINT and SIGTERM, which stop a command that otherwise runs indefinitely.
@@ -82,7 +82,7 @@ impl Signals {
     }
 }
 
-pub(super) async fn lock(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn lock(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [name, program @ ..] = invocation.arguments.as_slice() else {
         let what = "lock takes a lock name argument and an optional command to execute";
         return Err(Exit::bad_arguments(what));
@@ -102,7 +102,7 @@ pub(super) async fn lock(invocation: &Invocation) -> Result<(), Exit> {
     close_session(session, done).await
 }
 
-pub(super) async fn elect(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn elect(invocation: &CtlInvocation) -> Result<(), Exit> {
     let is_listening = invocation.flags.bool("listen");
     let (name, proposal) = match invocation.arguments.as_slice() {
         [_] if !is_listening => {

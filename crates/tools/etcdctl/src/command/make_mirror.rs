@@ -34,7 +34,7 @@ use super::key::{ZERO, mod_revision_equals};
 use super::scan::{ClusterStore as _, is_compacted, read_one};
 use super::throttle::Throttled;
 use super::user::single_argument;
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::{connect_error, rpc_error};
 use crate::globals::{Globals, destination};
 
@@ -75,16 +75,16 @@ compacted that revision; --rev then applies only to the first run. A source key 
 as the resume key is not mirrored.
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] <destination>",
     short: "Mirrors keys and their changes to another cluster",
     long: HELP,
     group: group::UTILITY,
     flags: FLAGS,
-    ..Command::new("make-mirror", Action::MakeMirror)
+    ..CtlCommand::new("make-mirror", CtlAction::MakeMirror)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let destination =
         single_argument(&invocation.arguments, "make-mirror takes one destination argument")?;
     let flags = &invocation.flags;

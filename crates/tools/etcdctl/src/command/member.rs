@@ -7,10 +7,10 @@ use quoin_cli::output;
 use quoin_gocompat::{Base, Url, parse_uint, quote};
 
 use super::get::is_serializable;
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::Format;
+use crate::printer::CtlFormat;
 use crate::printer::member::{Change, MemberChangeResult};
 
 static FLAGS: &[Flag] =
@@ -24,54 +24,54 @@ The simple format prints one line per member, with these comma-separated columns
 (started or unstarted), name, peer URLs, client URLs, is learner.
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Manages cluster members (see `etcdctl member --help`)",
     long: "Manages cluster members",
     group: group::CLUSTER,
     subcommands: &[
-        Command {
+        CtlCommand {
             arguments: "<memberName> [options]",
             short: "Adds a member and prints the settings to start it with",
             flags: &[
                 Flag::text("peer-urls", "comma-separated peer URLs of the new member"),
                 Flag::bool("learner", "add the member as a non-voting learner"),
             ],
-            ..Command::new("add", Action::MemberAdd)
+            ..CtlCommand::new("add", CtlAction::MemberAdd)
         },
-        Command {
+        CtlCommand {
             arguments: "<memberID>",
             short: "Removes a member from the cluster",
-            ..Command::new("remove", Action::MemberRemove)
+            ..CtlCommand::new("remove", CtlAction::MemberRemove)
         },
-        Command {
+        CtlCommand {
             arguments: "<memberID> [options]",
             short: "Updates a member's peer URLs",
             flags: &[Flag::text("peer-urls", "comma-separated new peer URLs")],
-            ..Command::new("update", Action::MemberUpdate)
+            ..CtlCommand::new("update", CtlAction::MemberUpdate)
         },
-        Command {
+        CtlCommand {
             short: "Lists the members of the cluster",
             long: HELP,
             flags: FLAGS,
-            ..Command::new("list", Action::MemberList)
+            ..CtlCommand::new("list", CtlAction::MemberList)
         },
-        Command {
+        CtlCommand {
             arguments: "<memberID>",
             short: "Promotes a learner to a voting member",
-            ..Command::new("promote", Action::MemberPromote)
+            ..CtlCommand::new("promote", CtlAction::MemberPromote)
         },
     ],
-    ..Command::new("member", Action::Group)
+    ..CtlCommand::new("member", CtlAction::Group)
 };
 
-pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     let linearizable = !is_serializable(&invocation.flags)?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.member_list(linearizable).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
-pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
     let name = match invocation.arguments.as_slice() {
         [] => return Err(Exit::bad_arguments("member name not provided")),
         [name] => String::from_utf8_lossy(name).into_owned(),
@@ -85,8 +85,10 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     let response = client.member_add(request).await.map_err(rpc_error)?;
     let new = response.member.as_ref().map_or(0, |member| member.id);
     let settings = match globals.printer.format {
-        Format::Simple => settings(&name, &urls, new, &response.members),
-        Format::Fields | Format::Json | Format::Protobuf | Format::Table => String::new(),
+        CtlFormat::Simple => settings(&name, &urls, new, &response.members),
+        CtlFormat::Fields | CtlFormat::Json | CtlFormat::Protobuf | CtlFormat::Table => {
+            String::new()
+        }
     };
     output::with(|output| {
         globals
@@ -121,7 +123,7 @@ fn settings(name: &str, urls: &str, new: u64, members: &[Member]) -> String {
     )
 }
 
-pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn remove(invocation: &CtlInvocation) -> Result<(), Exit> {
     let id = member_id(&invocation.arguments)?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.member_remove(id).await.map_err(rpc_error)?;
@@ -129,7 +131,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &changed))
 }
 
-pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn update(invocation: &CtlInvocation) -> Result<(), Exit> {
     let id = member_id(&invocation.arguments)?;
     let urls = peer_urls(invocation)?;
     let globals = Globals::read(invocation).await?;
@@ -140,7 +142,7 @@ pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &changed))
 }
 
-pub(super) async fn promote(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn promote(invocation: &CtlInvocation) -> Result<(), Exit> {
     let id = member_id(&invocation.arguments)?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.member_promote(id).await.map_err(rpc_error)?;
@@ -157,7 +159,7 @@ fn member_id(arguments: &[Argument]) -> Result<u64, Exit> {
     })
 }
 
-fn peer_urls(invocation: &Invocation) -> Result<String, Exit> {
+fn peer_urls(invocation: &CtlInvocation) -> Result<String, Exit> {
     let urls = invocation.flags.text("peer-urls");
     if urls.is_empty() {
         return Err(Exit::bad_arguments("member peer urls not provided"));

@@ -5,20 +5,20 @@ use quoin_cli::output;
 use quoin_gocompat::{Base, parse_uint};
 
 use super::user::single_argument;
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::{connect_error, rpc_error};
 use crate::globals::Globals;
 use crate::printer::cluster::Transfer;
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "<transferee-member-id>",
     short: "Transfers leadership to another member",
     long: "Transfers leadership to another member. --endpoints must include the current leader.",
     group: group::CLUSTER,
-    ..Command::new("move-leader", Action::MoveLeader)
+    ..CtlCommand::new("move-leader", CtlAction::MoveLeader)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let target = single_argument(&invocation.arguments, "move-leader command needs 1 argument")?;
     let to = parse_uint(&target, Base::Sixteen).map_err(Exit::bad_arguments)?;
     let globals = Globals::read(invocation).await?;

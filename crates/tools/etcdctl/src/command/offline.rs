@@ -7,16 +7,16 @@ use std::os::unix::ffi::OsStringExt;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 
-use crate::action::{Action, Command, Invocation};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation};
 
-pub(super) const STATUS: Command = Command {
+pub(super) const STATUS: CtlCommand = CtlCommand {
     arguments: "<filename>",
     short: "Runs `etcdutl snapshot status`",
     exact_match_only: true,
-    ..Command::new("status", Action::Offline)
+    ..CtlCommand::new("status", CtlAction::Offline)
 };
 
-pub(super) const RESTORE: Command = Command {
+pub(super) const RESTORE: CtlCommand = CtlCommand {
     arguments: "<filename> [options]",
     short: "Runs `etcdutl snapshot restore`",
     flags: &[
@@ -31,13 +31,13 @@ pub(super) const RESTORE: Command = Command {
         Flag::bool("mark-compacted", SEE_ETCDUTL_HELP),
     ],
     exact_match_only: true,
-    ..Command::new("restore", Action::Offline)
+    ..CtlCommand::new("restore", CtlAction::Offline)
 };
 
 const SEE_ETCDUTL_HELP: &str = "see `etcdutl snapshot restore --help`";
 
 /// Runs the `etcdutl` command of the same name, forwarding the command's own flags.
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let (path, flags) = (&invocation.path, &invocation.flags);
     let mut words: Vec<OsString> = path.iter().skip(1).map(|command| command.name.into()).collect();
     // The last value of a repeated flag wins, so a later `--write-out` overrides the variable.

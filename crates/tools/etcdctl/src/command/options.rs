@@ -4,13 +4,13 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::{output, usage};
 
-use crate::action::{Action, Command, group};
+use crate::action::{CtlAction, CtlCommand, group};
 use crate::globals;
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Lists the global flags",
     group: group::UTILITY,
-    ..Command::new("options", Action::Options)
+    ..CtlCommand::new("options", CtlAction::Options)
 };
 
 pub(super) fn run() -> Result<(), Exit> {

@@ -9,7 +9,7 @@ use quoin_cli::flags::{Argument, Flag, FlagValues};
 use quoin_cli::output;
 use quoin_gocompat::{Base, parse_int};
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 
@@ -32,16 +32,16 @@ A value that starts with '-' would be parsed as a flag. Put '--' before it:
 $ put <key> -- <value>
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] <key> <value> (<value> can also be given from stdin)",
     short: "Stores a value under a key",
     long: HELP,
     group: group::KEY_VALUE,
     flags: FLAGS,
-    ..Command::new("put", Action::Put)
+    ..CtlCommand::new("put", CtlAction::Put)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let request = request(&invocation.flags, &invocation.arguments, &mut std::io::stdin())?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.put(request).await.map_err(rpc_error)?;

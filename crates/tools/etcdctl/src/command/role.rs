@@ -13,56 +13,56 @@ use quoin_cli::output;
 
 use super::key::{KeySelection, ZERO};
 use super::user::{change, single_argument};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::auth::Role;
+use crate::printer::auth::RoleOutput;
 
 static RANGE_FLAGS: &[Flag] = &[
     Flag::bool("prefix", "apply to all keys with the given prefix"),
     Flag::bool("from-key", "apply to all keys greater than or equal to the key"),
 ];
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "<subcommand>",
     short: "Manages roles (see `etcdctl role --help`)",
     long: "Manages roles",
     group: group::AUTHENTICATION,
     subcommands: &[
-        Command {
+        CtlCommand {
             arguments: "<role name>",
             short: "Adds a role",
-            ..Command::new("add", Action::RoleAdd)
+            ..CtlCommand::new("add", CtlAction::RoleAdd)
         },
-        Command {
+        CtlCommand {
             arguments: "<role name>",
             short: "Deletes a role",
-            ..Command::new("delete", Action::RoleDelete)
+            ..CtlCommand::new("delete", CtlAction::RoleDelete)
         },
-        Command {
+        CtlCommand {
             arguments: "<role name>",
             short: "Shows a role's permissions",
-            ..Command::new("get", Action::RoleGet)
+            ..CtlCommand::new("get", CtlAction::RoleGet)
         },
-        Command { short: "Lists all roles", ..Command::new("list", Action::RoleList) },
-        Command {
+        CtlCommand { short: "Lists all roles", ..CtlCommand::new("list", CtlAction::RoleList) },
+        CtlCommand {
             arguments: "[options] <role name> <permission type> <key> [endkey]",
             short: "Grants a role access to a key or range",
             long: "Grants a role access to a key or range. The type is read, write or readwrite.",
             flags: RANGE_FLAGS,
-            ..Command::new("grant-permission", Action::RoleGrantPermission)
+            ..CtlCommand::new("grant-permission", CtlAction::RoleGrantPermission)
         },
-        Command {
+        CtlCommand {
             arguments: "<role name> <key> [endkey]",
             short: "Revokes a role's access to a key or range",
             flags: RANGE_FLAGS,
-            ..Command::new("revoke-permission", Action::RoleRevokePermission)
+            ..CtlCommand::new("revoke-permission", CtlAction::RoleRevokePermission)
         },
     ],
-    ..Command::new("role", Action::Group)
+    ..CtlCommand::new("role", CtlAction::Group)
 };
 
-pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
     let name = single_argument(
         &invocation.arguments,
         "role add command requires role name as its argument",
@@ -71,14 +71,14 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     change(invocation, request, format!("Role {name} created"), |response| response.header).await
 }
 
-pub(super) async fn delete(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn delete(invocation: &CtlInvocation) -> Result<(), Exit> {
     let missing = "role delete command requires role name as its argument";
     let role = single_argument(&invocation.arguments, missing)?;
     let request = AuthRoleDeleteRequest { role: role.clone() };
     change(invocation, request, format!("Role {role} deleted"), |response| response.header).await
 }
 
-pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn get(invocation: &CtlInvocation) -> Result<(), Exit> {
     let name = single_argument(
         &invocation.arguments,
         "role get command requires role name as its argument",
@@ -86,10 +86,10 @@ pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let request = AuthRoleGetRequest { role: name.clone() };
     let response = globals.client().await?.auth(request).await.map_err(rpc_error)?;
-    output::with(|output| globals.printer.print(output, &Role { name, response }))
+    output::with(|output| globals.printer.print(output, &RoleOutput { name, response }))
 }
 
-pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("role list command requires no arguments"));
     }
@@ -98,7 +98,7 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &response))
 }
 
-pub(super) async fn grant_permission(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn grant_permission(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [name, kind, range @ ..] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments(NO_PERMISSION));
     };
@@ -117,7 +117,7 @@ pub(super) async fn grant_permission(invocation: &Invocation) -> Result<(), Exit
 const NO_PERMISSION: &str = "role grant command requires role name, permission type, and key \
                              [endkey] as its argument";
 
-pub(super) async fn revoke_permission(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn revoke_permission(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [role, named, end @ ..] = invocation.arguments.as_slice() else {
         let missing =
             "role revoke-permission command requires role name and key [endkey] as its argument";

@@ -20,7 +20,7 @@ use quoin_gocompat::system_error;
 use quoin_log::info;
 
 use super::offline;
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::log;
 
@@ -31,24 +31,24 @@ Saves a snapshot of a server's data to a file.
 set. The file includes a checksum that etcdutl uses to verify its integrity.
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Manages snapshots (see `etcdctl snapshot --help`)",
     long: "Manages snapshots",
     group: group::CLUSTER,
     subcommands: &[
-        Command {
+        CtlCommand {
             arguments: "<filename>",
             short: "Saves a snapshot of a server's data to a file",
             long: HELP,
-            ..Command::new("save", Action::SnapshotSave)
+            ..CtlCommand::new("save", CtlAction::SnapshotSave)
         },
         offline::RESTORE,
         offline::STATUS,
     ],
-    ..Command::new("snapshot", Action::Group)
+    ..CtlCommand::new("snapshot", CtlAction::Group)
 };
 
-pub(super) async fn save(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [path] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("snapshot save expects one argument <filename>"));
     };

@@ -5,7 +5,7 @@ use quoin_cli::usage::{flag_lines, help, usage};
 
 use super::*;
 
-fn find_words(line: &str) -> Result<CommandMatch<Action>, String> {
+fn find_words(line: &str) -> Result<CommandMatch<CtlAction>, String> {
     find(&ROOT, line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect())
 }
 
@@ -50,7 +50,7 @@ fn unknown_command_gets_suggestions() {
 }
 
 #[track_caller]
-fn path(line: &str) -> Vec<&'static Command> {
+fn path(line: &str) -> Vec<&'static CtlCommand> {
     let words = line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect();
     find(&ROOT, words).unwrap().path
 }

@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::list::{Entry, Listing, PathSplitter, directory, directory_and_separator, parse_depth};
 use super::metric;
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::{Object, base64};
@@ -53,14 +53,14 @@ often. On a terminal, the list refreshes until the command is interrupted.
 $ top --once /registry
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] [directory]",
     short: "Shows the directories with the most writes",
     long: HELP,
     group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
-    ..Command::new("top", Action::Top)
+    ..CtlCommand::new("top", CtlAction::Top)
 };
 
 /// The maximum number of directories measured up front, so that idle ones are listed too.
@@ -72,7 +72,7 @@ const DECODED_MAX: u64 = 1000;
 /// The metric for a server's watcher count.
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let (given, separator) = directory_and_separator(invocation)?;
     let flags = &invocation.flags;
     let limit = usize::try_from(flags.int("limit")).unwrap_or(0).max(1);
@@ -95,7 +95,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         }
         let directories = page.into_iter().filter(|entry| entry.is_directory);
         for entry in directories.take(DIRECTORIES_MAX) {
-            let usage = Usage::measure(&client, &entry).await?;
+            let usage = DirectorySize::measure(&client, &entry).await?;
             known.insert(entry.path, usage);
         }
     }
@@ -106,14 +106,14 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let mut revision = listing.revision();
     loop {
         let started = Instant::now();
-        let mut sample = Sample::new(&paths, revision);
+        let mut sample = WriteSample::new(&paths, revision);
         sample.take(&mut watch, started + interval).await?;
         let seconds = started.elapsed().as_secs_f64();
         revision = sample.revision;
         let mut lines = sample.lines(&known, seconds);
         lines.truncate(limit);
         for line in &mut lines {
-            line.usage = Usage::measure(&client, &line.entry).await?;
+            line.usage = DirectorySize::measure(&client, &line.entry).await?;
             known.insert(line.entry.path.clone(), line.usage);
         }
         let watchers = watchers(&globals).await;
@@ -158,12 +158,12 @@ fn is_screen() -> bool {
 
 /// The key count and estimated size of a directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Usage {
+struct DirectorySize {
     keys: u64,
     bytes: u64,
 }
 
-impl Usage {
+impl DirectorySize {
     async fn measure(client: &Client, entry: &Entry) -> Result<Self, Exit> {
         let range_end = if entry.is_directory { prefix_end(&entry.path) } else { Bytes::new() };
         let request = RangeRequest {
@@ -191,7 +191,7 @@ pub(super) struct Activity {
 }
 
 /// The writes observed during one sampling interval.
-pub(super) struct Sample<'a> {
+pub(super) struct WriteSample<'a> {
     paths: &'a PathSplitter,
     /// The activity of each directory or plain key. The boolean is true for a directory.
     pub(super) activities: BTreeMap<Bytes, (bool, Activity)>,
@@ -199,7 +199,7 @@ pub(super) struct Sample<'a> {
     decoded: u64,
 }
 
-impl<'a> Sample<'a> {
+impl<'a> WriteSample<'a> {
     pub(super) fn new(paths: &'a PathSplitter, revision: i64) -> Self {
         Self { paths, activities: BTreeMap::new(), revision, decoded: 0 }
     }
@@ -232,10 +232,10 @@ impl<'a> Sample<'a> {
     }
 
     /// Returns one line per directory, sorted by write count and then by size, both descending.
-    fn lines(&self, known: &BTreeMap<Bytes, Usage>, seconds: f64) -> Vec<Line> {
+    fn lines(&self, known: &BTreeMap<Bytes, DirectorySize>, seconds: f64) -> Vec<TopRow> {
         let line = |path: &Bytes, is_directory: bool, activity: &Activity| {
             let writer = activity.writers.iter().max_by_key(|(_, count)| **count);
-            Line {
+            TopRow {
                 entry: Entry { path: path.clone(), is_directory },
                 writer: writer.map(|(name, _)| name.clone()).unwrap_or_default(),
                 usage: known.get(path).copied().unwrap_or_default(),
@@ -249,7 +249,7 @@ impl<'a> Sample<'a> {
         let nothing = Activity::default();
         let quiet = known.keys().filter(|path| !self.activities.contains_key(*path));
         let quiet = quiet.map(|path| line(path, true, &nothing));
-        let mut lines: Vec<Line> = written.chain(quiet).collect();
+        let mut lines: Vec<TopRow> = written.chain(quiet).collect();
         lines.sort_by_key(|line| Reverse((line.writes, line.usage.bytes)));
         lines
     }
@@ -264,17 +264,17 @@ impl<'a> Sample<'a> {
 
 /// One row of the output.
 #[derive(Debug)]
-struct Line {
+struct TopRow {
     entry: Entry,
     writes: u64,
     bytes: u64,
     seconds: f64,
-    usage: Usage,
+    usage: DirectorySize,
     /// The most frequent writer, or an empty string if unknown.
     writer: String,
 }
 
-impl Row for Line {
+impl Row for TopRow {
     fn line(&self, _: bool) -> Vec<u8> {
         let writes = self.writes as f64 / self.seconds;
         let bytes = size((self.bytes as f64 / self.seconds) as u64);
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn changes_are_counted_by_directory_and_writer() {
         let paths = PathSplitter { prefix_len: 0, separator: b"/".to_vec(), depth: 1 };
-        let mut sample = Sample::new(&paths, 1);
+        let mut sample = WriteSample::new(&paths, 1);
         let object = r#"{"metadata":{"managedFields":[
             {"manager":"old","time":"2020-01-01T00:00:00Z"},
             {"manager":"new","time":"2020-01-02T00:00:00Z"}]}}"#;
@@ -318,7 +318,8 @@ mod tests {
             sample.add(&event);
         }
         let known = [("a/", 5), ("d/", 7), ("e/", 9)];
-        let known = known.map(|(path, bytes)| (path.into(), Usage { keys: 1, bytes })).into();
+        let known =
+            known.map(|(path, bytes)| (path.into(), DirectorySize { keys: 1, bytes })).into();
         let lines = sample.lines(&known, 2.0);
         let shown: Vec<(String, u64, &str)> = lines
             .iter()

@@ -10,7 +10,7 @@ use quoin_cli::flags::Flag;
 use quoin_cli::output;
 
 use super::limit;
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::txn;
@@ -36,16 +36,16 @@ put created --lease=1f2e3d yes
 
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options]",
     short: "Runs several requests as one conditional transaction",
     long: HELP,
     group: group::KEY_VALUE,
     flags: FLAGS,
-    ..Command::new("txn", Action::Txn)
+    ..CtlCommand::new("txn", CtlAction::Txn)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("txn command does not accept argument"));
     }

@@ -28,7 +28,7 @@ use super::key::mod_revision_equals;
 use super::scan::{ClusterStore, Scan, read_all, read_error};
 use super::throttle::Throttled;
 use super::{confirm, limit};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::Object;
@@ -59,14 +59,14 @@ whose lease has expired or was revoked stays deleted, unless --restore-expired i
 $ undo --prefix --rev=5 /config/
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "--rev=<revision> [options] <key>",
     short: "Restores keys to their state at an earlier revision",
     long: HELP,
     group: group::INSPECTION,
     flags: FLAGS,
     exact_match_only: true,
-    ..Command::new("undo", Action::Undo)
+    ..CtlCommand::new("undo", CtlAction::Undo)
 };
 
 /// The maximum size of a transaction, well below the 1.5 MiB that servers accept. A larger value
@@ -75,7 +75,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The number of values in the first read. It is small because their sizes are still unknown.
 const FIRST_KEYS: usize = 8;
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [key] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("undo command needs one argument as key"));
     };
@@ -90,7 +90,8 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let mut rows = Rows::new("changes", globals.printer)?;
     let client = Throttled(globals.client().await?);
     let range = Range { key: Bytes::copy_from_slice(key), is_prefix: flags.bool("prefix") };
-    let leases = Leases { restores_expired: flags.bool("restore-expired"), ..Leases::default() };
+    let leases =
+        LeaseChooser { restores_expired: flags.bool("restore-expired"), ..LeaseChooser::default() };
     let mut undo = Undo { store: &client, range, revision, seen: 0, ops_max, leases: &leases };
 
     let comparing = rows.progress("comparing", Measure::Time);
@@ -158,13 +159,13 @@ impl Range {
 
 /// Chooses the leases of restored keys.
 #[derive(Debug, Default)]
-struct Leases {
+struct LeaseChooser {
     restores_expired: bool,
     /// Caches the liveness of each lease, so that the applied changes match the ones shown.
     is_live: RefCell<BTreeMap<i64, bool>>,
 }
 
-impl Leases {
+impl LeaseChooser {
     /// Returns the lease to restore a key with, given its `old` lease and its lease `now` (`None`
     /// if the key is deleted). Returns `None` if the key must stay deleted.
     async fn choose(
@@ -192,7 +193,7 @@ impl Leases {
 
 struct Undo<'a, S> {
     store: &'a S,
-    leases: &'a Leases,
+    leases: &'a LeaseChooser,
     range: Range,
     /// The revision to restore.
     revision: i64,
@@ -305,7 +306,7 @@ impl Step {
 
 struct Steps<'a, S> {
     store: &'a S,
-    leases: &'a Leases,
+    leases: &'a LeaseChooser,
     /// The number of keys that stay deleted because their lease has expired.
     expired: u64,
     revision: i64,
@@ -505,7 +506,7 @@ mod tests {
                 Some(lease) => store.put_with_lease("k", "new", lease),
                 None => store.delete("k"),
             }
-            let leases = &Leases { restores_expired, ..Leases::default() };
+            let leases = &LeaseChooser { restores_expired, ..LeaseChooser::default() };
             Undo { leases, ..undo(&store, "k", 2) }.apply(1).await.unwrap();
             let pair = store.at(store.revision()).into_values().next();
             let expected = expected.map(|lease| (lease, "old".into()));

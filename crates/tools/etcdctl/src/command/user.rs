@@ -14,22 +14,22 @@ use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
 use quoin_client::AuthRequest;
 
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::auth::{AuthChangeOutput, Role, User};
+use crate::printer::auth::{AuthChangeOutput, RoleOutput, UserOutput};
 
 const INTERACTIVE: Flag =
     Flag::bool("interactive", "prompt for the password; if false, read it from standard input")
         .with_default("true");
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "<subcommand>",
     short: "Manages users (see `etcdctl user --help`)",
     long: "Manages users",
     group: group::AUTHENTICATION,
     subcommands: &[
-        Command {
+        CtlCommand {
             arguments: "<user name or user:password> [options]",
             short: "Adds a user",
             flags: &[
@@ -43,41 +43,41 @@ pub(crate) const COMMAND: Command = Command {
                     "create a user that authenticates only by client certificate",
                 ),
             ],
-            ..Command::new("add", Action::UserAdd)
+            ..CtlCommand::new("add", CtlAction::UserAdd)
         },
-        Command {
+        CtlCommand {
             arguments: "<user name>",
             short: "Deletes a user",
-            ..Command::new("delete", Action::UserDelete)
+            ..CtlCommand::new("delete", CtlAction::UserDelete)
         },
-        Command {
+        CtlCommand {
             arguments: "<user name> [options]",
             short: "Shows a user's roles",
             flags: &[Flag::bool("detail", "also show the permissions of each role")],
-            ..Command::new("get", Action::UserGet)
+            ..CtlCommand::new("get", CtlAction::UserGet)
         },
-        Command { short: "Lists all users", ..Command::new("list", Action::UserList) },
-        Command {
+        CtlCommand { short: "Lists all users", ..CtlCommand::new("list", CtlAction::UserList) },
+        CtlCommand {
             arguments: "<user name> [options]",
             short: "Changes a user's password",
             flags: &[INTERACTIVE],
-            ..Command::new("passwd", Action::UserPasswd)
+            ..CtlCommand::new("passwd", CtlAction::UserPasswd)
         },
-        Command {
+        CtlCommand {
             arguments: "<user name> <role name>",
             short: "Grants a role to a user",
-            ..Command::new("grant-role", Action::UserGrantRole)
+            ..CtlCommand::new("grant-role", CtlAction::UserGrantRole)
         },
-        Command {
+        CtlCommand {
             arguments: "<user name> <role name>",
             short: "Revokes a role from a user",
-            ..Command::new("revoke-role", Action::UserRevokeRole)
+            ..CtlCommand::new("revoke-role", CtlAction::UserRevokeRole)
         },
     ],
-    ..Command::new("user", Action::Group)
+    ..CtlCommand::new("user", CtlAction::Group)
 };
 
-pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
     let name = single_argument(
         &invocation.arguments,
         "user add command requires user name as its argument",
@@ -100,14 +100,14 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     change(invocation, request, format!("User {name} created"), |response| response.header).await
 }
 
-pub(super) async fn delete(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn delete(invocation: &CtlInvocation) -> Result<(), Exit> {
     let missing = "user delete command requires user name as its argument";
     let name = single_argument(&invocation.arguments, missing)?;
     let request = AuthUserDeleteRequest { name: name.clone() };
     change(invocation, request, format!("User {name} deleted"), |response| response.header).await
 }
 
-pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn get(invocation: &CtlInvocation) -> Result<(), Exit> {
     let name = single_argument(
         &invocation.arguments,
         "user get command requires user name as its argument",
@@ -117,7 +117,7 @@ pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
     let request = AuthUserGetRequest { name: name.clone() };
     let response = client.auth(request).await.map_err(rpc_error)?;
     if !invocation.flags.bool("detail") {
-        let user = User { name, response };
+        let user = UserOutput { name, response };
         return output::with(|output| globals.printer.print(output, &user));
     }
     output::print(&format!("User: {name}\n"))?;
@@ -125,12 +125,12 @@ pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
         output::print("\n")?;
         let request = AuthRoleGetRequest { role: name.clone() };
         let response = client.auth(request).await.map_err(rpc_error)?;
-        output::with(|output| globals.printer.print(output, &Role { name, response }))?;
+        output::with(|output| globals.printer.print(output, &RoleOutput { name, response }))?;
     }
     Ok(())
 }
 
-pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(Exit::bad_arguments("user list command requires no arguments"));
     }
@@ -139,7 +139,7 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &response))
 }
 
-pub(super) async fn passwd(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn passwd(invocation: &CtlInvocation) -> Result<(), Exit> {
     let missing = "user passwd command requires user name as its argument";
     let name = single_argument(&invocation.arguments, missing)?;
     let password = new_password(&name, invocation.flags.bool("interactive")).await?;
@@ -147,7 +147,7 @@ pub(super) async fn passwd(invocation: &Invocation) -> Result<(), Exit> {
     change(invocation, request, "Password updated".to_owned(), |response| response.header).await
 }
 
-pub(super) async fn grant_role(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn grant_role(invocation: &CtlInvocation) -> Result<(), Exit> {
     let missing = "user grant command requires user name and role name as its argument";
     let (user, role) = two_arguments(&invocation.arguments, missing)?;
     let text = format!("Role {role} is granted to user {user}");
@@ -155,7 +155,7 @@ pub(super) async fn grant_role(invocation: &Invocation) -> Result<(), Exit> {
     change(invocation, request, text, |response| response.header).await
 }
 
-pub(super) async fn revoke_role(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn revoke_role(invocation: &CtlInvocation) -> Result<(), Exit> {
     let missing = "user revoke-role requires user name and role name as its argument";
     let (name, role) = two_arguments(&invocation.arguments, missing)?;
     let text = format!("Role {role} is revoked from user {name}");
@@ -186,7 +186,7 @@ async fn new_password(user: &str, is_interactive: bool) -> Result<String, Exit> 
 /// Sends a request that changes a user or role, and prints the result. `text` is the message for
 /// the simple format.
 pub(super) async fn change<R: AuthRequest>(
-    invocation: &Invocation,
+    invocation: &CtlInvocation,
     request: R,
     text: String,
     header: fn(R::Response) -> Option<ResponseHeader>,

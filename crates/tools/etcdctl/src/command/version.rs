@@ -3,12 +3,12 @@
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 
-use crate::action::{Action, Command, group};
+use crate::action::{CtlAction, CtlCommand, group};
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     short: "Shows the version of etcdctl",
     group: group::UTILITY,
-    ..Command::new("version", Action::Version)
+    ..CtlCommand::new("version", CtlAction::Version)
 };
 
 /// The etcd release whose commands and output this program matches.

@@ -19,10 +19,10 @@ use quoin_client::{Watch, WatchUpdate};
 use quoin_gocompat::quote;
 
 use super::child::{describe_exit, describe_spawn_error};
-use crate::action::{Action, Command, Invocation, group};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::kv::event_name;
-use crate::printer::{Format, Printer};
+use crate::printer::{CtlFormat, Printer};
 
 use line::{Variables, WatchArgs};
 
@@ -52,17 +52,17 @@ With --diff, each event is shown with its arrival time, its revision and a line 
 Kubernetes objects are compared field by field.
 ";
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
     short: "Watches a key or a range of keys for changes",
     long: HELP,
     group: group::KEY_VALUE,
     flags: FLAGS,
     shared_flags: &[changes::FLAG],
-    ..Command::new("watch", Action::Watch)
+    ..CtlCommand::new("watch", CtlAction::Watch)
 };
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let variables = Variables::read()?;
     if invocation.flags.bool("interactive") {
         return interactive::run(&Globals::read(invocation).await?, &variables).await;
@@ -74,7 +74,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let client = globals.client().await?;
     let mut request = line::request(&keys, &invocation.flags).map_err(Exit::bad_arguments)?;
     if invocation.flags.bool(changes::FLAG.name) {
-        if !program.is_empty() || globals.printer.format != Format::Simple {
+        if !program.is_empty() || globals.printer.format != CtlFormat::Simple {
             let message = "`--diff` cannot be combined with `--write-out` or a command to run";
             return Err(Exit::bad_arguments(message));
         }

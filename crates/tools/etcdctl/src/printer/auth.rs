@@ -10,7 +10,7 @@ use quoin_gocompat::quote;
 
 use super::fields::{self, field};
 use super::json::Object;
-use super::{Output, Print, Style, Table, unsupported};
+use super::{CtlWriter, Print, Style, Table, unsupported};
 
 /// The role that has full access without explicit permissions.
 const ROOT: &str = "root";
@@ -25,24 +25,24 @@ pub(crate) struct AuthChangeOutput {
 
 /// A role and its permissions.
 #[derive(Debug)]
-pub(crate) struct Role {
+pub(crate) struct RoleOutput {
     pub(crate) name: String,
     pub(crate) response: pb::AuthRoleGetResponse,
 }
 
 /// A user and its roles.
 #[derive(Debug)]
-pub(crate) struct User {
+pub(crate) struct UserOutput {
     pub(crate) name: String,
     pub(crate) response: pb::AuthUserGetResponse,
 }
 
 impl Print for AuthChangeOutput {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         Ok(writeln!(output, "{}", self.text)?)
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())
     }
 
@@ -60,8 +60,8 @@ impl Print for AuthChangeOutput {
     }
 }
 
-impl Print for Role {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+impl Print for RoleOutput {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let Self { name, response } = self;
         writeln!(output, "Role {name}")?;
         let is_root = name == ROOT && response.perm.is_empty();
@@ -79,7 +79,7 @@ impl Print for Role {
         Ok(())
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.response.header.as_ref())?;
         for permission in &self.response.perm {
             // etcdctl prints two spaces before this value.
@@ -130,11 +130,11 @@ fn range(permission: &Permission) -> Vec<u8> {
 }
 
 impl Print for pb::AuthRoleListResponse {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         names(output, &self.roles)
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())?;
         let roles: String = self.roles.iter().map(|role| format!(" {}", quote(role))).collect();
         Ok(writeln!(output, "\"Roles\" :{roles}")?)
@@ -153,13 +153,13 @@ impl Print for pb::AuthRoleListResponse {
     }
 }
 
-impl Print for User {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+impl Print for UserOutput {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let roles: String = self.response.roles.iter().map(|role| format!(" {role}")).collect();
         Ok(writeln!(output, "User: {}\nRoles:{roles}", self.name)?)
     }
 
-    fn fields(&self, _: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn fields(&self, _: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         Err(unsupported("fields"))
     }
 
@@ -178,11 +178,11 @@ impl Print for User {
 }
 
 impl Print for pb::AuthUserListResponse {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         names(output, &self.users)
     }
 
-    fn fields(&self, _: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn fields(&self, _: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         Err(unsupported("fields"))
     }
 
@@ -200,12 +200,12 @@ impl Print for pb::AuthUserListResponse {
 }
 
 impl Print for pb::AuthStatusResponse {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let Self { enabled, auth_revision, .. } = self;
         Ok(writeln!(output, "Authentication Status: {enabled}\nAuthRevision: {auth_revision}")?)
     }
 
-    fn fields(&self, _: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn fields(&self, _: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         Err(unsupported("fields"))
     }
 
@@ -226,6 +226,6 @@ impl Print for pb::AuthStatusResponse {
     }
 }
 
-fn names(output: Output<'_>, names: &[String]) -> Result<(), Exit> {
+fn names(output: CtlWriter<'_>, names: &[String]) -> Result<(), Exit> {
     Ok(names.iter().try_for_each(|name| writeln!(output, "{name}"))?)
 }

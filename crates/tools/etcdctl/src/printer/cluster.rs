@@ -8,14 +8,14 @@ use quoin_gocompat::quote;
 
 use super::fields::{self, field, id};
 use super::json::{self, Object};
-use super::{Output, Print, Style, Table, simple, unsupported};
+use super::{CtlWriter, Print, Style, Table, simple, unsupported};
 
 impl Print for pb::MemberListResponse {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         simple::rows(output, &member_rows(&self.members))
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())?;
         for member in &self.members {
             field(output, "ID", id(style, member.id))?;
@@ -110,7 +110,7 @@ fn member_rows(members: &[pb::Member]) -> Vec<Vec<String>> {
 impl Print for pb::AlarmResponse {
     /// Writes alarms in Go's protobuf text format. Go separates fields with one or two spaces,
     /// depending on the build; this always uses one.
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         for alarm in &self.alarms {
             let mut fields = Vec::new();
             if alarm.member_id != 0 {
@@ -124,7 +124,7 @@ impl Print for pb::AlarmResponse {
         Ok(())
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())?;
         for alarm in &self.alarms {
             field(output, "MemberID", id(style, alarm.member_id))?;
@@ -171,12 +171,12 @@ pub(crate) struct Transfer {
 }
 
 impl Print for Transfer {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let Self { from, to, .. } = self;
         Ok(writeln!(output, "Leadership transferred from {from:x} to {to:x}")?)
     }
 
-    fn fields(&self, _: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn fields(&self, _: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         Err(unsupported("fields"))
     }
 
@@ -194,13 +194,13 @@ impl Print for Transfer {
 }
 
 /// The result of a downgrade request.
-pub(crate) struct Downgrade {
+pub(crate) struct DowngradeOutput {
     pub(crate) action: DowngradeAction,
     pub(crate) response: pb::DowngradeResponse,
 }
 
-impl Print for Downgrade {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+impl Print for DowngradeOutput {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let what = match self.action {
             DowngradeAction::Validate => "validate",
             DowngradeAction::Enable => "enable",
@@ -210,7 +210,7 @@ impl Print for Downgrade {
         Ok(writeln!(output, "Downgrade {what} success, cluster version {version}")?)
     }
 
-    fn fields(&self, _: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn fields(&self, _: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         Err(unsupported("fields"))
     }
 

@@ -7,7 +7,7 @@ use quoin_gocompat::{json_string, quote, size};
 
 use super::fields::{self, field};
 use super::json::{self, Object};
-use super::{Output, Print, Style, Table, simple};
+use super::{CtlWriter, Print, Style, Table, simple};
 
 /// The result of one endpoint's health check.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct Hash {
 
 impl Print for Vec<Health> {
     /// Writes healthy endpoints to `output` and unhealthy ones to stderr.
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         for Health { endpoint, took, error, .. } in self {
             if error.is_empty() {
                 let what = "is healthy: successfully committed proposal: took =";
@@ -49,7 +49,7 @@ impl Print for Vec<Health> {
         Ok(())
     }
 
-    fn fields(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         for Health { endpoint, healthy, took, error } in self {
             field(output, "Endpoint", quote(endpoint))?;
             field(output, "Health", healthy)?;
@@ -87,11 +87,11 @@ impl Print for Vec<Health> {
 }
 
 impl Print for Vec<Status> {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         simple::rows(output, &status_rows(self))
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         for Status { endpoint, response: r } in self {
             let downgrade = r.downgrade_info.clone().unwrap_or_default();
             fields::header(output, style, r.header.as_ref())?;
@@ -205,11 +205,11 @@ fn status_json(r: &StatusResponse) -> String {
 }
 
 impl Print for Vec<Hash> {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         simple::rows(output, &hash_rows(self))
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         for Hash { endpoint, response } in self {
             fields::header(output, style, response.header.as_ref())?;
             field(output, "Endpoint", quote(endpoint))?;

@@ -7,9 +7,9 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_gocompat::{format_id, quote};
 
-use super::{Output, Style};
+use super::{CtlWriter, Style};
 
-pub(super) fn field(output: Output<'_>, name: &str, value: impl Display) -> Result<(), Exit> {
+pub(super) fn field(output: CtlWriter<'_>, name: &str, value: impl Display) -> Result<(), Exit> {
     Ok(writeln!(output, "\"{name}\" : {value}")?)
 }
 
@@ -24,7 +24,7 @@ pub(super) fn lease_id(style: Style, id: i64) -> String {
 }
 
 pub(super) fn header(
-    output: Output<'_>,
+    output: CtlWriter<'_>,
     style: Style,
     header: Option<&ResponseHeader>,
 ) -> Result<(), Exit> {
@@ -40,7 +40,7 @@ pub(super) fn header(
 
 /// Writes the fields of a key-value pair, with `prefix` before each field name.
 pub(super) fn pair(
-    output: Output<'_>,
+    output: CtlWriter<'_>,
     style: Style,
     prefix: &str,
     pair: &KeyValue,

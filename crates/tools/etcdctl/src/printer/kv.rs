@@ -10,14 +10,14 @@ use quoin_gocompat::json_string;
 
 use super::fields::{self, field};
 use super::json::{self, Object};
-use super::{Output, Print, Style, Table, simple};
+use super::{CtlWriter, Print, Style, Table, simple};
 
 impl Print for pb::RangeResponse {
-    fn simple(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         self.kvs.iter().try_for_each(|pair| simple::pair(output, style, pair))
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())?;
         self.kvs.iter().try_for_each(|pair| fields::pair(output, style, "", pair))?;
         field(output, "More", self.more)?;
@@ -43,12 +43,12 @@ impl Print for pb::RangeResponse {
 }
 
 impl Print for pb::PutResponse {
-    fn simple(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         output.write_all(b"OK\n")?;
         self.prev_kv.iter().try_for_each(|pair| simple::pair(output, style, pair))
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())?;
         self.prev_kv.iter().try_for_each(|pair| fields::pair(output, style, "Prev", pair))
     }
@@ -70,12 +70,12 @@ impl Print for pb::PutResponse {
 }
 
 impl Print for pb::DeleteRangeResponse {
-    fn simple(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         writeln!(output, "{}", self.deleted)?;
         self.prev_kvs.iter().try_for_each(|pair| simple::pair(output, style, pair))
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())?;
         field(output, "Deleted", self.deleted)?;
         self.prev_kvs.iter().try_for_each(|pair| fields::pair(output, style, "Prev", pair))
@@ -99,7 +99,7 @@ impl Print for pb::DeleteRangeResponse {
 }
 
 impl Print for pb::TxnResponse {
-    fn simple(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         output.write_all(if self.succeeded { b"SUCCESS\n" } else { b"FAILURE\n" })?;
         for op in &self.responses {
             output.write_all(b"\n")?;
@@ -114,7 +114,7 @@ impl Print for pb::TxnResponse {
         Ok(())
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())?;
         field(output, "Succeeded", self.succeeded)?;
         for op in &self.responses {
@@ -160,7 +160,7 @@ impl Print for pb::TxnResponse {
 }
 
 impl Print for pb::WatchResponse {
-    fn simple(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         for event in &self.events {
             writeln!(output, "{}", event_name(event))?;
             event.prev_kv.iter().try_for_each(|pair| simple::pair(output, style, pair))?;
@@ -170,7 +170,7 @@ impl Print for pb::WatchResponse {
         Ok(())
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())?;
         for event in &self.events {
             field(output, "Type", event_name(event))?;

@@ -10,7 +10,7 @@ use quoin_gocompat::{format_id, json_string};
 
 use super::fields::{self, field, lease_id};
 use super::json::{self, Object};
-use super::{Output, Print, Style, Table};
+use super::{CtlWriter, Print, Style, Table};
 
 /// The response to a grant or a renewal, after which the lease has its full TTL.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl LiveLease {
 }
 
 impl Print for LiveLease {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let (_, id, ttl) = self.parts();
         let event = match self {
             Self::Granted(_) => format!("granted with TTL({ttl}s)"),
@@ -54,7 +54,7 @@ impl Print for LiveLease {
         Ok(writeln!(output, "lease {} {event}", format_id(id))?)
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         let (header, id, ttl) = self.parts();
         lease_fields(output, style, header, id, ttl)
     }
@@ -82,11 +82,11 @@ impl Print for LiveLease {
 }
 
 impl Print for Revoked {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         Ok(writeln!(output, "lease {} revoked", format_id(self.id))?)
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.response.header.as_ref())
     }
 
@@ -104,7 +104,7 @@ impl Print for Revoked {
 }
 
 impl Print for TimeToLive {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let r = &self.response;
         let id = format_id(r.id);
         // The server reports an unknown lease with a normal response, not an error.
@@ -120,7 +120,7 @@ impl Print for TimeToLive {
         Ok(writeln!(output)?)
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         let r = &self.response;
         lease_fields(output, style, r.header.as_ref(), r.id, r.ttl)?;
         field(output, "GrantedTTL", r.granted_ttl)?;
@@ -148,7 +148,7 @@ impl Print for TimeToLive {
 }
 
 impl Print for pb::LeaseLeasesResponse {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         writeln!(output, "found {} leases", self.leases.len())?;
         for lease in &self.leases {
             writeln!(output, "{}", format_id(lease.id))?;
@@ -156,7 +156,7 @@ impl Print for pb::LeaseLeasesResponse {
         Ok(())
     }
 
-    fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
+    fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.header.as_ref())?;
         self.leases.iter().try_for_each(|lease| field(output, "ID", lease_id(style, lease.id)))
     }
@@ -177,7 +177,7 @@ impl Print for pb::LeaseLeasesResponse {
 }
 
 fn lease_fields(
-    output: Output<'_>,
+    output: CtlWriter<'_>,
     style: Style,
     header: Option<&pb::ResponseHeader>,
     id: i64,

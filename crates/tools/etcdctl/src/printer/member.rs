@@ -5,7 +5,7 @@ use quoin_api::etcdserverpb as pb;
 use quoin_cli::exit::Exit;
 
 use super::cluster::members_json;
-use super::{Output, Print, Style, Table, unsupported};
+use super::{CtlWriter, Print, Style, Table, unsupported};
 
 /// The result of adding, removing, updating or promoting a member.
 pub(crate) struct MemberChangeResult {
@@ -50,7 +50,7 @@ impl Change {
 }
 
 impl Print for MemberChangeResult {
-    fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let done = match &self.change {
             Change::Added(response) if response.member.as_ref().is_some_and(|it| it.is_learner) => {
                 "added as learner to"
@@ -64,7 +64,7 @@ impl Print for MemberChangeResult {
         Ok(writeln!(output, "Member {:16x} {done} cluster {cluster:16x}", self.id)?)
     }
 
-    fn fields(&self, _: Output<'_>, _: Style) -> Result<(), Exit> {
+    fn fields(&self, _: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         Err(unsupported("fields"))
     }
 

@@ -7,7 +7,7 @@ use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_gocompat::{hex_escape, one_line};
 
 use super::json::Object;
-use super::{Format, Output, Printer, unsupported};
+use super::{CtlFormat, CtlWriter, Printer, unsupported};
 
 /// An item of a streamed list.
 pub(crate) trait Row {
@@ -32,11 +32,11 @@ impl Rows {
     /// Creates a writer. Fails for formats that need the whole list or a protobuf message.
     pub(crate) fn new(name: &'static str, printer: Printer) -> Result<Self, Exit> {
         let is_json = match printer.format {
-            Format::Simple => false,
-            Format::Json => true,
-            Format::Fields => return Err(unsupported("fields")),
-            Format::Protobuf => return Err(unsupported("protobuf")),
-            Format::Table => return Err(unsupported("table")),
+            CtlFormat::Simple => false,
+            CtlFormat::Json => true,
+            CtlFormat::Fields => return Err(unsupported("fields")),
+            CtlFormat::Protobuf => return Err(unsupported("protobuf")),
+            CtlFormat::Table => return Err(unsupported("table")),
         };
         Ok(Self { name, is_json, hex: printer.style.hex, is_first: true })
     }
@@ -48,7 +48,7 @@ impl Rows {
     }
 
     /// Writes the JSON prefix, which includes `revision`. Writes nothing in the simple format.
-    pub(crate) fn begin(&self, output: Output<'_>, revision: i64) -> Result<(), Exit> {
+    pub(crate) fn begin(&self, output: CtlWriter<'_>, revision: i64) -> Result<(), Exit> {
         if self.is_json {
             write!(output, "{{\"revision\":{revision},\"{}\":[", self.name)?;
         }
@@ -56,7 +56,7 @@ impl Rows {
     }
 
     /// Writes a batch of items.
-    pub(crate) fn write(&mut self, output: Output<'_>, rows: &[impl Row]) -> Result<(), Exit> {
+    pub(crate) fn write(&mut self, output: CtlWriter<'_>, rows: &[impl Row]) -> Result<(), Exit> {
         for row in rows {
             if self.is_json {
                 let comma = if self.is_first { "" } else { "," };
@@ -70,7 +70,7 @@ impl Rows {
     }
 
     /// Closes the JSON list and appends the fields of `rest`. Writes nothing in the simple format.
-    pub(crate) fn end(&self, output: Output<'_>, rest: Object) -> Result<(), Exit> {
+    pub(crate) fn end(&self, output: CtlWriter<'_>, rest: Object) -> Result<(), Exit> {
         if self.is_json {
             let rest = rest.end();
             let comma = if rest == "{}" { "" } else { "," };

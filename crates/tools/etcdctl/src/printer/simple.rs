@@ -4,10 +4,10 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_gocompat::hex_escape;
 
-use super::{Output, Style};
+use super::{CtlWriter, Style};
 
 /// Writes a key and its value on separate lines.
-pub(super) fn pair(output: Output<'_>, style: Style, pair: &KeyValue) -> Result<(), Exit> {
+pub(super) fn pair(output: CtlWriter<'_>, style: Style, pair: &KeyValue) -> Result<(), Exit> {
     let mut bytes_line = |bytes: &[u8]| {
         if style.hex {
             output.write_all(hex_escape(bytes).as_bytes())?;
@@ -23,7 +23,7 @@ pub(super) fn pair(output: Output<'_>, style: Style, pair: &KeyValue) -> Result<
 }
 
 /// Writes one line for each row, the cells separated by commas.
-pub(super) fn rows(output: Output<'_>, rows: &[Vec<String>]) -> Result<(), Exit> {
+pub(super) fn rows(output: CtlWriter<'_>, rows: &[Vec<String>]) -> Result<(), Exit> {
     for row in rows {
         writeln!(output, "{}", row.join(", "))?;
     }

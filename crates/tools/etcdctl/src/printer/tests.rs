@@ -17,7 +17,7 @@ const MEMBER: u64 = 13668033151171901709;
 
 fn printer(format: &str, hex: bool) -> Printer {
     let style = Style { hex, value_only: false };
-    Printer { format: Format::parse(format).unwrap(), style }
+    Printer { format: CtlFormat::parse(format).unwrap(), style }
 }
 
 fn header(revision: i64) -> Option<pb::ResponseHeader> {
@@ -39,7 +39,7 @@ const VALUE: &[u8] = b"v<>&\x01\xff\xc3\xa9";
 
 /// Asserts that `print` writes exactly `expected`.
 #[track_caller]
-fn check(print: impl FnOnce(Output<'_>) -> Result<(), Exit>, expected: impl AsRef<[u8]>) {
+fn check(print: impl FnOnce(CtlWriter<'_>) -> Result<(), Exit>, expected: impl AsRef<[u8]>) {
     let mut output = Vec::new();
     print(&mut output).unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -67,7 +67,7 @@ fn get() {
     let hex = "\\x6b\n\\x76\\x3c\\x3e\\x26\\x01\\xff\\xc3\\xa9\n\\x6c\n\\x78\n";
     check(|output| printer("simple", true).print(output, &r), hex);
     let style = Style { hex: false, value_only: true };
-    let value_only = Printer { format: Format::Simple, style };
+    let value_only = Printer { format: CtlFormat::Simple, style };
     check(|output| value_only.print(output, &r), [VALUE, b"\nx\n"].concat());
     let json = concat!(
         r#"{"header":{"cluster_id":15118495548433857066,"member_id":13668033151171901709,"#,

@@ -19,7 +19,7 @@ use crate::command::du::next_page_keys;
 use crate::command::key::ZERO;
 use crate::command::list::PathSplitter;
 use crate::command::scan::Scan;
-use crate::command::top::Sample;
+use crate::command::top::WriteSample;
 use crate::globals::Globals;
 
 /// The timeout for one endpoint's member list.
@@ -213,7 +213,7 @@ async fn writes(client: &Client) -> Result<WriteStats, Exit> {
     let mut watch = client.watcher().watch(request).await;
     // Count each key separately; `WriteStats::new` finds the common prefixes.
     let paths = PathSplitter { prefix_len: 0, separator: b"/".to_vec(), depth: usize::MAX };
-    let mut sample = Sample::new(&paths, 0);
+    let mut sample = WriteSample::new(&paths, 0);
     let started = Instant::now();
     sample.take(&mut watch, started + SAMPLE_WINDOW).await?;
     let activities = sample.activities.iter();

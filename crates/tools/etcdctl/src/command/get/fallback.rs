@@ -9,7 +9,7 @@ use quoin_api::etcdserverpb::RangeRequest;
 use quoin_client::Client;
 
 use crate::globals::Globals;
-use crate::printer::Format;
+use crate::printer::CtlFormat;
 
 /// How often a pending `get` checks whether its server has a leader.
 const LEADER_POLL: Duration = Duration::from_millis(200);
@@ -24,7 +24,7 @@ pub(crate) fn is_api_unset() -> bool {
 pub(super) fn applies(globals: &Globals, request: &RangeRequest) -> bool {
     let RangeRequest { key, serializable, .. } = request.clone();
     *request == RangeRequest { key, serializable, ..RangeRequest::default() }
-        && globals.printer.format == Format::Simple
+        && globals.printer.format == CtlFormat::Simple
         && !globals.printer.style.hex
         && is_api_unset()
 }

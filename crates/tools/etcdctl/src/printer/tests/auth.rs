@@ -4,8 +4,8 @@ use quoin_api::authpb::Permission;
 use quoin_api::authpb::permission::Type;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 
-use super::super::auth::{AuthChangeOutput, Role, User};
-use super::super::cluster::{Downgrade, Transfer};
+use super::super::auth::{AuthChangeOutput, RoleOutput, UserOutput};
+use super::super::cluster::{DowngradeOutput, Transfer};
 use super::*;
 
 const HEADER: &str = "{\"header\":{\"cluster_id\":15118495548433857066,\
@@ -15,8 +15,11 @@ fn permission(kind: Type, key: &'static str, range_end: &'static str) -> Permiss
     Permission { perm_type: kind.into(), key: key.into(), range_end: range_end.into() }
 }
 
-fn role(name: &str, perm: Vec<Permission>) -> Role {
-    Role { name: name.to_owned(), response: pb::AuthRoleGetResponse { header: header(5), perm } }
+fn role(name: &str, perm: Vec<Permission>) -> RoleOutput {
+    RoleOutput {
+        name: name.to_owned(),
+        response: pb::AuthRoleGetResponse { header: header(5), perm },
+    }
 }
 
 #[test]
@@ -70,7 +73,7 @@ fn root_role_shows_full_access() {
 fn users_and_lists() {
     let roles = vec!["r1".to_owned(), "r2".to_owned()];
     let response = pb::AuthUserGetResponse { header: header(5), roles: roles.clone() };
-    let user = User { name: "u".to_owned(), response };
+    let user = UserOutput { name: "u".to_owned(), response };
     check(|output| printer("simple", false).print(output, &user), "User: u\nRoles: r1 r2\n");
     let json = format!("{HEADER},\"roles\":[\"r1\",\"r2\"]}}\n");
     check(|output| printer("json", false).print(output, &user), &json);
@@ -112,7 +115,7 @@ fn leaders_and_downgrades() {
     check(|output| printer("json", false).print(output, &transfer), "{}\n");
     assert_unsupported(printer("fields", false).print(&mut Vec::new(), &transfer), "fields");
     let response = pb::DowngradeResponse { header: header(5), version: "3.7".to_owned() };
-    let downgrade = Downgrade { action: DowngradeAction::Validate, response };
+    let downgrade = DowngradeOutput { action: DowngradeAction::Validate, response };
     check(
         |output| printer("simple", false).print(output, &downgrade),
         "Downgrade validate success, cluster version 3.7\n",
