@@ -29,7 +29,7 @@ mod watch;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 
-use command_line::Invocation;
+use command_line::V2Invocation;
 use table::{ROOT, Verb};
 
 pub(crate) use backup::run_etcdutl;
@@ -69,7 +69,7 @@ pub(crate) fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
     done
 }
 
-async fn dispatch(invocation: &Invocation) -> Result<(), Exit> {
+async fn dispatch(invocation: &V2Invocation) -> Result<(), Exit> {
     match invocation.verb {
         Verb::Group | Verb::Help => Ok(()),
         Verb::Backup => backup::run(invocation),

@@ -12,7 +12,7 @@ use quoin_vfs::FileSystem;
 
 /// The operation that a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum UtlAction {
     /// Prints help, because the command only groups subcommands.
     Group,
     Backup,
@@ -35,18 +35,18 @@ pub(crate) enum Action {
 }
 
 /// An `etcdutl` command definition.
-pub(crate) type Command = tree::Command<Action>;
+pub(crate) type UtlCommand = tree::Command<UtlAction>;
 
 /// A parsed command line, with the file system to operate on.
-pub(crate) struct Invocation {
+pub(crate) struct UtlInvocation {
     /// The path from the root command to the invoked command.
-    pub(crate) path: Vec<&'static Command>,
+    pub(crate) path: Vec<&'static UtlCommand>,
     pub(crate) flags: FlagValues,
     pub(crate) arguments: Vec<Argument>,
     pub(crate) fs: Arc<dyn FileSystem>,
 }
 
-impl Invocation {
+impl UtlInvocation {
     /// Returns how long the command may wait for a file lock.
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_nanos(u64::try_from(self.flags.int("timeout")).unwrap_or(0))

@@ -20,10 +20,10 @@ use quoin_cli::flags::Flag;
 use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_cli::{completion, output, program, usage};
 
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 
 /// The root command. The order of the subcommands is the order of "did you mean" suggestions.
-pub(crate) static ROOT: Command = Command {
+pub(crate) static ROOT: UtlCommand = UtlCommand {
     short: concat!(
         "Offline tools for etcd snapshots, backups and data directories (quoin ",
         env!("CARGO_PKG_VERSION"),
@@ -51,44 +51,44 @@ pub(crate) static ROOT: Command = Command {
         HELP,
         about::MANUAL,
     ],
-    ..Command::new("etcdutl", Action::Group)
+    ..UtlCommand::new("etcdutl", UtlAction::Group)
 };
 
-const SNAPSHOT: Command = Command {
+const SNAPSHOT: UtlCommand = UtlCommand {
     short: "Inspects and restores snapshot files",
     subcommands: &[status::COMMAND, restore::COMMAND],
-    ..Command::new("snapshot", Action::Group)
+    ..UtlCommand::new("snapshot", UtlAction::Group)
 };
 
-const HELP: Command = Command {
+const HELP: UtlCommand = UtlCommand {
     arguments: "[command]",
     short: "Shows the help for a command",
-    ..Command::new("help", Action::Help)
+    ..UtlCommand::new("help", UtlAction::Help)
 };
 
 /// Dispatches an invocation to its command.
-pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
-    let action = invocation.path.last().map_or(Action::Group, |command| command.action);
+pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
+    let action = invocation.path.last().map_or(UtlAction::Group, |command| command.action);
     let _progress = ProgressGuard::start("working", Measure::Time);
     match action {
-        Action::Group => output::print(&usage::help(&invocation.path)),
-        Action::Backup if invocation.flags.is_set("to") => backup_to::run(invocation),
-        Action::Backup => backup::run(invocation),
-        Action::BackupList => backup_from::list(invocation),
-        Action::BackupVerify => backup_from::verify(invocation),
-        Action::BboltCheck => bbolt::run(invocation),
-        Action::CheckV2Store => backup::check::run(invocation),
-        Action::Defrag => defrag::run(invocation),
-        Action::Export => export::run(invocation),
-        Action::HashKv => hashkv::run(invocation),
-        Action::Help => program::help(&ROOT, &invocation.arguments),
-        Action::Migrate => migrate::run(invocation),
-        Action::Restore => restore_from::run(invocation),
-        Action::Salvage => salvage::run(invocation),
-        Action::SnapshotRestore => restore::run(invocation),
-        Action::SnapshotStatus => status::run(invocation),
-        Action::Version => about::version(),
-        Action::Completion => completion::run(&invocation.path, &invocation.arguments),
-        Action::Manual => about::manual(&ROOT),
+        UtlAction::Group => output::print(&usage::help(&invocation.path)),
+        UtlAction::Backup if invocation.flags.is_set("to") => backup_to::run(invocation),
+        UtlAction::Backup => backup::run(invocation),
+        UtlAction::BackupList => backup_from::list(invocation),
+        UtlAction::BackupVerify => backup_from::verify(invocation),
+        UtlAction::BboltCheck => bbolt::run(invocation),
+        UtlAction::CheckV2Store => backup::check::run(invocation),
+        UtlAction::Defrag => defrag::run(invocation),
+        UtlAction::Export => export::run(invocation),
+        UtlAction::HashKv => hashkv::run(invocation),
+        UtlAction::Help => program::help(&ROOT, &invocation.arguments),
+        UtlAction::Migrate => migrate::run(invocation),
+        UtlAction::Restore => restore_from::run(invocation),
+        UtlAction::Salvage => salvage::run(invocation),
+        UtlAction::SnapshotRestore => restore::run(invocation),
+        UtlAction::SnapshotStatus => status::run(invocation),
+        UtlAction::Version => about::version(),
+        UtlAction::Completion => completion::run(&invocation.path, &invocation.arguments),
+        UtlAction::Manual => about::manual(&ROOT),
     }
 }

@@ -17,7 +17,7 @@ use crate::files::{failed, parent_of, sync_dir, wait_for_lock, write_file};
 pub(crate) const META: &str = "meta";
 
 /// The rows of the `meta` bucket.
-pub(crate) type Meta = BTreeMap<Bytes, Bytes>;
+pub(crate) type MetaBucket = BTreeMap<Bytes, Bytes>;
 
 /// Returns the path of the database in an etcd data directory.
 pub(crate) fn path_in(data_dir: &Path) -> PathBuf {
@@ -30,11 +30,11 @@ pub(crate) fn rewrite(
     fs: &dyn FileSystem,
     path: &Path,
     timeout: Duration,
-    change: impl FnOnce(&mut Meta) -> Result<bool, String>,
+    change: impl FnOnce(&mut MetaBucket) -> Result<bool, String>,
 ) -> Result<(), String> {
     let lock = wait_for_lock(fs, path, timeout)?;
     let db = Db::open(fs, path).map_err(|error| error.to_string())?;
-    let mut meta = Meta::new();
+    let mut meta = MetaBucket::new();
     for row in bucket_rows(&db, META) {
         let BucketRow { key, value, .. } = row.map_err(|DatabaseError(text)| text)?;
         meta.insert(key, value);
@@ -70,7 +70,7 @@ pub(crate) fn rewrite(
 fn changed_rows<'a>(
     db: &'a Db,
     name: &'a str,
-    meta: &'a Meta,
+    meta: &'a MetaBucket,
 ) -> Box<dyn Iterator<Item = Result<BucketRow<String>, DatabaseError>> + 'a> {
     if name != META {
         return Box::new(bucket_rows(db, name));

@@ -27,7 +27,7 @@ use quoin_cli::{process, program, progress};
 use quoin_log::{Level, LineFormat, LogClock, Logger};
 use quoin_vfs::OsFs;
 
-use action::Invocation;
+use action::UtlInvocation;
 
 /// Runs `etcdutl` with this process's arguments and environment.
 pub fn main() -> ExitCode {
@@ -52,5 +52,5 @@ fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
         return Ok(());
     };
     let program::Invocation { path, flags, arguments, dash: _ } = called;
-    command::run(&Invocation { path, flags, arguments, fs: Arc::new(OsFs) })
+    command::run(&UtlInvocation { path, flags, arguments, fs: Arc::new(OsFs) })
 }

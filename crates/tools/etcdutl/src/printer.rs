@@ -23,7 +23,7 @@ pub(crate) struct SnapshotFileStatus {
 
 /// The result of `hashkv`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Hash {
+pub(crate) struct HashKvOutput {
     pub(crate) hash: u32,
     pub(crate) revision: i64,
     pub(crate) compact_revision: i64,
@@ -31,7 +31,7 @@ pub(crate) struct Hash {
 
 /// The output format, from `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum UtlFormat {
     Simple,
     Fields,
     Json,
@@ -40,7 +40,7 @@ pub(crate) enum Format {
     Protobuf,
 }
 
-impl Format {
+impl UtlFormat {
     pub(crate) fn read(flags: &FlagValues) -> Result<Self, Exit> {
         match flags.text("write-out").as_str() {
             "simple" => Ok(Self::Simple),
@@ -56,15 +56,15 @@ impl Format {
 const STATUS_COLUMNS: &[&str] = &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
 const HASH_COLUMNS: &[&str] = &["HASH", "HASH REVISION", "COMPACT REVISION"];
 
-type Output<'a> = &'a mut dyn Write;
+type UtlWriter<'a> = &'a mut dyn Write;
 
-pub(crate) fn status(format: Format, status: &SnapshotFileStatus) -> Result<(), Exit> {
+pub(crate) fn status(format: UtlFormat, status: &SnapshotFileStatus) -> Result<(), Exit> {
     output::with(|output| write_status(format, output, status))
 }
 
 fn write_status(
-    format: Format,
-    output: Output<'_>,
+    format: UtlFormat,
+    output: UtlWriter<'_>,
     status: &SnapshotFileStatus,
 ) -> Result<(), Exit> {
     let SnapshotFileStatus { hash, revision, total_keys, total_bytes, version } = status;
@@ -73,45 +73,45 @@ fn write_status(
         vec![hash, revision.to_string(), total_keys.to_string(), bytes, version.clone()]
     };
     let written = match format {
-        Format::Simple => writeln!(output, "{}", row().join(", ")),
-        Format::Fields => writeln!(
+        UtlFormat::Simple => writeln!(output, "{}", row().join(", ")),
+        UtlFormat::Fields => writeln!(
             output,
             "\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {total_keys}\n\
              \"Size\" : {total_bytes}\n\"Version\" : {version}"
         ),
-        Format::Json => writeln!(
+        UtlFormat::Json => writeln!(
             output,
             "{{\"hash\":{hash},\"revision\":{revision},\"totalKey\":{total_keys},\
              \"totalSize\":{total_bytes},\"version\":{}}}",
             json_string(version.as_bytes())
         ),
-        Format::Table => table::draw(output, STATUS_COLUMNS, &[row()]),
-        Format::Protobuf => return unsupported(),
+        UtlFormat::Table => table::draw(output, STATUS_COLUMNS, &[row()]),
+        UtlFormat::Protobuf => return unsupported(),
     };
     Ok(written?)
 }
 
-pub(crate) fn hash(format: Format, hash: &Hash) -> Result<(), Exit> {
+pub(crate) fn hash(format: UtlFormat, hash: &HashKvOutput) -> Result<(), Exit> {
     output::with(|output| write_hash(format, output, hash))
 }
 
-fn write_hash(format: Format, output: Output<'_>, hash: &Hash) -> Result<(), Exit> {
-    let Hash { hash, revision, compact_revision } = hash;
+fn write_hash(format: UtlFormat, output: UtlWriter<'_>, hash: &HashKvOutput) -> Result<(), Exit> {
+    let HashKvOutput { hash, revision, compact_revision } = hash;
     let row = || vec![hash.to_string(), revision.to_string(), compact_revision.to_string()];
     let written = match format {
-        Format::Simple => writeln!(output, "{}", row().join(", ")),
-        Format::Fields => writeln!(
+        UtlFormat::Simple => writeln!(output, "{}", row().join(", ")),
+        UtlFormat::Fields => writeln!(
             output,
             "\"Hash\" : {hash}\n\"Hash revision\" : {revision}\n\
              \"Compact revision\" : {compact_revision}"
         ),
-        Format::Json => writeln!(
+        UtlFormat::Json => writeln!(
             output,
             "{{\"hash\":{hash},\"hashRevision\":{revision},\
              \"compactRevision\":{compact_revision}}}"
         ),
-        Format::Table => table::draw(output, HASH_COLUMNS, &[row()]),
-        Format::Protobuf => return unsupported(),
+        UtlFormat::Table => table::draw(output, HASH_COLUMNS, &[row()]),
+        UtlFormat::Protobuf => return unsupported(),
     };
     Ok(written?)
 }
@@ -124,11 +124,16 @@ fn unsupported() -> Result<(), Exit> {
 mod tests {
     use super::*;
 
-    const FORMATS: [Format; 5] =
-        [Format::Simple, Format::Fields, Format::Json, Format::Table, Format::Protobuf];
+    const FORMATS: [UtlFormat; 5] = [
+        UtlFormat::Simple,
+        UtlFormat::Fields,
+        UtlFormat::Json,
+        UtlFormat::Table,
+        UtlFormat::Protobuf,
+    ];
 
     #[track_caller]
-    fn check(write: impl Fn(Format, Output<'_>) -> Result<(), Exit>, expected: [&str; 4]) {
+    fn check(write: impl Fn(UtlFormat, UtlWriter<'_>) -> Result<(), Exit>, expected: [&str; 4]) {
         let expected = expected.map(|text| Ok(text.to_owned()));
         let refused = Exit::bad_feature("protobuf not supported as output format");
         for (format, expected) in
@@ -166,7 +171,7 @@ mod tests {
             |format, output| write_status(format, output, &status),
             [simple, fields, json, &drawn],
         );
-        let hash = Hash { hash: 3509104538, revision: 9, compact_revision: -1 };
+        let hash = HashKvOutput { hash: 3509104538, revision: 9, compact_revision: -1 };
         let mut drawn = Vec::new();
         let row = ["3509104538", "9", "-1"].map(str::to_owned).to_vec();
         table::draw(&mut drawn, HASH_COLUMNS, &[row]).unwrap();

@@ -11,7 +11,7 @@ use crate::special;
 use crate::wire::{self, WireValue};
 
 /// The fields of an object.
-pub(crate) type Fields = BTreeMap<String, YamlNode>;
+pub(crate) type ObjectFields = BTreeMap<String, YamlNode>;
 
 /// Maximum message nesting: deeper than Kubernetes writes, and shallow enough for any stack.
 const DEPTH_MAX: usize = 64;
@@ -30,7 +30,7 @@ pub(crate) fn message(
     bytes: &[u8],
     message: &MessageSchema,
     state: &mut DecodeState,
-) -> Result<Fields, String> {
+) -> Result<ObjectFields, String> {
     if state.depth == DEPTH_MAX {
         return Err("messages are nested too deeply".to_owned());
     }
@@ -44,11 +44,11 @@ fn fields(
     bytes: &[u8],
     message: &MessageSchema,
     state: &mut DecodeState,
-) -> Result<Fields, String> {
+) -> Result<ObjectFields, String> {
     let found = wire::fields(bytes)?;
     let is_known = |found: &wire::WireField<'_>| message.iter().any(|f| f.number == found.number);
     state.has_unknown |= !found.iter().all(is_known);
-    let mut fields = Fields::new();
+    let mut fields = ObjectFields::new();
     for field in message {
         let values = found.iter().filter(|found| found.number == field.number);
         let values: Vec<WireValue<'_>> = values.map(|found| found.value).collect();

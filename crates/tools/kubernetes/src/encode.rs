@@ -11,14 +11,14 @@ use quoin_gocompat::yaml::YamlNode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::decode::{self, DecodeState, Fields, message_of};
+use crate::decode::{self, DecodeState, ObjectFields, message_of};
 use crate::schema::{Cardinality, FieldSchema, FieldType, MessageSchema};
 use crate::special;
 use crate::wire::{self, put_bytes, put_int};
 
 /// Encodes `fields`, reusing unchanged parts of the stored message `old`, which may be empty.
 pub(crate) fn message(
-    fields: &Fields,
+    fields: &ObjectFields,
     known: &MessageSchema,
     old: &[u8],
 ) -> Result<Vec<u8>, String> {
@@ -54,7 +54,7 @@ fn has_field(message: &MessageSchema, name: &str) -> bool {
 
 /// Encodes all occurrences of one field.
 fn part(
-    fields: &Fields,
+    fields: &ObjectFields,
     field: &FieldSchema,
     old: &[&wire::WireField<'_>],
 ) -> Result<Vec<u8>, String> {
@@ -62,7 +62,7 @@ fn part(
     if let (FieldType::MessageSchema(group, name), true) = (field.kind, field.name.is_empty()) {
         let inner = message_of(group, name)?;
         let own = fields.iter().filter(|(name, _)| has_field(inner, name));
-        let own: Fields = own.map(|(name, node)| (name.clone(), node.clone())).collect();
+        let own: ObjectFields = own.map(|(name, node)| (name.clone(), node.clone())).collect();
         if field.shape == Cardinality::Value || !own.is_empty() {
             let old = payload(old.last().copied())?;
             put_bytes(&mut bytes, field.number, &message(&own, inner, old)?);
@@ -150,7 +150,7 @@ fn name_of(node: &YamlNode) -> Option<&YamlNode> {
 
 fn map(
     field: &FieldSchema,
-    entries: &Fields,
+    entries: &ObjectFields,
     old: &[&wire::WireField<'_>],
     bytes: &mut Vec<u8>,
 ) -> Result<(), String> {
@@ -207,7 +207,7 @@ fn value(
             let known = message_of(group, name)?;
             let inner = match node {
                 YamlNode::Map(fields) => message(fields, known, old)?,
-                _ => message(&Fields::new(), known, b"")?,
+                _ => message(&ObjectFields::new(), known, b"")?,
             };
             put_bytes(bytes, number, &inner);
         }

@@ -17,8 +17,8 @@ use super::du::next_page_keys;
 use super::scan::{ClusterStore, Scan};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::{Globals, destination};
-use crate::printer::json::{Object, base64};
-use crate::printer::rows::{Row, Rows, format_key};
+use crate::printer::json::{JsonObjectBuilder, base64};
+use crate::printer::rows::{Rows, StreamedRow, format_key};
 
 static FLAGS: &[Flag] = &[
     Flag::int("rev", "revision to compare from"),
@@ -90,7 +90,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         next = differences.next().await?;
     }
     let from = differences.old.scan.revision();
-    output::with(|output| rows.end(output, Object::new().number("since_revision", from)))
+    output::with(|output| rows.end(output, JsonObjectBuilder::new().number("since_revision", from)))
 }
 
 /// A key that differs between two states. The pairs include values only if values were compared.
@@ -115,14 +115,14 @@ impl Difference {
     }
 }
 
-impl Row for Difference {
+impl StreamedRow for Difference {
     fn line(&self, hex: bool) -> Vec<u8> {
         [self.kind().0.as_bytes(), b" ", &format_key(self.key(), hex), b"\n"].concat()
     }
 
     fn json(&self) -> String {
         let revision = |pair: &Option<KeyValue>| pair.as_ref().map_or(0, |pair| pair.mod_revision);
-        Object::new()
+        JsonObjectBuilder::new()
             .text("change", self.kind().1)
             .with("key", &base64(self.key()))
             .number("old_mod_revision", revision(&self.old))

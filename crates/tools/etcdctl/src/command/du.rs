@@ -20,8 +20,8 @@ use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::json::{Object, base64};
-use crate::printer::rows::{Row, Rows, format_key};
+use crate::printer::json::{JsonObjectBuilder, base64};
+use crate::printer::rows::{Rows, StreamedRow, format_key};
 
 static FLAGS: &[Flag] = &[
     Flag::text("separator", "separator between the path segments of a key").with_default("/"),
@@ -88,8 +88,8 @@ impl DirectoryUsage {
         self.history_bytes = Some(history_bytes.saturating_add(entry.history_bytes));
     }
 
-    fn fields(&self) -> Object {
-        Object::new()
+    fn fields(&self) -> JsonObjectBuilder {
+        JsonObjectBuilder::new()
             .with("key", &base64(&self.path))
             .with("keys", &self.keys.to_string())
             .with("key_bytes", &self.key_bytes.to_string())
@@ -98,7 +98,7 @@ impl DirectoryUsage {
     }
 }
 
-impl Row for DirectoryUsage {
+impl StreamedRow for DirectoryUsage {
     fn line(&self, hex: bool) -> Vec<u8> {
         let text = |bytes: u64| if self.is_human { size(bytes) } else { bytes.to_string() };
         let live = text(self.key_bytes.saturating_add(self.value_bytes));
@@ -139,7 +139,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         if !rows.is_json {
             return rows.write(output, &[count.total]);
         }
-        rows.end(output, Object::new().with("total", &count.total.json()))
+        rows.end(output, JsonObjectBuilder::new().with("total", &count.total.json()))
     })
 }
 

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::connect_error;
 use crate::globals::Globals;
-use crate::printer::endpoint::{Hash, Health, Status};
+use crate::printer::endpoint::{EndpointHash, HealthOutput, Status};
 
 const STATUS_HELP: &str = "\
 Shows the status of each endpoint.
@@ -70,12 +70,12 @@ pub(super) async fn health(invocation: &CtlInvocation) -> Result<(), Exit> {
     Ok(())
 }
 
-async fn check_health(globals: &Globals, endpoint: String) -> Health {
+async fn check_health(globals: &Globals, endpoint: String) -> HealthOutput {
     let client = match globals.client_of(vec![endpoint.clone()], "client").await {
         Ok(client) => client,
         Err(error) => {
             let error = error.to_string();
-            return Health { endpoint, healthy: false, took: String::new(), error };
+            return HealthOutput { endpoint, healthy: false, took: String::new(), error };
         }
     };
     let start = Instant::now();
@@ -90,7 +90,7 @@ async fn check_health(globals: &Globals, endpoint: String) -> Health {
         Ok(_) | Err(Error::Server(EtcdError::PermissionDenied)) => alarms(&client).await,
         Err(error) => error.to_string(),
     };
-    Health { endpoint, healthy: error.is_empty(), took, error }
+    HealthOutput { endpoint, healthy: error.is_empty(), took, error }
 }
 
 /// Describes the cluster's active alarms, or returns an empty string if there are none.
@@ -147,7 +147,7 @@ pub(super) async fn hash_kv(invocation: &CtlInvocation) -> Result<(), Exit> {
             .await
             .map_err(connect_error)?;
         match client.hash_kv(&endpoint, revision).await {
-            Ok(response) => list.push(Hash { endpoint, response }),
+            Ok(response) => list.push(EndpointHash { endpoint, response }),
             Err(error) => {
                 let what = "Failed to get the hash of endpoint";
                 output::eprint(&format!("{what} {endpoint} ({error})\n"));

@@ -14,7 +14,7 @@ use super::list::{
 use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
-use crate::printer::json::Object;
+use crate::printer::json::JsonObjectBuilder;
 use crate::printer::rows::Rows;
 
 const HELP: &str = "\
@@ -62,7 +62,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         left -= entries.len();
         page = if left == 0 { None } else { search.next().await? };
     }
-    output::with(|output| rows.end(output, Object::new()))
+    output::with(|output| rows.end(output, JsonObjectBuilder::new()))
 }
 
 struct Search<'a, S> {

@@ -13,8 +13,8 @@ use quoin_gocompat::{hex_escape, quote};
 use super::scan::{ClusterStore, is_compacted, newest, read_error, read_one};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
-use crate::printer::json::{self, Object};
-use crate::printer::rows::{Row, Rows};
+use crate::printer::json::{self, JsonObjectBuilder};
+use crate::printer::rows::{Rows, StreamedRow};
 
 static FLAGS: &[Flag] = &[
     Flag::int("limit", "maximum number of changes to show (0 means no limit)"),
@@ -64,7 +64,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         };
         output::with(|output| rows.write(output, &[change]))?;
     }
-    output::with(|output| rows.end(output, Object::new()))
+    output::with(|output| rows.end(output, JsonObjectBuilder::new()))
 }
 
 /// A put or a delete of the key.
@@ -75,7 +75,7 @@ struct KeyVersion {
     is_deletion: bool,
 }
 
-impl Row for KeyVersion {
+impl StreamedRow for KeyVersion {
     fn line(&self, hex: bool) -> Vec<u8> {
         let KeyValue { mod_revision, version, value, .. } = &self.pair;
         if self.is_deletion {
@@ -91,7 +91,7 @@ impl Row for KeyVersion {
 
     fn json(&self) -> String {
         let name = if self.is_deletion { "DELETE" } else { "PUT" };
-        Object::new().text("type", name).with("kv", &json::pair(&self.pair)).end()
+        JsonObjectBuilder::new().text("type", name).with("kv", &json::pair(&self.pair)).end()
     }
 }
 

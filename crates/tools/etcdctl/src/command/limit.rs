@@ -13,8 +13,8 @@ use quoin_limits::{Limit, RULES_END, RULES_PREFIX, Rule, Subject};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::json::Object;
-use crate::printer::rows::{Row, Rows};
+use crate::printer::json::JsonObjectBuilder;
+use crate::printer::rows::{Rows, StreamedRow};
 
 static FLAGS: &[Flag] = &[
     Flag::text("bytes", "maximum size of keys and current values, such as 100MB or 1GiB"),
@@ -106,7 +106,7 @@ pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     output::with(|output| {
         rows.begin(output, response.header.map_or(0, |header| header.revision))?;
         rows.write(output, &rules)?;
-        rows.end(output, Object::new())
+        rows.end(output, JsonObjectBuilder::new())
     })?;
     if faults.is_empty() { Ok(()) } else { Err(Exit::failure(faults.join("\n"))) }
 }
@@ -157,7 +157,7 @@ fn subject(invocation: &CtlInvocation) -> Result<Subject, Exit> {
     }
 }
 
-impl Row for Rule {
+impl StreamedRow for Rule {
     fn line(&self, _: bool) -> Vec<u8> {
         let amounts: Vec<_> =
             self.limit.amounts().map(|(name, it)| format!("{name}={it}")).collect();
@@ -165,7 +165,7 @@ impl Row for Rule {
     }
 
     fn json(&self) -> String {
-        let object = Object::new().text("kind", self.subject.kind());
+        let object = JsonObjectBuilder::new().text("kind", self.subject.kind());
         let object = match &self.subject {
             Subject::User(name) => object.text("user", name),
             Subject::Prefix(prefix) => object.bytes("prefix", prefix),

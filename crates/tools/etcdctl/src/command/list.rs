@@ -16,8 +16,8 @@ use quoin_cli::output;
 use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan, read_error, read_one};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
-use crate::printer::json::{Object, base64};
-use crate::printer::rows::{Row, Rows, format_key};
+use crate::printer::json::{JsonObjectBuilder, base64};
+use crate::printer::rows::{Rows, StreamedRow, format_key};
 
 pub(super) use path::{Entry, PathSplitter, directory, glob_matches};
 
@@ -192,7 +192,7 @@ async fn run(
         }
         page = listing.next().await?;
     }
-    output::with(|output| rows.end(output, Object::new().bool("more", more)))?;
+    output::with(|output| rows.end(output, JsonObjectBuilder::new().bool("more", more)))?;
     Ok(LsOutcome { servers: globals.servers(), directory: given, is_empty })
 }
 
@@ -202,13 +202,16 @@ enum ListLayout {
     Tree,
 }
 
-impl Row for Entry {
+impl StreamedRow for Entry {
     fn line(&self, hex: bool) -> Vec<u8> {
         [&format_key(&self.path, hex)[..], b"\n"].concat()
     }
 
     fn json(&self) -> String {
-        Object::new().with("key", &base64(&self.path)).bool("directory", self.is_directory).end()
+        JsonObjectBuilder::new()
+            .with("key", &base64(&self.path))
+            .bool("directory", self.is_directory)
+            .end()
     }
 }
 
@@ -220,7 +223,7 @@ struct Branch<'a> {
     entry: &'a Entry,
 }
 
-impl Row for Branch<'_> {
+impl StreamedRow for Branch<'_> {
     fn line(&self, hex: bool) -> Vec<u8> {
         let path = &self.entry.path;
         let mut lines = Vec::new();

@@ -11,7 +11,7 @@ use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::CtlFormat;
-use crate::printer::member::{Change, MemberChangeResult};
+use crate::printer::member::{MemberChangeOutput, MemberChangeResult};
 
 static FLAGS: &[Flag] =
     &[Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)")
@@ -91,9 +91,10 @@ pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
         }
     };
     output::with(|output| {
-        globals
-            .printer
-            .print(output, &MemberChangeResult { id: new, change: Change::Added(response) })?;
+        globals.printer.print(
+            output,
+            &MemberChangeResult { id: new, change: MemberChangeOutput::Added(response) },
+        )?;
         Ok(output.write_all(settings.as_bytes())?)
     })
 }
@@ -127,7 +128,7 @@ pub(super) async fn remove(invocation: &CtlInvocation) -> Result<(), Exit> {
     let id = member_id(&invocation.arguments)?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.member_remove(id).await.map_err(rpc_error)?;
-    let changed = MemberChangeResult { id, change: Change::Removed(response) };
+    let changed = MemberChangeResult { id, change: MemberChangeOutput::Removed(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 
@@ -138,7 +139,7 @@ pub(super) async fn update(invocation: &CtlInvocation) -> Result<(), Exit> {
     let client = globals.client().await?;
     let request = MemberUpdateRequest { id, peer_ur_ls: checked(&urls)? };
     let response = client.member_update(request).await.map_err(rpc_error)?;
-    let changed = MemberChangeResult { id, change: Change::Updated(response) };
+    let changed = MemberChangeResult { id, change: MemberChangeOutput::Updated(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 
@@ -146,7 +147,7 @@ pub(super) async fn promote(invocation: &CtlInvocation) -> Result<(), Exit> {
     let id = member_id(&invocation.arguments)?;
     let globals = Globals::read(invocation).await?;
     let response = globals.client().await?.member_promote(id).await.map_err(rpc_error)?;
-    let changed = MemberChangeResult { id, change: Change::Promoted(response) };
+    let changed = MemberChangeResult { id, change: MemberChangeOutput::Promoted(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 

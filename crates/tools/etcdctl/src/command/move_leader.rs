@@ -8,7 +8,7 @@ use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::{connect_error, rpc_error};
 use crate::globals::Globals;
-use crate::printer::cluster::Transfer;
+use crate::printer::cluster::MoveLeaderOutput;
 
 pub(crate) const COMMAND: CtlCommand = CtlCommand {
     arguments: "<transferee-member-id>",
@@ -29,7 +29,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         let from = status.header.map_or(0, |header| header.member_id);
         if from == status.leader {
             let response = client.move_leader(to).await.map_err(rpc_error)?;
-            let transfer = Transfer { from, to, response };
+            let transfer = MoveLeaderOutput { from, to, response };
             return output::with(|output| globals.printer.print(output, &transfer));
         }
     }

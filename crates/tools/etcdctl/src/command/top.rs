@@ -31,8 +31,8 @@ use super::metric;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::json::{Object, base64};
-use crate::printer::rows::{Row, Rows};
+use crate::printer::json::{JsonObjectBuilder, base64};
+use crate::printer::rows::{Rows, StreamedRow};
 
 static FLAGS: &[Flag] = &[
     Flag::text("separator", "separator between the path segments of a key").with_default("/"),
@@ -131,7 +131,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             }
             rows.begin(output, sample.revision)?;
             rows.write(output, &lines)?;
-            let watchers = Object::new().number("watchers", watchers.unwrap_or(0));
+            let watchers = JsonObjectBuilder::new().number("watchers", watchers.unwrap_or(0));
             rows.end(output, watchers.with("seconds", &format!("{seconds:.3}")))
         })?;
         if is_once {
@@ -274,7 +274,7 @@ struct TopRow {
     writer: String,
 }
 
-impl Row for TopRow {
+impl StreamedRow for TopRow {
     fn line(&self, _: bool) -> Vec<u8> {
         let writes = self.writes as f64 / self.seconds;
         let bytes = size((self.bytes as f64 / self.seconds) as u64);
@@ -286,7 +286,7 @@ impl Row for TopRow {
     }
 
     fn json(&self) -> String {
-        Object::new()
+        JsonObjectBuilder::new()
             .with("key", &base64(&self.entry.path))
             .with("writes", &self.writes.to_string())
             .with("written_bytes", &self.bytes.to_string())

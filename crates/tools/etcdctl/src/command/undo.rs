@@ -31,7 +31,7 @@ use super::{confirm, limit};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::json::Object;
+use crate::printer::json::JsonObjectBuilder;
 use crate::printer::rows::Rows;
 
 static FLAGS: &[Flag] = &[
@@ -137,7 +137,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         if !rows.is_json && !dry_run {
             writeln!(output, "{} restored", confirm::keys(restored))?;
         }
-        rows.end(output, Object::new().number("restored", restored))
+        rows.end(output, JsonObjectBuilder::new().number("restored", restored))
     })
 }
 
@@ -394,7 +394,7 @@ mod tests {
     }
 
     async fn lines(undo: &Undo<'_, FakeStore>) -> String {
-        use crate::printer::rows::Row;
+        use crate::printer::rows::StreamedRow;
         let mut steps = undo.steps();
         let mut lines = Vec::new();
         while let Some(step) = steps.next().await.unwrap() {

@@ -172,12 +172,12 @@ async fn new_password(user: &str, is_interactive: bool) -> Result<String, Exit> 
         return Ok(line.split_whitespace().next().unwrap_or_default().to_owned());
     }
     let on_error = |reason| Exit::bad_arguments(format!("failed to ask password: {reason}"));
-    let first = password::ask(&format!("Password of {user}: "), on_error).await?;
+    let first = password::read_password(&format!("Password of {user}: "), on_error).await?;
     if first.is_empty() {
         return Err(Exit::bad_arguments("empty password"));
     }
     let again = format!("Type password of {user} again for confirmation: ");
-    if password::ask(&again, on_error).await? != first {
+    if password::read_password(&again, on_error).await? != first {
         return Err(Exit::bad_arguments("given passwords are different"));
     }
     Ok(first)

@@ -9,7 +9,7 @@ use quoin_client::prefix_end;
 use quoin_gocompat::quote;
 
 use super::fields::{self, field};
-use super::json::Object;
+use super::json::JsonObjectBuilder;
 use super::{CtlWriter, Print, Style, Table, unsupported};
 
 /// The role that has full access without explicit permissions.
@@ -47,7 +47,7 @@ impl Print for AuthChangeOutput {
     }
 
     fn json(&self, _: Style) -> String {
-        Object::new().header(self.header.as_ref()).end()
+        JsonObjectBuilder::new().header(self.header.as_ref()).end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -92,14 +92,17 @@ impl Print for RoleOutput {
 
     fn json(&self, _: Style) -> String {
         let permission = |permission: &Permission| {
-            Object::new()
+            JsonObjectBuilder::new()
                 .number("permType", permission.perm_type)
                 .bytes("key", &permission.key)
                 .bytes("range_end", &permission.range_end)
                 .end()
         };
         let permissions = self.response.perm.iter().map(permission).collect();
-        Object::new().header(self.response.header.as_ref()).list("perm", permissions).end()
+        JsonObjectBuilder::new()
+            .header(self.response.header.as_ref())
+            .list("perm", permissions)
+            .end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -141,7 +144,7 @@ impl Print for pb::AuthRoleListResponse {
     }
 
     fn json(&self, _: Style) -> String {
-        Object::new().header(self.header.as_ref()).texts("roles", &self.roles).end()
+        JsonObjectBuilder::new().header(self.header.as_ref()).texts("roles", &self.roles).end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -165,7 +168,7 @@ impl Print for UserOutput {
 
     fn json(&self, _: Style) -> String {
         let pb::AuthUserGetResponse { header, roles } = &self.response;
-        Object::new().header(header.as_ref()).texts("roles", roles).end()
+        JsonObjectBuilder::new().header(header.as_ref()).texts("roles", roles).end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -187,7 +190,7 @@ impl Print for pb::AuthUserListResponse {
     }
 
     fn json(&self, _: Style) -> String {
-        Object::new().header(self.header.as_ref()).texts("users", &self.users).end()
+        JsonObjectBuilder::new().header(self.header.as_ref()).texts("users", &self.users).end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -210,7 +213,7 @@ impl Print for pb::AuthStatusResponse {
     }
 
     fn json(&self, _: Style) -> String {
-        Object::new()
+        JsonObjectBuilder::new()
             .header(self.header.as_ref())
             .bool("enabled", self.enabled)
             .number("authRevision", self.auth_revision)

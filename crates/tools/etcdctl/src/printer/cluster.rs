@@ -7,7 +7,7 @@ use quoin_cli::exit::Exit;
 use quoin_gocompat::quote;
 
 use super::fields::{self, field, id};
-use super::json::{self, Object};
+use super::json::{self, JsonObjectBuilder};
 use super::{CtlWriter, Print, Style, Table, simple, unsupported};
 
 impl Print for pb::MemberListResponse {
@@ -58,9 +58,9 @@ pub(super) fn members_json(
 ) -> String {
     let member = |member: &pb::Member| {
         let object = if style.hex {
-            Object::new().with("ID", &hex_id(member.id))
+            JsonObjectBuilder::new().with("ID", &hex_id(member.id))
         } else {
-            Object::new().number("ID", member.id)
+            JsonObjectBuilder::new().number("ID", member.id)
         };
         object
             .text("name", &member.name)
@@ -72,18 +72,18 @@ pub(super) fn members_json(
     let new = new.map(member);
     let members: Vec<String> = members.iter().map(member).collect();
     if !style.hex {
-        let object = Object::new().header(header).with_some("member", new);
+        let object = JsonObjectBuilder::new().header(header).with_some("member", new);
         return object.list("members", members).end();
     }
     let header = header.map_or("null".to_owned(), |header| {
-        Object::new()
+        JsonObjectBuilder::new()
             .with("cluster_id", &hex_id(header.cluster_id))
             .with("member_id", &hex_id(header.member_id))
             .number("revision", header.revision)
             .number("raft_term", header.raft_term)
             .end()
     });
-    let object = Object::new().with("header", &header).with_some("member", new);
+    let object = JsonObjectBuilder::new().with("header", &header).with_some("member", new);
     object.with("members", &json::array(&members)).end()
 }
 
@@ -136,9 +136,12 @@ impl Print for pb::AlarmResponse {
 
     fn json(&self, _: Style) -> String {
         let alarm = |alarm: &pb::AlarmMember| {
-            Object::new().number("memberID", alarm.member_id).number("alarm", alarm.alarm).end()
+            JsonObjectBuilder::new()
+                .number("memberID", alarm.member_id)
+                .number("alarm", alarm.alarm)
+                .end()
         };
-        Object::new()
+        JsonObjectBuilder::new()
             .header(self.header.as_ref())
             .list("alarms", self.alarms.iter().map(alarm).collect())
             .end()
@@ -164,13 +167,13 @@ fn alarm_name(alarm: &pb::AlarmMember) -> String {
 }
 
 /// The result of a leadership transfer.
-pub(crate) struct Transfer {
+pub(crate) struct MoveLeaderOutput {
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) response: pb::MoveLeaderResponse,
 }
 
-impl Print for Transfer {
+impl Print for MoveLeaderOutput {
     fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let Self { from, to, .. } = self;
         Ok(writeln!(output, "Leadership transferred from {from:x} to {to:x}")?)
@@ -181,7 +184,7 @@ impl Print for Transfer {
     }
 
     fn json(&self, _: Style) -> String {
-        Object::new().header(self.response.header.as_ref()).end()
+        JsonObjectBuilder::new().header(self.response.header.as_ref()).end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -216,7 +219,7 @@ impl Print for DowngradeOutput {
 
     fn json(&self, _: Style) -> String {
         let pb::DowngradeResponse { header, version } = &self.response;
-        Object::new().header(header.as_ref()).text("version", version).end()
+        JsonObjectBuilder::new().header(header.as_ref()).text("version", version).end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

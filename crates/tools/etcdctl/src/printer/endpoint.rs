@@ -6,12 +6,12 @@ use quoin_cli::output;
 use quoin_gocompat::{json_string, quote, size};
 
 use super::fields::{self, field};
-use super::json::{self, Object};
+use super::json::{self, JsonObjectBuilder};
 use super::{CtlWriter, Print, Style, Table, simple};
 
 /// The result of one endpoint's health check.
 #[derive(Debug)]
-pub(crate) struct Health {
+pub(crate) struct HealthOutput {
     pub(crate) endpoint: String,
     pub(crate) healthy: bool,
     /// The duration of the request, or an empty string if none was sent.
@@ -29,15 +29,15 @@ pub(crate) struct Status {
 
 /// The key history hash of one endpoint.
 #[derive(Debug)]
-pub(crate) struct Hash {
+pub(crate) struct EndpointHash {
     pub(crate) endpoint: String,
     pub(crate) response: HashKvResponse,
 }
 
-impl Print for Vec<Health> {
+impl Print for Vec<HealthOutput> {
     /// Writes healthy endpoints to `output` and unhealthy ones to stderr.
     fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
-        for Health { endpoint, took, error, .. } in self {
+        for HealthOutput { endpoint, took, error, .. } in self {
             if error.is_empty() {
                 let what = "is healthy: successfully committed proposal: took =";
                 writeln!(output, "{endpoint} {what} {took}")?;
@@ -50,7 +50,7 @@ impl Print for Vec<Health> {
     }
 
     fn fields(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
-        for Health { endpoint, healthy, took, error } in self {
+        for HealthOutput { endpoint, healthy, took, error } in self {
             field(output, "Endpoint", quote(endpoint))?;
             field(output, "Health", healthy)?;
             field(output, "Took", took)?;
@@ -61,8 +61,8 @@ impl Print for Vec<Health> {
     }
 
     fn json(&self, _: Style) -> String {
-        let item = |health: &Health| {
-            Object::new()
+        let item = |health: &HealthOutput| {
+            JsonObjectBuilder::new()
                 .with("endpoint", &json_string(health.endpoint.as_bytes()))
                 .with("health", &health.healthy.to_string())
                 .with("took", &json_string(health.took.as_bytes()))
@@ -77,8 +77,8 @@ impl Print for Vec<Health> {
     }
 
     fn table(&self) -> Option<Table> {
-        let row = |health: &Health| {
-            let Health { endpoint, healthy, took, error } = health;
+        let row = |health: &HealthOutput| {
+            let HealthOutput { endpoint, healthy, took, error } = health;
             vec![endpoint.clone(), healthy.to_string(), took.clone(), error.clone()]
         };
         let columns = &["ENDPOINT", "HEALTH", "TOOK", "ERROR"];
@@ -119,7 +119,7 @@ impl Print for Vec<Status> {
         let item = |Status { endpoint, response }: &Status| {
             let endpoint = json_string(endpoint.as_bytes());
             let status = status_json(response);
-            Object::new().with("Endpoint", &endpoint).with("Status", &status).end()
+            JsonObjectBuilder::new().with("Endpoint", &endpoint).with("Status", &status).end()
         };
         json::array_or_null(self.iter().map(item).collect())
     }
@@ -182,12 +182,12 @@ fn status_rows(list: &[Status]) -> Vec<Vec<String>> {
 
 fn status_json(r: &StatusResponse) -> String {
     let downgrade = r.downgrade_info.as_ref().map(|info| {
-        Object::new()
+        JsonObjectBuilder::new()
             .bool("enabled", info.enabled)
             .text("targetVersion", &info.target_version)
             .end()
     });
-    Object::new()
+    JsonObjectBuilder::new()
         .header(r.header.as_ref())
         .text("version", &r.version)
         .number("dbSize", r.db_size)
@@ -204,13 +204,13 @@ fn status_json(r: &StatusResponse) -> String {
         .end()
 }
 
-impl Print for Vec<Hash> {
+impl Print for Vec<EndpointHash> {
     fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         simple::rows(output, &hash_rows(self))
     }
 
     fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit> {
-        for Hash { endpoint, response } in self {
+        for EndpointHash { endpoint, response } in self {
             fields::header(output, style, response.header.as_ref())?;
             field(output, "Endpoint", quote(endpoint))?;
             field(output, "Hash", response.hash)?;
@@ -221,15 +221,15 @@ impl Print for Vec<Hash> {
     }
 
     fn json(&self, _: Style) -> String {
-        let item = |Hash { endpoint, response }: &Hash| {
-            let hash = Object::new()
+        let item = |EndpointHash { endpoint, response }: &EndpointHash| {
+            let hash = JsonObjectBuilder::new()
                 .header(response.header.as_ref())
                 .number("hash", response.hash)
                 .number("compact_revision", response.compact_revision)
                 .number("hash_revision", response.hash_revision)
                 .end();
             let endpoint = json_string(endpoint.as_bytes());
-            Object::new().with("Endpoint", &endpoint).with("HashKV", &hash).end()
+            JsonObjectBuilder::new().with("Endpoint", &endpoint).with("HashKV", &hash).end()
         };
         json::array_or_null(self.iter().map(item).collect())
     }
@@ -244,8 +244,8 @@ impl Print for Vec<Hash> {
     }
 }
 
-fn hash_rows(list: &[Hash]) -> Vec<Vec<String>> {
-    let row = |Hash { endpoint, response }: &Hash| {
+fn hash_rows(list: &[EndpointHash]) -> Vec<Vec<String>> {
+    let row = |EndpointHash { endpoint, response }: &EndpointHash| {
         vec![endpoint.clone(), response.hash.to_string(), response.hash_revision.to_string()]
     };
     list.iter().map(row).collect()

@@ -10,9 +10,9 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_gocompat::json_string;
 
 /// A JSON object under construction.
-pub(crate) struct Object(String);
+pub(crate) struct JsonObjectBuilder(String);
 
-impl Object {
+impl JsonObjectBuilder {
     pub(crate) fn new() -> Self {
         Self("{".to_owned())
     }
@@ -94,7 +94,7 @@ pub(super) fn array_or_null(items: Vec<String>) -> String {
 }
 
 pub(crate) fn pair(pair: &KeyValue) -> String {
-    Object::new()
+    JsonObjectBuilder::new()
         .bytes("key", &pair.key)
         .number("create_revision", pair.create_revision)
         .number("mod_revision", pair.mod_revision)

@@ -9,7 +9,7 @@ use quoin_cli::exit::Exit;
 use quoin_gocompat::json_string;
 
 use super::fields::{self, field};
-use super::json::{self, Object};
+use super::json::{self, JsonObjectBuilder};
 use super::{CtlWriter, Print, Style, Table, simple};
 
 impl Print for pb::RangeResponse {
@@ -25,7 +25,7 @@ impl Print for pb::RangeResponse {
     }
 
     fn json(&self, _: Style) -> String {
-        Object::new()
+        JsonObjectBuilder::new()
             .header(self.header.as_ref())
             .list("kvs", json::pairs(&self.kvs))
             .bool("more", self.more)
@@ -54,7 +54,7 @@ impl Print for pb::PutResponse {
     }
 
     fn json(&self, _: Style) -> String {
-        Object::new()
+        JsonObjectBuilder::new()
             .header(self.header.as_ref())
             .with_some("prev_kv", self.prev_kv.as_ref().map(json::pair))
             .end()
@@ -82,7 +82,7 @@ impl Print for pb::DeleteRangeResponse {
     }
 
     fn json(&self, _: Style) -> String {
-        Object::new()
+        JsonObjectBuilder::new()
             .header(self.header.as_ref())
             .number("deleted", self.deleted)
             .list("prev_kvs", json::pairs(&self.prev_kvs))
@@ -130,7 +130,7 @@ impl Print for pb::TxnResponse {
 
     fn json(&self, style: Style) -> String {
         let response = |op: &pb::ResponseOp| {
-            let inner = Object::new();
+            let inner = JsonObjectBuilder::new();
             let inner = match &op.response {
                 Some(Response::ResponseRange(r)) => inner.with("response_range", &r.json(style)),
                 Some(Response::ResponsePut(r)) => inner.with("response_put", &r.json(style)),
@@ -141,9 +141,9 @@ impl Print for pb::TxnResponse {
                 None => inner,
             };
             // Go wraps a protobuf `oneof` in a separate struct field.
-            Object::new().with("Response", &inner.end()).end()
+            JsonObjectBuilder::new().with("Response", &inner.end()).end()
         };
-        Object::new()
+        JsonObjectBuilder::new()
             .header(self.header.as_ref())
             .bool("succeeded", self.succeeded)
             .list("responses", self.responses.iter().map(response).collect())
@@ -184,14 +184,14 @@ impl Print for pb::WatchResponse {
     /// their Go names and none is omitted.
     fn json(&self, _: Style) -> String {
         let event = |event: &Event| {
-            Object::new()
+            JsonObjectBuilder::new()
                 .number("type", event.r#type)
                 .with_some("kv", event.kv.as_ref().map(json::pair))
                 .with_some("prev_kv", event.prev_kv.as_ref().map(json::pair))
                 .end()
         };
-        let header = Object::with_header_fields(self.header.as_ref()).end();
-        Object::new()
+        let header = JsonObjectBuilder::with_header_fields(self.header.as_ref()).end();
+        JsonObjectBuilder::new()
             .with("Header", &header)
             .with("Events", &json::array_or_null(self.events.iter().map(event).collect()))
             .with("CompactRevision", &self.compact_revision.to_string())

@@ -9,7 +9,7 @@ use quoin_cli::exit::Exit;
 use quoin_gocompat::{format_id, json_string};
 
 use super::fields::{self, field, lease_id};
-use super::json::{self, Object};
+use super::json::{self, JsonObjectBuilder};
 use super::{CtlWriter, Print, Style, Table};
 
 /// The response to a grant or a renewal, after which the lease has its full TTL.
@@ -61,7 +61,7 @@ impl Print for LiveLease {
 
     fn json(&self, _: Style) -> String {
         let (header, id, ttl) = self.parts();
-        let lease = Object::with_header_fields(header)
+        let lease = JsonObjectBuilder::with_header_fields(header)
             .with("ID", &id.to_string())
             .with("TTL", &ttl.to_string());
         match self {
@@ -91,7 +91,7 @@ impl Print for Revoked {
     }
 
     fn json(&self, _: Style) -> String {
-        Object::new().header(self.response.header.as_ref()).end()
+        JsonObjectBuilder::new().header(self.response.header.as_ref()).end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -130,7 +130,7 @@ impl Print for TimeToLive {
     fn json(&self, _: Style) -> String {
         let r = &self.response;
         let keys = r.keys.iter().map(|key| json::base64(key)).collect();
-        Object::with_header_fields(r.header.as_ref())
+        JsonObjectBuilder::with_header_fields(r.header.as_ref())
             .with("id", &r.id.to_string())
             .with("ttl", &r.ttl.to_string())
             .with("granted-ttl", &r.granted_ttl.to_string())
@@ -162,9 +162,13 @@ impl Print for pb::LeaseLeasesResponse {
     }
 
     fn json(&self, _: Style) -> String {
-        let lease = |lease: &pb::LeaseStatus| Object::new().with("id", &lease.id.to_string()).end();
+        let lease = |lease: &pb::LeaseStatus| {
+            JsonObjectBuilder::new().with("id", &lease.id.to_string()).end()
+        };
         let leases: Vec<String> = self.leases.iter().map(lease).collect();
-        Object::with_header_fields(self.header.as_ref()).with("leases", &json::array(&leases)).end()
+        JsonObjectBuilder::with_header_fields(self.header.as_ref())
+            .with("leases", &json::array(&leases))
+            .end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

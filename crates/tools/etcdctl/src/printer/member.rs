@@ -10,18 +10,18 @@ use super::{CtlWriter, Print, Style, Table, unsupported};
 /// The result of adding, removing, updating or promoting a member.
 pub(crate) struct MemberChangeResult {
     pub(crate) id: u64,
-    pub(crate) change: Change,
+    pub(crate) change: MemberChangeOutput,
 }
 
 /// The kind of membership change, with its response.
-pub(crate) enum Change {
+pub(crate) enum MemberChangeOutput {
     Added(pb::MemberAddResponse),
     Removed(pb::MemberRemoveResponse),
     Updated(pb::MemberUpdateResponse),
     Promoted(pb::MemberPromoteResponse),
 }
 
-impl Change {
+impl MemberChangeOutput {
     fn header(&self) -> Option<&pb::ResponseHeader> {
         match self {
             Self::Added(response) => response.header.as_ref(),
@@ -52,13 +52,15 @@ impl Change {
 impl Print for MemberChangeResult {
     fn simple(&self, output: CtlWriter<'_>, _: Style) -> Result<(), Exit> {
         let done = match &self.change {
-            Change::Added(response) if response.member.as_ref().is_some_and(|it| it.is_learner) => {
+            MemberChangeOutput::Added(response)
+                if response.member.as_ref().is_some_and(|it| it.is_learner) =>
+            {
                 "added as learner to"
             }
-            Change::Added(_) => "added to",
-            Change::Removed(_) => "removed from",
-            Change::Updated(_) => "updated in",
-            Change::Promoted(_) => "promoted in",
+            MemberChangeOutput::Added(_) => "added to",
+            MemberChangeOutput::Removed(_) => "removed from",
+            MemberChangeOutput::Updated(_) => "updated in",
+            MemberChangeOutput::Promoted(_) => "promoted in",
         };
         let cluster = self.change.header().map_or(0, |header| header.cluster_id);
         Ok(writeln!(output, "Member {:16x} {done} cluster {cluster:16x}", self.id)?)
@@ -75,10 +77,10 @@ impl Print for MemberChangeResult {
 
     fn protobuf(&self) -> Option<Vec<u8>> {
         Some(match &self.change {
-            Change::Added(response) => response.encode_to_vec(),
-            Change::Removed(response) => response.encode_to_vec(),
-            Change::Updated(response) => response.encode_to_vec(),
-            Change::Promoted(response) => response.encode_to_vec(),
+            MemberChangeOutput::Added(response) => response.encode_to_vec(),
+            MemberChangeOutput::Removed(response) => response.encode_to_vec(),
+            MemberChangeOutput::Updated(response) => response.encode_to_vec(),
+            MemberChangeOutput::Promoted(response) => response.encode_to_vec(),
         })
     }
 

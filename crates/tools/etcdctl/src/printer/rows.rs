@@ -6,11 +6,11 @@ use quoin_cli::exit::Exit;
 use quoin_cli::progress::{Measure, ProgressGuard};
 use quoin_gocompat::{hex_escape, one_line};
 
-use super::json::Object;
+use super::json::JsonObjectBuilder;
 use super::{CtlFormat, CtlWriter, Printer, unsupported};
 
 /// An item of a streamed list.
-pub(crate) trait Row {
+pub(crate) trait StreamedRow {
     /// Formats the item for the simple format, including the trailing newline.
     fn line(&self, hex: bool) -> Vec<u8>;
 
@@ -56,7 +56,11 @@ impl Rows {
     }
 
     /// Writes a batch of items.
-    pub(crate) fn write(&mut self, output: CtlWriter<'_>, rows: &[impl Row]) -> Result<(), Exit> {
+    pub(crate) fn write(
+        &mut self,
+        output: CtlWriter<'_>,
+        rows: &[impl StreamedRow],
+    ) -> Result<(), Exit> {
         for row in rows {
             if self.is_json {
                 let comma = if self.is_first { "" } else { "," };
@@ -70,7 +74,7 @@ impl Rows {
     }
 
     /// Closes the JSON list and appends the fields of `rest`. Writes nothing in the simple format.
-    pub(crate) fn end(&self, output: CtlWriter<'_>, rest: Object) -> Result<(), Exit> {
+    pub(crate) fn end(&self, output: CtlWriter<'_>, rest: JsonObjectBuilder) -> Result<(), Exit> {
         if self.is_json {
             let rest = rest.end();
             let comma = if rest == "{}" { "" } else { "," };

@@ -8,7 +8,7 @@ use quoin_api::mvccpb::{Event, KeyValue};
 
 mod auth;
 
-use super::endpoint::{Hash, Health, Status};
+use super::endpoint::{EndpointHash, HealthOutput, Status};
 use super::lease::{LiveLease, Revoked, TimeToLive};
 use super::*;
 
@@ -266,13 +266,13 @@ fn drawn(table: &str) -> String {
 
 #[test]
 fn health() {
-    let healthy = Health {
+    let healthy = HealthOutput {
         endpoint: "127.0.0.1:23790".to_owned(),
         healthy: true,
         took: "6.520788ms".to_owned(),
         error: String::new(),
     };
-    let down = Health {
+    let down = HealthOutput {
         endpoint: "127.0.0.1:1".to_owned(),
         healthy: false,
         took: "1.003476328s".to_owned(),
@@ -363,7 +363,7 @@ fn status_of_an_empty_server() {
 
 #[test]
 fn empty_endpoint_list() {
-    let (states, hashes) = (Vec::<Status>::new(), Vec::<Hash>::new());
+    let (states, hashes) = (Vec::<Status>::new(), Vec::<EndpointHash>::new());
     check(|output| printer("simple", false).print(output, &states), "");
     check(|output| printer("json", false).print(output, &states), "null\n");
     check(|output| printer("json", false).print(output, &hashes), "null\n");
@@ -381,7 +381,7 @@ fn hash() {
         compact_revision: -1,
         hash_revision: 12,
     };
-    let list = vec![Hash { endpoint: "127.0.0.1:23790".to_owned(), response }];
+    let list = vec![EndpointHash { endpoint: "127.0.0.1:23790".to_owned(), response }];
     check(
         |output| printer("simple", false).print(output, &list),
         "127.0.0.1:23790, 1343069044, 12\n",

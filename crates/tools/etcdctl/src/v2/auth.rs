@@ -3,11 +3,11 @@
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 
-use super::command_line::Invocation;
+use super::command_line::V2Invocation;
 use super::fail;
 use super::user::client;
 
-pub(super) async fn run(invocation: &Invocation, enable: bool) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &V2Invocation, enable: bool) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(fail::plain("No arguments accepted"));
     }

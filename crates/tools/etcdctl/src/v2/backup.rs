@@ -8,7 +8,7 @@ use std::process::Command;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::FlagValues;
 
-use super::command_line::Invocation;
+use super::command_line::V2Invocation;
 use super::fail;
 
 /// The executable name of the offline tool.
@@ -16,7 +16,7 @@ const PROGRAM: &str = "etcdutl";
 /// The exit status of a process killed by a signal is this base plus the signal number.
 const SIGNALED: i32 = 128;
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &V2Invocation) -> Result<(), Exit> {
     run_etcdutl(&options(&invocation.flags))
 }
 

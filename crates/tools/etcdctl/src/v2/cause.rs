@@ -16,7 +16,7 @@ use quoin_client::v2::fetch;
 use crate::v2::Servers;
 
 /// Error messages that hide their root cause.
-const VAGUE: [&str; 4] = [
+const GENERIC_ERRORS: [&str; 4] = [
     "context deadline exceeded",
     "request timed out",
     "unavailable or misconfigured",
@@ -38,7 +38,7 @@ pub(crate) fn explain(exit: &Exit) {
     let is_v2_script = std::env::var_os("ETCDCTL_API").is_some_and(|version| version == "2")
         && !std::io::stderr().is_terminal();
     if !is_v2_script
-        && VAGUE.iter().any(|text| exit.text().contains(text))
+        && GENERIC_ERRORS.iter().any(|text| exit.text().contains(text))
         && let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build()
     {
         runtime.block_on(report());

@@ -5,7 +5,7 @@ use quoin_cli::flags::{Argument, Flag, FlagError, FlagValues, ParsedArgs};
 use quoin_cli::tree::HELP;
 use quoin_cli::{classic, output};
 
-use super::table::{Command, VERSION, Verb, v3_flags};
+use super::table::{V2Command, VERSION, Verb, v3_flags};
 use super::usage;
 
 /// The exit code of etcd's v2 tool for an unknown command.
@@ -14,7 +14,7 @@ const FAILURE: u8 = 1;
 
 /// A v2 command together with its parsed flags and arguments.
 #[derive(Debug)]
-pub(super) struct Invocation {
+pub(super) struct V2Invocation {
     pub(super) verb: Verb,
     /// The global flags.
     pub(super) globals: FlagValues,
@@ -25,7 +25,7 @@ pub(super) struct Invocation {
     pub(super) dash: Option<usize>,
 }
 
-impl Invocation {
+impl V2Invocation {
     /// Returns the arguments as strings (lossy UTF-8), for names and URLs.
     pub(super) fn texts(&self) -> Vec<String> {
         self.arguments.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
@@ -34,9 +34,9 @@ impl Invocation {
 
 /// Resolves `arguments` to a command. Returns `None` if it printed the help or the version instead.
 pub(super) fn read(
-    root: &'static Command,
+    root: &'static V2Command,
     arguments: Vec<Argument>,
-) -> Result<Option<Invocation>, Exit> {
+) -> Result<Option<V2Invocation>, Exit> {
     let mut path = vec![root];
     let parsed = classic::parse(usage::flags(&path), arguments)
         .map_err(|error| usage_error(&error, ".", &usage::program(&path)))?;
@@ -69,10 +69,10 @@ pub(super) fn read(
 
 /// Parses the flags and arguments of a command that has no subcommands.
 fn leaf(
-    path: &[&'static Command],
+    path: &[&'static V2Command],
     arguments: Vec<Argument>,
     mut globals: FlagValues,
-) -> Result<Option<Invocation>, Exit> {
+) -> Result<Option<V2Invocation>, Exit> {
     let (command, above) = path.split_last().expect("a command path starts with the root command");
     let mut flags: Vec<&'static Flag> = command.flags.iter().chain([&HELP]).collect();
     // Unless `ETCDCTL_API` is set, the v3 global flags may also follow the command name, as they do
@@ -92,7 +92,7 @@ fn leaf(
     match (command.action, arguments.first()) {
         (Verb::Help, None) => show(&usage::program(above)),
         (Verb::Help, word) => help(above, word),
-        (verb, _) => Ok(Some(Invocation { verb, globals, flags, arguments, dash })),
+        (verb, _) => Ok(Some(V2Invocation { verb, globals, flags, arguments, dash })),
     }
 }
 
@@ -111,7 +111,10 @@ fn read_env_vars(globals: &mut FlagValues) -> Result<(), Exit> {
 
 /// Prints the help of the subcommand `word`, or of the last command of `path` if there is no
 /// `word`.
-fn help(path: &[&'static Command], word: Option<&Argument>) -> Result<Option<Invocation>, Exit> {
+fn help(
+    path: &[&'static V2Command],
+    word: Option<&Argument>,
+) -> Result<Option<V2Invocation>, Exit> {
     let command = *path.last().expect("a command path starts with the root command");
     match word {
         None if path.len() == 1 => show(&usage::program(path)),
@@ -127,12 +130,12 @@ fn help(path: &[&'static Command], word: Option<&Argument>) -> Result<Option<Inv
     }
 }
 
-fn subcommand(command: &'static Command, word: &Argument) -> Option<&'static Command> {
+fn subcommand(command: &'static V2Command, word: &Argument) -> Option<&'static V2Command> {
     let word = if word == b"h" { b"help" } else { word.as_slice() };
     command.subcommands.iter().find(|sub| sub.name.as_bytes() == word)
 }
 
-fn show(text: &str) -> Result<Option<Invocation>, Exit> {
+fn show(text: &str) -> Result<Option<V2Invocation>, Exit> {
     output::print(text)?;
     Ok(None)
 }
@@ -151,7 +154,7 @@ mod tests {
     use super::super::table::ROOT;
     use super::*;
 
-    fn parse_line(line: &str) -> Result<Option<Invocation>, Exit> {
+    fn parse_line(line: &str) -> Result<Option<V2Invocation>, Exit> {
         read(&ROOT, line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect())
     }
 

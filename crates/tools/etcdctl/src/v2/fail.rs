@@ -7,7 +7,7 @@ use quoin_client::v2::Error;
 
 /// The exit codes of v2 mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Code {
+pub(super) enum V2ExitCode {
     /// Invalid arguments. Also used for every failure of the member, user and role commands.
     BadArguments,
     /// No server is reachable.
@@ -18,7 +18,7 @@ pub(super) enum Code {
     Unhealthy,
 }
 
-impl Code {
+impl V2ExitCode {
     fn number(self) -> u8 {
         match self {
             Self::BadArguments => 1,
@@ -31,7 +31,7 @@ impl Code {
 
 /// Returns a failure in the format of the key commands, with an `Error:` prefix. As in etcd, a
 /// cluster error appears twice: in the message, then with one line per endpoint.
-pub(super) fn prefixed(code: Code, error: &Error) -> Exit {
+pub(super) fn prefixed(code: V2ExitCode, error: &Error) -> Exit {
     let detail = error.detail().map(|detail| format!("{detail}\n")).unwrap_or_default();
     Exit::with_code(code.number(), format!("Error:  {error}\n{detail}"))
 }
@@ -43,21 +43,21 @@ pub(super) fn no_password(reason: String) -> Exit {
 
 /// Returns the failure for a missing argument, in the format of the key commands.
 pub(super) fn missing(what: &str) -> Exit {
-    prefixed(Code::BadArguments, &Error::Text(format!("{what} required")))
+    prefixed(V2ExitCode::BadArguments, &Error::Text(format!("{what} required")))
 }
 
 /// Returns a failure in the format of the member, user and role commands: only the reason.
 pub(super) fn plain(reason: impl Display) -> Exit {
-    Exit::with_code(Code::BadArguments.number(), format!("{reason}\n"))
+    Exit::with_code(V2ExitCode::BadArguments.number(), format!("{reason}\n"))
 }
 
 /// Returns a failure that prints `text` without adding a newline.
 pub(super) fn without_newline(text: String) -> Exit {
-    Exit::with_code(Code::BadArguments.number(), text)
+    Exit::with_code(V2ExitCode::BadArguments.number(), text)
 }
 
 /// Returns a failure that prints nothing.
-pub(super) fn silent(code: Code) -> Exit {
+pub(super) fn silent(code: V2ExitCode) -> Exit {
     Exit::with_code(code.number(), String::new())
 }
 
@@ -71,7 +71,7 @@ mod tests {
         let text = "Error:  client: etcd cluster is unavailable or misconfigured; \
                     error #0: dial tcp h:1: connect: connection refused\n\n\
                     error #0: dial tcp h:1: connect: connection refused\n\n";
-        let exit = prefixed(Code::BadConnection, &Error::Cluster(vec![refused]));
+        let exit = prefixed(V2ExitCode::BadConnection, &Error::Cluster(vec![refused]));
         assert_eq!(exit, Exit::with_code(2, text.to_owned()));
         assert_eq!(missing("key"), Exit::with_code(1, "Error:  key required\n".to_owned()));
         assert_eq!(plain("no"), Exit::with_code(1, "no\n".to_owned()));

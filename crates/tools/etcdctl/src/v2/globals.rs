@@ -14,9 +14,9 @@ use quoin_client::v2::{Client, Error, Options, Url};
 use quoin_client::{Tls, discover};
 use tokio::time::Instant;
 
-use super::command_line::Invocation;
-use super::fail::{self, Code, no_password};
-use super::print::Format;
+use super::command_line::V2Invocation;
+use super::fail::{self, V2ExitCode, no_password};
+use super::print::V2Format;
 use crate::v2::servers::{Servers, with_scheme};
 use crate::v2::{cause, password};
 
@@ -28,14 +28,14 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct V2Globals<'a> {
     flags: &'a FlagValues,
-    pub(super) format: Format,
+    pub(super) format: V2Format,
     pub(super) debug: bool,
 }
 
 impl<'a> V2Globals<'a> {
-    pub(super) fn of(invocation: &'a Invocation) -> Self {
+    pub(super) fn of(invocation: &'a V2Invocation) -> Self {
         let flags = &invocation.globals;
-        let format = Format::parse(&flags.text("output"));
+        let format = V2Format::parse(&flags.text("output"));
         Self { flags, format, debug: flags.bool("debug") }
     }
 
@@ -197,10 +197,10 @@ impl<'a> V2Globals<'a> {
                     "etcd cluster has no published client endpoints.\nTry '--no-sync' if you want \
                      to access non-published client endpoints({list}).\n"
                 ));
-                return Err(fail::prefixed(Code::Server, &error));
+                return Err(fail::prefixed(V2ExitCode::Server, &error));
             }
             Err(error) if error.is_connection() => {
-                return Err(fail::prefixed(Code::BadConnection, &error));
+                return Err(fail::prefixed(V2ExitCode::BadConnection, &error));
             }
             Err(_) => {}
         }

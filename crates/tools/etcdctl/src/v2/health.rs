@@ -7,15 +7,15 @@ use quoin_cli::output;
 use quoin_client::Tls;
 use quoin_client::v2::{Member, health};
 
-use super::command_line::Invocation;
-use super::fail::{self, Code};
+use super::command_line::V2Invocation;
+use super::fail::{self, V2ExitCode};
 use super::globals::V2Globals;
 use super::watch::until_interrupted;
 
 /// The interval between checks with `--forever`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn run(invocation: &V2Invocation) -> Result<(), Exit> {
     let globals = V2Globals::of(invocation);
     // Skip the endpoint sync, because this command lists the members itself.
     let mut client = globals.client_without_sync().await?;
@@ -23,7 +23,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         Ok(members) => members,
         Err(error) => {
             output::print("cluster may be unhealthy: failed to list members\n")?;
-            return Err(fail::prefixed(Code::Server, &error));
+            return Err(fail::prefixed(V2ExitCode::Server, &error));
         }
     };
     let round = async || {
@@ -39,7 +39,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         Ok::<bool, Exit>(healthy == members.len())
     };
     if !invocation.flags.bool("forever") {
-        return if round().await? { Ok(()) } else { Err(fail::silent(Code::Unhealthy)) };
+        return if round().await? { Ok(()) } else { Err(fail::silent(V2ExitCode::Unhealthy)) };
     }
     until_interrupted(async {
         loop {

@@ -8,10 +8,10 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::v2::{Change, Client, Error, Event, Reading, Removal};
 
-use super::command_line::Invocation;
-use super::fail::{self, Code};
+use super::command_line::V2Invocation;
+use super::fail::{self, V2ExitCode};
 use super::globals::V2Globals;
-use super::print::{self, Format};
+use super::print::{self, V2Format};
 
 /// The context of a command on one key: the global flags, the client and the key.
 struct KeyCommand<'a> {
@@ -21,7 +21,7 @@ struct KeyCommand<'a> {
 }
 
 impl<'a> KeyCommand<'a> {
-    async fn begin(invocation: &'a Invocation) -> Result<Self, Exit> {
+    async fn start(invocation: &'a V2Invocation) -> Result<Self, Exit> {
         let globals = V2Globals::of(invocation);
         let client = globals.client().await?;
         let key = invocation.arguments.first().ok_or_else(|| fail::missing("key"))?;
@@ -36,7 +36,7 @@ impl<'a> KeyCommand<'a> {
 
     /// Prints the result of a directory operation. The simple format prints nothing.
     fn show_dir(&self, event: &Event) -> Result<(), Exit> {
-        if self.globals.format == Format::Simple {
+        if self.globals.format == V2Format::Simple {
             return Ok(());
         }
         print::show(event, &self.globals.format)
@@ -44,11 +44,11 @@ impl<'a> KeyCommand<'a> {
 }
 
 fn server_error(error: &Error) -> Exit {
-    fail::prefixed(Code::Server, error)
+    fail::prefixed(V2ExitCode::Server, error)
 }
 
 /// Returns the second argument, or all of stdin if there is none.
-fn value(invocation: &Invocation) -> Result<Vec<u8>, Exit> {
+fn value(invocation: &V2Invocation) -> Result<Vec<u8>, Exit> {
     if let Some(value) = invocation.arguments.get(1) {
         return Ok(value.clone());
     }
@@ -60,18 +60,18 @@ fn value(invocation: &Invocation) -> Result<Vec<u8>, Exit> {
 }
 
 /// Returns the value of an index flag. Negative values wrap around, as in etcd's tool.
-pub(super) fn index(invocation: &Invocation, flag: &str) -> u64 {
+pub(super) fn index(invocation: &V2Invocation, flag: &str) -> u64 {
     invocation.flags.int(flag).cast_unsigned()
 }
 
 /// Returns the read options from the flags that `get` and `ls` share.
-fn reading(invocation: &Invocation) -> Reading {
+fn reading(invocation: &V2Invocation) -> Reading {
     let flag = |name| invocation.flags.bool(name);
     Reading { recursive: false, sorted: flag("sort"), quorum: flag("quorum") }
 }
 
-pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
-    let mut command = KeyCommand::begin(invocation).await?;
+pub(super) async fn get(invocation: &V2Invocation) -> Result<(), Exit> {
+    let mut command = KeyCommand::start(invocation).await?;
     let reading = reading(invocation);
     let deadline = command.globals.deadline();
     let event = command.client.get(command.key, reading, deadline).await;
@@ -82,7 +82,7 @@ pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
     print::show(&event, &command.globals.format)
 }
 
-pub(super) async fn ls(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn ls(invocation: &V2Invocation) -> Result<(), Exit> {
     let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let key = invocation.arguments.first().map_or(b"/".as_slice(), Vec::as_slice);
@@ -91,13 +91,13 @@ pub(super) async fn ls(invocation: &Invocation) -> Result<(), Exit> {
     let event = client.get(key, reading, globals.deadline()).await;
     let event = event.map_err(|error| server_error(&error))?;
     match (&globals.format, &event.node) {
-        (Format::Simple, Some(node)) => output::print(&print::listing(node, flags.bool("p"))),
+        (V2Format::Simple, Some(node)) => output::print(&print::listing(node, flags.bool("p"))),
         (format, _) => print::show(&event, format),
     }
 }
 
-pub(super) async fn set(invocation: &Invocation) -> Result<(), Exit> {
-    let mut command = KeyCommand::begin(invocation).await?;
+pub(super) async fn set(invocation: &V2Invocation) -> Result<(), Exit> {
+    let mut command = KeyCommand::start(invocation).await?;
     let change = Change {
         value: value(invocation)?,
         prev_value: invocation.flags.text("swap-with-value"),
@@ -109,8 +109,8 @@ pub(super) async fn set(invocation: &Invocation) -> Result<(), Exit> {
     print::show(&event, &command.globals.format)
 }
 
-pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
-    let mut command = KeyCommand::begin(invocation).await?;
+pub(super) async fn update(invocation: &V2Invocation) -> Result<(), Exit> {
+    let mut command = KeyCommand::start(invocation).await?;
     let value = value(invocation)?;
     let ttl_s = invocation.flags.int("ttl");
     let change = Change { value, ttl_s, prev_exist: Some(true), ..Change::default() };
@@ -118,8 +118,8 @@ pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
     print::show(&event, &command.globals.format)
 }
 
-pub(super) async fn mk(invocation: &Invocation) -> Result<(), Exit> {
-    let mut command = KeyCommand::begin(invocation).await?;
+pub(super) async fn mk(invocation: &V2Invocation) -> Result<(), Exit> {
+    let mut command = KeyCommand::start(invocation).await?;
     let value = value(invocation)?;
     let ttl_s = invocation.flags.int("ttl");
     let event = if invocation.flags.bool("in-order") {
@@ -134,15 +134,18 @@ pub(super) async fn mk(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 /// Runs `mkdir`, `setdir` or `updatedir`, which differ only in `prev_exist`.
-pub(super) async fn set_dir(invocation: &Invocation, prev_exist: Option<bool>) -> Result<(), Exit> {
-    let mut command = KeyCommand::begin(invocation).await?;
+pub(super) async fn set_dir(
+    invocation: &V2Invocation,
+    prev_exist: Option<bool>,
+) -> Result<(), Exit> {
+    let mut command = KeyCommand::start(invocation).await?;
     let ttl_s = invocation.flags.int("ttl");
     let event =
         command.change(&Change { dir: true, ttl_s, prev_exist, ..Change::default() }).await?;
     command.show_dir(&event)
 }
 
-pub(super) async fn rm(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn rm(invocation: &V2Invocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
     let removal = Removal {
         prev_value: flags.text("with-value"),
@@ -153,12 +156,12 @@ pub(super) async fn rm(invocation: &Invocation) -> Result<(), Exit> {
     remove(invocation, &removal).await
 }
 
-pub(super) async fn rmdir(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn rmdir(invocation: &V2Invocation) -> Result<(), Exit> {
     remove(invocation, &Removal { dir: true, ..Removal::default() }).await
 }
 
-async fn remove(invocation: &Invocation, removal: &Removal) -> Result<(), Exit> {
-    let mut command = KeyCommand::begin(invocation).await?;
+async fn remove(invocation: &V2Invocation, removal: &Removal) -> Result<(), Exit> {
+    let mut command = KeyCommand::start(invocation).await?;
     let deadline = command.globals.deadline();
     let event = command.client.delete(command.key, removal, deadline).await;
     let event = event.map_err(|error| server_error(&error))?;

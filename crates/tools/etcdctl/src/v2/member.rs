@@ -5,7 +5,7 @@ use quoin_cli::output;
 use quoin_client::v2::Member;
 use quoin_gocompat::quote;
 
-use super::command_line::Invocation;
+use super::command_line::V2Invocation;
 use super::fail;
 use super::globals::V2Globals;
 
@@ -13,7 +13,7 @@ use super::globals::V2Globals;
 const GUIDE: &str = "https://github.com/etcd-io/etcd/blob/master/Documentation/\
                      runtime-configuration.md#remove-a-member";
 
-pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn list(invocation: &V2Invocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(fail::plain("No arguments accepted"));
     }
@@ -37,7 +37,7 @@ fn line(member: &Member, is_leader: bool) -> String {
     format!("{id}: name={name} peerURLs={peer} clientURLs={client} isLeader={is_leader}\n")
 }
 
-pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn add(invocation: &V2Invocation) -> Result<(), Exit> {
     let arguments = invocation.texts();
     let [name, url] = arguments.as_slice() else {
         return Err(fail::plain("Provide a name and a single member peerURL"));
@@ -68,7 +68,7 @@ fn settings(name: &str, id: &str, members: &[Member]) -> String {
     )
 }
 
-pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
     let arguments = invocation.texts();
     let [id] = arguments.as_slice() else {
         return Err(fail::plain("Provide a single member ID"));
@@ -98,7 +98,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&format!("Removed member {id} from cluster\n"))
 }
 
-pub(super) async fn update(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn update(invocation: &V2Invocation) -> Result<(), Exit> {
     let arguments = invocation.texts();
     let [id, urls] = arguments.as_slice() else {
         return Err(fail::plain(

@@ -25,7 +25,7 @@ pub(crate) async fn credentials(
 ) -> Result<(String, String), Exit> {
     match text.split_once(':') {
         Some((user, password)) => Ok((user.to_owned(), password.to_owned())),
-        None => Ok((text.to_owned(), ask(prompt, on_error).await?)),
+        None => Ok((text.to_owned(), read_password(prompt, on_error).await?)),
     }
 }
 
@@ -33,10 +33,13 @@ pub(crate) async fn credentials(
 ///
 /// # Errors
 /// Returns `on_error(reason)` if stdin cannot be read, or exit code 255 if the user interrupts.
-pub(crate) async fn ask(prompt: &str, on_error: fn(String) -> Exit) -> Result<String, Exit> {
+pub(crate) async fn read_password(
+    prompt: &str,
+    on_error: fn(String) -> Exit,
+) -> Result<String, Exit> {
     output::print(prompt)?;
     let _intercepted = quoin_cli::process::Signal::Interrupt.intercept();
-    let echo_guard = EchoGuard::begin();
+    let echo_guard = EchoGuard::disable_echo();
     let line = tokio::task::spawn_blocking(read_line);
     let line = tokio::select! {
         line = line => line.unwrap_or_else(|error| Err(io::Error::other(error))),
@@ -72,7 +75,7 @@ struct EchoGuard {
 
 impl EchoGuard {
     /// Disables echo. Returns `None` if stdin is not a terminal.
-    fn begin() -> Option<Self> {
+    fn disable_echo() -> Option<Self> {
         let input = io::stdin();
         if !input.is_terminal() {
             return None;

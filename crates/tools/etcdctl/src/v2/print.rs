@@ -11,7 +11,7 @@ use quoin_gocompat::json_string;
 
 /// The output format selected by `--output`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Format {
+pub(super) enum V2Format {
     /// Only the value.
     Simple,
     /// One line per field.
@@ -22,7 +22,7 @@ pub(super) enum Format {
     Unknown(String),
 }
 
-impl Format {
+impl V2Format {
     pub(super) fn parse(text: &str) -> Self {
         match text {
             "simple" => Self::Simple,
@@ -34,13 +34,13 @@ impl Format {
 }
 
 /// Prints the result of a key command in `format`.
-pub(super) fn show(event: &Event, format: &Format) -> Result<(), Exit> {
+pub(super) fn show(event: &Event, format: &V2Format) -> Result<(), Exit> {
     match format {
-        Format::Simple => output::print(&simple(event)),
-        Format::Extended => output::print(&extended(event)),
-        Format::Json => output::print(&format!("{}\n", json(event))),
+        V2Format::Simple => output::print(&simple(event)),
+        V2Format::Extended => output::print(&extended(event)),
+        V2Format::Json => output::print(&format!("{}\n", json(event))),
         // The operation itself succeeded, so the exit code stays 0.
-        Format::Unknown(name) => {
+        V2Format::Unknown(name) => {
             output::eprint(&format!("Unsupported output format: {name}\n"));
             Ok(())
         }

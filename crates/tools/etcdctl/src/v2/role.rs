@@ -4,12 +4,12 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::v2::{Access, Client, Role, canonical_path};
 
-use super::command_line::Invocation;
+use super::command_line::V2Invocation;
 use super::fail;
 use super::globals::V2Globals;
 use super::user::client;
 
-async fn named(invocation: &Invocation) -> Result<(V2Globals<'_>, Client, String), Exit> {
+async fn named(invocation: &V2Invocation) -> Result<(V2Globals<'_>, Client, String), Exit> {
     let arguments = invocation.texts();
     let [name] = arguments.as_slice() else {
         return Err(fail::plain("Please provide a role name"));
@@ -18,7 +18,7 @@ async fn named(invocation: &Invocation) -> Result<(V2Globals<'_>, Client, String
     Ok((globals, client, name.clone()))
 }
 
-pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn add(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     let deadline = globals.deadline();
     // Check first, because the server treats a PUT of an existing role as an update.
@@ -29,7 +29,7 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&format!("Role {name} created\n"))
 }
 
-pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn get(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     let role = client.role(&name, globals.deadline()).await.map_err(fail::plain)?;
     output::print(&format_role(&role))
@@ -44,7 +44,7 @@ fn format_role(role: &Role) -> String {
     format!("Role: {}\nKV Read:\n{read}KV Write:\n{write}", role.role)
 }
 
-pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn list(invocation: &V2Invocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(fail::plain("No arguments accepted"));
     }
@@ -53,14 +53,14 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&roles.iter().map(|role| format!("{role}\n")).collect::<String>())
 }
 
-pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     client.remove_role(&name, globals.deadline()).await.map_err(fail::plain)?;
     output::print(&format!("Role {name} removed\n"))
 }
 
 /// Runs `role grant`, or `role revoke` if `grant` is false.
-pub(super) async fn change_access(invocation: &Invocation, grant: bool) -> Result<(), Exit> {
+pub(super) async fn change_access(invocation: &V2Invocation, grant: bool) -> Result<(), Exit> {
     let path = invocation.flags.text("path");
     let access = access(invocation, &path)?;
     let (globals, mut client, name) = named(invocation).await?;
@@ -76,7 +76,7 @@ pub(super) async fn change_access(invocation: &Invocation, grant: bool) -> Resul
 }
 
 /// Validates `path` and returns the access selected by `--read`, `--write` or `--readwrite`.
-fn access(invocation: &Invocation, path: &str) -> Result<Access, Exit> {
+fn access(invocation: &V2Invocation, path: &str) -> Result<Access, Exit> {
     if path.is_empty() {
         return Err(fail::plain("No path specified; please use `--path`"));
     }

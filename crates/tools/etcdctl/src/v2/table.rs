@@ -45,7 +45,7 @@ pub(crate) enum Verb {
 }
 
 /// A command of v2 mode.
-pub(super) type Command = tree::Command<Verb>;
+pub(super) type V2Command = tree::Command<Verb>;
 
 /// The global flags, which precede the command name.
 static GLOBALS: &[Flag] = &[
@@ -102,14 +102,14 @@ const PATH: Flag = Flag::text("path", "key path; a trailing * matches a prefix")
 const ROLES: Flag = Flag::list("roles", "", "role name; can be repeated");
 
 /// The root command of v2 mode.
-pub(super) static ROOT: Command = Command {
+pub(super) static ROOT: V2Command = V2Command {
     short: "A command-line client for the etcd v2 API.",
     shared_flags: GLOBALS,
     subcommands: &[
         BACKUP, HEALTH, MK, MKDIR, RM, RMDIR, GET, LS, SET, SETDIR, UPDATE, UPDATEDIR, WATCH,
         EXEC_WATCH, MEMBER, USER, ROLE, AUTH, HELP,
     ],
-    ..Command::new("etcdctl", Verb::Group)
+    ..V2Command::new("etcdctl", Verb::Group)
 };
 
 /// The names and descriptions of the v2-only commands, which work without `ETCDCTL_API=2`.
@@ -127,11 +127,11 @@ pub(crate) static V2_ONLY_COMMANDS: &[(&str, &str)] = &[
     line(EXEC_WATCH),
 ];
 
-const fn line(command: Command) -> (&'static str, &'static str) {
+const fn line(command: V2Command) -> (&'static str, &'static str) {
     (command.name, command.short)
 }
 
-const BACKUP: Command = Command {
+const BACKUP: V2Command = V2Command {
     arguments: " ",
     short: "Backs up a data directory (runs etcdutl)",
     flags: &[
@@ -141,31 +141,31 @@ const BACKUP: Command = Command {
         Flag::text("backup-wal-dir", "destination directory for the WAL, if it is separate"),
         Flag::bool("with-v3", "also back up the v3 data"),
     ],
-    ..Command::new("backup", Verb::Backup)
+    ..V2Command::new("backup", Verb::Backup)
 };
 
-const HEALTH: Command = Command {
+const HEALTH: V2Command = V2Command {
     arguments: " ",
     short: "Checks the health of each member",
     flags: &[Flag::bool("forever", "check every 10 seconds until interrupted").letter('f')],
-    ..Command::new("cluster-health", Verb::ClusterHealth)
+    ..V2Command::new("cluster-health", Verb::ClusterHealth)
 };
 
-const MK: Command = Command {
+const MK: V2Command = V2Command {
     arguments: "<key> <value>",
     short: "Creates a key; fails if it already exists",
     flags: &[Flag::bool("in-order", "create a sequentially named key in the directory <key>"), TTL],
-    ..Command::new("mk", Verb::Mk)
+    ..V2Command::new("mk", Verb::Mk)
 };
 
-const MKDIR: Command = Command {
+const MKDIR: V2Command = V2Command {
     arguments: "<key>",
     short: "Creates a directory; fails if it already exists",
     flags: &[TTL],
-    ..Command::new("mkdir", Verb::Mkdir)
+    ..V2Command::new("mkdir", Verb::Mkdir)
 };
 
-const RM: Command = Command {
+const RM: V2Command = V2Command {
     arguments: "<key>",
     short: "Removes a key or a directory",
     flags: &[
@@ -174,23 +174,23 @@ const RM: Command = Command {
         Flag::text("with-value", "remove only if the key has this value"),
         Flag::int("with-index", "remove only if the key has this modified index"),
     ],
-    ..Command::new("rm", Verb::Rm)
+    ..V2Command::new("rm", Verb::Rm)
 };
 
-const RMDIR: Command = Command {
+const RMDIR: V2Command = V2Command {
     arguments: "<key>",
     short: "Removes a key or an empty directory",
-    ..Command::new("rmdir", Verb::Rmdir)
+    ..V2Command::new("rmdir", Verb::Rmdir)
 };
 
-const GET: Command = Command {
+const GET: V2Command = V2Command {
     arguments: "<key>",
     short: "Shows the value of a key",
     flags: &[SORT, QUORUM],
-    ..Command::new("get", Verb::Get)
+    ..V2Command::new("get", Verb::Get)
 };
 
-const LS: Command = Command {
+const LS: V2Command = V2Command {
     arguments: "[key]",
     short: "Lists a directory",
     flags: &[
@@ -199,10 +199,10 @@ const LS: Command = Command {
         Flag::bool("p", "append a slash to directory names"),
         QUORUM,
     ],
-    ..Command::new("ls", Verb::Ls)
+    ..V2Command::new("ls", Verb::Ls)
 };
 
-const SET: Command = Command {
+const SET: V2Command = V2Command {
     arguments: "<key> <value>",
     short: "Sets the value of a key",
     long: "Sets the value of a key. If <value> is omitted, it is read from standard input.\n   \
@@ -212,31 +212,31 @@ const SET: Command = Command {
         Flag::text("swap-with-value", "set only if the key has this value"),
         Flag::int("swap-with-index", "set only if the key has this modified index"),
     ],
-    ..Command::new("set", Verb::Set)
+    ..V2Command::new("set", Verb::Set)
 };
 
-const SETDIR: Command = Command {
+const SETDIR: V2Command = V2Command {
     arguments: "<key>",
     short: "Creates a directory or updates its TTL",
     flags: &[TTL],
-    ..Command::new("setdir", Verb::SetDir)
+    ..V2Command::new("setdir", Verb::SetDir)
 };
 
-const UPDATE: Command = Command {
+const UPDATE: V2Command = V2Command {
     arguments: "<key> <value>",
     short: "Updates the value of an existing key",
     flags: &[TTL],
-    ..Command::new("update", Verb::Update)
+    ..V2Command::new("update", Verb::Update)
 };
 
-const UPDATEDIR: Command = Command {
+const UPDATEDIR: V2Command = V2Command {
     arguments: "<key>",
     short: "Updates the TTL of an existing directory",
     flags: &[TTL],
-    ..Command::new("updatedir", Verb::UpdateDir)
+    ..V2Command::new("updatedir", Verb::UpdateDir)
 };
 
-const WATCH: Command = Command {
+const WATCH: V2Command = V2Command {
     arguments: "<key>",
     short: "Watches a key for changes",
     flags: &[
@@ -244,123 +244,127 @@ const WATCH: Command = Command {
         AFTER,
         RECURSIVE_WATCH,
     ],
-    ..Command::new("watch", Verb::Watch)
+    ..V2Command::new("watch", Verb::Watch)
 };
 
-const EXEC_WATCH: Command = Command {
+const EXEC_WATCH: V2Command = V2Command {
     arguments: "<key> -- <command> [args...]",
     short: "Runs a command each time a key changes",
     flags: &[AFTER, RECURSIVE_WATCH],
-    ..Command::new("exec-watch", Verb::ExecWatch)
+    ..V2Command::new("exec-watch", Verb::ExecWatch)
 };
 
-const MEMBER: Command = Command {
+const MEMBER: V2Command = V2Command {
     short: "Manages cluster members",
     subcommands: &[
-        Command {
+        V2Command {
             arguments: " ",
             short: "Lists the members",
-            ..Command::new("list", Verb::MemberList)
+            ..V2Command::new("list", Verb::MemberList)
         },
-        Command {
+        V2Command {
             arguments: "<name> <peerURL>",
             short: "Adds a member to the cluster",
-            ..Command::new("add", Verb::MemberAdd)
+            ..V2Command::new("add", Verb::MemberAdd)
         },
-        Command {
+        V2Command {
             arguments: "<memberID>",
             short: "Removes a member from the cluster",
-            ..Command::new("remove", Verb::MemberRemove)
+            ..V2Command::new("remove", Verb::MemberRemove)
         },
-        Command {
+        V2Command {
             arguments: "<memberID> <peerURLs>",
             short: "Updates a member's peer URLs",
-            ..Command::new("update", Verb::MemberUpdate)
+            ..V2Command::new("update", Verb::MemberUpdate)
         },
         HELP,
     ],
-    ..Command::new("member", Verb::Group)
+    ..V2Command::new("member", Verb::Group)
 };
 
-const USER: Command = Command {
+const USER: V2Command = V2Command {
     short: "Manages users",
     subcommands: &[
-        Command {
+        V2Command {
             arguments: "<user>[:<password>]",
             short: "Adds a user",
-            ..Command::new("add", Verb::UserAdd)
+            ..V2Command::new("add", Verb::UserAdd)
         },
-        Command {
+        V2Command {
             arguments: "<user>",
             short: "Shows a user's roles",
-            ..Command::new("get", Verb::UserGet)
+            ..V2Command::new("get", Verb::UserGet)
         },
-        Command {
+        V2Command {
             arguments: " ",
             short: "Lists the users",
-            ..Command::new("list", Verb::UserList)
+            ..V2Command::new("list", Verb::UserList)
         },
-        Command {
+        V2Command {
             arguments: "<user>",
             short: "Removes a user",
-            ..Command::new("remove", Verb::UserRemove)
+            ..V2Command::new("remove", Verb::UserRemove)
         },
-        Command {
+        V2Command {
             arguments: "<user>",
             short: "Grants roles to a user",
             flags: &[ROLES],
-            ..Command::new("grant", Verb::UserGrant)
+            ..V2Command::new("grant", Verb::UserGrant)
         },
-        Command {
+        V2Command {
             arguments: "<user>",
             short: "Revokes roles from a user",
             flags: &[ROLES],
-            ..Command::new("revoke", Verb::UserRevoke)
+            ..V2Command::new("revoke", Verb::UserRevoke)
         },
-        Command {
+        V2Command {
             arguments: "<user>",
             short: "Changes a user's password",
-            ..Command::new("passwd", Verb::UserPasswd)
+            ..V2Command::new("passwd", Verb::UserPasswd)
         },
         HELP,
     ],
-    ..Command::new("user", Verb::Group)
+    ..V2Command::new("user", Verb::Group)
 };
 
-const ROLE: Command = Command {
+const ROLE: V2Command = V2Command {
     short: "Manages roles",
     subcommands: &[
-        Command { arguments: "<role>", short: "Adds a role", ..Command::new("add", Verb::RoleAdd) },
-        Command {
+        V2Command {
+            arguments: "<role>",
+            short: "Adds a role",
+            ..V2Command::new("add", Verb::RoleAdd)
+        },
+        V2Command {
             arguments: "<role>",
             short: "Shows a role's permissions",
-            ..Command::new("get", Verb::RoleGet)
+            ..V2Command::new("get", Verb::RoleGet)
         },
-        Command {
+        V2Command {
             arguments: " ",
             short: "Lists the roles",
-            ..Command::new("list", Verb::RoleList)
+            ..V2Command::new("list", Verb::RoleList)
         },
-        Command {
+        V2Command {
             arguments: "<role>",
             short: "Removes a role",
-            ..Command::new("remove", Verb::RoleRemove)
+            ..V2Command::new("remove", Verb::RoleRemove)
         },
-        Command {
+        V2Command {
             arguments: "<role>",
             short: "Grants a role access to a path",
             flags: ACCESS,
-            ..Command::new("grant", Verb::RoleGrant)
+            ..V2Command::new("grant", Verb::RoleGrant)
         },
-        Command {
+        V2Command {
             arguments: "<role>",
             short: "Revokes a role's access to a path",
             flags: ACCESS,
-            ..Command::new("revoke", Verb::RoleRevoke)
+            ..V2Command::new("revoke", Verb::RoleRevoke)
         },
         HELP,
     ],
-    ..Command::new("role", Verb::Group)
+    ..V2Command::new("role", Verb::Group)
 };
 
 const ACCESS: &[Flag] = &[
@@ -370,26 +374,26 @@ const ACCESS: &[Flag] = &[
     Flag::bool("readwrite", "read and write access").alias("rw"),
 ];
 
-const AUTH: Command = Command {
+const AUTH: V2Command = V2Command {
     short: "Enables or disables authentication",
     subcommands: &[
-        Command {
+        V2Command {
             arguments: " ",
             short: "Enables authentication",
-            ..Command::new("enable", Verb::AuthEnable)
+            ..V2Command::new("enable", Verb::AuthEnable)
         },
-        Command {
+        V2Command {
             arguments: " ",
             short: "Disables authentication",
-            ..Command::new("disable", Verb::AuthDisable)
+            ..V2Command::new("disable", Verb::AuthDisable)
         },
         HELP,
     ],
-    ..Command::new("auth", Verb::Group)
+    ..V2Command::new("auth", Verb::Group)
 };
 
-const HELP: Command = Command {
+const HELP: V2Command = V2Command {
     arguments: "[command]",
     short: "Shows the list of commands, or the help for one command",
-    ..Command::new("help", Verb::Help)
+    ..V2Command::new("help", Verb::Help)
 };

@@ -3,13 +3,13 @@
 use quoin_cli::flags::{Flag, FlagKind};
 use quoin_cli::tree::HELP;
 
-use super::table::{Command, VERSION, Verb};
+use super::table::{V2Command, VERSION, Verb};
 
 /// The etcd release that v2 mode emulates.
 pub(super) const ETCD_VERSION: &str = "3.4.23";
 
 /// Returns the top-level help. A group's `help` subcommand also uses this layout.
-pub(super) fn program(path: &[&'static Command]) -> String {
+pub(super) fn program(path: &[&'static V2Command]) -> String {
     let (name, command) = last(path);
     let flags = flags(path);
     let mut text = format!("NAME:\n   {name} - {}\n\n", command.short);
@@ -23,7 +23,7 @@ pub(super) fn program(path: &[&'static Command]) -> String {
 }
 
 /// Returns the help of a command group.
-pub(super) fn group(path: &[&'static Command]) -> String {
+pub(super) fn group(path: &[&'static V2Command]) -> String {
     let (name, command) = last(path);
     let flags: Vec<_> = flags(path).into_iter().map(row).collect();
     format!(
@@ -36,7 +36,7 @@ pub(super) fn group(path: &[&'static Command]) -> String {
 }
 
 /// Returns the help of a command that has no subcommands.
-pub(super) fn command(path: &[&'static Command]) -> String {
+pub(super) fn command(path: &[&'static V2Command]) -> String {
     let (name, command) = last(path);
     let rows: Vec<_> = command.flags.iter().map(row).collect();
     let options = if rows.is_empty() { "" } else { " [command options]" };
@@ -52,23 +52,23 @@ pub(super) fn command(path: &[&'static Command]) -> String {
     text
 }
 
-fn last(path: &[&'static Command]) -> (String, &'static Command) {
+fn last(path: &[&'static V2Command]) -> (String, &'static V2Command) {
     let names: Vec<&str> = path.iter().map(|command| command.name).collect();
     (names.join(" "), path.last().expect("a command path starts with the root command"))
 }
 
 /// Returns the flags that may precede a subcommand of the last command of `path`.
-pub(super) fn flags(path: &[&'static Command]) -> Vec<&'static Flag> {
+pub(super) fn flags(path: &[&'static V2Command]) -> Vec<&'static Flag> {
     let shared = path.last().into_iter().flat_map(|command| command.shared_flags);
     let version = (path.len() == 1).then_some(&VERSION);
     shared.chain([&HELP]).chain(version).collect()
 }
 
-fn commands(command: &Command) -> String {
+fn commands(command: &V2Command) -> String {
     let listed = command.subcommands.iter();
     // Groups accept the `help` subcommand, but only the root command lists it.
     let listed = listed.filter(|sub| sub.action != Verb::Help || !command.shared_flags.is_empty());
-    let name = |sub: &Command| match sub.action {
+    let name = |sub: &V2Command| match sub.action {
         Verb::Help => "help, h".to_owned(),
         _ => sub.name.to_owned(),
     };
@@ -105,7 +105,7 @@ mod tests {
     use super::super::table::ROOT;
     use super::*;
 
-    fn find(name: &str) -> &'static Command {
+    fn find(name: &str) -> &'static V2Command {
         ROOT.subcommands.iter().find(|command| command.name == name).unwrap()
     }
 

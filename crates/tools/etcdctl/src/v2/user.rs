@@ -4,13 +4,13 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::v2::{Client, User};
 
-use super::command_line::Invocation;
+use super::command_line::V2Invocation;
 use super::fail::{self, no_password};
 use super::globals::V2Globals;
 use crate::v2::password;
 
 /// Returns the global flags, a client, and the user name given as the only argument.
-async fn named<'a>(invocation: &'a Invocation) -> Result<(V2Globals<'a>, Client, String), Exit> {
+async fn named<'a>(invocation: &'a V2Invocation) -> Result<(V2Globals<'a>, Client, String), Exit> {
     let arguments = invocation.texts();
     let [name] = arguments.as_slice() else {
         return Err(fail::plain("Please provide a username"));
@@ -20,14 +20,14 @@ async fn named<'a>(invocation: &'a Invocation) -> Result<(V2Globals<'a>, Client,
 }
 
 /// Creates the client for the user, role and auth commands.
-pub(super) async fn client(invocation: &Invocation) -> Result<(V2Globals<'_>, Client), Exit> {
+pub(super) async fn client(invocation: &V2Invocation) -> Result<(V2Globals<'_>, Client), Exit> {
     let globals = V2Globals::of(invocation);
     let client = globals.client().await?;
     globals.show_endpoints(&client);
     Ok((globals, client))
 }
 
-pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn add(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     let (user, password) = password::credentials("New password: ", &name, no_password).await?;
     // Start the deadline only after the password prompt.
@@ -35,7 +35,7 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&format!("User {user} created\n"))
 }
 
-pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn get(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     let user = client.user(&name, globals.deadline()).await.map_err(fail::plain)?;
     output::print(&format_user(&user))
@@ -47,7 +47,7 @@ fn format_user(user: &User) -> String {
     format!("User: {}\nRoles: {}{}\n", user.user, " ".repeat(spaces), user.roles.join(" "))
 }
 
-pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn list(invocation: &V2Invocation) -> Result<(), Exit> {
     if !invocation.arguments.is_empty() {
         return Err(fail::plain("No arguments accepted"));
     }
@@ -56,14 +56,14 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&users.iter().map(|user| format!("{user}\n")).collect::<String>())
 }
 
-pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     client.remove_user(&name, globals.deadline()).await.map_err(fail::plain)?;
     output::print(&format!("User {name} removed\n"))
 }
 
 /// Runs `user grant`, or `user revoke` if `grant` is false.
-pub(super) async fn change_roles(invocation: &Invocation, grant: bool) -> Result<(), Exit> {
+pub(super) async fn change_roles(invocation: &V2Invocation, grant: bool) -> Result<(), Exit> {
     let roles = invocation.flags.list("roles");
     if roles.is_empty() {
         return Err(fail::plain("No roles specified; please use `--roles`"));
@@ -74,9 +74,9 @@ pub(super) async fn change_roles(invocation: &Invocation, grant: bool) -> Result
     output::print(&format!("User {name} updated\n"))
 }
 
-pub(super) async fn passwd(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn passwd(invocation: &V2Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
-    let password = password::ask("New password: ", no_password).await?;
+    let password = password::read_password("New password: ", no_password).await?;
     let changed = client.change_password(&name, &password, globals.deadline()).await;
     changed.map_err(fail::plain)?;
     output::print("Password updated\n")

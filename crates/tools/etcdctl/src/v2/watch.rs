@@ -11,8 +11,8 @@ use quoin_cli::output;
 use quoin_client::v2::{Event, Node, Waiting};
 use quoin_gocompat::system_error;
 
-use super::command_line::Invocation;
-use super::fail::{self, Code};
+use super::command_line::V2Invocation;
+use super::fail::{self, V2ExitCode};
 use super::globals::V2Globals;
 use super::keys::index;
 use super::print;
@@ -28,14 +28,14 @@ pub(super) async fn until_interrupted(
     }
 }
 
-fn waiting(invocation: &Invocation) -> Waiting {
+fn waiting(invocation: &V2Invocation) -> Waiting {
     let after = index(invocation, "after-index");
     // Index 0 waits for the next event. The maximum `--after-index` also wraps around to 0.
     let index = if after > 0 { after.wrapping_add(1) } else { 0 };
     Waiting { index, recursive: invocation.flags.bool("recursive") }
 }
 
-pub(super) async fn watch(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn watch(invocation: &V2Invocation) -> Result<(), Exit> {
     let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let key = invocation.arguments.first().ok_or_else(|| fail::missing("key"))?;
@@ -43,7 +43,7 @@ pub(super) async fn watch(invocation: &Invocation) -> Result<(), Exit> {
     until_interrupted(async {
         loop {
             let event = client.next_event(key, &mut waiting).await;
-            let event = event.map_err(|error| fail::prefixed(Code::Server, &error))?;
+            let event = event.map_err(|error| fail::prefixed(V2ExitCode::Server, &error))?;
             let Some(node) = event.node.as_ref().filter(|node| !node.dir) else {
                 continue;
             };
@@ -59,7 +59,7 @@ pub(super) async fn watch(invocation: &Invocation) -> Result<(), Exit> {
     .await
 }
 
-pub(super) async fn exec_watch(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) async fn exec_watch(invocation: &V2Invocation) -> Result<(), Exit> {
     let globals = V2Globals::of(invocation);
     let mut client = globals.client().await?;
     let (key, program) = key_and_program(&invocation.arguments, invocation.dash)
@@ -68,7 +68,7 @@ pub(super) async fn exec_watch(invocation: &Invocation) -> Result<(), Exit> {
     until_interrupted(async {
         loop {
             let event = client.next_event(key, &mut waiting).await;
-            let event = event.map_err(|error| fail::prefixed(Code::Server, &error))?;
+            let event = event.map_err(|error| fail::prefixed(V2ExitCode::Server, &error))?;
             match &event.node {
                 Some(node) if !node.dir => start(program, &event, node)?,
                 Some(node) => output::eprint(&format!("Ignored dir {} change\n", node.key)),

@@ -4,21 +4,23 @@ use quoin_cli::exit::Exit;
 use quoin_cli::manual::ManPage;
 use quoin_cli::{completion, output};
 
-use crate::action::{Action, Command};
+use crate::action::{UtlAction, UtlCommand};
 
-pub(super) const VERSION: Command =
-    Command { short: "Prints the version of etcdutl", ..Command::new("version", Action::Version) };
-
-pub(super) const COMPLETION: Command = Command {
-    arguments: completion::SHELLS,
-    short: "Generates a shell completion script",
-    ..Command::new("completion", Action::Completion)
+pub(super) const VERSION: UtlCommand = UtlCommand {
+    short: "Prints the version of etcdutl",
+    ..UtlCommand::new("version", UtlAction::Version)
 };
 
-pub(super) const MANUAL: Command = Command {
+pub(super) const COMPLETION: UtlCommand = UtlCommand {
+    arguments: completion::SHELLS,
+    short: "Generates a shell completion script",
+    ..UtlCommand::new("completion", UtlAction::Completion)
+};
+
+pub(super) const MANUAL: UtlCommand = UtlCommand {
     short: "Prints the etcdutl man page (etcdutl manual | man -l -)",
     exact_match_only: true,
-    ..Command::new("manual", Action::Manual)
+    ..UtlCommand::new("manual", UtlAction::Manual)
 };
 
 /// The etcd release whose commands and output this tool matches.
@@ -30,7 +32,7 @@ pub(super) fn version() -> Result<(), Exit> {
     output::print(&format!("etcdutl version: {ETCD_VERSION}\nAPI version: {API_VERSION}\n"))
 }
 
-pub(super) fn manual(root: &'static Command) -> Result<(), Exit> {
+pub(super) fn manual(root: &'static UtlCommand) -> Result<(), Exit> {
     let mut page = ManPage::of_commands(root, concat!("quoin ", env!("CARGO_PKG_VERSION")));
     page.heading("SEE ALSO");
     page.paragraphs("etcd(1), etcdctl(1)");

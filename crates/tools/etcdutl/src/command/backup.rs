@@ -40,7 +40,7 @@ use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalOptions};
 
 use super::backup_from;
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{create_dir_durably, failed, parent_of, path_of, sync_dir, write_file};
 use database::Database;
 use members::NewCluster;
@@ -82,15 +82,15 @@ static FLAGS: &[Flag] = &[
     Flag::text("password-file", "with --to: file that contains the password for --user"),
 ];
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Continuously backs up a running etcd, or copies a member's data directory",
     long: HELP,
     flags: FLAGS,
     subcommands: &[backup_from::LIST, backup_from::VERIFY],
-    ..Command::new("backup", Action::Backup)
+    ..UtlCommand::new("backup", UtlAction::Backup)
 };
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["backup-dir", "data-dir"])?;
     let backup = DataDirCopy::read(&invocation.flags, NewCluster::random());
     backup.run(&invocation.fs).map_err(|message| Exit::line(capnslog_line(&message)))

@@ -8,20 +8,20 @@ use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use serde_json::{Value, json};
 
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 
 pub(super) const FROM: Flag =
     Flag::text("from", "backup URL: file:///path or s3://bucket/prefix (required)");
 pub(super) const KEY_FILE: Flag = Flag::text("key-file", "file with the backup's encryption keys");
 pub(super) const TIMELINE: Flag = Flag::text("timeline", "use only this timeline of the backup");
 
-pub(super) const LIST: Command = Command {
+pub(super) const LIST: UtlCommand = UtlCommand {
     short: "Shows which revisions and times a continuous backup can restore",
     flags: &[FROM, KEY_FILE, TIMELINE],
-    ..Command::new("list", Action::BackupList)
+    ..UtlCommand::new("list", UtlAction::BackupList)
 };
 
-pub(super) const VERIFY: Command = Command {
+pub(super) const VERIFY: UtlCommand = UtlCommand {
     short: "Test-restores an entire continuous backup and reports corrupt or missing objects",
     flags: &[
         FROM,
@@ -29,7 +29,7 @@ pub(super) const VERIFY: Command = Command {
         TIMELINE,
         Flag::text("scratch-dir", "directory for temporary files").with_default("/var/tmp"),
     ],
-    ..Command::new("verify", Action::BackupVerify)
+    ..UtlCommand::new("verify", UtlAction::BackupVerify)
 };
 
 /// The opened and listed backup that `--from` specifies.
@@ -44,7 +44,7 @@ pub(super) struct BackupListing {
 }
 
 impl BackupListing {
-    pub(super) fn open(invocation: &Invocation) -> Result<Self, Exit> {
+    pub(super) fn open(invocation: &UtlInvocation) -> Result<Self, Exit> {
         invocation.require(&["from"])?;
         if !invocation.arguments.is_empty() {
             return Err(Exit::bad_arguments("this command takes flags only"));
@@ -119,7 +119,7 @@ impl BackupListing {
     }
 }
 
-pub(super) fn list(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn list(invocation: &UtlInvocation) -> Result<(), Exit> {
     let backup = BackupListing::open(invocation)?;
     match invocation.flags.text("write-out").as_str() {
         "simple" => output::print(&format!("{}\n", backup.describe())),
@@ -128,7 +128,7 @@ pub(super) fn list(invocation: &Invocation) -> Result<(), Exit> {
     }
 }
 
-pub(super) fn verify(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn verify(invocation: &UtlInvocation) -> Result<(), Exit> {
     let backup = BackupListing::open(invocation)?;
     output::print(&format!("{}\n", backup.describe()))?;
     let name = format!("backup-verify-{}.tmp", std::process::id());

@@ -22,14 +22,14 @@ use quoin_wal::WalMetadata;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::action::Invocation;
+use crate::action::UtlInvocation;
 use crate::files::{check_exists, failed};
 
 /// The timeout for a response, or for the next chunk of a snapshot.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["data-dir"])?;
     let flags = &invocation.flags;
     let copies = ["backup-dir", "backup-wal-dir", "with-v3"];

@@ -9,7 +9,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::{output, usage};
 use quoin_vfs::FileSystem;
 
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{check_exists, path_of};
 
 const HELP: &str = "\
@@ -18,23 +18,23 @@ Reads all buckets of a database file, and prints OK or a description of the corr
 The file can be a snapshot or the database of a stopped member (member/snap/db).
 ";
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Inspects bbolt database files",
-    subcommands: &[Command {
+    subcommands: &[UtlCommand {
         arguments: "<filename>",
         short: "Checks the pages of a bbolt database file",
         long: HELP,
-        ..Command::new("check", Action::BboltCheck)
+        ..UtlCommand::new("check", UtlAction::BboltCheck)
     }],
     exact_match_only: true,
-    ..Command::new("bbolt", Action::Group)
+    ..UtlCommand::new("bbolt", UtlAction::Group)
 };
 
 /// Maximum bucket nesting depth. etcd has no nested buckets, and the limit stops cycles in a
 /// corrupt file.
 const DEPTH_MAX: usize = 16;
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let [path] = invocation.arguments.as_slice() else {
         let message = format!("accepts 1 arg(s), received {}", invocation.arguments.len());
         return Err(Exit::usage(&message, &usage::usage(&invocation.path)));

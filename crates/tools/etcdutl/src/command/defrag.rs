@@ -9,7 +9,7 @@ use quoin_cli::flags::Flag;
 use quoin_log::info;
 use quoin_vfs::{FileSystem, OpenMode};
 
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::database::{path_in, rewrite};
 use crate::files::{check_exists, failed, path_of};
 
@@ -20,14 +20,14 @@ A quoin member reclaims unused space while it runs, so this command does nothing
 directory.
 ";
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Reclaims unused space in a member's database",
     long: HELP,
     flags: &[Flag::text("data-dir", "path to the data directory of a stopped member (required)")],
-    ..Command::new("defrag", Action::Defrag)
+    ..UtlCommand::new("defrag", UtlAction::Defrag)
 };
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["data-dir"])?;
     let data_dir = invocation.flags.text("data-dir");
     let timeout = invocation.timeout();

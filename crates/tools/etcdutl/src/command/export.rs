@@ -11,7 +11,7 @@ use quoin_node::export::{Exported, export};
 use quoin_store::ClusterVersion;
 
 use super::salvage::with_salvage_hint;
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{check_exists, create_dir_durably, path_of};
 use crate::version::{self, TargetVersion};
 
@@ -32,11 +32,11 @@ static FLAGS: &[Flag] = &[
     Flag::text("target-version", "etcd version that will use the exported directory, such as 3.6"),
 ];
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Converts a quoin data directory to etcd's format",
     long: HELP,
     flags: FLAGS,
-    ..Command::new("export", Action::Export)
+    ..UtlCommand::new("export", UtlAction::Export)
 };
 
 /// The first etcd version that refuses to start if there is v2 data.
@@ -47,7 +47,7 @@ const NO_V2: &str = "Warning: the directory has v2 keys, users or roles, so etcd
 /// The oldest etcd version that can start on an exported directory.
 const OLDEST: TargetVersion = TargetVersion { major: 3, minor: 4 };
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["data-dir", "output-dir"])?;
     let flags = &invocation.flags;
     let version = match flags.text("target-version") {

@@ -6,23 +6,23 @@ use quoin_cli::flags::Flag;
 use quoin_cli::usage;
 use quoin_store::DbImport;
 
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{check_exists, path_of};
-use crate::printer::{self, Format, Hash};
+use crate::printer::{self, HashKvOutput, UtlFormat};
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     arguments: "<filename>",
     short: "Prints the hash of the key-value history in a database file",
     flags: &[Flag::int("rev", "last revision to include in the hash (0 means the latest)")],
-    ..Command::new("hashkv", Action::HashKv)
+    ..UtlCommand::new("hashkv", UtlAction::HashKv)
 };
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let [path] = invocation.arguments.as_slice() else {
         let message = format!("accepts 1 arg(s), received {}", invocation.arguments.len());
         return Err(Exit::usage(&message, &usage::usage(&invocation.path)));
     };
-    let format = Format::read(&invocation.flags)?;
+    let format = UtlFormat::read(&invocation.flags)?;
     let (fs, path) = (invocation.fs.as_ref(), path_of(path));
     check_exists(fs, &path).map_err(Exit::failure)?;
     let import = DbImport::read(fs, &path).map_err(Exit::failure)?;
@@ -33,7 +33,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
         let message = error.message();
         Exit::failure(message.strip_prefix("etcdserver: ").unwrap_or(message))
     })?;
-    let hash = Hash {
+    let hash = HashKvOutput {
         hash: hash.hash,
         revision: hash.hash_revision,
         compact_revision: hash.compact_revision,

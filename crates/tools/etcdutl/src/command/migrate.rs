@@ -11,8 +11,8 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_log::{error, info, warn};
 
-use crate::action::{Action, Command, Invocation};
-use crate::database::{Meta, path_in, rewrite};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::database::{MetaBucket, path_in, rewrite};
 use crate::files::{check_exists, path_of};
 use crate::version::{self, TargetVersion};
 
@@ -29,11 +29,11 @@ static FLAGS: &[Flag] = &[
     Flag::bool("force", "set the storage version even if there is no supported migration path"),
 ];
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Migrates an etcd data directory to another etcd version",
     long: HELP,
     flags: FLAGS,
-    ..Command::new("migrate", Action::Migrate)
+    ..UtlCommand::new("migrate", UtlAction::Migrate)
 };
 
 /// Keys in the `meta` bucket: the storage version (since 3.6) and the last applied term (since
@@ -48,7 +48,7 @@ const FIRST_WITH_STORAGE_VERSION: TargetVersion = TargetVersion { major: 3, mino
 /// The newest version that this tool knows.
 const NEWEST: TargetVersion = TargetVersion { major: 3, minor: 7 };
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["data-dir", "target-version"])?;
     let target = version::read(&invocation.flags.text("target-version"), OLDEST)?;
     let data_dir = path_of(invocation.flags.text("data-dir").as_bytes());
@@ -70,7 +70,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
 
 /// Updates the `meta` rows to the target version. Returns false if the database is already at that
 /// version.
-fn migrate(meta: &mut Meta, target: TargetVersion, force: bool) -> Result<bool, String> {
+fn migrate(meta: &mut MetaBucket, target: TargetVersion, force: bool) -> Result<bool, String> {
     let current = version_of(meta).inspect_err(|_| {
         error!(
             "failed to detect storage version. Please make sure you are using data dir from \
@@ -105,7 +105,7 @@ fn migrate(meta: &mut Meta, target: TargetVersion, force: bool) -> Result<bool, 
 }
 
 /// Detects the storage version from the `meta` rows.
-fn version_of(meta: &Meta) -> Result<TargetVersion, String> {
+fn version_of(meta: &MetaBucket) -> Result<TargetVersion, String> {
     if let Some(text) = meta.get(STORAGE_VERSION) {
         let text = String::from_utf8_lossy(text);
         let mut numbers = text.split('.').map(|number| number.parse().ok());
@@ -140,7 +140,7 @@ fn check_migration_path(current: TargetVersion, target: TargetVersion) -> Result
 mod tests {
     use super::*;
 
-    fn meta(version: &str) -> Meta {
+    fn meta(version: &str) -> MetaBucket {
         let term = (TERM.into(), 2_u64.to_be_bytes().to_vec().into());
         let version = Some(version).filter(|text| !text.is_empty());
         let version = version.map(|text| (STORAGE_VERSION.into(), text.to_owned().into()));
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn database_before_3_5_is_rejected() {
-        let refused = migrate(&mut Meta::new(), OLDEST, true);
+        let refused = migrate(&mut MetaBucket::new(), OLDEST, true);
         assert_eq!(refused, Err("missing term information".to_owned()));
     }
 }

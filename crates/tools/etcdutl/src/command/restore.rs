@@ -13,7 +13,7 @@ use quoin_log::{info, warn};
 use quoin_store::{DbImport, Store};
 use quoin_vfs::FileSystem;
 
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::cluster::RestoredCluster;
 use crate::files::{Checksum, path_of, verify_checksum};
 use crate::new_member::{FIRST_TERM, NewMember};
@@ -51,15 +51,15 @@ static FLAGS: &[Flag] = &[
     Flag::bool("mark-compacted", "mark old revisions as compacted (requires --bump-revision)"),
 ];
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     arguments: "<filename> --data-dir {output dir} [options]",
     short: "Restores a snapshot to a new member's data directory",
     long: HELP,
     flags: FLAGS,
-    ..Command::new("restore", Action::SnapshotRestore)
+    ..UtlCommand::new("restore", UtlAction::SnapshotRestore)
 };
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let [snapshot] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("snapshot restore requires exactly one argument"));
     };

@@ -20,7 +20,7 @@ use quoin_store::Store;
 use quoin_vfs::FileSystem;
 
 use super::backup_from::{BackupListing, FROM, KEY_FILE, TIMELINE};
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::cluster::{RestoredCluster, url_map};
 use crate::files::{create_dir_durably, failed, sync_dir};
 use crate::new_member::NewMember;
@@ -57,12 +57,12 @@ static FLAGS: &[Flag] = &[
     ),
 ];
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Restores a continuous backup to a new cluster, at a revision or a time",
     long: HELP,
     flags: FLAGS,
     exact_match_only: true,
-    ..Command::new("restore", Action::Restore)
+    ..UtlCommand::new("restore", UtlAction::Restore)
 };
 
 /// The default revision bump: more revisions than a cluster is likely to have created after its
@@ -72,7 +72,7 @@ const MEMBER: &str = "member";
 const ALARMS: &str = "Warning: the restored state has active alarms, which block requests. See \
     `etcdctl alarm list` and `etcdctl alarm disarm`.\n";
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["from", "data-dir"])?;
     let (flags, fs) = (&invocation.flags, &invocation.fs);
     let target: RestoreTarget = flags.text("at").parse().map_err(Exit::bad_arguments)?;

@@ -22,7 +22,7 @@ use quoin_vfs::{FileSystem, Lock};
 use quoin_wal::{Wal, WalError};
 use sha2::{Digest as _, Sha256};
 
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{check_exists, failed, parent_of, path_of, sync_dir, write_file};
 
 const HELP: &str = "\
@@ -45,17 +45,17 @@ static FLAGS: &[Flag] = &[
     Flag::text("output", "snapshot file to create (if omitted, only the report is printed)"),
 ];
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Recovers the intact keys of a member whose files are corrupt",
     long: HELP,
     flags: FLAGS,
-    ..Command::new("salvage", Action::Salvage)
+    ..UtlCommand::new("salvage", UtlAction::Salvage)
 };
 
 /// The exit code if some data could not be recovered.
 const INCOMPLETE: u8 = 3;
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["data-dir"])?;
     let fs = invocation.fs.as_ref();
     let path = |flag| Some(invocation.flags.text(flag)).filter(|text| !text.is_empty());

@@ -12,9 +12,9 @@ use quoin_bbolt::{Db, Pair};
 use quoin_cli::exit::Exit;
 use quoin_vfs::FileSystem;
 
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{check_exists, path_of, verify_checksum};
-use crate::printer::{self, Format, SnapshotFileStatus};
+use crate::printer::{self, SnapshotFileStatus, UtlFormat};
 
 const HELP: &str = "\
 Prints the status of a snapshot file.
@@ -23,24 +23,24 @@ The simple output format has these comma-separated columns: hash, revision, numb
 storage version. The command fails if the file is truncated or corrupt.
 ";
 
-pub(super) const COMMAND: Command = Command {
+pub(super) const COMMAND: UtlCommand = UtlCommand {
     arguments: "<filename>",
     short: "Prints the status of a snapshot file",
     long: HELP,
-    ..Command::new("status", Action::SnapshotStatus)
+    ..UtlCommand::new("status", UtlAction::SnapshotStatus)
 };
 
 /// The length of a key in the `key` bucket: main revision, separator and sub revision. A tombstone
 /// has one extra byte.
 const ROW_KEY_BYTES: usize = 17;
 
-pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let [path] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("snapshot status requires exactly one argument"));
     };
     let (fs, path) = (invocation.fs.as_ref(), path_of(path));
     check_exists(fs, &path).map_err(Exit::failure)?;
-    let format = Format::read(&invocation.flags)?;
+    let format = UtlFormat::read(&invocation.flags)?;
     let status = status(fs, &path).map_err(Exit::failure)?;
     printer::status(format, &status)
 }

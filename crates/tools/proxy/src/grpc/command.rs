@@ -4,19 +4,21 @@ use quoin_cli::flags::Flag;
 use quoin_cli::program::ServerAction;
 use quoin_cli::tree;
 
-type Command = tree::Command<ServerAction>;
+type GrpcProxyCommand = tree::Command<ServerAction>;
 
 /// The `etcd` root command, with `grpc-proxy` as its only subcommand.
-pub static ROOT: Command =
-    Command { subcommands: &[PROXY], ..Command::new("etcd", ServerAction::ShowHelp) };
-
-const PROXY: Command = Command {
-    short: "Runs a gRPC proxy that coalesces client requests to a cluster",
-    subcommands: &[START],
-    ..Command::new("grpc-proxy", ServerAction::ShowHelp)
+pub static ROOT: GrpcProxyCommand = GrpcProxyCommand {
+    subcommands: &[PROXY],
+    ..GrpcProxyCommand::new("etcd", ServerAction::ShowHelp)
 };
 
-const START: Command = Command {
+const PROXY: GrpcProxyCommand = GrpcProxyCommand {
+    short: "Runs a gRPC proxy that coalesces client requests to a cluster",
+    subcommands: &[START],
+    ..GrpcProxyCommand::new("grpc-proxy", ServerAction::ShowHelp)
+};
+
+const START: GrpcProxyCommand = GrpcProxyCommand {
     short: "Starts the proxy",
     flags: &[
         Flag::text("listen-addr", "address to listen on for clients")
@@ -102,5 +104,5 @@ const START: Command = Command {
         )
         .with_default("4294967295"),
     ],
-    ..Command::new("start", ServerAction::Start)
+    ..GrpcProxyCommand::new("start", ServerAction::Start)
 };

@@ -41,7 +41,7 @@ pub(crate) struct HttpEndpoints {
 }
 
 #[derive(Serialize)]
-struct Health {
+struct ProxyHealth {
     health: &'static str,
     reason: String,
 }
@@ -120,7 +120,7 @@ fn health(method: &Method, checked: Result<(), String>) -> HttpResponse {
         Ok(()) => (StatusCode::OK, "true", String::new()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
     };
-    let body = serde_json::to_string(&Health { health, reason });
+    let body = serde_json::to_string(&ProxyHealth { health, reason });
     let mut body = body.expect("strings serialize to JSON");
     if status != StatusCode::OK {
         log::warn!("/health error", "output" => body.clone(), "status-code" => 503);

@@ -4,19 +4,21 @@ use quoin_cli::flags::Flag;
 use quoin_cli::program::ServerAction;
 use quoin_cli::tree;
 
-type Command = tree::Command<ServerAction>;
+type TcpProxyCommand = tree::Command<ServerAction>;
 
 /// The `etcd` root command, with `gateway` as its only subcommand.
-pub static ROOT: Command =
-    Command { subcommands: &[GATEWAY], ..Command::new("etcd", ServerAction::ShowHelp) };
-
-const GATEWAY: Command = Command {
-    short: "Runs a TCP proxy that forwards client connections to a cluster",
-    subcommands: &[START],
-    ..Command::new("gateway", ServerAction::ShowHelp)
+pub static ROOT: TcpProxyCommand = TcpProxyCommand {
+    subcommands: &[GATEWAY],
+    ..TcpProxyCommand::new("etcd", ServerAction::ShowHelp)
 };
 
-const START: Command = Command {
+const GATEWAY: TcpProxyCommand = TcpProxyCommand {
+    short: "Runs a TCP proxy that forwards client connections to a cluster",
+    subcommands: &[START],
+    ..TcpProxyCommand::new("gateway", ServerAction::ShowHelp)
+};
+
+const START: TcpProxyCommand = TcpProxyCommand {
     short: "Starts the gateway",
     flags: &[
         Flag::text("listen-addr", "address to listen on for clients")
@@ -28,5 +30,5 @@ const START: Command = Command {
         Flag::duration("retry-delay", "1m0s", "delay before retrying a failed endpoint"),
         Flag::text("trusted-ca-file", "ignored: clients verify the server certificates"),
     ],
-    ..Command::new("start", ServerAction::Start)
+    ..TcpProxyCommand::new("start", ServerAction::Start)
 };

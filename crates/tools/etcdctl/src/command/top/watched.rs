@@ -13,8 +13,8 @@ use quoin_gocompat::one_line;
 use crate::command::key::ZERO;
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::json::Object;
-use crate::printer::rows::{Row, Rows};
+use crate::printer::json::JsonObjectBuilder;
+use crate::printer::rows::{Rows, StreamedRow};
 
 pub(super) async fn run(globals: &Globals, prefix: Bytes, limit: usize) -> Result<(), Exit> {
     let mut rows = Rows::new("ranges", globals.printer)?;
@@ -51,11 +51,11 @@ pub(super) async fn run(globals: &Globals, prefix: Bytes, limit: usize) -> Resul
     output::with(|output| {
         rows.begin(output, revision)?;
         rows.write(output, &ranges)?;
-        rows.end(output, Object::new())
+        rows.end(output, JsonObjectBuilder::new())
     })
 }
 
-impl Row for WatchedRange {
+impl StreamedRow for WatchedRange {
     /// Formats the range in the argument syntax of `watch` and `get`.
     fn line(&self, _: bool) -> Vec<u8> {
         let end = match &self.range_end[..] {
@@ -68,7 +68,8 @@ impl Row for WatchedRange {
     }
 
     fn json(&self) -> String {
-        let range = Object::new().bytes("key", &self.key).bytes("range_end", &self.range_end);
+        let range =
+            JsonObjectBuilder::new().bytes("key", &self.key).bytes("range_end", &self.range_end);
         range.number("watchers", self.watchers).end()
     }
 }

@@ -5,7 +5,7 @@ use quoin_api::authpb::permission::Type;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 
 use super::super::auth::{AuthChangeOutput, RoleOutput, UserOutput};
-use super::super::cluster::{DowngradeOutput, Transfer};
+use super::super::cluster::{DowngradeOutput, MoveLeaderOutput};
 use super::*;
 
 const HEADER: &str = "{\"header\":{\"cluster_id\":15118495548433857066,\
@@ -107,7 +107,7 @@ fn auth_change_and_status() {
 
 #[test]
 fn leaders_and_downgrades() {
-    let transfer = Transfer { from: 0x0a, to: 0xbdae_9bbc, response: Default::default() };
+    let transfer = MoveLeaderOutput { from: 0x0a, to: 0xbdae_9bbc, response: Default::default() };
     check(
         |output| printer("simple", false).print(output, &transfer),
         "Leadership transferred from a to bdae9bbc\n",

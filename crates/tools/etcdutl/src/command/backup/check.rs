@@ -13,12 +13,12 @@ use quoin_vfs::FileSystem;
 
 use super::source::{is_quoin_dir, newest_snap};
 use super::{entries, snap};
-use crate::action::{Action, Command, Invocation};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::path_of;
 
-pub(crate) const COMMAND: Command = Command {
+pub(crate) const COMMAND: UtlCommand = UtlCommand {
     short: "Checks a data directory",
-    subcommands: &[Command {
+    subcommands: &[UtlCommand {
         short: "Fails if the data directory contains v2 keys, users or roles",
         flags: &[
             Flag::text("data-dir", "path to the member's data directory (required)"),
@@ -27,13 +27,13 @@ pub(crate) const COMMAND: Command = Command {
                 "path to the member's WAL directory (default: inside --data-dir)",
             ),
         ],
-        ..Command::new("v2store", Action::CheckV2Store)
+        ..UtlCommand::new("v2store", UtlAction::CheckV2Store)
     }],
     exact_match_only: true,
-    ..Command::new("check", Action::Group)
+    ..UtlCommand::new("check", UtlAction::Group)
 };
 
-pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
+pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     invocation.require(&["data-dir"])?;
     let path = |name| path_of(invocation.flags.text(name).as_bytes());
     let mut source = DataDir::new(&path("data-dir"));

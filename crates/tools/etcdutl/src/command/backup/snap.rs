@@ -25,7 +25,7 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// A JSON object whose values are left unparsed.
-type Object = BTreeMap<String, Box<RawValue>>;
+type RawJsonObject = BTreeMap<String, Box<RawValue>>;
 
 /// Reads a snap file. Returns `None` if it does not exist.
 pub(super) fn read(fs: &dyn FileSystem, path: &Path) -> Result<Option<SnapFile>, String> {
@@ -58,10 +58,10 @@ pub(super) fn with_new_cluster(snap: SnapFile, cluster: &NewCluster) -> Result<S
 }
 
 fn with_members(json: &[u8], cluster: &NewCluster) -> serde_json::Result<Vec<u8>> {
-    let mut store: Object = serde_json::from_slice(json)?;
-    let mut root: Object = inner(&store, "Root")?;
+    let mut store: RawJsonObject = serde_json::from_slice(json)?;
+    let mut root: RawJsonObject = inner(&store, "Root")?;
     // `Children` is null in an empty store.
-    let children: Option<Object> = inner(&root, "Children")?;
+    let children: Option<RawJsonObject> = inner(&root, "Children")?;
     let mut children = children.unwrap_or_default();
     children.insert("0".to_owned(), serde_json::value::to_raw_value(&cluster_node(cluster))?);
     root.insert("Children".to_owned(), serde_json::value::to_raw_value(&children)?);
@@ -69,7 +69,10 @@ fn with_members(json: &[u8], cluster: &NewCluster) -> serde_json::Result<Vec<u8>
     serde_json::to_vec(&store)
 }
 
-fn inner<'a, T: serde::Deserialize<'a>>(object: &'a Object, name: &str) -> serde_json::Result<T> {
+fn inner<'a, T: serde::Deserialize<'a>>(
+    object: &'a RawJsonObject,
+    name: &str,
+) -> serde_json::Result<T> {
     serde_json::from_str(object.get(name).map_or("null", |value| value.get()))
 }
 
