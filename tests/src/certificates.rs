@@ -5,7 +5,7 @@ use std::process::Command;
 
 /// A certificate authority (CA) that keeps its files and issued certificates in one directory.
 #[derive(Debug)]
-pub struct Authority {
+pub struct CertificateAuthority {
     dir: PathBuf,
 }
 
@@ -17,7 +17,7 @@ const SETTINGS: &str = "[ca]\ndefault_ca = authority\n[authority]\ndatabase = in
 
 const NEW_KEY: [&str; 5] = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a CA in `dir`, which must not exist.
     ///
     /// # Panics

@@ -36,7 +36,7 @@ pub struct Summary {
     /// Number of operations with an unknown outcome.
     pub unknown: usize,
     /// Number of writes that took effect although the client received no response.
-    pub happened_unanswered: usize,
+    pub indeterminate_applied: usize,
     /// The last revision.
     pub revisions: i64,
 }
@@ -57,7 +57,7 @@ pub fn check(operations: &[Operation], history: &History) -> Result<Summary, Vec
     let summary = Summary {
         answered: operations.len() - unknown,
         unknown,
-        happened_unanswered: checker.happened_unanswered,
+        indeterminate_applied: checker.indeterminate_applied,
         revisions: history.last(),
     };
     if checker.violations.is_empty() { Ok(summary) } else { Err(checker.violations) }
@@ -69,7 +69,7 @@ struct Checker<'a> {
     floors: Floors,
     /// Maps a revision to the index of the acknowledged operation that wrote it.
     owners: BTreeMap<i64, usize>,
-    happened_unanswered: usize,
+    indeterminate_applied: usize,
     violations: Vec<String>,
 }
 
@@ -80,7 +80,7 @@ impl<'a> Checker<'a> {
             history,
             floors: Floors::new(operations),
             owners: BTreeMap::new(),
-            happened_unanswered: 0,
+            indeterminate_applied: 0,
             violations: Vec::new(),
         }
     }
@@ -181,7 +181,7 @@ impl<'a> Checker<'a> {
     /// Attributes each remaining revision to an operation that received no response.
     fn unexplained(&mut self) {
         let history = self.history;
-        let mut open = Unanswered::new(self.operations, &self.floors);
+        let mut open = IndeterminateOps::new(self.operations, &self.floors);
         for (revision, change) in history.changes().skip(1) {
             let is_of_tenants = change.keys().all(|key| key.starts_with(tenants::PREFIX));
             if is_of_tenants || self.owners.contains_key(&revision) {
@@ -189,7 +189,7 @@ impl<'a> Checker<'a> {
             }
             let owner = open.take_owner(&values(change), revision);
             if owner.is_some_and(|operation| self.condition_held(&operation.call, revision)) {
-                self.happened_unanswered += 1;
+                self.indeterminate_applied += 1;
             } else {
                 self.fail(format!("revision {revision} matches no operation: {change:?}"));
             }
@@ -217,13 +217,13 @@ impl<'a> Checker<'a> {
 /// Each value has a single writer. Deletes of the same key are interchangeable: a delete that could
 /// have happened at one revision could also have happened at any later one, so the order in which
 /// they are matched does not matter.
-struct Unanswered<'a> {
+struct IndeterminateOps<'a> {
     /// Each operation is paired with the highest revision observed by any client when it was
     /// invoked. Sorted by that revision, descending.
     operations: BTreeMap<Effect<'a>, Vec<(i64, &'a Operation)>>,
 }
 
-impl<'a> Unanswered<'a> {
+impl<'a> IndeterminateOps<'a> {
     fn new(operations: &'a [Operation], floors: &Floors) -> Self {
         let mut open: BTreeMap<Effect<'a>, Vec<(i64, &Operation)>> = BTreeMap::new();
         for operation in operations.iter().filter(|op| op.outcome == Outcome::Unknown) {

@@ -42,7 +42,7 @@ pub struct Member {
 
 impl Member {
     /// Configures a single-member cluster on free ports, with its data under `dir`.
-    pub fn alone(dir: &Path, name: &str) -> Self {
+    pub fn single_member(dir: &Path, name: &str) -> Self {
         let peer_url = format!("http://127.0.0.1:{}", free_port());
         Self {
             name: name.to_owned(),
@@ -67,7 +67,7 @@ impl Member {
             advertised_peer_url: self.advertised_peer_url.clone(),
             initial_cluster: self.initial_cluster.clone(),
             settings: self.settings.clone(),
-            ..Self::alone(home, &self.name)
+            ..Self::single_member(home, &self.name)
         }
     }
 
@@ -193,7 +193,7 @@ impl Cluster {
     pub fn prepare_mixed(programs: &[PathBuf], label: &str) -> Self {
         let (dir, size) = (TempDir::new(label), programs.len());
         let names = (1..=size).map(|number| format!("m{number}"));
-        let mut members: Vec<Member> = names.map(|name| Member::alone(dir.path(), &name)).collect();
+        let mut members: Vec<Member> = names.map(|name| Member::single_member(dir.path(), &name)).collect();
         let everyone: Vec<String> =
             members.iter().map(|member| member.initial_cluster.clone()).collect();
         for member in &mut members {

@@ -16,7 +16,7 @@ use crate::frames::{
 
 /// Number of RPCs sent in one write.
 const BATCH: u32 = 64;
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// How often a writer thread checks the stop flag.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -24,7 +24,7 @@ const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Flood {
     stop: Arc<AtomicBool>,
-    answered: Arc<AtomicU64>,
+    completed: Arc<AtomicU64>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -58,7 +58,7 @@ impl Flood {
     /// # Panics
     /// If a connection cannot be opened.
     pub fn start(url: &str, connections: u32, in_flight: u32, path: &str, message: &[u8]) -> Self {
-        let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let (stop, completed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
         let message: Arc<[u8]> = [&[0], &length[..], message].concat().into();
         let mut threads = Vec::new();
@@ -68,7 +68,7 @@ impl Flood {
             let window_bytes = 65_535;
             let state = State { window_bytes, ..State::default() };
             let room = Arc::new(FlowControl { state: Mutex::new(state), changed: Condvar::new() });
-            let (other, counted) = (Arc::clone(&room), Arc::clone(&answered));
+            let (other, counted) = (Arc::clone(&room), Arc::clone(&completed));
             threads.push(std::thread::spawn(move || read(reader, &other, &counted)));
             let (path, message, stop) = (path.to_owned(), Arc::clone(&message), Arc::clone(&stop));
             threads.push(std::thread::spawn(move || {
@@ -87,12 +87,12 @@ impl Flood {
                 writer.stream.shutdown(Shutdown::Both).ok();
             }));
         }
-        Self { stop, answered, threads }
+        Self { stop, completed, threads }
     }
 
     /// Returns the number of completed RPCs, including failed ones.
-    pub fn answered(&self) -> u64 {
-        self.answered.load(Ordering::Relaxed)
+    pub fn completed(&self) -> u64 {
+        self.completed.load(Ordering::Relaxed)
     }
 }
 
@@ -145,13 +145,13 @@ fn batch(stream: &mut u32, path: &str, message: &[u8]) -> Vec<u8> {
 
 /// Reads frames until the connection closes, counting completed RPCs and replenishing the
 /// flow-control window.
-fn read(mut from: RawConnection, room: &FlowControl, answered: &AtomicU64) {
+fn read(mut from: RawConnection, room: &FlowControl, completed: &AtomicU64) {
     let mut taken_bytes = 0;
-    while let Ok(Some(frame)) = from.next(PATIENCE) {
+    while let Ok(Some(frame)) = from.next(TIMEOUT) {
         let is_end = matches!(frame.kind, HEADERS | DATA) && frame.flags & END_STREAM != 0;
         let reply = match frame.kind {
             _ if is_end || frame.kind == RST_STREAM => {
-                answered.fetch_add(1, Ordering::Relaxed);
+                completed.fetch_add(1, Ordering::Relaxed);
                 room.change(|state| state.in_flight = state.in_flight.saturating_sub(1));
                 None
             }

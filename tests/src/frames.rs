@@ -182,7 +182,7 @@ pub enum Sent {
     /// The server granted no more flow-control credit in time.
     Stuck,
     /// The connection is closed.
-    Gone,
+    Closed,
 }
 
 impl UnfinishedCalls {
@@ -223,7 +223,7 @@ impl UnfinishedCalls {
     ///
     /// # Panics
     /// If the reader thread panicked.
-    pub fn begin_silent(&mut self, path: &str) -> io::Result<u32> {
+    pub fn send_headers_only(&mut self, path: &str) -> io::Result<u32> {
         let stream = self.calls * 2 + 1;
         self.calls += 1;
         let mut windows = self.windows.lock().expect("the mutex is not poisoned");
@@ -234,8 +234,8 @@ impl UnfinishedCalls {
     }
 
     /// Starts an RPC that announces a message of `message_bytes` bytes but sends only `part`.
-    pub fn begin(&mut self, path: &str, message_bytes: u32, part: &[u8]) -> Sent {
-        let Ok(stream) = self.begin_silent(path) else { return Sent::Gone };
+    pub fn send_partial(&mut self, path: &str, message_bytes: u32, part: &[u8]) -> Sent {
+        let Ok(stream) = self.send_headers_only(path) else { return Sent::Closed };
         let prefix = [&[0][..], &message_bytes.to_be_bytes()].concat();
         for piece in std::iter::once(prefix.as_slice()).chain(part.chunks(PIECE_BYTES)) {
             match self.send_piece(stream, piece) {
@@ -260,7 +260,7 @@ impl UnfinishedCalls {
         loop {
             let mut windows = self.windows.lock().expect("the mutex is not poisoned");
             if windows.is_over {
-                return Sent::Gone;
+                return Sent::Closed;
             }
             let room = windows.connection;
             let Some(window) = windows.streams.get_mut(&stream) else { return Sent::Refused };
@@ -276,7 +276,7 @@ impl UnfinishedCalls {
             std::thread::sleep(Duration::from_millis(1));
         }
         let sent = self.connection.send(&Frame::new(DATA, stream, piece));
-        if sent.is_ok() { Sent::Whole } else { Sent::Gone }
+        if sent.is_ok() { Sent::Whole } else { Sent::Closed }
     }
 }
 

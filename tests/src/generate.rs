@@ -34,7 +34,7 @@ const SORT_OPTIONS_CHECKED: Version = Version { major: 3, minor: 6 };
 /// The oldest tested etcd version that stores compaction hashes.
 const COMPACTIONS_HASHED: Version = Version { major: 3, minor: 6 };
 /// The oldest tested etcd version that rejects a watch with a negative start revision.
-const NEGATIVE_STARTS_REFUSED: Version = Version { major: 3, minor: 5 };
+const NEGATIVE_STARTS_REJECTED: Version = Version { major: 3, minor: 5 };
 /// The oldest tested etcd version that keeps a tombstone at the compaction revision. Older versions
 /// do not send that delete event to a watcher starting there.
 const LAST_DELETIONS_KEPT: Version = Version { major: 3, minor: 5 };
@@ -63,7 +63,7 @@ pub struct Generator {
     /// Whether the last compaction was physical, i.e. complete when it returned.
     compacted_physically: bool,
     /// Whether the reference rejects watches with a negative start revision.
-    refuses_negative_starts: bool,
+    rejects_negative_starts: bool,
     /// Whether the reference sends a delete event at the compaction revision to a watcher that
     /// starts there.
     keeps_last_deletions: bool,
@@ -87,7 +87,7 @@ impl Generator {
             awaited: BTreeSet::new(),
             compacted_physically: true,
             keeps_last_deletions: reference >= LAST_DELETIONS_KEPT,
-            refuses_negative_starts: reference >= NEGATIVE_STARTS_REFUSED,
+            rejects_negative_starts: reference >= NEGATIVE_STARTS_REJECTED,
             bad_sort_options: reference >= SORT_OPTIONS_CHECKED,
         }
     }
@@ -148,7 +148,7 @@ impl Generator {
         let range_end = if self.rng.chance(70) { self.range_end(&key) } else { Vec::new() };
         let mut start_revision = match self.rng.below(20) {
             0..3 => 0,
-            3 if self.refuses_negative_starts => -1,
+            3 if self.rejects_negative_starts => -1,
             4..6 => self.rng.between(self.compacted - 3, self.compacted + 1),
             _ => self.rng.between(self.compacted + 1, self.revision),
         };

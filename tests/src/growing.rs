@@ -11,7 +11,7 @@ use crate::server::Server;
 use crate::temp_dir::TempDir;
 
 /// Timeout for asynchronous cluster events, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(200);
 /// Transient errors of a membership change, returned until the members are connected and a learner
 /// has caught up.
@@ -30,7 +30,7 @@ impl ResizableCluster {
     /// Bootstraps a single-member cluster.
     pub fn bootstrap(program: &Path, settings: &[(&'static str, &str)]) -> Self {
         let dir = TempDir::new("members");
-        let mut member = Member::alone(dir.path(), "m1");
+        let mut member = Member::single_member(dir.path(), "m1");
         member.settings.extend(settings.iter().map(|(key, value)| (*key, (*value).to_owned())));
         let server = start(&member, program, dir.path());
         Self { members: vec![(member, server)], dir }
@@ -43,7 +43,7 @@ impl ResizableCluster {
 
     /// Adds a member named `name` to the cluster and starts it. Returns its ID.
     pub fn grow(&mut self, program: &Path, name: &str, options: &[&str]) -> String {
-        let member = Member::alone(self.dir.path(), name);
+        let member = Member::single_member(self.dir.path(), name);
         self.join(member, program, options)
     }
 
@@ -86,7 +86,7 @@ impl ResizableCluster {
     /// # Panics
     /// If no leader is elected in time.
     pub fn leader(&self) -> usize {
-        let (urls, deadline) = (self.urls(), Instant::now() + PATIENCE);
+        let (urls, deadline) = (self.urls(), Instant::now() + TIMEOUT);
         loop {
             if let Some(leader) = runtime().block_on(leader_known_to(&urls, 0)) {
                 return leader;
@@ -117,7 +117,7 @@ impl ResizableCluster {
         let said = retry_until_ready(&self.ctl(asked), &["member", "remove", &id]);
         assert!(said.contains("removed from cluster"), "{said}");
         let (_, mut server) = self.members.remove(position);
-        let status = server.wait_exit(PATIENCE);
+        let status = server.wait_exit(TIMEOUT);
         assert!(status.is_some_and(|status| status.success()), "{status:?} {}", server.log_tail());
     }
 }
@@ -131,7 +131,7 @@ fn start(member: &Member, program: &Path, dir: &Path) -> Server {
 /// # Panics
 /// If the retries time out or the command fails with another error.
 pub fn retry_until_ready(ctl: &Etcdctl, args: &[&str]) -> String {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let outcome = ctl.run(args);
         if outcome.code == 0 {

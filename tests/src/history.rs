@@ -15,7 +15,7 @@ use crate::watch::WatchStream;
 /// Approximate number of past revisions to cross-check with a range read.
 const SAMPLES: i64 = 200;
 /// Timeout for each response from a member.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Selects all keys when used as both key and range end.
 const ALL: &[u8] = b"\0";
 
@@ -180,7 +180,7 @@ impl History {
 /// If the member does not respond, or the watch and the reads disagree.
 pub async fn read_history(url: &str, last: i64) -> Result<History, String> {
     // A linearizable read ensures that the member has applied all committed writes.
-    let mut kv = rpc::kv(rpc::channel(url, PATIENCE));
+    let mut kv = rpc::kv(rpc::channel(url, TIMEOUT));
     current_revision(&mut kv).await?;
     let history = History::new(watched(url, last).await?);
     let step = usize::try_from(last / SAMPLES + 1).unwrap_or(1);
@@ -218,7 +218,7 @@ async fn watched(url: &str, last: i64) -> Result<Vec<Change>, String> {
     // Revision 1 has no events, and a revision's events are never split across responses.
     let mut seen = 1;
     while seen < last {
-        let response = stream.next(PATIENCE).await.map_err(|status| format!("{status}"))?;
+        let response = stream.next(TIMEOUT).await.map_err(|status| format!("{status}"))?;
         let response = response.ok_or_else(|| format!("no events after revision {seen}"))?;
         if response.canceled {
             return Err(format!("the watch was canceled: {}", response.cancel_reason));

@@ -9,7 +9,7 @@ use std::time::Duration;
 pub mod families;
 
 /// Read timeout of an HTTP request.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The labels of a sample.
 pub type Labels = BTreeMap<String, String>;
@@ -49,7 +49,7 @@ pub fn page(url: &str) -> Page {
 pub fn fetch(url: &str, path: &str) -> (String, String) {
     let host = url.strip_prefix("http://").expect("an http:// URL");
     let mut stream = TcpStream::connect(host).unwrap_or_else(|error| panic!("{host}: {error}"));
-    stream.set_read_timeout(Some(PATIENCE)).expect("the timeout is nonzero");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout is nonzero");
     // HTTP/1.0 avoids chunked encoding.
     let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("the request fits in the socket buffer");

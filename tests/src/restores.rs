@@ -23,7 +23,7 @@ use crate::temp_dir::TempDir;
 use crate::{load, rpc};
 
 /// General timeout, generous enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Polls until `done` returns true.
 ///
@@ -31,9 +31,9 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 /// On timeout; the message includes `what`.
 #[track_caller]
 pub fn wait(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !done() {
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -79,7 +79,7 @@ impl Model {
     /// # Panics
     /// If a request fails.
     pub fn write(&mut self, url: &str, count: usize) {
-        let channel = self.runtime.block_on(async { rpc::channel(url, PATIENCE) });
+        let channel = self.runtime.block_on(async { rpc::channel(url, TIMEOUT) });
         let (mut kv, mut leases) = (rpc::kv(channel.clone()), rpc::lease(channel));
         for _ in 0..count {
             let (revision, sent) = (self.revision(), OffsetDateTime::now_utc());
@@ -140,7 +140,7 @@ impl Model {
     /// If the keys differ.
     pub fn assert_served(&self, url: &str, revision: i64) -> i64 {
         let all = RangeRequest { key: "0".into(), range_end: "9".into(), ..Default::default() };
-        let read = async { rpc::kv(rpc::channel(url, PATIENCE)).range(all).await };
+        let read = async { rpc::kv(rpc::channel(url, TIMEOUT)).range(all).await };
         let found = self.runtime.block_on(read).expect("a range").into_inner();
         let expected: Vec<KeyValue> = self.revisions[&revision].keys.values().cloned().collect();
         assert_eq!(found.kvs, expected, "revision {revision}");
@@ -206,7 +206,7 @@ impl Backup {
     #[track_caller]
     pub fn assert_restores(&self, at: &str, model: &Model) -> (i64, String) {
         let dir = TempDir::new("restored");
-        let member = Member::alone(dir.path(), "restored");
+        let member = Member::single_member(dir.path(), "restored");
         let output = self.restore(at, &member);
         let revision = word_after(&output, "Restored revision ").parse().expect("a revision");
         let _server = Server::start(&member.launch(&subject_etcd(), dir.path())).expect("a start");

@@ -27,7 +27,7 @@ mod calls;
 pub use calls::{PEER_URL, every_call, leases};
 
 /// Timeout for one response.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// A request to one RPC method.
@@ -93,7 +93,7 @@ pub enum Client {
 impl Client {
     /// Creates a gRPC client.
     pub fn grpc(url: &str) -> Self {
-        Self::Grpc(rpc::channel(url, PATIENCE))
+        Self::Grpc(rpc::channel(url, TIMEOUT))
     }
 
     /// Creates a JSON gateway client.
@@ -128,7 +128,7 @@ async fn call_grpc(channel: Channel, call: &Call, token: Option<&str>) -> String
         let token = token.parse().expect("a token is plain text");
         request.metadata_mut().insert("token", token);
     }
-    let response = tokio::time::timeout(PATIENCE, async {
+    let response = tokio::time::timeout(TIMEOUT, async {
         let mut client = Grpc::new(channel);
         client.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
         let opened = client.streaming(request, call.path(), BytesCodec).await?;
@@ -136,7 +136,7 @@ async fn call_grpc(channel: Channel, call: &Call, token: Option<&str>) -> String
     });
     match response.await {
         Err(_) => "no response in time".to_owned(),
-        Ok(Err(status)) => refusal(status.code(), status.message()),
+        Ok(Err(status)) => rejection(status.code(), status.message()),
         Ok(Ok(None)) => "no message".to_owned(),
         Ok(Ok(Some(message))) if is_watch => {
             let response = WatchResponse::decode(message).expect("a response to a watch");
@@ -157,7 +157,7 @@ fn call_json(
         Some(token) => request.header("Authorization", token),
         None => request,
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let head = connection.open(&request, deadline)?;
     let text = if head.header("Transfer-Encoding").is_some() {
         let line = first_line(connection, deadline);
@@ -177,7 +177,7 @@ fn call_json(
     let error = if value["error"].is_object() { &value["error"] } else { &value };
     if let Some(code) = error["code"].as_i64().or(error["grpc_code"].as_i64()) {
         let code = Code::from(i32::try_from(code).unwrap_or_default());
-        return Ok(refusal(code, error["message"].as_str().unwrap_or_default()));
+        return Ok(rejection(code, error["message"].as_str().unwrap_or_default()));
     }
     let result = &value["result"];
     let is_canceled = result["canceled"].as_bool().unwrap_or_default();
@@ -206,6 +206,6 @@ fn watched(is_canceled: bool, reason: &str) -> String {
     if is_canceled { format!("canceled: {reason}") } else { "OK".to_owned() }
 }
 
-fn refusal(code: Code, text: &str) -> String {
+fn rejection(code: Code, text: &str) -> String {
     format!("{code:?}: {text}")
 }

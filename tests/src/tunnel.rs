@@ -11,7 +11,7 @@ pub struct Tunnel {
     /// The server's address: `host:port`, or the absolute path of a Unix socket.
     pub server: String,
     /// Path of the CA certificate that verifies the server.
-    pub authority: String,
+    pub ca_file: String,
     /// Paths of the client certificate and its key.
     pub certificate: [String; 2],
     /// The ALPN protocol, e.g. `h2`.
@@ -40,7 +40,7 @@ impl Tunnel {
         let mut command = Command::new("openssl");
         command.args(["s_client", "-quiet", "-verify_quiet", "-verify_return_error"]);
         let option = if self.server.starts_with('/') { "-unix" } else { "-connect" };
-        command.args([option, &self.server, "-CAfile", &self.authority]);
+        command.args([option, &self.server, "-CAfile", &self.ca_file]);
         command.args(["-cert", certificate, "-key", key, "-alpn", self.protocol]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         command.spawn().expect("openssl is installed")

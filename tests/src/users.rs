@@ -302,9 +302,9 @@ impl Line<'_> {
             "snapshot" => match maintenance.snapshot(self.by(SnapshotRequest {})).await {
                 Ok(stream) => match stream.into_inner().message().await {
                     Ok(_) => "a snapshot".to_owned(),
-                    Err(status) => refused(&status),
+                    Err(status) => rejection(&status),
                 },
-                Err(status) => refused(&status),
+                Err(status) => rejection(&status),
             },
             "move-leader" => ask!(self maintenance.move_leader(MoveLeaderRequest { target_id: 1 })),
             _ => return None,
@@ -325,7 +325,7 @@ async fn first<T: Debug>(opened: Result<Response<tonic::Streaming<T>>, Status>) 
         Ok(stream) => stream.into_inner().message().await,
         Err(status) => Err(status),
     };
-    answer.map_or_else(|status| refused(&status), |it| without_ids(&format!("{it:?}")))
+    answer.map_or_else(|status| rejection(&status), |it| without_ids(&format!("{it:?}")))
 }
 
 fn show<T: Debug>(answer: Result<Response<T>, Status>, clean: impl FnOnce(&mut T)) -> String {
@@ -335,11 +335,11 @@ fn show<T: Debug>(answer: Result<Response<T>, Status>, clean: impl FnOnce(&mut T
             clean(&mut answer);
             without_ids(&format!("{answer:?}"))
         }
-        Err(status) => refused(&status),
+        Err(status) => rejection(&status),
     }
 }
 
-fn refused(status: &Status) -> String {
+fn rejection(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 

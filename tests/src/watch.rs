@@ -68,7 +68,7 @@ impl WatchStream {
     }
 
     /// Sends a progress request.
-    pub async fn ask_progress(&self) {
+    pub async fn request_progress(&self) {
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
     }
 

@@ -13,11 +13,11 @@ use tonic::transport::Channel;
 use crate::watch::WatchStream;
 
 /// Timeout for one response.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between progress requests while catching up.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of consecutive progress requests without a reply after which `catch_up` stops.
-const QUIET_ASKS: usize = 8;
+const SILENT_REQUESTS_MAX: usize = 8;
 /// Timeout for events that arrive after a premature progress notification.
 const LATE: Duration = Duration::from_secs(10);
 
@@ -51,11 +51,11 @@ impl Watching {
     /// If the server does not respond.
     pub async fn open(channel: Channel, first: WatchCreateRequest) -> Result<Self, String> {
         let (records, positions, fragments) = (Vec::new(), BTreeMap::new(), vec![first.fragment]);
-        let opened = tokio::time::timeout(PATIENCE, WatchStream::open(channel, first));
+        let opened = tokio::time::timeout(TIMEOUT, WatchStream::open(channel, first));
         let opened = opened.await.map_err(|_| "the stream does not open".to_owned())?;
         let stream = opened.map_err(|status| status.to_string())?;
         let mut watching = Self { stream, records, positions, fragments };
-        watching.answered().await?;
+        watching.await_created().await?;
         Ok(watching)
     }
 
@@ -66,13 +66,13 @@ impl Watching {
     pub async fn create(&mut self, request: WatchCreateRequest) -> Result<(), String> {
         self.fragments.push(request.fragment);
         self.stream.create(request).await;
-        self.answered().await
+        self.await_created().await
     }
 
     /// Waits until the server has responded to every create request.
-    async fn answered(&mut self) -> Result<(), String> {
+    async fn await_created(&mut self) -> Result<(), String> {
         while self.records.len() < self.fragments.len() {
-            let response = self.next(PATIENCE).await?.ok_or("no response")?;
+            let response = self.next(TIMEOUT).await?.ok_or("no response")?;
             self.take(response)?;
         }
         Ok(())
@@ -85,9 +85,9 @@ impl Watching {
     /// # Errors
     /// If the server violates the watch protocol.
     pub async fn catch_up(&mut self) -> Result<(), String> {
-        for _ in 0..QUIET_ASKS {
-            self.stream.ask_progress().await;
-            while let Some(response) = self.next(ASK_AGAIN).await? {
+        for _ in 0..SILENT_REQUESTS_MAX {
+            self.stream.request_progress().await;
+            while let Some(response) = self.next(PROGRESS_INTERVAL).await? {
                 if response.watch_id == -1 && !response.created {
                     return Ok(());
                 }

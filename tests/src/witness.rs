@@ -19,7 +19,7 @@ const WITNESSES: usize = 8;
 const SILENCE: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for a watcher to receive the last change.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A key change as (revision, key, value); a `None` value is a deletion.
 type Event = (i64, String, Option<String>);
@@ -108,7 +108,7 @@ async fn watch(
                 return Ok(received);
             }
             let since = late.get_or_insert_with(Instant::now);
-            if since.elapsed() > PATIENCE {
+            if since.elapsed() > TIMEOUT {
                 return Err(format!("stuck at revision {next} of {until}"));
             }
         }

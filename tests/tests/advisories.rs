@@ -61,7 +61,7 @@ async fn passwords_do_not_leak_to_files_or_debug_pages() {
 fn negative_compaction_retention_is_rejected() {
     for mode in ["periodic", "revision"] {
         let dir = TempDir::new("advisory-retention");
-        let mut member = Member::alone(dir.path(), "m");
+        let mut member = Member::single_member(dir.path(), "m");
         member.settings.push(("auto-compaction-mode", mode.to_owned()));
         member.settings.push(("auto-compaction-retention", "-1".to_owned()));
         let started = Server::start(&member.launch_by_flags(&subject_etcd(), dir.path()));
@@ -74,7 +74,7 @@ fn negative_compaction_retention_is_rejected() {
 #[test]
 fn wal_entry_past_the_end_of_the_log_is_rejected() {
     let dir = TempDir::new("advisory-index");
-    let member = Member::alone(dir.path(), "m");
+    let member = Member::single_member(dir.path(), "m");
     let launch = member.launch_by_flags(&subject_etcd(), dir.path());
     Server::start(&launch).unwrap_or_else(|error| panic!("{error}")).kill();
     let segment = member.data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
@@ -131,7 +131,7 @@ fn append(segment: &Path, entry: &Entry) {
 
 /// Starts a member with the most verbose logging and runs the [`USERS`] script.
 async fn start_with_users(dir: &TempDir) -> (Server, Script) {
-    let mut member = Member::alone(dir.path(), "m");
+    let mut member = Member::single_member(dir.path(), "m");
     let settings = [
         ("bcrypt-cost", "4"),
         ("log-level", "debug"),

@@ -217,7 +217,7 @@ fn full_disk_drops_records_but_not_requests() {
 #[test]
 fn startup_fails_if_audit_log_cannot_be_opened() {
     let dir = TempDir::new("audit-start");
-    let mut member = Member::alone(dir.path(), "one");
+    let mut member = Member::single_member(dir.path(), "one");
     member.settings.push(("audit-log", dir.path().display().to_string()));
     let mut server = Server::spawn(&member.launch(&programs::subject_etcd(), dir.path()));
     assert_eq!(server.wait_exit(PATIENCE).and_then(|status| status.code()), Some(1));
@@ -234,7 +234,7 @@ fn no_records_are_lost_under_load() {
     let measure = |label: &str, url: &str| {
         let flood = Flood::start(url, 4, 256, "/etcdserverpb.KV/Put", &put);
         std::thread::sleep(Duration::from_secs(seconds));
-        let (puts, page) = (flood.answered(), page(url));
+        let (puts, page) = (flood.completed(), page(url));
         let micros = page.value("process_cpu_seconds_total", &[]) * 1e6 / puts as f64;
         println!("audit log {label}: {} puts/s, {micros:.2} us of CPU each", puts / seconds);
         (puts, page)

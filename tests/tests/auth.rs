@@ -6,7 +6,7 @@ use std::process::Command;
 use std::slice::from_ref;
 use std::time::Duration;
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{self, Version};
@@ -219,7 +219,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 fn start(program: &Path, dir: &TempDir, name: &str, args: &[&str]) -> (Server, Member) {
     let home = dir.join(name);
     std::fs::create_dir(&home).expect("a new directory");
-    let member = Member::alone(&home, "m");
+    let member = Member::single_member(&home, "m");
     let server = Server::start(&member.launch_by_flags(program, &home).args(args));
     (server.unwrap_or_else(|error| panic!("{name}: {error}")), member)
 }
@@ -483,12 +483,12 @@ fn public_key_verifies_tokens_but_cannot_issue_them() {
 #[test]
 fn client_certificate_identifies_the_user() {
     let dir = TempDir::new("auth-name");
-    let authority = Authority::new(&dir.join("ca"));
+    let authority = CertificateAuthority::new(&dir.join("ca"));
     authority.sign("server", "IP:127.0.0.1");
     for name in ["root", "alice", "mallory"] {
         authority.sign(name, &format!("DNS:{name}.test"));
     }
-    let mut member = Member::alone(dir.path(), "m");
+    let mut member = Member::single_member(dir.path(), "m");
     member.client_url = member.client_url.replace("http:", "https:");
     for (flag, value) in [
         ("cert-file", authority.path("server.pem")),

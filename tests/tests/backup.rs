@@ -146,7 +146,7 @@ fn backup_of_etcd_bootstraps_a_new_cluster() {
         stopped.unwrap_or_else(|error| panic!("{error}"));
         let dir = TempDir::new("backup-copies");
         for with_v3 in [true, false] {
-            let copy = Member::alone(dir.path(), if with_v3 { "both" } else { "v2" });
+            let copy = Member::single_member(dir.path(), if with_v3 { "both" } else { "v2" });
             let log = backup(&member.data_dir, &copy.data_dir, with_v3);
             compare_log(&member.data_dir, &dir.join("official"), with_v3, &log);
             let v3 = if with_v3 { expected.v3 } else { empty_v3() };
@@ -183,7 +183,7 @@ fn start(program: &Path, member: &Member) -> Server {
 fn backup_of_quoin_starts_in_etcd() {
     let reference = programs::reference_v2_etcd();
     let dir = TempDir::new("backup-ours");
-    let mut member = Member::alone(dir.path(), "m1");
+    let mut member = Member::single_member(dir.path(), "m1");
     member.settings = vec![("enable-v2", "true".to_owned())];
     let mut server = start(&reference, &member);
     fill_v2(&member);
@@ -197,7 +197,7 @@ fn backup_of_quoin_starts_in_etcd() {
     let v3 = v3_hash(&member);
     server.kill();
     for with_v3 in [true, false] {
-        let copy = Member::alone(dir.path(), if with_v3 { "both" } else { "v2" });
+        let copy = Member::single_member(dir.path(), if with_v3 { "both" } else { "v2" });
         backup(&member.data_dir, &copy.data_dir, with_v3);
         let v3 = if with_v3 { v3 } else { empty_v3() };
         check_copy(&reference, &copy, &Content { v2: v2.clone(), v3 });
@@ -211,7 +211,7 @@ fn backup_starts_in_quoin_without_force() {
     let reference = programs::reference_v2_etcd();
     let dir = TempDir::new("backup-here");
     for snapshot_count in ["10", "100000"] {
-        let mut member = Member::alone(dir.path(), &format!("m{snapshot_count}"));
+        let mut member = Member::single_member(dir.path(), &format!("m{snapshot_count}"));
         let settings = [("enable-v2", "true"), ("snapshot-count", snapshot_count)];
         member.settings = settings.map(|(key, value)| (key, value.to_owned())).into();
         let mut server = start(&reference, &member);
@@ -219,12 +219,12 @@ fn backup_starts_in_quoin_without_force() {
         fill_v2(&member);
         let expected = content(&member);
         server.kill();
-        let copy = Member::alone(dir.path(), &format!("copy{snapshot_count}"));
+        let copy = Member::single_member(dir.path(), &format!("copy{snapshot_count}"));
         backup(&member.data_dir, &copy.data_dir, true);
         let mut server = start_on_copy(&programs::subject_etcd(), &copy, &[]);
         assert_eq!(v3_hash(&copy), expected.v3);
         server.kill();
-        let again = Member::alone(dir.path(), &format!("again{snapshot_count}"));
+        let again = Member::single_member(dir.path(), &format!("again{snapshot_count}"));
         backup(&copy.data_dir, &again.data_dir, true);
         check_copy(&reference, &again, &expected);
     }

@@ -51,7 +51,7 @@ fn a_wiped_member_does_not_hide_its_backup() {
 #[test]
 fn snapshot_file_keeps_v2_keys_and_etcd_accepts_it() {
     let dir = TempDir::new("v2-snapshot");
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let (urls, file) = ([member.client_url.clone()], dir.join("saved.db").display().to_string());
     let ctl = Etcdctl::new(&subject_etcdctl(), &urls).env("ETCDCTL_COMMAND_TIMEOUT", "30s");
     let v2 = Etcdctl::new(&subject_etcdctl(), &urls).env("ETCDCTL_API", "2");

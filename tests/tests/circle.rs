@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::HashKvRequest;
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::checker::check;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
@@ -46,10 +46,10 @@ fn full_circle(with_tls: bool) {
     let (etcd, ours) = (programs::reference_etcd(), programs::subject_etcd());
     let seed = Rng::seed_of_run("circle");
     let dir = TempDir::new("circle");
-    let authority = with_tls.then(|| Authority::new(&dir.join("ca")));
+    let authority = with_tls.then(|| CertificateAuthority::new(&dir.join("ca")));
     let new = |names: [&str; 3], program: &Path| {
         names.map(|name| {
-            let mut member = Member::alone(dir.path(), name);
+            let mut member = Member::single_member(dir.path(), name);
             member.settings = settings(program);
             if let Some(authority) = &authority {
                 secure(&mut member, authority);
@@ -110,7 +110,7 @@ fn settings(program: &Path) -> Vec<(&'static str, String)> {
     settings.into_iter().map(|(key, value)| (key, value.to_owned())).collect()
 }
 
-fn secure(member: &mut Member, authority: &Authority) {
+fn secure(member: &mut Member, authority: &CertificateAuthority) {
     for url in [&mut member.peer_url, &mut member.advertised_peer_url, &mut member.initial_cluster]
     {
         *url = url.replace("http://", "https://");

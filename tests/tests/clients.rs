@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::install::{from_conda_forge, npm, once, succeed};
@@ -42,9 +42,9 @@ fn text(path: &Path) -> String {
 fn check(name: &str, script: &Script) {
     for program in [reference_etcd(), subject_etcd()] {
         let dir = TempDir::new("clients");
-        let authority = Authority::new(&dir.join("ca"));
+        let authority = CertificateAuthority::new(&dir.join("ca"));
         authority.sign("server", "DNS:localhost,IP:127.0.0.1");
-        let mut member = Member::alone(dir.path(), "m1");
+        let mut member = Member::single_member(dir.path(), "m1");
         let (tls_port, port) = (free_port(), free_port());
         let plain = format!("http://127.0.0.1:{port}");
         member.client_url = format!("https://127.0.0.1:{tls_port},{plain}");

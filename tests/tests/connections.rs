@@ -22,7 +22,7 @@ const SOON: Duration = Duration::from_secs(20);
 fn start(program: &Path, dir: &TempDir, role: &str, settings: &[(&'static str, &str)]) -> Running {
     let home = dir.join(role);
     std::fs::create_dir(&home).expect("a new directory");
-    let mut member = Member::alone(&home, role);
+    let mut member = Member::single_member(&home, role);
     member.settings = settings.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
     let server = Server::start(&member.launch(program, &home));
     let server = server.unwrap_or_else(|error| panic!("{role}: {error}"));
@@ -120,7 +120,7 @@ fn unfinished_requests_hold_a_bounded_amount_of_memory() {
     // If the server rejects or stalls an RPC, continue with the next; stop only if it closes the
     // connection.
     for _ in 0..CALLS {
-        if calls.begin("/etcdserverpb.KV/Put", MESSAGE_BYTES + 1, &part) == Sent::Gone {
+        if calls.send_partial("/etcdserverpb.KV/Put", MESSAGE_BYTES + 1, &part) == Sent::Closed {
             break;
         }
     }
@@ -193,7 +193,7 @@ fn open_rpcs_are_bounded_across_connections() {
     let before = subject.resident_bytes();
     let mut calls = UnfinishedCalls::open(&subject.url);
     for _ in 0..OPENED {
-        calls.begin_silent("/etcdserverpb.Watch/Watch").expect("the connection stays open");
+        calls.send_headers_only("/etcdserverpb.Watch/Watch").expect("the connection stays open");
     }
     let begun = Instant::now();
     while subject.metric("quoin_client_calls_refused_total") < f64::from(OPENED - TAKEN) {

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::{PutRequest, StatusRequest};
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
@@ -84,7 +84,7 @@ fn check(url: &str, args: &[&str], status: u16, text: &str) {
 /// A single member that serves clients over TLS.
 struct SecureMember {
     url: String,
-    authority: Authority,
+    authority: CertificateAuthority,
     _server: Server,
     dir: TempDir,
 }
@@ -92,9 +92,9 @@ struct SecureMember {
 impl SecureMember {
     fn start(label: &str, flags: &[&str]) -> Self {
         let dir = TempDir::new(label);
-        let authority = Authority::new(&dir.join("ca"));
+        let authority = CertificateAuthority::new(&dir.join("ca"));
         authority.sign("server", "IP:127.0.0.1");
-        let mut member = Member::alone(dir.path(), "m1");
+        let mut member = Member::single_member(dir.path(), "m1");
         member.client_url = member.client_url.replace("http://", "https://");
         let launch = member.launch_by_flags(&programs::subject_etcd(), dir.path());
         let launch = launch.args(&["--cert-file=ca/server.pem", "--key-file=ca/server.key"]);

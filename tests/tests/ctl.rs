@@ -443,7 +443,7 @@ fn twins(name: &str) -> (Version, TempDir, Side, Side) {
     let server = programs::reference_etcd();
     let version = programs::etcd_version(&server);
     let dir = TempDir::new(name);
-    let twin = Member::alone(dir.path(), "twin");
+    let twin = Member::single_member(dir.path(), "twin");
     let reference = Side::start(&server, &programs::reference_etcdctl(), &twin, &dir, "reference");
     let subject = Side::start(&server, &programs::subject_etcdctl(), &twin, &dir, "subject");
     (version, dir, reference, subject)

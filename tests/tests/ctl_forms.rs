@@ -122,7 +122,7 @@ const STORIES: &[Story] = &[
 fn every_command_matches_upstream_in_every_format() {
     let version = programs::etcd_version(&programs::reference_etcd());
     let dir = TempDir::new("ctl-forms");
-    let twin = Member::alone(dir.path(), "twin");
+    let twin = Member::single_member(dir.path(), "twin");
     let start = |server: &Path, tool: &Path, role| Party {
         role,
         side: Side::start(server, tool, &twin, &dir, role),

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::programs;
@@ -20,11 +20,11 @@ struct Secure {
 impl Secure {
     fn start(program: &Path, label: &str) -> Self {
         let dir = TempDir::new(label);
-        let authority = Authority::new(&dir.join("ca"));
+        let authority = CertificateAuthority::new(&dir.join("ca"));
         authority.sign("server", "DNS:localhost,IP:127.0.0.1");
         authority.sign("client", "DNS:client");
-        Authority::new(&dir.join("other"));
-        let mut member = Member::alone(dir.path(), "secure");
+        CertificateAuthority::new(&dir.join("other"));
+        let mut member = Member::single_member(dir.path(), "secure");
         member.client_url = member.client_url.replace("http://", "https://");
         let setting = |name, file: &str| (name, authority.path(file));
         member.settings = vec![

@@ -475,7 +475,7 @@ fn names(line: &str) -> &str {
 fn v2_command_output_matches_upstream() {
     let server = programs::reference_v2_etcd();
     let dir = TempDir::new("ctl-v2");
-    let twin = Member::alone(dir.path(), "twin");
+    let twin = Member::single_member(dir.path(), "twin");
     let reference =
         Side::start(&server, &programs::reference_v2_etcdctl(), &twin, &dir, "reference");
     let subject = Side::start(&server, &programs::subject_etcdctl(), &twin, &dir, "subject");

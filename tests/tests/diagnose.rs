@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::{PutRequest, WatchCreateRequest};
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member, leader_known_to};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::hung_disk::HungDisk;
@@ -196,7 +196,7 @@ fn reports_slow_and_hung_disks() {
 fn reports_disk_filled_by_another_process() {
     let unshare = unshare_args("--mount", &["mount", "-t", "tmpfs", "none", "/tmp"]);
     let dir = TempDir::new("diagnose-full");
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let etcd = member.launch_by_flags(&programs::subject_etcd(), dir.path());
     let (disk, program) = (member.data_dir.to_string_lossy(), etcd.program.to_string_lossy());
     let script = r#"mkdir "$0" && mount -t tmpfs -o size=300m none "$0" && exec "$@""#;
@@ -277,14 +277,14 @@ fn reports_watcher_that_does_not_read() {
 #[test]
 fn reports_expiring_and_expired_certificates() {
     let dir = TempDir::new("diagnose-certificates");
-    let authority = Authority::new(&dir.join("ca"));
+    let authority = CertificateAuthority::new(&dir.join("ca"));
     authority.sign_for_days(3, "ending", "IP:127.0.0.1");
     authority.sign_expired("ended", "IP:127.0.0.1");
     for (name, expected) in [
         ("ending", &["certificate-ending"][..]),
         ("ended", &["certificate-expired", "member-unreachable"]),
     ] {
-        let mut member = Member::alone(dir.path(), name);
+        let mut member = Member::single_member(dir.path(), name);
         member.client_url = member.client_url.replace("http://", "https://");
         member.settings = vec![
             ("cert-file", authority.path(&format!("{name}.pem"))),

@@ -46,7 +46,7 @@ fn random_requests_match_etcd() {
     let reference = programs::reference_etcd();
     let version = programs::etcd_version(&reference);
     let dir = TempDir::new("differential");
-    let member = Member::alone(dir.path(), "twin");
+    let member = Member::single_member(dir.path(), "twin");
     let (_reference, reference) = start(&reference, &member, &dir, "reference", &[]);
     // Checkpoint often and keep no checkpointed values in memory, so that reads come from the
     // files.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs;
@@ -15,7 +15,7 @@ const SIZE_KEY: &str = "/_etcd/registry/8a591fab/_config/size";
 
 /// Configures a member that uses the discovery service at `service`, with additional `settings`.
 fn member(dir: &TempDir, name: &str, service: &str, settings: &[(&'static str, &str)]) -> Member {
-    let mut member = Member::alone(dir.path(), name);
+    let mut member = Member::single_member(dir.path(), name);
     let asks =
         [("initial-cluster", ""), ("discovery-token", TOKEN), ("discovery-endpoints", service)];
     member.settings =
@@ -34,7 +34,7 @@ fn wait_ready(servers: &mut [Server]) {
 fn members_discover_each_other_by_token() {
     let dir = TempDir::new("discovery");
     let (etcd, program) = (programs::reference_etcd(), programs::subject_etcd());
-    let service = Member::alone(dir.path(), "service");
+    let service = Member::single_member(dir.path(), "service");
     let _service =
         Server::start(&service.launch(&etcd, dir.path())).unwrap_or_else(|error| panic!("{error}"));
     let registry = Etcdctl::new(&programs::reference_etcdctl(), from(&service));
@@ -78,13 +78,13 @@ fn from(member: &Member) -> &[String] {
 #[test]
 fn discovery_supports_tls_and_authentication() {
     let dir = TempDir::new("discovery-tls");
-    let authority = Authority::new(&dir.join("ca"));
+    let authority = CertificateAuthority::new(&dir.join("ca"));
     authority.sign("server", "DNS:localhost,IP:127.0.0.1");
     authority.sign("client", "DNS:client");
     let file = |name: &str| authority.path(name);
     let program = programs::subject_etcd();
 
-    let mut service = Member::alone(dir.path(), "service");
+    let mut service = Member::single_member(dir.path(), "service");
     service.client_url = service.client_url.replace("http://", "https://");
     service.settings = vec![
         ("cert-file", file("server.pem")),

@@ -107,9 +107,10 @@ fn restore_tools() -> [PathBuf; 2] {
 fn quoin_refuses_a_data_dir_locked_by_etcd() {
     for etcd in [reference_etcd(), reference_v2_etcd()] {
         let dir = TempDir::new("beside-etcd");
-        let member = Member::alone(dir.path(), "m1");
+        let member = Member::single_member(dir.path(), "m1");
         let _etcd = start(&etcd, &member, dir.path());
-        let other = Member { data_dir: member.data_dir.clone(), ..Member::alone(dir.path(), "m2") };
+        let other =
+            Member { data_dir: member.data_dir.clone(), ..Member::single_member(dir.path(), "m2") };
         let log = refusal(spawn(&subject_etcd(), &other, dir.path()));
         assert!(log.contains("in use"), "{log}");
         put_keys(&ctl(&member), "a", 1);
@@ -122,16 +123,17 @@ fn quoin_refuses_a_data_dir_locked_by_etcd() {
 fn etcd_refuses_a_data_dir_locked_by_quoin() {
     for etcd in [reference_etcd(), reference_v2_etcd()] {
         let dir = TempDir::new("beside-quoin");
-        let member = Member::alone(dir.path(), "m1");
+        let member = Member::single_member(dir.path(), "m1");
         let mut quoin = start(&subject_etcd(), &member, dir.path());
         put_keys(&ctl(&member), "a", 1);
 
         let wal = member.data_dir.join("member/wal").display().to_string();
-        let same_log = with(&Member::alone(dir.path(), "m2"), "wal-dir", &wal);
+        let same_log = with(&Member::single_member(dir.path(), "m2"), "wal-dir", &wal);
         let log = refusal(spawn(&etcd, &same_log, dir.path()));
         assert!(log.contains("file already locked"), "{log}");
 
-        let other = Member { data_dir: member.data_dir.clone(), ..Member::alone(dir.path(), "m3") };
+        let other =
+            Member { data_dir: member.data_dir.clone(), ..Member::single_member(dir.path(), "m3") };
         let mut waiting = spawn(&etcd, &other, dir.path());
         let descriptors = format!("/proc/{}/fd", waiting.pid().as_raw_nonzero());
         wait_until("etcd has opened the database", || {
@@ -153,7 +155,8 @@ fn etcd_refuses_a_data_dir_locked_by_quoin() {
 fn etcd_sees_every_write_or_refuses_to_start() {
     for snapshot_count in ["10000", "5"] {
         let dir = TempDir::new("etcd-after");
-        let member = with(&Member::alone(dir.path(), "m1"), "snapshot-count", snapshot_count);
+        let member =
+            with(&Member::single_member(dir.path(), "m1"), "snapshot-count", snapshot_count);
         let (ctl, dir) = (ctl(&member), dir.path());
         let mut quoin = start(&subject_etcd(), &member, dir);
         let guard = database(&member).with_file_name("0000000000000000-0000000000000000.snap");
@@ -190,7 +193,7 @@ fn etcd_sees_every_write_or_refuses_to_start() {
 #[test]
 fn database_copy_includes_writes_since_the_takeover() {
     let dir = TempDir::new("copy");
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let mut etcd = start(&reference_etcd(), &member, dir.path());
     put_keys(&ctl(&member), "old", 3);
     stop(&mut etcd);
@@ -202,7 +205,7 @@ fn database_copy_includes_writes_since_the_takeover() {
     for (tool, (name, program)) in
         restore_tools().iter().zip([("m2", subject_etcd()), ("m3", reference_etcd())])
     {
-        let restored = Member::alone(dir.path(), name);
+        let restored = Member::single_member(dir.path(), name);
         restore(tool, &copy, &restored).expect("the copy is a database");
         assert!(
             database(&restored).is_file(),
@@ -216,7 +219,7 @@ fn database_copy_includes_writes_since_the_takeover() {
 #[test]
 fn every_reader_rejects_the_marker() {
     let dir = TempDir::new("marker");
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let mut quoin = start(&subject_etcd(), &with(&member, "snap-db-max-age", "0"), dir.path());
     put_keys(&ctl(&member), "a", 3);
     assert!(gauge(&member, "quoin_snap_db_is_marker") > 0.0);
@@ -228,7 +231,7 @@ fn every_reader_rejects_the_marker() {
     }
     assert!(before == (std::fs::read(database(&member)).ok(), first_segment(&member)));
     for (tool, expected) in restore_tools().iter().zip(["is a marker", "invalid database"]) {
-        let restored = Member::alone(dir.path(), &expected.replace(' ', "-"));
+        let restored = Member::single_member(dir.path(), &expected.replace(' ', "-"));
         let error =
             restore(tool, &database(&member), &restored).expect_err("the marker has no data");
         assert!(error.contains(expected), "{error}");
@@ -272,7 +275,7 @@ fn database_file_exists_across_twenty_restarts() {
 #[test]
 fn etcd_starts_after_v2_requests_and_a_clean_stop() {
     let dir = TempDir::new("after-v2");
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let mut quoin = start(&subject_etcd(), &member, dir.path());
     let v2 = Etcdctl::bare(&reference_v2_etcdctl()).env("ETCDCTL_API", "2");
     v2.ok(&["--endpoints", &member.client_url, "set", "/old", "kept"]);

@@ -29,7 +29,7 @@ struct Victim {
 impl Victim {
     fn new(label: &str) -> Self {
         let dir = TempDir::new(label);
-        Self { member: Member::alone(dir.path(), "m1"), dir }
+        Self { member: Member::single_member(dir.path(), "m1"), dir }
     }
 
     fn launch(&self) -> Launch {
@@ -97,7 +97,7 @@ fn second_process_does_not_touch_the_data_dir() {
     let victim = Victim::new("second");
     let _first = victim.start();
     victim.fill();
-    let mut second = Member::alone(victim.dir.path(), "m1");
+    let mut second = Member::single_member(victim.dir.path(), "m1");
     second.advertised_peer_url = victim.member.advertised_peer_url.clone();
     second.initial_cluster = victim.member.initial_cluster.clone();
     let home = victim.dir.join("second");

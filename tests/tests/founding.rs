@@ -119,7 +119,7 @@ fn ready_member_knows_its_versions() {
     let expected = format!("{}.{}.0", version.major, version.minor);
     for _ in 0..STARTS {
         let dir = TempDir::new("versions");
-        let member = Member::alone(dir.path(), "m1");
+        let member = Member::single_member(dir.path(), "m1");
         let mut server = Server::spawn(&member.launch(&program, dir.path()));
         let versions = versions_when_ready(&mut server, &member.client_url);
         assert_eq!(versions["etcdcluster"], *expected, "{versions}");

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcd, subject_etcd};
@@ -35,7 +35,7 @@ struct SingleMember {
 impl SingleMember {
     fn start(program: &std::path::Path, settings: &[(&'static str, &str)]) -> Self {
         let dir = TempDir::new("gateway");
-        let mut member = Member::alone(dir.path(), "m");
+        let mut member = Member::single_member(dir.path(), "m");
         let settings = settings.iter().map(|&(name, value)| (name, value.to_owned()));
         member.settings.extend(settings);
         let launch = member.launch_by_flags(program, dir.path());
@@ -470,7 +470,7 @@ fn curl(options: &[&str], url: &str, json: &str) -> String {
 #[test]
 fn gateway_serves_http1_and_http2_with_and_without_tls() {
     let dir = TempDir::new("gateway-tls");
-    let authority = Authority::new(&dir.join("ca"));
+    let authority = CertificateAuthority::new(&dir.join("ca"));
     authority.sign("server", "DNS:localhost,IP:127.0.0.1");
     let secure = format!("https://127.0.0.1:{}", free_port());
     let plain = format!("http://127.0.0.1:{}", free_port());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::WatchCreateRequest;
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::grpc_proxy::Proxy;
@@ -143,7 +143,7 @@ async fn watches_are_coalesced_into_one_upstream_watch() {
     assert_eq!(metric(&proxy.url(), "/proxy/metrics", name), CLIENTS as f64);
 
     let first = &mut streams[0];
-    first.ask_progress().await;
+    first.request_progress().await;
     let progress = first.next(SOON).await.unwrap().expect("in time");
     assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, 5));
     first.cancel(0).await;
@@ -191,7 +191,7 @@ async fn ignored_progress_request_does_not_block_later_ones() {
     let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
     let mut stream = WatchStream::open(rpc::streams(&proxy.url()), watch("k", 3)).await.unwrap();
-    stream.ask_progress().await;
+    stream.request_progress().await;
     // The response to this request shows that the proxy has read the progress request.
     stream.create(watch("k", 3)).await;
     for _ in 0..2 {
@@ -199,7 +199,7 @@ async fn ignored_progress_request_does_not_block_later_ones() {
     }
     ctl.ok(&["put", "other", "1"]);
     ctl.ok(&["put", "other", "2"]);
-    stream.ask_progress().await;
+    stream.request_progress().await;
     let progress = stream.next(SOON).await.unwrap().expect("in time");
     assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, 3));
     proxy.stop();
@@ -310,7 +310,7 @@ fn proxies_with_the_same_prefix_are_listed_as_members() {
 #[test]
 fn proxy_serves_clients_over_tls() {
     let dir = TempDir::new("grpc-proxy-tls");
-    let authority = Authority::new(&dir.join("ca"));
+    let authority = CertificateAuthority::new(&dir.join("ca"));
     authority.sign("server", "DNS:localhost,IP:127.0.0.1");
     let [cert, key, ca] = ["server.pem", "server.key", "ca.pem"].map(|file| authority.path(file));
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-tls");

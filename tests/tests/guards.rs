@@ -14,7 +14,7 @@ mod v2;
 
 use std::time::{Duration, Instant};
 
-use entry::{EMPTY_STREAM, Entry, PATIENCE};
+use entry::{EMPTY_STREAM, Entry, TIMEOUT};
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::AlarmType;
 use serde_json::Value;
@@ -155,7 +155,7 @@ async fn audit_log_matches_the_table() {
         for row in &missing {
             stack.call(entry, row, Some(&user)).await;
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !missing.is_empty() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(100)).await;
             let records = stack.audit_records();

@@ -17,7 +17,7 @@ const FIRST_WINDOW_BYTES: usize = 65_535;
 #[test]
 fn client_port_passes_h2spec() {
     let dir = TempDir::new("h2spec");
-    let mut member = Member::alone(dir.path(), "h2spec");
+    let mut member = Member::single_member(dir.path(), "h2spec");
     // One case opens one stream more than the server allows, so keep the limit small.
     member.settings = vec![("max-concurrent-streams", "100".to_owned())];
     let server = Server::start(&member.launch(&subject_etcd(), dir.path()));

@@ -82,7 +82,7 @@ fn ask(
 /// Starts a server with extra flags. Returns the server, its client URL and its directory.
 fn start(program: &std::path::Path, settings: &[&str]) -> (Server, String, TempDir) {
     let dir = TempDir::new("http");
-    let member = Member::alone(dir.path(), "m");
+    let member = Member::single_member(dir.path(), "m");
     let launch = member.launch_by_flags(program, dir.path()).args(settings);
     let server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
     (server, member.client_url, dir)

@@ -72,7 +72,7 @@ const OWN: [&str; 5] =
 fn start(program: &Path, dir: &TempDir, role: &str) -> (Server, String) {
     let home = dir.join(role);
     std::fs::create_dir(&home).expect("a new directory");
-    let mut member = Member::alone(&home, role);
+    let mut member = Member::single_member(&home, role);
     member.settings = vec![("enable-v2", "true".to_owned())];
     let launch: Launch = member.launch(program, &home);
     let server = Server::start(&launch).unwrap_or_else(|error| panic!("{role}: {error}"));

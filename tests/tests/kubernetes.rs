@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::install::{from_conda_forge, succeed};
@@ -34,9 +34,9 @@ fn wait(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 /// Starts three members that serve clients over TLS and require client certificates.
-fn secure_cluster() -> (Cluster, Authority) {
+fn secure_cluster() -> (Cluster, CertificateAuthority) {
     let mut cluster = Cluster::prepare(&subject_etcd(), 3, "kubernetes");
-    let authority = Authority::new(&cluster.dir().join("ca"));
+    let authority = CertificateAuthority::new(&cluster.dir().join("ca"));
     authority.sign("server", "DNS:localhost,IP:127.0.0.1");
     authority.sign("client", "DNS:localhost");
     for member in &mut cluster.members {
@@ -54,7 +54,11 @@ fn secure_cluster() -> (Cluster, Authority) {
 }
 
 /// Starts the API server, and returns it with a `kubectl` configured to use it.
-fn api_server(programs: &Path, cluster: &Cluster, authority: &Authority) -> (Server, Etcdctl) {
+fn api_server(
+    programs: &Path,
+    cluster: &Cluster,
+    authority: &CertificateAuthority,
+) -> (Server, Etcdctl) {
     let (dir, port) = (cluster.dir(), free_port());
     let path = |name: &str| dir.join(name).display().to_string();
     let key = ["genrsa", "-out", "tokens.key", "2048"];

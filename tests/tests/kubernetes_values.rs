@@ -88,7 +88,7 @@ impl Store {
 }
 
 fn start(dir: &TempDir) -> (Server, Etcdctl, Store) {
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let server = Server::start(&member.launch(&programs::subject_etcd(), dir.path()));
     let server = server.unwrap_or_else(|error| panic!("{error}"));
     let url = std::slice::from_ref(&member.client_url);

@@ -10,7 +10,7 @@ use quoin_tests::server::Server;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn member(cluster: &ResizableCluster, name: &str, max_learners: &str) -> Member {
-    let mut member = Member::alone(cluster.dir(), name);
+    let mut member = Member::single_member(cluster.dir(), name);
     member.settings.push(("max-learners", max_learners.to_owned()));
     member
 }

@@ -151,7 +151,7 @@ fn strict_reconfig_check_rejects_unsafe_changes() {
 fn member_that_was_not_added_cannot_join() {
     let program = programs::subject_etcd();
     let cluster = ResizableCluster::bootstrap(&program, &[]);
-    let mut member = Member::alone(cluster.dir(), "m2");
+    let mut member = Member::single_member(cluster.dir(), "m2");
     member.settings.push(("initial-cluster-state", "existing".to_owned()));
     let error = Server::start(&member.launch(&program, cluster.dir()));
     let error = error.expect_err("the member knows no peer");

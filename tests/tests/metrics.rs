@@ -473,7 +473,7 @@ fn check_datascale_reads_memory_from_metrics() {
 
 /// Returns an unstarted member with `--listen-metrics-urls` set to `urls`, and the server binary.
 fn with_listeners(dir: &Path, urls: &str) -> (Member, PathBuf) {
-    let mut member = Member::alone(dir, "m1");
+    let mut member = Member::single_member(dir, "m1");
     member.settings.push(("listen-metrics-urls", urls.to_owned()));
     (member, programs::subject_etcd())
 }

@@ -94,7 +94,7 @@ impl Mixed {
     fn prepare(label: &str) -> Self {
         let dir = TempDir::new(label);
         let mut members: Vec<Member> =
-            ["m1", "m2", "m3"].map(|name| Member::alone(dir.path(), name)).into();
+            ["m1", "m2", "m3"].map(|name| Member::single_member(dir.path(), name)).into();
         let everyone: Vec<String> = members.iter().map(|it| it.initial_cluster.clone()).collect();
         for member in &mut members {
             member.initial_cluster = everyone.join(",");

@@ -36,7 +36,7 @@ fn programs() -> [PathBuf; 2] {
 }
 
 fn start(program: &Path, dir: &TempDir, settings: &[(&'static str, String)]) -> (Server, String) {
-    let mut member = Member::alone(dir.path(), "m1");
+    let mut member = Member::single_member(dir.path(), "m1");
     member.settings.extend(settings.iter().cloned());
     let server = Server::start(&member.launch_by_flags(program, dir.path()));
     (server.unwrap_or_else(|error| panic!("{error}")), member.client_url)
@@ -111,7 +111,7 @@ fn socket_reuse_port_shares_a_bound_port() {
     let address = SocketAddr::try_from(rustix::net::getsockname(&other).unwrap()).unwrap();
     for (shares, expected) in [("false", "address already in use"), ("true", READY)] {
         let dir = TempDir::new("shared");
-        let mut member = Member::alone(dir.path(), "m1");
+        let mut member = Member::single_member(dir.path(), "m1");
         member.client_url = format!("http://{address}");
         member.settings.push(("socket-reuse-port", shares.to_owned()));
         let mut server =

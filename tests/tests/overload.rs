@@ -184,7 +184,7 @@ fn overloaded_member_serves_urgent_requests() {
             count += 1;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        let answered = flood.answered();
+        let answered = flood.completed();
         let mut kv = rpc::kv(rpc::channel(&url, PATIENCE));
         let mut upkeep = rpc::maintenance(rpc::channel(&url, PATIENCE));
         let asked = Instant::now();
@@ -222,13 +222,13 @@ fn overload_backlog_does_not_delay_other_clients() {
         let began = Instant::now();
         let flood = Flood::start(&url, CONNECTIONS, each, path, &put.encode_to_vec());
         // Wait until the member has processed the initial burst.
-        while flood.answered() < u64::from(in_flight) {
+        while flood.completed() < u64::from(in_flight) {
             assert!(began.elapsed() < PATIENCE, "the flood gets no responses");
             std::thread::sleep(Duration::from_millis(10));
         }
-        let (before, puts) = (flood.answered(), size(30, 1_000));
+        let (before, puts) = (flood.completed(), size(30, 1_000));
         let p99 = load::runtime().block_on(put_p99_of(&url, puts));
-        let (answered, queued) = (flood.answered(), page(&url).value("quoin_writes_queued", &[]));
+        let (answered, queued) = (flood.completed(), page(&url).value("quoin_writes_queued", &[]));
         let rate = answered as f64 / began.elapsed().as_secs_f64();
         println!(
             "{in_flight} in flight: {rate:.0} puts/s, {queued} queued, {} for each put of others",

@@ -119,7 +119,7 @@ fn answers(program: &Path, member: &Member, dir: &Path, since: Version) -> Vec<S
 fn peer_endpoints_match_etcd() {
     let (dir, reference) = (TempDir::new("peer-port"), reference_etcd());
     // Run both servers in turn on the same URLs, so that they derive the same IDs.
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let version = etcd_version(&reference);
     let expected = answers(&reference, &member, dir.path(), version);
     let found = answers(&subject_etcd(), &member, dir.path(), version);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use quoin_api::raftpb::{Message, MessageType};
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::ports::free_port;
@@ -48,7 +48,7 @@ fn check_writes(cluster: &Cluster) {
 }
 
 /// Returns a member's `peer-transport-security` entry for the configuration file.
-fn security(authority: &Authority, name: &str, more: &str) -> (&'static str, String) {
+fn security(authority: &CertificateAuthority, name: &str, more: &str) -> (&'static str, String) {
     let path = |file: &str| authority.path(file);
     let (cert, key, ca) =
         (path(&format!("{name}.pem")), path(&format!("{name}.key")), path("ca.pem"));
@@ -63,7 +63,7 @@ fn security(authority: &Authority, name: &str, more: &str) -> (&'static str, Str
 fn members_connect_over_tls() {
     let programs = [subject_etcd(), subject_etcd(), reference_etcd()];
     let mut cluster = secure_cluster(&programs, "peer-tls");
-    let authority = Authority::new(&cluster.dir().join("ca"));
+    let authority = CertificateAuthority::new(&cluster.dir().join("ca"));
     authority.sign("m4", HOSTS);
     for (position, name) in ["m1", "m2", "m3"].into_iter().enumerate() {
         authority.sign(name, HOSTS);
@@ -81,7 +81,7 @@ fn members_connect_over_tls() {
 
     // A certificate from a new CA takes effect on the next connection, once the peers trust that
     // CA.
-    let second = Authority::new(&cluster.dir().join("second"));
+    let second = CertificateAuthority::new(&cluster.dir().join("second"));
     second.sign("m1", HOSTS);
     let ca = [&authority, &second].map(|it| std::fs::read(it.path("ca.pem")).expect("a file"));
     std::fs::write(authority.path("ca.pem"), ca.concat()).expect("the CA file is writable");
@@ -120,7 +120,7 @@ fn auto_tls_generates_peer_certificates() {
 #[test]
 fn verify_sender_rejects_a_stream_with_a_mismatched_certificate() {
     let mut cluster = secure_cluster(&[(); 3].map(|()| subject_etcd()), "peer-sender");
-    let authority = Authority::new(&cluster.dir().join("ca"));
+    let authority = CertificateAuthority::new(&cluster.dir().join("ca"));
     authority.sign("member", HOSTS);
     authority.sign("other", "IP:127.0.0.1");
     let (cert, key) = (authority.path("other.pem"), authority.path("other.key"));
@@ -196,7 +196,7 @@ fn verify_sender_rejects_posts_with_a_mismatched_certificate() {
 
 /// A single member with peer TLS, and the CA that signs certificates for its peer port's clients.
 struct Fixture {
-    authority: Authority,
+    authority: CertificateAuthority,
     member: Member,
     dir: TempDir,
 }
@@ -204,9 +204,9 @@ struct Fixture {
 impl Fixture {
     fn new(label: &str) -> Self {
         let dir = TempDir::new(label);
-        let authority = Authority::new(&dir.join("ca"));
+        let authority = CertificateAuthority::new(&dir.join("ca"));
         authority.sign("server", HOSTS);
-        let mut member = Member::alone(dir.path(), "m1");
+        let mut member = Member::single_member(dir.path(), "m1");
         let url = format!("https://127.0.0.1:{}", free_port());
         member.initial_cluster = format!("m1={url}");
         (member.peer_url, member.advertised_peer_url) = (url.clone(), url);
@@ -272,7 +272,7 @@ fn peers_without_a_valid_certificate_are_rejected() {
     }
     fixture.authority.sign_expired("expired", HOSTS);
     fixture.authority.revoke("revoked");
-    let foreign = Authority::new(&fixture.dir.join("foreign"));
+    let foreign = CertificateAuthority::new(&fixture.dir.join("foreign"));
     foreign.sign("good", HOSTS);
     for ending in ["pem", "key"] {
         let from = foreign.path(&format!("good.{ending}"));

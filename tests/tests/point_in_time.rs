@@ -15,7 +15,7 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::install::from_conda_forge;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
-use quoin_tests::restores::{Backup, Model, PATIENCE, wait, word_after};
+use quoin_tests::restores::{Backup, Model, TIMEOUT, wait, word_after};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::{load, metrics};
 use rustix::process::Signal;
@@ -121,7 +121,7 @@ fn any_revision_or_time_can_be_restored() {
 fn truncated_corrupt_or_missing_object_is_reported() {
     let (backup, mut model) = (Backup::new("damage"), Model::new("damage"));
     let mut cluster = start(&backup, 1, &[]);
-    cluster.server(0).wait_log(VERIFIED, PATIENCE).unwrap();
+    cluster.server(0).wait_log(VERIFIED, TIMEOUT).unwrap();
     for _ in 0..3 {
         model.write(&cluster.endpoints()[0], 20);
         backup.wait_for(model.revision(), 1);
@@ -160,7 +160,7 @@ fn truncated_corrupt_or_missing_object_is_reported() {
     let is_lost = |path: &&String| path.contains("/parts/") || path.contains("/verified/");
     objects.iter().filter(is_lost).for_each(|path| fs::remove_file(path).unwrap());
     cluster.start_all().unwrap();
-    cluster.server(0).wait_log("_0 is missing", PATIENCE).unwrap();
+    cluster.server(0).wait_log("_0 is missing", TIMEOUT).unwrap();
     wait("a test restore", || !backup.timelines()[0]["verified"].is_null());
     assert_revisions(&backup, &mut model, 0);
 }
@@ -179,7 +179,7 @@ fn killed_server_continues_its_timeline() {
     }
     // A graceful shutdown ships the last writes.
     model.write(url, 20);
-    cluster.server(0).terminate(PATIENCE).unwrap();
+    cluster.server(0).terminate(TIMEOUT).unwrap();
     assert_eq!(backup.timelines().len(), 1, "{}", backup.ok(&["backup", "list"]));
     backup.ok(&["backup", "verify"]);
     assert_revisions(&backup, &mut model, 5);
@@ -193,7 +193,7 @@ fn killed_restore_leaves_a_complete_member_or_none() {
     backup.wait_for(model.revision(), 1);
     drop(cluster);
     let (dir, began) = (backup.dir.path(), Instant::now());
-    let member = Member::alone(dir, "default");
+    let member = Member::single_member(dir, "default");
     backup.restore("latest", &member);
     let took_us = began.elapsed().as_micros() as u64;
     let restore = Launch::new(&subject_etcdutl(), dir, "restore").args(&[
@@ -268,10 +268,10 @@ fn cluster_is_restored_after_quorum_loss() {
     // A member restarted with `--force-new-cluster` keeps its log, and therefore its timeline.
     cluster.members[0].settings.push(("force-new-cluster", "true".to_owned()));
     cluster.spawn(0);
-    cluster.wait_ready(0, PATIENCE).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
     etcdctl(&urls[0]).ok(&["put", "new", "alone"]);
     backup.wait_for(bumped + 2, 1);
-    let output = backup.restore("latest", &Member::alone(backup.dir.path(), "again"));
+    let output = backup.restore("latest", &Member::single_member(backup.dir.path(), "again"));
     assert_eq!(word_after(&output, "Restored revision "), (bumped + 2).to_string());
     assert_eq!(backup.timelines().len(), 6);
     backup.ok(&["backup", "verify"]);
@@ -293,7 +293,7 @@ fn same_member_id_with_a_new_history_starts_a_timeline() {
     cluster.kill(0);
     cluster.members[0].settings = settings;
     cluster.start_all().unwrap();
-    cluster.server(0).wait_log("the member's WAL does not match the timeline", PATIENCE).unwrap();
+    cluster.server(0).wait_log("the member's WAL does not match the timeline", TIMEOUT).unwrap();
     backup.wait_for(new.revision(), 1);
     assert_eq!(metric(url, "gaps_total"), 1.0);
     assert_revisions(&backup, &mut new, 0);
@@ -321,7 +321,7 @@ fn other_timelines_cover_entries_received_as_a_snapshot() {
     // After a restart, the other members retain only the entries since their last checkpoint.
     (0..3).for_each(|position| cluster.kill(position));
     cluster.start_all().unwrap();
-    cluster.server(behind).wait_log("a snapshot from the leader replaced", PATIENCE).unwrap();
+    cluster.server(behind).wait_log("a snapshot from the leader replaced", TIMEOUT).unwrap();
     model.write(&urls[behind], 20);
     backup.wait_for(model.revision(), 3);
     drop(cluster);
@@ -333,7 +333,7 @@ fn other_timelines_cover_entries_received_as_a_snapshot() {
 fn invalid_backup_settings_fail_startup() {
     let backup = Backup::new("settings");
     let dir = backup.dir.path();
-    let launch = Member::alone(dir, "m1").launch_by_flags(&subject_etcd(), dir);
+    let launch = Member::single_member(dir, "m1").launch_by_flags(&subject_etcd(), dir);
     for (variable, value, text) in [
         ("ETCD_BACKUP_TO", "backups", "must be file:///absolute/path"),
         ("ETCD_BACKUP_KEY_FILE", "/dev/null", "openssl rand -hex 32"),
@@ -378,7 +378,7 @@ fn outage_longer_than_wal_retention_is_reported_as_a_gap() {
     fs::remove_file(&bucket).unwrap();
     fs::rename(&away, &bucket).unwrap();
     cluster.server(0).signal(Signal::CONT);
-    cluster.server(0).wait_log(GAP, PATIENCE).unwrap();
+    cluster.server(0).wait_log(GAP, TIMEOUT).unwrap();
     backup.wait_for(3, 1);
     assert_refused(&backup, "2", "GAP: no timeline covers the range from revision 1 ");
 }
@@ -435,7 +435,7 @@ fn sidecar_backs_up_a_running_etcd() {
     }
     let line = format!("quoin_backup_shipped_revision {}\n", model.revision());
     wait(&line, || fs::read_to_string(dir.join("backup.prom")).is_ok_and(|it| it.contains(&line)));
-    assert!(shipper.terminate(PATIENCE).unwrap().success());
+    assert!(shipper.terminate(TIMEOUT).unwrap().success());
     assert_eq!(backup.timelines().len(), 1, "{}", backup.ok(&["backup", "list"]));
     backup.ok(&["backup", "verify"]);
     assert_revisions(&backup, &mut model, 10);
@@ -470,7 +470,7 @@ fn s3_with_encryption_and_an_outage() {
     backup.url = "s3://bucket/some/prefix".to_owned();
     backup.key_file = dir.join("key").display().to_string();
     fs::write(&backup.key_file, "5e".repeat(32)).unwrap();
-    let member = Member::alone(&dir, "m1");
+    let member = Member::single_member(&dir, "m1");
     let mut launch = (member.launch_by_flags(&subject_etcd(), &dir))
         .args(&["--backup-to", &backup.url, "--backup-key-file", &backup.key_file])
         .args(&["--backup-log-interval=100ms"]);
@@ -483,25 +483,25 @@ fn s3_with_encryption_and_an_outage() {
         (launch, backup.tool) = (launch.env(name, value), backup.tool.env(name, value));
     }
     let (mut server, url) = (Server::start(&launch).unwrap(), &member.client_url);
-    server.wait_log(VERIFIED, PATIENCE).unwrap();
+    server.wait_log(VERIFIED, TIMEOUT).unwrap();
 
     // A hung object store does not block writes, and an unreachable one is logged.
     s3.signal(Signal::STOP);
     model.write(url, 100);
     assert_eq!(metric(url, "shipped_revision"), 1.0);
     s3.kill();
-    server.wait_log("backup failed; retrying", PATIENCE).unwrap();
+    server.wait_log("backup failed; retrying", TIMEOUT).unwrap();
     s3 = serve_s3(&dir, &address);
     backup.wait_for(model.revision(), 1);
     // A hung object store does not block shutdown either.
     s3.signal(Signal::STOP);
     model.write(url, 50);
-    server.terminate(PATIENCE).unwrap();
+    server.terminate(TIMEOUT).unwrap();
     assert!(server.log_text().contains("stopped before the end of the log was backed up"));
     s3.signal(Signal::CONT);
     server = Server::start(&launch).unwrap();
     backup.wait_for(model.revision(), 1);
-    server.terminate(PATIENCE).unwrap();
+    server.terminate(TIMEOUT).unwrap();
     assert_revisions(&backup, &mut model, 5);
 
     // Rotate to a new encryption key, and enable pruning.
@@ -509,7 +509,7 @@ fn s3_with_encryption_and_an_outage() {
     let pruning = launch.args(&["--backup-snapshot-interval=1s", "--backup-retention=1s"]);
     server = Server::start(&pruning).unwrap();
     wait("the first snapshot is pruned", || oldest_revision(&backup) > Some(1));
-    server.terminate(PATIENCE).unwrap();
+    server.terminate(TIMEOUT).unwrap();
     assert_refused(&backup, "1", "no backup holds");
     assert_revisions(&backup, &mut model, 0);
     for object in backup.objects() {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
@@ -21,14 +21,14 @@ const STATE: &str = "initial-cluster-state";
 /// A cluster with TLS and authentication.
 struct Secure {
     cluster: Cluster,
-    authority: Authority,
+    authority: CertificateAuthority,
 }
 
 impl Secure {
     /// Starts the members, enables authentication and writes `KEYS` keys under `key/`.
     fn start(program: &Path, size: usize, label: &str) -> Self {
         let mut cluster = Cluster::prepare(program, size, label);
-        let authority = Authority::new(&cluster.dir().join("ca"));
+        let authority = CertificateAuthority::new(&cluster.dir().join("ca"));
         authority.sign("member", "DNS:localhost,IP:127.0.0.1");
         let [cert, key, ca] = ["member.pem", "member.key", "ca.pem"].map(|it| authority.path(it));
         let files = format!("cert-file: {cert}, key-file: {key}");

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::WatchCreateRequest;
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{self, Version};
@@ -142,7 +142,7 @@ impl Scene {
     ) -> Self {
         let home = dir.join(name);
         std::fs::create_dir(&home).expect("a new directory");
-        let mut member = Member::alone(&home, "m");
+        let mut member = Member::single_member(&home, "m");
         member.advertised_peer_url = PEER_URL.to_owned();
         member.initial_cluster = format!("m={PEER_URL}");
         member.settings.push(("bcrypt-cost", "4".to_owned()));
@@ -160,7 +160,7 @@ impl Scene {
             let certificate = [format!("{who}.pem"), format!("{who}.key")];
             let server = member.client_url.replace("https://", "");
             let certificate = certificate.map(|file| authority.path(&file));
-            Tunnel { server, authority: authority.path("ca.pem"), certificate, protocol }.open()
+            Tunnel { server, ca_file: authority.path("ca.pem"), certificate, protocol }.open()
         };
         let root_url =
             if authority.is_some() { tunnel("root", "h2") } else { member.client_url.clone() };
@@ -241,8 +241,8 @@ impl Scene {
 }
 
 /// Enables TLS with client certificates on `member`, and signs a certificate for each of `names`.
-fn with_certificates(member: &mut Member, home: &Path, names: &[&str]) -> Authority {
-    let authority = Authority::new(&home.join("ca"));
+fn with_certificates(member: &mut Member, home: &Path, names: &[&str]) -> CertificateAuthority {
+    let authority = CertificateAuthority::new(&home.join("ca"));
     authority.sign("server", "IP:127.0.0.1");
     names.iter().for_each(|name| authority.sign(name, &format!("DNS:{name}.test")));
     member.client_url = member.client_url.replace("http:", "https:");
@@ -410,7 +410,7 @@ fn watch_continues_after_its_role_is_revoked() {
         let original = programs::is_upstream(&program);
         let home = dir.join(if original { "reference" } else { "subject" });
         std::fs::create_dir(&home).expect("a new directory");
-        let mut member = Member::alone(&home, "m");
+        let mut member = Member::single_member(&home, "m");
         member.settings.push(("bcrypt-cost", "4".to_owned()));
         let server = Server::start(&member.launch_by_flags(&program, &home));
         let server = server.unwrap_or_else(|error| panic!("{error}"));

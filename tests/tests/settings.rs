@@ -31,7 +31,7 @@ struct StandaloneMember {
 impl StandaloneMember {
     fn start(program: &Path, settings: &[(&'static str, &str)]) -> Self {
         let dir = TempDir::new("settings");
-        let mut member = Member::alone(dir.path(), "m1");
+        let mut member = Member::single_member(dir.path(), "m1");
         let owned = settings
             .iter()
             .map(|(key, value)| (*key, value.replace("DIR", &dir.path().display().to_string())));
@@ -306,7 +306,7 @@ fn v2_api_can_be_disabled() {
 #[test]
 fn log_format_level_and_outputs_are_applied() {
     let dir = TempDir::new("settings");
-    let mut member = Member::alone(dir.path(), "m1");
+    let mut member = Member::single_member(dir.path(), "m1");
     let file = dir.join("etcd.log");
     let outputs = format!("[\"{}\", stderr]", file.display());
     for (key, value) in

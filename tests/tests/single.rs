@@ -175,7 +175,7 @@ fn member_ids_match_etcd() {
     ];
     for (url, id) in known {
         let dir = TempDir::new("ids");
-        let mut member = Member::alone(dir.path(), "m1");
+        let mut member = Member::single_member(dir.path(), "m1");
         member.advertised_peer_url = url.to_owned();
         member.initial_cluster = format!("m1={url}");
         let mut launch = member.launch(&programs::subject_etcd(), dir.path());
@@ -193,7 +193,7 @@ fn member_ids_match_etcd() {
 #[test]
 fn flags_and_environment_work_like_the_config_file() {
     let dir = TempDir::new("flags");
-    let member = Member::alone(dir.path(), "flagged");
+    let member = Member::single_member(dir.path(), "flagged");
     let mut launch = member.launch(&programs::subject_etcd(), dir.path());
     launch.args.clear();
     let data_dir = format!("--data-dir={}", member.data_dir.display());

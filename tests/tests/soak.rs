@@ -113,7 +113,7 @@ fn abusive_clients_cannot_exhaust_memory_or_stall_others() {
     let chosen: Option<BTreeSet<&str>> = chosen.as_deref().map(|text| text.split(',').collect());
 
     let dir = TempDir::new("soak");
-    let mut member = Member::alone(dir.path(), "soak");
+    let mut member = Member::single_member(dir.path(), "soak");
     member.settings.push(("quota-backend-bytes", (64_u64 << 30).to_string()));
     let server = Server::start(&member.launch(&programs::subject_etcd(), dir.path()));
     let mut server = server.unwrap_or_else(|error| panic!("{error}"));
@@ -347,7 +347,7 @@ fn unfinished(soak: &Arc<Soak>) {
             if !soak.is_running() {
                 return;
             }
-            calls.begin("/etcdserverpb.KV/Put", announced, &part);
+            calls.send_partial("/etcdserverpb.KV/Put", announced, &part);
         }
         thread::sleep(Duration::from_secs(1));
     });

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs;
@@ -27,7 +27,7 @@ fn get(socket: &Path, path: &str) -> String {
 fn cluster_on_unix_sockets_serves_and_removes_them_on_exit() {
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 2, "sockets");
     let dir = cluster.dir().to_owned();
-    let authority = Authority::new(&dir.join("authority"));
+    let authority = CertificateAuthority::new(&dir.join("authority"));
     authority.sign("server", "DNS:localhost");
     let tls = ["server.pem", "server.key"].map(|file| authority.path(file));
     let tls = format!("{{cert-file: {}, key-file: {}}}", tls[0], tls[1]);

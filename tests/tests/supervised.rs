@@ -16,7 +16,7 @@ const SOON: Duration = Duration::from_secs(30);
 const MOMENT: Duration = Duration::from_millis(300);
 
 fn launch(program: &Path, dir: &TempDir, name: &str) -> Launch {
-    Member::alone(dir.path(), name).launch(program, dir.path())
+    Member::single_member(dir.path(), name).launch(program, dir.path())
 }
 
 fn both() -> [(&'static str, PathBuf); 2] {

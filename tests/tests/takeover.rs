@@ -118,7 +118,7 @@ fn restore(file: &Path, member: &Member) {
 fn killed_etcd_directory_opens() {
     for snapshot_count in ["100000", "50"] {
         let dir = TempDir::new("takeover");
-        let member = Member::alone(dir.path(), "m1");
+        let member = Member::single_member(dir.path(), "m1");
         let reference = programs::reference_etcd();
         let launch = member.launch(&reference, dir.path());
         let text = format!("{}snapshot-count: {snapshot_count}\n", member.yaml());
@@ -147,7 +147,7 @@ fn killed_etcd_directory_opens() {
 #[test]
 fn snapshots_restore_in_both_directions() {
     let dir = TempDir::new("backup");
-    let next = |name: &str| Member::alone(dir.path(), name);
+    let next = |name: &str| Member::single_member(dir.path(), name);
     let first = next("m1");
     let mut server = start(&programs::reference_etcd(), &first, &dir);
     fill(&first, "backup");
@@ -179,7 +179,7 @@ fn snapshots_restore_in_both_directions() {
 #[test]
 fn truncated_database_is_rejected_and_left_unchanged() {
     let dir = TempDir::new("cut-off");
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let mut server = start(&programs::reference_etcd(), &member, &dir);
     fill(&member, "cut-off");
     server.terminate(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
@@ -235,7 +235,7 @@ fn put_fast(member: &Member, times: u32) {
 /// Configures three members of one cluster.
 fn three(dir: &TempDir) -> Vec<Member> {
     let mut members: Vec<Member> =
-        ["m1", "m2", "m3"].map(|name| Member::alone(dir.path(), name)).into();
+        ["m1", "m2", "m3"].map(|name| Member::single_member(dir.path(), name)).into();
     let everyone: Vec<String> = members.iter().map(|m| m.initial_cluster.clone()).collect();
     members.iter_mut().for_each(|member| member.initial_cluster = everyone.join(","));
     members
@@ -351,7 +351,7 @@ fn member_follows_a_leader_that_joined_while_it_was_down() {
 
     let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&members[0].client_url));
     wait_writable(&ctl);
-    let mut joined = Member::alone(dir.path(), "m4");
+    let mut joined = Member::single_member(dir.path(), "m4");
     ctl.ok(&["member", "add", "m4", &format!("--peer-urls={}", joined.peer_url)]);
     joined.initial_cluster = format!("{},{}", members[0].initial_cluster, joined.initial_cluster);
     let launch = joined.launch(&reference, dir.path());
@@ -379,7 +379,7 @@ fn member_follows_a_leader_that_joined_while_it_was_down() {
 #[test]
 fn users_migrate_with_the_data() {
     let dir = TempDir::new("users");
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let ctl = |member: &Member, user: &str| {
         let tool = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
         let user = format!("--user={user}");
@@ -417,7 +417,7 @@ fn users_migrate_with_the_data() {
     assert_eq!(saved.code, 0, "{saved:?}");
     server.kill();
     for (name, program) in [("m2", programs::reference_etcd()), ("m3", programs::subject_etcd())] {
-        let member = Member::alone(dir.path(), name);
+        let member = Member::single_member(dir.path(), name);
         restore(&file, &member);
         let _server = start(&program, &member, &dir);
         check(&member);

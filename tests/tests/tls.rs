@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::ports::free_port;
@@ -18,7 +18,7 @@ const REJECTED: &str = "rejected connection on client endpoint";
 
 /// An unstarted member with an HTTPS client URL, and the CA that signs its certificate.
 struct Fixture {
-    authority: Authority,
+    authority: CertificateAuthority,
     member: Member,
     dir: TempDir,
 }
@@ -26,9 +26,9 @@ struct Fixture {
 impl Fixture {
     fn new(label: &str) -> Self {
         let dir = TempDir::new(label);
-        let authority = Authority::new(&dir.join("ca"));
+        let authority = CertificateAuthority::new(&dir.join("ca"));
         authority.sign("server", HOSTS);
-        let mut member = Member::alone(dir.path(), "m1");
+        let mut member = Member::single_member(dir.path(), "m1");
         member.client_url = format!("https://127.0.0.1:{}", free_port());
         Self { authority, member, dir }
     }
@@ -142,7 +142,7 @@ fn grpc_http1_and_http2_clients_are_served() {
     }
 
     // A client that does not trust the certificate, or expects another host, fails the handshake.
-    let foreign = Authority::new(&fixture.dir.join("foreign"));
+    let foreign = CertificateAuthority::new(&fixture.dir.join("foreign"));
     let health = format!("{secure}/health");
     let distrusts = fixture.curl(&health, None, &["--cacert", &foreign.path("ca.pem")]);
     assert!(distrusts.ends_with(" 000 0"), "{distrusts}");
@@ -164,7 +164,7 @@ fn clients_without_a_valid_certificate_are_rejected() {
     authority.sign_expired("expired", "DNS:client.test");
     authority.revoke("revoked");
     // A certificate with the same name, signed by another CA.
-    let foreign = Authority::new(&fixture.dir.join("foreign"));
+    let foreign = CertificateAuthority::new(&fixture.dir.join("foreign"));
     foreign.sign("alice", "DNS:client.test");
     for ending in ["pem", "key"] {
         let from = foreign.path(&format!("alice.{ending}"));

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::frames::{DATA, END_STREAM, Frame, RawConnection};
 use quoin_tests::grpc_proxy::Proxy;
@@ -73,8 +73,8 @@ fn grpc_proxy_rejects_invalid_certificates() {
 }
 
 struct Fixture {
-    authority: Authority,
-    foreign: Authority,
+    authority: CertificateAuthority,
+    foreign: CertificateAuthority,
     dir: TempDir,
     requests: Vec<Request>,
 }
@@ -90,8 +90,10 @@ struct Request {
 impl Fixture {
     fn new() -> Self {
         let dir = TempDir::new("tls-refusals");
-        let (authority, foreign) =
-            (Authority::new(&dir.join("ca")), Authority::new(&dir.join("foreign")));
+        let (authority, foreign) = (
+            CertificateAuthority::new(&dir.join("ca")),
+            CertificateAuthority::new(&dir.join("foreign")),
+        );
         for name in ["good", "revoked", "revoked-later"] {
             authority.sign(name, HOSTS);
         }
@@ -120,7 +122,7 @@ impl Fixture {
         self.add_requests(&metrics, &["/metrics"]);
         self.add_requests(&peer, &[PEER_PATH]);
         let url = |address: &str| format!("{scheme}://{address}");
-        let mut member = Member::alone(self.dir.path(), "m1");
+        let mut member = Member::single_member(self.dir.path(), "m1");
         (member.client_url, member.peer_url) = (url(&grpc), url(&peer));
         let path = |file: &str| self.authority.path(file);
         member.settings = vec![
@@ -248,7 +250,7 @@ impl Fixture {
     fn connect(&self, request: &Request, certificate: &str) -> Connection {
         let tunnel = |protocol| Tunnel {
             server: request.address.clone(),
-            authority: self.authority.path("ca.pem"),
+            ca_file: self.authority.path("ca.pem"),
             certificate: self.files_of(certificate),
             protocol,
         };

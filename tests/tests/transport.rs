@@ -26,7 +26,7 @@ fn servers(label: &str) -> Vec<(Server, String, TempDir)> {
     let programs = [subject_etcd(), reference_etcd()];
     let start = |program: &std::path::PathBuf| {
         let dir = TempDir::new(label);
-        let member = Member::alone(dir.path(), "m");
+        let member = Member::single_member(dir.path(), "m");
         let launch = member.launch(program, dir.path());
         let server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
         (server, member.client_url.clone(), dir)

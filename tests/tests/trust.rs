@@ -183,7 +183,7 @@ impl CertificateDir {
 
     /// Starts a server that presents `server.pem`, and returns it with its client URL.
     fn start(&self, program: &Path, name: &str, asks_clients: bool) -> (Server, String) {
-        let mut member = Member::alone(self.dir.path(), name);
+        let mut member = Member::single_member(self.dir.path(), name);
         member.client_url = format!("https://127.0.0.1:{}", free_port());
         member.settings.push(("cert-file", self.path("server.pem")));
         member.settings.push(("key-file", self.path("server.key")));

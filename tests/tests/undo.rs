@@ -75,7 +75,7 @@ fn undo_never_overwrites_a_newer_change() {
     let seed = Rng::seed_of_run("undo");
     let mut rng = Rng::new(seed);
     let dir = TempDir::new("undo");
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let server = Server::start(&member.launch(&programs::subject_etcd(), dir.path()));
     let _server = server.unwrap_or_else(|error| panic!("{error}"));
     let url = std::slice::from_ref(&member.client_url);

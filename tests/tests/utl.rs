@@ -22,7 +22,7 @@ struct Saved {
 
 fn saved(label: &str) -> Saved {
     let dir = TempDir::new(label);
-    let member = Member::alone(dir.path(), "source");
+    let member = Member::single_member(dir.path(), "source");
     let server = Server::start(&member.launch(&programs::reference_etcd(), dir.path()));
     let server = server.unwrap_or_else(|error| panic!("{error}"));
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&member.client_url));
@@ -87,7 +87,7 @@ fn check_started(program: &Path, member: &Member, saved: &Saved) {
 #[test]
 fn defrag_preserves_the_data() {
     let dir = TempDir::new("utl-defrag");
-    let member = Member::alone(dir.path(), "m1");
+    let member = Member::single_member(dir.path(), "m1");
     let tool = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&member.client_url));
     let start = || {
         let server = Server::start(&member.launch(&programs::reference_etcd(), dir.path()));
@@ -210,7 +210,7 @@ fn output_matches_official_etcdutl() {
 #[test]
 fn restored_member_has_the_snapshot_data() {
     let saved = saved("utl-restore");
-    let member = Member::alone(saved.dir.path(), "restored");
+    let member = Member::single_member(saved.dir.path(), "restored");
     let line = restore_line(&member, &saved.file);
     let outcome = run(&programs::subject_etcdutl(), saved.dir.path(), &line);
     assert_eq!((outcome.code, outcome.stderr.as_str()), (0, ""), "{outcome:?}");
@@ -237,7 +237,7 @@ fn etcdctl_forwards_legacy_commands_to_etcdutl() {
         assert_eq!(outcome.code, code, "{line}: {outcome:?}");
         assert_eq!(outcome, run(&programs::subject_etcdutl(), dir, line), "{line}");
     }
-    let member = Member::alone(dir, "restored");
+    let member = Member::single_member(dir, "restored");
     let line = format!("--cacert=unused {}", restore_line(&member, &saved.file));
     assert_eq!(run(&ctl, dir, &line).code, 0);
     check_started(&programs::subject_etcd(), &member, &saved);
@@ -246,7 +246,7 @@ fn etcdctl_forwards_legacy_commands_to_etcdutl() {
 #[test]
 fn exported_member_starts_in_etcd() {
     let saved = saved("utl-export");
-    let member = Member::alone(saved.dir.path(), "exported");
+    let member = Member::single_member(saved.dir.path(), "exported");
     let utl = programs::subject_etcdutl();
     let line = restore_line(&member, &saved.file);
     assert_eq!(run(&utl, saved.dir.path(), &line).code, 0);
@@ -275,7 +275,7 @@ fn corrupt_snapshot_is_rejected_with_its_file_name() {
     flipped[whole.len() / 2] ^= 1;
     for bytes in [&flipped[..], &whole[..whole.len() - 700], &whole[..100], &[]] {
         std::fs::write(&damaged, bytes).expect("a file");
-        let member = Member::alone(saved.dir.path(), "damaged");
+        let member = Member::single_member(saved.dir.path(), "damaged");
         for line in
             [format!("snapshot status {}", damaged.display()), restore_line(&member, &damaged)]
         {

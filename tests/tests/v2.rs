@@ -12,7 +12,7 @@ use quoin_tests::v2::auth::AuthRequests;
 use quoin_tests::v2::expiry::{self, Episode};
 use quoin_tests::v2::generate::{Generator, Step};
 use quoin_tests::v2::http::Response;
-use quoin_tests::v2::twins::Twins;
+use quoin_tests::v2::twins::V2ServerPair;
 
 /// Requests sent to one pair of servers before a new pair is started.
 const SEGMENT: u64 = 10_000;
@@ -69,11 +69,11 @@ impl Run {
     /// Starts a new pair of servers, and sends up to `count` requests to both.
     fn segment(&mut self, count: u64, rng: &mut Rng) -> Result<(), String> {
         let (reference, subject) = (programs::reference_v2_etcd(), programs::subject_etcd());
-        let mut twins = Twins::start(&reference, &subject, "v2");
+        let mut twins = V2ServerPair::start(&reference, &subject, "v2");
         let mut generator = Generator::new(rng.any(), &twins.peer_url);
         for number in 1..=count {
             let answer = match generator.step() {
-                Step::Ask(request) => Some(twins.ask(&request)?),
+                Step::Send(request) => Some(twins.send(&request)?),
                 Step::Wait(request) => twins.wait(&request)?,
             };
             self.sent += 1;
@@ -117,10 +117,10 @@ fn users_and_roles_match_etcd() {
     let mut status: BTreeMap<u16, u64> = BTreeMap::new();
     for _ in 0..pairs {
         let (reference, subject) = (programs::reference_v2_etcd(), programs::subject_etcd());
-        let mut twins = Twins::start(&reference, &subject, "v2-auth");
+        let mut twins = V2ServerPair::start(&reference, &subject, "v2-auth");
         let mut requests = AuthRequests::new(rng.fork());
         for number in 1..=AUTH_REQUESTS {
-            let answer = twins.ask(&requests.request());
+            let answer = twins.send(&requests.request());
             let answer =
                 answer.unwrap_or_else(|text| panic!("QUOIN_SEED={seed}\n{number}: {text}"));
             *status.entry(answer.head.status).or_default() += 1;

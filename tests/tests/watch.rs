@@ -221,17 +221,17 @@ impl WatchRecorder {
     async fn progress(&mut self) {
         self.open(WatchCreateRequest { progress_notify: true, ..watch("p") }).await;
         self.expect("created for progress", 4, 1).await;
-        self.streams[4].ask_progress().await;
+        self.streams[4].request_progress().await;
         self.expect("progress", 4, 1).await;
         self.put("q", "1").await;
-        self.streams[4].ask_progress().await;
+        self.streams[4].request_progress().await;
         self.expect("progress of others' writes", 4, 1).await;
         self.put("p", "1").await;
         self.expect("an event", 4, 1).await;
-        self.streams[4].ask_progress().await;
+        self.streams[4].request_progress().await;
         self.expect("progress behind it", 4, 1).await;
         self.streams[4].cancel(0).await;
-        self.streams[4].ask_progress().await;
+        self.streams[4].request_progress().await;
         self.expect("no watcher, no progress", 4, 1).await;
         // A client that has half-closed the stream still receives events.
         self.streams[4].create(watch("p")).await;
@@ -261,7 +261,7 @@ impl WatchRecorder {
 #[test]
 fn responses_match_etcd() {
     let dir = TempDir::new("watch");
-    let twin = Member::alone(dir.path(), "twin");
+    let twin = Member::single_member(dir.path(), "twin");
     let golden = golden();
     let reference = programs::reference_etcd();
     let (_reference, url) = start(&reference, &twin, &dir, "reference");
@@ -345,7 +345,7 @@ fn show_pair(pair: &KeyValue) -> String {
 
 fn subject(label: &str, settings: &[(&'static str, String)]) -> (TempDir, Server, String) {
     let dir = TempDir::new(label);
-    let mut twin = Member::alone(dir.path(), "twin");
+    let mut twin = Member::single_member(dir.path(), "twin");
     twin.settings = settings.to_vec();
     let (server, url) = start(&programs::subject_etcd(), &twin, &dir, "subject");
     (dir, server, url)

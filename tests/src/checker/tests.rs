@@ -125,7 +125,7 @@ fn unacknowledged_write_may_take_effect_once() {
     run[5].outcome = Outcome::Unknown;
     run.push(unknown(put("b", "never"), 10));
     let summary = judge(&run, &store()).unwrap();
-    assert_eq!((summary.unknown, summary.happened_unanswered), (2, 1));
+    assert_eq!((summary.unknown, summary.indeterminate_applied), (2, 1));
 }
 
 #[test]

@@ -34,10 +34,10 @@ fn wildcard_matches<P, T>(
     fits: impl Fn(&P, &T) -> bool,
 ) -> bool {
     let (mut at, mut item) = (0, 0);
-    let mut last_wild: Option<Wild> = None;
+    let mut last_wild: Option<WildcardMatch> = None;
     while item < items.len() {
         if pattern.get(at).is_some_and(&is_wild) {
-            last_wild = Some(Wild { at, taken_until: item });
+            last_wild = Some(WildcardMatch { at, taken_until: item });
             at += 1;
         } else if pattern.get(at).is_some_and(|each| fits(each, &items[item])) {
             at += 1;
@@ -54,7 +54,7 @@ fn wildcard_matches<P, T>(
 }
 
 /// The index of a wildcard in the pattern, and the end of the items that it has consumed.
-struct Wild {
+struct WildcardMatch {
     at: usize,
     taken_until: usize,
 }

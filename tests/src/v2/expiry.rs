@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::rng::Rng;
 use crate::v2::http::Request;
 use crate::v2::keys::{EXPIRING, KEYS};
-use crate::v2::twins::{AGREEMENT_TIMEOUT, Twins};
+use crate::v2::twins::{AGREEMENT_TIMEOUT, V2ServerPair};
 
 /// The shortest TTL in seconds, apart from keys that expire immediately.
 const SHORTEST_TTL_S: u64 = 2;
@@ -33,11 +33,11 @@ pub enum Episode {
 ///
 /// # Errors
 /// Describes the first difference.
-pub fn episode(twins: &mut Twins, rng: &mut Rng) -> Result<Episode, String> {
+pub fn episode(twins: &mut V2ServerPair, rng: &mut Rng) -> Result<Episode, String> {
     let root = format!("{KEYS}/{EXPIRING}");
-    let begin = |twins: &mut Twins| -> Result<u64, String> {
-        twins.ask(&Request::new("DELETE", &format!("{root}?recursive=true")))?;
-        let kept = twins.ask(&Request::new("PUT", &format!("{root}/kept?dir=true")))?;
+    let begin = |twins: &mut V2ServerPair| -> Result<u64, String> {
+        twins.send(&Request::new("DELETE", &format!("{root}?recursive=true")))?;
+        let kept = twins.send(&Request::new("PUT", &format!("{root}/kept?dir=true")))?;
         twins
             .wait(&Request::new("GET", &format!("{root}?wait=true&recursive=true&stream=true")))?;
         kept.head.number("X-Etcd-Index").ok_or_else(|| "no X-Etcd-Index".to_owned())
@@ -45,7 +45,7 @@ pub fn episode(twins: &mut Twins, rng: &mut Rng) -> Result<Episode, String> {
     let first = begin(twins)?;
     let started = Instant::now();
     for _ in 0..rng.between(3, 14) {
-        twins.ask(&step(rng, &root))?;
+        twins.send(&step(rng, &root))?;
     }
     if started.elapsed() > STALL {
         return Ok(Episode::Stalled);
@@ -56,11 +56,11 @@ pub fn episode(twins: &mut Twins, rng: &mut Rng) -> Result<Episode, String> {
         let ttl = *rng.pick(&["0", "18446744073709551615", "10000000000"]);
         let exists = *rng.pick(&["", "&prevExist=true", "&dir=true"]);
         let key = name(rng);
-        twins.ask(&Request::new("PUT", &format!("{root}/{key}?ttl={ttl}{exists}")))?;
+        twins.send(&Request::new("PUT", &format!("{root}/{key}?ttl={ttl}{exists}")))?;
     }
-    wait_until_gone(twins, &root)?;
-    twins.ask(&Request::new("GET", &format!("{root}?recursive=true&sorted=true")))?;
-    let last = twins.ask(&Request::new("GET", &root))?.head.number("X-Etcd-Index");
+    wait_until_expired(twins, &root)?;
+    twins.send(&Request::new("GET", &format!("{root}?recursive=true&sorted=true")))?;
+    let last = twins.send(&Request::new("GET", &root))?.head.number("X-Etcd-Index");
     // Replay every event of the episode, including those that do not notify watchers.
     for index in first..=last.unwrap_or(first) {
         let target = format!("{KEYS}/?wait=true&recursive=true&waitIndex={index}");
@@ -72,11 +72,11 @@ pub fn episode(twins: &mut Twins, rng: &mut Rng) -> Result<Episode, String> {
 
 /// Polls until no key has a TTL. Both servers get the same number of polls, because reads count in
 /// their statistics.
-fn wait_until_gone(twins: &mut Twins, root: &str) -> Result<(), String> {
+fn wait_until_expired(twins: &mut V2ServerPair, root: &str) -> Result<(), String> {
     let request = Request::new("GET", &format!("{root}?recursive=true"));
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
     loop {
-        let (one, two) = twins.ask_both(&request)?;
+        let (one, two) = twins.send_both(&request)?;
         let (one, two) = (one.text(), two.text());
         if !one.contains("\"expiration\"") && !two.contains("\"expiration\"") {
             return Ok(());

@@ -70,7 +70,7 @@ const MEMBER_BODIES: &[&str] = &[
 #[derive(Clone, Debug)]
 pub enum Step {
     /// A request that gets an immediate response.
-    Ask(Request),
+    Send(Request),
     /// A watch request, whose response may wait for a later change.
     Wait(Request),
 }
@@ -95,10 +95,10 @@ impl Generator {
     /// Generates the next request.
     pub fn step(&mut self) -> Step {
         match self.rng.below(100) {
-            0..88 => Step::Ask(self.keys.request()),
+            0..88 => Step::Send(self.keys.request()),
             88..95 => Step::Wait(self.keys.wait()),
-            95..98 => Step::Ask(self.other()),
-            _ => Step::Ask(self.member()),
+            95..98 => Step::Send(self.other()),
+            _ => Step::Send(self.member()),
         }
     }
 

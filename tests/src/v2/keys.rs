@@ -350,8 +350,8 @@ impl KeyRequests {
         if self.rng.chance(80) {
             return self.rng.chance(percent).to_string();
         }
-        let words = if self.rng.chance(percent) { TRUE } else { FALSE };
-        self.rng.pick(words).to_string()
+        let samples = if self.rng.chance(percent) { TRUE } else { FALSE };
+        self.rng.pick(samples).to_string()
     }
 
     fn no_number(&mut self) -> String {

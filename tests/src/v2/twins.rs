@@ -38,7 +38,7 @@ pub struct Twin {
 impl Twin {
     fn start(program: &Path, home: &Path, peer_url: &str) -> Self {
         std::fs::create_dir(home).expect("a new directory");
-        let mut member = Member::alone(home, "twin");
+        let mut member = Member::single_member(home, "twin");
         member.initial_cluster = format!("twin={peer_url}");
         peer_url.clone_into(&mut member.advertised_peer_url);
         member.settings.push(("enable-v2", "true".to_owned()));
@@ -52,7 +52,7 @@ impl Twin {
     ///
     /// # Errors
     /// If the request fails.
-    pub fn ask(&mut self, request: &Request) -> Result<Response, String> {
+    pub fn send(&mut self, request: &Request) -> Result<Response, String> {
         let mut response = self.connection.send(request)?;
         let text = String::from_utf8(response.body);
         let text = text.map_err(|_| "a body that is not UTF-8".to_owned())?;
@@ -68,7 +68,7 @@ impl Twin {
 
 /// The two servers and their open watches.
 #[derive(Debug)]
-pub struct Twins {
+pub struct V2ServerPair {
     /// The server that defines the expected responses.
     pub reference: Twin,
     /// The server under test.
@@ -85,14 +85,14 @@ pub struct Twins {
     _dir: TempDir,
 }
 
-impl Twins {
+impl V2ServerPair {
     /// Starts both servers and waits until their startup writes are complete.
     ///
     /// # Panics
     /// If either server fails to start.
     pub fn start(reference: &Path, subject: &Path, label: &str) -> Self {
         let dir = TempDir::new(label);
-        let peer_url = Member::alone(dir.path(), "twin").advertised_peer_url;
+        let peer_url = Member::single_member(dir.path(), "twin").advertised_peer_url;
         let start = |program: &Path, role: &str| -> Twin {
             let home: PathBuf = dir.join(role);
             Twin::start(program, &home, &peer_url)
@@ -114,10 +114,10 @@ impl Twins {
         // In a cluster that may have come from etcd 3.6, the counters start only with the first v2
         // write.
         for method in ["PUT", "DELETE"] {
-            let outcome = twins.ask(&Request::new(method, "/v2/keys/first"));
+            let outcome = twins.send(&Request::new(method, "/v2/keys/first"));
             outcome.unwrap_or_else(|text| panic!("{text}"));
         }
-        twins.begin_to_count();
+        twins.reset_counts();
         twins
     }
 
@@ -128,8 +128,8 @@ impl Twins {
         let version = Request::new("GET", "/version");
         loop {
             let decided = [&mut self.reference, &mut self.subject].map(|twin| {
-                let answer = twin.ask(&version).expect("the server responds").text();
-                let index = twin.ask(root).expect("the server responds");
+                let answer = twin.send(&version).expect("the server responds").text();
+                let index = twin.send(root).expect("the server responds");
                 let index = index.head.number("X-Etcd-Index");
                 (!answer.contains("not_decided"), index)
             });
@@ -147,15 +147,15 @@ impl Twins {
     ///
     /// # Errors
     /// Describes the difference and lists the preceding requests.
-    pub fn ask(&mut self, request: &Request) -> Result<Response, String> {
+    pub fn send(&mut self, request: &Request) -> Result<Response, String> {
         let changes_members = request.target.starts_with("/v2/members")
             && matches!(request.method.as_str(), "POST" | "PUT" | "DELETE");
         if changes_members {
             self.settle_counts()?;
         }
-        let answers = self.ask_both(request);
+        let answers = self.send_both(request);
         if changes_members {
-            self.begin_to_count();
+            self.reset_counts();
         }
         let (expected, found) = answers.map_err(|text| self.report(request, &text))?;
         let verdict = self.judge.compare(request, &expected, &found);
@@ -172,9 +172,9 @@ impl Twins {
     ///
     /// # Errors
     /// If either request fails.
-    pub fn ask_both(&mut self, request: &Request) -> Result<(Response, Response), String> {
-        let expected = self.reference.ask(request).map_err(|text| format!("reference: {text}"))?;
-        let found = self.subject.ask(request).map_err(|text| format!("subject: {text}"))?;
+    pub fn send_both(&mut self, request: &Request) -> Result<(Response, Response), String> {
+        let expected = self.reference.send(request).map_err(|text| format!("reference: {text}"))?;
+        let found = self.subject.send(request).map_err(|text| format!("subject: {text}"))?;
         Ok((expected, found))
     }
 
@@ -197,7 +197,7 @@ impl Twins {
     /// Describes the first difference.
     pub fn settle(&mut self) -> Result<(), String> {
         self.watches.settle().map_err(|text| self.report_text(&text))?;
-        self.ask(&Request::new("GET", "/v2/keys/?recursive=true&sorted=true"))?;
+        self.send(&Request::new("GET", "/v2/keys/?recursive=true&sorted=true"))?;
         self.settle_counts()?;
         self.agree("/v2/stats/self", |text, _| {
             Json::parse(text).map_or_else(|error| error, |json| json.shape().to_string())
@@ -211,9 +211,9 @@ impl Twins {
 
     /// Resets the counter baseline. etcd counts its own internal reads at startup and during
     /// membership changes.
-    fn begin_to_count(&mut self) {
+    fn reset_counts(&mut self) {
         let request = Request::new("GET", "/v2/stats/store");
-        let (one, two) = self.ask_both(&request).expect("the servers respond");
+        let (one, two) = self.send_both(&request).expect("the servers respond");
         self.counted_before = [counts(&one.text()), counts(&two.text())];
     }
 
@@ -223,7 +223,7 @@ impl Twins {
         let request = Request::new("GET", path);
         let deadline = Instant::now() + AGREEMENT_TIMEOUT;
         loop {
-            let (expected, found) = self.ask_both(&request)?;
+            let (expected, found) = self.send_both(&request)?;
             let (expected, found) = (view(&expected.text(), 0), view(&found.text(), 1));
             if expected == found {
                 return Ok(());

@@ -30,19 +30,19 @@ struct Waiting {
     /// Bytes received but not yet compared.
     body: Vec<u8>,
     /// Set when the response is complete or the connection is closed, to a label for which it was.
-    ended: Option<&'static str>,
+    end_reason: Option<&'static str>,
 }
 
 impl Waiting {
     fn poll(&mut self) -> Result<(), String> {
-        if self.ended.is_some() {
+        if self.end_reason.is_some() {
             return Ok(());
         }
         let open = self.connection.poll()?;
         if self.connection.take_chunks(&mut self.body)? {
-            self.ended = Some("complete");
+            self.end_reason = Some("complete");
         } else if !open {
-            self.ended = Some("cut off");
+            self.end_reason = Some("cut off");
         }
         Ok(())
     }
@@ -100,7 +100,7 @@ impl Watches {
         }
         judge.compare_heads(&expected, &found)?;
         let [reference, subject] =
-            [one, two].map(|connection| Waiting { connection, body: Vec::new(), ended: None });
+            [one, two].map(|connection| Waiting { connection, body: Vec::new(), end_reason: None });
         self.pairs.push(Pair { request: request.clone(), reference, subject });
         if self.pairs.len() > MAX_PAIRS {
             self.settle()?;
@@ -121,7 +121,7 @@ impl Watches {
             let events = settle(pair).map_err(|text| format!("{:?}: {text}", pair.request));
             self.events += events?;
         }
-        self.pairs.retain(|pair| pair.reference.ended.is_none());
+        self.pairs.retain(|pair| pair.reference.end_reason.is_none());
         Ok(())
     }
 
@@ -147,7 +147,7 @@ fn settle(pair: &mut Pair) -> Result<usize, String> {
         pair.reference.poll().map_err(|text| format!("reference: {text}"))?;
         pair.subject.poll().map_err(|text| format!("subject: {text}"))?;
         let (reference, subject) = (&pair.reference, &pair.subject);
-        if (reference.events(), reference.ended) == (subject.events(), subject.ended) {
+        if (reference.events(), reference.end_reason) == (subject.events(), subject.end_reason) {
             break;
         }
         if Instant::now() > deadline {

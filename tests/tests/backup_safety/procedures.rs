@@ -4,18 +4,18 @@
 use std::fs;
 use std::path::Path;
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
-use quoin_tests::restores::{Backup, PATIENCE, wait, word_after};
+use quoin_tests::restores::{Backup, TIMEOUT, wait, word_after};
 use quoin_tests::server::{Launch, Server};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 struct Site {
     backup: Backup,
-    authority: Authority,
+    ca: CertificateAuthority,
 }
 
 impl Site {
@@ -23,16 +23,16 @@ impl Site {
         let mut backup = Backup::new(label);
         backup.key_file = backup.dir.join("backup.key").display().to_string();
         fs::write(&backup.key_file, "5e".repeat(32)).unwrap();
-        let authority = Authority::new(&backup.dir.join("tls"));
-        authority.sign("host", "IP:127.0.0.1");
-        Self { backup, authority }
+        let ca = CertificateAuthority::new(&backup.dir.join("tls"));
+        ca.sign("host", "IP:127.0.0.1");
+        Self { backup, ca }
     }
 
     /// Configures TLS members whose data directories are `<folder>/<name>.etcd`.
     fn members(&self, folder: &str, size: usize) -> Vec<Member> {
         let dir = self.backup.dir.join(folder);
         let mut members: Vec<Member> =
-            (1..=size).map(|number| Member::alone(&dir, &format!("m{number}"))).collect();
+            (1..=size).map(|number| Member::single_member(&dir, &format!("m{number}"))).collect();
         let all: Vec<&str> = members.iter().map(|it| it.initial_cluster.as_str()).collect();
         let all = all.join(",").replace("http:", "https:");
         for it in &mut members {
@@ -41,12 +41,12 @@ impl Site {
             }
             it.initial_cluster.clone_from(&all);
             it.settings = vec![
-                ("cert-file", self.authority.path("host.pem")),
-                ("key-file", self.authority.path("host.key")),
-                ("trusted-ca-file", self.authority.path("ca.pem")),
-                ("peer-cert-file", self.authority.path("host.pem")),
-                ("peer-key-file", self.authority.path("host.key")),
-                ("peer-trusted-ca-file", self.authority.path("ca.pem")),
+                ("cert-file", self.ca.path("host.pem")),
+                ("key-file", self.ca.path("host.key")),
+                ("trusted-ca-file", self.ca.path("ca.pem")),
+                ("peer-cert-file", self.ca.path("host.pem")),
+                ("peer-key-file", self.ca.path("host.key")),
+                ("peer-trusted-ca-file", self.ca.path("ca.pem")),
                 ("client-cert-auth", "true".to_owned()),
                 ("peer-client-cert-auth", "true".to_owned()),
                 ("bcrypt-cost", "4".to_owned()),
@@ -59,7 +59,7 @@ impl Site {
         let launch = |it: &Member| it.launch_by_flags(program, self.backup.dir.path()).args(flags);
         let mut servers: Vec<Server> =
             members.iter().map(|it| Server::spawn(&launch(it))).collect();
-        servers.iter_mut().for_each(|server| server.wait_ready(PATIENCE).unwrap());
+        servers.iter_mut().for_each(|server| server.wait_ready(TIMEOUT).unwrap());
         servers
     }
 
@@ -72,9 +72,9 @@ impl Site {
 
     fn anonymous(&self, member: &Member) -> Etcdctl {
         Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&member.client_url))
-            .env("ETCDCTL_CACERT", &self.authority.path("ca.pem"))
-            .env("ETCDCTL_CERT", &self.authority.path("host.pem"))
-            .env("ETCDCTL_KEY", &self.authority.path("host.key"))
+            .env("ETCDCTL_CACERT", &self.ca.path("ca.pem"))
+            .env("ETCDCTL_CERT", &self.ca.path("host.pem"))
+            .env("ETCDCTL_KEY", &self.ca.path("host.key"))
             .env("ETCDCTL_DIAL_TIMEOUT", "30s")
             .env("ETCDCTL_COMMAND_TIMEOUT", "30s")
     }

@@ -9,7 +9,7 @@ use std::{fs, thread};
 use quoin_tests::cluster::Member;
 use quoin_tests::metrics;
 use quoin_tests::programs::subject_etcd;
-use quoin_tests::restores::{Backup, Model, PATIENCE, wait};
+use quoin_tests::restores::{Backup, Model, TIMEOUT, wait};
 use quoin_tests::server::{Launch, Server};
 
 /// A mock bucket named `b` that does not support `DeleteObjects`.
@@ -119,7 +119,7 @@ fn back_up_prune_and_restore(needs_checksum: bool, busy: usize) {
     let (endpoint, served) = (format!("http://{}", listener.local_addr().unwrap()), bucket.clone());
     thread::spawn(move || listener.incoming().flatten().for_each(|it| drop(serve(&served, &it))));
     let (mut backup, mut model) = (Backup::new("quirks"), Model::new("quirks"));
-    let member = Member::alone(backup.dir.path(), "m1");
+    let member = Member::single_member(backup.dir.path(), "m1");
     let mut server = Server::start(&configure(&mut backup, &member, &endpoint)).unwrap();
     wait("pruning", || {
         model.write(&member.client_url, 2);
@@ -128,7 +128,7 @@ fn back_up_prune_and_restore(needs_checksum: bool, busy: usize) {
     let page = metrics::page(&member.client_url);
     assert!(page.value("quoin_backup_last_pruned_timestamp_seconds", &[]) > 0.0);
     backup.wait_for(model.revision(), 1);
-    server.terminate(PATIENCE).unwrap();
+    server.terminate(TIMEOUT).unwrap();
     bucket.lock().unwrap().busy = busy;
     assert_eq!(backup.assert_restores("latest", &model).0, model.revision());
 }
@@ -146,7 +146,7 @@ fn s3_server_that_rejects_checksums() {
 #[test]
 fn https_without_ca_certificates_names_the_remedy() {
     let (mut backup, listener) = (Backup::new("no-ca"), TcpListener::bind("127.0.0.1:0").unwrap());
-    let member = Member::alone(backup.dir.path(), "m1");
+    let member = Member::single_member(backup.dir.path(), "m1");
     let endpoint = format!("https://{}", listener.local_addr().unwrap());
     let error = Server::start(&configure(&mut backup, &member, &endpoint)).unwrap_err();
     assert!(error.contains("name a file with SSL_CERT_FILE"), "{error}");

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::PutRequest;
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::frames::{RawConnection, SETTINGS};
@@ -49,10 +49,10 @@ fn walkthrough_works_without_etcdctl_api() {
 #[test]
 fn tls_errors_name_the_flag_that_fixes_them() {
     let dir = TempDir::new("causes");
-    let authority = Authority::new(&dir.join("pki"));
+    let authority = CertificateAuthority::new(&dir.join("pki"));
     authority.sign("member", "IP:127.0.0.1");
     let [ca, cert, key] = ["ca.pem", "member.pem", "member.key"].map(|it| authority.path(it));
-    let mut member = Member::alone(dir.path(), "m");
+    let mut member = Member::single_member(dir.path(), "m");
     let address = member.client_url.replace("http://", "");
     member.client_url = format!("https://{address}");
     member.settings = vec![("cert-file", cert.clone()), ("key-file", "missing.key".to_owned())];
@@ -147,7 +147,7 @@ fn v2_data_is_backed_up_live_and_detected_before_v2_deprecation() {
     let dir = TempDir::new("v2-stages");
     let utl = Etcdctl::bare(&subject_etcdutl());
     for (name, program) in [("etcd", reference_v2_etcd()), ("quoin", subject_etcd())] {
-        let mut member = Member::alone(dir.path(), name);
+        let mut member = Member::single_member(dir.path(), name);
         member.settings.push(("enable-v2", "true".to_owned()));
         let server = Server::start(&member.launch(&program, dir.path())).unwrap();
         let source = format!("--data-dir={}", member.data_dir.display());

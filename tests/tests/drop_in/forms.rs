@@ -32,7 +32,7 @@ const DIFFERENCES: [(&str, &str, &str); 2] = [
 fn attempt(case: &Path, etcd: &Path, etcdctl: &Path) -> Result<(), String> {
     let home = TempDir::new("form");
     let [crt, key, ca] = ["crt", "key", "ca"].map(|file| case.join(file).display().to_string());
-    let mut member = Member::alone(home.path(), "m");
+    let mut member = Member::single_member(home.path(), "m");
     member.client_url = member.client_url.replace("http:", "https:");
     let fast =
         [("heartbeat-interval", "10"), ("election-timeout", "50"), ("unsafe-no-fsync", "true")];
@@ -123,7 +123,7 @@ fn version_1_certificate_with_extensions_is_served_for_any_sni() {
     std::fs::write(dir.join("der"), der).unwrap();
     let pem = "echo '-----BEGIN CERTIFICATE-----'; base64 der; echo '-----END CERTIFICATE-----'";
     std::fs::write(dir.join("crt"), bash(dir.path(), pem)).unwrap();
-    let mut member = Member::alone(dir.path(), "m");
+    let mut member = Member::single_member(dir.path(), "m");
     let address = member.client_url.replace("http://", "");
     member.client_url = format!("https://{address}");
     member.settings = vec![("cert-file", "crt".to_owned()), ("key-file", "key".to_owned())];

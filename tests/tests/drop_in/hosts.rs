@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{reference_etcd, reference_etcdctl, subject_etcd, subject_etcdctl};
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
@@ -56,7 +56,7 @@ impl Host {
                 dir.path(),
                 &format!("touch hosts; mount --bind hosts /etc/hosts; {}", self.setup),
             );
-            let authority = Authority::new(&dir.join("pki"));
+            let authority = CertificateAuthority::new(&dir.join("pki"));
             authority.sign("member", NAMES);
             for (label, etcd, etcdctl) in [
                 ("quoin", subject_etcd(), subject_etcdctl()),
@@ -69,7 +69,7 @@ impl Host {
         });
     }
 
-    fn smoke(self, dir: &Path, authority: &Authority, etcd: &Path, etcdctl: &Path) {
+    fn smoke(self, dir: &Path, authority: &CertificateAuthority, etcd: &Path, etcdctl: &Path) {
         let write_hosts = |line| std::fs::write(dir.join("../hosts"), [LOCALHOST, line].concat());
         write_hosts(if self.is_dns_late { "" } else { self.hosts }).unwrap();
         let launch = |number| self.launch(dir, authority, etcd, number);
@@ -104,7 +104,13 @@ impl Host {
         assert_eq!(ctl(3).ok(&["get", "k"]), "k\nsecond\n");
     }
 
-    fn launch(self, dir: &Path, authority: &Authority, etcd: &Path, number: usize) -> Launch {
+    fn launch(
+        self,
+        dir: &Path,
+        authority: &CertificateAuthority,
+        etcd: &Path,
+        number: usize,
+    ) -> Launch {
         let Self { listen, name, advertised, .. } = self;
         let cluster = [1, 2, 3].map(|number| format!("m{number}=https://{name}:{number}2380"));
         let mut flags = vec![

@@ -59,7 +59,7 @@ fn wal_dir_may_be_a_symlink_mount_point_or_end_with_a_slash() {
         };
         let saved = dir.join("saved.db").display().to_string();
         for (number, wal) in ["new/", "link", "mounted"].into_iter().enumerate() {
-            let mut member = Member::alone(dir.path(), &format!("m{number}"));
+            let mut member = Member::single_member(dir.path(), &format!("m{number}"));
             member.settings.push(("wal-dir", wal.to_owned()));
             run(&member, &["put", "k", wal]);
             assert_eq!(run(&member, &["get", "k"]), format!("k\n{wal}\n"));
@@ -67,7 +67,7 @@ fn wal_dir_may_be_a_symlink_mount_point_or_end_with_a_slash() {
         }
         bash(dir.path(), "test -L link; ls real/*.wal mounted/lost+found");
 
-        let mut member = Member::alone(dir.path(), "restored");
+        let mut member = Member::single_member(dir.path(), "restored");
         member.settings = vec![("wal-dir", "log".to_owned()), ("data-dir", "data".to_owned())];
         let restore = "snapshot restore saved.db --data-dir=data --wal-dir=log/";
         bash(dir.path(), &format!("{} {restore}", subject_etcdutl().display()));

@@ -16,7 +16,7 @@ use quoin_tests::temp_dir::TempDir;
 const KEYS: usize = 40;
 /// Sequences that terminals interpret: erase, set title, carriage return, C1 controls, backspace
 /// and bell.
-const HOSTILE: [&[u8]; 10] = [
+const CONTROL_SEQUENCES: [&[u8]; 10] = [
     b"\x1b[2J",
     b"\x1b]0;t\x07",
     b"\r",
@@ -68,7 +68,7 @@ fn text(rng: &mut Rng) -> Vec<u8> {
     let mut bytes = b"<>".to_vec();
     for _ in 0..rng.between(2, 12) {
         match rng.chance(50) {
-            true => bytes.extend_from_slice(rng.pick::<&[u8]>(&HOSTILE)),
+            true => bytes.extend_from_slice(rng.pick::<&[u8]>(&CONTROL_SEQUENCES)),
             false => bytes.push(u8::try_from(rng.between(1, 255)).unwrap()),
         }
     }
@@ -93,7 +93,7 @@ async fn no_control_character_reaches_a_terminal() {
     let mut rng = Rng::new(Rng::seed_of_run("no_control_character_reaches_a_terminal"));
     let name = String::from_utf8_lossy(&text(&mut rng)).replace([':', '/'], "") + "\x1b[2J";
     let dir = TempDir::new("escapes");
-    let mut member = Member::alone(dir.path(), "m");
+    let mut member = Member::single_member(dir.path(), "m");
     let member_name = "<>\x1b[2J\u{9b}";
     member.settings.push(("name", member_name.to_owned()));
     member.initial_cluster = format!("{member_name}={}", member.peer_url);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::slice::from_ref;
 
-use quoin_tests::certificates::Authority;
+use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{
@@ -20,7 +20,7 @@ use super::{key_count, put_keys, restore, restore_tools, spawn, stop, wait_until
 struct Secured {
     members: Vec<Member>,
     servers: Vec<Server>,
-    authority: Authority,
+    ca: CertificateAuthority,
     keys: usize,
     dir: TempDir,
 }
@@ -28,10 +28,11 @@ struct Secured {
 impl Secured {
     fn start(program: &Path, size: usize, extra: &[(&'static str, &str)]) -> Self {
         let dir = TempDir::new("rollback");
-        let authority = Authority::new(&dir.join("ca"));
-        authority.sign("member", "IP:127.0.0.1");
-        let mut members: Vec<Member> =
-            (1..=size).map(|number| Member::alone(dir.path(), &format!("m{number}"))).collect();
+        let ca = CertificateAuthority::new(&dir.join("ca"));
+        ca.sign("member", "IP:127.0.0.1");
+        let mut members: Vec<Member> = (1..=size)
+            .map(|number| Member::single_member(dir.path(), &format!("m{number}")))
+            .collect();
         let secure = |url: &str| url.replace("http:", "https:");
         let everyone: Vec<String> = members.iter().map(|it| secure(&it.initial_cluster)).collect();
         for member in &mut members {
@@ -46,12 +47,12 @@ impl Secured {
                 ("peer-key-file", "member.key"),
                 ("peer-trusted-ca-file", "ca.pem"),
             ];
-            member.settings.extend(files.map(|(flag, file)| (flag, authority.path(file))));
+            member.settings.extend(files.map(|(flag, file)| (flag, ca.path(file))));
             let settings = [("bcrypt-cost", "4"), ("snapshot-count", "5")];
             let settings = settings.iter().chain(extra);
             member.settings.extend(settings.map(|(flag, value)| (*flag, (*value).to_owned())));
         }
-        let mut cluster = Self { members, servers: Vec::new(), authority, keys: 0, dir };
+        let mut cluster = Self { members, servers: Vec::new(), ca, keys: 0, dir };
         cluster.start_all(program);
         let anonymous = cluster.anonymous(0);
         anonymous.ok(&["user", "add", "root:secret"]);
@@ -86,7 +87,7 @@ impl Secured {
 
     fn anonymous(&self, position: usize) -> Etcdctl {
         Etcdctl::new(&subject_etcdctl(), from_ref(&self.members[position].client_url))
-            .env("ETCDCTL_CACERT", &self.authority.path("ca.pem"))
+            .env("ETCDCTL_CACERT", &self.ca.path("ca.pem"))
     }
 
     fn root(&self, position: usize) -> Etcdctl {
@@ -94,7 +95,7 @@ impl Secured {
     }
 
     fn v2(&self, position: usize, args: &[&str]) -> String {
-        let (url, ca) = (&self.members[position].client_url, self.authority.path("ca.pem"));
+        let (url, ca) = (&self.members[position].client_url, self.ca.path("ca.pem"));
         let ctl = Etcdctl::bare(&reference_v2_etcdctl()).env("ETCDCTL_API", "2");
         ctl.ok(&[&["--no-sync", "--endpoints", url, "--ca-file", &ca], args].concat())
     }
@@ -103,7 +104,7 @@ impl Secured {
     fn wait_for_version(&self, version: &str) {
         let shows = |member: &Member| {
             let mut curl = Command::new("curl");
-            curl.args(["--silent", "--cacert", &self.authority.path("ca.pem")]);
+            curl.args(["--silent", "--cacert", &self.ca.path("ca.pem")]);
             let output = curl.arg(format!("{}/version", member.client_url)).output().expect("curl");
             String::from_utf8_lossy(&output.stdout)
                 .contains(&format!(r#""etcdcluster":"{version}"#))

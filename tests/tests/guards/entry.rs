@@ -16,7 +16,7 @@ use tungstenite::protocol::Role;
 
 use crate::table::Row;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The result of a stream that closes without a message or an error.
 pub(crate) const EMPTY_STREAM: &str = "";
 
@@ -85,7 +85,7 @@ pub(crate) async fn grpc(channel: &Channel, row: &Row, json: &str, token: Option
         client.ready().await.expect("the channel is open");
         client.streaming(request, path, BytesCodec).await?.into_inner().message().await
     };
-    match tokio::time::timeout(PATIENCE, response).await {
+    match tokio::time::timeout(TIMEOUT, response).await {
         Ok(Ok(Some(message))) => format!("OK: {}", String::from_utf8_lossy(&message)),
         Ok(Ok(None)) => EMPTY_STREAM.to_owned(),
         Ok(Err(status)) => format!("{:?}: {}", status.code(), status.message()),
@@ -98,7 +98,7 @@ pub(crate) fn http(url: &str, request: Request, token: Option<&str>) -> String {
         Some(token) => request.header("Authorization", token),
         None => request,
     };
-    let (mut connection, deadline) = (Connection::new(url), Instant::now() + PATIENCE);
+    let (mut connection, deadline) = (Connection::new(url), Instant::now() + TIMEOUT);
     let mut first_line = || -> Result<String, String> {
         let head = connection.open(&request, deadline)?;
         let mut body = Vec::new();
@@ -122,7 +122,7 @@ pub(crate) fn http(url: &str, request: Request, token: Option<&str>) -> String {
 pub(crate) fn websocket(url: &str, path: &str, json: &str, token: Option<&str>) -> String {
     let address = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(address).expect("the member listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a nonzero timeout");
     let cookie = token.map(|token| format!("Cookie: token={token}\r\n")).unwrap_or_default();
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n{cookie}\

@@ -123,7 +123,7 @@ pub(crate) fn restore_backup(world: &mut World) -> Verdict {
     let damaged = match world.rng.below(4) {
         0 => None,
         1 if world.nodes.len() == 1 => restart_wiped(world).map(|()| None)?,
-        _ => Some(damage_object(world, &timeline)),
+        _ => Some(corrupt_object(world, &timeline)),
     };
     discard_cluster(world);
     let mut args = Vec::new();
@@ -180,12 +180,12 @@ fn restart_wiped(world: &mut World) -> Verdict {
     node.config.initial_cluster = format!("{}={}", node.config.name, node.config.peer_url);
     node.config.settings.retain(|(flag, _)| *flag != "initial-cluster-state");
     world.start_unchanged(0);
-    world.nodes[0].server().wait_log("passed a test restore", crate::world::PATIENCE)?;
+    world.nodes[0].server().wait_log("passed a test restore", crate::world::TIMEOUT)?;
     world.stop(0).map(drop)
 }
 
 /// Corrupts or deletes one object of a timeline, and returns its path and original contents.
-fn damage_object(world: &mut World, timeline: &Path) -> (PathBuf, Vec<u8>) {
+fn corrupt_object(world: &mut World, timeline: &Path) -> (PathBuf, Vec<u8>) {
     let mut rng = world.rng.fork();
     let log = files::list(&timeline.join("log"));
     let path = match log.last() {

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use crate::Verdict;
 use crate::client::Client;
-use crate::world::{PATIENCE, POLL, Program, World};
+use crate::world::{POLL, Program, TIMEOUT, World};
 
 /// Tolerance for TTL checks, because both reported TTLs and lease checkpoints are in whole seconds.
 const LEASE_ROUNDING: Duration = Duration::from_secs(3);
@@ -22,7 +22,7 @@ const WAITING: &str = "the other members have no quorum without this member";
 
 /// The reason why a member does not serve.
 #[derive(Clone, Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum NotServingReason {
     /// The process exited with this message.
     Exited(String),
     /// The process runs and reports corruption.
@@ -45,23 +45,27 @@ impl From<Status> for Failure {
 pub(crate) fn all_serve(world: &mut World) -> Verdict {
     match survey(world)? {
         None => Ok(()),
-        Some((at, refusal)) => Err(format!("{} does not serve: {refusal:?}", world.name(at))),
+        Some((at, not_serving_reason)) => {
+            Err(format!("{} does not serve: {not_serving_reason:?}", world.name(at)))
+        }
     }
 }
 
 /// Requires every member except `at` to serve, and returns the exit message of `at` if it exited.
 /// If `at` reports corruption, waits for it to rebuild itself.
 pub(crate) fn serves_or_exits(world: &mut World, at: usize) -> Verdict<Option<String>> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match survey(world)? {
             None => return Ok(None),
-            Some((who, Refusal::Exited(message))) if who == at => return Ok(Some(message)),
-            Some((who, Refusal::Corrupt)) if who == at && Instant::now() < deadline => {
+            Some((who, NotServingReason::Exited(message))) if who == at => {
+                return Ok(Some(message));
+            }
+            Some((who, NotServingReason::Corrupt)) if who == at && Instant::now() < deadline => {
                 std::thread::sleep(POLL);
             }
-            Some((who, refusal)) => {
-                return Err(format!("{} does not serve: {refusal:?}", world.name(who)));
+            Some((who, not_serving_reason)) => {
+                return Err(format!("{} does not serve: {not_serving_reason:?}", world.name(who)));
             }
         }
     }
@@ -69,8 +73,8 @@ pub(crate) fn serves_or_exits(world: &mut World, at: usize) -> Verdict<Option<St
 
 /// Waits until all members serve, or returns a member that refuses to. Every member is still
 /// checked at least once, because none may serve incorrect data.
-pub(crate) fn survey(world: &mut World) -> Verdict<Option<(usize, Refusal)>> {
-    let deadline = Instant::now() + PATIENCE;
+pub(crate) fn survey(world: &mut World) -> Verdict<Option<(usize, NotServingReason)>> {
+    let deadline = Instant::now() + TIMEOUT;
     let mut pending: Vec<usize> = (0..world.nodes.len()).collect();
     loop {
         let (mut refused, mut errors) = (None, Vec::new());
@@ -80,7 +84,9 @@ pub(crate) fn survey(world: &mut World) -> Verdict<Option<(usize, Refusal)>> {
                 Err(Failure::Violation(text)) => return Err(format!("{}: {text}", world.name(at))),
                 Err(Failure::Unavailable(status)) => status,
             };
-            refused = refusal(world, at, &status)?.map(|refusal| (at, refusal)).or(refused);
+            refused = not_serving_reason(world, at, &status)?
+                .map(|not_serving_reason| (at, not_serving_reason))
+                .or(refused);
             errors.push(format!("{}: {}", world.name(at), status.message()));
             pending.push(at);
         }
@@ -94,13 +100,17 @@ pub(crate) fn survey(world: &mut World) -> Verdict<Option<(usize, Refusal)>> {
     }
 }
 
-fn refusal(world: &mut World, at: usize, status: &Status) -> Verdict<Option<Refusal>> {
+fn not_serving_reason(
+    world: &mut World,
+    at: usize,
+    status: &Status,
+) -> Verdict<Option<NotServingReason>> {
     let node = &mut world.nodes[at];
     let exit = node.server().try_exit();
     let log = node.server().log_text();
     let Some(exit) = exit else {
         let is_corrupt = status.code() == Code::DataLoss || log.contains(WAITING);
-        return Ok(is_corrupt.then_some(Refusal::Corrupt));
+        return Ok(is_corrupt.then_some(NotServingReason::Corrupt));
     };
     let is_last_word = |line: &&str| line.contains("\"fatal\"") || line.contains("\"panic\"");
     let message = log.lines().rfind(is_last_word).or(log.lines().last()).unwrap_or_default();
@@ -111,7 +121,7 @@ fn refusal(world: &mut World, at: usize, status: &Status) -> Verdict<Option<Refu
     if exit.success() || !is_clear {
         return Err(format!("{} exited ({exit}) and names no cause: {message}", world.name(at)));
     }
-    Ok(Some(Refusal::Exited(message.to_owned())))
+    Ok(Some(NotServingReason::Exited(message.to_owned())))
 }
 
 fn inspect(world: &World, at: usize) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use quoin_tests::rng::Rng;
 use quoin_tests::server::READY;
 use tonic::{Code, Status};
 
-use crate::check::{self, Refusal};
+use crate::check::{self, NotServingReason};
 use crate::client::Client;
 use crate::files::{self, text};
 use crate::world::{Node, Program, World, wait_for};
@@ -20,49 +20,50 @@ use crate::{Verdict, backups, members, workload};
 const KINDS: &[&str] = &["/checkpoint-", "/segment-", "/segment-", ".wal", "/snap/", "/"];
 
 /// A corrupted file and its contents after the corruption.
-struct Damage {
+struct InjectedCorruption {
     path: PathBuf,
     contents: Vec<u8>,
     is_bit_flip: bool,
 }
 
-impl Damage {
+impl InjectedCorruption {
     /// Returns true if the member has neither replaced nor removed the file, and so may still hit
     /// the corruption.
-    fn remains(&self) -> bool {
+    fn is_still_present(&self) -> bool {
         self.path.is_file() && files::contents(&self.path).starts_with(&self.contents)
     }
 }
 
-pub(crate) fn damage(world: &mut World) -> Verdict {
+pub(crate) fn corrupt_file(world: &mut World) -> Verdict {
     let at = world.pick(|node| node.program == Program::Quoin).expect("the step applies");
     if world.can_spare(at) && world.rng.chance(60) {
-        damage_spare_member(world, at)
+        corrupt_spare_member(world, at)
     } else {
-        damage_stopped_cluster(world, at)
+        corrupt_stopped_cluster(world, at)
     }
 }
 
 /// Corrupts or wipes a member that the quorum does not need. It must either rebuild itself from its
 /// peers or be replaceable.
-fn damage_spare_member(world: &mut World, at: usize) -> Verdict {
+fn corrupt_spare_member(world: &mut World, at: usize) -> Verdict {
     world.stop(at)?;
-    let damage = if world.rng.chance(15) {
+    let corrupt_file = if world.rng.chance(15) {
         world.note(format!("wipe {}", world.name(at)));
         files::remove(world.nodes[at].data_dir());
         world.nodes[at].is_forced = false;
         None
     } else {
         let rng = world.rng.fork();
-        Some(inflict(world, at, rng))
+        Some(inject(world, at, rng))
     };
     world.start(at);
-    if damage.is_none() && has_founded_another_cluster(world, at)? {
+    if corrupt_file.is_none() && has_cluster_id_mismatch(world, at)? {
         world.note("refusal: cluster ID mismatch");
         return members::replace(world, at);
     }
     let refusal = check::serves_or_exits(world, at)?;
-    if refusal.is_some() || damage.is_some_and(|damage| damage.remains()) {
+    if refusal.is_some() || corrupt_file.is_some_and(|corrupt_file| corrupt_file.is_still_present())
+    {
         world.note(format!("refusal: {refusal:?}"));
         members::replace(world, at)?;
     }
@@ -72,7 +73,7 @@ fn damage_spare_member(world: &mut World, at: usize) -> Verdict {
 /// Returns true if the wiped member logs a cluster ID mismatch. It derives the ID from its flags,
 /// which may differ from the cluster's bootstrap flags. As in etcd, it then keeps running without a
 /// quorum.
-fn has_founded_another_cluster(world: &mut World, at: usize) -> Verdict<bool> {
+fn has_cluster_id_mismatch(world: &mut World, at: usize) -> Verdict<bool> {
     let server = world.nodes[at].server();
     wait_for("the start of the wiped member", || {
         let (has_exited, log) = (server.try_exit().is_some(), server.log_text());
@@ -84,24 +85,25 @@ fn has_founded_another_cluster(world: &mut World, at: usize) -> Verdict<bool> {
 
 /// Stops the cluster and applies the same corruption to one or more members. If any member then
 /// refuses to serve, restores all of them from intact copies.
-fn damage_stopped_cluster(world: &mut World, first: usize) -> Verdict {
+fn corrupt_stopped_cluster(world: &mut World, first: usize) -> Verdict {
     world.stop_all(first)?;
     let (rng, mut copies, mut damages) = (world.rng.fork(), Vec::new(), Vec::new());
     for at in 0..world.nodes.len() {
         copies.push(world.new_path("intact"));
         files::pack(world.nodes[at].data_dir(), &copies[at]);
         if at == first || (world.nodes[at].program == Program::Quoin && world.rng.chance(50)) {
-            damages.push(inflict(world, at, rng.clone()));
+            damages.push(inject(world, at, rng.clone()));
         }
     }
     world.start_all();
     let refusal = check::survey(world)?.map(|(_, refusal)| refusal);
     world.note(format!("refusal: {refusal:?}"));
     let is_single = world.nodes.len() == 1;
-    if is_single && damages[0].is_bit_flip && matches!(refusal, Some(Refusal::Corrupt)) {
+    if is_single && damages[0].is_bit_flip && matches!(refusal, Some(NotServingReason::Corrupt)) {
         check_one_key_is_lost(world)?;
     }
-    let mut needs_repair = refusal.is_some() || damages.iter().any(Damage::remains);
+    let mut needs_repair =
+        refusal.is_some() || damages.iter().any(InjectedCorruption::is_still_present);
     if world.rng.chance(60) && is_single && needs_repair {
         needs_repair = !salvage(world, &damages[0])?;
     }
@@ -143,21 +145,21 @@ fn check_one_key_is_lost(world: &mut World) -> Verdict {
     world.kill(0);
     world.start(0);
     match check::survey(world)? {
-        Some((_, Refusal::Exited(message))) => {
+        Some((_, NotServingReason::Exited(message))) => {
             Err(format!("one corrupt record prevents the start: {message}"))
         }
-        Some((_, Refusal::Corrupt)) | None => Ok(()),
+        Some((_, NotServingReason::Corrupt)) | None => Ok(()),
     }
 }
 
 /// Salvages a single-member cluster, and restores the result if the report lists every affected
 /// key. Returns true if it restored.
-fn salvage(world: &mut World, damage: &Damage) -> Verdict<bool> {
+fn salvage(world: &mut World, corrupt_file: &InjectedCorruption) -> Verdict<bool> {
     world.kill(0);
     let (dir, output) = (world.nodes[0].data_dir().to_owned(), world.new_path("salvaged"));
     let outcome = world.etcdutl(&["salvage", "--data-dir", text(&dir), "--output", text(&output)]);
     world.note(outcome.stdout.replace('\n', " | "));
-    if !matches!(outcome.code, 0 | 3) && damage.is_bit_flip {
+    if !matches!(outcome.code, 0 | 3) && corrupt_file.is_bit_flip {
         return Err(format!("one flipped bit fails the salvage: {}", outcome.stderr));
     }
     if !output.exists() || outcome.stdout.lines().any(|line| line.starts_with("loss: ")) {
@@ -172,7 +174,7 @@ fn salvage(world: &mut World, damage: &Damage) -> Verdict<bool> {
     Ok(true)
 }
 
-fn inflict(world: &mut World, at: usize, mut rng: Rng) -> Damage {
+fn inject(world: &mut World, at: usize, mut rng: Rng) -> InjectedCorruption {
     let node = &world.nodes[at];
     let all = files::list(node.data_dir());
     let of_kind = |kind: &&str| all.iter().filter(|path| text(path).contains(kind)).collect();
@@ -196,7 +198,7 @@ fn inflict(world: &mut World, at: usize, mut rng: Rng) -> Damage {
     // Deleting this file is the documented way to force a new cluster again.
     world.nodes[at].is_forced &= !path.ends_with("member/forced");
     let contents = if path.is_file() { files::contents(&path) } else { Vec::new() };
-    Damage { path, contents, is_bit_flip: action > 5 }
+    InjectedCorruption { path, contents, is_bit_flip: action > 5 }
 }
 
 /// Replaces a file with its version from the member's archive. Returns false if there is none.

@@ -13,7 +13,7 @@ use crate::{Verdict, check, members, workload};
 
 /// How long to observe a second process on a locked directory. etcd waits for the lock instead of
 /// exiting.
-const INTRUDER_TIME: Duration = Duration::from_secs(3);
+const SECOND_PROCESS_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) fn restart(world: &mut World) -> Verdict {
     let at = world.pick(|_| true).expect("a member");
@@ -141,15 +141,15 @@ fn unpack(world: &mut World, at: usize, archive: &Archive, is_over: bool) {
 }
 
 /// Starts a second process, with ports of its own, on the directory of a running member.
-pub(crate) fn start_intruder(world: &mut World) -> Verdict {
+pub(crate) fn start_second_process(world: &mut World) -> Verdict {
     let at = world.pick(|_| true).expect("a member");
     let is_etcd = world.nodes[at].program == Program::Quoin && !world.has_v2_keys;
     let program = if is_etcd && world.rng.chance(70) { Program::Etcd } else { Program::Quoin };
     world.note(format!("start {program:?} on the directory of the running {}", world.name(at)));
     let data_dir = world.nodes[at].data_dir().to_owned();
-    let config = Member { data_dir, ..Member::alone(world.dir.path(), "intruder") };
+    let config = Member { data_dir, ..Member::single_member(world.dir.path(), "intruder") };
     let mut intruder = Server::spawn(&world.launch(&config, program));
-    let deadline = Instant::now() + INTRUDER_TIME;
+    let deadline = Instant::now() + SECOND_PROCESS_TIME;
     while intruder.try_exit().is_none() && Instant::now() < deadline {
         std::thread::sleep(POLL);
     }

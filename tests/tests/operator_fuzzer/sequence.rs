@@ -176,7 +176,7 @@ impl Step {
             Self::Restart => with_traffic(world, restarts::restart),
             Self::Swap => restarts::swap(world),
             Self::RollBack => restarts::roll_back(world),
-            Self::Intruder => with_traffic(world, restarts::start_intruder),
+            Self::Intruder => with_traffic(world, restarts::start_second_process),
             Self::Idle => {
                 std::thread::sleep(IDLE_TIME);
                 Ok(())
@@ -187,7 +187,7 @@ impl Step {
             Self::Promote => with_traffic(world, members::promote),
             Self::Shrink => members::shrink(world),
             Self::ForceNewCluster => members::force_new_cluster(world),
-            Self::Damage => damage::damage(world),
+            Self::Damage => damage::corrupt_file(world),
             Self::SaveSnapshot => backups::save_snapshot(world),
             Self::RestoreSnapshot => backups::restore_snapshot(world),
             Self::RestoreDatabase => backups::restore_database(world),

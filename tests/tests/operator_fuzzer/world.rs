@@ -17,7 +17,7 @@ use crate::history::History;
 use crate::{Verdict, is_skipped};
 
 /// Timeout for every wait.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const POLL: Duration = Duration::from_millis(100);
 
 /// Flags that both etcd and quoin accept, with the values that each start picks from. An empty
@@ -173,7 +173,7 @@ impl World {
     pub(crate) fn push_node(&mut self, program: Program) -> usize {
         let name = self.unique("m");
         self.nodes.push(Node {
-            config: Member::alone(self.dir.path(), &name),
+            config: Member::single_member(self.dir.path(), &name),
             program,
             is_learner: false,
             has_joined: false,
@@ -282,7 +282,7 @@ impl World {
 
     pub(crate) fn terminate(&mut self, at: usize) -> Verdict {
         self.note(format!("stop {}", self.name(at)));
-        self.nodes[at].server().terminate(PATIENCE).map(drop)
+        self.nodes[at].server().terminate(TIMEOUT).map(drop)
     }
 
     pub(crate) fn kill(&mut self, at: usize) {
@@ -348,12 +348,12 @@ pub(crate) fn wait_for<T>(
     what: &str,
     mut attempt: impl FnMut() -> Result<T, Status>,
 ) -> Verdict<T> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt() {
             Ok(value) => return Ok(value),
             Err(status) if Instant::now() > deadline => {
-                return Err(format!("{what} still fails after {PATIENCE:?}: {}", status.message()));
+                return Err(format!("{what} still fails after {TIMEOUT:?}: {}", status.message()));
             }
             Err(_) => std::thread::sleep(POLL),
         }
