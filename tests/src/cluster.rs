@@ -193,7 +193,8 @@ impl Cluster {
     pub fn prepare_mixed(programs: &[PathBuf], label: &str) -> Self {
         let (dir, size) = (TempDir::new(label), programs.len());
         let names = (1..=size).map(|number| format!("m{number}"));
-        let mut members: Vec<Member> = names.map(|name| Member::single_member(dir.path(), &name)).collect();
+        let mut members: Vec<Member> =
+            names.map(|name| Member::single_member(dir.path(), &name)).collect();
         let everyone: Vec<String> =
             members.iter().map(|member| member.initial_cluster.clone()).collect();
         for member in &mut members {

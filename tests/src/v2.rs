@@ -18,5 +18,5 @@ pub mod generate;
 pub mod http;
 pub mod json;
 pub mod keys;
-pub mod twins;
+pub mod server_pair;
 pub mod watches;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use quoin_api::etcdserverpb::PutRequest;
 use quoin_tests::cluster::{Cluster, leader_known_to};
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::growing::retry_until_ready;
 use quoin_tests::load::runtime;
+use quoin_tests::resizable::retry_until_ready;
 use quoin_tests::{programs, rpc};
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::{Etcdctl, Outcome};
+use quoin_tests::ctl_pair::Side;
 use quoin_tests::programs::{self, Version};
-use quoin_tests::sides::Side;
 use quoin_tests::temp_dir::TempDir;
 
 /// One command line and its stdin; `''` denotes an empty argument.

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Outcome;
+use quoin_tests::ctl_pair::Side;
 use quoin_tests::programs::{self, Version};
-use quoin_tests::sides::Side;
 use quoin_tests::temp_dir::TempDir;
 
 const FORMS: [&str; 5] = ["simple", "json", "fields", "table", "protobuf"];

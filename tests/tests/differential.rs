@@ -17,7 +17,7 @@ use quoin_tests::rng::Rng;
 use quoin_tests::rpc;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::watching::{self, Watching};
+use quoin_tests::watch_recorder::{self, Watching};
 
 /// Number of requests between hash comparisons.
 const HASH_INTERVAL: u64 = 1_000;
@@ -137,7 +137,7 @@ impl Watchers {
         both.1.map_err(|text| format!("subject: {text}"))?;
         self.reference.wait_for(self.subject.received()).await?;
         self.subject.wait_for(self.reference.received()).await?;
-        watching::compare(self.reference.records(), self.subject.records(), compacted)?;
+        watch_recorder::compare(self.reference.records(), self.subject.records(), compacted)?;
         Ok(self)
     }
 

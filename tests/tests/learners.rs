@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Member;
-use quoin_tests::growing::{ResizableCluster, retry_until_ready};
 use quoin_tests::programs::{reference_etcd, subject_etcd};
+use quoin_tests::resizable::{ResizableCluster, retry_until_ready};
 use quoin_tests::server::Server;
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::ctl_pair::hide_patch_release;
 use quoin_tests::programs::{
     Version, etcd_version, reference_etcd, reference_etcdctl, subject_etcd,
 };
 use quoin_tests::server::Server;
-use quoin_tests::sides::hide_patch_release;
 use quoin_tests::temp_dir::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -5,10 +5,10 @@ use std::process::Command;
 
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::{Etcdctl, Outcome};
+use quoin_tests::ctl_pair::hide_patch_release;
 use quoin_tests::install::succeed;
 use quoin_tests::programs;
 use quoin_tests::server::{Server, shell_code};
-use quoin_tests::sides::hide_patch_release;
 use quoin_tests::temp_dir::TempDir;
 
 /// A snapshot of an etcd after writes, a delete and a compaction.

@@ -12,7 +12,7 @@ use quoin_tests::v2::auth::AuthRequests;
 use quoin_tests::v2::expiry::{self, Episode};
 use quoin_tests::v2::generate::{Generator, Step};
 use quoin_tests::v2::http::Response;
-use quoin_tests::v2::twins::V2ServerPair;
+use quoin_tests::v2::server_pair::V2ServerPair;
 
 /// Requests sent to one pair of servers before a new pair is started.
 const SEGMENT: u64 = 10_000;

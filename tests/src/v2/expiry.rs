@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::rng::Rng;
 use crate::v2::http::Request;
 use crate::v2::keys::{EXPIRING, KEYS};
-use crate::v2::twins::{AGREEMENT_TIMEOUT, V2ServerPair};
+use crate::v2::server_pair::{AGREEMENT_TIMEOUT, V2ServerPair};
 
 /// The shortest TTL in seconds, apart from keys that expire immediately.
 const SHORTEST_TTL_S: u64 = 2;

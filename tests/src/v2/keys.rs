@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 use crate::rng::Rng;
 use crate::v2::http::{Request, Response};
 use crate::v2::json::Json;
-use words::{DIRECTORIES, FALSE, FILES, NO_BOOL, NO_NUMBER, ODD, TRUE, VALUES};
+use samples::{DIRECTORIES, FALSE, FILES, NO_BOOL, NO_NUMBER, ODD, TRUE, VALUES};
 
-mod words;
+mod samples;
 
 /// Path prefix of the keys API.
 pub const KEYS: &str = "/v2/keys";

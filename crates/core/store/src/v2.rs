@@ -19,7 +19,7 @@ mod import;
 mod json;
 mod node;
 mod path;
-mod refusal;
+mod rejection;
 mod restore;
 mod store;
 #[cfg(test)]
@@ -29,7 +29,7 @@ mod view;
 
 pub use hub::V2WatchHub;
 pub use json::push_json_string;
-pub(crate) use refusal::V2ApplyError;
+pub(crate) use rejection::V2ApplyError;
 pub use store::V2Store;
 pub use view::V2View;
 

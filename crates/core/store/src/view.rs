@@ -25,11 +25,11 @@ use crate::state_hash::{self, KeySums, NonKeyState, StatePoint};
 use crate::v2::V2View;
 
 mod hash;
-mod kept;
+mod retained;
 mod usage;
 
 pub use hash::{CompactionHash, HashKv};
-pub(crate) use kept::KeptRevisions;
+pub(crate) use retained::KeptRevisions;
 pub use usage::RangeUsage;
 
 /// An immutable view of the store after one log entry. Cloning copies only pointers.

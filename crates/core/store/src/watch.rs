@@ -43,7 +43,7 @@ mod catch_up;
 mod dispatch;
 mod encoded;
 mod intervals;
-mod large;
+mod large_revision;
 mod matcher;
 mod queue;
 mod recipients;
@@ -56,7 +56,7 @@ mod tests;
 mod watcher;
 
 use encoded::SharedBytes;
-use large::LargeRevision;
+use large_revision::LargeRevision;
 use matcher::Matcher;
 use response::ResponseEncoder;
 use slots::Slab;

@@ -49,6 +49,7 @@ use std::path::PathBuf;
 
 use quoin_raft::{Entry, HardState, NodeId, SnapshotMeta};
 
+mod corrupt_log;
 mod create;
 mod entry;
 mod error;
@@ -58,7 +59,6 @@ mod open;
 mod position;
 mod reader;
 mod record;
-mod remains;
 mod replay;
 mod salvage;
 mod scan;
@@ -71,11 +71,11 @@ mod tests;
 mod wal;
 mod wire;
 
+pub use corrupt_log::{CorruptLogSummary, metadata, summarize_corrupt_log};
 pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
 pub use open::{read, read_filtered, snapshots};
 pub use position::{WalPosition, continues, synced_position};
-pub use remains::{CorruptLogSummary, metadata, summarize_corrupt_log};
 pub use salvage::{SalvagedLog, salvage};
 pub use span::EntrySpan;
 pub use spare::{Spare, SpareJob};

@@ -26,13 +26,13 @@ mod cluster;
 mod corruption;
 mod environment;
 mod etcd;
-mod evidence;
 mod files;
 mod histories;
 mod machine;
 mod planted;
 mod start;
 mod tamper;
+mod undetectable;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};

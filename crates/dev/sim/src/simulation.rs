@@ -25,7 +25,7 @@ mod effects;
 mod faults;
 mod forgery;
 mod healing;
-mod hung;
+mod hung_disk;
 mod membership;
 mod misdirected;
 mod planted;

@@ -1,6 +1,6 @@
 //! The KV service. `Range`, `Put`, `DeleteRange` and `Txn` run in the [`pipeline`].
 
-mod large;
+mod large_reads;
 pub mod pipeline;
 mod range_stream;
 mod read;

@@ -11,24 +11,24 @@
 //!
 //! This crate does no I/O and reads no clock. `etcdctl diagnose` collects the observations.
 
-mod anonymous;
+mod anonymize;
 mod checks;
+mod english;
 mod finding;
 mod hot;
-mod large;
+mod large_values;
 mod metrics;
 mod observed;
 mod order;
 mod report;
 mod shell;
-mod words;
 
 #[cfg(test)]
 mod tests;
 
 pub use finding::{Finding, FindingKind, RemediationStep, Severity};
 pub use hot::{HotPrefix, WriteStats};
-pub use large::{LargeValue, ValueStats};
+pub use large_values::{LargeValue, ValueStats};
 pub use metrics::ScrapedMetrics;
 pub use observed::{
     Alarm, CertificateValidity, ClockOffset, Gap, Observed, ObservedMember, ObservedStatus,

@@ -5,7 +5,7 @@ use std::fmt;
 use quoin_gocompat::size;
 use serde::Serialize;
 
-use crate::words::{count, list};
+use crate::english::{count, list};
 use crate::{Finding, Gap, Observed, RemediationStep, Severity, checks, order};
 
 /// The findings for a cluster, in the order in which they should be fixed.

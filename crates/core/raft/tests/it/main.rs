@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod harness;
 #[cfg(test)]
-mod hostile;
+mod malformed;
 #[cfg(test)]
 mod network;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 mod cache;
 mod corrupt;
+mod differential;
 mod segments;
-mod twins;
 
 use std::path::Path;
 use std::sync::Arc;

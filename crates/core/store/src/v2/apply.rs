@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::Request;
 
 use super::node::V2TreeNode;
-use super::refusal::{Comparison, RejectionCause, V2ApplyError};
+use super::rejection::{Comparison, RejectionCause, V2ApplyError};
 use super::store::V2Store;
 use super::{V2Action, V2Error, V2ErrorCode, V2Event, V2Node, V2Outcome, V2Stats, path};
 

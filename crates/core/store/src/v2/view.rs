@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::history::V2History;
 use super::node::V2TreeNode;
-use super::refusal::{RejectionCause, V2ApplyError};
+use super::rejection::{RejectionCause, V2ApplyError};
 use super::{V2Error, V2ErrorCode, V2Event, V2Listing, V2Row, V2Stats, path};
 use crate::tree::Tree;
 

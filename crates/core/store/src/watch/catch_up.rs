@@ -6,7 +6,7 @@ use quoin_api::error::Error;
 
 use super::WatchHub;
 use super::batch::{Covered, by_watcher};
-use super::large::{LargeRevision, SliceOutcome};
+use super::large_revision::{LargeRevision, SliceOutcome};
 use super::matcher::CollectParams;
 use super::response::Grouping;
 use super::slots::WatcherSlot;

@@ -4,7 +4,7 @@ use quoin_api::error::Error;
 
 use super::WatchHub;
 use super::batch::{Covered, EventBatch, WatcherDelivery, by_watcher, split_into_single_events};
-use super::large::{LargeRevision, SliceOutcome};
+use super::large_revision::{LargeRevision, SliceOutcome};
 use super::matcher::CollectParams;
 use super::queue::{EventsSize, StreamOutput};
 use super::recipients::Recipients;

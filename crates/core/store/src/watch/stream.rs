@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quoin_api::etcdserverpb::WatchResponse;
 
 use super::WatchHub;
-use super::large::LargeRevision;
+use super::large_revision::LargeRevision;
 use super::matcher::Matcher;
 use super::queue::StreamQueue;
 use super::slots::WatcherSlot;

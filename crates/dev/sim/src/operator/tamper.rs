@@ -8,8 +8,8 @@ use quoin_node::recover::forced_path;
 use quoin_node::recover::rebuild::{Rebuild, SurvivingState};
 use quoin_raft::NodeId;
 
-use super::evidence::{DirectoryEdit, holds_data};
 use super::files::{DirectoryImage, EditKind};
+use super::undetectable::{DirectoryEdit, holds_data};
 use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;

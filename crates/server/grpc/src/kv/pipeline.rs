@@ -26,7 +26,7 @@ use quoin_store::{
 };
 use tokio::sync::oneshot;
 
-use super::large::InlineOutcome;
+use super::large_reads::InlineOutcome;
 use super::read::{KvRead, ReadRequest};
 use super::write::KvWrite;
 use crate::encoded::KvResult;

@@ -16,7 +16,7 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{ReadBudget, View};
 use tonic::Status;
 
-use super::large::timed_range;
+use super::large_reads::timed_range;
 use quoin_response_budget::{INLINE, ResponseBudget};
 
 /// The maximum number of keys in the first chunk.

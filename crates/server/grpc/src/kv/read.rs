@@ -18,7 +18,7 @@ use quoin_store::{RangeRead, SelectedRange, View, is_txn_serializable};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
-use super::large::{InlineOutcome, LargeRange, LargeTxn, read_selected_pairs, timed_range};
+use super::large_reads::{InlineOutcome, LargeRange, LargeTxn, read_selected_pairs, timed_range};
 use crate::encoded::{KvResponse, KvResult};
 use crate::slow_reads::SlowRead;
 use crate::stats::RpcStats;

@@ -9,7 +9,7 @@ use quoin_runtime::{EncodedProposal, ProposalOutcome};
 use quoin_store::{EntryReply, PendingReply};
 use tonic::Status;
 
-use super::large::{InlineOutcome, LargeReply};
+use super::large_reads::{InlineOutcome, LargeReply};
 use crate::Services;
 use crate::encoded::{KvResponse, KvResult};
 use crate::stats::RpcStats;

@@ -1,8 +1,8 @@
 //! Checks of individual members: reachability, lag, version and learner status.
 
+use crate::english::{count, list};
 use crate::metrics::label;
 use crate::shell::shell_quote;
-use crate::words::{count, list};
 use crate::{Finding, FindingKind, Observed, ObservedMember};
 
 /// A member is lagging if it is this many entries behind. Under heavy write load, a few hundred are

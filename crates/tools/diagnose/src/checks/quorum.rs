@@ -1,7 +1,7 @@
 //! Checks of the quorum, fault tolerance and leader stability.
 
 use super::members::is_alive;
-use crate::words::count;
+use crate::english::count;
 use crate::{Finding, FindingKind, Observed};
 
 /// The number of leader changes per 15 minutes that triggers a finding, as in etcd's alerting rule.

@@ -3,9 +3,9 @@
 use quoin_gocompat::size;
 
 use super::members::endpoints;
+use crate::english::count;
 use crate::metrics::label;
 use crate::shell::shell_quote;
-use crate::words::count;
 use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus};
 
 /// The percentage of the quota that triggers a finding. The server warns at the same level.

@@ -3,7 +3,7 @@
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-use crate::words::list;
+use crate::english::list;
 use crate::{CertificateValidity, ClockOffset, Finding, FindingKind, Observed};
 
 /// The clock skew, in seconds, that triggers a finding. Servers report time in whole seconds.
