@@ -9,7 +9,7 @@
 //!   unsorted listings.
 //! - [`watches`] keeps the same watches open on both servers.
 //! - [`expiry`] lets keys expire and waits until they are gone from both servers.
-//! - [`twins`] runs two servers with identical IDs.
+//! - [`server_pair`] runs two servers with identical IDs.
 
 pub mod auth;
 pub mod compare;

@@ -2,8 +2,8 @@
 //! errors and exit codes.
 //!
 //! Each tool has its own upstream etcd server. The two servers have the same IDs and receive the
-//! same commands, so even revisions and IDs match. See the `sides` module for what is normalized,
-//! and `ctl_forms` for every command in every output format.
+//! same commands, so even revisions and IDs match. See the `ctl_pair` module for what is
+//! normalized, and `ctl_forms` for every command in every output format.
 //!
 //! If a command's output changed between etcd versions, its case names the first version that
 //! matches quoin's, and is skipped for older references.

@@ -2,8 +2,8 @@
 //!
 //! `change` applies auth entries with the same checks and results as etcd. Every change increments
 //! the auth revision. Every request carries the revision at which it was authenticated, so a client
-//! cannot use permissions that were revoked in the meantime. [`Access`] authorizes a request
-//! against the union of the key ranges of the user's roles. The `quoin-auth` crate verifies
+//! cannot use permissions that were revoked in the meantime. [`PermissionChecker`] authorizes a
+//! request against the union of the key ranges of the user's roles. The `quoin-auth` crate verifies
 //! passwords and issues tokens on the member that serves the client.
 //!
 //! Invariants:

@@ -15,7 +15,8 @@
 //! - A watcher receives its events in order, exactly once and without gaps. If an event is
 //!   compacted before delivery, the watcher is canceled with the compacted revision.
 //! - All events of a revision are in one response, unless the watcher allows fragments.
-//! - The work per slice is bounded, regardless of how many events a revision has (see `large`).
+//! - The work per slice is bounded, regardless of how many events a revision has (see
+//!   `large_revision`).
 //! - Large event payloads are stored once, however many streams receive them (see `encoded`).
 //! - A progress notification never reports a revision whose events have not been queued before it.
 //! - Queued bytes exceed [`WatchLimits`] by at most one response. A stream that is catching up may
@@ -24,7 +25,7 @@
 //! Submodules, in reading order:
 //! - `watcher`, `request`: watcher state and client requests.
 //! - `dispatch`, `catch_up`: delivery to synced and to unsynced watchers.
-//! - `large`: revisions that need more than one slice.
+//! - `large_revision`: revisions that need more than one slice.
 //! - `stream`: progress notifications and cancellation.
 //! - `recipients`, `matcher`, `intervals`: finding the watchers of an event.
 //! - `batch`, `encoded`: event encoding.

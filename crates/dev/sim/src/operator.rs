@@ -15,7 +15,7 @@
 //! - A corrupt value does not keep a single-member cluster from serving the other keys, and salvage
 //!   returns every key that it does not report as lost.
 //!
-//! `evidence` describes the edits that no member can detect, and what is checked for those.
+//! `undetectable` describes the edits that no member can detect, and what is checked for those.
 //!
 //! In reading order: `actions`, `tamper` (edits to the files of stopped members), `files`, `start`
 //! (recovery and its checks), `histories`, `cluster` (time, messages and clients), `environment`

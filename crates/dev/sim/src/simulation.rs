@@ -8,7 +8,7 @@
 //! - `effects`: checks that apply reads no stored values to build replies.
 //! - `faults`: fault scheduling and injection.
 //! - `forgery`: messages that no quoin member would send.
-//! - `hung`: checks that a leader with a hung disk steps down.
+//! - `hung_disk`: checks that a leader with a hung disk steps down.
 //! - `membership`: membership changes.
 //! - `snapshot_loop`: checks that a follower is not sent one snapshot after another.
 //! - `misdirected`: disk writes that land in the wrong place.

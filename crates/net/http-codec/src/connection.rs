@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - Every reported request finishes with exactly one of: its response, a reset by the server, or
-//!   an [`Event::Reset`].
+//!   an [`Http2Event::Reset`].
 //! - Request data that the application has not consumed is bounded by the connection window.
 //! - Buffered output is bounded by [`Http2Limits::output_bytes`], plus one frame, plus the replies
 //!   to the frames of one read.

@@ -7,7 +7,7 @@
 //! has no file key. A row with an empty flag name is available only in the file.
 //!
 //! Each help text must make sense on its own. The help of a quoin-specific setting must end with
-//! "quoin only.", which also enables unit suffixes (see `Row::with_unit`).
+//! "quoin only.", which also enables unit suffixes (see `SettingRow::with_unit`).
 //!
 //! See `flags` for flags that are not settings (`--version`, `--config-file`) and `legacy` for
 //! removed flags.

@@ -1,8 +1,8 @@
 //! Identifies the caller of an RPC and checks its permissions while authentication is enabled.
 //!
 //! The table in `methods` declares a requirement for every method, so none is left open by
-//! omission. `quoin_store::Access` checks key permissions: at apply time for requests that go
-//! through the log, and against the view being read for the others.
+//! omission. `quoin_store::PermissionChecker` checks key permissions: at apply time for requests
+//! that go through the log, and against the view being read for the others.
 //!
 //! See `quoin_auth` for passwords and tokens.
 

@@ -1,7 +1,7 @@
 //! The queue of client requests from the network threads to the consensus thread.
 //!
 //! All network threads push into one queue, which the consensus thread drains in a single swap. A
-//! wakeup costs a system call, so a producer sends one only if the thread is asleep. `is_asleep` is
+//! wakeup costs a system call, so a producer sends one only if the thread is asleep. `is_parked` is
 //! set and cleared under the same lock as the queue, so no wakeup is lost.
 //!
 //! Invariants:
@@ -229,7 +229,7 @@ impl RequestQueueState {
         }
     }
 
-    /// Clears `is_asleep` and returns its old value, so that exactly one producer sends the wakeup.
+    /// Clears `is_parked` and returns its old value, so that exactly one producer sends the wakeup.
     fn claim_wakeup(&mut self) -> bool {
         std::mem::take(&mut self.is_parked)
     }

@@ -1,9 +1,10 @@
 //! Structured logging in etcd's formats, because operators' log pipelines and test tools parse
 //! them: zap's JSON and console formats, and the capnslog format of etcd 3.4 and earlier.
 //!
-//! A [`Record`] is a plain value with a level, source location, message and fields. Create one with
-//! [`record!`], or log it directly with [`info!`] and the other level macros. The [`Logger`] adds
-//! the timestamp when it writes the record, so code that only creates records stays deterministic.
+//! A [`LogRecord`] is a plain value with a level, source location, message and fields. Create one
+//! with [`record!`], or log it directly with [`info!`] and the other level macros. The [`Logger`]
+//! adds the timestamp when it writes the record, so code that only creates records stays
+//! deterministic.
 //!
 //! ```json
 //! {"level":"info","ts":"2006-01-02T15:04:05.000000Z","caller":"server/x.go:1","msg":"m","k":"v"}
@@ -62,7 +63,7 @@ pub fn write(record: &LogRecord) {
     logger().write(record);
 }
 
-/// Creates a [`Record`] from a level, a message and `"key" => value` fields.
+/// Creates a [`LogRecord`] from a level, a message and `"key" => value` fields.
 #[macro_export]
 macro_rules! record {
     ($level:ident, $message:expr $(, $key:literal => $value:expr)* $(,)?) => {

@@ -159,7 +159,9 @@ async fn http2_handshake(
         // Check the preface first: the driver also fails on an invalid preface, but with a less
         // specific error.
         Ok(preface) = preface => match preface {
-            ServerPreface::Settings => Ok((EndpointConnection { sender, origin, addresses }, driver)),
+            ServerPreface::Settings => {
+                Ok((EndpointConnection { sender, origin, addresses }, driver))
+            }
             ServerPreface::Http1 => Err(failed(&HTTP1_PREFACE_ERROR)),
             ServerPreface::Other => Err(failed(&"http2: frame too large")),
         },

@@ -1,4 +1,4 @@
-//! The `Action` enum, with one variant per command, and the command types built on it.
+//! The `CtlAction` enum, with one variant per command, and the command types built on it.
 //!
 //! See `command` for the command table.
 

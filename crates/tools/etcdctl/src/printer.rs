@@ -73,19 +73,19 @@ type CtlWriter<'a> = &'a mut dyn Write;
 
 /// A response that can be printed in each output format.
 pub(crate) trait Print {
-    /// Writes [`Format::Simple`].
+    /// Writes [`CtlFormat::Simple`].
     fn simple(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit>;
 
-    /// Writes [`Format::Fields`].
+    /// Writes [`CtlFormat::Fields`].
     fn fields(&self, output: CtlWriter<'_>, style: Style) -> Result<(), Exit>;
 
-    /// Returns [`Format::Json`], without a trailing newline.
+    /// Returns [`CtlFormat::Json`], without a trailing newline.
     fn json(&self, style: Style) -> String;
 
-    /// Returns [`Format::Protobuf`], or `None` if etcdctl does not support it for this response.
+    /// Returns [`CtlFormat::Protobuf`], or `None` if etcdctl does not support it for this response.
     fn protobuf(&self) -> Option<Vec<u8>>;
 
-    /// Returns [`Format::Table`], or `None` if etcdctl does not support it for this response.
+    /// Returns [`CtlFormat::Table`], or `None` if etcdctl does not support it for this response.
     fn table(&self) -> Option<Table>;
 }
 

@@ -21,7 +21,7 @@ use crate::revision::Revision;
 pub(super) mod tests;
 
 /// The bit of a stored length that marks a tombstone. Real lengths are smaller; see
-/// [`Location::is_valid_length`].
+/// [`SegmentLocation::is_valid_length`].
 const TOMBSTONE: u32 = 1 << 31;
 
 /// The file locations of a chunk's records. Never empty.

@@ -21,7 +21,7 @@ use super::slots::WatcherSlot;
 use crate::revision::Revision;
 use crate::view::{HistoryEvent, View};
 
-/// Protobuf tags of `WatchResponse.events` and of the fields of `Event`.
+/// Protobuf tags of `WatchResponse.events` and of the fields of `HistoryEvent`.
 const EVENTS: u8 = 0x5a;
 const TYPE: u8 = 0x08;
 const DELETE: u8 = 1;

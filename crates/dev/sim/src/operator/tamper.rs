@@ -1,7 +1,7 @@
 //! Edits the files of stopped members, and simulates how the server and the operator react.
 //!
-//! `evidence` lists the edits that a member cannot detect. Raft guarantees nothing for a cluster
-//! with such a member, so the operator restores its files before it contacts its peers.
+//! `undetectable` lists the edits that a member cannot detect. Raft guarantees nothing for a
+//! cluster with such a member, so the operator restores its files before it contacts its peers.
 
 use quoin_node::RecoverError;
 use quoin_node::recover::forced_path;

@@ -119,7 +119,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let is_human = flags.bool("human-readable");
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("entries", globals.printer)?;
-    // etcd does not implement the `Usage` RPC, so do not log that failure as a warning.
+    // etcd does not implement the `DirectoryUsage` RPC, so do not log that failure as a warning.
     let client = globals.silent_client().await?;
     let prefix = directory(&given, &separator);
     let paths = PathSplitter { prefix_len: prefix.len(), separator, depth };
@@ -149,7 +149,8 @@ struct UsageCounter<'a, S> {
     /// The entry that the client-side scan is accumulating.
     current: Option<DirectoryUsage>,
     total: DirectoryUsage,
-    /// The start key of the next `Usage` RPC, or `None` when scanning on the client or finished.
+    /// The start key of the next `DirectoryUsage` RPC, or `None` when scanning on the client or
+    /// finished.
     server_start: Option<Bytes>,
     /// The revision of the latest page.
     revision: i64,

@@ -14,10 +14,10 @@ const INTERRUPTED: u8 = 255;
 /// The maximum password length, in bytes. Further input is left unread.
 const MAX_PASSWORD_BYTES: usize = 64 * 1024;
 
-/// Splits `user:password`. If `text` has no colon, prompts for the password with [`ask`].
+/// Splits `user:password`. If `text` has no colon, prompts for the password with [`read_password`].
 ///
 /// # Errors
-/// See [`ask`].
+/// See [`read_password`].
 pub(crate) async fn credentials(
     prompt: &str,
     text: &str,
