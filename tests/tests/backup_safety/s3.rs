@@ -29,7 +29,7 @@ impl Bucket {
             panic!("no request: {head}");
         };
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let key = path.trim_start_matches("/b").trim_start_matches('/');
+        let key = path.strip_prefix("/b/").unwrap_or_default();
         match method {
             "PUT" if head.contains("x-amz-checksum-") == self.needs_checksum => {
                 self.objects.insert(key.to_owned(), body);
