@@ -341,7 +341,7 @@ fn invalid_backup_settings_fail_startup() {
         ("ETCD_BACKUP_LOG_INTERVAL", "0", "must be at least"),
         ("ETCD_BACKUP_RETENTION", "168ns", "must be 0 or at least"),
         ("AWS_ENDPOINT_URL", "http://127.0.0.1:1", "AWS_ALLOW_HTTP=true"),
-        ("AWS_ACCESS_KEY_ID", "user\n", "AWS_ACCESS_KEY_ID has a space"),
+        ("AWS_ACCESS_KEY_ID", "user\n", "AWS_ACCESS_KEY_ID contains a space"),
     ] {
         let launch = launch.clone().env("ETCD_BACKUP_TO", "s3://bucket").env(variable, value);
         let error = Server::start(&launch).unwrap_err();

@@ -136,7 +136,10 @@ fn salvage_recovers_a_member_that_cannot_start() {
          Recovered 4 keys at revision ~, without history; 1 lost, 1 uncertain\n\
          Snapshot saved at salvaged.db\nNot everything was recovered~\n3",
     );
-    operator.run("etcdutl salvage --data-dir=m1 --output=salvaged.db", "~\"salvaged.db\" already");
+    operator.run(
+        "etcdutl salvage --data-dir=m1 --output=salvaged.db",
+        "~\"salvaged.db\" already exists",
+    );
     operator.run("member 1; wait $! || grep -q 'etcdutl salvage' m1.log && echo named", "named");
     operator.run(
         "mv m1/member/wal log; files m1 > before; etcdutl salvage --data-dir=m1 | grep -c ^loss
