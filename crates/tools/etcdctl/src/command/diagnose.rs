@@ -34,8 +34,8 @@ values, hot keys, history, leases, watchers, certificates and backups. It change
 The exit code is 0 if no action is needed, and 1 otherwise.
 
 $ diagnose
-3 of 3 members answer, 1240 keys, 2.4 MB of 2.1 GB
-nothing is wrong
+3 of 3 members responding, 1240 keys, 2.4 MB of 2.1 GB
+no problems found
 ";
 
 pub(crate) const COMMAND: CtlCommand = CtlCommand {
