@@ -85,8 +85,8 @@ pub enum Body {
         reject: bool,
     },
     /// A snapshot that replaces entries the leader has compacted. The core emits it without data.
-    /// The driver fills in [`Snapshot::data`], and may substitute a later index with its term and
-    /// membership.
+    /// The driver fills in [`RaftSnapshot::data`], and may substitute a later index with its term
+    /// and membership.
     Snapshot(RaftSnapshot),
     /// Proposals forwarded to the leader.
     Propose {

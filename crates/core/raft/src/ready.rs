@@ -58,7 +58,7 @@ pub struct Ready {
     /// Messages that may be sent immediately: a leader's appends and heartbeats, heartbeat
     /// responses and forwarded requests. The driver should preserve their order per receiver.
     ///
-    /// A [`Body::RaftSnapshot`](crate::Body::RaftSnapshot) has no data. The driver adds it, for the
+    /// A [`Body::Snapshot`](crate::Body::Snapshot) has no data. The driver adds it, for the
     /// same or a later index, and must report the result with
     /// [`Raft::report_snapshot`](crate::Raft::report_snapshot).
     pub messages: Vec<Message>,

@@ -1,7 +1,7 @@
 //! etcd's v2 HTTP API, served under `/v2/` on the client port.
 //!
 //! In reading order:
-//! - `path` and `form` (request parsing), and [`service`](V2) (shared state)
+//! - `path` and `form` (request parsing), and [`service`](V2Service) (shared state)
 //! - `keys`, `fast_path`, `listing` and `watch` (key requests), and `sync` (TTL expiry)
 //! - `members`, `stats` and `auth_http` (the other endpoints)
 //! - `guards`, `auth` and `users` (authorization), and `audit`

@@ -397,6 +397,10 @@ fn invalid_configuration_exits_with_code_1_and_reason() {
         &["--discovery-fallback=proxy"],
         "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
     );
+}
+
+#[test]
+fn invalid_timing_tls_and_gate_settings_exit_with_a_reason() {
     assert_invalid(&["--heartbeat-interval=0"], "--heartbeat-interval must be >0 (set to 0ms)");
     assert_invalid(&["--election-timeout=0"], "--election-timeout must be >0 (set to 0ms)");
     assert_invalid(

@@ -8,7 +8,7 @@ pub trait PeerNetwork: Send + Sync + 'static {
     /// Sends messages to peers without blocking.
     fn send(&self, messages: Vec<Message>);
     /// Sends a snapshot to a peer, and reports completion with
-    /// [`Input::SnapshotSent`](quoin_node::Input::SnapshotSent).
+    /// [`Input::SnapshotSent`](quoin_node::NodeInput::SnapshotSent).
     fn send_snapshot(&self, message: Message, checkpoint: Checkpoint);
     /// Returns true if messages can currently reach `peer`.
     fn is_reachable(&self, peer: NodeId) -> bool;
@@ -19,7 +19,8 @@ pub trait PeerNetwork: Send + Sync + 'static {
     /// Called when this member has been removed from the cluster.
     fn removed(&self);
     /// Called for a message from a node that Raft does not know. If another member lists that node,
-    /// the transport replies with [`Input::SenderConfirmed`](quoin_node::Input::SenderConfirmed).
+    /// the transport replies with
+    /// [`Input::SenderConfirmed`](quoin_node::NodeInput::SenderConfirmed).
     fn unknown_sender(&self, sender: NodeId);
     /// Called when `count` received snapshots have been installed or rejected, and their files
     /// moved into place or removed.

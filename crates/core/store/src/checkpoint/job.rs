@@ -57,7 +57,7 @@ impl Default for WriteOptions {
 }
 
 /// The result of writing a checkpoint. Pass it to
-/// [`Store::install_checkpoint`](crate::Store::placed).
+/// [`Store::install_checkpoint`](crate::Store::install_checkpoint).
 pub struct WrittenCheckpoint {
     /// ID of the new checkpoint.
     pub id: CheckpointId,

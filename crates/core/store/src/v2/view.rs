@@ -16,7 +16,7 @@ use crate::tree::Tree;
 pub struct V2View {
     /// The nodes, by encoded path. All ancestors of a node are present.
     pub(super) nodes: Tree<V2TreeNode>,
-    /// The sum of [`Node::size`] over `nodes`.
+    /// The sum of [`V2TreeNode::size`] over `nodes`.
     pub(super) size: usize,
     pub(super) index: u64,
     pub(super) stats: V2Stats,

@@ -88,34 +88,20 @@ impl Simulation {
         request.arrival_tick = process.ticks;
         request.arrived_at = self.now;
         self.linearizability.record_call(number, &request.operation);
+        let propose =
+            |id, data| SimInput::Propose { id, data, urgency: Urgency::Normal, waiter: number };
         let (what, input) = match &request.operation {
             ClientRequest::Write(write) => {
                 request.id = process.ids.next();
                 self.history.write_started(request.id)?;
                 let data = entry(write, request.id);
-                (
-                    "write",
-                    SimInput::Propose {
-                        id: request.id,
-                        data,
-                        urgency: Urgency::Normal,
-                        waiter: number,
-                    },
-                )
+                ("write", propose(request.id, data))
             }
             ClientRequest::V2(write) => {
                 request.id = process.ids.next();
                 self.history.write_started(request.id)?;
                 let data = v2::entry(write, request.id);
-                (
-                    "v2 request",
-                    SimInput::Propose {
-                        id: request.id,
-                        data,
-                        urgency: Urgency::Normal,
-                        waiter: number,
-                    },
-                )
+                ("v2 request", propose(request.id, data))
             }
             ClientRequest::Read(_) | ClientRequest::Members => {
                 self.history.read_started(number);

@@ -197,15 +197,8 @@ impl Http1Connection {
     }
 
     async fn handle(&mut self, head: RequestHead) -> io::Result<HandlerOutput> {
-        let RequestHead {
-            method,
-            target,
-            version,
-            headers,
-            body: mut decoder,
-            expectation,
-            keeps_alive,
-        } = head;
+        let RequestHead { method, target, version, headers, body, expectation, keeps_alive } = head;
+        let mut decoder = body;
         // With `Expect: 100-continue`, send the interim response when the handler first reads the
         // body, even if the body has already arrived.
         let expects_continue = expectation == Expectation::Continue && !decoder.is_end();
@@ -216,14 +209,9 @@ impl Http1Connection {
         if is_complete && keeps_alive && version == http::Version::HTTP_11 && self.router.is_ready()
         {
             let Router { v2, services, .. } = &*self.router;
+            let caller = &self.caller;
             let fast_path = endpoints::try_v2_fast_path(
-                v2,
-                services,
-                &self.caller,
-                &method,
-                &target,
-                &headers,
-                &first,
+                v2, services, caller, &method, &target, &headers, &first,
             );
             match fast_path.await {
                 Some(FastPathResponse::Key(reply)) => return Ok(HandlerOutput::Key(reply)),
