@@ -231,7 +231,9 @@ struct AnyResponse {
     header: Option<ResponseHeader>,
 }
 
-fn decode<T: Message + Default>(message: &Bytes) -> T {
+/// Decodes a message for its record. A malformed request is recorded as an empty one, and its
+/// handler rejects it.
+pub(super) fn decode<T: Message + Default>(message: &Bytes) -> T {
     T::decode(message.clone()).unwrap_or_default()
 }
 

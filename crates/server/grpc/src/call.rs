@@ -19,6 +19,7 @@ use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Versi
 use http_body_util::BodyExt as _;
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
+use quoin_api::rpc::Rpc;
 use quoin_metrics::{CallMetrics, ReceivedCounter};
 use tokio::time::Instant;
 use tonic::Status;
@@ -32,13 +33,12 @@ use super::kv::pipeline::{self, KvStep};
 use super::lease::Renewals;
 use super::messages::MessageFramer;
 pub use super::methods::KvDecoder;
-use super::methods::{Handler, unknown_path};
+use super::methods::{Handler, HandlerFn, unknown_path};
 use super::partial_requests::ConnectionBudget;
 use super::preflight::{Preflight, RpcOptions, requires_leader};
 use super::requests::RequestStream;
 use super::stats::RpcStats;
 use super::{Caller, Services, rpc_metrics, watch};
-use quoin_api::rpc::Rpc;
 
 /// The pending HTTP response to an RPC.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
@@ -117,8 +117,8 @@ where
     };
     let preflight = Preflight::new(rpc, request.headers()).check(&services.member);
     let preflight = preflight.map_err(|error| (StatusCode::OK, Status::from(error)));
-    let RpcOptions { deadline, encoding } = match preflight.and_then(|()| check(&request)) {
-        Ok(terms) => terms,
+    let options = match preflight.and_then(|()| check(&request)) {
+        Ok(options) => options,
         Err((code, status)) => {
             let mut response = status.into_http();
             *response.status_mut() = code;
@@ -128,10 +128,9 @@ where
     let Some(rpc) = rpc else { return ready(None, unknown_path(request.uri().path()).into_http()) };
     let received = counted.as_ref().map(CallMetrics::received);
     if rpc == Rpc::Watch {
-        let response =
-            watch::open(services, request, limit, RpcOptions { deadline, encoding }, received);
-        return ready(counted, response);
+        return ready(counted, watch::open(services, request, limit, options, received));
     }
+    let RpcOptions { deadline, encoding } = options;
     let expires_at = deadline.and_then(|deadline| Instant::now().checked_add(deadline));
     let may_commit = rpc.must_not_repeat() && request.extensions().get::<FromGateway>().is_none();
     let services = Arc::clone(services);
@@ -190,11 +189,7 @@ where
             let mut audit =
                 RpcAudit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
             let stats = RpcStats::begin(&caller);
-            let handled = audit.track(async {
-                services.admit(&caller, rpc.privilege()).await?;
-                handler(Arc::clone(&services), message, caller, terms).await
-            });
-            let result = handled.await;
+            let result = audit.track(run(handler, &services, rpc, message, caller, terms)).await;
             audit.end_unary(rpc, &result);
             stats.end_non_kv(&services.config, rpc.path());
             result.map(EncodedResponse::into_http)
@@ -202,11 +197,7 @@ where
         Handler::ServerStream(handler, fields) => {
             let mut audit =
                 RpcAudit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
-            let opened = audit.track(async {
-                services.admit(&caller, rpc.privilege()).await?;
-                handler(Arc::clone(&services), message, caller, terms).await
-            });
-            let result = opened.await;
+            let result = audit.track(run(handler, &services, rpc, message, caller, terms)).await;
             audit.end(&result);
             result
         }
@@ -214,6 +205,19 @@ where
             Err(Status::internal("a bidirectional stream was dispatched as a single request"))
         }
     }
+}
+
+/// Runs a handler if the caller has the privilege that the RPC requires.
+async fn run<T>(
+    handler: HandlerFn<T>,
+    services: &Arc<Services>,
+    rpc: Rpc,
+    message: Bytes,
+    caller: Caller,
+    terms: StreamTerms,
+) -> Result<T, Status> {
+    services.admit(&caller, rpc.privilege()).await?;
+    handler(Arc::clone(services), message, caller, terms).await
 }
 
 /// Completes a KV RPC that started on the connection's fast path and now has to wait. Records its

@@ -36,7 +36,7 @@ type HandlerFuture<T> = Pin<Box<dyn Future<Output = Reply<T>> + Send>>;
 pub(super) type AuditFields = fn(&mut AuditRecord, &Bytes);
 
 /// Serves an RPC whose request is a single message.
-type HandlerFn<T> = fn(Arc<Services>, Bytes, Caller, StreamTerms) -> HandlerFuture<T>;
+pub(super) type HandlerFn<T> = fn(Arc<Services>, Bytes, Caller, StreamTerms) -> HandlerFuture<T>;
 
 /// Decodes the request of a KV RPC.
 pub type KvDecoder = fn(Bytes) -> Result<Request, Status>;
@@ -56,10 +56,9 @@ macro_rules! audit_fields {
     (name_only) => {
         |_, _| {}
     };
-    // A malformed request is recorded as an empty one; its handler rejects it.
     (fields($request:ty, |$record:ident, $it:ident| $fields:expr)) => {
         |$record, message| {
-            let $it = <$request>::decode(message.clone()).unwrap_or_default();
+            let $it: $request = audit::decode(message);
             $fields;
         }
     };

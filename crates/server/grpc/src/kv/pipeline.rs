@@ -5,10 +5,10 @@
 //! (validate, await token)           +-> Write: charge_quota -> propose -> complete -> respond
 //! ```
 //!
-//! No stage blocks. Each returns what the request needs [`KvStep`], and [`Submission::submit`] is
-//! the only place that hands a request to the consensus thread. The result returns through a
-//! callback, so the fast path needs no task per RPC. Async callers use [`execute`], which is the
-//! same driver with a channel as its [`Responder`].
+//! No stage blocks. Each returns a [`KvStep`], and [`Submission::submit`] hands the request to the
+//! consensus thread. The result returns through a callback, so the fast path needs no task per RPC.
+//! Async callers use [`execute`], which is the same driver with a channel as its [`Responder`].
+//! `RangeStream` shares only the read's checks, through [`open_view`].
 //!
 //! A write's result has three forms: the store's `PendingReply` points into the applied state,
 //! `KvResponse` is the message built from it, and `EncodedResponse` is its wire format.
@@ -49,8 +49,8 @@ pub enum KvStep {
 pub struct Submission(Submitted);
 
 enum Submitted {
-    KvRead(KvRead),
-    KvWrite(KvWrite),
+    Read(KvRead),
+    Write(KvWrite),
 }
 
 /// The receiver of a submitted request's result.
@@ -69,10 +69,10 @@ impl Submission {
     /// Hands the request to the consensus thread, which resumes `responder` exactly once.
     pub fn submit(self, member: &NodeHandle, responder: impl Responder) {
         match self.0 {
-            Submitted::KvRead(read) => member.linearize_then(move |confirmed| {
+            Submitted::Read(read) => member.linearize_then(move |confirmed| {
                 responder.resume(move |services| read.execute(services, confirmed).into());
             }),
-            Submitted::KvWrite(write) => {
+            Submitted::Write(write) => {
                 let proposal = write.proposal.clone();
                 member.propose_then(&proposal, move |outcome| {
                     // Quota and audit must not wait for a client that never reads its response.
@@ -212,7 +212,7 @@ fn route(
     if read.request.is_serializable() {
         return read.execute(services, Ok(())).into();
     }
-    KvStep::Submit(Submission(Submitted::KvRead(read)))
+    KvStep::Submit(Submission(Submitted::Read(read)))
 }
 
 /// Stage 4 of a write: identifies the user and reserves space in the quota.
@@ -262,7 +262,7 @@ fn propose(
     proposal.is_audited = stats.audit.is_open();
     let write = KvWrite { stats, proposal, cost };
     match services.member.check_size(&write.proposal) {
-        Ok(()) => KvStep::Submit(Submission(Submitted::KvWrite(write))),
+        Ok(()) => KvStep::Submit(Submission(Submitted::Write(write))),
         Err(error) => write.complete_with(services, Err(error)).respond(services).into(),
     }
 }
