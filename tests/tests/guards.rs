@@ -17,9 +17,10 @@ use std::time::{Duration, Instant};
 use entry::{EMPTY_STREAM, Entry, TIMEOUT};
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::AlarmType;
+use quoin_api::rpc::Rpc;
 use serde_json::Value;
 use stack::Stack;
-use table::{GRPC_PATHS, Guard, Row, rows};
+use table::{Guard, Row, rows};
 
 /// Number of calls that must trigger a limit of one per second, even on a slow machine.
 const LIMITED_CALLS_MAX: usize = 50;
@@ -28,7 +29,7 @@ const UNLIMITED_CALLS: usize = 3;
 
 #[test]
 fn every_method_has_a_row() {
-    let mut missing: Vec<&str> = GRPC_PATHS.iter().map(String::as_str).collect();
+    let mut missing: Vec<&str> = Rpc::ALL.map(Rpc::path).into();
     for row in rows() {
         missing.retain(|&path| row.grpc_path != Some(path));
     }

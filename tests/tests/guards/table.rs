@@ -1,24 +1,16 @@
 //! Parses `table.txt`.
 
-use std::path::Path;
-use std::sync::LazyLock;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value};
 use quoin_api::quoinpb::UsageRequest;
+use quoin_api::rpc::Rpc;
 use quoin_tests::fields::methods;
 use serde_json::Value as Json;
 
 /// The letter that marks each guard in the table, in [`Guard`] order.
 const LETTERS: &str = "nzscqla";
-
-/// The gRPC path of every method. They come from the protocol files, because the descriptors omit
-/// services that the JSON gateway does not serve.
-pub(crate) static GRPC_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    paths_below(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/core/api/proto"))
-});
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Guard {
@@ -74,25 +66,6 @@ impl Row {
     }
 }
 
-fn paths_below(path: &Path) -> Vec<String> {
-    if path.is_dir() {
-        let entries = std::fs::read_dir(path).expect("the protocol files");
-        return entries.flat_map(|entry| paths_below(&entry.expect("an entry").path())).collect();
-    }
-    let text = std::fs::read_to_string(path).expect("a protocol file");
-    let (mut package, mut service, mut paths) = ("", "", Vec::new());
-    for line in text.lines() {
-        let mut words = line.split([' ', '\t', '(', ';', '{']).filter(|word| !word.is_empty());
-        match (words.next(), words.next()) {
-            (Some("package"), Some(name)) => package = name,
-            (Some("service"), Some(name)) => service = name,
-            (Some("rpc"), Some(name)) => paths.push(format!("/{package}.{service}/{name}")),
-            _ => {}
-        }
-    }
-    paths
-}
-
 pub(crate) fn rows() -> Vec<Row> {
     let methods = methods();
     let lines = include_str!("table.txt").lines();
@@ -103,7 +76,7 @@ pub(crate) fn rows() -> Vec<Row> {
             guards.chars().zip(LETTERS.chars()).filter(|&(is, at)| is == '.' || is == at);
         assert_eq!(in_place.count(), LETTERS.len(), "{line}");
         let suffix = format!(".{name}");
-        let grpc_path = GRPC_PATHS.iter().map(String::as_str).find(|path| path.ends_with(&suffix));
+        let grpc_path = Rpc::ALL.into_iter().map(Rpc::path).find(|path| path.ends_with(&suffix));
         assert!(grpc_path.is_some() || name.contains(':'), "no such method: {line}");
         let suffix = suffix.replace('/', ".");
         let descriptor = methods.iter().find(|it| it.full_name().ends_with(&suffix)).cloned();

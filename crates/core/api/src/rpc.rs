@@ -295,22 +295,26 @@ pub fn unknown_path_message(path: &str, has_service: impl FnOnce(&str) -> bool) 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::fs;
+    use std::path::Path;
 
     use super::*;
 
+    fn read_files(path: &Path) -> Vec<String> {
+        if !path.is_dir() {
+            return vec![fs::read_to_string(path).unwrap()];
+        }
+        fs::read_dir(path).unwrap().flat_map(|entry| read_files(&entry.unwrap().path())).collect()
+    }
+
     #[test]
     fn table_matches_the_proto_files() {
-        let protos = [
-            include_str!("../proto/etcdserverpb/rpc.proto"),
-            include_str!("../proto/grpc/health/v1/health.proto"),
-            include_str!("../proto/quoinpb/inspect.proto"),
-            include_str!("../proto/v3electionpb/v3election.proto"),
-            include_str!("../proto/v3lockpb/v3lock.proto"),
-        ];
+        let protos = read_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("proto"));
         let mut declared = BTreeMap::new();
         let (mut package, mut service) = ("", "");
         for line in protos.iter().flat_map(|proto| proto.lines()) {
-            let words: Vec<&str> = line.trim().split([' ', ';', '(']).collect();
+            let words: Vec<&str> =
+                line.split([' ', '\t', ';', '(', '{']).filter(|word| !word.is_empty()).collect();
             match words[..] {
                 ["package", name, ..] => package = name,
                 ["service", name, ..] => service = name,
