@@ -2,8 +2,8 @@
 //! key set, and occasionally each kind of invalid one.
 //!
 //! Keys share prefixes and contain the bytes 0x00 and 0xff, to exercise ranges, prefixes and the
-//! special range ends together. The generator tracks the revision from responses, so that it can
-//! request past, current, compacted and future revisions.
+//! special `range_end` values together. The generator tracks the revision from responses, so that
+//! it can request past, current, compacted and future revisions.
 
 use std::collections::BTreeSet;
 

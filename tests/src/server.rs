@@ -101,8 +101,8 @@ impl Server {
         let mut command = launch.command();
         command.stdin(Stdio::null()).stdout(output).stderr(errors);
         let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        // `command` holds the pipe's write ends. Close them, so that the reader sees EOF when the
-        // process exits.
+        // `command` holds the pipe's write descriptors. Close them, so that the reader sees EOF
+        // when the process exits.
         drop(command);
         let copier = std::thread::spawn(move || copy(reader, file));
         Self { child, log, copier: Some(copier), status: None }
