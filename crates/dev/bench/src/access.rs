@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use rustls::client::WantsClientCert;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, ConfigBuilder, RootCertStore, StreamOwned};
 
 use crate::Error;
 use crate::call::call_with;
@@ -28,22 +29,28 @@ pub struct ClientSecurity {
 
 impl ClientSecurity {
     /// Enables TLS, trusting the certificates in the PEM file `trusted`.
-    pub fn with_tls(mut self, trusted: &Path) -> Result<Self, Error> {
-        let file = trusted.display().to_string();
-        let invalid = |error: String| Error::Usage(format!("{file}: {error}"));
-        let mut roots = RootCertStore::empty();
-        let certificates = CertificateDer::pem_file_iter(trusted);
-        for certificate in certificates.map_err(|error| invalid(error.to_string()))? {
-            let certificate = certificate.map_err(|error| invalid(error.to_string()))?;
-            roots.add(certificate).map_err(|error| invalid(error.to_string()))?;
-        }
-        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| invalid(error.to_string()))?;
-        let mut config = builder.with_root_certificates(roots).with_no_client_auth();
+    pub fn with_tls(self, trusted: &Path) -> Result<Self, Error> {
+        Ok(self.with_config(trusting(trusted)?.with_no_client_auth()))
+    }
+
+    /// Like [`Self::with_tls`], but also presents a client certificate.
+    pub(crate) fn with_mutual_tls(
+        self,
+        trusted: &Path,
+        certificate: &Path,
+        key: &Path,
+    ) -> Result<Self, Error> {
+        let leaf = CertificateDer::from_pem_file(certificate);
+        let leaf = leaf.map_err(|error| invalid(certificate, error))?;
+        let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(key, error))?;
+        let config = trusting(trusted)?.with_client_auth_cert(vec![leaf], secret);
+        Ok(self.with_config(config.map_err(|error| invalid(key, error))?))
+    }
+
+    fn with_config(mut self, mut config: ClientConfig) -> Self {
         config.alpn_protocols = vec![b"h2".to_vec()];
         self.tls = Some(Arc::new(config));
-        Ok(self)
+        self
     }
 
     /// Authenticates as `NAME:PASSWORD` and sends the resulting token with all later requests.
@@ -68,6 +75,23 @@ impl ClientSecurity {
         }
         Ok(BenchSocket::Tls(Box::new(StreamOwned::new(connection, socket))))
     }
+}
+
+/// Starts a TLS configuration that trusts the certificates in the PEM file `trusted`.
+fn trusting(trusted: &Path) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
+    let mut roots = RootCertStore::empty();
+    let certificates = CertificateDer::pem_file_iter(trusted);
+    for certificate in certificates.map_err(|error| invalid(trusted, error))? {
+        let certificate = certificate.map_err(|error| invalid(trusted, error))?;
+        roots.add(certificate).map_err(|error| invalid(trusted, error))?;
+    }
+    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions();
+    Ok(builder.map_err(|error| invalid(trusted, error))?.with_root_certificates(roots))
+}
+
+fn invalid(file: &Path, error: impl std::fmt::Display) -> Error {
+    Error::Usage(format!("{}: {error}", file.display()))
 }
 
 /// A plaintext or TLS socket.

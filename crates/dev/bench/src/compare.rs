@@ -6,6 +6,7 @@
 //!
 //! Invariant: no process or file outlives the comparison.
 
+mod certificates;
 mod cluster;
 mod table;
 

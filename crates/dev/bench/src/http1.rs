@@ -196,7 +196,7 @@ impl Http1ClientConnection {
 
 fn completion(call: Http1Call, outcome: CallStatus, now_ns: u64) -> CompletedCall {
     let latency_ns = now_ns.saturating_sub(call.started_ns);
-    CompletedCall { outcome, latency_ns, bytes: call.bytes, body: Vec::new() }
+    CompletedCall { stream: 0, outcome, latency_ns, bytes: call.bytes, body: Vec::new() }
 }
 
 /// Skips up to `left` bytes. Returns the number skipped and the next parser state.

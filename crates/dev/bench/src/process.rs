@@ -1,4 +1,4 @@
-//! Reads process and machine CPU time and memory use from `/proc`.
+//! Reads process and machine CPU time, memory use and disk writes from `/proc`.
 
 use std::io;
 
@@ -17,6 +17,18 @@ pub fn cpu_us(pids: &[u32]) -> Result<u64, Error> {
         total += ticks(&stat).ok_or_else(malformed)? * TICK_US;
     }
     Ok(total)
+}
+
+/// Returns the total bytes that the processes have caused to be written to block devices.
+pub fn device_bytes(pids: &[u32]) -> Result<u64, Error> {
+    let of = |pid| {
+        let path = format!("/proc/{pid}/io");
+        let text = std::fs::read_to_string(&path).map_err(|cause| Error::io(&path, cause))?;
+        let field = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
+        let bytes = field.and_then(|digits| digits.parse::<u64>().ok());
+        bytes.ok_or_else(|| Error::io(&path, io::ErrorKind::InvalidData.into()))
+    };
+    pids.iter().map(of).sum()
 }
 
 /// Returns the resident anonymous (not file-backed) memory of a process, in bytes.

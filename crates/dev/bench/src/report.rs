@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use quoin_api::error::STATUS_NAMES;
@@ -22,6 +23,21 @@ impl Default for Latencies {
     fn default() -> Self {
         let histogram = Histogram::new_with_max(MAX_LATENCY_NS, DIGITS);
         Self(histogram.expect("the histogram bounds are valid constants"))
+    }
+}
+
+impl Latencies {
+    pub(crate) fn record(&mut self, latency: Duration) {
+        self.0.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.0.len()
+    }
+
+    /// Returns the latency in milliseconds at a quantile given in thousandths.
+    pub(crate) fn quantile_ms(&self, permille: u64) -> f64 {
+        self.0.value_at_quantile(permille as f64 / 1e3) as f64 / 1e6
     }
 }
 
@@ -68,7 +84,7 @@ impl LoadReport {
 
     /// Returns the number of successful calls.
     pub fn succeeded(&self) -> u64 {
-        self.latencies_ns.0.len()
+        self.latencies_ns.count()
     }
 
     /// Returns the number of failed calls.
@@ -88,7 +104,7 @@ impl LoadReport {
 
     /// Returns the latency in milliseconds at a quantile given in thousandths (990 is p99).
     pub fn quantile_ms(&self, permille: u64) -> f64 {
-        self.latencies_ns.0.value_at_quantile(permille as f64 / 1e3) as f64 / 1e6
+        self.latencies_ns.quantile_ms(permille)
     }
 
     /// Returns the maximum latency in milliseconds, or zero if no call succeeded.
@@ -188,8 +204,13 @@ mod tests {
             is_complete: true,
             ..LoadReport::default()
         };
-        let completion =
-            |outcome| CompletedCall { outcome, latency_ns: 1_000_000, bytes: 40, body: Vec::new() };
+        let completion = |outcome| CompletedCall {
+            stream: 1,
+            outcome,
+            latency_ns: 1_000_000,
+            bytes: 40,
+            body: Vec::new(),
+        };
         (0..10).for_each(|_| report.record(&completion(CallStatus::Ok)));
         (0..2).for_each(|_| report.record(&completion(CallStatus::Status(14))));
         report.record(&completion(CallStatus::Lost));

@@ -7,15 +7,26 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
+use prost::Message;
+use quoin_api::etcdserverpb::{
+    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberRemoveRequest, MemberRemoveResponse, RangeRequest, RangeResponse, StatusRequest,
+    StatusResponse,
+};
 
+use super::certificates::BenchCertificates;
 use crate::Error;
-use crate::call::call;
+use crate::access::ClientSecurity;
+use crate::call::call_with;
 use crate::workload::RequestMode;
 
 /// Timeout for a new cluster to serve its first linearizable read.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for a single status or readiness request.
+/// Timeout for a restarted or replaced member, which may have to load many gigabytes.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1800);
+/// Timeout for a status request or a membership change, which may arrive under overload.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a single readiness request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between readiness probes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,6 +40,8 @@ const LOG_LINES: usize = 5;
 pub(crate) struct BenchCluster {
     members: Vec<ServerProcess>,
     endpoints: Vec<SocketAddr>,
+    peer_urls: Vec<String>,
+    access: ClientSecurity,
     /// Declared after `members` so that the processes are killed before the directory is removed.
     directory: BenchDir,
 }
@@ -41,7 +54,22 @@ impl BenchCluster {
         parent: &Path,
         flags: &[&str],
     ) -> Result<Self, Error> {
+        Self::start_with(program, count, parent, flags, false)
+    }
+
+    /// Like [`Self::start`]. If `tls` is set, clients and peers must use mutual TLS.
+    pub(crate) fn start_with(
+        program: &Path,
+        count: usize,
+        parent: &Path,
+        flags: &[&str],
+        tls: bool,
+    ) -> Result<Self, Error> {
         let directory = BenchDir::create(parent)?;
+        let certificates = tls.then(|| BenchCertificates::generate(&directory.path)).transpose()?;
+        let access = certificates.as_ref().map(BenchCertificates::client).transpose()?;
+        let scheme = if tls { "https" } else { "http" };
+        let url = |port: u16| format!("{scheme}://{}:{port}", Ipv4Addr::LOCALHOST);
         let ports = free_ports(count * 2)?;
         let (client_ports, peer_ports) = ports.split_at(count);
         let peers: Vec<String> = peer_ports.iter().map(|port| url(*port)).collect();
@@ -49,24 +77,29 @@ impl BenchCluster {
         let initial: Vec<String> = names.map(|(index, url)| format!("m{index}={url}")).collect();
         let initial = initial.join(",");
         let address = |port: &u16| SocketAddr::from((Ipv4Addr::LOCALHOST, *port));
-        let endpoints = client_ports.iter().map(address).collect();
-        let mut cluster = Self { members: Vec::with_capacity(count), endpoints, directory };
+        let mut cluster = Self {
+            members: Vec::with_capacity(count),
+            endpoints: client_ports.iter().map(address).collect(),
+            peer_urls: peers.clone(),
+            access: access.unwrap_or_default(),
+            directory,
+        };
         for (index, peer) in peers.iter().enumerate() {
             let client = url(client_ports[index]);
-            let path = &cluster.directory.path;
-            let log = path.join(format!("m{index}.log"));
+            let log = cluster.directory.path.join(format!("m{index}.log"));
             let mut command = Command::new(program);
             command
                 .args(["--name", &format!("m{index}"), "--quota-backend-bytes", QUOTA])
                 .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
                 .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
                 .args(["--initial-cluster", &initial])
+                .args(certificates.iter().flat_map(BenchCertificates::server_flags))
                 .args(flags)
                 .arg("--data-dir")
-                .arg(path.join(format!("m{index}")));
+                .arg(cluster.data_directory(index));
             cluster.members.push(ServerProcess::start(command, log)?);
         }
-        cluster.wait_until_ready()?;
+        cluster.wait_until_ready(START_TIMEOUT)?;
         Ok(cluster)
     }
 
@@ -80,11 +113,26 @@ impl BenchCluster {
         self.members.iter().map(|member| member.child.id()).collect()
     }
 
+    /// Returns the settings that clients need to connect.
+    pub(crate) fn access(&self) -> &ClientSecurity {
+        &self.access
+    }
+
+    /// Returns the data directory of member `index`.
+    pub(crate) fn data_directory(&self, index: usize) -> PathBuf {
+        self.directory.path.join(format!("m{index}"))
+    }
+
+    /// Returns the status of member `index`.
+    pub(crate) fn status(&self, index: usize) -> Result<StatusResponse, Error> {
+        let path = "/etcdserverpb.Maintenance/Status";
+        call_with(&self.access, self.endpoints[index], path, &StatusRequest {}, ADMIN_TIMEOUT)
+    }
+
     /// Returns the leader's client address.
     pub(crate) fn leader(&self) -> Result<SocketAddr, Error> {
-        for endpoint in &self.endpoints {
-            let path = "/etcdserverpb.Maintenance/Status";
-            let status: StatusResponse = call(*endpoint, path, &StatusRequest {}, CALL_TIMEOUT)?;
+        for (index, endpoint) in self.endpoints.iter().enumerate() {
+            let status = self.status(index)?;
             if status.header.is_some_and(|header| header.member_id == status.leader) {
                 return Ok(*endpoint);
             }
@@ -92,17 +140,66 @@ impl BenchCluster {
         Err(Error::Server("no member reports being the leader".to_owned()))
     }
 
+    /// Kills member `index` and starts it again on the same data.
+    pub(crate) fn restart(&mut self, index: usize) -> Result<(), Error> {
+        self.members[index].kill();
+        self.members[index].respawn()
+    }
+
+    /// Kills member `index`, deletes its data, and adds it again through the member at `other`.
+    pub(crate) fn replace(&mut self, index: usize, other: SocketAddr) -> Result<(), Error> {
+        let id = self.status(index)?.header.unwrap_or_default().member_id;
+        self.members[index].kill();
+        let directory = self.data_directory(index);
+        std::fs::remove_dir_all(&directory)
+            .map_err(|cause| Error::io(directory.display().to_string(), cause))?;
+        self.change::<MemberRemoveResponse>(other, "MemberRemove", &MemberRemoveRequest { id })?;
+        let peer_ur_ls = vec![self.peer_urls[index].clone()];
+        let add = MemberAddRequest { peer_ur_ls, is_learner: false };
+        self.change::<MemberAddResponse>(other, "MemberAdd", &add)?;
+        // The new member checks its configuration against any peer, so all must have applied it.
+        let list = MemberListRequest { linearizable: true };
+        for endpoint in self.endpoints.iter().filter(|it| **it != self.endpoints[index]) {
+            self.change::<MemberListResponse>(*endpoint, "MemberList", &list)?;
+        }
+        self.members[index].command.arg("--initial-cluster-state=existing");
+        self.members[index].respawn()
+    }
+
+    /// Waits until every member serves a linearizable read, even one that must recover first.
+    pub(crate) fn wait_until_caught_up(&mut self) -> Result<(), Error> {
+        self.wait_until_ready(RECOVERY_TIMEOUT)
+    }
+
     /// Returns an error if any member process has exited.
     pub(crate) fn check_running(&mut self) -> Result<(), Error> {
         self.members.iter_mut().try_for_each(ServerProcess::check_running)
     }
 
-    fn wait_until_ready(&mut self) -> Result<(), Error> {
-        let deadline = Instant::now() + START_TIMEOUT;
+    /// Calls a membership method with retries: servers reject changes while peers are new.
+    fn change<R: Message + Default>(
+        &self,
+        endpoint: SocketAddr,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<R, Error> {
+        let path = format!("/etcdserverpb.Cluster/{method}");
+        let deadline = Instant::now() + ADMIN_TIMEOUT;
+        loop {
+            match call_with(&self.access, endpoint, &path, request, ADMIN_TIMEOUT) {
+                Err(_) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn wait_until_ready(&mut self, timeout: Duration) -> Result<(), Error> {
+        let (deadline, access) = (Instant::now() + timeout, self.access.clone());
         let probe = RangeRequest { key: b"ready".to_vec().into(), ..Default::default() };
         for endpoint in self.endpoints.clone() {
             let path = RequestMode::RangeLinearizable.path();
-            while let Err(error) = call::<RangeResponse>(endpoint, path, &probe, CALL_TIMEOUT) {
+            let read = || call_with::<RangeResponse>(&access, endpoint, path, &probe, CALL_TIMEOUT);
+            while let Err(error) = read() {
                 self.check_running()?;
                 if Instant::now() > deadline {
                     return Err(error);
@@ -116,20 +213,26 @@ impl BenchCluster {
 
 #[derive(Debug)]
 struct ServerProcess {
+    command: Command,
     child: Child,
     log: PathBuf,
 }
 
 impl ServerProcess {
     fn start(mut command: Command, log: PathBuf) -> Result<Self, Error> {
-        let mut spawn = || {
-            let output = File::create(&log)?;
-            let errors = output.try_clone()?;
-            command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn()
-        };
-        let spawned = spawn();
-        let child = spawned.map_err(|cause| Error::io(format!("{command:?}"), cause))?;
-        Ok(Self { child, log })
+        let child = spawn(&mut command, &log)?;
+        Ok(Self { command, child, log })
+    }
+
+    fn respawn(&mut self) -> Result<(), Error> {
+        self.child = spawn(&mut self.command, &self.log)?;
+        Ok(())
+    }
+
+    fn kill(&mut self) {
+        // `kill` fails only if the process has already exited.
+        drop(self.child.kill());
+        drop(self.child.wait());
     }
 
     fn check_running(&mut self) -> Result<(), Error> {
@@ -145,10 +248,17 @@ impl ServerProcess {
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        // `kill` fails only if the process has already exited.
-        drop(self.child.kill());
-        drop(self.child.wait());
+        self.kill();
     }
+}
+
+/// Starts `command` and appends its output to the file `log`.
+fn spawn(command: &mut Command, log: &Path) -> Result<Child, Error> {
+    let spawned = File::options().create(true).append(true).open(log).and_then(|output| {
+        let errors = output.try_clone()?;
+        command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn()
+    });
+    spawned.map_err(|cause| Error::io(format!("{command:?}"), cause))
 }
 
 /// A temporary directory that is removed on drop.
@@ -183,10 +293,6 @@ fn free_ports(count: usize) -> Result<Vec<u16>, Error> {
         listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
     });
     ports.map_err(|cause| Error::io("free ports", cause))
-}
-
-fn url(port: u16) -> String {
-    format!("http://{}:{port}", Ipv4Addr::LOCALHOST)
 }
 
 #[cfg(test)]

@@ -59,6 +59,8 @@ pub enum CallStatus {
 /// A completed call.
 #[derive(Clone, Debug)]
 pub struct CompletedCall {
+    /// The HTTP/2 stream ID, or zero for HTTP/1.
+    pub stream: u32,
     /// The call's final status.
     pub outcome: CallStatus,
     /// Time from the start of the call to its completion.
@@ -174,6 +176,11 @@ impl Http2ClientConnection {
             && !self.going_away
             && self.streams.open() < self.peer.max_streams as usize
             && self.streams.next_id().is_some()
+    }
+
+    /// Returns the stream ID of the next call, or `None` if the IDs are exhausted.
+    pub fn next_stream(&self) -> Option<u32> {
+        self.streams.next_id()
     }
 
     /// Returns the number of calls in flight.
@@ -501,6 +508,7 @@ impl Http2ClientConnection {
             Some(status) => CallStatus::Status(status),
         });
         completions.push(CompletedCall {
+            stream: id,
             outcome,
             latency_ns: now_ns.saturating_sub(stream.started_ns),
             bytes: stream.received,
