@@ -6,7 +6,7 @@
 //!
 //! The load is closed-loop: a stream sends its next request when the previous response arrives.
 //! Latencies are thus subject to coordinated omission. Use them for comparison, not as absolute
-//! figures.
+//! figures. The exception is [`kubernetes`], which is open-loop.
 //!
 //! Reading order:
 //! - [`http2`] and [`http1`]: I/O-free protocol state machines.
@@ -16,14 +16,20 @@
 //! - [`call`] and [`process`]: one-off RPCs and process statistics.
 //! - [`compare`], [`expire`], [`watch`] and [`v2_wait`]: benchmarks of two servers, mass lease
 //!   expiry, watchers under load, and the cost of v2 watchers.
+//! - [`kubernetes`] and [`catch_up`]: the load of a Kubernetes cluster, and writers while watchers
+//!   catch up. Both report through [`figures`].
 
 pub mod access;
 pub mod call;
+pub mod catch_up;
 pub mod compare;
 mod connection;
 pub mod expire;
+pub mod figures;
+mod footprint;
 pub mod http1;
 pub mod http2;
+pub mod kubernetes;
 pub mod load;
 pub mod process;
 pub mod report;

@@ -1,5 +1,7 @@
 //! The `quoin-bench` command line.
 
+mod scenarios;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -42,6 +44,9 @@ fn main() -> ExitCode {
     let matches = command().get_matches();
     let outcome = match matches.subcommand() {
         Some(("compare", arguments)) => run_comparison(arguments),
+        Some(("catch-up", arguments)) => scenarios::run_catch_up(arguments),
+        Some(("kubernetes", arguments)) => scenarios::run_kubernetes(arguments),
+        Some(("kubernetes-pods", arguments)) => scenarios::run_pods(arguments),
         Some(("expire", arguments)) => run_expiry(arguments),
         Some(("v2-watchers", arguments)) => run_v2_watchers(arguments),
         Some(("watch", arguments)) => run_watch(arguments),
@@ -79,6 +84,9 @@ fn command() -> Command {
         .subcommand(watch_command())
         .subcommand(compare_command())
         .subcommand(expire_command())
+        .subcommand(scenarios::kubernetes_command())
+        .subcommand(scenarios::pods_command())
+        .subcommand(scenarios::catch_up_command())
 }
 
 fn expire_command() -> Command {

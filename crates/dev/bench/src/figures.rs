@@ -1,0 +1,159 @@
+//! Runs a scenario against one or two servers in interleaved rounds, and tabulates named figures.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::Error;
+use crate::compare::{BenchCluster, median};
+
+/// The servers that a scenario runs against.
+#[derive(Clone, Debug)]
+pub struct ServerPlan {
+    /// The reference server binary, if any. It runs first in each round.
+    pub reference: Option<PathBuf>,
+    /// The server binary under test.
+    pub candidate: PathBuf,
+    /// Extra flags for the reference server.
+    pub reference_flags: Vec<String>,
+    /// Extra flags for the server under test.
+    pub candidate_flags: Vec<String>,
+    /// Number of members per cluster.
+    pub members: usize,
+    /// Number of times each server is run.
+    pub rounds: usize,
+    /// Parent directory for the data directories.
+    pub directory: PathBuf,
+}
+
+/// One of the servers of a [`ServerPlan`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PlannedServer<'a> {
+    plan: &'a ServerPlan,
+    program: &'a Path,
+    flags: &'a [String],
+}
+
+/// The named results of one run, in display order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Figures(Vec<(String, f64)>);
+
+/// The figures of all runs. Displays as a Markdown table of medians, with each figure's range.
+#[derive(Clone, Debug, Default)]
+pub struct FigureTable {
+    reference: Vec<Figures>,
+    candidate: Vec<Figures>,
+}
+
+impl ServerPlan {
+    /// Runs `scenario` once per round and server, reporting each run's figures to `progress`.
+    pub(crate) fn measure(
+        &self,
+        progress: &mut dyn FnMut(&str),
+        scenario: impl Fn(PlannedServer<'_>, &mut Figures) -> Result<(), Error>,
+    ) -> Result<FigureTable, Error> {
+        let mut table = FigureTable::default();
+        for round in 1..=self.rounds {
+            let mut run = |program: &Path, flags: &[String]| {
+                let mut figures = Figures::default();
+                let outcome = scenario(PlannedServer { plan: self, program, flags }, &mut figures);
+                // A failed run still reports the phases that it completed.
+                progress(&format!("round {round}, {}: {figures}", program.display()));
+                outcome.map(|()| figures)
+            };
+            if let Some(reference) = &self.reference {
+                table.reference.push(run(reference, &self.reference_flags)?);
+            }
+            table.candidate.push(run(&self.candidate, &self.candidate_flags)?);
+        }
+        Ok(table)
+    }
+}
+
+impl PlannedServer<'_> {
+    /// Starts a cluster. The user's flags follow `defaults` and so override them.
+    pub(crate) fn start(self, defaults: &[&str], tls: bool) -> Result<BenchCluster, Error> {
+        let flags = defaults.iter().copied().chain(self.flags.iter().map(String::as_str));
+        let flags: Vec<&str> = flags.collect();
+        BenchCluster::start_with(self.program, self.plan.members, &self.plan.directory, &flags, tls)
+    }
+}
+
+impl Figures {
+    pub(crate) fn add(&mut self, name: &str, value: f64) {
+        self.0.push((name.to_owned(), value));
+    }
+}
+
+impl fmt::Display for Figures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(name, value)| write!(f, "{name} = {}; ", rounded(*value)))
+    }
+}
+
+impl FigureTable {
+    /// Returns each figure's value in every round as JSON.
+    pub fn to_json(&self) -> Value {
+        let row = |name| {
+            let (reference, ours) = (values(&self.reference, name), values(&self.candidate, name));
+            json!({ "figure": name, "reference": reference, "ours": ours })
+        };
+        self.names().map(row).collect()
+    }
+
+    fn names(&self) -> impl Iterator<Item = &str> {
+        self.candidate.iter().take(1).flat_map(|run| &run.0).map(|(name, _)| name.as_str())
+    }
+}
+
+impl fmt::Display for FigureTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.reference.is_empty() {
+            f.write_str("| figure | ours |\n|---|--:|\n")?;
+            let row = |name| writeln!(f, "| {name} | {} |", cell(&values(&self.candidate, name)));
+            return self.names().try_for_each(row);
+        }
+        f.write_str("| figure | reference | ours | ours / reference |\n|---|--:|--:|--:|\n")?;
+        for name in self.names() {
+            let (reference, ours) = (values(&self.reference, name), values(&self.candidate, name));
+            write!(f, "| {name} | {} | {} ", cell(&reference), cell(&ours))?;
+            let ratio = median(ours) / median(reference);
+            writeln!(f, "| {} |", if ratio.is_finite() { rounded(ratio) } else { String::new() })?;
+        }
+        Ok(())
+    }
+}
+
+fn values(runs: &[Figures], name: &str) -> Vec<f64> {
+    let figures = runs.iter().flat_map(|run| &run.0);
+    figures.filter(|(known, _)| known == name).map(|(_, value)| *value).collect()
+}
+
+fn cell(values: &[f64]) -> String {
+    let middle = rounded(median(values.to_vec()));
+    let least = rounded(values.iter().copied().fold(f64::INFINITY, f64::min));
+    let most = rounded(values.iter().copied().fold(0.0, f64::max));
+    if least == most { middle } else { format!("{middle} ({least}-{most})") }
+}
+
+fn rounded(value: f64) -> String {
+    let decimals = if value >= 100.0 || value.fract() == 0.0 { 0 } else { 2 };
+    format!("{value:.decimals$}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_shows_medians_ranges_and_ratios() {
+        let run = |value| Figures(vec![("p99".to_owned(), value), ("failed".to_owned(), 0.0)]);
+        let (reference, candidate) = ([8.0; 3].map(run).into(), [1.5, 9.0, 2.0].map(run).into());
+        let text = FigureTable { reference, candidate }.to_string();
+        assert!(
+            text.ends_with("| p99 | 8 | 2 (1.50-9) | 0.25 |\n| failed | 0 | 0 |  |\n"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,206 @@
+//! The load of a large Kubernetes cluster on its store.
+//!
+//! A run preloads the objects, then sends open-loop writes alongside watchers and paged lists, with
+//! a compaction in the middle. It can then replace a member under that load, and time a restart.
+//!
+//! `objects` and `population` decide what is written. `preload`, `writer`, `watchers` and `lists`
+//! are the clients, on the connections of `channel`, and `traffic` runs the last three together.
+
+mod channel;
+mod lists;
+mod objects;
+mod population;
+mod preload;
+mod samples;
+mod traffic;
+mod watchers;
+mod writer;
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use quoin_api::etcdserverpb::{CompactionRequest, CompactionResponse};
+
+use crate::call::call_with;
+use crate::compare::BenchCluster;
+use crate::figures::{FigureTable, Figures, ServerPlan};
+use crate::footprint::{MemorySampler, directory_bytes};
+use crate::{Error, process};
+
+use channel::ClientTarget;
+pub use lists::ListOptions;
+use objects::ObjectCatalog;
+pub use population::ObjectCounts;
+use population::Population;
+pub use samples::{SampleOptions, write_samples};
+pub use traffic::TrafficOptions;
+pub use writer::WriteOptions;
+
+/// A quota of 128 GiB, large enough never to be reached.
+const QUOTA: &str = "--quota-backend-bytes=137438953472";
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1800);
+const MB: f64 = 1e6;
+const MIB: f64 = (1 << 20) as f64;
+
+/// Options for the Kubernetes workload.
+#[derive(Clone, Debug)]
+pub struct KubernetesOptions {
+    /// The servers to measure.
+    pub servers: ServerPlan,
+    /// Whether clients and peers use mutual TLS.
+    pub tls: bool,
+    /// The objects to preload.
+    pub counts: ObjectCounts,
+    /// Number of distinct pod templates.
+    pub applications: usize,
+    /// Seed for the objects and the order of writes.
+    pub seed: u64,
+    /// The load after the preload.
+    pub traffic: TrafficOptions,
+    /// Duration of the load.
+    pub duration: Duration,
+    /// Idle time after the preload, and again before the data directory is measured.
+    pub settle: Duration,
+    /// Whether to compact, halfway through, to the revision at a quarter of the duration.
+    pub compact: bool,
+    /// Whether to replace a follower with an empty member under load.
+    pub replace: bool,
+    /// Whether to kill a member and time its restart.
+    pub restart: bool,
+}
+
+/// Runs the workload against each server, reporting each run's figures to `progress`.
+pub fn run(
+    options: &KubernetesOptions,
+    progress: &mut dyn FnMut(&str),
+) -> Result<FigureTable, Error> {
+    if options.replace && options.servers.members < 3 {
+        return Err(Error::Usage("--replace needs --members 3 or more".to_owned()));
+    }
+    let catalog = ObjectCatalog::new(options.applications, options.seed)?;
+    options.servers.measure(progress, |server, figures| {
+        let mut cluster = server.start(&[QUOTA], options.tls)?;
+        let mut population = Population::new(&catalog, options.counts, options.seed);
+        let outcome = run_phases(options, &mut cluster, &mut population, figures);
+        // Check this first: a crashed server's log explains more than a connection error.
+        cluster.check_running().and(outcome)
+    })
+}
+
+fn run_phases(
+    options: &KubernetesOptions,
+    cluster: &mut BenchCluster,
+    population: &mut Population<'_>,
+    figures: &mut Figures,
+) -> Result<(), Error> {
+    let (endpoints, access) = (cluster.endpoints().to_vec(), cluster.access().clone());
+    let mut target = ClientTarget { endpoints, access };
+    let memory = MemorySampler::start(cluster.pids());
+    let client_us = || process::cpu_us(&[std::process::id()]);
+    let (start, before_us) = (Instant::now(), client_us()?);
+    let preloaded = preload::run(&target, population)? as f64;
+    figures.add("preloaded keys and values, MB", preloaded / MB);
+    figures.add("preload, MB/s", preloaded / MB / start.elapsed().as_secs_f64());
+    figures.add("preload client CPU, s", (client_us()? - before_us) as f64 / 1e6);
+    // A watcher on a lagging follower would otherwise receive the end of the preload.
+    cluster.wait_until_caught_up()?;
+    thread::sleep(options.settle);
+    figures.add("preload peak anonymous memory, MiB", memory.take_peak() as f64 / MIB);
+
+    let written = steady_load(options, cluster, &target, population, figures)? as f64;
+    figures.add("peak anonymous memory, MiB", memory.take_peak() as f64 / MIB);
+    thread::sleep(options.settle);
+    figures.add("keys and values written in all, MB", (preloaded + written) / MB);
+    report_disk(cluster, figures)?;
+
+    if options.replace {
+        let leader = cluster.leader()?;
+        let follower = target.endpoints.iter().rposition(|endpoint| *endpoint != leader);
+        let follower = follower.expect("the cluster has at least three members");
+        target.endpoints.remove(follower);
+        let (results, time) = traffic::run(&target, &options.traffic, population, || {
+            cluster.replace(follower, leader)?;
+            let start = Instant::now();
+            memory.follow(cluster.pids());
+            cluster.wait_until_caught_up().map(|()| start.elapsed())
+        })?;
+        figures.add("replacement: time to serve, s", time.as_secs_f64());
+        figures.add("replacement: peak anonymous memory, MiB", memory.take_peak() as f64 / MIB);
+        results.report("replacement: ", figures);
+    }
+    if options.restart {
+        cluster.restart(0)?;
+        let start = Instant::now();
+        cluster.wait_until_caught_up()?;
+        figures.add("restart after kill -9, s", start.elapsed().as_secs_f64());
+    }
+    Ok(())
+}
+
+/// Runs the timed load and returns the size of the keys and values that it wrote.
+fn steady_load(
+    options: &KubernetesOptions,
+    cluster: &BenchCluster,
+    target: &ClientTarget,
+    population: &mut Population<'_>,
+    figures: &mut Figures,
+) -> Result<u64, Error> {
+    let (servers, client) = (cluster.pids(), [std::process::id()]);
+    let counters = || -> Result<[u64; 3], Error> {
+        let device_bytes = process::device_bytes(&servers)?;
+        Ok([process::cpu_us(&servers)?, device_bytes, process::cpu_us(&client)?])
+    };
+    let before = counters()?;
+    let (results, compaction) = thread::scope(|scope| {
+        // The compaction has its own thread, so that a slow one does not extend the load.
+        let (results, compaction) = traffic::run(target, &options.traffic, population, || {
+            let compact = || compact(cluster, options.duration / 4);
+            let compaction = options.compact.then(|| scope.spawn(compact));
+            thread::sleep(options.duration);
+            Ok(compaction)
+        })?;
+        Ok::<_, Error>((results, compaction.map(traffic::join).transpose()?))
+    })?;
+    let after = counters()?;
+    let [server_us, device_bytes, client_us] =
+        std::array::from_fn(|index| after[index].saturating_sub(before[index]) as f64);
+    results.report("", figures);
+    if let Some(time) = compaction {
+        figures.add("compaction, s", time.as_secs_f64());
+    }
+    let writes = results.writes.all.count().max(1) as f64;
+    figures.add("server CPU per write, us", server_us / writes);
+    figures.add("device bytes per write", device_bytes / writes);
+    figures.add("client CPU, cores", client_us / results.writes.elapsed.as_micros() as f64);
+    Ok(results.writes.bytes)
+}
+
+/// Compacts to a past revision, as the API server does, and returns the time until it is physical.
+fn compact(cluster: &BenchCluster, age: Duration) -> Result<Duration, Error> {
+    thread::sleep(age);
+    let revision = cluster.status(0)?.header.unwrap_or_default().revision;
+    thread::sleep(age);
+    let (start, request) = (Instant::now(), CompactionRequest { revision, physical: true });
+    let (endpoint, path) = (cluster.endpoints()[0], "/etcdserverpb.KV/Compact");
+    call_with::<CompactionResponse>(
+        cluster.access(),
+        endpoint,
+        path,
+        &request,
+        COMPACTION_TIMEOUT,
+    )?;
+    Ok(start.elapsed())
+}
+
+/// Reports the first member's data. etcd's data is `member/snap/db`; for quoin, that is a copy.
+fn report_disk(cluster: &BenchCluster, figures: &mut Figures) -> Result<(), Error> {
+    figures.add("reported size in use, MB", cluster.status(0)?.db_size_in_use as f64 / MB);
+    let directory = cluster.data_directory(0);
+    let excluded = [directory.join("member/wal"), directory.join("member/snap/db")];
+    let names = ["", " without the WAL", " without the WAL and snap/db"];
+    for (count, name) in names.into_iter().enumerate() {
+        let bytes = directory_bytes(&directory, &excluded[..count]);
+        figures.add(&format!("data directory{name}, MB"), bytes as f64 / MB);
+    }
+    Ok(())
+}
