@@ -1,8 +1,6 @@
 //! Imports the `key` bucket into an index and a history whose records stay in the database file.
 //!
-//! Every record is validated, one page at a time, but only its location is kept. Memory use
-//! therefore grows with the number of keys and revisions, not with the size of the values. The file
-//! must not change until a checkpoint has copied the records into segments.
+//! The file must not change until a checkpoint has copied the records into segments.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,97 +9,45 @@ use std::sync::Arc;
 use quoin_bbolt::{Db, Pair};
 use quoin_vfs::File;
 
-use crate::history::segment::{Segment, SegmentLocation};
-use crate::history::{CHUNK_SLOTS, Chunk, History, LocationsBuilder, SegmentList};
-use crate::index::{KeyChange, KeyIndex, KeyState, LoadedIndex};
+use crate::history::segment::{Packing, Segment, SegmentLocation};
+use crate::history::{History, SegmentList};
+use crate::index::{KeyChange, LoadedIndex};
+use crate::key_loader::{ChunkBuilder, KeyLoader};
 use crate::lease::Leases;
-use crate::record;
+use crate::record::Record;
 use crate::revision::Revision;
-use crate::state_hash::KeySums;
 
 /// Number of offset bits within one 4 GiB part of the database file.
 const PART_BITS: u32 = u32::BITS;
-/// Number of keys compacted per batch.
-const TRIM_STEP: usize = 4096;
 
 /// Builds the index and history from the rows of the `key` bucket, in revision order.
 pub(super) struct KeyImporter {
-    index: KeyIndex,
+    keys: KeyLoader,
     records: DatabaseRecords,
-    last: Revision,
 }
 
 impl KeyImporter {
     pub(super) fn of(db: &Db) -> Self {
         let records = DatabaseRecords::new(db.path().to_owned(), db.file());
-        Self { index: KeyIndex::default(), records, last: Revision::default() }
+        Self { keys: KeyLoader::default(), records }
     }
 
     /// Returns the highest revision added so far.
     pub(super) fn last(&self) -> Revision {
-        self.last
+        self.keys.last()
     }
 
     /// Validates and adds the next row. The error describes why the row is invalid.
     pub(super) fn push(&mut self, row: &Pair) -> Result<(), &'static str> {
         let KeyChange { revision, tombstone } = read_row_key(&row.key).ok_or("not a revision")?;
-        let bytes = &row.value;
-        // Store hashes cover these bytes, so they are never re-encoded. etcd only writes the
-        // canonical encoding, and all later reads rely on it.
-        let pair = record::decode(bytes).ok_or("a record that is not canonical")?;
-        if !record::is_valid_for(bytes, &pair, revision.main, tombstone) {
-            return Err("a record does not match its revision");
-        }
-        if revision <= self.last || revision.main == 0 {
-            return Err("a record out of order");
-        }
-        self.last = revision;
-        self.records.push(revision, tombstone, row.value_at, bytes.len())?;
-        self.index.upsert(&pair.key, |state| {
-            let change = KeyChange { revision, tombstone };
-            state.restore(change, pair.create_revision, pair.version, pair.lease);
-        });
-        Ok(())
+        self.keys.push(&Record { revision, tombstone, bytes: row.value.clone() })?;
+        self.records.push(revision, tombstone, row.value_at, row.value.len())
     }
 
     /// Compacts the keys at main revision `compacted`, attaches them to their leases and returns
     /// the result. This also finishes an interrupted compaction.
     pub(super) fn finish(self, compacted: i64, leases: &mut Leases) -> (LoadedIndex, History) {
-        let Self { mut index, records, .. } = self;
-        let mut history = records.finish();
-        let mut from = Some(Vec::new());
-        // The index cannot be modified during iteration, so collect and compact keys in batches.
-        // Each batch resumes at the previous batch's last key, which is now filtered out.
-        while let Some(start) = from {
-            let slots = index.range(&start, None).filter(|slot| !slot.is_compact(compacted));
-            let keys: Vec<Vec<u8>> = slots.take(TRIM_STEP).map(|slot| slot.key()).collect();
-            for key in &keys {
-                let mut dropped = Vec::new();
-                let trim =
-                    |state: &mut KeyState| state.compact(compacted, |change| dropped.push(change));
-                let left = index.upsert(key, trim);
-                if !left {
-                    index.remove(key);
-                }
-                for revision in dropped {
-                    history.drop_record(revision);
-                }
-            }
-            from = keys.into_iter().last();
-        }
-        // Chunks normally keep dropped records until enough accumulate. Sweep them now, or they
-        // would keep the database file open after its records are copied.
-        history.sweep_all();
-        // A key's lease is that of its latest revision, which is only known after the last row.
-        let mut sums = KeySums::default();
-        for slot in index.iter().live_only() {
-            let latest = slot.latest();
-            sums.restore(latest.hash_input());
-            if latest.lease != 0 {
-                leases.attach(latest.lease, &slot.key());
-            }
-        }
-        (LoadedIndex { index, sums }, history)
+        self.keys.finish(self.records.finish(), compacted, leases)
     }
 }
 
@@ -111,15 +57,12 @@ struct DatabaseRecords {
     file: Arc<dyn File>,
     /// One pseudo-segment for each 4 GiB part of the file that contains records, by part number.
     parts: BTreeMap<u64, Arc<Segment>>,
-    chunks: Vec<Chunk>,
-    /// The chunk currently being filled.
-    chunk: LocationsBuilder,
+    chunks: ChunkBuilder,
 }
 
 impl DatabaseRecords {
     fn new(path: PathBuf, file: Arc<dyn File>) -> Self {
-        let (parts, chunks, chunk) = Default::default();
-        Self { path, file, parts, chunks, chunk }
+        Self { path, file, parts: BTreeMap::new(), chunks: ChunkBuilder::default() }
     }
 
     /// Adds the location of the next record, which starts at file offset `at`.
@@ -133,9 +76,6 @@ impl DatabaseRecords {
         let length =
             u32::try_from(length).ok().filter(|length| SegmentLocation::is_valid_length(*length));
         let length = length.ok_or("a record that is too long")?;
-        if self.chunk.len() == CHUNK_SLOTS {
-            self.end_chunk();
-        }
         // Locations have 32-bit offsets. A database can be larger, so treat each 4 GiB part as a
         // separate segment.
         let number = at >> PART_BITS;
@@ -144,21 +84,16 @@ impl DatabaseRecords {
             Arc::new(Segment::of_database(&self.path, Arc::clone(&self.file), start))
         });
         // The truncated high bits are the part number.
-        let offset = at as u32;
-        self.chunk.push(&SegmentLocation { segment, offset, revision, tombstone, length });
+        let (offset, packing) = (at as u32, Packing::PLAIN);
+        let location = SegmentLocation { segment, offset, revision, tombstone, length, packing };
+        self.chunks.push(&location);
         Ok(())
     }
 
-    fn end_chunk(&mut self) {
-        let locations = std::mem::take(&mut self.chunk).finish();
-        self.chunks.extend(locations.map(|locations| Chunk::flushed(locations, None)));
-    }
-
-    fn finish(mut self) -> History {
-        self.end_chunk();
+    fn finish(self) -> History {
         // The segment list is empty because no checkpoint references the database. The first
         // checkpoint therefore copies all records.
-        History::from_segments(self.chunks, SegmentList::default())
+        History::from_segments(self.chunks.finish(), SegmentList::default())
     }
 }
 
