@@ -44,6 +44,7 @@ mod v2_row;
 
 pub use export::{DbExport, ExportError};
 pub use import::{DbImport, ImportError};
+pub(crate) use receive::remove_staged_and_spooled;
 pub use receive::{AnnouncedSnapshot, ReceiveError, ReceivedDatabase};
 pub use replay::ClusterReplay;
 pub use v2::SnapFile;

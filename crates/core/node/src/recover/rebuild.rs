@@ -457,6 +457,8 @@ fn remove_directory(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     if !fs.exists(path)? {
         return Ok(());
     }
+    // A store directory has a subdirectory if the member stopped during a state transfer.
+    quoin_store::TransferReceiver::remove_unfinished(fs, path);
     for name in fs.list(path)? {
         fs.remove(&path.join(name))?;
     }

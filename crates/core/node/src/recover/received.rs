@@ -13,7 +13,7 @@
 //! Invariant: the WAL alone determines whether a snapshot is adopted.
 
 use quoin_raft::SnapshotMeta;
-use quoin_store::{Checkpoint, ReceivedDatabase, ReceivedId};
+use quoin_store::{Checkpoint, ReceivedDatabase, ReceivedId, TransferReceiver};
 use quoin_vfs::FileSystem;
 
 use super::error::RecoverError;
@@ -45,6 +45,7 @@ pub(super) fn resolve(
         id.discard(fs, &store);
     }
     ReceivedDatabase::remove_unfinished(fs, &store);
+    TransferReceiver::remove_unfinished(fs, &store);
     Ok(RecoveredSnapshots { adopted, discarded })
 }
 

@@ -59,6 +59,9 @@ pub enum ReceiveError {
         /// The term in the database, if it has one.
         of: Option<u64>,
     },
+    /// A state transfer from another quoin member is corrupt or incomplete.
+    #[error("the snapshot stream is invalid: {0}")]
+    Stream(&'static str),
     /// The membership in the accompanying v2 store is malformed.
     #[error("failed to import the members of the snapshot: {0}")]
     Members(String),
@@ -78,9 +81,7 @@ impl ReceivedDatabase {
     /// The caller must run one transfer at a time, and only after Raft has accepted or rejected the
     /// previous snapshot.
     pub fn begin(fs: Arc<dyn FileSystem>, dir: &Path) -> Result<Self, ReceiveError> {
-        for left in ReceivedId::list(fs.as_ref(), dir)? {
-            left.discard(fs.as_ref(), dir);
-        }
+        remove_staged_and_spooled(fs.as_ref(), dir)?;
         let path = dir.join(RECEIVED);
         let created = fs.create(&path);
         let file = created.map_err(|source| ReceiveError::Io { path: path.clone(), source })?;
@@ -115,6 +116,19 @@ impl ReceivedDatabase {
         removed.map_err(|source| ReceiveError::Io { path, source })?;
         Ok(loaded)
     }
+}
+
+/// Removes the staged snapshots and the temporary file that earlier transfers left in `dir`.
+pub(crate) fn remove_staged_and_spooled(
+    fs: &dyn FileSystem,
+    dir: &Path,
+) -> Result<(), ReceiveError> {
+    for left in ReceivedId::list(fs, dir)? {
+        left.discard(fs, dir);
+    }
+    // Any other error recurs, and is reported, when the transfer writes its own files.
+    fs.remove(&dir.join(RECEIVED)).ok();
+    Ok(())
 }
 
 fn import_and_stage(

@@ -23,6 +23,7 @@ pub struct CheckpointStream {
     content: BytesMut,
     next: StreamSection,
     offset: u64,
+    has_records: bool,
 }
 
 /// The next section to encode.
@@ -38,7 +39,13 @@ impl CheckpointStream {
     pub(super) fn new(checkpoint: Checkpoint) -> Self {
         let mut content = BytesMut::new();
         put_head(&mut content, &checkpoint, WHOLE_STATE_VERSION);
-        Self { checkpoint, content, next: StreamSection::Leases(i64::MIN), offset: 0 }
+        let next = StreamSection::Leases(i64::MIN);
+        Self { checkpoint, content, next, offset: 0, has_records: true }
+    }
+
+    /// Encodes everything except the records, which a state transfer sends separately.
+    pub(crate) fn without_records(checkpoint: Checkpoint) -> Self {
+        Self { has_records: false, ..Self::new(checkpoint) }
     }
 
     /// Encodes content until a full block is buffered or the state is exhausted.
@@ -71,7 +78,8 @@ impl CheckpointStream {
 
     fn put_records(&mut self, from: Revision) -> Result<(), CheckpointError> {
         let (out, view) = (&mut self.content, &self.checkpoint.view);
-        for record in view.history.iter_from(from) {
+        let records = self.has_records.then(|| view.history.iter_from(from));
+        for record in records.into_iter().flatten() {
             let record = record?;
             // The iterator borrows the view and cannot be stored between calls. The next call
             // resumes at this record.

@@ -8,6 +8,7 @@
 //! continues after exactly this entry, with a hard state that commits the entry. `quoin_node`
 //! writes and reads that record.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -67,6 +68,14 @@ impl fmt::Display for ReceivedId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "received-{:016x}-{:016x}", self.index, self.term)
     }
+}
+
+/// Returns the file numbers that are in use in `dir`, which received segments must avoid.
+pub(crate) fn file_numbers(
+    fs: &dyn FileSystem,
+    dir: &Path,
+) -> Result<BTreeSet<u64>, CheckpointError> {
+    files::segments(fs, dir)
 }
 
 /// Parses the file name of a staged snapshot.
