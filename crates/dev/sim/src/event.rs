@@ -93,6 +93,15 @@ pub(crate) enum FaultKind {
     ChangeMembers,
 }
 
+/// The form of a snapshot in transit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SentForm {
+    /// An etcd database.
+    Database,
+    /// A state transfer, with the offer whose records it continues, if any.
+    Transfer { resumes: Option<quoin_store::TransferOffer> },
+}
+
 /// A snapshot in transit.
 #[derive(Debug)]
 pub(crate) struct SnapshotInTransit {
@@ -100,6 +109,7 @@ pub(crate) struct SnapshotInTransit {
     pub(crate) from_incarnation: u32,
     /// The encoded Raft message that accompanies the snapshot.
     pub(crate) header: Bytes,
+    pub(crate) form: SentForm,
     pub(crate) chunks: Vec<Bytes>,
     /// Whether the transfer was truncated.
     pub(crate) truncated: bool,

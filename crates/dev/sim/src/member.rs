@@ -5,7 +5,7 @@ use std::convert::Infallible;
 
 use quoin_node::{ClientWaiters, LogWork, Node, RequestIds};
 use quoin_raft::{Entry, Index, NodeId, Term};
-use quoin_store::View;
+use quoin_store::{TransferReceiver, View};
 use quoin_vfs::{FaultFs, MemFs};
 use quoin_wal::Wal;
 
@@ -74,6 +74,8 @@ pub(crate) struct SimProcess {
     pub(crate) snapshots_sent: BTreeMap<NodeId, (Term, u64)>,
     /// Whether a received snapshot is waiting to be adopted or discarded.
     pub(crate) receiving: bool,
+    /// Keeps the records of an interrupted state transfer.
+    pub(crate) transfer: TransferReceiver,
     pub(crate) bug_state: PlantedBugState,
 }
 

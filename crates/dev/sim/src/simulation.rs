@@ -3,7 +3,8 @@
 //! This file has the state and the event loop. The submodules, in reading order:
 //! - `consensus`: a member's consensus thread.
 //! - `storage`: a member's log thread, checkpoints, crashes and recovery.
-//! - `transport`: Raft messages and snapshot transfers.
+//! - `transport`: Raft messages.
+//! - `snapshots`: snapshot transfers.
 //! - `clients`: client requests and the checks on their responses.
 //! - `effects`: checks that apply reads no stored values to build replies.
 //! - `faults`: fault scheduling and injection.
@@ -32,6 +33,7 @@ mod planted;
 mod probe;
 mod request;
 mod snapshot_loop;
+mod snapshots;
 mod storage;
 mod transport;
 

@@ -51,9 +51,8 @@ impl Simulation {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
         let conf = ConfState { voters: nodes(&known.voters), learners: nodes(&known.learners) };
         let checkpoint = store.checkpoint(known);
-        let export = checkpoint.export().map_err(|error| error.to_string())?;
-        let chunks =
-            export.collect::<Result<Vec<Bytes>, _>>().map_err(|error| error.to_string())?;
+        let origin = quoin_store::TransferOrigin { process: self.now, term: 1 };
+        let (form, chunks) = self.encode_snapshot(victim, origin, &checkpoint)?;
         let from = (victim + self.faults.between(1, self.members.len() as u64 - 1) as usize)
             % self.members.len();
         let meta = SnapshotMeta { index: Index(index), term: Term(1), conf };
@@ -66,6 +65,7 @@ impl Simulation {
             from,
             from_incarnation: u32::MAX,
             header,
+            form,
             chunks,
             truncated: false,
         };

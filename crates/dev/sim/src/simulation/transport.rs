@@ -1,28 +1,20 @@
-//! The simulated peer transport. Messages travel as `raftpb` bytes and snapshots as database files.
+//! The simulated peer transport. Messages travel as `raftpb` bytes.
 //!
 //! Outgoing votes and append acknowledgments are checked against the sender's disk, because they
 //! promise that data is durable.
-
-use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::raftpb;
 use quoin_node::wire;
 use quoin_raft::{Body, Message, NodeId};
-use quoin_store::{
-    AnnouncedSnapshot, Checkpoint, ExportError, LoadedStore, ReceiveError, ReceivedDatabase,
-};
-use quoin_vfs::FileSystem;
 
 use super::forgery::is_learner;
-use super::{ProcessEvent, SimEvent, Simulation, TraceEvent, data_dir};
+use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
 use crate::check::{CheckResult, Violation, ensure};
-use crate::coverage::Mark;
-use crate::event::SnapshotInTransit;
 use crate::member::SimInput;
 use crate::network::SendOutcome;
-use crate::queue::{MS, SECOND};
+use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::trace::hash_of;
 
@@ -109,146 +101,9 @@ impl Simulation {
         self.input(to, SimInput::Message(message));
         Ok(())
     }
-
-    /// Starts a snapshot transfer, which takes time and may be truncated.
-    pub(super) fn send_snapshot(
-        &mut self,
-        from: usize,
-        message: Message,
-        checkpoint: &Checkpoint,
-    ) -> CheckResult {
-        let Body::Snapshot(snapshot) = &message.body else {
-            return Err("a snapshot is sent with a non-snapshot message".to_owned().into());
-        };
-        let (peer, index) = (message.to, snapshot.meta.index.0);
-        let Some(to) = self.position(peer) else {
-            self.schedule_in_process(from, SECOND, ProcessEvent::SnapshotSent(peer, false));
-            return ensure(is_learner(peer), || {
-                format!("a snapshot for {peer}, which is not a member")
-            });
-        };
-        let export = checkpoint.export().map_err(|error| error.to_string())?;
-        let chunks: Result<Vec<Bytes>, ExportError> = export.collect();
-        let mut chunks = chunks.map_err(|error| error.to_string())?;
-        let (at, truncated) = self.network.transfer(self.now);
-        let bytes = chunks.iter().map(Bytes::len).sum();
-        self.coverage.hit(Mark::SnapshotSent);
-        self.note(TraceEvent::SnapshotSent { from, to: peer.0, index, bytes, truncated });
-        if truncated {
-            truncate_stream(&mut chunks, self.rng.between(0, 999));
-        }
-        let header = Bytes::from(wire::encode(message).encode_to_vec());
-        let from_incarnation = self.members[from].incarnation;
-        let transfer = SnapshotInTransit { from, from_incarnation, header, chunks, truncated };
-        self.queue.push(at, SimEvent::SnapshotArrival { to, snapshot: transfer });
-        Ok(())
-    }
-
-    /// Receives a snapshot as the server does: writes it to a file, loads a store from it, and
-    /// passes the store and message to the node.
-    pub(super) fn receive_snapshot(
-        &mut self,
-        to: usize,
-        transfer: SnapshotInTransit,
-    ) -> CheckResult {
-        let SnapshotInTransit { from, from_incarnation, header, chunks, truncated } = transfer;
-        let cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
-        let receives = self.members[to].process.as_ref().is_some_and(|it| !it.receiving);
-        if cut || !receives {
-            self.coverage.hit(Mark::SnapshotInterrupted);
-            self.report_snapshot(to, from, from_incarnation, false);
-            return Ok(());
-        }
-        let disk = self.failing_disk(to);
-        let message = read(header)?;
-        let Body::Snapshot(snapshot) = &message.body else {
-            return Err("a snapshot arrived with a non-snapshot message".to_owned().into());
-        };
-        match store(Arc::new(disk.clone()), &chunks, &wire::announced(snapshot)) {
-            Ok(_) if truncated => Err("a truncated snapshot was accepted".to_owned().into()),
-            Ok(loaded) => {
-                self.note(TraceEvent::SnapshotStored { member: to, index: loaded.index });
-                let store = self.sabotaged(loaded.store)?;
-                self.report_snapshot(to, from, from_incarnation, true);
-                let crashes = self.faults.chance(self.plan.faults.crash_at_snapshot);
-                if crashes && self.healing.is_none() {
-                    self.coverage.hit(Mark::CrashAtSnapshot);
-                    let mode = self.crash_mode();
-                    self.crash(to, mode);
-                    return Ok(());
-                }
-                self.process(to).receiving = true;
-                let message =
-                    self.plant_in_snapshot_message(to, from_incarnation == u32::MAX, message);
-                let after = self.rng.between(0, 50 * MS);
-                self.schedule_in_process(
-                    to,
-                    after,
-                    ProcessEvent::SnapshotStored(message, Box::new(store)),
-                );
-                Ok(())
-            }
-            Err(_) if (truncated || disk.failed() > 0) && !self.members[to].disk.stopped() => {
-                let failed = disk.failed() > 0;
-                self.coverage.hit(if failed {
-                    Mark::FileFailed
-                } else {
-                    Mark::SnapshotInterrupted
-                });
-                self.note(TraceEvent::SnapshotRejected { member: to });
-                self.report_snapshot(to, from, from_incarnation, false);
-                Ok(())
-            }
-            Err(error) => {
-                self.report_snapshot(to, from, from_incarnation, false);
-                self.disk_failed(to, &error)
-            }
-        }
-    }
-
-    /// Reports the result of a snapshot transfer to its sender, if that process is still running.
-    fn report_snapshot(&mut self, peer: usize, from: usize, incarnation: u32, ok: bool) {
-        let peer = self.members[peer].id;
-        let at = self.now + self.rng.between(0, SECOND / 10);
-        let what = ProcessEvent::SnapshotSent(peer, ok);
-        self.queue.push(at, SimEvent::ProcessEvent { member: from, incarnation, event: what });
-    }
-
-    /// Returns the received store or, with the `SkipEntry` bug, a store that lacks one entry.
-    fn sabotaged(&mut self, store: quoin_store::Store) -> Result<quoin_store::Store, Violation> {
-        if self.plan.sabotage != Some(Sabotage::SkipEntry) {
-            return Ok(store);
-        }
-        let (applied, _) = store.applied();
-        let first = self.plan.members as u64 + 1;
-        let skipped = if applied > first { self.rng.between(first, applied) } else { 0 };
-        self.agreement.replay(applied, skipped)
-    }
 }
 
-/// Writes a received database to a file and loads it.
-fn store(
-    disk: Arc<dyn FileSystem>,
-    chunks: &[Bytes],
-    announced: &AnnouncedSnapshot,
-) -> Result<LoadedStore, ReceiveError> {
-    let mut received = ReceivedDatabase::begin(disk, &data_dir().store())?;
-    chunks.iter().try_for_each(|chunk| received.push(chunk))?;
-    received.finish(announced)
-}
-
-/// Truncates a stream to `kept` thousandths of its bytes.
-fn truncate_stream(chunks: &mut Vec<Bytes>, kept: u64) {
-    let total: usize = chunks.iter().map(Bytes::len).sum();
-    let mut left = total * usize::try_from(kept).expect("the value is small") / 1000;
-    for chunk in chunks.iter_mut() {
-        chunk.truncate(left);
-        left -= chunk.len();
-    }
-    chunks.retain(|chunk| !chunk.is_empty());
-}
-
-fn read(bytes: Bytes) -> Result<Message, Violation> {
+pub(super) fn read(bytes: Bytes) -> Result<Message, Violation> {
     let message = raftpb::Message::decode(bytes).map_err(|error| error.to_string())?;
     let message = wire::decode(message).map_err(|error| error.to_string())?;
     ensure(message.from != NodeId::NONE, || "a message has no sender".to_owned())?;
