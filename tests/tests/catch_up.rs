@@ -1,5 +1,10 @@
 //! Tests how a restarted follower catches up: from the leader's log, or from a snapshot.
 
+use std::io::{self, Read as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::PutRequest;
@@ -14,10 +19,13 @@ const VALUE_BYTES: usize = 10_000;
 const KEYS: usize = 300;
 
 fn write(url: &str, keys: std::ops::Range<usize>) {
+    let mut rng = fastrand::Rng::with_seed(keys.start as u64);
     runtime().block_on(async {
         let mut kv = rpc::kv(rpc::channel(url, PATIENCE));
         for number in keys {
-            let (key, value) = (format!("key{number}").into(), vec![b'v'; VALUE_BYTES].into());
+            // Incompressible values make the duration of a rate-limited transfer predictable.
+            let value = (0..VALUE_BYTES).map(|_| rng.u8(..)).collect();
+            let key = format!("key{number}").into();
             kv.put(PutRequest { key, value, ..PutRequest::default() }).await.expect("a quorum");
         }
     });
@@ -61,7 +69,73 @@ fn few_missed_entries_do_not_trigger_a_large_snapshot() {
 #[test]
 fn snapshot_respects_the_send_rate_limit() {
     let (log, took) = catch_up("snapshot-send-rate-bytes", &(KEYS * VALUE_BYTES / 3).to_string());
+    assert!(log.contains("sending the snapshot as a state transfer"), "{log}");
     assert!(log.contains("sent database snapshot"), "{log}");
     // Only a lower bound, because a busy machine can make the transfer slower.
     assert!(took > Duration::from_millis(2500), "{took:?}");
+}
+
+/// The first state transfer breaks halfway. The second one sends only the remaining records.
+#[test]
+fn interrupted_state_transfer_is_resumed() {
+    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "resume");
+    let (direct, relayed) =
+        (cluster.members[2].peer_url.clone(), relay(&cluster.members[2].peer_url));
+    cluster.members[2].advertised_peer_url.clone_from(&relayed);
+    for member in &mut cluster.members {
+        member.initial_cluster = member.initial_cluster.replace(&direct, &relayed);
+        member.settings.push(("snapshot-catchup-entries", "10".to_owned()));
+    }
+    cluster.start_all().expect("the cluster starts");
+    cluster.kill(2);
+    let urls = cluster.endpoints();
+    let ctl = |urls: &[String]| Etcdctl::new(&programs::subject_etcdctl(), urls);
+    retry_until_ready(&ctl(&urls[..1]), &["put", "ready", "1"]);
+    write(&urls[0], 0..KEYS);
+    cluster.spawn(2);
+    cluster.wait_ready(2, PATIENCE).expect("the follower catches up");
+    let all = ["get", "key", "--prefix", "--write-out=json"];
+    let pairs = |urls: &[String]| {
+        let response = retry_until_ready(&ctl(urls), &all);
+        response.split_once("\"kvs\"").expect("the keys exist").1.to_owned()
+    };
+    assert!(pairs(&urls[2..]) == pairs(&urls[..1]), "the members have different keys");
+    assert!(!cluster.members[2].data_dir.join("member/store/incoming").exists());
+    let log = cluster.server(0).log_text() + &cluster.server(1).log_text();
+    let attempts = log.lines().filter(|line| line.contains("the snapshot as a state transfer"));
+    let resumed: Vec<bool> =
+        attempts.map(|line| !line.contains("\"resumed-after-revision\":0")).collect();
+    assert_eq!(resumed, [false, true], "{log}");
+}
+
+/// Forwards connections to the peer URL `target` until the test process exits, and returns the URL
+/// to use instead. Closes the first state transfer after half of the data.
+fn relay(target: &str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("the listener has an address"));
+    let target = target.trim_start_matches("http://").to_owned();
+    let has_cut = Arc::new(AtomicBool::new(false));
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let Ok(server) = TcpStream::connect(&target) else { continue };
+            let has_cut = Arc::clone(&has_cut);
+            thread::spawn(move || forward(&client, &server, &has_cut));
+        }
+    });
+    url
+}
+
+fn forward(client: &TcpStream, server: &TcpStream, has_cut: &AtomicBool) {
+    const UPLOAD: &[u8] = b"POST /raft/state-transfer";
+    let copy = |from: &TcpStream, mut to: &TcpStream, limit: usize| {
+        io::copy(&mut from.take(limit as u64), &mut to).ok();
+        to.shutdown(Shutdown::Write).ok();
+    };
+    let mut start = [0; UPLOAD.len()];
+    let is_upload = client.peek(&mut start).is_ok() && start == UPLOAD;
+    let cuts = is_upload && !has_cut.swap(true, Ordering::Relaxed);
+    thread::scope(|scope| {
+        scope.spawn(|| copy(server, client, usize::MAX));
+        copy(client, server, if cuts { KEYS * VALUE_BYTES / 2 } else { usize::MAX });
+    });
 }

@@ -70,6 +70,7 @@ pub use node::Node;
 pub use options::NodeOptions;
 pub use recover::{RecoverError, Recovered};
 pub use request_id::RequestIds;
+pub use retention::RETAINED_BYTES_MAX;
 pub use turn::{
     ClientWaiters, Completion, NodeEvent, NodeFatal, NodeStatus, RequestFailure, Turn, TurnCounts,
 };

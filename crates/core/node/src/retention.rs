@@ -2,12 +2,13 @@
 //!
 //! A follower that needs a discarded entry receives a snapshot. The log keeps growing while that
 //! snapshot is sent and installed. The entries after the snapshot must still be available
-//! afterward, or the follower would need another snapshot, and so on indefinitely.
+//! afterward, or the follower would need another snapshot, and so on indefinitely. A state transfer
+//! that outlasts the byte limit is renewed at a later index (see `TransferStream::needs_renewal`).
 //!
 //! Invariants:
 //! - Entries after a sent snapshot are retained until the follower is within the normal catch-up
 //!   window, or makes no progress for [`HELD_MS`].
-//! - At most [`BYTES_MAX`] bytes are retained, regardless of what followers need.
+//! - At most [`RETAINED_BYTES_MAX`] bytes are retained, regardless of what followers need.
 //! - A single-member cluster retains nothing.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quoin_raft::{Index, NodeId, ProgressState, Raft};
 
 /// Maximum bytes of applied entries kept in memory, in total across all lagging followers.
-const BYTES_MAX: usize = 256 << 20;
+pub const RETAINED_BYTES_MAX: usize = 256 << 20;
 /// Entries stop being retained for a snapshot recipient that makes no progress for this long.
 const HELD_MS: u64 = 60_000;
 
@@ -67,7 +68,7 @@ impl Retention {
     /// Returns how many bytes a backfill may read from the WAL. Half of the limit is reserved for
     /// entries written while the follower catches up.
     pub(crate) fn backfill_bytes(&self) -> usize {
-        (BYTES_MAX / 2).saturating_sub(self.bytes)
+        (RETAINED_BYTES_MAX / 2).saturating_sub(self.bytes)
     }
 
     /// Records that backfilled entries with these sizes were prepended to the in-memory log.
@@ -117,7 +118,7 @@ impl Retention {
         let needed = self.receivers.values().map(|receiver| receiver.retain_after.0).min();
         let wanted = applied.0.saturating_sub(kept).min(needed.unwrap_or(u64::MAX));
         // The byte limit overrides the followers' needs. A follower beyond it receives a snapshot.
-        while applied.0 - (self.sizes.len() as u64) < wanted || self.bytes > BYTES_MAX {
+        while applied.0 - (self.sizes.len() as u64) < wanted || self.bytes > RETAINED_BYTES_MAX {
             let Some(bytes) = self.sizes.pop_front() else { break };
             self.bytes -= bytes;
         }

@@ -4,7 +4,8 @@
 //! [`Peers`] connects the consensus thread (`quoin-runtime`) to the peer transport (`quoin-peer`).
 //! In reading order:
 //!
-//! - `peers`: outgoing and incoming Raft messages and snapshots.
+//! - `peers`: outgoing and incoming Raft messages.
+//! - `snapshot_sender` and `snapshot_receiver`: the two sides of a snapshot transfer.
 //! - `unknown_senders`: messages from senders that are not in the local membership.
 //! - [`PeerVersions`]: the server version of each peer.
 //! - [`publish`]: publishing member attributes and the cluster version.
@@ -35,6 +36,8 @@ pub mod publish;
 mod quorum;
 pub mod rebuild;
 mod send_rate;
+mod snapshot_receiver;
+mod snapshot_sender;
 pub mod state_check;
 mod unknown_senders;
 

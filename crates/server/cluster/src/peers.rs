@@ -2,47 +2,38 @@
 //!
 //! See `peer` for the wire protocol and `node` for message handling.
 
-use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use bytes::Bytes;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use prost::Message as _;
-use quoin_api::error::Error;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb;
 use quoin_log as log;
-use quoin_metrics::Direction;
 use quoin_node::DataDir;
-use quoin_node::raft::{Body, Message, NodeId};
+use quoin_node::raft::{Message, NodeId};
 use quoin_node::wire;
 use quoin_peer::{
     BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
-    Transport, codec::is_append, entry_bytes,
+    SnapshotOffer, Transport, codec::is_append, entry_bytes,
 };
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, QueuedInput};
-use quoin_store::{
-    AnnouncedSnapshot, Checkpoint, ReceiveError, ReceivedDatabase, ReceivedId, Store,
-};
+use quoin_store::Checkpoint;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::Notify;
 
 use crate::changes::MemberChanges;
 use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
+use crate::snapshot_receiver::SnapshotReceiver;
+use crate::snapshot_sender::{OutgoingSnapshot, report_snapshot};
 use crate::unknown_senders::UnknownSenders;
 use crate::{downgrade, hash_kv, lease, member_list, promotion, state_check};
 
-/// Capacity of the snapshot chunk channels: to the network on the sender, to the disk on the
-/// receiver.
-const SNAPSHOT_CHUNKS: usize = 16;
 /// Maximum proposal bytes per message forwarded to the leader. A larger proposal is sent alone.
 const PROPOSALS_BYTES: usize = 1 << 20;
-/// Delay before retrying a snapshot status report when the input queue is full.
-const REPORT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// How long connections to a removed member stay open. A removed etcd keeps running for the same
 /// time.
@@ -59,10 +50,7 @@ pub struct Peers {
     changes: OnceLock<MemberChanges>,
     snapshot_rate: SendRate,
     runtime: Handle,
-    /// Allows one incoming snapshot at a time, because all are written to the same file and only
-    /// one may be staged next to the checkpoints. The permit is held until the log records the
-    /// snapshot or it is rejected.
-    receiving: Arc<Semaphore>,
+    snapshots: Arc<SnapshotReceiver>,
     unknown_senders: UnknownSenders,
     /// Notified when this member has been removed from the cluster and must stop.
     pub removed: Arc<Notify>,
@@ -83,7 +71,7 @@ impl Peers {
         runtime: Handle,
     ) -> Self {
         let removed = Arc::new(Notify::new());
-        let receiving = Arc::new(Semaphore::new(1));
+        let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&fs), dir.store()));
         let unknown_senders = UnknownSenders::new(seed_urls, dialer, runtime.clone());
         let (transport, changes) = (Mutex::new(None), OnceLock::new());
         Self {
@@ -94,7 +82,7 @@ impl Peers {
             changes,
             snapshot_rate,
             runtime,
-            receiving,
+            snapshots,
             unknown_senders,
             removed,
         }
@@ -127,38 +115,9 @@ impl PeerNetwork for Peers {
 
     fn send_snapshot(&self, message: Message, checkpoint: Checkpoint) {
         let Some(transport) = self.transport() else { return };
-        let to = message.to.0;
-        self.member.metrics.peers.snapshot_started(to, Direction::Sent);
         let (member, runtime) = (Arc::clone(&self.member), self.runtime.clone());
-        let mut rate = self.snapshot_rate;
-        self.runtime.spawn_blocking(move || {
-            // Prepare the export before starting the transfer, because the receiver times out on an
-            // idle connection.
-            let export = match checkpoint.export() {
-                Ok(export) => export,
-                Err(error) => {
-                    log::warn!("failed to encode a snapshot", "error" => error.to_string());
-                    return report_snapshot(&runtime, member, to, false);
-                }
-            };
-            let started = Instant::now();
-            let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(SNAPSHOT_CHUNKS);
-            let source = Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver));
-            transport.send_snapshot(to, wire::encode(message), source);
-            // The transport reports any aborted transfer, so the early returns need not.
-            for chunk in export {
-                let mut chunk = match chunk {
-                    Ok(chunk) => chunk,
-                    Err(error) => return drop(sender.blocking_send(Err(io::Error::other(error)))),
-                };
-                while !chunk.is_empty() {
-                    if sender.blocking_send(Ok(rate.take(&mut chunk))).is_err() {
-                        return;
-                    }
-                }
-            }
-            member.metrics.disk.backup.observe(started.elapsed());
-        });
+        let rate = self.snapshot_rate;
+        OutgoingSnapshot { member, transport, runtime, rate, message }.start(checkpoint);
     }
 
     fn is_reachable(&self, peer: NodeId) -> bool {
@@ -207,9 +166,7 @@ impl PeerNetwork for Peers {
     }
 
     fn snapshots_settled(&self, count: usize) {
-        // Return the permits that were leaked when these snapshots were handed to the consensus
-        // thread.
-        self.receiving.add_permits(count);
+        self.snapshots.settled(count);
     }
 }
 
@@ -254,34 +211,11 @@ impl Inbound for Peers {
         header: raftpb::Message,
         body: SnapshotBody,
     ) -> BoxFuture<Result<(), String>> {
-        let (member, fs, dir) = (Arc::clone(&self.member), Arc::clone(&self.fs), self.dir.clone());
-        let permit = Arc::clone(&self.receiving).try_acquire_owned();
-        Box::pin(async move {
-            let permit = permit.map_err(|_| "another snapshot is being received".to_owned())?;
-            let message = wire::decode(header).map_err(|error| error.to_string())?;
-            let Body::Snapshot(snapshot) = &message.body else {
-                return Err("the snapshot transfer has no snapshot message".to_owned());
-            };
-            let announced = wire::announced(snapshot);
-            let (peers, from) = (&member.metrics.peers, message.from.0);
-            let started = Instant::now();
-            peers.snapshot_started(from, Direction::Received);
-            let id = ReceivedId { index: announced.index, term: announced.term };
-            let store_dir = dir.store();
-            let received = receive(Arc::clone(&fs), dir, body, announced, permit).await;
-            peers.snapshot_finished(from, Direction::Received, received.is_ok());
-            let (store, permit) = received?;
-            member.metrics.disk.received_save.observe(started.elapsed());
-            let input = Input::Snapshot(message, Box::new(store));
-            if let Err(error) = member.input(input) {
-                id.discard(fs.as_ref(), &store_dir);
-                return Err(error.to_string());
-            }
-            // `snapshots_settled` returns the permit once the log thread has adopted or discarded
-            // the snapshot.
-            permit.forget();
-            Ok(())
-        })
+        Box::pin(Arc::clone(&self.snapshots).receive(Arc::clone(&self.member), header, body))
+    }
+
+    fn snapshot_offer(&self) -> SnapshotOffer {
+        self.snapshots.offer()
     }
 
     fn unreachable(&self, peer: u64) {
@@ -346,62 +280,6 @@ impl Inbound for Peers {
     fn versions(&self) -> String {
         versions(&self.member)
     }
-}
-
-/// Reports the result of a snapshot transfer to Raft.
-fn report_snapshot(runtime: &Handle, member: Arc<NodeHandle>, peer: u64, ok: bool) {
-    member.metrics.peers.snapshot_finished(peer, Direction::Sent, ok);
-    // Retry until the report is queued: Raft pauses replication to the peer until it arrives.
-    runtime.spawn(async move {
-        while let Err(Error::TooManyRequests) = member.input(Input::SnapshotSent(NodeId(peer), ok))
-        {
-            tokio::time::sleep(REPORT_RETRY_DELAY).await;
-        }
-    });
-}
-
-/// An item of an incoming snapshot stream.
-enum SnapshotItem {
-    Chunk(Bytes),
-    /// The body is complete. If the channel closes without this, the transfer was aborted.
-    End,
-}
-
-/// Writes the leader's snapshot to a file and converts it to a checkpoint, as startup does with an
-/// etcd database.
-///
-/// The blocking task holds `permit` until it finishes, even if this future is dropped. The permit
-/// is returned with the store, which the caller must then adopt or discard.
-async fn receive(
-    fs: Arc<dyn FileSystem>,
-    dir: DataDir,
-    mut body: SnapshotBody,
-    announced: AnnouncedSnapshot,
-    permit: OwnedSemaphorePermit,
-) -> Result<(Store, OwnedSemaphorePermit), String> {
-    let (sender, mut receiver) = mpsc::channel(SNAPSHOT_CHUNKS);
-    let writer = tokio::task::spawn_blocking(move || {
-        let mut received = ReceivedDatabase::begin(fs, &dir.store())?;
-        while let Some(piece) = receiver.blocking_recv() {
-            match piece {
-                SnapshotItem::Chunk(chunk) => received.push(&chunk)?,
-                SnapshotItem::End => {
-                    return received.finish(&announced).map(|loaded| Some((loaded.store, permit)));
-                }
-            }
-        }
-        Ok::<_, ReceiveError>(None)
-    });
-    while let Some(chunk) = body.next_chunk().await.map_err(|error| error.to_string())? {
-        // The writer failed. Its error is returned below.
-        if sender.send(SnapshotItem::Chunk(chunk)).await.is_err() {
-            break;
-        }
-    }
-    sender.send(SnapshotItem::End).await.ok();
-    let written = writer.await.map_err(|error| error.to_string())?;
-    let store = written.map_err(|error| error.to_string())?;
-    store.ok_or_else(|| "the snapshot transfer was aborted".to_owned())
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use super::inbound::MessageRejected;
 use super::response::{
     HttpRejection, PeerBody, json, method_not_allowed, no_content, not_found, probing,
 };
-use super::snapshot::{self, HeaderError, SnapshotBody};
+use super::snapshot::{self, HeaderError, SnapshotBody, SnapshotForm, SnapshotOffer};
 use super::transport::Transport;
 use super::{headers, id_text, lease, limits, parse_id};
 
@@ -33,7 +33,11 @@ impl Transport {
         let path = request.uri().path();
         match path {
             "/raft" => self.pipeline(request, certificate).await,
-            snapshot::PATH => self.snapshot(request, certificate).await,
+            snapshot::PATH => self.snapshot(SnapshotForm::Database, request, certificate).await,
+            snapshot::TRANSFER_PATH if request.method() == Method::GET => self.offer(&request),
+            snapshot::TRANSFER_PATH => {
+                self.snapshot(SnapshotForm::Transfer, request, certificate).await
+            }
             "/raft/probing" => probing(),
             lease::RENEW_PATH | lease::TIME_PATH => {
                 lease::respond(&*self.shared.inbound, request).await
@@ -155,9 +159,24 @@ impl Transport {
         }
     }
 
-    /// Handles `POST /raft/snapshot`, which delivers a snapshot message and its database.
+    /// Handles `GET /raft/state-transfer`, which a leader sends before each snapshot.
+    fn offer(&self, request: &Request<Incoming>) -> Response<PeerBody> {
+        let offer = self.check(request.headers()).map(|()| self.shared.inbound.snapshot_offer());
+        let response = offer.and_then(|offer| match offer {
+            SnapshotOffer::Transfer(bytes) => Ok(Response::new(PeerBody::from(bytes))),
+            SnapshotOffer::DatabaseOnly => Ok(not_found()),
+            SnapshotOffer::Unavailable => {
+                let text = "another snapshot is being received";
+                Err(HttpRejection::new(StatusCode::SERVICE_UNAVAILABLE, text))
+            }
+        });
+        self.with_cluster_id(response.unwrap_or_else(HttpRejection::into_response))
+    }
+
+    /// Handles the POST that delivers a snapshot message and its state.
     async fn snapshot(
         &self,
+        form: SnapshotForm,
         request: Request<Incoming>,
         certificate: &PeerCertificate,
     ) -> Response<PeerBody> {
@@ -167,7 +186,7 @@ impl Transport {
         let response = match self.check(request.headers()) {
             Ok(()) => {
                 self.record_remote(None, request.headers());
-                self.database(request.into_body(), certificate).await
+                self.database(form, request.into_body(), certificate).await
             }
             Err(refusal) => Err(refusal),
         };
@@ -176,6 +195,7 @@ impl Transport {
 
     async fn database(
         &self,
+        form: SnapshotForm,
         body: Incoming,
         certificate: &PeerCertificate,
     ) -> Result<Response<PeerBody>, HttpRejection> {
@@ -188,7 +208,7 @@ impl Transport {
         let inbound = &self.shared.inbound;
         // Do not treat a removed member as unknown: it must get the 403 that reports its removal.
         let is_unknown_sender = |from| !inbound.is_known(from) && !inbound.is_removed(from);
-        let opened = SnapshotBody::open(body, is_unknown_sender).await;
+        let opened = SnapshotBody::open(form, body, is_unknown_sender).await;
         let (header, body) = opened.map_err(|error| {
             if let HeaderError::UnknownSender(from) = error {
                 self.log_rejected("rejected snapshot from a sender that is not a member", from);

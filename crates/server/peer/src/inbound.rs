@@ -12,7 +12,7 @@ use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb::Message;
 
 use super::lease::{LeaseRejection, LeaseRequest};
-use super::snapshot::SnapshotBody;
+use super::snapshot::{SnapshotBody, SnapshotOffer};
 
 /// A boxed, `Send` and `'static` future.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -37,6 +37,9 @@ pub trait Inbound: Send + Sync + 'static {
     /// Delivers a snapshot message and its database. The sender gets a success response when the
     /// future completes, so the snapshot must be durable by then.
     fn snapshot(&self, header: Message, body: SnapshotBody) -> BoxFuture<Result<(), String>>;
+
+    /// Returns the response to a leader that asks which form of snapshot this member accepts.
+    fn snapshot_offer(&self) -> SnapshotOffer;
 
     /// Reports that messages to `peer` were probably lost.
     fn unreachable(&self, peer: u64);

@@ -65,7 +65,7 @@ pub use lease::{LeaseCallError, LeaseRejection, LeaseRequest};
 pub use listen::{PeerListener, serve};
 pub use queue::entry_bytes;
 pub use response::{plain_text, wrong_method};
-pub use snapshot::{SnapshotBody, SnapshotSource};
+pub use snapshot::{SnapshotBody, SnapshotForm, SnapshotOffer, SnapshotSource};
 pub use traffic::{FollowerStats, PeerReport};
 pub use transport::Transport;
 pub use urls::UrlError;

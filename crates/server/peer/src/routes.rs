@@ -18,7 +18,7 @@ use super::lease::LeaseForwarder;
 use super::link::PeerLink;
 use super::pipeline::Pipeline;
 use super::queue::OfferResult;
-use super::snapshot::{self, SnapshotSource};
+use super::snapshot::{self, SnapshotForm, SnapshotSource};
 use super::writer::{StreamBody, StreamSlot};
 use super::{limits, locked, probe, reader};
 
@@ -104,7 +104,12 @@ impl Routes {
 
     /// Spawns a task that sends a snapshot. Reports a failure if another snapshot is in flight to
     /// this peer.
-    pub(super) fn send_snapshot(&self, header: Message, database: SnapshotSource) {
+    pub(super) fn send_snapshot(
+        &self,
+        header: Message,
+        form: SnapshotForm,
+        database: SnapshotSource,
+    ) {
         let Ok(permit) = Arc::clone(&self.snapshots).try_acquire_owned() else {
             self.link.log(record!(Warn, "refused to send a snapshot while another is being sent"));
             self.link.report_send_failure(true);
@@ -112,7 +117,7 @@ impl Routes {
         };
         let link = Arc::clone(&self.link);
         let upload = async move {
-            snapshot::send(link, header, database).await;
+            snapshot::send(link, header, form, database).await;
             drop(permit);
         };
         let mut tasks = locked(&self.tasks);

@@ -1,14 +1,20 @@
-//! Database snapshot transfer: a single POST whose body is the Raft message followed by the entire
-//! database.
+//! Snapshot uploads: a single POST whose body is the Raft message followed by the entire state.
 //!
 //! | body | bytes |
 //! |---|---|
 //! | message | u64 length (big endian), MsgSnap |
-//! | database | the remainder of the body |
+//! | state | the remainder of the body |
+//!
+//! | request | meaning |
+//! |---|---|
+//! | `POST /raft/snapshot` | the state is a database, as in etcd |
+//! | `GET /raft/state-transfer` | returns the offer of a quoin, or 503 while it is busy |
+//! | `POST /raft/state-transfer` | the state is a stream that matches the offer |
 //!
 //! Both sides stream the database one chunk at a time. The producer must not stall for
 //! [`limits::IO_DEADLINE`], or the receiver aborts the transfer.
 
+mod offer;
 mod sender;
 
 use std::io;
@@ -26,13 +32,47 @@ use super::codec::{FrameError, MessageDecoder};
 use super::limits;
 use super::traffic::PeerTraffic;
 
+pub(super) use offer::request_offer;
 pub(super) use sender::send;
+
+/// A member's response to the question whether it accepts a state transfer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotOffer {
+    /// It does, on the terms in these bytes, which the store interprets.
+    Transfer(Bytes),
+    /// It accepts only a database: it is an etcd, or a quoin that predates the state transfer.
+    DatabaseOnly,
+    /// It is unreachable, starting, or busy with another snapshot. Ask again later, because a
+    /// database would replace what it has kept of an interrupted transfer.
+    Unavailable,
+}
+
+/// The encoding of the state in a snapshot upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotForm {
+    /// etcd's bbolt database, which every member accepts.
+    Database,
+    /// quoin's state transfer, for a member that has offered to accept it.
+    Transfer,
+}
+
+impl SnapshotForm {
+    /// Each form has its own path, so that a member rejects a form that it does not know.
+    fn path(self) -> &'static str {
+        match self {
+            Self::Database => PATH,
+            Self::Transfer => TRANSFER_PATH,
+        }
+    }
+}
 
 /// The database of an outgoing snapshot, as a stream of chunks.
 pub type SnapshotSource = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
-/// Path of snapshot uploads.
+/// Path of database uploads.
 pub(super) const PATH: &str = "/raft/snapshot";
+/// Path of the offers and uploads of state transfers.
+pub(super) const TRANSFER_PATH: &str = "/raft/state-transfer";
 
 /// Returns the last log index that a snapshot message covers.
 pub(super) fn index(header: &Message) -> u64 {
@@ -42,6 +82,7 @@ pub(super) fn index(header: &Message) -> u64 {
 
 /// The streamed database of an incoming snapshot.
 pub struct SnapshotBody {
+    form: SnapshotForm,
     first: Option<Bytes>,
     rest: Incoming,
     traffic: Option<Arc<PeerTraffic>>,
@@ -62,6 +103,7 @@ impl SnapshotBody {
     /// Reads the Raft message that precedes the database. The message can be large, so this fails
     /// as soon as its first bytes name a sender for which `is_unknown_sender` is true.
     pub(super) async fn open(
+        form: SnapshotForm,
         mut rest: Incoming,
         is_unknown_sender: impl Fn(u64) -> bool,
     ) -> Result<(Message, Self), HeaderError> {
@@ -76,7 +118,7 @@ impl SnapshotBody {
             if let Some(message) = decoder.next_message()? {
                 // Any bytes buffered after the message are the start of the database.
                 let first = Some(decoder.into_rest()).filter(|bytes| !bytes.is_empty());
-                return Ok((message, Self { first, rest, traffic: None }));
+                return Ok((message, Self { form, first, rest, traffic: None }));
             }
             let chunk = next_chunk(&mut rest).await?;
             decoder.push(&chunk.ok_or(io::ErrorKind::UnexpectedEof).map_err(io::Error::from)?);
@@ -86,6 +128,11 @@ impl SnapshotBody {
     /// Counts the database bytes in the sender's `traffic` as they are read.
     pub(super) fn counted_by(self, traffic: Option<Arc<PeerTraffic>>) -> Self {
         Self { traffic, ..self }
+    }
+
+    /// Returns the encoding of the body.
+    pub fn form(&self) -> SnapshotForm {
+        self.form
     }
 
     /// Returns the next chunk of the database, or `None` at its end. An error means that the

@@ -21,7 +21,7 @@ use super::lease::{LeaseCallError, LeaseRequest};
 use super::link::PeerLink;
 use super::routes::{Remote, Routes};
 use super::shared::TransportContext;
-use super::snapshot::SnapshotSource;
+use super::snapshot::{self, SnapshotForm, SnapshotOffer, SnapshotSource};
 use super::traffic::{FollowerStats, PeerReport};
 use super::urls::UrlError;
 use super::writer::StreamBody;
@@ -156,11 +156,25 @@ impl Transport {
         }
     }
 
+    /// Asks member `to` which form of snapshot it accepts.
+    pub async fn snapshot_offer(&self, to: u64) -> SnapshotOffer {
+        match self.peer(to).map(|routes| Arc::clone(&routes.link)) {
+            Some(link) => snapshot::request_offer(link).await,
+            None => SnapshotOffer::Unavailable,
+        }
+    }
+
     /// Sends the snapshot message `header`, followed by `database`. The result is reported through
     /// [`Inbound::snapshot_status`]. At most [`limits::SNAPSHOTS_SENT`] can be in flight per peer.
-    pub fn send_snapshot(&self, to: u64, header: Message, database: SnapshotSource) {
+    pub fn send_snapshot(
+        &self,
+        to: u64,
+        header: Message,
+        form: SnapshotForm,
+        database: SnapshotSource,
+    ) {
         match self.peer(to) {
-            Some(routes) => routes.send_snapshot(header, database),
+            Some(routes) => routes.send_snapshot(header, form, database),
             None => self.shared.inbound.snapshot_status(to, false),
         }
     }

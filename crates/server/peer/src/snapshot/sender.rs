@@ -12,13 +12,18 @@ use quoin_api::raftpb::Message;
 use quoin_log::record;
 use tokio::time::timeout;
 
-use super::{PATH, SnapshotSource, index};
+use super::{SnapshotForm, SnapshotSource, index};
 use crate::dial::{self, PeerConnection, PeerRequestError, ReadTimeout, RequestBody};
 use crate::link::PeerLink;
 use crate::{codec, headers, limits, pipeline};
 
 /// Sends one snapshot and reports the result to Raft.
-pub(crate) async fn send(link: Arc<PeerLink>, header: Message, database: SnapshotSource) {
+pub(crate) async fn send(
+    link: Arc<PeerLink>,
+    header: Message,
+    form: SnapshotForm,
+    database: SnapshotSource,
+) {
     let index = index(&header);
     // The connection owns the body, so track the upload's progress in a shared counter.
     let progress = Arc::new(AtomicU64::new(0));
@@ -26,7 +31,7 @@ pub(crate) async fn send(link: Arc<PeerLink>, header: Message, database: Snapsho
     link.log(record!(Info, "sending database snapshot", "snapshot-index" => index));
     let body = body(&header, database, Arc::clone(&progress));
     let result = async {
-        let request = dial::post(&link.shared, &url, PATH, "application/octet-stream", body);
+        let request = dial::post(&link.shared, &url, form.path(), "application/octet-stream", body);
         let mut connection = dial::connect(&link.shared, &url, ReadTimeout::Disabled).await?;
         let PeerConnection { sender, driver } = &mut connection;
         let (status, cluster, response_body) = dial::drive(driver, async {
@@ -39,7 +44,7 @@ pub(crate) async fn send(link: Arc<PeerLink>, header: Message, database: Snapsho
             Ok((status, cluster, response_body.unwrap_or(Err(timeout_error(limits::IO_DEADLINE)))?))
         })
         .await?;
-        pipeline::check_response(&link, PATH, status, &cluster, &response_body)
+        pipeline::check_response(&link, form.path(), status, &cluster, &response_body)
     };
     match result.await {
         Ok(()) => {

@@ -80,6 +80,13 @@ impl Inbound for Recorder {
         })
     }
 
+    fn snapshot_offer(&self) -> crate::SnapshotOffer {
+        match self.full.load(Ordering::Relaxed) {
+            true => crate::SnapshotOffer::Unavailable,
+            false => crate::SnapshotOffer::Transfer("offer".into()),
+        }
+    }
+
     fn unreachable(&self, peer: u64) {
         self.record(TransportEvent::Unreachable(peer));
     }

@@ -8,7 +8,8 @@ use futures_util::stream;
 use tokio::sync::mpsc::{Sender, channel};
 
 use super::harness::{TestPeer, TransportEvent, snapshot};
-use crate::SnapshotSource;
+use crate::SnapshotForm::{Database, Transfer};
+use crate::{SnapshotOffer, SnapshotSource};
 
 const CHUNKS: usize = 40;
 const CHUNK_BYTES: usize = 128 * 1024;
@@ -37,7 +38,7 @@ async fn pair() -> (TestPeer, TestPeer) {
 async fn snapshot_arrives_intact() {
     let (mut one, mut two) = pair().await;
     let header = snapshot(1, 2, 77);
-    one.transport.send_snapshot(2, header.clone(), database());
+    one.transport.send_snapshot(2, header.clone(), Database, database());
     let arrived = TransportEvent::Snapshot(header, Ok(CHUNKS * CHUNK_BYTES));
     two.wait_for(|event| *event == arrived).await;
     one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, true)).await;
@@ -47,7 +48,7 @@ async fn snapshot_arrives_intact() {
 #[tokio::test]
 async fn empty_database_is_transferred() {
     let (mut one, mut two) = pair().await;
-    one.transport.send_snapshot(2, snapshot(1, 2, 78), Box::pin(stream::empty()));
+    one.transport.send_snapshot(2, snapshot(1, 2, 78), Database, Box::pin(stream::empty()));
     let arrived = TransportEvent::Snapshot(snapshot(1, 2, 78), Ok(0));
     two.wait_for(|event| *event == arrived).await;
     one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, true)).await;
@@ -57,7 +58,7 @@ async fn empty_database_is_transferred() {
 async fn storage_failure_on_receiver_fails_snapshot() {
     let (mut one, two) = pair().await;
     two.recorder.full.store(true, Ordering::Relaxed);
-    one.transport.send_snapshot(2, snapshot(1, 2, 79), database());
+    one.transport.send_snapshot(2, snapshot(1, 2, 79), Database, database());
     one.wait_for(|event| *event == TransportEvent::Unreachable(2)).await;
     one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, false)).await;
 }
@@ -67,7 +68,7 @@ async fn storage_failure_on_receiver_fails_snapshot() {
 async fn aborted_database_stream_fails_snapshot() {
     let (mut one, mut two) = pair().await;
     let (chunks, held) = held_database();
-    one.transport.send_snapshot(2, snapshot(1, 2, 80), held);
+    one.transport.send_snapshot(2, snapshot(1, 2, 80), Database, held);
     chunks.send(Ok(Bytes::from_static(b"half"))).await.expect("the transfer is in flight");
     two.logs("receiving database snapshot", "").await;
     chunks
@@ -82,14 +83,34 @@ async fn aborted_database_stream_fails_snapshot() {
 async fn only_one_snapshot_per_peer_is_in_flight() {
     let (mut one, mut two) = pair().await;
     let (chunks, held) = held_database();
-    one.transport.send_snapshot(2, snapshot(1, 2, 81), held);
-    one.transport.send_snapshot(2, snapshot(1, 2, 82), database());
+    one.transport.send_snapshot(2, snapshot(1, 2, 81), Database, held);
+    one.transport.send_snapshot(2, snapshot(1, 2, 82), Database, database());
     one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, false)).await;
     chunks.send(Ok(Bytes::from_static(b"all"))).await.expect("the first transfer is in flight");
     drop(chunks);
     let arrived = TransportEvent::Snapshot(snapshot(1, 2, 81), Ok(3));
     two.wait_for(|event| *event == arrived).await;
     one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, true)).await;
-    one.transport.send_snapshot(9, snapshot(1, 9, 82), database());
+    one.transport.send_snapshot(9, snapshot(1, 9, 82), Database, database());
     one.wait_for(|event| *event == TransportEvent::SnapshotStatus(9, false)).await;
+}
+
+#[tokio::test]
+async fn state_transfer_follows_an_offer() {
+    let (mut one, mut two) = pair().await;
+    let offer = SnapshotOffer::Transfer(Bytes::from_static(b"offer"));
+    assert_eq!(one.transport.snapshot_offer(2).await, offer);
+    one.transport.send_snapshot(2, snapshot(1, 2, 83), Transfer, database());
+    let arrived = TransportEvent::Snapshot(snapshot(1, 2, 83), Ok(CHUNKS * CHUNK_BYTES));
+    two.wait_for(|event| *event == arrived).await;
+    one.wait_for(|event| *event == TransportEvent::SnapshotStatus(2, true)).await;
+}
+
+/// A fallback to the database would discard what a busy receiver has kept for the next attempt.
+#[tokio::test]
+async fn busy_or_unknown_peer_is_not_mistaken_for_an_etcd() {
+    let (one, two) = pair().await;
+    two.recorder.full.store(true, Ordering::Relaxed);
+    assert_eq!(one.transport.snapshot_offer(2).await, SnapshotOffer::Unavailable);
+    assert_eq!(one.transport.snapshot_offer(9).await, SnapshotOffer::Unavailable);
 }

@@ -1,0 +1,202 @@
+//! Receives snapshots in either form, stages them and hands them to the consensus thread.
+//!
+//! Invariant: only the holder of the single permit touches the files of a transfer. The permit is
+//! held until the transfer fails, the log records the snapshot, or Raft rejects it.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quoin_api::raftpb;
+use quoin_metrics::Direction;
+use quoin_node::raft::Body;
+use quoin_node::wire;
+use quoin_peer::{SnapshotBody, SnapshotForm, SnapshotOffer};
+use quoin_runtime::{Input, NodeHandle};
+use quoin_store::{
+    AnnouncedSnapshot, LoadedStore, ReceiveError, ReceivedDatabase, ReceivedId, Store,
+    TransferReceiver, WriteOptions,
+};
+use quoin_vfs::FileSystem;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::{AbortHandle, spawn_blocking};
+
+/// Capacity of the channel to the disk, in chunks.
+const QUEUED_CHUNKS: usize = 16;
+/// How long the records of an interrupted transfer wait for another attempt. None comes if the
+/// member catches up from the log of a new leader.
+const RESUME_PERIOD: Duration = Duration::from_secs(600);
+/// How long a complete transfer waits for the member's own checkpoint, and how often it checks. The
+/// sender waits five minutes for the response.
+const LOCK_DEADLINE: Duration = Duration::from_secs(120);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// The receiving side of all snapshot transfers to one member.
+pub(crate) struct SnapshotReceiver {
+    fs: Arc<dyn FileSystem>,
+    /// The store directory.
+    dir: PathBuf,
+    permit: Arc<Semaphore>,
+    /// Locked only by the holder of the permit, so locking never blocks.
+    transfer: Mutex<TransferReceiver>,
+    /// The task that discards an interrupted transfer after [`RESUME_PERIOD`].
+    expiry: Mutex<Option<AbortHandle>>,
+}
+
+/// An item of an incoming snapshot stream.
+enum SnapshotItem {
+    Chunk(Bytes),
+    /// The body is complete. If the channel closes without this, the transfer was aborted.
+    End,
+}
+
+impl SnapshotReceiver {
+    pub(crate) fn new(fs: Arc<dyn FileSystem>, dir: PathBuf) -> Self {
+        let transfer = TransferReceiver::new(&dir, WriteOptions::default().segment_bytes);
+        let (permit, transfer) = (Arc::new(Semaphore::new(1)), Mutex::new(transfer));
+        Self { fs, dir, permit, transfer, expiry: Mutex::new(None) }
+    }
+
+    /// Returns the response to a leader that is about to send a snapshot.
+    pub(crate) fn offer(&self) -> SnapshotOffer {
+        let Ok(_permit) = self.permit.try_acquire() else { return SnapshotOffer::Unavailable };
+        SnapshotOffer::Transfer(locked(&self.transfer).offer().encode())
+    }
+
+    /// Records that the log thread has adopted or discarded `count` snapshots.
+    pub(crate) fn settled(&self, count: usize) {
+        // Return the permits that were leaked when these snapshots were handed to the consensus
+        // thread.
+        self.permit.add_permits(count);
+    }
+
+    /// Receives the snapshot that `header` announces, and passes it to `member`.
+    pub(crate) async fn receive(
+        self: Arc<Self>,
+        member: Arc<NodeHandle>,
+        header: raftpb::Message,
+        body: SnapshotBody,
+    ) -> Result<(), String> {
+        let permit = Arc::clone(&self.permit).try_acquire_owned();
+        let permit = permit.map_err(|_| "another snapshot is being received".to_owned())?;
+        let message = wire::decode(header).map_err(|error| error.to_string())?;
+        let Body::Snapshot(snapshot) = &message.body else {
+            return Err("the snapshot transfer has no snapshot message".to_owned());
+        };
+        let announced = wire::announced(snapshot);
+        let (peers, from) = (&member.metrics.peers, message.from.0);
+        let started = Instant::now();
+        peers.snapshot_started(from, Direction::Received);
+        let id = ReceivedId { index: announced.index, term: announced.term };
+        let received = Arc::clone(&self).stage(body, announced, permit).await;
+        peers.snapshot_finished(from, Direction::Received, received.is_ok());
+        let (store, permit) = received?;
+        member.metrics.disk.received_save.observe(started.elapsed());
+        if let Err(error) = member.input(Input::Snapshot(message, Box::new(store))) {
+            id.discard(self.fs.as_ref(), &self.dir);
+            return Err(error.to_string());
+        }
+        // `settled` returns the permit.
+        permit.forget();
+        Ok(())
+    }
+
+    /// Writes the snapshot to disk and stages it.
+    ///
+    /// The blocking task holds `permit` until it finishes, even if this future is dropped. The
+    /// permit is returned with the store, which the caller must then adopt or discard.
+    async fn stage(
+        self: Arc<Self>,
+        mut body: SnapshotBody,
+        announced: AnnouncedSnapshot,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<(Store, OwnedSemaphorePermit), String> {
+        let ((sender, items), form) = (mpsc::channel(QUEUED_CHUNKS), body.form());
+        let writer = spawn_blocking(move || {
+            let written = match form {
+                SnapshotForm::Database => self.write_database(items, &announced),
+                SnapshotForm::Transfer => self.write_transfer(items, &announced),
+            };
+            self.schedule_expiry();
+            written.map(|loaded| loaded.map(|loaded| (loaded.store, permit)))
+        });
+        while let Some(chunk) = body.next_chunk().await.map_err(|error| error.to_string())? {
+            // The writer failed. Its error is returned below.
+            if sender.send(SnapshotItem::Chunk(chunk)).await.is_err() {
+                break;
+            }
+        }
+        sender.send(SnapshotItem::End).await.ok();
+        let written = writer.await.map_err(|error| error.to_string())?;
+        let store = written.map_err(|error| error.to_string())?;
+        store.ok_or_else(|| "the snapshot transfer was aborted".to_owned())
+    }
+
+    /// Spools a database and converts it, as startup does with an etcd database. Returns `None` if
+    /// the transfer is aborted.
+    fn write_database(
+        &self,
+        mut items: mpsc::Receiver<SnapshotItem>,
+        announced: &AnnouncedSnapshot,
+    ) -> Result<Option<LoadedStore>, ReceiveError> {
+        locked(&self.transfer).discard(self.fs.as_ref());
+        let mut received = ReceivedDatabase::begin(Arc::clone(&self.fs), &self.dir)?;
+        while let Some(item) = items.blocking_recv() {
+            match item {
+                SnapshotItem::Chunk(chunk) => received.push(&chunk)?,
+                SnapshotItem::End => return received.finish(announced).map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Writes a state transfer to segments. Returns `None`, and keeps the records for the next
+    /// attempt, if the stream stops early.
+    fn write_transfer(
+        &self,
+        mut items: mpsc::Receiver<SnapshotItem>,
+        announced: &AnnouncedSnapshot,
+    ) -> Result<Option<LoadedStore>, ReceiveError> {
+        let (fs, mut transfer) = (self.fs.as_ref(), locked(&self.transfer));
+        transfer.begin(fs)?;
+        while let Some(item) = items.blocking_recv() {
+            match item {
+                SnapshotItem::Chunk(chunk) => transfer.push(fs, &chunk)?,
+                SnapshotItem::End if !transfer.is_complete() => break,
+                SnapshotItem::End => {
+                    let deadline = Instant::now() + LOCK_DEADLINE;
+                    let mut wait = || {
+                        thread::sleep(LOCK_RETRY_DELAY);
+                        Instant::now() < deadline
+                    };
+                    return transfer.finish(fs, announced, &mut wait).map(Some);
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Restarts the timer that discards whatever the last attempt left. The caller has the permit.
+    fn schedule_expiry(self: &Arc<Self>) {
+        let receiver = Arc::downgrade(self);
+        let expiry = tokio::spawn(async move {
+            tokio::time::sleep(RESUME_PERIOD).await;
+            let Some(receiver) = receiver.upgrade() else { return };
+            // An attempt that is in progress aborts this task before it releases the permit.
+            let Ok(permit) = Arc::clone(&receiver.permit).acquire_owned().await else { return };
+            spawn_blocking(move || {
+                locked(&receiver.transfer).discard(receiver.fs.as_ref());
+                drop(permit);
+            });
+        });
+        if let Some(earlier) = locked(&self.expiry).replace(expiry.abort_handle()) {
+            earlier.abort();
+        }
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

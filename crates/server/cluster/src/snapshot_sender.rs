@@ -1,0 +1,168 @@
+//! Sends a snapshot to a lagging member, in the best form that the member accepts.
+//!
+//! The form is negotiated for each transfer, because a member can be upgraded or downgraded at any
+//! time. A quoin gets a state transfer (`store::transfer`), and any other member a database.
+
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::io;
+use std::sync::{Arc, LazyLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quoin_api::error::Error;
+use quoin_log as log;
+use quoin_metrics::Direction;
+use quoin_node::raft::{Message, NodeId};
+use quoin_node::{RETAINED_BYTES_MAX, wire};
+use quoin_peer::{SnapshotForm, SnapshotOffer, Transport};
+use quoin_runtime::{Input, NodeHandle, yield_to_requests};
+use quoin_store::{Checkpoint, ExportError, TRANSFER_BATCH_BYTES, TransferOffer, TransferOrigin};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::send_rate::SendRate;
+
+/// Capacity of the channel to the network, in chunks.
+const QUEUED_CHUNKS: usize = 16;
+/// Delay before retrying a snapshot status report when the input queue is full.
+const REPORT_RETRY_DELAY: Duration = Duration::from_millis(10);
+/// A transfer is renewed if more than this many bytes of records were written while it ran. The
+/// rest of the retained bytes is for entries that are larger than their records, and for the writes
+/// during the installation.
+const RENEWAL_BYTES: u64 = RETAINED_BYTES_MAX as u64 / 3;
+
+/// Distinguishes this process from all others that could send a snapshot in the same term.
+static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());
+
+/// One snapshot to send.
+pub(crate) struct OutgoingSnapshot {
+    pub(crate) member: Arc<NodeHandle>,
+    pub(crate) transport: Arc<Transport>,
+    pub(crate) runtime: Handle,
+    pub(crate) rate: SendRate,
+    pub(crate) message: Message,
+}
+
+impl OutgoingSnapshot {
+    /// Starts sending `checkpoint` in the background. The outcome is always reported to Raft.
+    pub(crate) fn start(self, checkpoint: Checkpoint) {
+        let (member, runtime, to) = (Arc::clone(&self.member), self.runtime.clone(), self.to());
+        member.metrics.peers.snapshot_started(to, Direction::Sent);
+        self.runtime.clone().spawn(async move {
+            let offer = match self.transport.snapshot_offer(to).await {
+                SnapshotOffer::Transfer(bytes) => TransferOffer::decode(&bytes),
+                SnapshotOffer::DatabaseOnly => None,
+                SnapshotOffer::Unavailable => return report_snapshot(&runtime, member, to, false),
+            };
+            // Use a new thread, because a pool thread could not regain its priority.
+            let spawned =
+                thread::Builder::new().name("snapshot-send".to_owned()).spawn(move || {
+                    yield_to_requests();
+                    match offer {
+                        Some(offer) => self.send_transfer(&checkpoint, offer),
+                        None => self.send_database(&checkpoint),
+                    }
+                });
+            if let Err(error) = spawned {
+                log_failure(&error);
+                report_snapshot(&runtime, member, to, false);
+            }
+        });
+    }
+
+    fn to(&self) -> u64 {
+        self.message.to.0
+    }
+
+    fn send_database(self, checkpoint: &Checkpoint) {
+        // Prepare the export before starting the upload, because the receiver times out on an idle
+        // connection.
+        let mut export = match checkpoint.export() {
+            Ok(export) => export,
+            Err(error) => {
+                log_failure(&error);
+                return report_snapshot(&self.runtime, Arc::clone(&self.member), self.to(), false);
+            }
+        };
+        let (member, started) = (Arc::clone(&self.member), Instant::now());
+        let mut upload = self.upload(SnapshotForm::Database);
+        if export.all(|chunk| upload.send(chunk)) {
+            member.metrics.disk.backup.observe(started.elapsed());
+        }
+    }
+
+    fn send_transfer(self, checkpoint: &Checkpoint, offer: TransferOffer) {
+        let origin = TransferOrigin { process: *PROCESS, term: self.message.term.0 };
+        let mut stream = checkpoint.transfer(origin, offer, TRANSFER_BATCH_BYTES);
+        let (member, started) = (Arc::clone(&self.member), Instant::now());
+        let peer = format!("{:x}", self.to());
+        log::info!("sending the snapshot as a state transfer", "remote-peer-id" => peer.clone(),
+            "resumed-after-revision" => stream.resumed_after().map_or(0, |after| after.main));
+        let mut upload = self.upload(SnapshotForm::Transfer);
+        while let Some(frame) = stream.next() {
+            if !upload.send(frame) {
+                return;
+            }
+            if stream.needs_renewal(|| member.view(), RENEWAL_BYTES) {
+                // The receiver keeps the records and reports a failure. Raft then requests a
+                // snapshot of the current state, which resumes this one.
+                return log::info!("restarting a state transfer to add the newer writes",
+                    "remote-peer-id" => peer);
+            }
+        }
+        member.metrics.disk.backup.observe(started.elapsed());
+    }
+
+    /// Starts the upload. From here on, the transport reports the outcome.
+    fn upload(self, form: SnapshotForm) -> SnapshotUpload {
+        let (chunks, receiver) = mpsc::channel(QUEUED_CHUNKS);
+        let (to, source) = (self.to(), Box::pin(ReceiverStream::new(receiver)));
+        self.transport.send_snapshot(to, wire::encode(self.message), form, source);
+        SnapshotUpload { chunks, rate: self.rate }
+    }
+}
+
+/// The body of an upload. Dropping it completes the body.
+struct SnapshotUpload {
+    chunks: mpsc::Sender<io::Result<Bytes>>,
+    rate: SendRate,
+}
+
+impl SnapshotUpload {
+    /// Sends a chunk at the configured rate, or aborts the upload with an error. Returns whether
+    /// the upload continues.
+    fn send(&mut self, chunk: Result<Bytes, ExportError>) -> bool {
+        let mut chunk = match chunk {
+            Ok(chunk) => chunk,
+            Err(error) => {
+                log_failure(&error);
+                self.chunks.blocking_send(Err(io::Error::other(error))).ok();
+                return false;
+            }
+        };
+        while !chunk.is_empty() {
+            if self.chunks.blocking_send(Ok(self.rate.take(&mut chunk))).is_err() {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+fn log_failure(error: &dyn std::error::Error) {
+    log::warn!("failed to encode a snapshot", "error" => error.to_string());
+}
+
+/// Reports the result of a snapshot transfer to Raft.
+pub(crate) fn report_snapshot(runtime: &Handle, member: Arc<NodeHandle>, peer: u64, ok: bool) {
+    member.metrics.peers.snapshot_finished(peer, Direction::Sent, ok);
+    // Retry until the report is queued: Raft pauses replication to the peer until it arrives.
+    runtime.spawn(async move {
+        while let Err(Error::TooManyRequests) = member.input(Input::SnapshotSent(NodeId(peer), ok))
+        {
+            tokio::time::sleep(REPORT_RETRY_DELAY).await;
+        }
+    });
+}
