@@ -16,7 +16,7 @@ use crate::{File, FileSystem, Lock, OpenMode};
 pub enum OpKind {
     /// [`FileSystem::create_dir_all`].
     CreateDir,
-    /// [`FileSystem::create`].
+    /// [`FileSystem::create`] and [`FileSystem::link`].
     Create,
     /// [`FileSystem::open`].
     Open,
@@ -206,6 +206,11 @@ impl FileSystem for FaultFs {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.pass(OpKind::Rename)?;
         self.inner.rename(from, to)
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.pass(OpKind::Create)?;
+        self.inner.link(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -23,7 +23,7 @@ mod tests;
 
 pub use fault::{Fault, FaultFs, OpKind};
 pub use mem::{CrashMode, MemFs};
-pub use os::OsFs;
+pub use os::{OsFs, Reclaimer};
 
 /// How [`FileSystem::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +60,15 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
     /// # Errors
     /// Returns any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Creates the hard link `to` for the file `from`. The link is durable once the file and the
+    /// new directory entry are synced. The default fails, like a file system without hard links.
+    ///
+    /// # Errors
+    /// Fails if `to` exists or is on another file system, or with any other I/O error.
+    fn link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Removes a file or an empty directory.
     ///
@@ -108,6 +117,10 @@ pub trait File: Send + Sync + fmt::Debug {
     /// # Errors
     /// Returns any I/O error, in which case any part of `data` may have been written.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Starts writing `len` bytes at `offset` to the device without waiting, so that the next sync
+    /// is shorter. This is only a hint and guarantees nothing.
+    fn start_writeback(&self, _offset: u64, _len: u64) {}
 
     /// Makes the file's content and length durable (`fdatasync`).
     ///

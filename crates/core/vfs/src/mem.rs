@@ -291,6 +291,19 @@ impl FileSystem for MemFs {
         state.rename(from, to)
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.count_op()?;
+        let content = Arc::clone(state.find(from)?.file()?);
+        let (parent, name) = state.find_parent(to)?;
+        if lock(&parent).get(name).is_some() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        let change = state.next_change();
+        lock(&parent).insert(change, name, Inode::File(content));
+        Ok(())
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.count_op()?;

@@ -8,6 +8,10 @@ use std::path::Path;
 use crate::{File, FileSystem, Lock, OpenMode};
 
 mod lock;
+mod reclaim;
+
+use reclaim::InUse;
+pub use reclaim::Reclaimer;
 
 /// Only the owner may access a member's directories and files.
 const DIR_MODE: u32 = 0o700;
@@ -26,7 +30,7 @@ impl FileSystem for OsFs {
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(FILE_MODE);
-        Ok(Box::new(OsFile(options.open(path)?)))
+        OsFile::open(&options, path)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
@@ -34,20 +38,25 @@ impl FileSystem for OsFs {
             OpenMode::Read => false,
             OpenMode::ReadWrite => true,
         };
-        Ok(Box::new(OsFile(fs::OpenOptions::new().read(true).write(write).open(path)?)))
+        OsFile::open(fs::OpenOptions::new().read(true).write(write), path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        // A link to a symbolic link would not keep the data alive.
+        if !fs::symlink_metadata(from)?.is_file() {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        fs::hard_link(from, to)
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         // Do not follow symlinks: remove the link, not the directory that it points to.
-        if fs::symlink_metadata(path)?.is_dir() {
-            fs::remove_dir(path)
-        } else {
-            fs::remove_file(path)
-        }
+        let metadata = fs::symlink_metadata(path)?;
+        if metadata.is_dir() { fs::remove_dir(path) } else { reclaim::remove(path, &metadata) }
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -78,31 +87,50 @@ impl FileSystem for OsFs {
 }
 
 #[derive(Debug)]
-struct OsFile(fs::File);
+struct OsFile {
+    file: fs::File,
+    _in_use: InUse,
+}
+
+impl OsFile {
+    fn open(options: &fs::OpenOptions, path: &Path) -> io::Result<Box<dyn File>> {
+        let file = options.open(path)?;
+        Ok(Box::new(Self { _in_use: InUse::register(&file, path)?, file }))
+    }
+}
 
 impl File for OsFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.0.read_at(buf, offset)
+        self.file.read_at(buf, offset)
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         // A single `pwrite` may be short, for example after a signal or on a nearly full disk.
-        self.0.write_all_at(data, offset)
+        self.file.write_all_at(data, offset)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn start_writeback(&self, offset: u64, len: u64) {
+        use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+        // Linux starts writing the dirty pages in the range, and evicts only those that are clean.
+        if let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) {
+            posix_fadvise(&self.file, offset, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
+        }
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.0.sync_all()
+        self.file.sync_all()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file.set_len(len)
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 }

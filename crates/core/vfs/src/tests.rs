@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::{Fault, FaultFs, FileSystem, MemFs, OpKind, OpenMode, OsFs};
+use crate::{CrashMode, Fault, FaultFs, FileSystem, MemFs, OpKind, OpenMode, OsFs};
 
 /// A temporary directory that is removed on drop.
 pub(crate) struct Scratch(pub(crate) PathBuf);
@@ -38,6 +38,7 @@ fn check_contract(fs: &dyn FileSystem, root: &Path) {
 
     check_files(fs, &dir);
     check_names(fs, &dir);
+    check_links(fs, &dir);
     check_locks(fs, &dir);
 }
 
@@ -110,6 +111,25 @@ fn check_names(fs: &dyn FileSystem, dir: &Path) {
     assert_eq!(fs.list(dir).unwrap(), ["file"]);
 }
 
+fn check_links(fs: &dyn FileSystem, dir: &Path) {
+    let (from, to) = (dir.join("source"), dir.join("links/link"));
+    let length = |path: &Path| fs.open(path, OpenMode::Read).unwrap().len().unwrap();
+    let file = fs.create(&from).unwrap();
+    assert_eq!(kind(fs.link(&from, &to)), io::ErrorKind::NotFound);
+    fs.create_dir_all(&dir.join("links")).unwrap();
+    assert_eq!(kind(fs.link(&dir.join("none"), &to)), io::ErrorKind::NotFound);
+    fs.link(&dir.join("links"), &dir.join("directory")).unwrap_err();
+    fs.link(&from, &to).unwrap();
+    file.write_at(b"123", 0).unwrap();
+    assert_eq!(kind(fs.link(&dir.join("file"), &to)), io::ErrorKind::AlreadyExists);
+    assert_eq!(length(&to), 3, "both names refer to one file");
+    fs.remove(&from).unwrap();
+    fs.create(&from).unwrap();
+    assert_eq!((length(&from), length(&to)), (0, 3));
+    // A store syncs its links through read-only handles.
+    fs.open(&to, OpenMode::Read).unwrap().sync_all().unwrap();
+}
+
 fn check_locks(fs: &dyn FileSystem, dir: &Path) {
     let path = dir.join("lock");
     let lock = fs.lock(&path).unwrap();
@@ -131,6 +151,30 @@ fn every_file_system_satisfies_the_contract() {
     check_contract(&OsFs, &scratch.0);
     check_contract(&MemFs::new(), Path::new("/"));
     check_contract(&FaultFs::new(Arc::new(MemFs::new())), Path::new("/"));
+}
+
+#[test]
+fn link_survives_a_crash_once_its_directory_is_synced() {
+    let (fs, from, to) = (MemFs::new(), Path::new("/a/from"), Path::new("/b/to"));
+    ["/a", "/b"].iter().for_each(|dir| fs.create_dir_all(Path::new(dir)).unwrap());
+    fs.create(from).unwrap();
+    ["/", "/a"].iter().for_each(|dir| fs.sync_dir(Path::new(dir)).unwrap());
+    fs.link(from, to).unwrap();
+    assert!(!fs.crash(CrashMode::KeepSynced).exists(to).unwrap());
+    fs.sync_dir(Path::new("/b")).unwrap();
+    let after = fs.crash(CrashMode::KeepSynced);
+    after.open(from, OpenMode::ReadWrite).unwrap().write_at(b"1", 0).unwrap();
+    assert_eq!(after.open(to, OpenMode::Read).unwrap().len().unwrap(), 1, "it is still one file");
+}
+
+/// A second name for a symbolic link would not keep the target's data alive.
+#[test]
+fn symbolic_link_cannot_be_linked() {
+    let scratch = Scratch::new("symlink");
+    let [target, from, to] = ["target", "from", "to"].map(|name| scratch.0.join(name));
+    OsFs.create(&target).unwrap();
+    std::os::unix::fs::symlink(&target, &from).unwrap();
+    assert_eq!(kind(OsFs.link(&from, &to)), io::ErrorKind::InvalidInput);
 }
 
 #[test]
