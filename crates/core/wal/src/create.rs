@@ -143,7 +143,7 @@ impl Wal {
             mark: None,
             hard_state: HardState::default(),
             last: Index::ZERO,
-            unsynced: false,
+            unsynced: 0,
             segments_min: 1,
             failed: false,
             written: 0,

@@ -85,7 +85,7 @@ impl Wal {
             mark,
             hard_state: replay.hard_state,
             last: start + replay.entries.len() as u64,
-            unsynced: false,
+            unsynced: 0,
             segments_min: 1,
             failed: false,
             written: 0,

@@ -27,6 +27,8 @@ pub(crate) struct WalRecord<'a> {
     pub(crate) kind: WalRecordKind,
     pub(crate) checksum: u32,
     pub(crate) payload: &'a [u8],
+    /// The offset of the payload in the record.
+    pub(crate) payload_at: usize,
 }
 
 impl<'a> WalRecord<'a> {
@@ -57,7 +59,9 @@ impl<'a> WalRecord<'a> {
         // etcd always writes the checksum, even if it is 0, so a record without one is corrupt.
         let checksum = checksum.and_then(|checksum| u32::try_from(checksum).ok());
         let checksum = checksum.ok_or(DecodeError("a record has no checksum"))?;
-        Ok(Self { kind, checksum, payload: payload.unwrap_or(&[]) })
+        let payload = payload.unwrap_or(&bytes[..0]);
+        let payload_at = payload.as_ptr().addr() - bytes.as_ptr().addr();
+        Ok(Self { kind, checksum, payload, payload_at })
     }
 }
 

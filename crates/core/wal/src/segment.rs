@@ -63,8 +63,9 @@ pub(crate) fn position_of(segments: &[SegmentName], index: Index) -> Option<usiz
 
 /// The segment that receives new records. All bytes after `end` are zero.
 ///
-/// Records overwrite zeros that are already synced, so syncing them changes neither the file size
-/// nor the block map, and the file system has no metadata to journal. It also guarantees that the
+/// Small batches overwrite zeros that are already synced, so syncing them changes neither the file
+/// size nor the block map, and the file system has no metadata to journal. For large batches, the
+/// zeros would cost more than the metadata, so they go into a hole, as in etcd. In both cases the
 /// unwritten parts of a torn write are zeros.
 #[derive(Debug)]
 pub(crate) struct Tail {
@@ -72,7 +73,7 @@ pub(crate) struct Tail {
     pub(crate) file: Box<dyn File>,
     /// Offset of the next record.
     pub(crate) end: u64,
-    /// The zero-filled file size.
+    /// The file size.
     pub(crate) zeroed: u64,
 }
 
@@ -83,6 +84,20 @@ pub(crate) struct Growth {
     pub(crate) segment_bytes: u64,
     /// Number of bytes to zero-fill at a time.
     pub(crate) fill_bytes: u64,
+    /// A moving average of the bytes per sync.
+    pub(crate) batch_bytes: u64,
+}
+
+impl Growth {
+    /// Records a sync of `bytes` bytes.
+    pub(crate) fn synced(&mut self, bytes: u64) {
+        self.batch_bytes = self.batch_bytes - self.batch_bytes / 16 + bytes / 16;
+    }
+
+    /// Returns true if batches are so large that zero-filling is not worthwhile.
+    pub(crate) fn is_bulk(self) -> bool {
+        self.batch_bytes >= self.fill_bytes.div_ceil(16)
+    }
 }
 
 impl Tail {
@@ -93,8 +108,14 @@ impl Tail {
         if end > self.zeroed {
             self.grow(end, growth)?;
         }
-        self.file.write_at(bytes, self.end).context("write", &self.path)?;
-        self.end = end;
+        // The device writes each piece of a large batch while the next one is copied.
+        for piece in bytes.chunks(PIECE_BYTES) {
+            self.file.write_at(piece, self.end).context("write", &self.path)?;
+            if piece.len() == PIECE_BYTES {
+                self.file.start_writeback(self.end, PIECE_BYTES as u64);
+            }
+            self.end += piece.len() as u64;
+        }
         Ok(())
     }
 
@@ -102,15 +123,20 @@ impl Tail {
         // Do not preallocate beyond the segment size: later records go to the next segment.
         let ahead = self.zeroed.saturating_add(growth.fill_bytes).min(growth.segment_bytes);
         let target = ahead.max(needed).next_multiple_of(PAGE);
-        write_zeros(&*self.file, self.zeroed, target).context("extend", &self.path)?;
-        // Sync the new size and blocks now, so that later syncs only write data.
-        self.file.sync_data().context("sync", &self.path)?;
+        if growth.is_bulk() {
+            self.file.set_len(target).context("extend", &self.path)?;
+        } else {
+            write_zeros(&*self.file, self.zeroed, target).context("extend", &self.path)?;
+            // Sync the new size and blocks now, so that later syncs only write data.
+            self.file.sync_data().context("sync", &self.path)?;
+        }
         self.zeroed = target;
         Ok(())
     }
 }
 
 const PAGE: u64 = 4096;
+const PIECE_BYTES: usize = 256 << 10;
 
 /// A shared buffer for writing zeros and comparing against them.
 pub(crate) static ZEROS: [u8; 256 * 1024] = [0; 256 * 1024];

@@ -1,7 +1,9 @@
 //! Tests of the log as a whole. `model` defines the expected contents, and `trace` compares the log
 //! with it on random histories. `crash` injects a crash at each operation, `corruption` flips bits,
-//! `etcd` uses segments written by etcd, and `single` has individual scenarios.
+//! `etcd` uses segments written by etcd, `bulk` covers large batches, and `single` has individual
+//! scenarios.
 
+mod bulk;
 mod corruption;
 mod crash;
 mod etcd;

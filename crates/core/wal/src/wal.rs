@@ -42,8 +42,8 @@ pub struct Wal {
     pub(crate) hard_state: HardState,
     /// Index of the last entry, or of the snapshot that the log continues from.
     pub(crate) last: Index,
-    /// Whether the tail has been written to since the last sync.
-    pub(crate) unsynced: bool,
+    /// Bytes written to the tail since the last sync.
+    pub(crate) unsynced: u64,
     pub(crate) failed: bool,
     /// Number of record bytes written since the log was opened.
     pub(crate) written: u64,
@@ -171,7 +171,7 @@ impl Wal {
         self.poison_on_error(|wal| {
             wal.write_buffer()?;
             // Skip redundant syncs: they flush the disk cache even if the file is clean.
-            if wal.unsynced {
+            if wal.unsynced > 0 {
                 wal.sync_tail()?;
             }
             // Rotate only after the sync. Recovery treats any invalid record in a non-final segment
@@ -221,14 +221,14 @@ impl Wal {
     }
 
     /// Returns a job that preallocates the next segment. Returns `None` if a spare is ready or in
-    /// progress, if a job was issued recently, or if the log has failed.
+    /// progress, if a job was issued recently, if batches are large, or if the log has failed.
     pub fn spare_job(&mut self) -> Option<SpareJob> {
         let end = self.tail.end;
         let pause = self.growth.segment_bytes / SPARE_RETRIES;
         // Back off after a failed job. On a full disk it would otherwise restart on every turn and
         // fill the disk each time.
         let too_soon = self.spare.requested_at.is_some_and(|at| end < at.saturating_add(pause));
-        if self.failed || self.spare.job.strong_count() > 0 || too_soon {
+        if self.failed || self.spare.job.strong_count() > 0 || too_soon || self.growth.is_bulk() {
             return None;
         }
         let token = Arc::new(SpareToken { _lock: Arc::clone(&self.lock) });
@@ -252,6 +252,12 @@ impl Wal {
     #[must_use]
     pub fn last_index(&self) -> Index {
         self.last
+    }
+
+    /// Returns the index of the last entry in a sealed segment, that is, one before the tail.
+    #[must_use]
+    pub fn sealed_index(&self) -> Index {
+        Index(self.tail_name().first.0.saturating_sub(1))
     }
 
     /// Returns how many bytes of records were written since the log was opened.
@@ -296,7 +302,7 @@ impl Wal {
         }
         self.tail.write(buffer, self.growth)?;
         self.written = self.written.saturating_add(buffer.len() as u64);
-        self.unsynced = true;
+        self.unsynced += buffer.len() as u64;
         buffer.clear();
         // Release the memory that an unusually large entry needed.
         buffer.shrink_to(BUFFER_BYTES);
@@ -305,7 +311,7 @@ impl Wal {
 
     fn sync_tail(&mut self) -> Result<(), WalError> {
         self.tail.file.sync_data().context("sync", &self.tail.path)?;
-        self.unsynced = false;
+        self.growth.synced(std::mem::take(&mut self.unsynced));
         self.write_mark()
     }
 
@@ -387,6 +393,7 @@ impl fmt::Debug for Wal {
 
 impl From<&WalOptions> for Growth {
     fn from(options: &WalOptions) -> Self {
-        Self { segment_bytes: options.segment_bytes.max(1), fill_bytes: options.fill_bytes.max(1) }
+        let (segment_bytes, fill_bytes) = (options.segment_bytes.max(1), options.fill_bytes.max(1));
+        Self { segment_bytes, fill_bytes, batch_bytes: 0 }
     }
 }

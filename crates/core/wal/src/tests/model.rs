@@ -104,6 +104,10 @@ impl ModelMember {
 
     /// Performs one random operation.
     pub(super) fn step(&mut self, wal: &mut Wal) -> Result<(), WalError> {
+        // Alternate between both kinds of growth. With the tests' small `fill_bytes`, nearly every
+        // batch would otherwise count as large.
+        let is_bulk = self.history.len() / 30 % 2 == 1;
+        wal.growth.batch_bytes = if is_bulk { wal.growth.fill_bytes } else { 0 };
         match self.random.u64(..20) {
             0..=6 => self.append(wal, false),
             7..=8 => self.append(wal, true),

@@ -86,6 +86,8 @@ fn spare_segment_is_used_and_requested_again() {
     assert_eq!(fs.open(&path, OpenMode::Read).unwrap().len().unwrap(), options().segment_bytes);
     assert!(!fs.exists(&dir().join("spare.tmp")).unwrap());
 
+    assert!(wal.spare_job().is_none(), "large batches need no spare");
+    wal.growth.batch_bytes = 0;
     // A failed job is not reissued until more has been written.
     drop(wal.spare_job().unwrap());
     assert!(wal.spare_job().is_none());
