@@ -59,7 +59,7 @@ pub(crate) use flushed::{FlushedSegments, MovedChunk};
 pub(crate) use gather::ChunkSorter;
 pub(crate) use locations::{Locations, LocationsBuilder};
 pub(crate) use read::read_locations;
-pub(crate) use segments::{ListedSegment, SegmentList};
+pub(crate) use segments::{KeyFile, ListedSegment, SegmentList};
 use sweep::DroppedSlots;
 pub(crate) use view::{HistoryView, RecordPosition};
 
@@ -76,6 +76,8 @@ pub(crate) struct History {
     size: usize,
     /// Total size in bytes of the records not yet written to a segment.
     unflushed_bytes: usize,
+    /// Bytes of linkable records appended since the flush boundary was set.
+    linkable_bytes: usize,
     /// Bytes appended to the tail chunk.
     tail_bytes: usize,
     /// The first revision that the last checkpoint does not include. No chunk spans this boundary.
@@ -110,6 +112,7 @@ impl History {
             view,
             size: 0,
             unflushed_bytes: 0,
+            linkable_bytes: 0,
             tail_bytes: 0,
             flush_boundary: Revision::default(),
             segments,
@@ -126,6 +129,7 @@ impl History {
         }
         self.size += bytes.len();
         self.unflushed_bytes += bytes.len();
+        self.linkable_bytes += if segment::is_linkable(&bytes) { bytes.len() } else { 0 };
         self.tail_bytes += bytes.len();
         let Some(Chunk { records: Records::Unflushed(slots), .. }) = self.view.chunks.last() else {
             unreachable!("the tail chunk is unflushed while it accepts records");
@@ -178,7 +182,7 @@ impl History {
     /// Sets the flush boundary for a checkpoint: existing records will be flushed, and later
     /// records go into a new chunk. Returns the segments that the latest checkpoint references.
     pub(crate) fn seal(&mut self) -> SegmentList {
-        self.flush_boundary = self.view.next_revision();
+        (self.flush_boundary, self.linkable_bytes) = (self.view.next_revision(), 0);
         self.reserve_cache_for_unflushed();
         self.segments.clone()
     }
@@ -228,6 +232,10 @@ impl History {
     /// Returns the total size in bytes of the records not yet written to a segment.
     pub(crate) fn unflushed_bytes(&self) -> usize {
         self.unflushed_bytes
+    }
+
+    pub(crate) fn linkable_bytes(&self) -> usize {
+        self.linkable_bytes
     }
 
     /// Returns the size limit, in bytes, of the cache of flushed records.

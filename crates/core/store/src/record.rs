@@ -15,6 +15,8 @@
 //! Fields appear in this order and are omitted when zero or empty. A tombstone record contains only
 //! the key.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
 use quoin_api::mvccpb::KeyValue;
@@ -145,6 +147,13 @@ pub(crate) fn decode(record: &Bytes) -> Option<KeyValue> {
 /// Returns the key of a record as a zero-copy slice.
 pub(crate) fn key(record: &Bytes) -> Option<Bytes> {
     RecordDecoder { record, at: 0 }.bytes(KEY)
+}
+
+/// Returns the position of the value in a canonical record.
+pub(crate) fn value_span(record: &Bytes) -> Option<Range<usize>> {
+    let pair = decode(record)?;
+    let end = record.len() - number_len(pair.lease);
+    Some(end - pair.value.len()..end)
 }
 
 /// Returns whether `record`, which decodes to `pair`, is valid for a change at main revision

@@ -90,8 +90,15 @@ impl Chunk {
         }
     }
 
+    pub(super) fn is_tombstone(&self, slot: usize) -> bool {
+        match &self.records {
+            Records::Unflushed(slots) => filled(slots, slot).tombstone,
+            Records::Flushed { locations, .. } => locations.location(slot).tombstone,
+        }
+    }
+
     /// Returns the size in bytes of the record in `slot`.
-    pub(super) fn length(&self, slot: usize) -> usize {
+    pub(crate) fn length(&self, slot: usize) -> usize {
         match &self.records {
             Records::Unflushed(slots) => filled(slots, slot).bytes.len(),
             Records::Flushed { locations, .. } => locations.length(slot),

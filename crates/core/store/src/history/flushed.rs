@@ -15,6 +15,9 @@ use super::sweep::DroppedSlots;
 use super::{History, HistoryView};
 use crate::revision::Revision;
 
+/// Number of unchanged chunks that one step of an installation may pass.
+const SKIPPED_PER_STEP: usize = 256;
+
 /// A chunk whose records a checkpoint copied, fully or partly, into new segments.
 #[derive(Debug)]
 pub(crate) struct MovedChunk {
@@ -89,6 +92,9 @@ impl History {
             // Look up the position on every iteration: adjacent chunks may have been merged since
             // the previous one.
             let at = self.view.chunks.partition_point(|chunk| chunk.first < flushed.next);
+            // A checkpoint leaves most chunks of a large store in place, so pass those quickly.
+            let ahead = self.view.chunks[at..].iter().take(SKIPPED_PER_STEP);
+            let at = at + ahead.take_while(|chunk| self.is_in_place(chunk, &flushed)).count();
             let first = self.view.chunks.get(at).map(|chunk| chunk.first);
             let Some(first) = first.filter(|first| last.is_some_and(|last| *first <= last)) else {
                 // The checkpoint chose which chunks to cache when it started. Evict again to
@@ -103,17 +109,24 @@ impl History {
         true
     }
 
+    /// Returns true if the checkpoint changed nothing about `chunk`.
+    fn is_in_place(&self, chunk: &Chunk, flushed: &FlushedSegments) -> bool {
+        chunk.locations().is_some_and(|locations| self.is_listed(locations))
+            && flushed.replacement(chunk).is_none()
+    }
+
+    fn is_listed(&self, locations: &Locations) -> bool {
+        let mut segments = locations.segments().iter();
+        segments.all(|segment| self.segments.by_number.contains_key(&segment.number()))
+    }
+
     fn install_chunk(&mut self, at: usize, flushed: &FlushedSegments) {
         let chunk = &self.view.chunks[at];
-        let is_listed = |locations: &Locations| {
-            let mut segments = locations.segments().iter();
-            segments.all(|segment| self.segments.by_number.contains_key(&segment.number()))
-        };
         // The checkpoint did not copy dropped records. Reject a replacement that still points to
         // them, because it would keep deleted segments open and their disk space allocated.
         let replacement = flushed.replacement(chunk).map(|after| &after.records);
         if let Some(Records::Flushed { locations, cached }) = replacement
-            && is_listed(locations)
+            && self.is_listed(locations)
         {
             // For an unflushed chunk, use the cache buffer that the checkpoint built. An already
             // flushed chunk keeps its current cache state, since it may have been evicted
@@ -130,7 +143,7 @@ impl History {
         }
         // The checkpoint leaves most old chunks in place. Their locations remain valid unless one
         // of their segments was rewritten.
-        if chunk.locations().is_some_and(|locations| is_listed(locations)) {
+        if chunk.locations().is_some_and(|locations| self.is_listed(locations)) {
             return;
         }
         let Some((locations, cached)) = self.rebuilt(at, flushed) else { return };

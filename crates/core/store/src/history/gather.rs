@@ -1,30 +1,74 @@
 //! Builds the ordered chunks of a history from record locations that arrive in any order.
 //!
-//! A checkpoint stores locations in key order. Each location is inserted directly into its chunk,
-//! which avoids sorting a second copy of the whole history. A record takes 16 bytes plus spare
+//! A checkpoint stores locations in key order. They are inserted into their chunks in sorted
+//! batches, which avoids a second copy of the whole history. A record takes 16 bytes plus spare
 //! column capacity until its chunk is finished and shrunk to the layout in [`super::locations`].
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::chunk::{CHUNK_SLOTS, Chunk};
 use super::locations::LocationsBuilder;
-use super::segment::SegmentLocation;
+use super::segment::{Packing, Segment, SegmentLocation};
 use crate::revision::Revision;
 
 #[cfg(test)]
 mod tests;
+
+/// Number of locations (20 MB) that are sorted together. Inserting them one by one would miss the
+/// CPU cache for every column of every location.
+const BATCH_LOCATIONS: usize = if cfg!(test) { 300 } else { 512 << 10 };
+
+/// A location that waits for its batch.
+#[derive(Debug)]
+struct PendingLocation {
+    segment: Arc<Segment>,
+    offset: u32,
+    revision: Revision,
+    tombstone: bool,
+    length: u32,
+    packing: Packing,
+}
 
 /// Chunks under construction, keyed by the lower bound of their revision range. Locations within a
 /// chunk are unsorted.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkSorter {
     chunks: BTreeMap<Revision, LocationsBuilder>,
+    pending: Vec<PendingLocation>,
     /// Whether two records with the same revision were found.
     has_duplicates: bool,
 }
 
 impl ChunkSorter {
     pub(crate) fn push(&mut self, location: &SegmentLocation<'_>) {
+        let SegmentLocation { segment, offset, revision, tombstone, length, packing } = *location;
+        let segment = Arc::clone(segment);
+        self.pending.push(PendingLocation {
+            segment,
+            offset,
+            revision,
+            tombstone,
+            length,
+            packing,
+        });
+        if self.pending.len() == BATCH_LOCATIONS {
+            self.insert_pending();
+        }
+    }
+
+    fn insert_pending(&mut self) {
+        let mut pending = std::mem::take(&mut self.pending);
+        pending.sort_unstable_by_key(|location| location.revision);
+        for location in pending.drain(..) {
+            let PendingLocation { ref segment, offset, revision, tombstone, length, packing } =
+                location;
+            self.insert(&SegmentLocation { segment, offset, revision, tombstone, length, packing });
+        }
+        self.pending = pending;
+    }
+
+    fn insert(&mut self, location: &SegmentLocation<'_>) {
         let revision = location.revision;
         let chunk = match self.chunks.range_mut(..=revision).next_back() {
             Some((_, chunk)) if chunk.len() < CHUNK_SLOTS => chunk,
@@ -56,7 +100,8 @@ impl ChunkSorter {
     }
 
     /// Returns the chunks in revision order, or `None` if two records have the same revision.
-    pub(crate) fn finish(self) -> Option<Vec<Chunk>> {
+    pub(crate) fn finish(mut self) -> Option<Vec<Chunk>> {
+        self.insert_pending();
         let mut chunks = Vec::with_capacity(self.chunks.len());
         let mut has_duplicates = self.has_duplicates;
         for chunk in self.chunks.into_values() {

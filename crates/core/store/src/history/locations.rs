@@ -6,6 +6,7 @@
 //! | 0 or 4 | sub revision; omitted if all are 0 |
 //! | 4 | offset in the segment |
 //! | 4 | length and tombstone flag |
+//! | 0 or 4 | packing; omitted if no record is packed |
 //! | 0 or 2 | segment index; omitted if all records are in the first segment |
 //!
 //! A record therefore takes 8 bytes if each request changed one key and nothing was compacted, and
@@ -14,7 +15,7 @@
 
 use std::sync::Arc;
 
-use super::segment::{Segment, SegmentLocation};
+use super::segment::{Packing, Segment, SegmentLocation};
 use crate::revision::Revision;
 
 #[cfg(test)]
@@ -51,6 +52,8 @@ struct Columns {
     offsets: Vec<u32>,
     /// Record lengths, with the [`TOMBSTONE`] bit set for deletions.
     lengths: Vec<u32>,
+    /// Trailing plain records are omitted.
+    packings: Vec<Packing>,
     /// Each record's index into `segments`. Trailing zeros are omitted.
     segment_indexes: Vec<u16>,
     segments: Vec<Arc<Segment>>,
@@ -127,6 +130,7 @@ impl Columns {
             u16::try_from(segment_index).expect("a chunk has fewer than 2^16 records");
         put(&mut self.subs, slot, location.revision.sub);
         put(&mut self.segment_indexes, slot, segment_index);
+        put(&mut self.packings, slot, location.packing);
         self.offsets.push(location.offset);
         self.lengths.push(location.length | if location.tombstone { TOMBSTONE } else { 0 });
     }
@@ -139,6 +143,7 @@ impl Columns {
             revision: Revision { main, sub: at(&self.subs, slot) },
             tombstone: length & TOMBSTONE != 0,
             length: length & !TOMBSTONE,
+            packing: at(&self.packings, slot),
         }
     }
 
@@ -146,6 +151,7 @@ impl Columns {
         self.subs.shrink_to_fit();
         self.offsets.shrink_to_fit();
         self.lengths.shrink_to_fit();
+        self.packings.shrink_to_fit();
         self.segment_indexes.shrink_to_fit();
         self.segments.shrink_to_fit();
     }

@@ -6,7 +6,7 @@ use std::vec;
 use bytes::Bytes;
 
 use super::chunk::{CHUNK_SLOTS, RecordOrLocation};
-use super::segment::{SegmentLocation, check_record};
+use super::segment::{Packing, SegmentLocation, check_record};
 use super::view::{HistoryView, RecordPosition};
 use crate::file_error::CheckpointError;
 use crate::record::Record;
@@ -247,7 +247,9 @@ pub(crate) fn read_locations(
             // Verify the record on every read, because data on disk can become corrupt at any time.
             let stored = bytes.slice(within(start)..within(stop));
             let record = check_record(&locations[at], &stored)?;
-            found[at] = if is_sparse { Bytes::copy_from_slice(&record) } else { record };
+            let is_slice = locations[at].packing == Packing::PLAIN;
+            found[at] =
+                if is_sparse && is_slice { Bytes::copy_from_slice(&record) } else { record };
         }
         rest = later;
     }

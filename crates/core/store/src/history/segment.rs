@@ -11,7 +11,7 @@
 //! | bytes | segment |
 //! |---|---|
 //! | 8 | `QUOINSEG` |
-//! | 4 | format version, 1 |
+//! | 4 | format version, 2; version 1 has no packed records |
 //! | 8 | segment number |
 //! | 4 | CRC-32C of the preceding 20 bytes |
 //! | n x (20 + ..) | records |
@@ -22,11 +22,14 @@
 //!
 //! | bytes | record |
 //! |---|---|
-//! | 4 | length n; the highest bit marks a tombstone |
+//! | 4 | length n; bit 31 marks a tombstone, and bit 30 a packed record |
 //! | 4 | CRC-32C of the segment number (8), record offset (8) and the record without this field |
 //! | 8 | main revision |
 //! | 4 | sub revision |
-//! | n | payload; see [`crate::record`] |
+//! | n | payload; see [`crate::record`], or `packed` for a packed record |
+//!
+//! A packed record is compressed, or has its value in the segment's value file. Its checksum is
+//! that of the unpacked record, so a read also verifies the unpacking.
 //!
 //! During the import of an etcd database, regions of that file act as segments until a checkpoint
 //! copies the records. Those records have no header or checksum. Instead, a read verifies that the
@@ -36,7 +39,7 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -46,20 +49,26 @@ use crate::file_error::CheckpointError;
 use crate::record::{self, Record};
 use crate::revision::Revision;
 
+mod compress;
+mod packed;
 mod scan;
 mod scrub;
 mod writer;
 
+pub(crate) use compress::TrainedDictionary;
+pub(crate) use packed::{Packing, is_linkable};
 pub(crate) use writer::SegmentWriter;
 
 const MAGIC: &[u8; 8] = b"QUOINSEG";
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 const HEADER_BYTES: usize = 24;
 const FOOTER_BYTES: usize = 24;
 /// Size in bytes of the header that precedes each record's payload.
 pub(crate) const RECORD_HEADER_BYTES: usize = 20;
 /// The bit of a record's length field that marks a tombstone.
 const TOMBSTONE: u32 = 1 << 31;
+/// The bit of a record's length field that marks a packed record.
+const PACKED: u32 = 1 << 30;
 /// The segment number shared by all regions of an imported database. A real segment never has this
 /// number, because it has no successor.
 const DATABASE: u64 = u64::MAX;
@@ -70,6 +79,12 @@ pub(crate) struct Segment {
     path: PathBuf,
     file: Arc<dyn File>,
     format: SegmentFormat,
+    /// The file that holds the values of linked records.
+    values: Option<Box<dyn File>>,
+    /// The compression dictionary, loaded by the first read that needs it.
+    dictionary: OnceLock<compress::Dictionary>,
+    /// Whether a search of the whole file found no intact dictionary.
+    lacks_dictionary: AtomicBool,
     /// The message of the first read error, if one occurred.
     first_error: OnceLock<String>,
     /// Bytes of live records that the last rewrite could not read and therefore left in this
@@ -85,6 +100,8 @@ pub(crate) struct SegmentEntry {
     pub(crate) length: u64,
     /// CRC-32C of the file, excluding the footer.
     pub(crate) checksum: u32,
+    /// Size of the value file in bytes, or 0 if there is none.
+    pub(crate) value_bytes: u64,
 }
 
 /// The position of a record in a segment, with the revision, kind and length expected there.
@@ -94,7 +111,9 @@ pub(crate) struct SegmentLocation<'a> {
     pub(crate) offset: u32,
     pub(crate) revision: Revision,
     pub(crate) tombstone: bool,
+    /// Size of the unpacked payload in bytes.
     pub(crate) length: u32,
+    pub(crate) packing: Packing,
 }
 
 /// The format of the file that backs a segment.
@@ -117,9 +136,19 @@ pub(crate) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("segment-{number:016x}"))
 }
 
+/// Returns the path of the value file of segment `number` in `dir`.
+pub(crate) fn values_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("values-{number:016x}"))
+}
+
 /// Parses the segment number from a file name. Returns `None` if the name is not a segment's.
 pub(crate) fn parse(name: &str) -> Option<u64> {
-    let digits = name.strip_prefix("segment-").filter(|digits| digits.len() == 16)?;
+    parse_numbered(name, "segment-")
+}
+
+/// Parses the number that follows `prefix` in a file name.
+pub(crate) fn parse_numbered(name: &str, prefix: &str) -> Option<u64> {
+    let digits = name.strip_prefix(prefix).filter(|digits| digits.len() == 16)?;
     let number = u64::from_str_radix(digits, 16).ok()?;
     // Accept only the exact canonical spelling, so that cleanup never deletes a file that quoin did
     // not create.
@@ -132,7 +161,17 @@ impl Segment {
     }
 
     fn new(number: u64, path: PathBuf, file: Arc<dyn File>, format: SegmentFormat) -> Self {
-        Self { number, path, file, format, first_error: OnceLock::new(), stranded_bytes: 0.into() }
+        Self {
+            number,
+            path,
+            file,
+            format,
+            values: None,
+            dictionary: OnceLock::new(),
+            lacks_dictionary: false.into(),
+            first_error: OnceLock::new(),
+            stranded_bytes: 0.into(),
+        }
     }
 
     /// Creates a segment backed by the region of a bbolt database file that starts at offset
@@ -148,12 +187,12 @@ impl Segment {
         dir: &Path,
         entry: SegmentEntry,
     ) -> Result<Self, CheckpointError> {
-        let SegmentEntry { number, length, checksum } = entry;
+        let SegmentEntry { number, length, checksum, value_bytes } = entry;
         let path = path(dir, number);
         let io = |source| CheckpointError::Io { path: path.clone(), source };
         let file = fs.open(&path, OpenMode::Read).map_err(io)?;
         let found = file.len().map_err(io)?;
-        let segment = Self::own(number, path.clone(), file);
+        let mut segment = Self::own(number, path.clone(), file);
         if found != length || length < (HEADER_BYTES + FOOTER_BYTES) as u64 {
             return Err(
                 segment.corruption_error(found, "the file length does not match the checkpoint")
@@ -161,7 +200,8 @@ impl Segment {
         }
         // Checking the header and footer detects a misplaced or swapped file with two small reads.
         // Verifying the whole file would make startup time proportional to the data size.
-        if segment.read(0, HEADER_BYTES as u64)? != header(number)[..] {
+        let found = segment.read(0, HEADER_BYTES as u64)?;
+        if !(1..=VERSION).any(|version| found == header(number, version)[..]) {
             return Err(
                 segment.corruption_error(0, "the header is invalid or belongs to another segment")
             );
@@ -177,6 +217,9 @@ impl Segment {
                 "the footer is invalid or belongs to another segment",
             ));
         }
+        if value_bytes > 0 {
+            segment.values = Some(open_values(fs, &values_path(dir, number), value_bytes)?);
+        }
         Ok(segment)
     }
 
@@ -185,7 +228,7 @@ impl Segment {
     }
 
     /// Returns the start and end file offsets of a record, including its header.
-    pub(crate) fn span(&self, offset: u32, length: u32) -> (u64, u64) {
+    fn span(&self, offset: u32, length: u32) -> (u64, u64) {
         let (begin, header) = match self.format {
             SegmentFormat::Native => (u64::from(offset), RECORD_HEADER_BYTES as u64),
             SegmentFormat::Database { start } => (start.saturating_add(offset.into()), 0),
@@ -255,24 +298,43 @@ impl SegmentLocation<'_> {
 
     /// Returns the start and end file offsets of the record, including its header.
     pub(crate) fn span(&self) -> (u64, u64) {
-        self.segment.span(self.offset, self.length)
+        self.segment.span(self.offset, self.packing.payload_bytes(self.length))
     }
 
-    /// Returns the size of the record on disk, including its header.
+    /// Returns the size of the record on disk, including its header and a linked value.
     pub(crate) fn stored_bytes(&self) -> u64 {
-        u64::from(self.length) + RECORD_HEADER_BYTES as u64
+        let linked = if self.packing.is_linked() { self.length } else { 0 };
+        let payload = self.packing.payload_bytes(self.length);
+        RECORD_HEADER_BYTES as u64 + u64::from(payload) + u64::from(linked)
+    }
+
+    /// Returns whether the record lies between the header and the footer of a segment of
+    /// `segment_length` bytes.
+    pub(crate) fn fits_in(&self, segment_length: u64) -> bool {
+        let (begin, end) = self.span();
+        begin >= HEADER_BYTES as u64 && end <= segment_length.saturating_sub(FOOTER_BYTES as u64)
     }
 }
 
-/// Returns whether a record of `length` bytes at `offset` lies between the header and the footer of
-/// a segment of `segment_length` bytes.
-pub(crate) fn record_fits(segment_length: u64, offset: u32, length: u32) -> bool {
-    let end = u64::from(offset) + RECORD_HEADER_BYTES as u64 + u64::from(length);
-    offset as usize >= HEADER_BYTES && end <= segment_length.saturating_sub(FOOTER_BYTES as u64)
+fn open_values(
+    fs: &dyn FileSystem,
+    path: &Path,
+    length: u64,
+) -> Result<Box<dyn File>, CheckpointError> {
+    let io = |source| CheckpointError::Io { path: path.to_owned(), source };
+    let file = fs.open(path, OpenMode::Read).map_err(io)?;
+    // The file can grow: it becomes the WAL's tail again if an operator removes the later segments.
+    match file.len().map_err(io)? {
+        offset if offset < length => {
+            let what = "the file is shorter than the checkpoint records";
+            Err(CheckpointError::Corrupt { path: path.to_owned(), offset, what })
+        }
+        _ => Ok(file),
+    }
 }
 
-/// Verifies the bytes read from `location`, and returns the record's payload as a slice of
-/// `stored`.
+/// Verifies the bytes read from `location`, and returns the record's payload. Unless the record is
+/// packed, that is a slice of `stored`.
 pub(crate) fn check_record(
     location: &SegmentLocation<'_>,
     stored: &Bytes,
@@ -282,7 +344,10 @@ pub(crate) fn check_record(
         SegmentFormat::Native => {
             let header: [u8; RECORD_HEADER_BYTES] =
                 *stored.first_chunk().expect("the caller read the whole record");
-            let bytes = stored.slice(RECORD_HEADER_BYTES..);
+            let mut bytes = stored.slice(RECORD_HEADER_BYTES..);
+            if location.packing != Packing::PLAIN {
+                bytes = packed::unpack(location, &bytes)?;
+            }
             // The checksum proves only that the bytes are unchanged. Also check that they decode,
             // so that callers never have to handle a decoding failure.
             let fits =
@@ -294,18 +359,13 @@ pub(crate) fn check_record(
             (stored.clone(), record::decode(stored).is_some_and(fits))
         }
     };
-    let (begin, _) = location.span();
-    if fits {
-        Ok(bytes)
-    } else {
-        Err(segment.corruption_error(begin, "not the record that should be here"))
-    }
+    if fits { Ok(bytes) } else { Err(packed::mismatch(location, stored)) }
 }
 
-fn header(number: u64) -> [u8; HEADER_BYTES] {
+fn header(number: u64, version: u32) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(MAGIC);
-    header[8..12].copy_from_slice(&VERSION.to_le_bytes());
+    header[8..12].copy_from_slice(&version.to_le_bytes());
     header[12..20].copy_from_slice(&number.to_le_bytes());
     let checksum = crc32c::crc32c(&header[..20]);
     header[20..].copy_from_slice(&checksum.to_le_bytes());
@@ -322,7 +382,7 @@ fn encode_footer(count: u64, length: u64, checksum: u32) -> [u8; FOOTER_BYTES] {
     footer
 }
 
-/// Builds the on-disk header for a record with payload `bytes` at `location`.
+/// Builds the on-disk header for a record with the unpacked payload `bytes` at `location`.
 fn record_header(location: &SegmentLocation<'_>, bytes: &[u8]) -> [u8; RECORD_HEADER_BYTES] {
     let SegmentLocation { segment, offset, revision, tombstone, .. } = *location;
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
@@ -337,7 +397,11 @@ fn record_header(location: &SegmentLocation<'_>, bytes: &[u8]) -> [u8; RECORD_HE
     covered[28..].copy_from_slice(&revision.sub.to_le_bytes());
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&covered), bytes);
     let mut header = [0; RECORD_HEADER_BYTES];
-    header[..4].copy_from_slice(&covered[16..20]);
+    let word = match location.packing {
+        Packing::PLAIN => length,
+        packing => packing.payload_bytes(0) | PACKED,
+    };
+    header[..4].copy_from_slice(&word.to_le_bytes());
     header[4..8].copy_from_slice(&checksum.to_le_bytes());
     header[8..].copy_from_slice(&covered[20..]);
     header

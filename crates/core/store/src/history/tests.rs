@@ -156,6 +156,7 @@ fn sparse_records_do_not_pin_the_read_buffer() {
             revision: record.revision,
             tombstone: false,
             length: u32::try_from(record.bytes.len()).unwrap(),
+            packing: crate::history::segment::Packing::PLAIN,
         });
         let found = read_locations(&locations.collect::<Vec<_>>()).unwrap();
         assert!(found.iter().eq(wanted.map(|(_, record)| &record.bytes)));

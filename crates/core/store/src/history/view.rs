@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::chunk::Chunk;
 use super::segment::SegmentLocation;
+use crate::index::KeyChange;
 use crate::revision::Revision;
 
 /// An immutable point-in-time view of the history, shared by any number of readers.
@@ -39,6 +40,16 @@ impl HistoryView {
     /// Returns each chunk with its number of filled slots.
     pub(crate) fn chunks(&self) -> impl Iterator<Item = (&Chunk, usize)> + '_ {
         self.chunks.iter().enumerate().map(|(at, chunk)| (chunk, self.filled_len(at)))
+    }
+
+    /// Returns each record's change and size in bytes, in revision order and without any I/O.
+    pub(crate) fn lengths(&self) -> impl Iterator<Item = (KeyChange, usize)> + '_ {
+        self.chunks().flat_map(|(chunk, len)| {
+            (0..len).map(|slot| {
+                let (revision, tombstone) = (chunk.revision(slot), chunk.is_tombstone(slot));
+                (KeyChange { revision, tombstone }, chunk.length(slot))
+            })
+        })
     }
 
     /// Returns the numbers of all segments that this view references, including through dropped

@@ -13,7 +13,7 @@ use quoin_vfs::FileSystem;
 use super::{KeyLoss, Salvage};
 use crate::checkpoint;
 use crate::file_error::CheckpointError;
-use crate::history::segment::{self, Segment, SegmentLocation};
+use crate::history::segment::{self, Packing, Segment, SegmentLocation};
 use crate::history::{ChunkSorter, History, SegmentList};
 use crate::index::{IndexBuilder, KeyChange, KeyMetadata, KeyState};
 use crate::kv::{FIRST_REVISION, Kv};
@@ -35,6 +35,7 @@ struct NewestRecord {
     segment: Arc<Segment>,
     offset: u32,
     length: u32,
+    packing: Packing,
 }
 
 impl Salvage {
@@ -91,7 +92,7 @@ impl Salvage {
         let (mut index, mut locations) = (IndexBuilder::new(), ChunkSorter::default());
         // Segments from a different history could assign one revision to two keys.
         let mut taken = std::collections::BTreeSet::new();
-        for (key, NewestRecord { state, segment, offset, length }) in records.newest {
+        for (key, NewestRecord { state, segment, offset, length, packing }) in records.newest {
             let KeyMetadata { modified: revision, tombstone, created, version, lease } = state;
             if tombstone {
                 continue;
@@ -114,6 +115,7 @@ impl Salvage {
                 revision,
                 tombstone,
                 length,
+                packing,
             });
         }
         let chunks = locations.finish().expect("each revision was pushed once");
@@ -130,8 +132,9 @@ impl ScannedRecords {
         for number in names?.iter().filter_map(|name| segment::parse(name)) {
             let segment = Arc::new(Segment::open_unchecked(fs, dir, number)?);
             let is_intact = segment.scan(|location, pair| {
-                let SegmentLocation { offset, revision: modified, tombstone, length, .. } =
-                    location;
+                let SegmentLocation {
+                    offset, revision: modified, tombstone, length, packing, ..
+                } = location;
                 if modified.main > revision_max {
                     return;
                 }
@@ -142,8 +145,13 @@ impl ScannedRecords {
                     let (created, version, lease) =
                         (pair.create_revision, pair.version, pair.lease);
                     let state = KeyMetadata { modified, tombstone, created, version, lease };
-                    let newest =
-                        NewestRecord { state, segment: Arc::clone(&segment), offset, length };
+                    let newest = NewestRecord {
+                        state,
+                        segment: Arc::clone(&segment),
+                        offset,
+                        length,
+                        packing,
+                    };
                     records.newest.insert(pair.key.to_vec(), newest);
                 }
             });

@@ -3,6 +3,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::history::locations::tests::segments;
+use crate::history::segment::Packing;
 
 /// Builds chunks from records with these revisions, and asserts that the result is sorted and
 /// complete.
@@ -11,7 +12,8 @@ fn check(revisions: &[(i64, u32)]) -> Vec<Chunk> {
     let location = |(nth, &(main, sub)): (usize, &(i64, u32))| {
         let (segment, offset) = (&segments[nth % 3], u32::try_from(nth).unwrap());
         let (length, tombstone) = (offset % 7, nth.is_multiple_of(5));
-        SegmentLocation { segment, offset, revision: Revision { main, sub }, tombstone, length }
+        let (revision, packing) = (Revision { main, sub }, Packing(offset % 11 / 8 * offset));
+        SegmentLocation { segment, offset, revision, tombstone, length, packing }
     };
     let mut gathered = ChunkSorter::default();
     revisions.iter().enumerate().for_each(|row| gathered.push(&location(row)));
@@ -20,8 +22,8 @@ fn check(revisions: &[(i64, u32)]) -> Vec<Chunk> {
     expected.sort_by_key(|location| location.revision);
     let found = chunks.iter().flat_map(|chunk| chunk.locations().unwrap().iter());
     let fields = |location: &SegmentLocation<'_>| {
-        let SegmentLocation { segment, offset, revision, tombstone, length } = *location;
-        (segment.number(), offset, revision, tombstone, length)
+        let SegmentLocation { segment, offset, revision, tombstone, length, packing } = *location;
+        (segment.number(), offset, revision, tombstone, length, packing)
     };
     assert!(found.map(|location| fields(&location)).eq(expected.iter().map(fields)));
     for chunk in &chunks {
@@ -57,7 +59,8 @@ fn duplicate_revision_is_detected() {
     let segments = segments(1);
     let location = |main, sub| {
         let revision = Revision { main, sub };
-        SegmentLocation { segment: &segments[0], offset: 24, revision, tombstone: false, length: 1 }
+        let (segment, packing) = (&segments[0], Packing::PLAIN);
+        SegmentLocation { segment, offset: 24, revision, tombstone: false, length: 1, packing }
     };
     for duplicate in [1, 511, 512, 513, 1023, 1024, 1025, 3000] {
         for then in [0, 1, 5000] {

@@ -14,13 +14,17 @@ pub(crate) fn segments(count: u64) -> Vec<Arc<Segment>> {
     (0..count).map(begin).map(finish).collect()
 }
 
+/// Rows of this length are packed.
+const PACKED_LENGTH: u32 = 5000;
+
 /// (main, sub, segment index, offset, length, tombstone)
 type Row = (i64, u32, usize, u32, u32, bool);
 
 fn location<'a>(segments: &'a [Arc<Segment>], row: &Row) -> SegmentLocation<'a> {
     let &(main, sub, segment, offset, length, tombstone) = row;
     let revision = Revision { main, sub };
-    SegmentLocation { segment: &segments[segment], offset, revision, tombstone, length }
+    let packing = if length == PACKED_LENGTH { Packing(offset) } else { Packing::PLAIN };
+    SegmentLocation { segment: &segments[segment], offset, revision, tombstone, length, packing }
 }
 
 /// Asserts that `rows` round-trip through `Locations`. Returns the size of the columns in bytes.
@@ -31,8 +35,8 @@ fn check(segments: &[Arc<Segment>], rows: &[Row]) -> usize {
     assert_eq!(locations.len(), rows.len());
     assert_eq!(locations.bytes(), rows.iter().map(|row| row.4 as usize).sum::<usize>());
     let fields = |location: &SegmentLocation<'_>| {
-        let SegmentLocation { segment, offset, revision, tombstone, length } = *location;
-        (segment.number(), offset, revision, tombstone, length)
+        let SegmentLocation { segment, offset, revision, tombstone, length, packing } = *location;
+        (segment.number(), offset, revision, tombstone, length, packing)
     };
     let expected: Vec<_> = rows.iter().map(|row| fields(&location(segments, row))).collect();
     assert_eq!(locations.iter().map(|location| fields(&location)).collect::<Vec<_>>(), expected);
@@ -48,9 +52,9 @@ fn check(segments: &[Arc<Segment>], rows: &[Row]) -> usize {
         MainRevisions::Near { deltas: above, .. } => size_of_val(&**above),
         MainRevisions::Far(mains) => size_of_val(&**mains),
     };
-    let Columns { subs, offsets, lengths, segment_indexes: owners, segments: _ } =
+    let Columns { subs, offsets, lengths, packings, segment_indexes: owners, segments: _ } =
         &locations.columns;
-    let words = subs.capacity() + offsets.capacity() + lengths.capacity();
+    let words = subs.capacity() + offsets.capacity() + lengths.capacity() + packings.capacity();
     mains + words * size_of::<u32>() + owners.capacity() * size_of::<u16>()
 }
 
@@ -59,6 +63,14 @@ fn single_puts_take_eight_bytes() {
     let rows: Vec<Row> =
         (0..1000).map(|n: u32| (5 + i64::from(n), 0, 0, 24 + n, n, false)).collect();
     assert_eq!(check(&segments(1), &rows), 8 * rows.len());
+}
+
+#[test]
+fn packing_adds_four_bytes_up_to_the_last_packed_record() {
+    let length = |n: u32| if n % 100 == 7 && n < 500 { PACKED_LENGTH } else { 9 };
+    let rows: Vec<Row> =
+        (0..1000).map(|n: u32| (5 + i64::from(n), 0, 0, 24 + n, length(n), false)).collect();
+    assert_eq!(check(&segments(1), &rows), 8 * rows.len() + 4 * 408);
 }
 
 #[test]

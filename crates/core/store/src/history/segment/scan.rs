@@ -1,15 +1,17 @@
-//! Salvage reads of segments that are corrupt or have no intact checkpoint.
+//! Reads records without their locations: for dictionaries, scrubs and salvage.
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use quoin_api::mvccpb::KeyValue;
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
 
+use super::packed::{self, DICTIONARY, PackedPayload, Packing};
 use super::{
-    FOOTER_BYTES, HEADER_BYTES, RECORD_HEADER_BYTES, Segment, SegmentLocation, TOMBSTONE, path,
-    record_header,
+    FOOTER_BYTES, HEADER_BYTES, PACKED, RECORD_HEADER_BYTES, Segment, SegmentLocation, TOMBSTONE,
+    path, record_header, values_path,
 };
 use crate::file_error::CheckpointError;
 use crate::record;
@@ -34,7 +36,14 @@ impl Segment {
             }
             opened => opened,
         };
-        Ok(Self::own(number, path.clone(), file?))
+        let mut segment = Self::own(number, path.clone(), file?);
+        let path = values_path(dir, number);
+        let opened = fs.open(&path, OpenMode::Read);
+        segment.values = match opened.map_err(|source| CheckpointError::Io { path, source }) {
+            Err(error) if error.is_corruption() => None,
+            opened => Some(opened?),
+        };
+        Ok(segment)
     }
 
     /// Calls `visit` for every intact record. Returns `true` if no corrupt bytes had to be skipped.
@@ -45,16 +54,52 @@ impl Segment {
         let bytes = self.read_sectors();
         let (mut at, mut skipped) = (HEADER_BYTES, 0);
         while at < bytes.len() {
-            match self.record_at(&bytes, at) {
-                Some((location, pair)) => {
-                    at += RECORD_HEADER_BYTES + location.length as usize;
-                    visit(location, pair);
-                }
+            let Some(found) = self.record_at(&bytes, at) else {
                 // The length field may be corrupt, so try every following byte offset.
-                None => (at, skipped) = (at + 1, skipped + 1),
+                (at, skipped) = (at + 1, skipped + 1);
+                continue;
+            };
+            at = found.location.span().1 as usize;
+            if let Some(pair) = found.pair {
+                visit(found.location, pair);
             }
         }
         skipped == FOOTER_BYTES
+    }
+
+    /// Returns the content of any intact copy of the dictionary.
+    pub(super) fn find_dictionary(self: &Arc<Self>) -> Option<Bytes> {
+        if self.lacks_dictionary.load(Relaxed) {
+            return None;
+        }
+        let bytes = self.read_sectors();
+        let is_candidate = |at: &usize| bytes.get(at + RECORD_HEADER_BYTES) == Some(&DICTIONARY);
+        let mut candidates = (HEADER_BYTES..bytes.len()).rev().filter(is_candidate);
+        let found = candidates.find_map(|at| self.record_at(&bytes, at)?.into_dictionary());
+        self.lacks_dictionary.store(found.is_none(), Relaxed);
+        found
+    }
+
+    /// Reads and verifies the dictionary at `offset`.
+    pub(super) fn read_dictionary(self: &Arc<Self>, offset: u64) -> Result<Bytes, CheckpointError> {
+        // Check the kind first: unpacking another kind could need the dictionary again.
+        let stored = self.read_stored(offset)?;
+        let stored = stored.filter(|it| it.get(RECORD_HEADER_BYTES) == Some(&DICTIONARY));
+        let found = stored.and_then(|stored| self.verify(&stored, offset)?.into_dictionary());
+        found.ok_or_else(|| self.corruption_error(offset, "an invalid compression dictionary"))
+    }
+
+    /// Reads the header and stored payload of the record at `offset`. Returns `None` if they would
+    /// extend beyond the end of the file.
+    pub(super) fn read_stored(&self, offset: u64) -> Result<Option<Bytes>, CheckpointError> {
+        let io = |source| CheckpointError::Io { path: self.path.clone(), source };
+        let rest = self.file.len().map_err(io)?.saturating_sub(offset);
+        if rest < RECORD_HEADER_BYTES as u64 {
+            return Ok(None);
+        }
+        let length = stored_length(&self.read(offset, offset + RECORD_HEADER_BYTES as u64)?);
+        let length = length.map(|length| length as u64).filter(|length| *length <= rest);
+        length.map(|length| self.read(offset, offset + length)).transpose()
     }
 
     /// Reads the whole file, substituting zeros for unreadable sectors.
@@ -69,23 +114,66 @@ impl Segment {
         bytes.into()
     }
 
-    fn record_at(
+    fn record_at(self: &Arc<Self>, file: &Bytes, at: usize) -> Option<FoundRecord<'_>> {
+        let stored = file[at..].get(..stored_length(&file[at..])?)?;
+        self.verify(&file.slice_ref(stored), at as u64)
+    }
+
+    /// Returns the record that `stored` holds at `offset`, if it is intact.
+    pub(super) fn verify(self: &Arc<Self>, stored: &Bytes, offset: u64) -> Option<FoundRecord<'_>> {
+        let location = self.claimed_location(stored, offset)?;
+        let mut bytes = stored.slice(RECORD_HEADER_BYTES..);
+        let mut is_dictionary = false;
+        if location.packing != Packing::PLAIN {
+            // The checksum does not cover the kind, but it covers the revision.
+            is_dictionary = bytes[0] == DICTIONARY && location.revision == Revision::default();
+            bytes = packed::unpack(&location, &bytes).ok()?;
+        }
+        // Decode first: that rejects almost every wrong offset and is cheaper than the checksum.
+        let (main, tombstone) = (location.revision.main, location.tombstone);
+        let is_valid = |pair: &KeyValue| record::is_valid_for(&bytes, pair, main, tombstone);
+        let pair =
+            if is_dictionary { None } else { Some(record::decode(&bytes).filter(is_valid)?) };
+        let is_intact = stored[..RECORD_HEADER_BYTES] == record_header(&location, &bytes);
+        is_intact.then_some(FoundRecord { location, bytes, pair })
+    }
+
+    /// Returns the location that the unverified record `stored` describes.
+    pub(super) fn claimed_location(
         self: &Arc<Self>,
-        bytes: &Bytes,
-        at: usize,
-    ) -> Option<(SegmentLocation<'_>, KeyValue)> {
-        let head: &[u8; RECORD_HEADER_BYTES] = bytes[at..].first_chunk()?;
+        stored: &[u8],
+        offset: u64,
+    ) -> Option<SegmentLocation<'_>> {
+        let (head, payload) = stored.split_first_chunk::<RECORD_HEADER_BYTES>()?;
         let word = u32::from_le_bytes(*head.first_chunk()?);
         let main = i64::from_le_bytes(*head[8..].first_chunk()?);
         let revision = Revision { main, sub: u32::from_le_bytes(*head.last_chunk()?) };
-        let (length, tombstone) = (word & !TOMBSTONE, word & TOMBSTONE != 0);
-        let begin = at + RECORD_HEADER_BYTES;
-        let body = bytes.slice_ref(bytes[begin..].get(..length as usize)?);
-        // Decode first: that rejects almost every wrong offset and is cheaper than the checksum.
-        let pair =
-            record::decode(&body).filter(|it| record::is_valid_for(&body, it, main, tombstone))?;
-        let location =
-            SegmentLocation { segment: self, offset: at as u32, revision, tombstone, length };
-        (*head == record_header(&location, &body)).then_some((location, pair))
+        let (length, packing) = match word & PACKED {
+            0 => (payload.len(), Packing::PLAIN),
+            _ => (PackedPayload::parse(payload)?.length, Packing::of(payload)),
+        };
+        let (offset, tombstone) = (u32::try_from(offset).ok()?, word & TOMBSTONE != 0);
+        let length = u32::try_from(length).ok()?;
+        Some(SegmentLocation { segment: self, offset, revision, tombstone, length, packing })
     }
+}
+
+/// A verified record, with its unpacked payload.
+pub(super) struct FoundRecord<'a> {
+    location: SegmentLocation<'a>,
+    bytes: Bytes,
+    /// `None` for a dictionary.
+    pair: Option<KeyValue>,
+}
+
+impl FoundRecord<'_> {
+    fn into_dictionary(self) -> Option<Bytes> {
+        self.pair.is_none().then_some(self.bytes)
+    }
+}
+
+/// Returns the size, including its header, of the record that starts `bytes`.
+fn stored_length(bytes: &[u8]) -> Option<usize> {
+    let word = u32::from_le_bytes(*bytes.first_chunk()?);
+    Some(RECORD_HEADER_BYTES + (word & !(TOMBSTONE | PACKED)) as usize)
 }

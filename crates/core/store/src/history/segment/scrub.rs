@@ -1,11 +1,8 @@
 //! Scrubbing: verifies a whole segment to detect corruption early.
 
-use super::{
-    FOOTER_BYTES, HEADER_BYTES, RECORD_HEADER_BYTES, SegmentLocation, TOMBSTONE, record_header,
-};
+use super::{FOOTER_BYTES, HEADER_BYTES, check_record};
 use crate::file_error::CheckpointError;
 use crate::history::segments::ListedSegment;
-use crate::revision::Revision;
 
 /// Size in bytes of each read during a scrub.
 const SCRUB_READ_BYTES: u64 = 256 * 1024;
@@ -23,38 +20,37 @@ impl ListedSegment {
             pace(piece.len());
             at = next;
         }
+        // The file checksum does not locate corruption and does not cover linked values, so those
+        // cases need a second pass over the records.
         if found != self.checksum {
-            // The file checksum does not locate the corruption, so make a second pass over the
-            // record checksums to report an offset to the operator. Healthy segments never pay this
-            // cost.
             let first = self.first_corrupt_offset(end)?;
             return Err(self.segment.corruption_error(first, "checksum mismatch"));
+        }
+        if self.value_bytes > 0 { self.check_values(end, pace) } else { Ok(()) }
+    }
+
+    /// Verifies each record before `end` of an intact segment together with its linked value.
+    fn check_values(&self, end: u64, pace: &mut dyn FnMut(usize)) -> Result<(), CheckpointError> {
+        let mut at = HEADER_BYTES as u64;
+        while at < end {
+            let stored = self.segment.read_stored(at)?.unwrap_or_default();
+            let location = self.segment.claimed_location(&stored, at);
+            let invalid = || self.segment.corruption_error(at, "an invalid record");
+            pace(check_record(&location.ok_or_else(invalid)?, &stored)?.len());
+            at += stored.len() as u64;
         }
         Ok(())
     }
 
-    /// Returns the file offset of the first corrupt record.
+    /// Returns the file offset of the first corrupt record, or `end` if there is none.
     fn first_corrupt_offset(&self, end: u64) -> Result<u64, CheckpointError> {
-        let segment = &self.segment;
         let mut at = HEADER_BYTES as u64;
-        while at + RECORD_HEADER_BYTES as u64 <= end {
-            let head = segment.read(at, at + RECORD_HEADER_BYTES as u64)?;
-            let word = head.first_chunk().map_or(0, |word| u32::from_le_bytes(*word));
-            let length = word & !TOMBSTONE;
-            let next = at + RECORD_HEADER_BYTES as u64 + u64::from(length);
-            // The length field itself may be corrupt.
-            let Some(offset) = u32::try_from(at).ok().filter(|_| next <= end) else { break };
-            let stored = segment.read(at, next)?;
-            let main = stored[8..].first_chunk().map_or(0, |main| i64::from_le_bytes(*main));
-            let sub = stored[16..].first_chunk().map_or(0, |sub| u32::from_le_bytes(*sub));
-            let (revision, tombstone) = (Revision { main, sub }, word & TOMBSTONE != 0);
-            let location = SegmentLocation { segment, offset, revision, tombstone, length };
-            if stored[..RECORD_HEADER_BYTES]
-                != record_header(&location, &stored[RECORD_HEADER_BYTES..])
-            {
+        while at < end {
+            let stored = self.segment.read_stored(at)?;
+            let Some(stored) = stored.filter(|it| self.segment.verify(it, at).is_some()) else {
                 break;
-            }
-            at = next;
+            };
+            at += stored.len() as u64;
         }
         Ok(at)
     }

@@ -1,18 +1,22 @@
 //! Buffered writing of segment files.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_vfs::FileSystem;
+use quoin_vfs::{File, FileSystem};
 
+use super::compress::{Compressor, TrainedDictionary};
+use super::packed::{self, COMPRESSED, DICTIONARY, PackedPayload, Packing};
 use super::{
-    FOOTER_BYTES, HEADER_BYTES, RECORD_HEADER_BYTES, Segment, SegmentLocation, encode_footer,
-    header, path, record_header,
+    FOOTER_BYTES, HEADER_BYTES, PACKED, Segment, SegmentLocation, VERSION, encode_footer, header,
+    path, record_header,
 };
 use crate::file_error::CheckpointError;
 use crate::history::segments::ListedSegment;
 use crate::record::Record;
+use crate::revision::Revision;
 
 /// Buffer size, in bytes, that triggers a write to the file.
 const BLOCK_BYTES: usize = 128 * 1024;
@@ -33,6 +37,15 @@ pub(crate) struct SegmentWriter {
     checksum: u32,
     /// Number of records appended.
     count: u64,
+    /// Size of the value file in bytes, or 0 if there is none.
+    value_bytes: u64,
+    compressor: Compressor,
+    /// The offset of the dictionary's first copy, and the dictionary, once it is written.
+    dictionary: Option<(u32, TrainedDictionary)>,
+    /// Bytes that the dictionaries take.
+    overhead: u32,
+    /// The stored payload of the record that is being packed.
+    payload: Vec<u8>,
 }
 
 impl SegmentWriter {
@@ -43,12 +56,44 @@ impl SegmentWriter {
         dir: &Path,
         number: u64,
     ) -> Result<Self, CheckpointError> {
+        Self::with_values(fs, dir, number, None, 0)
+    }
+
+    /// As [`Self::create`], for a segment with the durable value file `values` of `value_bytes`.
+    pub(crate) fn with_values(
+        fs: &dyn FileSystem,
+        dir: &Path,
+        number: u64,
+        values: Option<Box<dyn File>>,
+        value_bytes: u64,
+    ) -> Result<Self, CheckpointError> {
         let path = path(dir, number);
         let created = fs.create(&path);
         let file = created.map_err(|source| CheckpointError::Io { path: path.clone(), source })?;
-        let segment = Arc::new(Segment::own(number, path, file));
-        let buffer = header(number).to_vec();
-        Ok(Self { segment, buffer, written: 0, unsynced: 0, checksum: 0, count: 0 })
+        Ok(Self {
+            segment: Arc::new(Segment { values, ..Segment::own(number, path, file) }),
+            buffer: header(number, VERSION).to_vec(),
+            written: 0,
+            unsynced: 0,
+            checksum: 0,
+            count: 0,
+            value_bytes,
+            compressor: Compressor::default(),
+            dictionary: None,
+            overhead: 0,
+            payload: Vec::new(),
+        })
+    }
+
+    /// Lets this segment use an earlier segment's dictionary instead of training its own.
+    pub(crate) fn reusing(mut self, dictionary: Option<TrainedDictionary>) -> Self {
+        self.compressor.reuse(dictionary);
+        self
+    }
+
+    /// Returns the dictionary for the next segment to reuse.
+    pub(crate) fn dictionary(&self) -> Option<TrainedDictionary> {
+        self.compressor.dictionary().cloned()
     }
 
     /// Returns the size in bytes that the file would have if it were finished now.
@@ -60,31 +105,81 @@ impl SegmentWriter {
         self.count == 0
     }
 
-    /// Appends a record and returns its location.
+    /// Appends a record, compressed if that is worthwhile, and returns its location.
     pub(crate) fn append(
         &mut self,
         record: &Record,
         pace: &mut dyn FnMut(usize),
     ) -> Result<SegmentLocation<'_>, CheckpointError> {
+        self.start_dictionary(pace)?;
+        let frame = if record.tombstone { None } else { self.compressor.compress(&record.bytes) };
+        let Some(rest) = frame else { return self.put(record, Packing::PLAIN, pace) };
+        let offset = self.dictionary.as_ref().map_or(0, |(offset, _)| (*offset).into());
+        PackedPayload { kind: COMPRESSED, length: record.bytes.len(), offset, rest }
+            .encode(&mut self.payload);
+        self.put(record, Packing::of(&self.payload), pace)
+    }
+
+    /// Appends a record whose bytes `value` are at `offset` in the value file.
+    pub(crate) fn append_linked(
+        &mut self,
+        record: &Record,
+        value: Range<usize>,
+        offset: u64,
+        pace: &mut dyn FnMut(usize),
+    ) -> Result<SegmentLocation<'_>, CheckpointError> {
+        packed::encode_linked(&mut self.payload, &record.bytes, value, offset);
+        self.put(record, Packing::of(&self.payload), pace)
+    }
+
+    /// Writes the first copy of the dictionary, as soon as it can be trained.
+    fn start_dictionary(&mut self, pace: &mut dyn FnMut(usize)) -> Result<(), CheckpointError> {
+        if let Some(dictionary) = self.compressor.start_dictionary() {
+            self.dictionary = Some((self.put_dictionary(&dictionary, pace)?, dictionary));
+        }
+        Ok(())
+    }
+
+    fn put_dictionary(
+        &mut self,
+        dictionary: &TrainedDictionary,
+        pace: &mut dyn FnMut(usize),
+    ) -> Result<u32, CheckpointError> {
+        let (bytes, rest) = (dictionary.content.clone(), &dictionary.frame);
+        PackedPayload { kind: DICTIONARY, length: bytes.len(), offset: 0, rest }
+            .encode(&mut self.payload);
+        self.overhead += self.payload.len() as u32;
+        let record = Record { revision: Revision::default(), tombstone: false, bytes };
+        self.put(&record, Packing::of(&self.payload), pace).map(|location| location.offset)
+    }
+
+    /// Appends a record. If it is packed, `self.payload` holds its stored payload.
+    fn put(
+        &mut self,
+        record: &Record,
+        packing: Packing,
+        pace: &mut dyn FnMut(usize),
+    ) -> Result<SegmentLocation<'_>, CheckpointError> {
         let &Record { revision, tombstone, ref bytes } = record;
         let offset = u32::try_from(self.written + self.buffer.len() as u64).ok();
-        let length = u32::try_from(bytes.len())
-            .ok()
-            .filter(|length| SegmentLocation::is_valid_length(*length));
+        let length = u32::try_from(bytes.len()).ok().filter(|length| *length < PACKED);
         let (Some(offset), Some(length)) = (offset, length) else {
             return Err(self.failed(io::ErrorKind::FileTooLarge.into()));
         };
-        let location =
-            SegmentLocation { segment: &self.segment, offset, revision, tombstone, length };
-        let head = record_header(&location, bytes);
-        self.buffer.reserve(RECORD_HEADER_BYTES + bytes.len());
-        self.buffer.extend_from_slice(&head);
-        self.buffer.extend_from_slice(bytes);
+        let segment = &self.segment;
+        let location = SegmentLocation { segment, offset, revision, tombstone, length, packing };
+        self.buffer.extend_from_slice(&record_header(&location, bytes));
+        self.buffer.extend_from_slice(if packing == Packing::PLAIN {
+            bytes
+        } else {
+            &self.payload
+        });
         self.count += 1;
         if self.buffer.len() >= BLOCK_BYTES {
             self.flush(pace)?;
         }
-        Ok(SegmentLocation { segment: &self.segment, offset, revision, tombstone, length })
+        let segment = &self.segment;
+        Ok(SegmentLocation { segment, offset, revision, tombstone, length, packing })
     }
 
     /// Writes the footer and syncs the file. Does not sync the directory, so the file name is not
@@ -93,6 +188,9 @@ impl SegmentWriter {
         mut self,
         pace: &mut dyn FnMut(usize),
     ) -> Result<ListedSegment, CheckpointError> {
+        if let Some((_, dictionary)) = self.dictionary.take() {
+            self.put_dictionary(&dictionary, pace)?;
+        }
         debug_assert!(self.len() >= (HEADER_BYTES + FOOTER_BYTES) as u64);
         let length = self.len();
         let checksum = crc32c::crc32c_append(self.checksum, &self.buffer);
@@ -101,7 +199,8 @@ impl SegmentWriter {
         // The segment must survive a power failure before any checkpoint references it.
         self.segment.file.sync_all().map_err(|source| self.failed(source))?;
         // `live_bytes` starts at 0. The history adds each record when it installs the chunk.
-        Ok(ListedSegment { segment: self.segment, length, checksum, live_bytes: 0 })
+        let (segment, value_bytes, overhead) = (self.segment, self.value_bytes, self.overhead);
+        Ok(ListedSegment { segment, length, checksum, value_bytes, overhead, live_bytes: 0 })
     }
 
     fn flush(&mut self, pace: &mut dyn FnMut(usize)) -> Result<(), CheckpointError> {
@@ -109,6 +208,7 @@ impl SegmentWriter {
         let written = self.segment.file.write_at(&self.buffer, self.written);
         written.map_err(|source| self.failed(source))?;
         self.checksum = crc32c::crc32c_append(self.checksum, &self.buffer);
+        self.segment.file.start_writeback(self.written, length as u64);
         self.written += length as u64;
         self.unsynced += length as u64;
         self.buffer.clear();

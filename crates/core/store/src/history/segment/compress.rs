@@ -1,0 +1,174 @@
+//! Compression of single records with Zstandard.
+//!
+//! Each record is its own frame, so a point read decompresses only that record. Similar records
+//! share the segment's dictionary, which is trained on its first compressible records or reused
+//! from a recent segment.
+
+use std::cell::RefCell;
+use std::mem;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use zstd::zstd_safe::{self, CCtx, CParameter, DCtx, DDict};
+
+use super::Segment;
+use super::packed::{PACKED_BYTES_MAX, PACKED_BYTES_MIN};
+use crate::file_error::CheckpointError;
+
+const LEVEL: i32 = 3;
+/// Size of a dictionary. A reader keeps one in memory for each segment.
+const DICTIONARY_BYTES: usize = 112 << 10;
+/// Total size of the samples on which a dictionary is trained, and the most that one record adds.
+const TRAINING_BYTES: usize = 1 << 20;
+const SAMPLE_BYTES_MAX: usize = 32 << 10;
+/// Training costs as much as compressing 30 MB, so later segments reuse a dictionary until it has
+/// compressed this many bytes. They start to use it after `REUSE_AFTER_BYTES` of samples.
+const REUSE_BYTES_MAX: usize = 256 << 20;
+const REUSE_AFTER_BYTES: usize = 256 << 10;
+/// Number of bytes that `looks_random` inspects.
+const PROBE_BYTES: usize = 256;
+/// Random data has 162 distinct values in a probe on average, and text fewer than 100.
+const DISTINCT_MIN: usize = 136;
+
+thread_local! {
+    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
+
+/// A dictionary that is prepared for decompression.
+pub(super) struct Dictionary(DDict<'static>);
+
+/// Returns true if a sample of `record` suggests that it is encrypted or already compressed.
+pub(super) fn looks_random(record: &[u8]) -> bool {
+    let Some(spare) = record.len().checked_sub(PROBE_BYTES) else { return false };
+    let mut seen = [false; 256];
+    // Sample the second half, because keys and headers come first.
+    for byte in &record[spare / 4 * 3..][..PROBE_BYTES] {
+        seen[usize::from(*byte)] = true;
+    }
+    seen.iter().filter(|seen| **seen).count() >= DISTINCT_MIN
+}
+
+/// Decompresses a frame. Returns `None` unless the result has `length` bytes.
+pub(super) fn decompress(
+    frame: &[u8],
+    length: usize,
+    dictionary: Option<&Dictionary>,
+) -> Option<Bytes> {
+    let mut bytes = Vec::with_capacity(length);
+    let result = DECOMPRESSOR.with_borrow_mut(|context| match dictionary {
+        Some(dictionary) => context.decompress_using_ddict(&mut bytes, frame, &dictionary.0),
+        None => context.decompress(&mut bytes, frame),
+    });
+    (result == Ok(length)).then(|| bytes.into())
+}
+
+/// A dictionary that a segment writer uses.
+#[derive(Clone, Debug)]
+pub(crate) struct TrainedDictionary {
+    pub(super) content: Bytes,
+    /// The compressed content.
+    pub(super) frame: Bytes,
+    /// Total size of the records that were compressed with it.
+    used_bytes: usize,
+}
+
+/// Compresses the records of one segment.
+#[derive(Default)]
+pub(super) struct Compressor {
+    /// Created for the first compressible record.
+    context: Option<CCtx<'static>>,
+    /// The concatenated samples and their sizes. Sampling stops once there is a dictionary.
+    samples: Vec<u8>,
+    sample_sizes: Vec<usize>,
+    /// The dictionary in use, or else one to reuse.
+    dictionary: Option<TrainedDictionary>,
+    has_dictionary: bool,
+    frame: Vec<u8>,
+}
+
+impl Compressor {
+    /// Returns the frame of `record`, unless compression saves less than an eighth.
+    pub(super) fn compress(&mut self, record: &[u8]) -> Option<&[u8]> {
+        if !(PACKED_BYTES_MIN..=PACKED_BYTES_MAX).contains(&record.len()) || looks_random(record) {
+            return None;
+        }
+        if let Some(dictionary) = self.dictionary.as_mut().filter(|_| self.has_dictionary) {
+            dictionary.used_bytes += record.len();
+        } else {
+            let sample = &record[..record.len().min(SAMPLE_BYTES_MAX)];
+            self.samples.extend_from_slice(sample);
+            self.sample_sizes.push(sample.len());
+        }
+        let frame = frame_of(self.context.get_or_insert_with(context), record, &mut self.frame)?;
+        (frame.len() <= record.len() / 8 * 7).then_some(frame)
+    }
+
+    /// Offers the dictionary of an earlier segment. Call this before the first record.
+    pub(super) fn reuse(&mut self, dictionary: Option<TrainedDictionary>) {
+        self.dictionary = dictionary.filter(|it| it.used_bytes < REUSE_BYTES_MAX);
+    }
+
+    /// Returns the dictionary that is in use or on offer.
+    pub(super) fn dictionary(&self) -> Option<&TrainedDictionary> {
+        self.dictionary.as_ref()
+    }
+
+    /// Starts using a dictionary if enough records have been sampled, and returns it.
+    pub(super) fn start_dictionary(&mut self) -> Option<TrainedDictionary> {
+        let needed = if self.dictionary.is_some() { REUSE_AFTER_BYTES } else { TRAINING_BYTES };
+        if self.samples.len() < needed {
+            return None;
+        }
+        let (samples, sizes) = (mem::take(&mut self.samples), mem::take(&mut self.sample_sizes));
+        // After a failure, records are compressed without a dictionary and sampled again.
+        let dictionary = self.dictionary.take().or_else(|| train(&samples, &sizes))?;
+        let mut context = context();
+        context.load_dictionary(&dictionary.content).ok()?;
+        (self.context, self.has_dictionary) = (Some(context), true);
+        Some(self.dictionary.insert(dictionary).clone())
+    }
+}
+
+fn train(samples: &[u8], sizes: &[usize]) -> Option<TrainedDictionary> {
+    let (mut content, mut frame) = (Vec::with_capacity(DICTIONARY_BYTES), Vec::new());
+    zstd_safe::train_from_buffer(&mut content, samples, sizes).ok()?;
+    frame_of(&mut context(), &content, &mut frame)?;
+    Some(TrainedDictionary { content: content.into(), frame: frame.into(), used_bytes: 0 })
+}
+
+fn context() -> CCtx<'static> {
+    let mut context = CCtx::create();
+    // The packed payload already has the length and refers to the dictionary.
+    let omitted = [CParameter::ContentSizeFlag(false), CParameter::DictIdFlag(false)];
+    for parameter in omitted.into_iter().chain([CParameter::CompressionLevel(LEVEL)]) {
+        context.set_parameter(parameter).expect("the parameter is in range");
+    }
+    context
+}
+
+fn frame_of<'a>(context: &mut CCtx<'_>, bytes: &[u8], frame: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+    frame.clear();
+    frame.reserve(zstd_safe::compress_bound(bytes.len()));
+    context.compress2(frame, bytes).ok().map(|_| frame.as_slice())
+}
+
+impl Segment {
+    /// Returns the dictionary, whose first copy is at `offset`.
+    pub(super) fn dictionary(
+        self: &Arc<Self>,
+        offset: u64,
+    ) -> Result<&Dictionary, CheckpointError> {
+        if let Some(dictionary) = self.dictionary.get() {
+            return Ok(dictionary);
+        }
+        let content = match self.read_dictionary(offset) {
+            Ok(content) => content,
+            // The segment has recorded the error, so the member is still repaired.
+            Err(error) if error.is_corruption() => self.find_dictionary().ok_or(error)?,
+            Err(error) => return Err(error),
+        };
+        let prepared = DDict::try_create(&content).map(Dictionary);
+        let prepared = prepared.ok_or_else(|| self.corruption_error(offset, "a bad dictionary"))?;
+        Ok(self.dictionary.get_or_init(|| prepared))
+    }
+}

@@ -1,0 +1,163 @@
+//! Packed records, whose stored payload differs from the record. All numbers are protobuf varints.
+//!
+//! | kind | payload after the kind and the unpacked length |
+//! |---|---|
+//! | 1, compressed | offset of the segment's dictionary, or 0; a Zstandard frame |
+//! | 2, linked | offset of the value in the value file; its offset in the record; the other bytes |
+//! | 3, dictionary | 0; a Zstandard frame |
+//!
+//! A value file, `values-<segment number>`, is a hard link to a sealed WAL segment. A dictionary
+//! has revision 0 and belongs to no key. It is stored twice, so that one corrupt record never makes
+//! others unreadable.
+
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+use quoin_api::varint::{self, put_varint};
+
+use super::{PACKED, RECORD_HEADER_BYTES, Segment, SegmentLocation, compress, values_path};
+use crate::file_error::CheckpointError;
+
+/// Records shorter than this are never packed: the saving would not justify the CPU time.
+pub(super) const PACKED_BYTES_MIN: usize = 384;
+/// Records longer than this are never packed, which bounds the memory that a corrupt length costs.
+pub(super) const PACKED_BYTES_MAX: usize = 64 << 20;
+
+pub(super) const COMPRESSED: u8 = 1;
+pub(super) const LINKED: u8 = 2;
+pub(super) const DICTIONARY: u8 = 3;
+
+/// How a record is stored: 0 if it is not packed, or else twice the size of the stored payload,
+/// plus 1 if it is linked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Packing(pub(crate) u32);
+
+impl Packing {
+    pub(crate) const PLAIN: Self = Self(0);
+
+    /// Returns the packing of the stored payload `payload`.
+    pub(super) fn of(payload: &[u8]) -> Self {
+        debug_assert!(payload.len() < PACKED as usize);
+        Self((payload.len() as u32) << 1 | u32::from(payload.first() == Some(&LINKED)))
+    }
+
+    pub(crate) fn is_linked(self) -> bool {
+        self.0 & 1 == 1
+    }
+
+    /// Returns the size of the stored payload of a record of `length` bytes.
+    pub(super) fn payload_bytes(self, length: u32) -> u32 {
+        if self == Self::PLAIN { length } else { self.0 >> 1 }
+    }
+}
+
+/// Returns true if a record is large and incompressible, so that its value should stay in the WAL.
+pub(crate) fn is_linkable(record: &[u8]) -> bool {
+    (PACKED_BYTES_MIN..=PACKED_BYTES_MAX).contains(&record.len()) && compress::looks_random(record)
+}
+
+/// The fields of a packed payload.
+pub(super) struct PackedPayload<'a> {
+    pub(super) kind: u8,
+    /// Size of the unpacked payload in bytes.
+    pub(super) length: usize,
+    /// The offset of the dictionary or of the linked value.
+    pub(super) offset: u64,
+    pub(super) rest: &'a [u8],
+}
+
+impl<'a> PackedPayload<'a> {
+    pub(super) fn parse(payload: &'a [u8]) -> Option<Self> {
+        let (kind, mut at) = (*payload.first()?, 1);
+        let length = usize::try_from(varint::read_at(payload, &mut at)?).ok()?;
+        let offset = varint::read_at(payload, &mut at)?;
+        let is_known = matches!((kind, offset), (COMPRESSED | LINKED, _) | (DICTIONARY, 0));
+        (is_known && length <= PACKED_BYTES_MAX).then(|| Self {
+            kind,
+            length,
+            offset,
+            rest: &payload[at..],
+        })
+    }
+
+    /// Replaces the content of `out` with the encoded payload.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.clear();
+        out.push(self.kind);
+        put_varint(out, self.length as u64);
+        put_varint(out, self.offset);
+        out.extend_from_slice(self.rest);
+    }
+}
+
+/// Replaces the content of `out` with the payload of `record`, whose bytes `value` are at `offset`
+/// in the value file.
+pub(super) fn encode_linked(out: &mut Vec<u8>, record: &[u8], value: Range<usize>, offset: u64) {
+    PackedPayload { kind: LINKED, length: record.len(), offset, rest: &[] }.encode(out);
+    put_varint(out, value.start as u64);
+    out.extend_from_slice(&record[..value.start]);
+    out.extend_from_slice(&record[value.end..]);
+}
+
+/// Unpacks the stored `payload` of the record at `location`. The caller verifies the result.
+pub(super) fn unpack(
+    location: &SegmentLocation<'_>,
+    payload: &[u8],
+) -> Result<Bytes, CheckpointError> {
+    let segment = location.segment;
+    let invalid = || segment.corruption_error(location.offset.into(), "an invalid packed record");
+    let packed = PackedPayload::parse(payload).filter(|it| it.length == location.length as usize);
+    let packed = packed.ok_or_else(invalid)?;
+    if packed.kind != LINKED {
+        let dictionary = match packed.offset {
+            0 => None,
+            offset => Some(segment.dictionary(offset)?),
+        };
+        return compress::decompress(packed.rest, packed.length, dictionary).ok_or_else(invalid);
+    }
+    let mut at = 0;
+    let start = varint::read_at(packed.rest, &mut at).and_then(|it| usize::try_from(it).ok());
+    let parts = start.and_then(|start| packed.rest[at..].split_at_checked(start));
+    let (before, after) = parts.ok_or_else(invalid)?;
+    let end = packed.length.checked_sub(after.len()).filter(|end| *end >= before.len());
+    let end = end.ok_or_else(invalid)?;
+    let mut record = vec![0; packed.length];
+    record[..before.len()].copy_from_slice(before);
+    record[end..].copy_from_slice(after);
+    segment.read_value(&mut record[before.len()..end], packed.offset)?;
+    Ok(record.into())
+}
+
+/// Returns the error for a record that fails verification. `stored` includes its header.
+pub(super) fn mismatch(location: &SegmentLocation<'_>, stored: &[u8]) -> CheckpointError {
+    let payload = stored.get(RECORD_HEADER_BYTES..).filter(|_| location.packing.is_linked());
+    match payload.and_then(PackedPayload::parse) {
+        // The value is most of a linked record, so it is the likely place of the corruption.
+        Some(linked) => location.segment.value_error(linked.offset, "not the expected value"),
+        None => location
+            .segment
+            .corruption_error(location.span().0, "not the record that should be here"),
+    }
+}
+
+impl Segment {
+    fn read_value(&self, value: &mut [u8], offset: u64) -> Result<(), CheckpointError> {
+        // An offset that the operating system rejects would look like a transient error.
+        let Some(file) = self.values.as_ref().filter(|_| offset < 1 << 48) else {
+            return Err(self.value_error(offset, "the value is missing"));
+        };
+        file.read_exact_at(value, offset).map_err(|source| match source.kind() {
+            io::ErrorKind::UnexpectedEof => self.value_error(offset, "unexpected end of file"),
+            _ => self.record_error(CheckpointError::Io { path: self.values_path(), source }),
+        })
+    }
+
+    fn value_error(&self, offset: u64, what: &'static str) -> CheckpointError {
+        self.record_error(CheckpointError::Corrupt { path: self.values_path(), offset, what })
+    }
+
+    fn values_path(&self) -> std::path::PathBuf {
+        values_path(self.path.parent().unwrap_or(&self.path), self.number)
+    }
+}
