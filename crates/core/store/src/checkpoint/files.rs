@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use quoin_vfs::FileSystem;
 
+use super::format::key_file_path;
 use super::received;
 use crate::file_error::CheckpointError;
-use crate::history::segment;
+use crate::history::{SegmentList, segment};
 use crate::store::Store;
 
 /// Suffix of a file that is still being written.
@@ -43,8 +44,7 @@ impl Store {
     /// Removes older checkpoints and unused segments. The store must have just been loaded from the
     /// newest checkpoint in `dir`, and nothing else may be writing there.
     pub fn remove_unused_files(&self, fs: &dyn FileSystem, dir: &Path) {
-        let referenced = self.kv.history.segments().by_number.keys().copied().collect();
-        remove_old(fs, dir, CheckpointId { index: self.applied().0 }, &referenced);
+        remove_old(fs, dir, CheckpointId { index: self.applied().0 }, self.kv.history.segments());
     }
 }
 
@@ -55,9 +55,21 @@ pub(super) fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<CheckpointId>,
     Ok(ids)
 }
 
-/// Returns the numbers of the segment files in `dir`.
+/// Returns the numbers of the segments, value files and key files in `dir`.
 pub(super) fn segments(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeSet<u64>, CheckpointError> {
-    Ok(names(fs, dir)?.iter().filter_map(|name| segment::parse(name)).collect())
+    Ok(names(fs, dir)?.iter().filter_map(|name| number_of(name)).collect())
+}
+
+/// Returns the number of a segment, value file or key file. A segment and its value file share one.
+pub(super) fn number_of(name: &str) -> Option<u64> {
+    let prefixes = ["segment-", "values-", "keys-"];
+    prefixes.iter().find_map(|prefix| segment::parse_numbered(name, prefix))
+}
+
+/// Returns the paths in `dir` that belong to `segments`, except for the checkpoint itself.
+pub(super) fn referenced(dir: &Path, segments: &SegmentList) -> BTreeSet<PathBuf> {
+    let keys = segments.key_files.iter().map(|file| key_file_path(dir, file.number));
+    keys.chain(segments.by_number.values().flat_map(|listed| listed.paths(dir))).collect()
 }
 
 /// Returns the temporary path used while writing `path`.
@@ -83,14 +95,15 @@ pub(super) fn sync(fs: &dyn FileSystem, dir: &Path) -> Result<(), CheckpointErro
     fs.sync_dir(dir).map_err(|source| CheckpointError::Io { path: dir.to_owned(), source })
 }
 
-/// Removes checkpoints older than `newest`, segments that are not in `referenced`, and temporary
-/// files. Best effort: the next checkpoint retries any failed removal.
+/// Removes checkpoints older than `newest`, the files that `segments` does not reference, and
+/// temporary files. Best effort: the next checkpoint retries any failed removal.
 pub(super) fn remove_old(
     fs: &dyn FileSystem,
     dir: &Path,
     newest: CheckpointId,
-    referenced: &BTreeSet<u64>,
+    segments: &SegmentList,
 ) {
+    let referenced = referenced(dir, segments);
     let Ok(names) = names(fs, dir) else { return };
     // A snapshot from another member may have arrived while this checkpoint was written. Its
     // segments are not in `referenced`, so keep all segments until a later checkpoint.
@@ -103,7 +116,7 @@ pub(super) fn remove_old(
         let unfinished =
             final_name.is_some_and(|name| parse(name).is_some() || received::parse(name).is_some());
         let old = parse(name).is_some_and(|id| id < newest);
-        let unreferenced = segment::parse(name).is_some_and(|number| !referenced.contains(&number));
+        let unreferenced = number_of(name).is_some() && !referenced.contains(&dir.join(name));
         unfinished || old || (unreferenced && is_newest)
     };
     for name in names.iter().filter(|name| is_old(name)) {

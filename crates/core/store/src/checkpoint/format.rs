@@ -1,12 +1,18 @@
 //! Constants and encoding helpers of the checkpoint format, which the parent module documents.
 
+use std::path::{Path, PathBuf};
+
 use bytes::{BufMut, BytesMut};
 
 pub(super) const MAGIC: &[u8; 8] = b"QUOINCKP";
 /// Current version of the whole-state form. Whole-state versions are odd.
 pub(super) const WHOLE_STATE_VERSION: u32 = 7;
 /// Current version of the index form. Index versions are even.
-pub(super) const INDEX_VERSION: u32 = 8;
+pub(super) const INDEX_VERSION: u32 = 10;
+/// The first format version with packed records and key files. There is no version 9.
+pub(super) const KEY_FILES_SINCE: u32 = 10;
+pub(super) const KEY_FILE_MAGIC: &[u8; 8] = b"QUOINKEY";
+pub(super) const KEY_FILE_VERSION: u32 = 1;
 /// The first format version that includes the v2 store. Earlier versions are still readable.
 pub(super) const V2_SINCE: u32 = 3;
 /// The first format version that includes users and roles.
@@ -33,4 +39,9 @@ pub(super) fn put_list<T>(out: &mut BytesMut, list: &[T], mut put: impl FnMut(&m
 pub(super) fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
     out.put_u32_le(u32::try_from(bytes.len()).expect("a field length fits in u32"));
     out.put_slice(bytes);
+}
+
+/// Returns the path of key file `number` in `dir`.
+pub(super) fn key_file_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("keys-{number:016x}"))
 }

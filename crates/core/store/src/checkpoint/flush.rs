@@ -1,0 +1,346 @@
+//! Writes a checkpoint's new segments: the unflushed records, the live records of mostly dead
+//! segments, and the records of a database being imported.
+//!
+//! A live record that is unreadable stays in place, and its segment stays listed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use quoin_vfs::FileSystem;
+
+use super::links::{Candidates, LinkedFile, SealedLog, ValueLink};
+use super::rows::WrittenChange;
+use super::state::Checkpoint;
+use crate::file_error::CheckpointError;
+use crate::history::segment::{self, SegmentLocation, SegmentWriter};
+use crate::history::{
+    CachedRecords, Chunk, HistoryView, Locations, LocationsBuilder, MovedChunk, Records,
+    SegmentList, filled, read_locations,
+};
+use crate::record::Record;
+use crate::revision::Revision;
+use crate::view::KeptRevisions;
+
+/// Maximum bytes that one job copies out of old segments. This bounds the temporary extra disk
+/// usage.
+const COPIED_BYTES_MAX: u64 = 256 << 20;
+/// A segment is short if it is smaller than the full segment size divided by this value.
+const SHORT_SEGMENT_DIVISOR: u64 = 4;
+/// Short segments are merged when there are more than this many.
+const SHORT_SEGMENTS_MAX: usize = 8;
+/// Read batch size, in bytes, for copying records.
+const COPY_BYTES: usize = 1 << 20;
+/// The search for values stops after this many WAL segments that cannot be linked.
+const UNLINKED_MAX: usize = 2;
+
+/// The state of a checkpoint while it writes segments.
+pub(super) struct Flush<'a> {
+    fs: &'a dyn FileSystem,
+    dir: &'a Path,
+    checkpoint: &'a Checkpoint,
+    /// Target size of a segment file, in bytes.
+    full_segment_bytes: u64,
+    pub(super) pace: &'a mut dyn FnMut(usize),
+    /// Numbers of the listed segments whose files existed when the job started.
+    present: BTreeSet<u64>,
+    /// The files that the new checkpoint will reference.
+    pub(super) segments: SegmentList,
+    /// The changes written so far, if the checkpoint is incremental.
+    pub(super) changes: Option<Vec<WrittenChange>>,
+    writer: Option<SegmentWriter>,
+    /// One segment for each value file.
+    linked: Vec<SegmentWriter>,
+    /// The records whose values are in a value file, with a position in `linked`.
+    links: BTreeMap<Revision, (usize, ValueLink)>,
+    kept: KeptRevisions<'a>,
+    /// Bytes of live but unreadable records, by segment number.
+    stranded: BTreeMap<u64, u64>,
+}
+
+impl<'a> Flush<'a> {
+    /// Prepares to write segments to `dir`, which contains the files `existing`.
+    pub(super) fn new(
+        fs: &'a dyn FileSystem,
+        dir: &'a Path,
+        checkpoint: &'a Checkpoint,
+        existing: &BTreeSet<PathBuf>,
+        full_segment_bytes: u64,
+        pace: &'a mut dyn FnMut(usize),
+    ) -> Self {
+        let listed = checkpoint.segments.by_number.iter();
+        let present = listed.filter(|(_, it)| it.paths(dir).all(|path| existing.contains(&path)));
+        Self {
+            fs,
+            dir,
+            checkpoint,
+            full_segment_bytes,
+            pace,
+            present: present.map(|(number, _)| *number).collect(),
+            segments: checkpoint.segments.clone(),
+            changes: None,
+            writer: None,
+            linked: Vec::new(),
+            links: BTreeMap::new(),
+            kept: KeptRevisions::of(&checkpoint.view),
+            stranded: BTreeMap::new(),
+        }
+    }
+
+    /// Turns the WAL segments that consist of unflushed values into value files.
+    pub(super) fn link_values(&mut self, log: &dyn SealedLog) -> Result<(), CheckpointError> {
+        let sealed = log.segments();
+        if sealed.is_empty() {
+            return Ok(());
+        }
+        let (mut candidates, mut unlinked) = (Candidates::of(&self.checkpoint.view.history), 0);
+        for from in sealed.iter().rev() {
+            let to = segment::values_path(self.dir, self.segments.next_number);
+            let Some(LinkedFile { file, length, links }) = candidates.link(self.fs, log, from, &to)
+            else {
+                unlinked += 1;
+                if unlinked == UNLINKED_MAX {
+                    break;
+                }
+                continue;
+            };
+            let (at, number) = (self.linked.len(), self.next_number()?);
+            let writer = SegmentWriter::with_values(self.fs, self.dir, number, Some(file), length);
+            self.linked.push(writer?);
+            self.links.extend(links.into_iter().map(|link| (link.revision, (at, link))));
+        }
+        Ok(())
+    }
+
+    /// Copies records into new segments. Returns the updated history view and the chunks that
+    /// moved.
+    pub(super) fn move_records(
+        &mut self,
+    ) -> Result<(HistoryView, Vec<MovedChunk>), CheckpointError> {
+        let rewritten = self.segments_to_rewrite();
+        let (mut chunks, mut moved) = (Vec::new(), Vec::new());
+        let (view, cache_budget) = (&self.checkpoint.view.history, self.checkpoint.cache_budget);
+        // Copy new records into the cache here, because the thread that installs the result also
+        // applies log entries.
+        let cached_from = view.newest_within(cache_budget, Chunk::cached_bytes_once_flushed);
+        for (at, (chunk, len)) in view.chunks().enumerate() {
+            let is_rewritten = |locations: &Locations| {
+                let mut segments = locations.segments().iter();
+                segments.any(|segment| rewritten.contains(&segment.number()))
+            };
+            let after = match &chunk.records {
+                Records::Flushed { locations, .. } if !is_rewritten(locations) => {
+                    let locations = Arc::clone(locations);
+                    let records = Records::Flushed { locations, cached: None };
+                    chunks.push(Chunk { len, records, ..*chunk });
+                    continue;
+                }
+                Records::Flushed { locations, .. } => {
+                    Chunk::flushed(self.rewrite(chunk, locations, &rewritten)?, None)
+                }
+                Records::Unflushed(slots) => {
+                    match self.write_new(&slots[..len], at >= cached_from)? {
+                        Some(after) => after,
+                        None => continue,
+                    }
+                }
+            };
+            // If the chunk lost records, its slots no longer match the history's per-slot drop
+            // marks, so the history rebuilds that chunk itself.
+            if after.len == len {
+                moved.push(MovedChunk { before: chunk.clone(), after: after.clone() });
+            }
+            chunks.push(after);
+        }
+        self.finish_segment()?;
+        for writer in std::mem::take(&mut self.linked) {
+            self.finish(writer)?;
+        }
+        for number in rewritten {
+            match self.stranded.get(&number).zip(self.segments.by_number.get(&number)) {
+                Some((bytes, listed)) => listed.segment.set_stranded_bytes(*bytes),
+                None => drop(self.segments.by_number.remove(&number)),
+            }
+        }
+        Ok((HistoryView::new(chunks), moved))
+    }
+
+    /// Selects the segments whose live records must be copied into new segments:
+    ///
+    /// - Unlisted segments: a database being imported, or segments that the previous checkpoint
+    ///   dropped while the history still referenced them.
+    /// - Segments whose file was removed when a snapshot from the leader was written but not
+    ///   adopted.
+    /// - Mostly dead segments, and short segments if there are too many.
+    fn segments_to_rewrite(&self) -> BTreeSet<u64> {
+        let listed = &self.segments.by_number;
+        let mut rewritten = self.checkpoint.view.history.segment_numbers();
+        rewritten.retain(|number| !listed.contains_key(number));
+        rewritten.extend(listed.keys().filter(|number| !self.present.contains(number)));
+        // Start with the emptiest, which free the most space per byte copied.
+        let mut mostly_dead: Vec<_> =
+            listed.iter().filter(|(_, listed)| listed.is_mostly_dead()).collect();
+        mostly_dead.sort_by_key(|(_, listed)| listed.live_bytes);
+        let mut copied = 0;
+        for (number, listed) in mostly_dead {
+            copied += listed.live_bytes;
+            // Always rewrite at least one, or a segment above the limit would never be reclaimed.
+            if copied > COPIED_BYTES_MAX && copied > listed.live_bytes {
+                break;
+            }
+            rewritten.insert(*number);
+        }
+        // With few writes, every checkpoint adds a short segment. Each costs a file descriptor and
+        // a read at startup.
+        let others = listed.iter().filter(|(number, _)| !rewritten.contains(number));
+        let short = others.filter(|(_, listed)| {
+            listed.disk_bytes() < self.full_segment_bytes / SHORT_SEGMENT_DIVISOR
+        });
+        let short: Vec<u64> = short.map(|(number, _)| *number).collect();
+        if short.len() > SHORT_SEGMENTS_MAX {
+            rewritten.extend(short);
+        }
+        rewritten
+    }
+
+    /// Writes an unflushed chunk to segments. Returns `None` if compaction dropped all its records.
+    fn write_new(
+        &mut self,
+        slots: &[OnceLock<Record>],
+        is_cached: bool,
+    ) -> Result<Option<Chunk>, CheckpointError> {
+        let checkpoint = self.checkpoint;
+        let (mut locations, mut kept) = (LocationsBuilder::default(), Vec::new());
+        for slot in 0..slots.len() {
+            let record = filled(slots, slot);
+            // During garbage collection the key index still references compacted records, and every
+            // indexed revision must have a record.
+            if checkpoint.has_garbage || checkpoint.view.is_kept(record) {
+                locations.push(&self.append(record)?);
+                kept.push(Some(record.bytes.clone()));
+            }
+        }
+        let cached = is_cached.then(|| CachedRecords::of(kept.into_iter())).flatten();
+        Ok(locations.finish().map(|locations| Chunk::flushed(locations, cached)))
+    }
+
+    /// Copies a chunk's live records out of the `rewritten` segments and returns the new locations.
+    fn rewrite(
+        &mut self,
+        chunk: &Chunk,
+        before: &Locations,
+        rewritten: &BTreeSet<u64>,
+    ) -> Result<Locations, CheckpointError> {
+        let checkpoint = self.checkpoint;
+        let moves = |location: &SegmentLocation<'_>| rewritten.contains(&location.segment.number());
+        let mut after = LocationsBuilder::default();
+        let mut from = 0;
+        while from < before.len() {
+            // A flushed chunk can be arbitrarily large, so read it in batches.
+            let (mut end, mut bytes) = (from, 0);
+            while end < before.len() && bytes < COPY_BYTES {
+                bytes += before.length(end);
+                end += 1;
+            }
+            let old: Vec<_> = (from..end).map(|slot| before.location(slot)).collect();
+            let wanted: Vec<_> = old.iter().filter(|location| moves(location)).copied().collect();
+            let read = if chunk.is_in_memory() { Vec::new() } else { self.read(&wanted)? };
+            let mut read = read.into_iter();
+            for (slot, location) in (from..end).zip(&old) {
+                let bytes = match moves(location) {
+                    true => chunk.bytes(slot).or_else(|| read.next().flatten()),
+                    false => None,
+                };
+                let record = bytes.map(|bytes| location.record(bytes));
+                match record.filter(|record| checkpoint.view.is_kept(record)) {
+                    Some(record) => after.push(&self.append(&record)?),
+                    // Keep the old location. Older views may still read a compacted record from the
+                    // old file, which stays open after it is unlinked.
+                    None => after.push(location),
+                }
+            }
+            from = end;
+        }
+        Ok(after.finish().expect("the chunk keeps all its slots"))
+    }
+
+    /// Reads the records to copy. Yields `None` for a corrupt record that can be left in place.
+    fn read(
+        &mut self,
+        wanted: &[SegmentLocation<'_>],
+    ) -> Result<Vec<Option<Bytes>>, CheckpointError> {
+        match read_locations(wanted) {
+            Ok(records) => return Ok(records.into_iter().map(Some).collect()),
+            // An imported database must be copied completely or not at all.
+            Err(error) if self.checkpoint.segments.by_number.is_empty() => return Err(error),
+            Err(_) => {}
+        }
+        let read_one = |location: &SegmentLocation<'_>| {
+            let error = match read_locations(&[*location]) {
+                Ok(mut records) => return Ok(records.pop()),
+                Err(error) => error,
+            };
+            if self.kept.contains(location.revision) {
+                // The record can only stay in a segment that startup will be able to open.
+                let number = location.segment.number();
+                let can_stay =
+                    self.present.contains(&number) && self.segments.by_number.contains_key(&number);
+                if !can_stay || !error.is_corruption() {
+                    return Err(error);
+                }
+                *self.stranded.entry(number).or_default() += location.stored_bytes();
+            }
+            Ok(None)
+        };
+        wanted.iter().map(read_one).collect()
+    }
+
+    fn append(&mut self, record: &Record) -> Result<SegmentLocation<'_>, CheckpointError> {
+        // A row for a compacted record could revive a key whose tombstone is gone.
+        if let Some(changes) = &mut self.changes
+            && self.checkpoint.view.is_kept(record)
+        {
+            changes.push(WrittenChange::of(record));
+        }
+        if let Some((at, link)) = self.links.remove(&record.revision) {
+            return self.linked[at].append_linked(record, link.value, link.offset, &mut *self.pace);
+        }
+        let size = (segment::RECORD_HEADER_BYTES + record.bytes.len()) as u64;
+        let is_full =
+            |writer: &SegmentWriter| writer.len().saturating_add(size) > self.full_segment_bytes;
+        // A record larger than the segment size gets its own segment.
+        if self.writer.as_ref().is_some_and(|writer| !writer.is_empty() && is_full(writer)) {
+            self.finish_segment()?;
+        }
+        let writer = match self.writer.take() {
+            Some(writer) => writer,
+            None => SegmentWriter::create(self.fs, self.dir, self.next_number()?)?
+                .reusing(self.segments.dictionary.take()),
+        };
+        self.writer.insert(writer).append(record, &mut *self.pace)
+    }
+
+    /// Allocates the number of a new file.
+    pub(super) fn next_number(&mut self) -> Result<u64, CheckpointError> {
+        let number = self.segments.next_number;
+        self.segments.next_number = number.checked_add(1).ok_or_else(|| {
+            let reason = "segment numbers are exhausted: a segment has the maximum number";
+            CheckpointError::Io { path: self.dir.to_owned(), source: io::Error::other(reason) }
+        })?;
+        Ok(number)
+    }
+
+    fn finish_segment(&mut self) -> Result<(), CheckpointError> {
+        let Some(writer) = self.writer.take() else { return Ok(()) };
+        self.segments.dictionary = writer.dictionary();
+        self.finish(writer)
+    }
+
+    fn finish(&mut self, writer: SegmentWriter) -> Result<(), CheckpointError> {
+        let listed = writer.finish(&mut *self.pace)?;
+        self.segments.by_number.insert(listed.segment.number(), listed);
+        Ok(())
+    }
+}
