@@ -8,7 +8,7 @@
 //!   segments (see [`crate::history::segment`]). It also lists those segments. Members write this
 //!   form, because it loads without reading any record.
 //! - A *whole state* contains the records inline, in revision order. It is read for compatibility
-//!   with earlier releases. (Snapshots for other members use [`crate::bbolt`].)
+//!   with earlier releases. Without records, it is the head of a [`crate::transfer`].
 //!
 //! Both forms omit compacted records. The file is a sequence of blocks. All integers are
 //! little-endian:
@@ -24,7 +24,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 8 | `QUOINCKP` |
-//! | 4 | format version: 7 for a whole state, 8 for an index |
+//! | 4 | format version: 7 for a whole state, 10 for an index |
 //! | 8 + 8 | index and term of the last applied entry |
 //! | list, list | voter IDs and learner IDs, 8 bytes each |
 //! | 8 + 8 | current revision, compact revision (-1 if never compacted) |
@@ -59,21 +59,32 @@
 //!
 //! | bytes | content |
 //! |---|---|
-//! | list | segments in ascending order: number 8, length 8, checksum 4 |
-//! | 8 | next segment number |
-//! | n x .., 1 | keys: tag 1, then a row as described below; terminated by 0 |
+//! | list | segments, ascending: number 8, length 8, checksum 4, value file 8, dictionaries 4 |
+//! | 8 | next file number |
+//! | list | key files, oldest first: number 8, length 8, digest 4 |
+//! | n x .., 1 | keys, unless there are key files: tag 1, then a row; terminated by 0 |
 //!
 //! A key's row consists of: the length of the prefix shared with the previous key; the suffix
 //! length; the suffix; the create revision, version and lease of the latest change, or zeros if
 //! deleted; and the number of changes. The changes follow in ascending order, each as: main
 //! revision delta from the previous change; sub revision; record length times 2, plus 1 for a
-//! tombstone; position in the segment list; offset in that segment. All numbers are protobuf
-//! varints.
+//! tombstone; packing; position in the segment list; offset in that segment. All numbers are
+//! protobuf varints. Versions 2 to 8 have no packing, key files, value files or dictionaries.
+//!
+//! A key file, `keys-<number>`, consists of the same blocks. The first has all rows, and each later
+//! one has the changes that one checkpoint added or moved to another segment.
+//!
+//! | bytes | content of a key file |
+//! |---|---|
+//! | 8 + 4 + 8 | `QUOINKEY`; format version, 1; file number |
+//! | list | the segment numbers that the rows refer to by position, 8 bytes each |
+//! | n x .., 1 | keys: tag 1, then a row; terminated by 0 |
+//! | 4 | digest: CRC-32C of the content before the terminator |
 //!
 //! Suggested reading order: `format` (constants and lists), `blocks` (framing), `state`, `encode`
-//! (the common header and whole states), `rows` (the index form), `auth`, `v2`, `job` (writing),
-//! `decode` and `decode_rows` (reading), `files` (names and cleanup), `received` (staged
-//! snapshots).
+//! (the common header and whole states), `encode_index` and `rows` (the index form), `auth`, `v2`,
+//! `job`, `flush` and `links` (writing), `decode`, `decode_index` and `decode_rows` (reading),
+//! `files` (names and cleanup), `received` (staged snapshots).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -88,11 +99,15 @@ use crate::view::View;
 mod auth;
 mod blocks;
 mod decode;
+mod decode_index;
 mod decode_rows;
 mod encode;
+mod encode_index;
 mod files;
+mod flush;
 mod format;
 mod job;
+mod links;
 mod received;
 mod rows;
 mod state;
@@ -105,7 +120,9 @@ pub(crate) use decode::{load_head, load_unchecked};
 pub use encode::CheckpointStream;
 pub use files::CheckpointId;
 pub use job::{WriteOptions, WrittenCheckpoint};
+pub use links::SealedLog;
 pub use received::ReceivedId;
+pub(crate) use received::file_numbers;
 pub use state::Checkpoint;
 
 impl Store {
@@ -179,7 +196,19 @@ impl Checkpoint {
         options: &WriteOptions,
         pace: &mut dyn FnMut(usize),
     ) -> Result<WrittenCheckpoint, CheckpointError> {
-        job::write(fs, dir, self, job::WriteTarget::Checkpoint, options, pace)
+        job::write(fs, dir, self, job::WriteTarget::Checkpoint(None), options, pace)
+    }
+
+    /// Like [`Self::write_paced`], but refers to large values in `log` instead of copying them.
+    pub fn write_linked(
+        &self,
+        fs: &dyn FileSystem,
+        dir: &Path,
+        log: &dyn SealedLog,
+        options: &WriteOptions,
+        pace: &mut dyn FnMut(usize),
+    ) -> Result<WrittenCheckpoint, CheckpointError> {
+        job::write(fs, dir, self, job::WriteTarget::Checkpoint(Some(log)), options, pace)
     }
 
     /// Durably stages a snapshot from another member and returns its ID. Startup ignores the staged
@@ -204,13 +233,11 @@ impl Checkpoint {
         id: CheckpointId,
         pace: &mut dyn FnMut(usize),
     ) -> Result<usize, CheckpointError> {
-        // Loading verifies the entire index and the header and footer of each segment. Keep only
-        // the segment list: scrubbing takes minutes, and the index is most of a member's memory.
-        let segments = Self::load(fs, dir, id)?.store.kv.history.segments().by_number.clone();
-        for listed in segments.values() {
-            listed.scrub(pace)?;
-        }
-        Ok(segments.len())
+        let segments = decode::verify(fs, &id.path(dir), pace)?.by_number;
+        let count = segments.len();
+        // Close each segment early, because a checkpoint may have removed it in the meantime.
+        segments.into_values().try_for_each(|listed| listed.scrub(pace))?;
+        Ok(count)
     }
 
     /// Lists the checkpoints in `dir`, oldest first.

@@ -22,7 +22,9 @@
 //! - `tally`: metric counters.
 //! - `watch`: event delivery to watchers.
 //! - `checkpoint`: saves and loads the state.
+//! - `key_loader`: builds the index and history from records in revision order.
 //! - `bbolt`: imports and exports etcd's database file.
+//! - `transfer`: streams the state to another quoin member.
 //! - `file_error`: errors for unusable files.
 //! - `salvage`: recovers keys from corrupt files.
 //!
@@ -38,6 +40,7 @@ mod cluster;
 mod file_error;
 mod history;
 mod index;
+mod key_loader;
 mod kv;
 mod lease;
 mod membership;
@@ -50,6 +53,7 @@ pub mod salvage;
 mod state_hash;
 mod store;
 mod tally;
+mod transfer;
 mod tree;
 mod v2;
 mod view;
@@ -65,7 +69,7 @@ pub use check::{
     is_txn_readonly, is_txn_serializable,
 };
 pub use checkpoint::{
-    Checkpoint, CheckpointId, CheckpointStream, LoadedStore, ReceivedId, WriteOptions,
+    Checkpoint, CheckpointId, CheckpointStream, LoadedStore, ReceivedId, SealedLog, WriteOptions,
     WrittenCheckpoint,
 };
 pub use cluster::V2Changes;
@@ -81,6 +85,10 @@ pub use revision::Revision;
 pub use state_hash::{STATE_HASH_VERSION, STATE_POINT_INTERVAL, StatePoint};
 pub use store::{Applied, EntryData, Fatal, SegmentUsage, Store};
 pub use tally::{RequestKind, Tally};
+pub use transfer::{
+    ResumePoint, TRANSFER_BATCH_BYTES, TransferOffer, TransferOrigin, TransferReceiver,
+    TransferStream,
+};
 pub use v2::{
     V2Action, V2Delivery, V2Error, V2ErrorCode, V2Event, V2Listing, V2Node, V2Notice, V2Outcome,
     V2Row, V2Stats, V2Store, V2View, V2Watch, V2WatchHub, V2WatchOptions, V2WatcherId,

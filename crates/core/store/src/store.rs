@@ -297,6 +297,12 @@ impl Store {
         self.kv.history.unflushed_bytes()
     }
 
+    /// Returns the size in bytes of the large, incompressible records since the last checkpoint.
+    /// The next checkpoint need not copy those that are in sealed WAL segments.
+    pub fn linkable_bytes(&self) -> usize {
+        self.kv.history.linkable_bytes()
+    }
+
     /// Returns the total size of the segment files, and how many of those bytes the next checkpoint
     /// would reclaim.
     pub fn file_bytes(&self) -> (u64, u64) {
@@ -305,16 +311,23 @@ impl Store {
             // Dead bytes are reclaimed only when a segment is rewritten, which requires its live
             // fraction to fall below a threshold.
             let is_reclaimable = listed.is_mostly_dead();
-            let reclaimable = if is_reclaimable { listed.length - listed.live_bytes } else { 0 };
-            (all + listed.length, dead + reclaimable)
+            let reclaimable = if is_reclaimable { listed.dead_bytes() } else { 0 };
+            (all + listed.disk_bytes(), dead + reclaimable)
         })
+    }
+
+    /// Returns the size in bytes of the key files, and whether the next checkpoint must replace
+    /// them because of a compaction.
+    pub fn key_files(&self) -> (u64, bool) {
+        let segments = self.kv.history.segments();
+        (segments.key_bytes(), segments.compacted != self.kv.compacted)
     }
 
     /// Returns the disk usage of the segments that the latest checkpoint references.
     pub fn segments(&self) -> SegmentUsage {
         let listed = &self.kv.history.segments().by_number;
         let (bytes, live_bytes) = listed.values().fold((0, 0), |(bytes, live), listed| {
-            (bytes + listed.length, live + listed.live_bytes)
+            (bytes + listed.disk_bytes(), live + listed.live_bytes.min(listed.disk_bytes()))
         });
         SegmentUsage { files: listed.len(), bytes, live_bytes }
     }

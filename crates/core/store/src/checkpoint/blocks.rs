@@ -72,7 +72,13 @@ impl BlockReader {
         Ok(bytes)
     }
 
+    #[inline]
     pub(super) fn u8(&mut self) -> Result<u8, CheckpointError> {
+        // Rows consist of varints, so this is the hot path of loading a checkpoint.
+        if let Some(&byte) = self.payload.get(self.at) {
+            self.at += 1;
+            return Ok(byte);
+        }
         self.array().map(u8::from_le_bytes)
     }
 

@@ -10,13 +10,13 @@ use super::blocks::BlockReader;
 use super::format::{
     AUTH_SINCE, DEFERRED_SINCE, DELETE, END, INDEX_VERSION, LEASE, MAGIC, PUT, V2_SINCE,
 };
-use super::{auth, decode_rows, v2};
+use super::{auth, decode_index, v2};
 use crate::alarm::Alarms;
 use crate::auth::Auth;
 use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
-use crate::history::History;
 use crate::history::segment::{Segment, SegmentEntry};
+use crate::history::{History, SegmentList};
 use crate::index::{IndexBuilder, KeyChange, KeyState, LoadedIndex};
 use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
@@ -25,6 +25,9 @@ use crate::record;
 use crate::revision::Revision;
 use crate::store::Store;
 use crate::tree::TreeValue;
+
+/// The typical size in bytes of a key or a change in a row.
+const CHANGE_BYTES: usize = 12;
 
 /// A store loaded from disk, with its Raft position.
 pub struct LoadedStore {
@@ -74,7 +77,9 @@ fn load_with(
     let (index_of_keys, history) = if version % 2 == 0 {
         // Segments are in the same directory as the index file.
         let dir = path.parent().unwrap_or(Path::new(""));
-        decode_rows::read(&mut content, kv.revision, leases, |entry| open(fs, dir, entry))?
+        let (newest, compacted) = (kv.revision, kv.compacted);
+        let source = decode_index::IndexFile { fs, dir, version, newest, compacted };
+        decode_index::load(&mut content, source, leases, |entry| open(fs, dir, entry))?
     } else {
         let (history, rows) = records(&mut content, kv.revision)?;
         (build_index(rows, leases), history)
@@ -83,6 +88,27 @@ fn load_with(
     content.finish()?;
     *kv = Kv::restored(index_of_keys, history, kv.revision, kv.compacted);
     Ok(loaded)
+}
+
+/// Verifies the checkpoint at `path` and its key files without building the key index, and returns
+/// its segments. Calls `pace` with the approximate size of each row.
+pub(super) fn verify(
+    fs: &dyn FileSystem,
+    path: &Path,
+    pace: &mut dyn FnMut(usize),
+) -> Result<SegmentList, CheckpointError> {
+    let mut content = BlockReader::open(fs, path)?;
+    let (LoadedStore { store, .. }, version) = head(&mut content)?;
+    if version % 2 == 1 {
+        return load(fs, path).map(|_| SegmentList::default());
+    }
+    let (dir, Kv { revision, compacted, .. }) = (path.parent().unwrap_or(Path::new("")), store.kv);
+    let source = decode_index::IndexFile { fs, dir, version, newest: revision, compacted };
+    let open = |entry| Segment::open(fs, dir, entry);
+    let sink: &mut decode_index::KeySink<'_> =
+        &mut |_, _, locations| pace(CHANGE_BYTES * (1 + locations.len()));
+    let segments = decode_index::read(&mut content, source, open, sink)?;
+    content.finish().map(|()| segments)
 }
 
 pub(super) fn format(fs: &dyn FileSystem, path: &Path) -> Result<u32, CheckpointError> {
@@ -96,7 +122,7 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     }
     let version = content.u32()?;
     // Accept older versions, so that an upgraded member can start from its existing files.
-    if !(1..=INDEX_VERSION).contains(&version) {
+    if !matches!(version, 1..=8 | INDEX_VERSION) {
         return Err(CheckpointError::Version { path: content.path().to_owned(), version });
     }
     let (index, term) = (content.u64()?, content.u64()?);

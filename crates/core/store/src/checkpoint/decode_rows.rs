@@ -1,168 +1,171 @@
-//! Decodes an index-form checkpoint into the in-memory key index and a segment-backed history.
-
-use std::sync::Arc;
+//! Decodes the key rows of a checkpoint or a key file.
 
 use super::blocks::BlockReader;
 use super::format::{END, ROW};
+use super::rows::KeyNumbers;
 use crate::file_error::CheckpointError;
-use crate::history::segment::{Segment, SegmentEntry, SegmentLocation, record_fits};
-use crate::history::{ChunkSorter, History, ListedSegment, SegmentList};
-use crate::index::{IndexBuilder, KeyChange, KeyState, LoadedIndex};
-use crate::lease::Leases;
+use crate::history::ListedSegment;
+use crate::history::segment::{Packing, SegmentLocation};
+use crate::index::{KeyChange, KeyState};
 use crate::revision::Revision;
 use crate::tree::TreeValue;
 
-/// Reads the segment list and the key rows of an index-form checkpoint.
-pub(super) fn read(
-    content: &mut BlockReader,
-    newest: i64,
-    leases: &mut Leases,
-    open: impl Fn(SegmentEntry) -> Result<Segment, CheckpointError>,
-) -> Result<(LoadedIndex, History), CheckpointError> {
-    let segments = content.list(|content| listed(content, &open))?;
-    if segments.windows(2).any(|pair| pair[0].segment.number() >= pair[1].segment.number()) {
-        return Err(content.corrupt("segments out of order"));
-    }
-    let next_number = content.u64()?;
-    if segments.last().is_some_and(|last| last.segment.number() >= next_number) {
-        return Err(content.corrupt("a segment number that is not below the next number"));
-    }
-    let mut reader = KeyRowDecoder {
-        content,
-        newest,
-        segments: &segments,
-        key: Vec::new(),
-        has_previous_row: false,
-    };
-    let mut builder = IndexBuilder::new();
-    // Rows are in key order, but the history needs the locations in revision order.
-    let mut locations = ChunkSorter::default();
-    while let Some(state) = reader.row(&mut locations)? {
-        if state.is_live() && state.latest.lease != 0 {
-            leases.attach(state.latest.lease, &reader.key);
+/// The combined rows of one key.
+#[derive(Default)]
+pub(super) struct KeyRow<'a> {
+    /// The changes in revision order, without a location if their segment is no longer listed.
+    changes: Vec<(Revision, Option<SegmentLocation<'a>>)>,
+    /// The numbers of the last change.
+    numbers: KeyNumbers,
+}
+
+impl<'a> KeyRow<'a> {
+    /// Adds a change, or replaces its location. Returns true if it is the key's last change.
+    fn add(&mut self, revision: Revision, location: Option<SegmentLocation<'a>>) -> bool {
+        if self.changes.last().is_none_or(|last| last.0 < revision) {
+            self.changes.push((revision, location));
+            return true;
         }
-        builder.push(reader.key.clone(), state);
-    }
-    let Some(chunks) = locations.finish() else {
-        return Err(content.corrupt("two changes with the same revision"));
-    };
-    let by_number = segments.into_iter().map(|listed| (listed.segment.number(), listed)).collect();
-    let segments = SegmentList { by_number, next_number };
-    Ok((builder.finish(), History::from_segments(chunks, segments)))
-}
-
-fn listed(
-    content: &mut BlockReader,
-    open: impl Fn(SegmentEntry) -> Result<Segment, CheckpointError>,
-) -> Result<ListedSegment, CheckpointError> {
-    let (number, length, checksum) = (content.u64()?, content.u64()?, content.u32()?);
-    let segment = open(SegmentEntry { number, length, checksum })?;
-    // The history computes `live_bytes` once it has all locations.
-    Ok(ListedSegment { segment: Arc::new(segment), length, checksum, live_bytes: 0 })
-}
-
-struct KeyRowDecoder<'a> {
-    content: &'a mut BlockReader,
-    newest: i64,
-    segments: &'a [ListedSegment],
-    /// The key of the current row.
-    key: Vec<u8>,
-    /// Whether any row has been read. An empty `key` cannot signal this, because the empty key is
-    /// valid.
-    has_previous_row: bool,
-}
-
-impl KeyRowDecoder<'_> {
-    /// Reads one key's row and adds its record locations to `locations`. Returns `None` after the
-    /// last row.
-    fn row(&mut self, locations: &mut ChunkSorter) -> Result<Option<KeyState>, CheckpointError> {
-        match self.content.u8()? {
-            END => return Ok(None),
-            ROW => {}
-            _ => return Err(self.content.corrupt("an unknown tag in the key list")),
+        match self.changes.binary_search_by_key(&revision, |change| change.0) {
+            Ok(at) => self.changes[at].1 = location,
+            Err(at) => self.changes.insert(at, (revision, location)),
         }
-        self.next_key()?;
-        let (created, version) = (self.number()?, self.number()?);
-        let lease = self.content.varint()? as i64;
+        false
+    }
+
+    /// Replaces `locations` with those of the changes, and returns the state of `key`.
+    pub(super) fn finish(
+        &mut self,
+        key: &[u8],
+        locations: &mut Vec<SegmentLocation<'a>>,
+    ) -> Result<KeyState, &'static str> {
+        locations.clear();
+        let numbers = std::mem::take(&mut self.numbers);
+        let KeyNumbers { created, version, lease } = numbers;
         let mut state = KeyState::default();
-        let mut last = Revision::default();
-        for _ in 0..self.content.varint()? {
-            let change = self.change(last, locations)?;
-            last = change.revision;
+        for (revision, location) in self.changes.drain(..) {
+            let location = location.ok_or("a record in a segment that is not listed")?;
+            locations.push(location);
+            let change = KeyChange { revision, tombstone: location.tombstone };
             state.restore(change, created, version, lease);
         }
         // `etcdutl snapshot restore --bump-revision` writes a live empty key with no create
         // revision.
-        let is_revision_bump = self.key.is_empty() && (created, version, lease) == (0, 0, 0);
+        let is_zero = numbers == KeyNumbers::default();
+        let modified = state.latest.modified.main;
         let is_valid = match state.is_live() {
             true => {
-                is_revision_bump
-                    || ((1..=state.latest.modified.main).contains(&created) && version > 0)
+                (key.is_empty() && is_zero) || ((1..=modified).contains(&created) && version > 0)
             }
-            false => state.latest.modified.main > 0 && (created, version, lease) == (0, 0, 0),
+            false => modified > 0 && is_zero,
         };
-        if !is_valid {
-            return Err(self
-                .content
-                .corrupt("a key with an invalid create revision, version or lease"));
-        }
-        Ok(Some(state))
+        is_valid.then_some(state).ok_or("a key with an invalid create revision, version or lease")
+    }
+}
+
+/// Reads rows. Calls of `next_key` and `add_row` alternate.
+pub(super) struct RowDecoder<'a> {
+    content: &'a mut BlockReader,
+    newest: i64,
+    /// Whether the format has packed records.
+    has_packing: bool,
+    segments: &'a [Option<&'a ListedSegment>],
+    /// Whether any row has been read. An empty key cannot signal this, because it is valid.
+    has_previous_row: bool,
+}
+
+impl<'a> RowDecoder<'a> {
+    pub(super) fn new(
+        content: &'a mut BlockReader,
+        newest: i64,
+        has_packing: bool,
+        segments: &'a [Option<&'a ListedSegment>],
+    ) -> Self {
+        Self { content, newest, has_packing, segments, has_previous_row: false }
     }
 
-    fn next_key(&mut self) -> Result<(), CheckpointError> {
+    pub(super) fn corrupt(&self, what: &'static str) -> CheckpointError {
+        self.content.corrupt(what)
+    }
+
+    /// Replaces `key`, the previous row's key, with that of the next row. Returns false after the
+    /// last row.
+    pub(super) fn next_key(&mut self, key: &mut Vec<u8>) -> Result<bool, CheckpointError> {
+        match self.content.u8()? {
+            END => return Ok(false),
+            ROW => {}
+            _ => return Err(self.corrupt("an unknown tag in the key list")),
+        }
         let shared = usize::try_from(self.content.varint()?).unwrap_or(usize::MAX);
         let length = self.content.varint()?;
         let suffix = self.content.bytes_of(length)?;
         // Keys are prefix-compressed, so one corrupt row invalidates all later rows. This is why
         // the file is rejected as a whole.
-        let Some(before) = self.key.get(..shared) else {
-            return Err(self.content.corrupt("a shared prefix longer than the previous key"));
+        let Some(replaced) = key.get(shared..) else {
+            return Err(self.corrupt("a shared prefix longer than the previous key"));
         };
-        let key = [before, &suffix].concat();
         // The index builder assumes sorted input. Lookups in an unsorted tree would miss keys.
-        if self.has_previous_row && key <= self.key {
-            return Err(self.content.corrupt("a key out of order"));
+        if self.has_previous_row && *suffix <= *replaced {
+            return Err(self.corrupt("a key out of order"));
         }
-        (self.key, self.has_previous_row) = (key, true);
+        key.truncate(shared);
+        key.extend_from_slice(&suffix);
+        self.has_previous_row = true;
+        Ok(true)
+    }
+
+    /// Reads the rest of the current row into `row`, which holds the key's rows of older files.
+    pub(super) fn add_row(&mut self, row: &mut KeyRow<'a>) -> Result<(), CheckpointError> {
+        let (created, version) = (self.number()?, self.number()?);
+        let lease = self.content.varint()? as i64;
+        let mut last = Revision::default();
+        for _ in 0..self.content.varint()? {
+            let (revision, location) = self.change(last)?;
+            last = revision;
+            if row.add(revision, location) {
+                row.numbers = KeyNumbers { created, version, lease };
+            }
+        }
         Ok(())
     }
 
     fn change(
         &mut self,
         last: Revision,
-        locations: &mut ChunkSorter,
-    ) -> Result<KeyChange, CheckpointError> {
+    ) -> Result<(Revision, Option<SegmentLocation<'a>>), CheckpointError> {
         let main = last.main.checked_add(self.number()?);
         let sub = self.content.varint()?;
         let word = self.content.varint()?;
-        let (segment, offset) = (self.content.varint()?, self.content.varint()?);
         let (length, tombstone) = (word >> 1, word & 1 == 1);
-        let narrow = |number: u64| u32::try_from(number).ok();
-        let (Some(main), Some(sub), Some(length), Some(segment), Some(offset)) =
-            (main, narrow(sub), narrow(length), narrow(segment), narrow(offset))
+        let packing = if self.has_packing { self.content.varint()? } else { 0 };
+        let (segment, offset) = (self.content.varint()?, self.content.varint()?);
+        let narrow = [sub, length, packing, segment, offset].map(|it| u32::try_from(it).ok());
+        let (Some(main), [Some(sub), Some(length), Some(packing), Some(segment), Some(offset)]) =
+            (main, narrow)
         else {
-            return Err(self.content.corrupt("a number that is too large"));
+            return Err(self.corrupt("a number that is too large"));
         };
         let revision = Revision { main, sub };
         if revision <= last || main > self.newest || main < 1 {
-            return Err(self.content.corrupt("a change out of order"));
+            return Err(self.corrupt("a change out of order"));
         }
+        let invalid = || self.corrupt("an invalid record location");
+        let Some(listed) = self.segments.get(segment as usize).ok_or_else(invalid)? else {
+            return Ok((revision, None));
+        };
+        let (segment, packing) = (&listed.segment, Packing(packing));
+        let location = SegmentLocation { segment, offset, revision, tombstone, length, packing };
         // The record itself is verified when it is read. Check its bounds now, so that no read
         // allocates more than the segment's size.
-        let listed = self.segments.get(segment as usize);
-        let listed = listed.filter(|listed| record_fits(listed.length, offset, length));
-        let Some(ListedSegment { segment, .. }) =
-            listed.filter(|_| SegmentLocation::is_valid_length(length))
-        else {
-            return Err(self.content.corrupt("an invalid record location"));
-        };
-        locations.push(&SegmentLocation { segment, offset, revision, tombstone, length });
-        Ok(KeyChange { revision, tombstone })
+        if !location.fits_in(listed.length) || !SegmentLocation::is_valid_length(length) {
+            return Err(invalid());
+        }
+        Ok((revision, Some(location)))
     }
 
     /// Reads a varint that must fit in a non-negative `i64`.
     fn number(&mut self) -> Result<i64, CheckpointError> {
         let number = i64::try_from(self.content.varint()?);
-        number.map_err(|_| self.content.corrupt("a number that is too large"))
+        number.map_err(|_| self.corrupt("a number that is too large"))
     }
 }
