@@ -72,11 +72,11 @@ impl View {
 }
 
 impl DbExport {
-    /// Computes the file layout. Both this call and the iteration scan all records, so run them off
-    /// latency-sensitive threads.
+    /// Computes the file layout. This call scans the index and the iteration reads all records, so
+    /// run them off latency-sensitive threads.
     ///
     /// # Errors
-    /// Fails if a stored record is unreadable.
+    /// Fails if a row exceeds the limits of the format.
     pub fn new(view: View, conf: &StoredConfState) -> Result<Self, ExportError> {
         Self::from_rows(DbRows::new(view, conf))
     }
@@ -85,16 +85,9 @@ impl DbExport {
         let mut planner = Planner::new(&BUCKETS)?;
         // Two passes are needed: the meta page at the start of the file holds the root page and the
         // page count, and the receiver needs the file size in advance.
-        let mut lengths = rows.clone();
-        loop {
-            let batch = lengths.next_batch()?;
-            if batch.is_empty() {
-                break;
-            }
-            for DbRow { bucket, key, value } in batch {
-                planner.pair(bucket.as_bytes(), key.len(), value.len())?;
-            }
-        }
+        rows.clone().visit_lengths::<ExportError>(|bucket, key_bytes, value_bytes| {
+            Ok(planner.pair(bucket.as_bytes(), key_bytes, value_bytes)?)
+        })?;
         let layout = planner.finish();
         Ok(Self {
             file_bytes: layout.file_bytes(),

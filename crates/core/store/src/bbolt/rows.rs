@@ -17,10 +17,12 @@ use crate::lease::Lease;
 use crate::membership::StoredConfState;
 use crate::record::Record;
 use crate::revision::Revision;
-use crate::view::View;
+use crate::view::{KeptRevisions, View};
 
 /// Maximum number of records or leases per batch.
 const BATCH_ROWS: usize = 256;
+/// Size in bytes at which a batch of records is complete.
+const BATCH_BYTES: usize = 4 << 20;
 
 /// A key-value pair of the database file, with its bucket.
 #[derive(Clone, Debug)]
@@ -82,22 +84,52 @@ impl DbRows {
     /// Returns the next batch of rows, which is empty at the end.
     pub(super) fn next_batch(&mut self) -> Result<Vec<DbRow>, Error> {
         loop {
-            let batch = match self.next {
-                RowPosition::BeforeRecords => {
-                    self.next = RowPosition::Records(Revision::first_of(0));
-                    self.before_records()
-                }
-                RowPosition::Records(from) => self.records(from)?,
-                RowPosition::Leases(from) => self.leases(from),
-                RowPosition::AfterLeases => {
-                    self.next = RowPosition::End;
-                    self.after_leases()
-                }
-                RowPosition::End => return Ok(Vec::new()),
-            };
-            if !batch.is_empty() {
+            let batch = self.next_rows()?;
+            if !batch.is_empty() || matches!(self.next, RowPosition::End) {
                 return Ok(batch);
             }
+        }
+    }
+
+    /// Returns the rows at the current position, of which there may be none, and advances.
+    fn next_rows(&mut self) -> Result<Vec<DbRow>, Error> {
+        Ok(match self.next {
+            RowPosition::BeforeRecords => {
+                self.next = RowPosition::Records(Revision::first_of(0));
+                self.before_records()
+            }
+            RowPosition::Records(from) => self.records(from)?,
+            RowPosition::Leases(from) => self.leases(from),
+            RowPosition::AfterLeases => {
+                self.next = RowPosition::End;
+                self.after_leases()
+            }
+            RowPosition::End => Vec::new(),
+        })
+    }
+
+    /// Calls `visit` with the bucket, key length and value length of each remaining row. Reads no
+    /// records.
+    pub(super) fn visit_lengths<E: From<Error>>(
+        mut self,
+        mut visit: impl FnMut(&'static str, usize, usize) -> Result<(), E>,
+    ) -> Result<(), E> {
+        loop {
+            if let RowPosition::Records(_) = self.next {
+                let kept = KeptRevisions::of(&self.view);
+                for (change, bytes) in self.view.history.lengths() {
+                    if kept.contains(change.revision) {
+                        let key = change.revision.row_key(change.tombstone);
+                        visit(KEY, key.as_bytes().len(), bytes)?;
+                    }
+                }
+                self.next = RowPosition::Leases(0);
+            }
+            let batch = match self.next {
+                RowPosition::End => return Ok(()),
+                _ => self.next_rows()?,
+            };
+            batch.iter().try_for_each(|row| visit(row.bucket, row.key.len(), row.value.len()))?;
         }
     }
 
@@ -139,13 +171,14 @@ impl DbRows {
     }
 
     fn records(&mut self, from: Revision) -> Result<Vec<DbRow>, Error> {
-        let mut rows = Vec::with_capacity(BATCH_ROWS);
+        let (mut rows, mut size) = (Vec::with_capacity(BATCH_ROWS), 0);
         for record in records(&self.view, from) {
             let Record { revision, tombstone, bytes } = record?;
-            if rows.len() == BATCH_ROWS {
+            if rows.len() == BATCH_ROWS || size >= BATCH_BYTES {
                 self.next = RowPosition::Records(revision);
                 return Ok(rows);
             }
+            size += bytes.len();
             let key = Bytes::copy_from_slice(revision.row_key(tombstone).as_bytes());
             rows.push(DbRow { bucket: KEY, key, value: bytes });
         }

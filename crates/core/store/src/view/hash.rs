@@ -54,12 +54,17 @@ impl CompactionHash {
     /// Computes the hash by reading all changes up to the compaction revision from the
     /// pre-compaction view.
     pub fn compute(&self) -> Result<HashKv, Error> {
+        self.compute_paced(&mut || ())
+    }
+
+    /// As [`Self::compute`], but calls `pace` between records. `pace` may block.
+    pub fn compute_paced(&self, pace: &mut dyn FnMut()) -> Result<HashKv, Error> {
         let Self { view, revision } = self;
         // If a compaction keeps no key, etcd's keep set is empty and etcd hashes every row that it
         // has not yet removed. A tombstone exactly at the compaction revision is kept, which makes
         // the set non-empty.
         let keeps_nothing = view.is_empty_at(*revision) && !view.ends_with_deletion(*revision)?;
-        view.hash_up_to(*revision, keeps_nothing)
+        view.hash_up_to(*revision, keeps_nothing, pace)
     }
 }
 
@@ -73,18 +78,19 @@ impl View {
             return Err(Error::FutureRevision);
         }
         let at = if revision == 0 { self.revision } else { revision };
-        self.hash_up_to(at, self.is_empty_at(at))
+        self.hash_up_to(at, self.is_empty_at(at), &mut || ())
     }
 
     /// Hashes the changes up to main revision `at`. `empty` specifies that no key is visible at
     /// that revision.
-    fn hash_up_to(&self, at: i64, empty: bool) -> Result<HashKv, Error> {
+    fn hash_up_to(&self, at: i64, empty: bool, pace: &mut dyn FnMut()) -> Result<HashKv, Error> {
         let mut hash = crc32c::crc32c(BUCKET);
         for record in self.records_from(crate::Revision::first_of(0)) {
             let record = record.map_err(|_| Error::Corrupt)?;
             if record.revision.main > at {
                 break;
             }
+            pace();
             if self.is_hashed(&record, at, empty) {
                 let row_key = record.revision.row_key(record.tombstone);
                 hash = crc32c::crc32c_append(hash, row_key.as_bytes());

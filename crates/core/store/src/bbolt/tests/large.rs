@@ -7,6 +7,7 @@ use quoin_api::etcdserverpb::DeleteRangeRequest;
 use quoin_vfs::{CrashMode, Fault, FaultFs, File, Lock, OpKind, OpenMode};
 
 use super::*;
+use crate::checkpoint::tests::logged::noise;
 use crate::{View, WriteOptions};
 
 const VALUE_BYTES: usize = 48 << 10;
@@ -133,7 +134,7 @@ fn compact(store: &mut Store, revision: i64) {
 fn large_store(count: usize) -> Store {
     let mut store = full_store();
     for n in 0..count {
-        put(&mut store, &format!("large{}", n % 20), vec![n as u8; VALUE_BYTES], 0);
+        put(&mut store, &format!("large{}", n % 20), noise(n as u64, VALUE_BYTES), 0);
     }
     store
 }
