@@ -1,6 +1,10 @@
 mod cache;
 mod corrupt;
 mod differential;
+mod golden;
+mod key_files;
+pub(crate) mod logged;
+mod packed;
 mod segments;
 
 use std::path::Path;
@@ -171,6 +175,24 @@ fn write(fs: &dyn FileSystem, store: &mut Store) -> Result<CheckpointId, Checkpo
     Ok(id)
 }
 
+fn compact(store: &mut Store, revision: i64) {
+    let compaction = Some(CompactionRequest { revision, physical: false });
+    apply(store, &InternalRaftRequest { compaction, ..Default::default() });
+    while store.collect(100) {}
+}
+
+fn read(fs: &dyn FileSystem, path: &Path) -> Vec<u8> {
+    let file = fs.open(path, OpenMode::Read).unwrap();
+    let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
+    file.read_exact_at(&mut bytes, 0).unwrap();
+    bytes
+}
+
+fn everything() -> RangeRequest {
+    let all = Bytes::from_static(&[0]);
+    RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() }
+}
+
 fn replace(fs: &MemFs, path: &Path, bytes: &[u8]) {
     fs.create(path).unwrap().write_at(bytes, 0).unwrap();
 }
@@ -280,14 +302,14 @@ fn format_without_v2_store_is_readable() {
     assert_eq!(shown.node.value.as_deref(), Some(&br#"{"peerURLs":["url1"]}"#[..]));
 }
 
+fn unhex(text: &str) -> Vec<u8> {
+    let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
+    (0..text.len()).step_by(2).map(byte).collect()
+}
+
 /// Loads a checkpoint whose content is the hexadecimal string `content`.
 fn load_content(content: &str) -> LoadedStore {
-    let digits: Vec<char> = content.chars().collect();
-    let bytes = digits
-        .chunks(2)
-        .map(|pair| u8::from_str_radix(&pair.iter().collect::<String>(), 16).unwrap());
-    let payload: Vec<u8> = bytes.collect();
-    let first = block(0, &payload);
+    let first = block(0, &unhex(content));
     let fs = new_fs();
     let path = CheckpointId { index: 2 }.path(Path::new(DIR));
     replace(&fs, &path, &[first.clone(), trailer_block(first.len() as u64)].concat());
@@ -404,11 +426,11 @@ fn swapped_blocks_are_detected() {
 fn newer_format_version_is_rejected() {
     let fs = new_fs();
     let mut content = b"QUOINCKP".to_vec();
-    content.extend([9, 0, 0, 0]);
+    content.extend([11, 0, 0, 0]);
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&[0; 8]), &content);
     let block = [&[12, 0, 0, 0], &checksum.to_le_bytes()[..], &content].concat();
     replace(&fs, &CheckpointId { index: 1 }.path(Path::new(DIR)), &block);
-    assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 9, .. })));
+    assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 11, .. })));
 }
 
 /// A snapshot from the leader can be written while a checkpoint job runs. Without the directory

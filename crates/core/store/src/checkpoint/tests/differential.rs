@@ -2,9 +2,13 @@
 //! everything in memory. The other writes checkpoints concurrently, evicts records, rewrites
 //! segments and is reloaded from disk.
 
+use std::cell::Cell;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::test_runner::{TestRng, TestRunner};
 
+use super::logged::{TestLog, noise, scrub, text};
 use super::*;
 use crate::checkpoint::{WriteOptions, WrittenCheckpoint};
 
@@ -12,6 +16,8 @@ use crate::checkpoint::{WriteOptions, WrittenCheckpoint};
 enum Step {
     /// Applies a number of puts (first field), spread over a number of keys (second field).
     Put(usize, usize),
+    /// Applies this many large puts, of random or compressible values, in a log file of their own.
+    Large(usize, bool),
     Delete(usize),
     /// Compacts at the current revision minus this value.
     Compact(i64),
@@ -22,12 +28,17 @@ enum Step {
     Budget(usize),
     Keep,
     Reload,
+    /// Drops a written checkpoint instead of installing it.
+    Abandon,
+    /// Takes, writes and installs a checkpoint.
+    Checkpoint,
 }
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (1_usize..900, 1_usize..200).prop_map(|(count, keys)| Step::Put(count, keys)),
-        1 => (0_usize..200).prop_map(Step::Delete),
+        4 => (1_usize..40, any::<bool>()).prop_map(|(count, random)| Step::Large(count, random)),
+        3 => (0_usize..200).prop_map(Step::Delete),
         3 => (0_i64..1500).prop_map(Step::Compact),
         3 => (1_usize..3000).prop_map(Step::Collect),
         3 => Just(Step::Take),
@@ -36,6 +47,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => prop::sample::select(&[0, 20_000, 150_000, 1 << 20][..]).prop_map(Step::Budget),
         1 => Just(Step::Keep),
         1 => Just(Step::Reload),
+        1 => Just(Step::Abandon),
+        4 => Just(Step::Checkpoint),
     ]
 }
 
@@ -43,16 +56,37 @@ fn step() -> impl Strategy<Value = Step> {
 struct DiskBackedStore {
     fs: MemFs,
     store: Store,
+    log: TestLog,
     taken: Option<Checkpoint>,
     written: Option<WrittenCheckpoint>,
+    reached: Reached,
+}
+
+/// The numbers of checkpoints that had several key files, and that had value files.
+#[derive(Default)]
+struct Reached {
+    incremental: usize,
+    linked: usize,
 }
 
 impl DiskBackedStore {
+    fn new() -> Self {
+        let (fs, store, reached) = (new_fs(), Store::new(), Reached::default());
+        Self { log: TestLog::new(&fs), fs, store, taken: None, written: None, reached }
+    }
+
     fn write(&mut self) {
         let Some(checkpoint) = self.taken.take() else { return };
         let options = WriteOptions { segment_bytes: 8 * 1024 };
-        let written = checkpoint.write_paced(&self.fs, Path::new(DIR), &options, &mut |_| ());
+        let dir = Path::new(DIR);
+        let written = checkpoint.write_linked(&self.fs, dir, &self.log, &options, &mut |_| ());
         self.written = Some(written.unwrap());
+        let loaded = load_newest(&self.fs.crash(CrashMode::KeepSynced)).unwrap().unwrap();
+        check_same_views(&loaded.store.view(), checkpoint.view());
+        let segments = loaded.store.kv.history.segments();
+        let is_linked = segments.by_number.values().any(|listed| listed.value_bytes > 0);
+        self.reached.incremental += usize::from(segments.key_files.len() > 1);
+        self.reached.linked += usize::from(is_linked);
     }
 
     fn install(&mut self, chunks: usize) {
@@ -69,12 +103,18 @@ impl DiskBackedStore {
         }
     }
 
-    fn reload(&mut self) {
+    fn checkpoint(&mut self) {
         self.write();
         self.install(usize::MAX);
         self.take();
         self.write();
         self.install(usize::MAX);
+        self.log.release();
+    }
+
+    fn reload(&mut self) {
+        self.checkpoint();
+        scrub(&self.fs).unwrap();
         let before =
             std::mem::replace(&mut self.store, load_newest(&self.fs).unwrap().unwrap().store);
         if !before.kv.has_garbage() {
@@ -108,11 +148,6 @@ fn check_same_views(found: &View, expected: &View) {
     }
 }
 
-fn everything() -> RangeRequest {
-    let all = Bytes::from_static(&[0]);
-    RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() }
-}
-
 fn both(twin: &mut Store, on_disk: &mut DiskBackedStore, request: &InternalRaftRequest) {
     let entry = Bytes::from(request.encode_to_vec());
     let index = twin.applied().0 + 1;
@@ -121,10 +156,21 @@ fn both(twin: &mut Store, on_disk: &mut DiskBackedStore, request: &InternalRaftR
     assert_eq!(found.reply(), expected.reply());
 }
 
-fn run(steps: &[Step]) {
+fn put_large(twin: &mut Store, on_disk: &mut DiskBackedStore, count: usize, is_random: bool) {
+    for nth in 0..count {
+        let (key, seed) = (Bytes::from(format!("key{}", nth * 7 % 200)), twin.applied().0);
+        let value = if is_random { noise } else { text }(seed, 380 + nth * 50).into();
+        let put = Some(PutRequest { key, value, prev_kv: true, ..PutRequest::default() });
+        let request = InternalRaftRequest { put, ..Default::default() };
+        on_disk.log.append(&request);
+        both(twin, on_disk, &request);
+    }
+    on_disk.log.seal();
+}
+
+fn run(steps: &[Step]) -> Reached {
     let (mut twin, mut kept) = (Store::new(), Vec::new());
-    let (taken, written) = (None, None);
-    let mut on_disk = DiskBackedStore { fs: new_fs(), store: Store::new(), taken, written };
+    let mut on_disk = DiskBackedStore::new();
     for step in steps {
         match *step {
             Step::Put(count, keys) => {
@@ -137,6 +183,7 @@ fn run(steps: &[Step]) {
                     both(&mut twin, &mut on_disk, &request);
                 }
             }
+            Step::Large(count, is_random) => put_large(&mut twin, &mut on_disk, count, is_random),
             Step::Delete(key) => {
                 let key = Bytes::from(format!("key{key}"));
                 let delete = DeleteRangeRequest { key, prev_kv: true, ..Default::default() };
@@ -157,6 +204,8 @@ fn run(steps: &[Step]) {
             Step::Budget(bytes) => on_disk.store.set_memory_budget(bytes),
             Step::Keep => kept.push((on_disk.store.view(), twin.view())),
             Step::Reload => on_disk.reload(),
+            Step::Abandon => on_disk.written = None,
+            Step::Checkpoint => on_disk.checkpoint(),
         }
     }
     while twin.collect(1000) {}
@@ -167,26 +216,31 @@ fn run(steps: &[Step]) {
     kept.push((on_disk.store.view(), twin.view()));
     assert_eq!(on_disk.store.unflushed_bytes(), 0);
     kept.iter().for_each(|(found, expected)| check_same_views(found, expected));
+    on_disk.reached
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::with_cases(24)
-    })]
-
-    #[test]
-    fn disk_backed_store_matches_in_memory_store(steps in vec(step(), 1..40)) {
-        run(&steps);
-    }
+#[test]
+fn disk_backed_store_matches_in_memory_store() {
+    let is_slow = std::env::var_os("SLOW_TESTS").is_some();
+    let cases = ProptestConfig::with_cases(if is_slow { 400 } else { 32 });
+    let config = ProptestConfig { failure_persistence: None, ..cases };
+    let random = TestRng::deterministic_rng(config.rng_algorithm);
+    let (incremental, linked) = (Cell::new(0), Cell::new(0));
+    let checked = TestRunner::new_with_rng(config, random).run(&vec(step(), 1..50), |steps| {
+        let reached = run(&steps);
+        incremental.set(incremental.get() + reached.incremental);
+        linked.set(linked.get() + reached.linked);
+        Ok(())
+    });
+    checked.unwrap();
+    assert!(incremental.get() >= 20 && linked.get() >= 20, "{incremental:?} {linked:?}");
 }
 
 /// During a checkpoint install, an installed chunk must not be merged with an uninstalled one. The
 /// latter's records would stay in unreferenced segments, and all later checkpoints would fail.
 #[test]
 fn chunks_are_not_merged_across_an_installation() {
-    let (taken, written) = (None, None);
-    let mut on_disk = DiskBackedStore { fs: new_fs(), store: Store::new(), taken, written };
+    let mut on_disk = DiskBackedStore::new();
     let mut twin = Store::new();
     let mut put = |on_disk: &mut DiskBackedStore, is_put: fn(usize) -> bool| {
         for key in (0..2040).filter(|key| is_put(*key)) {

@@ -18,111 +18,6 @@ fn segments(fs: &dyn FileSystem) -> Vec<u64> {
     names(fs).iter().filter_map(|name| segment::parse(name)).collect()
 }
 
-fn compact(store: &mut Store, revision: i64) {
-    let compaction = Some(CompactionRequest { revision, physical: false });
-    apply(store, &InternalRaftRequest { compaction, ..Default::default() });
-    while store.collect(100) {}
-}
-
-fn read(fs: &dyn FileSystem, path: &Path) -> Vec<u8> {
-    let file = fs.open(path, OpenMode::Read).unwrap();
-    let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-    file.read_exact_at(&mut bytes, 0).unwrap();
-    bytes
-}
-
-/// Pins the on-disk format: any change to these bytes requires a new format version.
-#[test]
-fn golden_bytes_of_an_index_and_a_segment() {
-    let mut store = Store::new();
-    let lease_grant = Some(LeaseGrantRequest { id: 5, ttl: 60 });
-    apply(&mut store, &InternalRaftRequest { lease_grant, ..Default::default() });
-    put(&mut store, "k", b"v", 5);
-    put(&mut store, "kk", b"", 0);
-    let fs = new_fs();
-    let conf = StoredConfState { voters: vec![1], learners: vec![] };
-    store.checkpoint(conf).write(&fs, Path::new(DIR)).unwrap();
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let segment = [
-        "51554f494e534547", // QUOINSEG
-        "01000000",         // version
-        "0000000000000000", // number
-        "SUM0",
-        "0e000000", // a record
-        "SUM1",
-        "0200000000000000",
-        "00000000",
-        "0a016b1002180220012a01763005",
-        "0a000000",
-        "SUM2",
-        "0300000000000000",
-        "00000000",
-        "0a026b6b100318032001",
-        "0200000000000000", // records
-        "7000000000000000", // length
-        "SUM3",
-        "SUM4",
-    ]
-    .concat();
-    check_hex(&hex(&read(&fs, &segment::path(Path::new(DIR), 0))), &segment);
-    let index = [
-        "SUM0SUM1",         // length and checksum of the block
-        "51554f494e434b50", // QUOINCKP
-        "08000000",         // version
-        "0300000000000000", // index
-        "0200000000000000", // term
-        "01000000",         // voters
-        "0100000000000000",
-        "00000000",         // learners
-        "0300000000000000", // revision
-        "ffffffffffffffff", // compacted
-        "00000000",         // members
-        "00000000",         // removed
-        "00",               // cluster version
-        "00",               // downgrade
-        "00000000",         // deferred learners
-        "00000000",         // alarms
-        NO_USERS,
-        "01", // a lease
-        "0500000000000000",
-        "3c00000000000000",
-        "0000000000000000",
-        "00",
-        EMPTY_V2_STORE,
-        "01000000", // segments
-        "0000000000000000",
-        "7000000000000000",
-        "SUM2",
-        "0100000000000000", // next segment number
-        "0100016b02010501", // a key, and one change
-        "02001c0018",
-        "0101016b03010001",
-        "030014003a",
-        "00",
-        "00000000SUM3",
-    ]
-    .concat();
-    let found = hex(&read(&fs, &CheckpointId { index: 3 }.path(Path::new(DIR))));
-    check_hex(&found[..found.len() - 16], &index);
-}
-
-/// Compares two hexadecimal strings, skipping the 4 bytes at each `SUMn` placeholder in `expected`.
-fn check_hex(found: &str, expected: &str) {
-    let mut at = 0;
-    let mut rest = expected;
-    while !rest.is_empty() {
-        match rest.strip_prefix("SUM") {
-            Some(behind) => (at, rest) = (at + 8, &behind[1..]),
-            None => {
-                let length = rest.find("SUM").unwrap_or(rest.len());
-                assert_eq!(&found[at..at + length], &rest[..length], "at {at} in {found}");
-                (at, rest) = (at + length, &rest[length..]);
-            }
-        }
-    }
-    assert_eq!(at, found.len(), "{found}");
-}
-
 #[test]
 fn only_files_of_the_newest_checkpoint_remain() {
     let fs = new_fs();
@@ -347,11 +242,6 @@ fn staged_snapshot_has_no_effect_until_adopted() {
         let named = load_newest(&fs).unwrap().unwrap().store.segments().files;
         assert_eq!(names(&fs).len(), 1 + named, "unexpected files: {:?}", names(&fs));
     }
-}
-
-fn everything() -> RangeRequest {
-    let all = Bytes::from_static(&[0]);
-    RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() }
 }
 
 /// Asserts that loading or scrubbing reports the corrupt file by name, and that any read that
