@@ -5,9 +5,10 @@
 //! - Unflushed records (those not yet in a segment file) use too much memory.
 //! - The segment files hold many dead bytes, which a checkpoint reclaims by rewriting them.
 //!
-//! Every checkpoint writes an index of the whole store, so the first two thresholds scale with the
-//! size of that index. The third trigger also fires on an idle store, and after a received
-//! snapshot, where the checkpoint removes the files of the replaced state.
+//! The first two thresholds scale with the size of the index that the checkpoint would write. If
+//! the records are large and incompressible, they wait until the WAL seals its segment, so that the
+//! checkpoint can refer to the values there. The third trigger also fires on an idle store, and
+//! after a received snapshot, where the checkpoint removes the files of the replaced state.
 //!
 //! If clients write faster than checkpoints can flush, proposals are held back once the unflushed
 //! bytes exceed [`BACKLOG_MULTIPLE`] times the checkpoint threshold. They are held only while a
@@ -28,11 +29,10 @@ const UNFLUSHED_MIN: usize = 8 << 20;
 const REPLAY_WORK_MIN: u64 = 250_000;
 const INDEX_BYTES_PER_WORK: u64 = 16;
 /// Proposals are held back when the unflushed bytes exceed this multiple of the checkpoint
-/// threshold. That is 128 MiB with a 32 MiB memory budget, or four times the index size of a large
-/// store.
+/// threshold. That is 128 MiB with a 32 MiB memory budget, or the index size of a large store.
 const BACKLOG_MULTIPLE: usize = 8;
-/// Cooldown after a checkpoint whose index exceeds [`COOLDOWN_INDEX_BYTES`]. Without it, heavy load
-/// would cause back-to-back checkpoints that each rewrite the whole index.
+/// Cooldown after a checkpoint if the index exceeds [`COOLDOWN_INDEX_BYTES`]. Without it, heavy
+/// load would cause back-to-back checkpoints.
 const COOLDOWN_TICKS: u64 = 10;
 const COOLDOWN_INDEX_BYTES: u64 = 64 << 10;
 /// The cooldown is cut short when the unflushed bytes reach this multiple of the checkpoint
@@ -47,6 +47,16 @@ const REWRITE_TICKS: u64 = 20;
 /// Delay after a failed checkpoint before memory pressure or dead bytes can trigger another.
 const RETRY_TICKS: u64 = 100;
 
+/// An incremental checkpoint is charged this fraction of the key files, because it brings their
+/// next complete rewrite closer.
+const INCREMENT_DIVISOR: u64 = 4;
+/// A checkpoint waits for a WAL segment to be sealed for at most this many ticks, and only up to
+/// this many unflushed bytes: a little more than two segments.
+const SEAL_WAIT_TICKS: u64 = 50;
+const SEAL_WAIT_BYTES: usize = 136 << 20;
+/// A checkpoint counts as aligned with a sealed segment if it has at most this many later bytes.
+const SEAL_SLACK_BYTES: u64 = 6 << 20;
+
 /// Schedules checkpoints.
 #[derive(Debug)]
 pub(crate) struct CheckpointScheduler {
@@ -56,8 +66,14 @@ pub(crate) struct CheckpointScheduler {
     last_index: Index,
     /// Log index of the newest checkpoint passed to the WAL for recording.
     logged: Index,
-    /// Size of the key index that the last checkpoint wrote.
+    /// Size of the last checkpoint file.
     last_bytes: u64,
+    /// The last entry of the newest sealed WAL segment, until it is applied.
+    sealed: Option<Index>,
+    /// Value of `log_bytes` when that entry was applied.
+    log_bytes_at_seal: Option<u64>,
+    /// The tick since which a due checkpoint has waited for a seal.
+    awaits_seal_since: Option<u64>,
     /// Bytes of entries applied since the last checkpoint started.
     log_bytes: u64,
     /// Value of [`Store::replay_work`] when the last checkpoint started.
@@ -68,6 +84,8 @@ pub(crate) struct CheckpointScheduler {
     memory_not_before: u64,
     files_not_before: u64,
     cooldown_until: u64,
+    /// Whether writes are being paced for the checkpoint in progress, which then gets no cooldown.
+    is_behind: bool,
     now: u64,
     /// Whether the segment files hold enough dead bytes to justify a rewrite.
     rewrites: bool,
@@ -93,12 +111,16 @@ impl CheckpointScheduler {
             last_index,
             logged: last_index,
             last_bytes: 0,
+            sealed: None,
+            log_bytes_at_seal: None,
+            awaits_seal_since: None,
             log_bytes: 0,
             last_work: 0,
             in_progress: false,
             memory_not_before: 0,
             files_not_before: 0,
             cooldown_until: 0,
+            is_behind: false,
             now: 0,
             rewrites: false,
             has_unused_files: false,
@@ -113,6 +135,11 @@ impl CheckpointScheduler {
     /// Records that an entry of `bytes` bytes was applied.
     pub(crate) fn applied(&mut self, bytes: usize) {
         self.log_bytes += bytes as u64;
+    }
+
+    /// Records that the WAL sealed a segment whose last entry is `index`.
+    pub(crate) fn log_sealed(&mut self, index: Index) {
+        self.sealed = Some(index);
     }
 
     /// Records that a v2 request was applied.
@@ -159,12 +186,12 @@ impl CheckpointScheduler {
         self.rewrites = !is_collecting && dead >= DEAD_MIN.max(all / DEAD_DIVISOR);
     }
 
-    /// Records that a checkpoint finished. `index_bytes` is the size of its key index, or `None` if
-    /// the write failed.
+    /// Records that a checkpoint finished. `index_bytes` is the size of its file, or `None` if the
+    /// write failed.
     pub(crate) fn finished(&mut self, now: u64, index_bytes: Option<u64>) {
         self.in_progress = false;
         self.has_unused_files |= self.removes_unused_files && index_bytes.is_none();
-        if index_bytes.is_some_and(|bytes| bytes > COOLDOWN_INDEX_BYTES) {
+        if !std::mem::take(&mut self.is_behind) && index_bytes.is_some() {
             self.cooldown_until = now.saturating_add(COOLDOWN_TICKS);
         }
         // After a success, memory pressure waits only for the cooldown, because memory keeps
@@ -195,21 +222,26 @@ impl CheckpointScheduler {
     pub(crate) fn start_if_due(&mut self, store: &Store) -> bool {
         let applied = Index(store.applied().0);
         let entries = applied.0.saturating_sub(self.last_index.0);
-        // Each checkpoint writes an index of the whole store. With many keys and few changes, a
-        // trigger based on the entry count alone would write far more bytes than the changes.
-        let long_log = entries >= self.snapshot_count && self.log_bytes >= self.last_bytes / 2;
+        // With many keys and few changes, a trigger based on the entry count alone would write far
+        // more bytes than the changes.
+        let cost = self.index_cost(store);
+        let long_log = entries >= self.snapshot_count && self.log_bytes >= cost / 2;
         let work = store.replay_work().saturating_sub(self.last_work).saturating_sub(entries);
-        let is_expensive = work >= REPLAY_WORK_MIN.max(self.last_bytes / INDEX_BYTES_PER_WORK);
-        let is_full = store.unflushed_bytes() > self.due_bytes();
+        let is_expensive = work >= REPLAY_WORK_MIN.max(cost / INDEX_BYTES_PER_WORK);
+        let is_full = store.unflushed_bytes() > self.due_bytes(store);
+        let awaits_seal = self.awaits_seal(store, is_full);
         let frees_files = self.rewrites || (self.has_unused_files && applied > Index::ZERO);
-        let due = long_log
+        let is_worthwhile = long_log
             || is_expensive
-            || self.last_downgrade > self.last_index
-            || (self.is_stopping && self.last_unreplayable > self.last_index)
             || (self.now >= self.memory_not_before && is_full)
             || (self.now >= self.files_not_before && frees_files);
-        let is_cooling_down =
-            self.now < self.cooldown_until && self.backlog(store).factor() < COOLDOWN_MULTIPLE;
+        let due = (is_worthwhile && !awaits_seal)
+            || self.last_downgrade > self.last_index
+            || (self.is_stopping && self.last_unreplayable > self.last_index);
+        self.is_behind |= self.in_progress && self.backlog(store).bulk_headroom().is_some();
+        let is_cooling_down = self.now < self.cooldown_until
+            && cost > COOLDOWN_INDEX_BYTES
+            && self.backlog(store).factor() < COOLDOWN_MULTIPLE;
         // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
         // which records are already on disk.
         if !due || is_cooling_down || self.in_progress || store.is_installing_checkpoint() {
@@ -218,20 +250,41 @@ impl CheckpointScheduler {
         self.in_progress = true;
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
         self.last_index = applied;
-        self.log_bytes = 0;
+        (self.log_bytes, self.log_bytes_at_seal, self.awaits_seal_since) = (0, None, None);
         self.last_work = store.replay_work();
         true
     }
 
+    /// Returns true if the checkpoint should wait until the WAL seals its next segment.
+    fn awaits_seal(&mut self, store: &Store, is_full: bool) -> bool {
+        if self.sealed.take_if(|sealed| sealed.0 <= store.applied().0).is_some() {
+            self.log_bytes_at_seal = Some(self.log_bytes);
+        }
+        let is_linkable = store.linkable_bytes() as u64 > self.log_bytes / 8 * 7;
+        if !is_full || !is_linkable || self.in_progress {
+            return false;
+        }
+        let since = *self.awaits_seal_since.get_or_insert(self.now);
+        self.log_bytes_at_seal.is_none_or(|at| self.log_bytes - at > SEAL_SLACK_BYTES)
+            && self.now < since.saturating_add(SEAL_WAIT_TICKS)
+            && store.unflushed_bytes() < SEAL_WAIT_BYTES
+    }
+
+    /// Estimates the bytes of index that the next checkpoint costs.
+    fn index_cost(&self, store: &Store) -> u64 {
+        let (key_bytes, is_replaced) = store.key_files();
+        self.last_bytes + if is_replaced { key_bytes } else { key_bytes / INCREMENT_DIVISOR }
+    }
+
     /// Returns the number of unflushed bytes that triggers a checkpoint.
-    fn due_bytes(&self) -> usize {
-        let in_proportion = usize::try_from(self.last_bytes / 2).unwrap_or(usize::MAX);
+    fn due_bytes(&self, store: &Store) -> usize {
+        let in_proportion = usize::try_from(self.index_cost(store) / 2).unwrap_or(usize::MAX);
         self.unflushed_max.max(in_proportion)
     }
 
     /// Returns the unflushed bytes and the thresholds that apply to them.
     pub(crate) fn backlog(&self, store: &Store) -> Backlog {
-        let (bytes, due_bytes) = (store.unflushed_bytes(), self.due_bytes());
+        let (bytes, due_bytes) = (store.unflushed_bytes(), self.due_bytes(store));
         let max_bytes = due_bytes.saturating_mul(BACKLOG_MULTIPLE);
         let is_flushing = self.in_progress || store.is_installing_checkpoint();
         Backlog { bytes, due_bytes, max_bytes, is_flushing }
@@ -255,6 +308,15 @@ impl Backlog {
     /// Returns true if proposals must wait for the backlog to shrink.
     pub(crate) fn throttles_proposals(self) -> bool {
         self.is_flushing && self.bytes > self.max_bytes
+    }
+
+    /// Returns how many more bytes large writes may add, or `None` if they need no pacing. The rest
+    /// of the limit is reserved for small writes.
+    #[must_use]
+    pub fn bulk_headroom(self) -> Option<usize> {
+        let eighth = self.max_bytes / 8;
+        (self.is_flushing && self.bytes > 5 * eighth)
+            .then(|| (7 * eighth).saturating_sub(self.bytes))
     }
 
     /// Returns the backlog as a multiple of the checkpoint threshold. Background work speeds up by

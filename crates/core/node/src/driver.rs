@@ -12,7 +12,7 @@
 //! - After a fatal error, the member sends and publishes nothing more.
 
 use bytes::Bytes;
-use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
+use quoin_raft::{Entry, Index, Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_store::{Store, V2Changes, View, WrittenCheckpoint};
 
 use crate::{
@@ -68,6 +68,8 @@ pub enum NodeInput<C: ClientWaiters> {
     Backfilled(Option<Vec<Entry>>),
     /// The checkpoint that was written, or `None` if the write failed.
     Checkpointed(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
+    /// The WAL sealed a segment that ends with this entry. Only affects when checkpoints start.
+    LogSealed(Index),
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
     /// Advance the election timer by this many ticks, so that the first election starts sooner.
@@ -208,6 +210,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::SnapshotSent(peer, ok) => node.report_snapshot(peer, ok),
         NodeInput::Backfilled(entries) => node.backfilled(entries),
         NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
+        NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
         NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),
         NodeInput::Campaign => node.campaign(),

@@ -40,7 +40,7 @@ pub use snap_files::{guard_version, write_snap_file};
 const TEMP_PREFIX: &str = "db.tmp";
 /// Bytes written between syncs of the temporary file. This bounds the data that a WAL sync can
 /// queue behind.
-const STEP_BYTES: u64 = 2 << 20;
+const STEP_BYTES: u64 = 1 << 20;
 
 /// The locked `member/snap/db` of a member.
 #[derive(Debug)]

@@ -228,8 +228,8 @@ fn save_member_list(
 }
 
 /// Name prefixes of the files in the store directory that prove a WAL once existed.
-const WAL_EVIDENCE_PREFIXES: [&str; 5] =
-    [WAL_CREATED_MARKER, "members", "checkpoint-", "segment-", "lineage-"];
+const WAL_EVIDENCE_PREFIXES: [&str; 7] =
+    [WAL_CREATED_MARKER, "members", "checkpoint-", "segment-", "values-", "keys-", "lineage-"];
 
 /// Creates the WAL for a new member, or returns true if it already exists. Fails if the WAL is
 /// missing but other files show that it once existed.

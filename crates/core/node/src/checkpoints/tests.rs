@@ -6,8 +6,9 @@ use quoin_raft::{Index, NodeId, SnapshotMeta};
 use quoin_store::{EntryData, Store};
 
 use super::{
-    COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler, REPLAY_WORK_MIN,
-    RETRY_TICKS, REWRITE_TICKS, UNFLUSHED_MIN,
+    Backlog, COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler,
+    REPLAY_WORK_MIN, RETRY_TICKS, REWRITE_TICKS, SEAL_SLACK_BYTES, SEAL_WAIT_BYTES,
+    SEAL_WAIT_TICKS, UNFLUSHED_MIN,
 };
 use crate::NodeOptions;
 
@@ -40,8 +41,18 @@ impl SchedulerFixture {
     }
 
     fn put(&mut self, bytes: usize) {
+        self.put_value(vec![0; bytes]);
+    }
+
+    /// Puts `mebibytes` values of 1 MiB that look incompressible.
+    fn put_linkable(&mut self, mebibytes: usize) {
+        let value = (0..=u8::MAX).collect::<Vec<_>>().repeat(4096);
+        (0..mebibytes).for_each(|_| self.put_value(value.clone()));
+    }
+
+    fn put_value(&mut self, value: Vec<u8>) {
         let key = Bytes::from(self.store.applied().0.to_string());
-        let put = PutRequest { key, value: vec![0; bytes].into(), ..PutRequest::default() };
+        let put = PutRequest { key, value: value.into(), ..PutRequest::default() };
         let request = InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() };
         let entry = Bytes::from(request.encode_to_vec());
         let index = self.store.applied().0 + 1;
@@ -188,4 +199,73 @@ fn received_snapshot_triggers_checkpoint_until_one_succeeds() {
     member.checkpoints.finished(member.now, Some(1));
     member.wait(RETRY_TICKS);
     assert!(!member.starts());
+}
+
+/// Returns a member whose checkpoint is due, but waits for the WAL to seal its segment.
+fn awaiting_seal() -> SchedulerFixture {
+    let mut member = SchedulerFixture::new(10_000, 0);
+    member.put_linkable((UNFLUSHED_MIN >> 20) + 1);
+    assert!(!member.starts());
+    member
+}
+
+#[test]
+fn linkable_values_wait_until_a_sealed_segment_is_applied() {
+    let mut member = awaiting_seal();
+    member.checkpoints.log_sealed(Index(member.store.applied().0 + 1));
+    assert!(!member.starts(), "the segment's last value has no record yet");
+    member.put_linkable(1);
+    assert!(member.starts());
+    member.checkpoints.finished(member.now, Some(100));
+    member.wait(SEAL_WAIT_TICKS);
+    assert!(!member.starts(), "the next checkpoint waits for its own seal");
+}
+
+#[test]
+fn seal_long_before_the_checkpoint_is_due_does_not_count() {
+    let mut member = SchedulerFixture::new(10_000, 0);
+    member.put_linkable(1);
+    member.checkpoints.log_sealed(Index(1));
+    assert!(!member.starts());
+    member.put_linkable(UNFLUSHED_MIN.max(SEAL_SLACK_BYTES as usize) >> 20);
+    assert!(!member.starts());
+}
+
+#[test]
+fn seal_wait_is_limited_in_time_and_memory() {
+    let mut member = awaiting_seal();
+    member.wait(SEAL_WAIT_TICKS - 1);
+    assert!(!member.starts());
+    member.wait(1);
+    assert!(member.starts());
+
+    let mut member = awaiting_seal();
+    member.put_linkable(((SEAL_WAIT_BYTES - member.store.unflushed_bytes()) >> 20).max(1));
+    assert!(!member.starts());
+    let backlog = member.checkpoints.backlog(&member.store);
+    assert_eq!(backlog.bulk_headroom(), None, "pacing would keep the segment from filling");
+    member.put_linkable(1);
+    assert!(member.starts());
+}
+
+#[test]
+fn seal_wait_ends_for_other_data_a_downgrade_or_a_stop() {
+    let mut member = awaiting_seal();
+    member.put(2 << 20);
+    assert!(member.starts(), "too little of the log is linkable");
+
+    let mut member = awaiting_seal();
+    member.checkpoints.applied_downgrade(Index(1));
+    assert!(member.starts());
+
+    let mut member = awaiting_seal();
+    member.checkpoints.applied_v2(Index(1));
+    assert!(!member.checkpoints.prepare_stop() && member.starts());
+}
+
+#[test]
+fn bulk_headroom_ends_before_small_writes_are_held_back() {
+    let backlog = |bytes| Backlog { bytes, due_bytes: 100, max_bytes: 800, is_flushing: true };
+    let headroom = [500, 501, 700, 900].map(|bytes| backlog(bytes).bulk_headroom());
+    assert_eq!(headroom, [None, Some(199), Some(0), Some(0)]);
 }

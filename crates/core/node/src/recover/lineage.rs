@@ -15,8 +15,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use quoin_raft::Index;
-use quoin_store::{Checkpoint, CheckpointError, WriteOptions, WrittenCheckpoint};
+use quoin_store::{Checkpoint, CheckpointError, SealedLog, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::FileSystem;
 use quoin_wal::WalPosition;
 
@@ -56,7 +57,25 @@ pub fn write_checkpoint(
     if let Some(position) = synced.map_err(|error| failed(io::Error::other(error)))? {
         write(fs, &store, index, position).map_err(failed)?;
     }
-    checkpoint.write_paced(fs, &store, options, pace)
+    checkpoint.write_linked(fs, &store, &SealedWal { fs, dir: dir.wal(), index }, options, pace)
+}
+
+/// The sealed WAL segments up to entry `index`. Errors are ignored, because the checkpoint copies
+/// any value that it does not find.
+struct SealedWal<'a> {
+    fs: &'a dyn FileSystem,
+    dir: PathBuf,
+    index: Index,
+}
+
+impl SealedLog for SealedWal<'_> {
+    fn segments(&self) -> Vec<PathBuf> {
+        quoin_wal::sealed_segments(self.fs, &self.dir, self.index).unwrap_or_default()
+    }
+
+    fn visit_payloads(&self, path: &Path, visit: &mut dyn FnMut(u64, &Bytes)) {
+        quoin_wal::visit_payloads(self.fs, path, visit).ok();
+    }
 }
 
 pub(super) fn path(store: &Path, index: Index) -> PathBuf {

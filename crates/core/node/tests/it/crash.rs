@@ -8,6 +8,7 @@
 
 mod corruption;
 mod hook;
+mod sample;
 mod script;
 
 use std::path::Path;
@@ -22,7 +23,7 @@ use quoin_vfs::{CrashMode, FileSystem, MemFs};
 
 use crate::machine::{Machine, Observer, Settings};
 use hook::HookFs;
-use script::Requests;
+use script::{Requests, Values};
 
 const ROOT: &str = "/data";
 const SETTINGS: Settings = Settings {
@@ -109,11 +110,15 @@ struct Subject<'a> {
 
 /// A simulated background checkpoint job, which also records entries and acknowledgments in the
 /// ledger.
+#[derive(Default)]
 struct Job<'a> {
     ledger: Option<&'a Mutex<Ledger>>,
     taken: Option<(SnapshotMeta, Checkpoint)>,
     written: Option<(SnapshotMeta, WrittenCheckpoint)>,
     checkpoints: u64,
+    /// The most value files and key files that one checkpoint had.
+    value_files: usize,
+    key_files: usize,
 }
 
 impl Observer for Job<'_> {
@@ -139,8 +144,7 @@ impl<'a> Subject<'a> {
     /// Starts the member. Panics if recovery fails, because it must succeed after any crash.
     fn start(fs: Arc<dyn FileSystem>, ledger: Option<&'a Mutex<Ledger>>) -> Self {
         let machine = Machine::start(&fs, Path::new(ROOT), &SETTINGS);
-        let job = Job { ledger, taken: None, written: None, checkpoints: 0 };
-        Self { fs, machine, job }
+        Self { fs, machine, job: Job { ledger, ..Job::default() } }
     }
 
     fn node(&self) -> &Node<()> {
@@ -175,12 +179,19 @@ impl<'a> Subject<'a> {
             let written = write_checkpoint(fs, &dir, &checkpoint, &SEGMENTS, &mut |_| ());
             self.job.written = Some((meta, written.expect("in-memory writes succeed")));
             self.job.checkpoints += 1;
+            self.job.value_files = self.job.value_files.max(count_files(fs, "values-"));
+            self.job.key_files = self.job.key_files.max(count_files(fs, "keys-"));
         }
     }
 }
 
+fn count_files(fs: &dyn FileSystem, prefix: &str) -> usize {
+    let names = fs.list(&DataDir::new(Path::new(ROOT)).store()).expect("the directory exists");
+    names.iter().filter(|name| name.starts_with(prefix)).count()
+}
+
 /// Simulates a crash of `disk` now, restarts the member, and checks its state against the ledger.
-fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode) {
+fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode, values: Values) {
     let mut ledger = lock(ledger);
     ledger.recoveries += 1;
     let after = disk.crash(mode);
@@ -206,7 +217,7 @@ fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode) {
     );
     assert_eq!(&seen(&subject.node().store().view()), ledger.state(last), "{what}: entry {last}");
     if ledger.recoveries.is_multiple_of(SECOND_RESTART_INTERVAL) {
-        let mut requests = Requests::new(ledger.recoveries);
+        let mut requests = Requests::new(ledger.recoveries, values);
         (0..40).for_each(|nth| subject.step(&mut requests, 1_000_000 + nth));
         let expected = seen(&subject.node().store().view());
         drop(subject);
@@ -216,7 +227,7 @@ fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode) {
     }
 }
 
-fn run(seed: u64, requests: u64) {
+fn run(seed: u64, requests: u64, values: Values) {
     let disk = MemFs::new();
     let ledger = Arc::new(Mutex::new(Ledger { seed, ..Ledger::default() }));
     let hooked = Arc::clone(&ledger);
@@ -230,10 +241,15 @@ fn run(seed: u64, requests: u64) {
             }
             ledger.operations
         };
-        check(&hooked, disk, CrashMode::KeepSynced);
-        check(&hooked, disk, CrashMode::KeepAll);
+        check(&hooked, disk, CrashMode::KeepSynced, values);
+        check(&hooked, disk, CrashMode::KeepAll, values);
         for nth in 0..SUBSETS {
-            check(&hooked, disk, CrashMode::Subset { seed: seed ^ (operations * SUBSETS + nth) });
+            check(
+                &hooked,
+                disk,
+                CrashMode::Subset { seed: seed ^ (operations * SUBSETS + nth) },
+                values,
+            );
         }
     };
     let fs = HookFs { disk, hook: Arc::new(hook) };
@@ -243,11 +259,11 @@ fn run(seed: u64, requests: u64) {
         entries.iter().take(1).for_each(|entry| lock(&ledger).append(entry));
     }
     subject.lead();
-    let mut script = Requests::new(seed);
+    let mut script = Requests::new(seed, values);
     for id in 1..=requests {
         subject.step(&mut script, id);
     }
-    let checkpoints = subject.job.checkpoints;
+    let Job { checkpoints, value_files, key_files, .. } = subject.job;
     drop(subject);
     let ledger = lock(&ledger);
     println!(
@@ -257,11 +273,20 @@ fn run(seed: u64, requests: u64) {
         ledger.operations, ledger.recoveries, ledger.from_checkpoint, ledger.replayed,
     );
     assert!(checkpoints > requests / 100 && ledger.from_checkpoint > 0);
+    if values == Values::Large {
+        assert!(value_files > 1 && key_files > 1, "{value_files} value, {key_files} key files");
+    }
 }
 
 #[test]
 fn crash_at_any_operation_loses_nothing() {
     let slow = std::env::var_os("SLOW_TESTS").is_some();
     let requests = if slow { 2_000 } else { 200 };
-    run(7, requests);
+    run(7, requests, Values::Small);
+}
+
+#[test]
+fn crash_at_any_operation_loses_no_large_value() {
+    let slow = std::env::var_os("SLOW_TESTS").is_some();
+    run(8, if slow { 1_500 } else { 130 }, Values::Large);
 }

@@ -52,14 +52,18 @@ struct Victim {
 }
 
 impl Victim {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, values: Values) -> Self {
         let disk = MemFs::new();
         let mut subject = Subject::start(Arc::new(disk.clone()), None);
         subject.lead();
-        let mut script = Requests::new(seed);
+        let mut script = Requests::new(seed, values);
         (1..=200).for_each(|id| subject.step(&mut script, id));
         let before = disk.crash(CrashMode::KeepAll);
         (201..=300).for_each(|id| subject.step(&mut script, id));
+        if values == Values::Large {
+            let has_all = || count_files(&disk, "values-") > 0 && count_files(&disk, "keys-") > 1;
+            (301..1000).take_while(|_| !has_all()).for_each(|id| subject.step(&mut script, id));
+        }
         assert!(subject.job.checkpoints > 3);
         let seen = seen(&subject.node().store().view());
         let last = subject.node().raft().last_entry().index.0;
@@ -73,7 +77,7 @@ impl Victim {
         let mut files = Vec::new();
         for (dir, kinds) in [
             (dir.wal(), ["wal", "synced"].as_slice()),
-            (dir.store(), ["checkpoint", "segment"].as_slice()),
+            (dir.store(), ["checkpoint", "segment", "values", "keys"].as_slice()),
         ] {
             for name in self.disk.list(&dir).expect("the directory exists") {
                 let kind = kinds.iter().find(|kind| name.contains(**kind));
@@ -143,8 +147,7 @@ fn outcome(victim: &Victim, fs: &MemFs, what: &str) -> Outcome {
             return if is_rebuilt { Outcome::Rebuilt } else { Outcome::Refused };
         }
     };
-    let job = Job { ledger: None, taken: None, written: None, checkpoints: 0 };
-    let mut subject = Subject { fs: shared, machine, job };
+    let mut subject = Subject { fs: shared, machine, job: Job::default() };
     let last = subject.node().raft().last_entry().index.0;
     assert!(last >= victim.last, "{what}: acknowledged entries were silently lost");
     // Replaying an entry that needs a corrupt value stops the member.
@@ -171,9 +174,18 @@ fn outcome(victim: &Victim, fs: &MemFs, what: &str) -> Outcome {
 
 #[test]
 fn corruption_is_detected_and_member_can_be_rebuilt() {
+    check_faults(&Victim::new(11, Values::Small), &["wal", "checkpoint", "segment"]);
+}
+
+#[test]
+fn corruption_of_value_files_and_key_files_is_detected() {
+    check_faults(&Victim::new(12, Values::Large), &["segment", "values", "keys"]);
+}
+
+/// Injects faults into all files. Each of `kinds` must cause a rebuild at least once.
+fn check_faults(victim: &Victim, kinds: &[&str]) {
     let slow = std::env::var_os("SLOW_TESTS").is_some();
     let faults: u64 = if slow { 10_000 } else { 400 };
-    let victim = Victim::new(11);
     let files = victim.files();
     let mut outcomes = std::collections::BTreeMap::new();
     let mut injected = 0;
@@ -185,11 +197,11 @@ fn corruption_is_detected_and_member_can_be_rebuilt() {
         let fault = FAULTS[random.usize(..FAULTS.len())];
         let (kind, path) = &files[random.usize(..files.len())];
         let fs = victim.disk.crash(CrashMode::KeepAll);
-        if !inject(&victim, &fs, path, fault, &mut random) {
+        if !inject(victim, &fs, path, fault, &mut random) {
             continue;
         }
         injected += 1;
-        let outcome = outcome(&victim, &fs, &format!("seed {seed}, {fault:?} in {path:?}"));
+        let outcome = outcome(victim, &fs, &format!("seed {seed}, {fault:?} in {path:?}"));
         *outcomes.entry((outcome, *kind, fault)).or_insert(0_u64) += 1;
     }
     println!("{outcomes:#?}");
@@ -197,4 +209,9 @@ fn corruption_is_detected_and_member_can_be_rebuilt() {
     let refused: u64 = refused.map(|(_, count)| count).sum();
     println!("{faults} faults, {refused} needed an operator, 0 served corrupt data");
     assert!(refused * 100 <= faults, "{refused} of {faults} need an operator");
+    for kind in kinds {
+        assert!(outcomes.keys().any(|it| it.0 == Outcome::Rebuilt && it.1 == *kind), "{kind}");
+    }
+    let is_rebuildable = |kind: &str| matches!(kind, "values" | "keys");
+    assert!(!outcomes.keys().any(|it| it.0 == Outcome::Refused && is_rebuildable(it.1)));
 }

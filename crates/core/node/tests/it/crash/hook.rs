@@ -56,6 +56,10 @@ impl FileSystem for HookFs {
         self.changes().rename(from, to)
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.changes().link(from, to)
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.changes().remove(path)
     }

@@ -10,14 +10,29 @@ use quoin_api::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RequestHeader, RequestOp, TxnRequest,
 };
 
+/// The values that a script writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Values {
+    Small,
+    /// Most requests put kilobytes, in alternating runs of random and compressible values.
+    Large,
+}
+
 /// A seeded generator of requests.
 pub(crate) struct Requests {
     pub(crate) random: Rng,
+    values: Values,
 }
 
 impl Requests {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { random: Rng::with_seed(seed) }
+    pub(crate) fn new(seed: u64, values: Values) -> Self {
+        Self { random: Rng::with_seed(seed), values }
+    }
+
+    fn large_put(&mut self, id: u64) -> PutRequest {
+        let (length, is_random) = (self.random.usize(3000..6000), id % 70 >= 15);
+        let byte = |_| if is_random { self.random.u8(..) } else { self.random.u8(b'a'..b'e') };
+        PutRequest { value: (0..length).map(byte).collect(), ..self.put() }
     }
 
     fn key(&mut self) -> Bytes {
@@ -42,7 +57,9 @@ impl Requests {
     pub(crate) fn request(&mut self, id: u64, revision: i64) -> Bytes {
         let header = Some(RequestHeader { id, ..RequestHeader::default() });
         let mut request = InternalRaftRequest { header, ..InternalRaftRequest::default() };
+        let is_large = self.values == Values::Large && self.random.u64(..4) > 0;
         match self.random.u64(..100) {
+            _ if is_large => request.put = Some(PutRequest { lease: 0, ..self.large_put(id) }),
             0..60 => request.put = Some(self.put()),
             60..70 => {
                 let (key, prev_kv) = (self.key(), true);
