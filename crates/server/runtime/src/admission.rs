@@ -4,6 +4,9 @@
 //! admitted. Other writes wait here in one queue per connection, and the queues are served by
 //! deficit round robin. A flooding connection therefore waits behind its own writes.
 //!
+//! While checkpoints fall behind, large writes are also paced, and small writes of other
+//! connections pass them.
+//!
 //! Invariants:
 //! - Urgent requests, lease renewals and reads bypass admission.
 //! - The writes of one connection stay in order.
@@ -23,8 +26,13 @@ mod tests;
 
 /// Total cost allowed in flight: enough for full batches, but applied within a few milliseconds.
 const WINDOW: u64 = 2048;
-/// The number of entry bytes that cost as much as one operation.
-const BYTES_PER_UNIT: usize = 8 << 10;
+/// The number of entry bytes that cost as much as one operation. A full window then holds 4 MiB,
+/// which a disk writes in about 10 ms.
+const BYTES_PER_UNIT: usize = 2 << 10;
+/// Writes of at least this many bytes are paced.
+const BULK_BYTES_MIN: usize = 4 << 10;
+/// Paced writes may use the backlog's headroom at the rate that would exhaust it in this time.
+const PACING_HORIZON: Duration = Duration::from_millis(100);
 /// The cost that a connection may spend per round.
 const QUANTUM: u32 = 16;
 /// A write occupies the window for at most two epochs. A write that was lost on its way to the
@@ -86,6 +94,9 @@ struct AdmissionWindow {
     /// The cost in flight from this epoch; `previous` holds that from the epoch before.
     current: u64,
     previous: u64,
+    /// The bytes that large writes may still add, or `None` if they are not paced.
+    bulk_credit: Option<i64>,
+    paced_at: Instant,
 }
 
 #[derive(Debug)]
@@ -138,7 +149,14 @@ fn operations(request: &Request) -> u32 {
 
 impl<W> AdmissionController<W> {
     pub(crate) fn new(now: Instant) -> Self {
-        let window = AdmissionWindow { epoch: 0, epoch_started_at: now, current: 0, previous: 0 };
+        let window = AdmissionWindow {
+            epoch: 0,
+            epoch_started_at: now,
+            current: 0,
+            previous: 0,
+            bulk_credit: None,
+            paced_at: now,
+        };
         let (queues, schedule) = Default::default();
         Self { window, queues, schedule, waiting: 0, waiting_bytes: 0, now }
     }
@@ -151,8 +169,8 @@ impl<W> AdmissionController<W> {
         bytes: usize,
     ) -> AdmissionDecision<W> {
         let cost = demand.cost(bytes);
-        if self.schedule.is_empty() && self.window.is_open() {
-            return AdmissionDecision::Admitted(write, self.window.enter(cost));
+        if self.schedule.is_empty() && self.window.is_open() && !self.window.defers(bytes) {
+            return AdmissionDecision::Admitted(write, self.window.enter(cost, bytes));
         }
         let is_light =
             self.queues.get(&demand.flow).is_none_or(|queue| queue.cost < LIGHT_FLOW_COST);
@@ -174,9 +192,16 @@ impl<W> AdmissionController<W> {
     /// Admits the next queued write in round-robin order, if the window has capacity.
     pub(crate) fn admit_next(&mut self) -> Option<(W, AdmissionTicket)> {
         // Each round increases every deficit, so a write is found within `WINDOW / QUANTUM` rounds.
-        while self.window.is_open() {
+        let mut deferred = 0;
+        while self.window.is_open() && deferred < self.schedule.len() {
             let flow = *self.schedule.front()?;
             let queue = self.queues.get_mut(&flow).expect("every scheduled flow has a queue");
+            if queue.writes.front().is_some_and(|next| self.window.defers(next.bytes)) {
+                deferred += 1;
+                self.schedule.rotate_left(1);
+                continue;
+            }
+            deferred = 0;
             let deficit = queue.deficit;
             let Some(next) = queue.pop_if(|next| next.cost <= deficit) else {
                 queue.deficit += QUANTUM;
@@ -190,9 +215,26 @@ impl<W> AdmissionController<W> {
             }
             self.waiting -= 1;
             self.waiting_bytes -= next.bytes;
-            return Some((next.write, self.window.enter(next.cost)));
+            return Some((next.write, self.window.enter(next.cost, next.bytes)));
         }
         None
+    }
+
+    /// Paces large writes in proportion to `headroom`, the bytes that the checkpoint backlog can
+    /// still take. `None` ends the pacing.
+    pub(crate) fn pace(&mut self, headroom: Option<usize>, now: impl FnOnce() -> Instant) {
+        let window = &mut self.window;
+        window.bulk_credit = headroom.map(|headroom| {
+            let now = now();
+            let elapsed = now - std::mem::replace(&mut window.paced_at, now);
+            let earned = (headroom as f64 * elapsed.div_duration_f64(PACING_HORIZON)) as i64;
+            window.bulk_credit.map_or(0, |it| it.saturating_add(earned).min(headroom as i64 / 8))
+        });
+    }
+
+    /// Returns true if queued writes may be waiting only for time to pass.
+    pub(crate) fn is_pacing(&self) -> bool {
+        self.waiting > 0 && self.window.bulk_credit.is_some()
     }
 
     /// Releases a write's share of the window, unless its epoch has already expired.
@@ -208,11 +250,10 @@ impl<W> AdmissionController<W> {
     /// long.
     pub(crate) fn tick(&mut self, now: Instant) -> Vec<W> {
         self.now = now;
-        let AdmissionWindow { epoch, epoch_started_at, current, .. } = self.window;
-        if now - epoch_started_at >= EPOCH {
-            let epoch = epoch.wrapping_add(1);
-            self.window =
-                AdmissionWindow { epoch, epoch_started_at: now, current: 0, previous: current };
+        let window = &mut self.window;
+        if now - window.epoch_started_at >= EPOCH {
+            (window.epoch, window.epoch_started_at) = (window.epoch.wrapping_add(1), now);
+            window.previous = std::mem::take(&mut window.current);
         }
         let mut expired = Vec::new();
         self.queues.retain(|_, queue| {
@@ -238,7 +279,15 @@ impl AdmissionWindow {
         self.current + self.previous < WINDOW
     }
 
-    fn enter(&mut self, cost: u32) -> AdmissionTicket {
+    /// Returns true if pacing holds back a write of `bytes` bytes.
+    fn defers(&self, bytes: usize) -> bool {
+        bytes >= BULK_BYTES_MIN && self.bulk_credit.is_some_and(|credit| credit <= 0)
+    }
+
+    fn enter(&mut self, cost: u32, bytes: usize) -> AdmissionTicket {
+        if let Some(credit) = self.bulk_credit.as_mut().filter(|_| bytes >= BULK_BYTES_MIN) {
+            *credit -= bytes as i64;
+        }
         self.current += u64::from(cost);
         AdmissionTicket { epoch: self.epoch, cost }
     }

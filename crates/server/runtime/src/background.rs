@@ -1,18 +1,94 @@
-//! Throttles background jobs so that they leave disk bandwidth and CPU time to requests.
+//! Schedules background jobs so that they leave disk bandwidth and CPU time to requests.
+//!
+//! Checkpoints must keep up with the writes, so they are only limited to a rate that grows with
+//! their backlog. All other jobs can wait: while the WAL is busy, they share a quarter of the time.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use quoin_metrics::Metrics;
+use quoin_vfs::Reclaimer;
 
 /// Base write rate of a background job: 96 MB/s. The rate is multiplied by the backlog factor.
 const BACKGROUND_BYTES_PER_US: u64 = 96;
 /// The nice value of background threads. On Linux it applies per thread.
 const BACKGROUND_NICE: i32 = 10;
 
-/// Limits the write rate of a background job.
+/// The WAL counts as busy for this long after a sync.
+const BUSY_US: u64 = 100_000;
+/// While the WAL is busy, a step of a deferrable job earns a pause of this many times its duration.
+const PAUSE_MULTIPLE: u32 = 3;
+/// The longest pause for one step, so that a job that the CPU starves still makes progress.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Shorter steps continue without a pause.
+const STEP_MIN: Duration = Duration::from_micros(500);
+/// How often the reclaimer looks for removed files.
+const RECLAIM_POLL: Duration = Duration::from_millis(100);
+
+/// The schedule that a member's deferrable jobs share. Times are microseconds since `origin`.
+#[derive(Debug)]
+pub struct BackgroundSchedule {
+    origin: Instant,
+    /// The time until which the WAL counts as busy.
+    busy_until: AtomicU64,
+    /// The end of the pauses that all jobs have earned.
+    paused_until: AtomicU64,
+}
+
+impl BackgroundSchedule {
+    pub(crate) fn new() -> Self {
+        Self { origin: Instant::now(), busy_until: 0.into(), paused_until: 0.into() }
+    }
+
+    /// Records a WAL sync.
+    pub(crate) fn log_synced(&self, now: Instant) {
+        self.busy_until.store(self.micros(now) + BUSY_US, Ordering::Relaxed);
+    }
+
+    /// Returns how long a job must pause after a step that ended at `now` and cost `busy`.
+    pub fn pause_after(&self, busy: Duration, now: Instant) -> Duration {
+        let now = self.micros(now);
+        if now >= self.busy_until.load(Ordering::Relaxed) {
+            return Duration::ZERO;
+        }
+        let earned = (busy * PAUSE_MULTIPLE).min(PAUSE_MAX).as_micros() as u64;
+        self.paused_until.fetch_max(now, Ordering::Relaxed);
+        Duration::from_micros(self.paused_until.fetch_add(earned, Ordering::Relaxed) + earned - now)
+    }
+
+    /// Lowers the calling thread's priority, and returns a function to call between short steps.
+    pub(crate) fn pacer(&self) -> impl FnMut() + '_ {
+        yield_to_requests();
+        let mut started = Instant::now();
+        move || {
+            let now = Instant::now();
+            if now - started >= STEP_MIN {
+                thread::sleep(self.pause_after(now - started, now));
+                started = Instant::now();
+            }
+        }
+    }
+
+    fn micros(&self, time: Instant) -> u64 {
+        u64::try_from((time - self.origin).as_micros()).unwrap_or(u64::MAX / 8)
+    }
+}
+
+/// Frees the blocks of removed files in small steps, until the schedule is dropped.
+pub(crate) fn reclaim(schedule: &Weak<BackgroundSchedule>) {
+    let mut reclaimer = Reclaimer::start();
+    while let Some(schedule) = schedule.upgrade() {
+        let mut pace = schedule.pacer();
+        while reclaimer.step() {
+            pace();
+        }
+        thread::sleep(RECLAIM_POLL);
+    }
+}
+
+/// Limits the write rate of a checkpoint.
 pub(crate) struct BackgroundThrottle {
     /// The earliest time for the next write.
     next: Instant,
@@ -44,6 +120,24 @@ impl BackgroundThrottle {
 }
 
 /// Lowers the calling thread's priority below that of request threads. Best effort.
-pub(crate) fn yield_to_requests() {
+pub fn yield_to_requests() {
     rustix::process::setpriority_process(None, BACKGROUND_NICE).ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_share_their_pauses_only_while_the_log_is_busy() {
+        let schedule = BackgroundSchedule::new();
+        let at = |ms| schedule.origin + Duration::from_millis(ms);
+        let pause = |from, to| schedule.pause_after(at(to) - at(from), at(to)).as_millis();
+        assert_eq!(pause(0, 10), 0);
+        schedule.log_synced(at(10));
+        assert_eq!(pause(10, 12), 6);
+        assert_eq!(pause(11, 12), 9, "a second job waits for the first one's pause too");
+        assert_eq!(pause(30, 100), 50, "a pause is bounded");
+        assert_eq!(pause(105, 110), 0, "the log is idle again");
+    }
 }

@@ -28,7 +28,7 @@ use quoin_store::{AuthChange, Checkpoint, V2Changes, View, WriteOptions};
 use quoin_vfs::FileSystem;
 
 use crate::admission::AdmissionController;
-use crate::background::{BackgroundThrottle, yield_to_requests};
+use crate::background::{self, BackgroundThrottle, yield_to_requests};
 use crate::corruption::{self, restart_for_rebuild};
 use crate::hashes::{CompactionHashes, store_bytes};
 use crate::inputs::{Input, QueuedInput};
@@ -47,6 +47,8 @@ mod admit;
 const INPUTS_PER_TURN: usize = 4096;
 /// Maximum missed ticks replayed after a stall. Replaying more would start spurious elections.
 const TICKS_PER_WAKE: u32 = 1;
+/// How often paced writes are considered for admission.
+const PACING_INTERVAL: Duration = Duration::from_millis(1);
 /// How long shutdown waits for a final checkpoint; see [`Node::prepare_stop`].
 const STOP_CHECKPOINT_WAIT: Duration = Duration::from_secs(3);
 
@@ -126,6 +128,7 @@ pub fn start(
         network: Arc::clone(&deps.network),
         inputs: deps.inputs.clone(),
         metrics: Arc::clone(&deps.member.metrics),
+        background: Arc::clone(&deps.member.background),
         slow_syncs: SlowSyncs {
             expected: deps.tick,
             election_timeout: deps.tick.saturating_mul(node.options().election_ticks),
@@ -139,10 +142,7 @@ pub fn start(
         // The member stopped after its rebuild completed but before its alarm was cleared.
         deps.member.corruption.set_rebuilt();
     }
-    if let Some(period) = deps.scrub_period {
-        let (fs, dir) = (Arc::clone(&deps.fs), deps.data_dir.clone());
-        corruption::scrub(fs, dir, period, deps.member.corruption.clone())?;
-    }
+    start_maintenance(&deps)?;
     let (known, lines) =
         KnownMembers::recovered(deps.member.cluster_id, deps.member.id, &node.store().view());
     lines.iter().for_each(log::write);
@@ -168,6 +168,16 @@ pub fn start(
     consensus.is_replaying = false;
     let consensus = spawn("consensus", move || consensus.run())?;
     Ok(NodeThreads { consensus, log })
+}
+
+/// Starts the threads that free removed files and scrub the stored data.
+fn start_maintenance(deps: &Dependencies) -> std::io::Result<()> {
+    let schedule = Arc::downgrade(&deps.member.background);
+    spawn("reclaim", move || background::reclaim(&schedule))?;
+    let Some(period) = deps.scrub_period else { return Ok(()) };
+    let (fs, dir) = (Arc::clone(&deps.fs), deps.data_dir.clone());
+    let schedule = Arc::clone(&deps.member.background);
+    corruption::scrub(fs, dir, period, deps.member.corruption.clone(), schedule)
 }
 
 /// Spawns a thread whose panic aborts the process, because its state may be half applied.
@@ -223,6 +233,7 @@ impl ConsensusThread {
             let has_requests = self.take_requests(!wants_turn);
             let wait = match wants_turn || has_requests {
                 true => Duration::ZERO,
+                false if self.admission.is_pacing() => PACING_INTERVAL,
                 false => next_tick.saturating_duration_since(Instant::now()),
             };
             let is_stopped = match self.receiver.recv_timeout(wait) {
@@ -536,7 +547,7 @@ impl Environment for ConsensusThread {
             NodeEvent::Backfill(span) => self.backfill(span),
             NodeEvent::Compacted(hash) => {
                 let bytes = store_bytes(&self.node.store().view());
-                self.deps.hashes.compute(hash, bytes);
+                self.deps.hashes.compute(hash, bytes, &self.deps.member.background);
             }
             NodeEvent::StateHashed(point) => {
                 self.deps.member.state_points.push(point, self.startup_last_index);

@@ -22,11 +22,13 @@ use quoin_node::wal;
 use quoin_store::{Checkpoint, CheckpointError};
 use quoin_vfs::FileSystem;
 
-use crate::background::yield_to_requests;
+use crate::background::{BackgroundSchedule, yield_to_requests};
 use crate::log_thread::exit_fatal;
 
 /// The read rate of a scrub, in bytes per second.
 const SCRUB_BYTES_PER_S: u64 = 16 << 20;
+/// Bytes that a scrub reads between pauses.
+const SCRUB_STEP_BYTES: u64 = 128 << 10;
 
 /// Delay before the first scrub. It is short because the fault that stopped a member often also
 /// corrupts its files, and two members that are corrupt in different places cannot rebuild each
@@ -104,6 +106,7 @@ pub(crate) fn scrub(
     dir: DataDir,
     period: Duration,
     corruption: CorruptionState,
+    schedule: Arc<BackgroundSchedule>,
 ) -> std::io::Result<()> {
     let scrubber = thread::Builder::new().name("scrub".to_owned());
     let run = move || {
@@ -113,7 +116,7 @@ pub(crate) fn scrub(
             thread::sleep(pause);
             pause = period;
             let started_at = Instant::now();
-            match scrub_once(fs.as_ref(), &dir) {
+            match scrub_once(fs.as_ref(), &dir, &schedule) {
                 Ok(files) => {
                     log::info!("scrub found no corruption", "took" => started_at.elapsed(),
                     "segments" => files)
@@ -145,12 +148,23 @@ impl ScrubError {
 }
 
 /// Verifies the newest checkpoint, its segments and the WAL. Returns the number of segments.
-fn scrub_once(fs: &dyn FileSystem, dir: &DataDir) -> Result<usize, ScrubError> {
+fn scrub_once(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    schedule: &BackgroundSchedule,
+) -> Result<usize, ScrubError> {
     let failed = |error: CheckpointError| ScrubError::new(&error, error.is_corruption());
     let newest = || Checkpoint::list(fs, &dir.store()).map(|ids| ids.last().copied());
     while let Some(id) = newest().map_err(failed)? {
+        let (mut started, mut unpaced) = (Instant::now(), 0);
         let pace = &mut |bytes: usize| {
-            thread::sleep(Duration::from_micros(bytes as u64 * 1_000_000 / SCRUB_BYTES_PER_S));
+            unpaced += bytes as u64;
+            if unpaced >= SCRUB_STEP_BYTES {
+                let at_rate = std::mem::take(&mut unpaced) * 1_000_000 / SCRUB_BYTES_PER_S;
+                let pause = schedule.pause_after(started.elapsed(), Instant::now());
+                thread::sleep(pause.max(Duration::from_micros(at_rate)));
+                started = Instant::now();
+            }
         };
         match Checkpoint::scrub(fs, &dir.store(), id, pace) {
             Ok(files) => return scrub_log(fs, dir).map(|()| files),
@@ -203,13 +217,19 @@ mod tests {
                     .write(&fs, &dir.store())
                     .unwrap();
             }
-            assert_eq!(scrub_once(&fs, &dir), Ok(0));
+            assert_eq!(scrub_once(&fs, &dir, &BackgroundSchedule::new()), Ok(0));
             fs.count_only(&[OpKind::Read]);
             fs.fail_after(0, Fault::Device);
-            assert!(matches!(scrub_once(&fs, &dir), Err(ScrubError::Corrupt(_))));
+            assert!(matches!(
+                scrub_once(&fs, &dir, &BackgroundSchedule::new()),
+                Err(ScrubError::Corrupt(_))
+            ));
             if has_checkpoint {
                 fs.fail_after(0, Fault::NoSpace);
-                assert!(matches!(scrub_once(&fs, &dir), Err(ScrubError::Incomplete(_))));
+                assert!(matches!(
+                    scrub_once(&fs, &dir, &BackgroundSchedule::new()),
+                    Err(ScrubError::Incomplete(_))
+                ));
             }
         }
     }

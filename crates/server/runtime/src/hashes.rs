@@ -15,7 +15,7 @@ use quoin_gocompat::size;
 use quoin_log::{self as log, record};
 use quoin_store::{CompactionHash, HashKv, View};
 
-use crate::background::yield_to_requests;
+use crate::background::BackgroundSchedule;
 
 /// Number of hashes kept, as in etcd.
 const KEPT_MAX: usize = 10;
@@ -83,18 +83,22 @@ impl CompactionHashes {
 
     /// Queues a compaction for hashing, and spawns the hash thread on first use. `store_bytes` is
     /// the store size to log.
-    pub(crate) fn compute(self: &Arc<Self>, hash: CompactionHash, store_bytes: usize) {
+    pub(crate) fn compute(
+        self: &Arc<Self>,
+        hash: CompactionHash,
+        store_bytes: usize,
+        schedule: &Arc<BackgroundSchedule>,
+    ) {
         let compacted = HashJob { hash, applied: Instant::now(), store_bytes };
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let sender = queue.get_or_insert_with(|| {
             let (sender, receiver) = mpsc::sync_channel::<HashJob>(WAITING_MAX);
             // `self` owns the sender, so a strong reference here would keep the thread alive
             // forever.
-            let hashes = Arc::downgrade(self);
+            let (hashes, schedule) = (Arc::downgrade(self), Arc::clone(schedule));
             let body = move || {
-                yield_to_requests();
                 for compacted in receiver {
-                    let computed = compacted.hash.compute();
+                    let computed = compacted.hash.compute_paced(&mut schedule.pacer());
                     let Some(hashes) = hashes.upgrade() else { return };
                     compacted.log_end(computed.ok());
                     match computed {

@@ -46,6 +46,7 @@ mod responses;
 mod state_points;
 mod view_notifier;
 
+pub use background::{BackgroundSchedule, yield_to_requests};
 pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use corruption::{CorruptionState, restart_for_rebuild};
 pub use hashes::{CompactionHashes, store_bytes};

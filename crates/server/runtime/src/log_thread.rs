@@ -13,8 +13,8 @@ use quoin_node::LogWork;
 use quoin_node::wal::{ReleasedSegments, Spare, Wal};
 use quoin_vfs::FileSystem;
 
-use crate::background::yield_to_requests;
-use crate::inputs::QueuedInput;
+use crate::background::{BackgroundSchedule, yield_to_requests};
+use crate::inputs::{Input, QueuedInput};
 use crate::peer_network::PeerNetwork;
 
 /// Maximum number of `LogWork` items that share one sync.
@@ -35,6 +35,7 @@ pub(super) struct LogThread {
     pub(super) network: Arc<dyn PeerNetwork>,
     pub(super) inputs: SyncSender<QueuedInput>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) background: Arc<BackgroundSchedule>,
     pub(super) slow_syncs: SlowSyncs,
     /// Whether to keep WAL segments that are no longer needed.
     pub(super) keeps_all: bool,
@@ -51,8 +52,13 @@ impl LogThread {
                 let Ok(next) = self.work.try_recv() else { break };
                 batch.push(next);
             }
+            let sealed = self.wal.sealed_index();
             if let Err(error) = self.write(&batch) {
                 exit_fatal("failed to save the Raft log", &error);
+            }
+            if self.wal.sealed_index() != sealed {
+                // Without this hint, the next checkpoint only starts later.
+                drop(self.inputs.try_send(Input::LogSealed(self.wal.sealed_index()).into()));
             }
             self.report_durable(batch);
             self.prepare_segment();
@@ -73,6 +79,7 @@ impl LogThread {
         if batch.iter().any(|work| work.must_sync) {
             self.wal.sync().map_err(|error| error.to_string())?;
             let synced = Instant::now();
+            self.background.log_synced(synced);
             disk.log_sync.observe(synced - written);
             // Include the write time: a write also syncs when the segment has to grow.
             self.slow_syncs.observe(synced - started_at, synced);

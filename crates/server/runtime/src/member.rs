@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 
 use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
+use crate::background::BackgroundSchedule;
 use crate::corruption::CorruptionState;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{PeerQueuePermit, QueuedInput};
@@ -64,6 +65,8 @@ pub struct NodeHandle {
     pub view_notifiers: ViewNotifiers,
     /// The corruption detected on this member, if any.
     pub corruption: CorruptionState,
+    /// The schedule of deferrable background jobs.
+    pub background: Arc<BackgroundSchedule>,
     /// The member's metrics.
     pub metrics: Arc<Metrics>,
     ids: RequestIds,
@@ -142,6 +145,7 @@ impl NodeHandle {
             hashes: Arc::default(),
             state_points: StatePoints::default(),
             corruption: CorruptionState::default(),
+            background: Arc::new(BackgroundSchedule::new()),
             view_notifiers: ViewNotifiers::default(),
             metrics,
             ids,

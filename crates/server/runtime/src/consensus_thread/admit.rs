@@ -31,6 +31,7 @@ impl ConsensusThread {
     /// Passes new requests to the node, then proposes the queued writes that fit the window.
     /// Returns true if it proposed a queued write.
     pub(super) fn admit(&mut self, requests: impl Iterator<Item = QueuedRequest>) -> bool {
+        self.admission.pace(self.node.backlog().bulk_headroom(), Instant::now);
         let mut rejections = ResponseBatch::default();
         for request in requests {
             let QueuedRequest::Propose { id, data, urgency: Urgency::Normal, demand, waiter } =

@@ -27,9 +27,8 @@ use quoin_frontend::db_status::DbStatus;
 
 /// How often the thread checks whether the file needs a refresh.
 const POLL: Duration = Duration::from_secs(1);
-/// The write rate (96 MB/s) and thread priority of a refresh, the same as for checkpoints.
+/// The highest write rate of a refresh (96 MB/s).
 const BYTES_PER_US: u64 = 96;
-const NICE: i32 = 10;
 /// The final refresh is canceled this long before the shutdown deadline, to leave time to delete
 /// its temporary file.
 const CLEANUP: Duration = Duration::from_millis(250);
@@ -118,8 +117,7 @@ struct RefreshWorker {
 impl RefreshWorker {
     fn run(mut self, checkpoint: View, stopped: &Receiver<()>) -> Self {
         let _abort = AbortOnPanic;
-        // Lowering the priority is best effort.
-        rustix::process::setpriority_process(None, NICE).ok();
+        quoin_runtime::yield_to_requests();
         // A data directory from an older release has no snapshot file for its checkpoint.
         let written = etcd_db::write_snap_file(self.fs.as_ref(), &self.dir, &checkpoint);
         self.report(written);
@@ -196,15 +194,17 @@ impl RefreshWorker {
         let (started, started_ms, at_ms) = (Instant::now(), self.elapsed_ms(), now_ms());
         let (was_marker, dir) = (facts.origin == Some(Origin::Marker), &self.dir);
         let (mut slept, mut writing_since) = (Duration::ZERO, None);
+        let (schedule, mut resumed) = (&self.member.background, started);
         let refreshed = self.db.refresh(view, at_ms, &mut |RefreshProgress { written, total }| {
             if !etcd_db::has_space(available_bytes(dir), written, total, was_marker) {
                 return Err(EtcdDbError::NoSpace);
             }
             let now = Instant::now();
             let spent = now - *writing_since.get_or_insert(now);
-            let proceeds =
-                wait(Duration::from_micros(written / BYTES_PER_US).saturating_sub(spent));
-            slept += now.elapsed();
+            let at_rate = Duration::from_micros(written / BYTES_PER_US).saturating_sub(spent);
+            let proceeds = wait(at_rate.max(schedule.pause_after(now - resumed, now)));
+            resumed = Instant::now();
+            slept += resumed - now;
             if proceeds { Ok(()) } else { Err(EtcdDbError::Canceled) }
         });
         let busy_ms = millis(started.elapsed().saturating_sub(slept));
