@@ -122,7 +122,7 @@ impl Default for WatchLimits {
         Self {
             watchers: 1 << 20,
             stream_watchers: 128 << 10,
-            stream_bytes: 512 << 10,
+            stream_bytes: 4 << 20,
             floor_bytes: 32 << 10,
             hub_bytes: 64 << 20,
             // Twice the number of responses that etcd buffers for a stream before it treats the
@@ -138,6 +138,10 @@ impl Default for WatchLimits {
         }
     }
 }
+
+/// The limit of a stream's queue once half of the hub's budget is used, so that a few stalled
+/// clients cannot exhaust that budget.
+const CONTENDED_STREAM_BYTES: usize = 512 << 10;
 
 /// Gauges and counters of a `WatchHub`, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -281,7 +285,11 @@ impl WatchHub {
         let bytes = self.streams[id.0].queue.bytes();
         let limits = &self.options.limits;
         let in_hub = limits.hub_bytes.saturating_sub(self.queued());
-        let in_stream = limits.stream_bytes.saturating_sub(counted);
+        let stream_bytes = match in_hub > limits.hub_bytes / 2 {
+            true => limits.stream_bytes,
+            false => limits.stream_bytes.min(CONTENDED_STREAM_BYTES),
+        };
+        let in_stream = stream_bytes.saturating_sub(counted);
         // Stalled clients can exhaust the hub-wide budget. The per-stream floor guarantees that a
         // client that is reading still receives its events.
         in_stream.min(in_hub).max(limits.floor_bytes.saturating_sub(bytes))

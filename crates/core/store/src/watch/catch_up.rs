@@ -13,6 +13,9 @@ use super::slots::WatcherSlot;
 use super::watcher::{CancelReason, WatchStreamId};
 use crate::view::View;
 
+/// The most that one slice collects, so that it does not occupy the network thread for long.
+const SLICE_BYTES_MAX: usize = 384 << 10;
+
 impl WatchHub {
     /// Sends one slice of past events to the unsynced watchers of a stream, if its queue has
     /// capacity. Returns `true` if another call can make progress immediately.
@@ -34,6 +37,12 @@ impl WatchHub {
         }
         self.send_progress(id);
         !self.streams[id.0].unsynced.slots.is_empty() && self.has_capacity(id)
+    }
+
+    /// Returns the oldest revision that an unsynced watcher of the stream still needs.
+    pub fn catch_up_cursor(&self, id: WatchStreamId) -> Option<i64> {
+        let unsynced = &self.streams[id.0].unsynced;
+        (!unsynced.slots.is_empty()).then_some(unsynced.cursor)
     }
 
     /// Cancels the stream's watchers that need compacted events, as long as its queue has capacity
@@ -60,7 +69,7 @@ impl WatchHub {
         let from = unsynced.cursor;
         // Collect at most 3/4 of the queue's capacity, because events that do not fit are encoded
         // for nothing. The rest covers the last revision and the response headers.
-        let bytes = self.capacity(id) / 4 * 3;
+        let bytes = (self.capacity(id) / 4 * 3).min(SLICE_BYTES_MAX);
         let wanted = CollectParams { matcher: &unsynced.matcher, to: self.dispatched(), bytes };
         let (mut batch, covered) = self.collect(view, from, wanted);
         batch.sort();

@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
+use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_config::Config;
 use quoin_log as log;
 use quoin_runtime::{NodeHandle, ViewNotifier};
@@ -25,6 +26,7 @@ use quoin_store::{WatchHub, WatchLimits, WatchOptions, WatchStats, WatchStreamId
 use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
+use super::replay::Replay;
 use crate::preflight::LEADERLESS_MAX;
 
 /// A response is fragmented if it exceeds the maximum request size by more than this, as in etcd.
@@ -75,6 +77,7 @@ struct ShardStream {
     waker: Option<Waker>,
     requires_leader: bool,
     waits_to_catch_up: bool,
+    replay: Replay,
     /// The stream's final status, once the shard has terminated it.
     final_status: Option<Status>,
 }
@@ -225,6 +228,7 @@ impl WatchShard {
                 waker: None,
                 requires_leader,
                 waits_to_catch_up: false,
+                replay: Replay::default(),
                 final_status: None,
             };
             streams.registered.insert(id, registered);
@@ -260,6 +264,12 @@ impl WatchShard {
     pub(super) fn request(&self, id: StreamId, request: WatchRequest) {
         self.on_stream(id, |streams, stream| {
             self.publish_view(streams);
+            if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
+                && let Some(registered) = streams.registered.get_mut(&id)
+            {
+                let revision = self.member.view().revision();
+                registered.replay.watcher_created(create.start_revision, revision);
+            }
             streams.hub.request(stream, request);
         });
     }
@@ -286,7 +296,10 @@ impl WatchShard {
             if let Some(bytes) = streams.hub.take(stream) {
                 return (Some(bytes), false);
             }
-            let more = streams.hub.catch_up(stream);
+            let ShardState { hub, registered, .. } = streams;
+            let replay = &mut registered.get_mut(&id).expect("the stream is open").replay;
+            let (cursor, schedule) = (hub.catch_up_cursor(stream), &self.member.background);
+            let more = replay.run(cursor, schedule, context, || hub.catch_up(stream));
             (streams.hub.take(stream), more)
         });
         let mut streams = self.lock();

@@ -1,0 +1,55 @@
+//! Paces a stream's replay of old events, so that writers keep their throughput.
+//!
+//! Only events from before the watcher existed are paced. They are finite, so pacing cannot keep a
+//! watcher from catching up.
+
+use std::pin::Pin;
+use std::task::Context;
+use std::time::{Duration, Instant};
+
+use quoin_runtime::BackgroundSchedule;
+use tokio::time::{Sleep, sleep};
+
+/// A replay of fewer revisions than this is not paced, as when a client resumes after a reconnect.
+const REVISIONS_MIN: i64 = 100;
+/// Sending and receiving events costs about this many times as much as collecting them.
+const COST_MULTIPLE: u32 = 3;
+
+/// The pacing state of one stream.
+#[derive(Debug, Default)]
+pub(super) struct Replay {
+    /// Catch-up is paced until it reaches this revision.
+    until: i64,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl Replay {
+    /// Records that a watcher starts at `start`, when the store is at `revision`.
+    pub(super) fn watcher_created(&mut self, start: i64, revision: i64) {
+        if start > 0 && revision.saturating_sub(start) >= REVISIONS_MIN {
+            self.until = revision;
+        }
+    }
+
+    /// Runs one `slice` of catch-up from revision `cursor` and returns its result. During a pause,
+    /// returns false instead, and wakes `context` when the pause ends.
+    pub(super) fn run(
+        &mut self,
+        cursor: Option<i64>,
+        schedule: &BackgroundSchedule,
+        context: &mut Context<'_>,
+        slice: impl FnOnce() -> bool,
+    ) -> bool {
+        if cursor.is_none_or(|cursor| cursor >= self.until) {
+            return slice();
+        }
+        if self.pause.as_mut().is_some_and(|pause| pause.as_mut().poll(context).is_pending()) {
+            return false;
+        }
+        let (started, more) = (Instant::now(), slice());
+        let pause = schedule.pause_after(started.elapsed() * COST_MULTIPLE, Instant::now());
+        // Timers have a resolution of 1 ms. A shorter pause stays in the schedule and adds up.
+        self.pause = (pause >= Duration::from_millis(1)).then(|| Box::pin(sleep(pause)));
+        more
+    }
+}
