@@ -48,6 +48,9 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
     ..CtlCommand::new("snapshot", CtlAction::Group)
 };
 
+/// Bytes written between syncs. One large sync at the end would stall a member on the same disk.
+const SYNC_BYTES: u64 = 2 << 20;
+
 pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [path] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("snapshot save expects one argument <filename>"));
@@ -122,9 +125,12 @@ async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, String> 
     loop {
         match snapshot.next().await {
             Ok(Some(bytes)) => {
+                let before = size;
                 size = size.saturating_add(bytes.len() as u64);
                 progress::advance(bytes.len() as u64);
+                let syncs = size / SYNC_BYTES > before / SYNC_BYTES;
                 let written = file.write_all(&bytes);
+                let written = written.and_then(|()| if syncs { file.sync_data() } else { Ok(()) });
                 written.map_err(|error| {
                     format!("could not write snapshot: {}", system_error(&error))
                 })?;
