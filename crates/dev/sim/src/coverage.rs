@@ -78,6 +78,16 @@ marks! {
     SnapshotStale,
     /// A member wrote a checkpoint.
     CheckpointWritten,
+    /// A checkpoint had a compressed record.
+    CompressedRecord,
+    /// A checkpoint had a value file.
+    ValueFile,
+    /// A checkpoint had a key file.
+    KeyFile,
+    /// A checkpoint had several key files.
+    IncrementalKeyFile,
+    /// A member was notified that its WAL sealed a segment.
+    LogSealed,
     /// Writing a checkpoint or a received snapshot failed, and the member kept running.
     FileFailed,
     /// The network was partitioned into two groups.
@@ -130,6 +140,12 @@ marks! {
     SnapshotSent,
     /// A snapshot transfer was lost or interrupted.
     SnapshotInterrupted,
+    /// A follower stored a snapshot that came as a database.
+    DatabaseReceived,
+    /// A follower stored a state transfer that arrived in one attempt.
+    TransferReceived,
+    /// A follower stored a state transfer that resumed an interrupted one.
+    TransferResumed,
     /// A follower caught up after receiving a snapshot.
     CaughtUp,
     /// A follower installed a leader's snapshot.
@@ -214,6 +230,12 @@ marks! {
     Forced,
     /// The operator added a member.
     Grown,
+    /// The operator edited a value file.
+    ValueFileEdited,
+    /// The operator edited a file that was both a value file and a WAL segment.
+    LinkedFileEdited,
+    /// The operator edited a key file.
+    KeyFileEdited,
     /// A member started on edited files without losing anything.
     EditSurvived,
     /// A member refused to start on edited files.

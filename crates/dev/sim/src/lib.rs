@@ -21,6 +21,7 @@
 pub mod plan;
 
 pub mod simulation;
+mod store_files;
 
 mod operator;
 

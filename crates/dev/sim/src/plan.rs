@@ -24,6 +24,7 @@ pub const SIMPLER: &[(&str, Simplify)] = &[
     ("written-late", |plan| plan.disk.written_early = 0),
     ("no-drift", |plan| plan.limits.drift = 0),
     ("no-alarms", |plan| plan.load.alarms = false),
+    ("small-values", |plan| plan.load.large_values = 0),
     ("no-downfall", |plan| plan.faults.new_leader_fault = 0),
     ("no-lost-log", |plan| plan.faults.lost_log = 0),
     ("no-damage", |plan| plan.faults.corrupt_disk = 0),
@@ -75,6 +76,8 @@ pub(crate) struct WorkloadPlan {
     pub(crate) request_timeout: Time,
     /// Whether clients activate and deactivate alarms.
     pub(crate) alarms: bool,
+    /// Probability, in thousandths, that a value is large and incompressible.
+    pub(crate) large_values: u64,
 }
 
 /// The settings shared by all members.
@@ -220,6 +223,8 @@ impl WorkloadPlan {
             think_time: *rng.pick(&[5, 5, 20, 50, 100]) * MS,
             request_timeout: rng.between(500, 4000) * MS,
             alarms: rng.chance(300),
+            // Large values make a run slower, so few runs have them.
+            large_values: sometimes(&mut Rng::new(!rng.clone().seed()), 120, 300, 900),
         }
     }
 }

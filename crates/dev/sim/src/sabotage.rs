@@ -65,6 +65,10 @@ sabotages! {
     DataWithoutIndex,
     /// WAL segments are released before a checkpoint covers them (TiKV 17383).
     LogReleasedEarly,
+    /// Released WAL segments are zeroed for reuse, although some are also value files.
+    ValueFileRecycled,
+    /// An incremental key file is not durable when its checkpoint is.
+    KeyFileUnsynced,
     /// A member that lost its disk restarts as a new member and may vote immediately.
     Amnesia,
     /// A member installs a snapshot from a past term.
@@ -99,6 +103,8 @@ sabotages! {
     MissingMeansNew,
     /// A write that needs a corrupt value stops the member.
     CorruptValueIsFatal,
+    /// A leader resumes a state transfer although a compaction may have dropped a tombstone.
+    ResumeAfterCompaction,
 }
 
 impl Sabotage {
@@ -110,7 +116,7 @@ impl Sabotage {
 
     /// Adjusts `plan` so that this bug can be triggered.
     pub(crate) fn provoke(self, plan: &mut Plan) {
-        let Plan { network, disk, faults, limits, operator, .. } = plan;
+        let Plan { network, disk, faults, limits, load, operator, .. } = plan;
         match self {
             Self::LocalLearnerLimit
             | Self::IndexIsIdentity
@@ -143,9 +149,15 @@ impl Sabotage {
             Self::IndexWithoutData | Self::DataWithoutIndex | Self::LogReleasedEarly => {
                 faults.crash = Some(2 * SECOND);
             }
+            Self::ValueFileRecycled => load.large_values = 800,
+            Self::KeyFileUnsynced => faults.crash = Some(SECOND),
             Self::Amnesia => faults.corrupt_disk = 500,
             Self::StaleSnapshot => faults.stale_snapshot = Some(2 * SECOND),
             Self::VoterForgotten => faults.long_isolation = Some(4 * SECOND),
+            Self::ResumeAfterCompaction => {
+                network.snapshot_truncated = 500;
+                faults.long_isolation = Some(4 * SECOND);
+            }
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
             Self::ExLeaderRevokes => faults.pause = Some(2 * SECOND),
             Self::LyingDisk

@@ -71,6 +71,8 @@ pub(crate) struct Workload {
     v2: V2Workload,
     /// Whether the workload activates and deactivates alarms.
     has_alarms: bool,
+    /// Probability, in thousandths, that a value is large and incompressible.
+    large_values: u64,
     /// Whether the first request, which sets the cluster version, has been generated.
     started: bool,
 }
@@ -86,6 +88,7 @@ impl Workload {
             leases: Vec::new(),
             long_leases: Vec::new(),
             has_alarms: load.alarms,
+            large_values: load.large_values,
             started: false,
         }
     }
@@ -167,7 +170,13 @@ impl Workload {
         self.written += 1;
         // Make some values longer than a sector, so that their writes can be torn.
         let padding = if self.rng.chance(150) { self.rng.below(3000) } else { self.rng.below(40) };
-        let value = format!("{}{}", self.written, ".".repeat(padding));
+        let mut value = format!("{}{}", self.written, ".".repeat(padding)).into_bytes();
+        // Such values can fill a WAL segment, which a checkpoint then links as a value file.
+        if self.large_values > 0 && self.rng.chance(self.large_values) {
+            value.push(b'.');
+            let words = self.rng.between(500, 2000);
+            value.extend((0..words).flat_map(|_| self.rng.seed().to_le_bytes()));
+        }
         let attach = !self.leases.is_empty() && self.rng.chance(200);
         PutRequest {
             key: self.key(),

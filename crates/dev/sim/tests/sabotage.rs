@@ -9,10 +9,10 @@ const SEEDS: u64 = 1000;
 /// The first seed that detects each hard-to-find bug, tried first to keep the test fast. Simulator
 /// changes can shift these seeds; `cargo xtask sim --planted 1000` prints the current ones.
 const FOUND_BY: &[(Sabotage, u64)] = &[
-    (Sabotage::StaleVoteCounted, 344),
-    (Sabotage::GhostTail, 361),
-    (Sabotage::ReadBeforeFirstCommit, 121),
-    (Sabotage::LogReleasedEarly, 42),
+    (Sabotage::StaleVoteCounted, 272),
+    (Sabotage::GhostTail, 294),
+    (Sabotage::ReadBeforeFirstCommit, 56),
+    (Sabotage::LogReleasedEarly, 5),
     (Sabotage::ExLeaderRevokes, 32),
 ];
 
@@ -38,10 +38,10 @@ fn every_planted_bug_is_found() {
 #[test]
 fn operator_bugs_are_found_by_their_symptoms() {
     for (sabotage, hint, symptom) in [
-        (Sabotage::LocalLearnerLimit, 1, "diverges: it has"),
-        (Sabotage::IndexIsIdentity, 63, "starts, but it has"),
-        (Sabotage::MissingMeansNew, 32, "starts, but the history has no state at its index 0"),
-        (Sabotage::CorruptValueIsFatal, 304, "one corrupt value stops the only member"),
+        (Sabotage::LocalLearnerLimit, 17, "diverges: it has"),
+        (Sabotage::IndexIsIdentity, 49, "starts, but it has"),
+        (Sabotage::MissingMeansNew, 18, "starts, but the history has no state at its index 0"),
+        (Sabotage::CorruptValueIsFatal, 208, "one corrupt value stops the only member"),
     ] {
         let runs = [hint]
             .into_iter()
@@ -49,6 +49,19 @@ fn operator_bugs_are_found_by_their_symptoms() {
             .map(|seed| run_sabotaged(seed, operator_members(seed), sabotage, false));
         let mut violations = runs.filter_map(|outcome| outcome.violation);
         assert!(violations.any(|violation| violation.message.contains(symptom)), "{sabotage:?}");
+    }
+}
+
+/// These bugs must be found by the loss of the file that they destroy.
+#[test]
+fn lost_value_files_and_key_files_are_found() {
+    for (sabotage, symptoms) in [
+        (Sabotage::ValueFileRecycled, &["/values-", "Corrupt"][..]),
+        (Sabotage::KeyFileUnsynced, &["/keys-"]),
+    ] {
+        let found = first_found(sabotage, false, 0..SEEDS).and_then(|outcome| outcome.violation);
+        let message = found.expect("a seed finds the bug").message;
+        assert!(symptoms.iter().any(|it| message.contains(it)), "{sabotage:?}: {message}");
     }
 }
 

@@ -252,6 +252,11 @@ impl WatchChecker {
         let Some(mut bytes) = waiting.or_else(|| hub.take(stream)) else { return Ok(more) };
         let mut responses = Vec::new();
         while bytes.has_remaining() {
+            // A response with large values spans several chunks.
+            while !starts_with_response(&bytes) {
+                let rest = hub.take(stream).ok_or_else(|| "a partial watch response".to_owned())?;
+                bytes = [bytes, rest].concat().into();
+            }
             bytes.advance(1);
             let length = bytes.get_u32() as usize;
             let response = WatchResponse::decode(bytes.split_to(length));
@@ -273,6 +278,12 @@ impl WatchChecker {
         }
         Ok(true)
     }
+}
+
+/// Returns whether `bytes` starts with a complete gRPC message.
+fn starts_with_response(bytes: &[u8]) -> bool {
+    let Some((&[_, length @ ..], rest)) = bytes.split_first_chunk::<5>() else { return false };
+    rest.len() >= u32::from_be_bytes(length) as usize
 }
 
 impl SimWatchClient {

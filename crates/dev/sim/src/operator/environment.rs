@@ -127,8 +127,12 @@ impl Environment for OperatorEnvironment<'_> {
     }
 
     fn write_log(&mut self, work: LogWork) -> Result<(), OperatorStop> {
-        let OperatorProcess { wal, disk, durable, .. } = self.process();
+        let OperatorProcess { wal, disk, durable, inbox, .. } = self.process();
+        let sealed = wal.sealed_index();
         work.append_to(wal).and_then(|()| wal.sync()).map_err(unexpected)?;
+        if wal.sealed_index() != sealed {
+            inbox.push_back(SimInput::LogSealed(wal.sealed_index()));
+        }
         work.resolve_snapshots(disk, &data_dir().store()).map_err(unexpected)?;
         if let Some(index) = work.release {
             wal.release_to(index).map_err(unexpected)?;

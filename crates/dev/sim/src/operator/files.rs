@@ -1,5 +1,7 @@
 //! An in-memory copy of a stopped member's data directory, and the edits that an operator can make
 //! to it.
+//!
+//! A value file and a WAL segment with the same content count as two names of one file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,6 +12,7 @@ use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 
 use crate::rng::Rng;
 use crate::simulation::{DATA_ROOT, data_dir};
+use crate::store_files::{KEY_FILE, VALUE_FILE, has_prefix};
 
 /// Trailing zeros kept from a preallocated WAL segment. The rest are dropped to keep runs fast.
 const PREALLOCATED_BYTES_MAX: usize = 8 << 10;
@@ -62,7 +65,31 @@ impl DirectoryImage {
             }
         };
         self.0.iter().try_for_each(write).expect("a new disk does not fail");
+        for (values, segment) in self.links() {
+            let linked = disk.remove(&values).and_then(|()| disk.link(&segment, &values));
+            linked.expect("a new disk does not fail");
+        }
         disk.crash(CrashMode::KeepAll)
+    }
+
+    /// Returns each value file that is also a WAL segment, with the path of that segment.
+    pub(super) fn links(&self) -> Vec<(PathBuf, PathBuf)> {
+        let values = self.contents().filter(|it| has_prefix(it.0, VALUE_FILE) && !it.1.is_empty());
+        let link = |(path, content): (&PathBuf, &Bytes)| {
+            let segment = self.contents().find(|it| it.1 == content && is_wal_segment(it.0))?;
+            Some((path.clone(), segment.0.clone()))
+        };
+        values.filter_map(link).collect()
+    }
+
+    /// Writes a file in place, which also changes it under its other name.
+    fn overwrite(&mut self, path: PathBuf, content: Bytes) {
+        for (values, segment) in self.links().into_iter().filter(|it| it.0 == path || it.1 == path)
+        {
+            self.write(values, content.clone());
+            self.write(segment, content.clone());
+        }
+        self.write(path, content);
     }
 
     pub(super) fn write(&mut self, path: PathBuf, content: Bytes) {
@@ -101,7 +128,7 @@ impl DirectoryImage {
     /// Applies `edit` at a random path and returns a description of it. `other` is the source of
     /// copied files.
     pub(super) fn edit(&mut self, edit: EditKind, other: &Self, rng: &mut Rng) -> Option<String> {
-        let paths: BTreeSet<&PathBuf> = match edit {
+        let mut paths: BTreeSet<&PathBuf> = match edit {
             EditKind::Delete => self.0.keys().collect(),
             EditKind::DeleteByPrefix | EditKind::Truncate | EditKind::FlipBit => {
                 self.contents().filter(|it| !it.1.is_empty()).map(|it| it.0).collect()
@@ -111,6 +138,12 @@ impl DirectoryImage {
                 other.0.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect()
             }
         };
+        // Few directories have these files, so prefer them.
+        for prefix in [VALUE_FILE, KEY_FILE] {
+            if paths.iter().any(|path| has_prefix(path, prefix)) && rng.chance(200) {
+                paths.retain(|path| has_prefix(path, prefix));
+            }
+        }
         let position = rng.below(paths.len().max(1));
         let path = paths.into_iter().nth(position)?.clone();
         let mut location = path.display().to_string();
@@ -130,11 +163,16 @@ impl DirectoryImage {
                     content[offset] ^= 1 << rng.below(8);
                 }
                 location += &format!(" at {offset}");
-                self.write(path, content.into());
+                self.overwrite(path, content.into());
             }
             EditKind::Replace | EditKind::UnpackOver => {
                 self.0.retain(|it, _| edit == EditKind::UnpackOver || !it.starts_with(&path));
-                self.unpack(other.filter(|it| it.starts_with(&path)));
+                let copies = other.filter(|it| it.starts_with(&path));
+                // Unlike `tar`, `cp` writes into the existing files.
+                if !self.links().is_empty() && rng.chance(500) {
+                    copies.contents().for_each(|it| self.overwrite(it.0.clone(), it.1.clone()));
+                }
+                self.unpack(copies);
             }
         }
         Some(format!("{edit:?} {location}"))

@@ -91,7 +91,7 @@ impl OperatorRun {
             .inspect(|recovered| is_imported = recovered.imported.is_some())
             .map(|recovered| (recovered.node, recovered.wal, recovered.metadata))
             .or_else(|error| self.recover_without_checkpoint(&fs, options, &wal_options, error));
-        let (node, wal, metadata) = match recovered {
+        let (node, mut wal, metadata) = match recovered {
             Ok(recovered) => recovered,
             Err(error) => {
                 self.note(&format!("{id} refuses: {error}"));
@@ -103,6 +103,10 @@ impl OperatorRun {
             }
         };
         database.recovered().expect(DISK_WORKS);
+        // With etcd's default for `--max-wals`, the newest value files are also WAL segments.
+        if self.plan.load.large_values > 0 {
+            wal.keep_segments(5);
+        }
         let (applied, last) = (node.status().applied, node.raft().last_entry().index);
         self.note(&format!("{id} starts at {applied} with a log up to {last}"));
         let newest = Checkpoint::list(&disk, &dir.store()).ok().and_then(|it| it.last().copied());

@@ -14,6 +14,7 @@ use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::simulation::{DATA_ROOT, data_dir};
+use crate::store_files::{KEY_FILE, VALUE_FILE, has_prefix};
 
 const EDITS: [EditKind; 9] = [
     EditKind::Delete,
@@ -80,10 +81,23 @@ impl OperatorRun {
             self.note(&format!("{id}: {text}"));
         }
         let change = DirectoryEdit { original, edited, has_copies, foreign };
+        self.count_edited_files(&change);
         if !has_copies && !change.is_log_replaced() {
             self.check_salvage(id, &change.edited)?;
         }
         self.start_edited(id, change)
+    }
+
+    fn count_edited_files(&mut self, DirectoryEdit { original, edited, .. }: &DirectoryEdit) {
+        for (path, _) in original.contents().filter(|it| edited.content(it.0) != Some(it.1)) {
+            if has_prefix(path, KEY_FILE) {
+                self.coverage.hit(Mark::KeyFileEdited);
+            } else if has_prefix(path, VALUE_FILE) {
+                let is_linked = edited.links().iter().any(|(values, _)| values == path);
+                let mark = if is_linked { Mark::LinkedFileEdited } else { Mark::ValueFileEdited };
+                self.coverage.hit(mark);
+            }
+        }
     }
 
     fn start_edited(

@@ -25,7 +25,9 @@ impl Simulation {
         let entries = indexes.filter_map(|index| self.agreement.entry(index));
         let needed: u64 = entries.map(|entry| compared_values(&entry.data)).sum();
         self.coverage.hit(Mark::ApplyRead);
-        ensure(reads <= needed, || {
+        // A linked value takes one read in its segment and one in the value file.
+        let reads_per_value = if self.plan.load.large_values > 0 { 2 } else { 1 };
+        ensure(reads <= needed * reads_per_value, || {
             format!(
                 "member {member} read {reads} times to apply the entries after {after} up to \
                  {applied}, which compare {needed} values"

@@ -3,6 +3,8 @@
 //! See `sabotage` for what each bug is. Bugs that need only a condition are planted inline where
 //! they take effect.
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
@@ -15,7 +17,8 @@ use quoin_raft::{
     Body, Entry, EntryId, EntryKind, Index, Message, NodeId, Proposal, Role, SnapshotMeta, Term,
 };
 use quoin_store::{Checkpoint, StoredConfState};
-use quoin_vfs::MemFs;
+use quoin_vfs::{FileSystem, MemFs, OpenMode};
+use quoin_wal::WalError;
 
 use super::forgery::NON_MEMBER;
 use super::{SimEvent, Simulation, counting_reads, data_dir};
@@ -23,6 +26,7 @@ use crate::check::Violation;
 use crate::check::shadow::ShadowLog;
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
+use crate::store_files::{self, KEY_FILE};
 
 impl Simulation {
     pub(super) fn has_bug(&self, sabotage: Sabotage) -> bool {
@@ -116,6 +120,30 @@ impl Simulation {
             let tail =
                 if self.plan.sabotage == Some(Sabotage::GhostTail) { tail } else { vec![last] };
             process.wal.append(None, &tail).and_then(|()| process.wal.sync()).ok();
+        }
+    }
+
+    /// Releases the WAL segments before `index`. The `ValueFileRecycled` bug also zeroes them.
+    pub(super) fn release_log(&mut self, member: usize, index: Index) -> Result<(), WalError> {
+        let (disk, dir) = (self.members[member].disk.clone(), data_dir().wal());
+        let names = self.has_bug(Sabotage::ValueFileRecycled).then(|| disk.list(&dir).ok());
+        let paths = names.flatten().into_iter().flatten().map(|name| dir.join(name));
+        let open = |path: PathBuf| Some((disk.open(&path, OpenMode::ReadWrite).ok()?, path));
+        let files: Vec<_> = paths.filter_map(open).collect();
+        self.process(member).wal.release_to(index)?;
+        for (file, _) in files.iter().filter(|(_, path)| disk.exists(path).is_ok_and(|it| !it)) {
+            file.len().and_then(|length| file.set_len(0).and_then(|()| file.set_len(length))).ok();
+        }
+        Ok(())
+    }
+
+    /// With the `KeyFileUnsynced` bug, empties the newest incremental key file before a crash.
+    pub(super) fn plant_in_key_files(&self, member: usize) {
+        let disk = &self.members[member].disk;
+        if self.has_bug(Sabotage::KeyFileUnsynced)
+            && let [_, .., newest] = &store_files::list(disk, KEY_FILE)[..]
+        {
+            disk.create(newest).and_then(|file| file.sync_all()).ok();
         }
     }
 

@@ -8,7 +8,7 @@ use quoin_node::recover::write_checkpoint;
 use quoin_node::recover::{Recovered, recover};
 use quoin_node::{LogWork, NodeOptions, RecoverError, RequestIds};
 use quoin_raft::{Index, NodeId, SnapshotMeta};
-use quoin_store::{Checkpoint, WriteOptions};
+use quoin_store::{Checkpoint, TransferReceiver, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem};
 use quoin_wal::{EntrySpan, SpareJob};
 
@@ -20,6 +20,7 @@ use crate::member::{PlantedBugState, Requests, SimInput, SimMachine, SimProcess}
 use crate::plan::{DiskPlan, LocalSettings, SharedSettings};
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
+use crate::store_files;
 use crate::workload::Workload;
 
 /// Maximum number of log work items per sync, as in the server.
@@ -93,10 +94,16 @@ impl Simulation {
         let mut batch = process.syncing.take().expect("a sync is in progress");
         let must_sync = batch.iter().any(|work| work.must_sync);
         let lies = self.plan.sabotage == Some(Sabotage::LyingDisk);
-        let wal = &mut self.process(member).wal;
+        let SimProcess { wal, inbox, .. } = self.process(member);
+        let sealed = wal.sealed_index();
         let synced = if must_sync && !lies { wal.sync() } else { wal.flush() };
         if let Err(error) = synced {
             return self.disk_failed(member, &error);
+        }
+        if wal.sealed_index() != sealed {
+            // The completion of the batch wakes the consensus thread.
+            inbox.push_back(SimInput::LogSealed(wal.sealed_index()));
+            self.coverage.hit(Mark::LogSealed);
         }
         if must_sync {
             self.members[member].shadow.synced();
@@ -108,8 +115,7 @@ impl Simulation {
         if self.has_bug(Sabotage::LogReleasedEarly) {
             release = release.map(|_| self.process(member).wal.last_index());
         }
-        let wal = &mut self.process(member).wal;
-        if let Some(Err(error)) = release.map(|index| wal.release_to(index)) {
+        if let Some(Err(error)) = release.map(|index| self.release_log(member, index)) {
             return self.disk_failed(member, &error);
         }
         self.complete_batch(member, &mut batch)?;
@@ -215,6 +221,7 @@ impl Simulation {
             Ok(_) if self.members[member].disk.stopped() => self.disk_failed(member, &"stopped"),
             Ok(written) => {
                 self.coverage.hit(Mark::CheckpointWritten);
+                store_files::count_formats(&self.members[member].disk, &mut self.coverage);
                 self.note(TraceEvent::CheckpointWritten { member, index: written.id.index });
                 let written = Some(Box::new((meta, written)));
                 self.schedule_in_process(member, after, ProcessEvent::CheckpointWritten(written));
@@ -271,6 +278,7 @@ impl Simulation {
         self.coverage.hit(mark);
         self.note(TraceEvent::Crashed { member, mode: name });
         self.plant_in_log_tail(member);
+        self.plant_in_key_files(member);
         let machine = &mut self.members[member];
         machine.process = None;
         // Redeliver snapshots that were waiting on the paused process, so that their senders see
@@ -353,6 +361,7 @@ impl Simulation {
             leader_reachable: true,
             installed: Index::ZERO,
             receiving: false,
+            transfer: TransferReceiver::new(&data_dir().store(), wal_options.segment_bytes / 16),
             snapshots_sent: BTreeMap::new(),
             bug_state: PlantedBugState::default(),
         };
