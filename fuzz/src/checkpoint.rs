@@ -1,4 +1,4 @@
-//! Fuzzes the checkpoint file, alongside intact history segments.
+//! Fuzzes the checkpoint file or its key file, alongside intact history segments.
 
 use std::path::Path;
 
@@ -15,18 +15,23 @@ pub(crate) const DIR: &str = "/store";
 /// Maximum payload of a block. `WHOLE` is the format version of a self-contained checkpoint.
 const BLOCK_BYTES: usize = 64 * 1024;
 const WHOLE: u8 = 1;
+pub(crate) const KEY_FILE: u8 = 3;
 
 /// Loads the input as a checkpoint and reads from it, which may fail but must not panic. A
 /// self-contained checkpoint that loads must be unchanged after a transfer to another member.
 ///
 /// If the first byte is odd, the rest is the payload, and the target adds block framing and
-/// checksums.
+/// checksums. If it is `KEY_FILE`, the rest is the payload of the sample's key file instead.
 pub fn checkpoint(data: &[u8]) {
     let mut input = Input::new(data);
-    let seals = input.u8() % 2 == 1;
-    let rest = input.rest();
-    let bytes = if seals { blocks(rest) } else { rest.to_vec() };
-    let Ok(mut loaded) = load(&bytes) else { return };
+    let (mode, rest) = (input.u8(), input.rest());
+    let intact_keys = || Sample::shared().file("keys-").1.clone();
+    let [bytes, keys] = match mode {
+        KEY_FILE => with_key_file(rest),
+        _ if mode % 2 == 1 => [blocks(rest), intact_keys()],
+        _ => [rest.to_vec(), intact_keys()],
+    };
+    let Ok(mut loaded) = load(&bytes, &keys) else { return };
     let view = loaded.store.view();
     let all = RangeRequest {
         key: Bytes::from_static(&[0]),
@@ -61,12 +66,22 @@ pub(crate) fn received(sent: &[u8]) -> LoadedStore {
     id.load(&fs, Path::new(DIR)).expect("a streamed checkpoint can be loaded")
 }
 
-fn load(bytes: &[u8]) -> Result<LoadedStore, quoin_store::CheckpointError> {
+/// Returns the sample's checkpoint and a key file with `content`, both with the matching digest.
+fn with_key_file(content: &[u8]) -> [Vec<u8>; 2] {
+    // A key file ends with a terminator and its digest, and a checkpoint with the reverse.
+    let rows = &content[..content.len().saturating_sub(5)];
+    let digest = crc32c::crc32c(rows).to_le_bytes();
+    let index = content_of(&Sample::shared().file("checkpoint-").1);
+    let index = [&index[..index.len() - 5], &digest, &[0]].concat();
+    [blocks(&index), blocks(&[rows, &[0], &digest].concat())]
+}
+
+fn load(bytes: &[u8], keys: &[u8]) -> Result<LoadedStore, quoin_store::CheckpointError> {
     let id = Sample::shared().checkpoint;
     let name = id.to_string();
     let segments = Sample::shared().files.iter().filter(|(name, _)| name.starts_with("segment"));
     let segments = segments.map(|(name, bytes)| (&name[..], &bytes[..]));
-    let files = segments.chain([(&name[..], bytes)]);
+    let files = segments.chain([(&name[..], bytes), (&Sample::shared().file("keys-").0[..], keys)]);
     Checkpoint::load(&with_files(Path::new(DIR), files), Path::new(DIR), id)
 }
 
@@ -101,4 +116,17 @@ pub(crate) fn content_of(mut file: &[u8]) -> Vec<u8> {
         file = &rest[length..];
     }
     content
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If the seeds did not load, the target would never get past the list of key files.
+    #[test]
+    fn sample_loads_with_a_recomputed_digest() {
+        let [index, keys] = with_key_file(&content_of(&Sample::shared().file("keys-").1));
+        assert_eq!(index, Sample::shared().file("checkpoint-").1);
+        assert!(load(&index, &keys).is_ok());
+    }
 }

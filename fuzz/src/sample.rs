@@ -24,7 +24,7 @@ pub(crate) type SampleEntry = (Bytes, bool);
 
 /// The sample store's files and expected contents.
 pub(crate) struct Sample {
-    /// The name and content of the checkpoint and its segments.
+    /// The name and content of the checkpoint, its key file and its segments.
     pub(crate) files: Vec<(String, Vec<u8>)>,
     pub(crate) checkpoint: CheckpointId,
     /// The expected response to a range over all keys, at each uncompacted revision.
@@ -54,6 +54,12 @@ impl Sample {
                 .expect("sample requests succeed");
         }
         store
+    }
+
+    /// Returns the name and content of the first file whose name starts with `prefix`.
+    pub(crate) fn file(&self, prefix: &str) -> &(String, Vec<u8>) {
+        let found = self.files.iter().find(|(name, _)| name.starts_with(prefix));
+        found.expect("the sample has a file of each kind")
     }
 
     fn make() -> Self {
@@ -89,7 +95,9 @@ pub(crate) fn entries() -> Vec<SampleEntry> {
     for round in 0..3 {
         for key in ["a", "ab", "b", "c/d", "c/e"] {
             let lease = if key == "b" { 7 } else { 0 };
-            let value = format!("{key} {round}").repeat(1 + round * 4);
+            // The last value of `ab` is long enough to be compressed.
+            let step = if key == "ab" { 60 } else { 4 };
+            let value = format!("{key} {round}").repeat(1 + round * step);
             requests.push(InternalRaftRequest { put: Some(put(key, value, lease)), ..default() });
         }
         requests.push(InternalRaftRequest { delete_range: Some(delete("c", "c0")), ..default() });

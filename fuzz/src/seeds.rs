@@ -13,7 +13,7 @@ use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{Wal, WalMetadata, WalOptions};
 
 use crate::bolt::exported;
-use crate::checkpoint::content_of;
+use crate::checkpoint::{KEY_FILE, content_of};
 use crate::files::files_of;
 use crate::input::with_length;
 use crate::log::CUT;
@@ -119,13 +119,12 @@ fn checkpoint() -> Vec<Vec<u8>> {
         .stream()
         .map(|piece| piece.expect("the state is in memory"))
         .collect();
-    let name = Sample::shared().checkpoint.to_string();
-    let index = Sample::shared().files.iter().find(|(other, _)| *other == name);
-    let (_, index) = index.expect("the sample has a checkpoint");
+    let (_, index) = Sample::shared().file("checkpoint-");
+    let keys = [&[KEY_FILE], &content_of(&Sample::shared().file("keys-").1)[..]].concat();
     let files = [whole.concat(), index.clone()];
     let plain = files.iter().map(|file| [&[0], &file[..]].concat());
     let contents = files.iter().map(|file| [&[1], &content_of(file)[..]].concat());
-    plain.chain(contents).collect()
+    plain.chain(contents).chain([keys]).collect()
 }
 
 fn txn_check() -> Vec<Vec<u8>> {
