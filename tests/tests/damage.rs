@@ -6,9 +6,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::PutRequest;
+use quoin_api::etcdserverpb::request_op::Request;
+use quoin_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::rng::Rng;
 use quoin_tests::{programs, rpc};
 
 const MEMBERS: usize = 3;
@@ -81,6 +83,60 @@ fn corrupted_member_is_rebuilt_from_peers() {
         assert_eq!(ctl.ok(&["--command-timeout=30s", "put", "last", "one"]), "OK\n");
         cluster.spawn(other);
         cluster.wait_ready(other, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    }
+}
+
+/// Enough values of 1 MiB to fill a WAL segment, and enough records for a key file.
+const LARGE_VALUES: usize = 64;
+const MANY_KEYS: usize = 66_000;
+
+/// One member has a corrupt key file, and later another has a corrupt value file.
+#[test]
+fn corrupt_key_file_and_value_file_are_rebuilt_from_peers() {
+    // Only the entry count triggers the checkpoint, so it starts after the WAL segment is sealed.
+    let settings =
+        [("snapshot-count", "100"), ("memory-budget-bytes", "268435456"), ("max-txn-ops", "6000")];
+    let mut cluster = Cluster::start_with(&programs::subject_etcd(), MEMBERS, "linked", &settings);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
+    let _context = runtime.enter();
+    let client = |url: &str| rpc::kv(rpc::channel(url, REBUILD_TIMEOUT));
+    let mut rng = Rng::new(1);
+    let random: Vec<u8> = (0..1 << 17).flat_map(|_| rng.any().to_le_bytes()).collect();
+    let put = |key: String, value: &[u8]| PutRequest {
+        key: key.into(),
+        value: value.to_vec().into(),
+        ..PutRequest::default()
+    };
+    let large = (0..LARGE_VALUES).map(|key| vec![put(format!("large{key}"), &random[key..])]);
+    let many: Vec<_> = (0..MANY_KEYS).map(|key| put(format!("many{key}"), b"")).collect();
+    let last = (0..30).map(|_| vec![put("last".to_owned(), b"")]);
+    let mut kv = client(&cluster.members[0].client_url);
+    for puts in large.chain(many.chunks(6000).map(<[_]>::to_vec)).chain(last) {
+        let operation = |put| RequestOp { request: Some(Request::RequestPut(put)) };
+        let success = puts.into_iter().map(operation).collect();
+        runtime.block_on(kv.txn(TxnRequest { success, ..TxnRequest::default() })).expect("a txn");
+    }
+    for (position, prefix) in ["keys-", "values-"].into_iter().enumerate() {
+        let saved = cluster.server(position).wait_log("saved snapshot", REBUILD_TIMEOUT);
+        saved.unwrap_or_else(|text| panic!("{text}"));
+        cluster.kill(position);
+        corrupt(&file(&cluster, position, "store", prefix));
+        cluster.members[position].settings.push(("scrub-interval", "1000000000".to_owned()));
+        cluster.spawn(position);
+        let server = cluster.server(position);
+        server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        assert!(server.log_text().contains(&format!("store/{prefix}")), "{}", server.log_tail());
+        let mut kv = client(&cluster.members[position].client_url);
+        let mut range = |request| runtime.block_on(kv.range(request)).expect("a read").into_inner();
+        for key in 0..LARGE_VALUES {
+            let found =
+                range(RangeRequest { key: format!("large{key}").into(), ..Default::default() });
+            assert!(found.kvs[0].value == random[key..], "large{key} differs");
+        }
+        let (key, range_end) = ("many".into(), "manz".into());
+        let all = range(RangeRequest { key, range_end, count_only: true, ..Default::default() });
+        assert_eq!(all.count, MANY_KEYS as i64);
     }
 }
 

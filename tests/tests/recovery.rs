@@ -10,6 +10,7 @@ use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
+use quoin_tests::rng::Rng;
 use quoin_tests::server::Server;
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -243,8 +244,11 @@ fn forced_cluster_can_grow_and_be_forced_again() {
 fn member_with_a_stuck_rebuild_can_revert_to_its_old_files() {
     let mut secure = Secure::start(&subject_etcd(), 3, "last-resort");
     secure.retry(0, &["put", "victim", "MARKER-MARKER"]);
-    // This value makes the snapshot too large to finish at the send rate set below.
-    let put = secure.root(0).run_with_input(&["put", "large"], &"x".repeat(1 << 20));
+    // This value makes the snapshot too large to finish at the send rate set below, even if it
+    // is compressed.
+    let mut rng = Rng::new(1);
+    let large: String = (0..1 << 16).map(|_| format!("{:016x}", rng.any())).collect();
+    let put = secure.root(0).run_with_input(&["put", "large"], &large);
     assert_eq!(put.code, 0, "{put:?}");
     let find = |file: &PathBuf| {
         let bytes = std::fs::read(file).ok()?;

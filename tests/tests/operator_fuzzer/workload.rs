@@ -12,6 +12,7 @@ use quoin_api::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
     RequestOp, TxnRequest,
 };
+use quoin_tests::rng::Rng;
 use tonic::Status;
 
 use crate::Verdict;
@@ -43,7 +44,8 @@ pub(crate) fn write_batch_on(world: &mut World, at: usize) -> Verdict {
             number += 1;
             let mut key = Bytes::from(format!("{PREFIX}{batch}/{number}"));
             let padding = "x".repeat(rng.below(200) as usize);
-            let mut value = Some(Bytes::from(format!("{batch}/{number}{VALUE_MARK}{padding}")));
+            let text = format!("{batch}/{number}{VALUE_MARK}{padding}");
+            let mut value = Some(Bytes::from([text.into_bytes(), large_suffix(number)].concat()));
             if rng.chance(25) && !old.is_empty() {
                 key = old.swap_remove(rng.below(old.len() as u64) as usize).key;
                 value = value.filter(|_| rng.chance(60));
@@ -56,6 +58,17 @@ pub(crate) fn write_batch_on(world: &mut World, at: usize) -> Verdict {
     let revision = world.history().revision();
     world.note(format!("write up to revision {revision} on {}", world.name(at)));
     Ok(())
+}
+
+/// Returns the bytes that make some values large: compressible for one in eight, and random for
+/// another.
+fn large_suffix(number: u64) -> Vec<u8> {
+    let mut rng = Rng::new(number);
+    match number % 8 {
+        2 => b"compressible ".repeat(150),
+        5 => (0..100).flat_map(|_| rng.any().to_le_bytes()).collect(),
+        _ => Vec::new(),
+    }
 }
 
 /// Records a write, sends it, and records the revision of the response.
