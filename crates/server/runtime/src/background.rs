@@ -2,6 +2,7 @@
 //!
 //! Checkpoints must keep up with the writes, so they are only limited to a rate that grows with
 //! their backlog. All other jobs can wait: while the WAL is busy, they share a quarter of the time.
+//! Watch replays have a share of their own, because there can be thousands of them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -18,6 +19,8 @@ const BACKGROUND_NICE: i32 = 10;
 
 /// The WAL counts as busy for this long after a sync.
 const BUSY_US: u64 = 100_000;
+/// The same for replays. It is longer, because unpaced replays can keep writes from the WAL.
+const REPLAY_BUSY_US: u64 = 3_000_000;
 /// While the WAL is busy, a step of a deferrable job earns a pause of this many times its duration.
 const PAUSE_MULTIPLE: u32 = 3;
 /// The longest pause for one step, so that a job that the CPU starves still makes progress.
@@ -31,31 +34,50 @@ const RECLAIM_POLL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct BackgroundSchedule {
     origin: Instant,
+    jobs: Share,
+    replays: Share,
+}
+
+/// The pauses of one class of work.
+#[derive(Debug, Default)]
+struct Share {
     /// The time until which the WAL counts as busy.
     busy_until: AtomicU64,
-    /// The end of the pauses that all jobs have earned.
+    /// The end of the pauses that have been earned.
     paused_until: AtomicU64,
 }
 
-impl BackgroundSchedule {
-    pub(crate) fn new() -> Self {
-        Self { origin: Instant::now(), busy_until: 0.into(), paused_until: 0.into() }
-    }
-
-    /// Records a WAL sync.
-    pub(crate) fn log_synced(&self, now: Instant) {
-        self.busy_until.store(self.micros(now) + BUSY_US, Ordering::Relaxed);
-    }
-
-    /// Returns how long a job must pause after a step that ended at `now` and cost `busy`.
-    pub fn pause_after(&self, busy: Duration, now: Instant) -> Duration {
-        let now = self.micros(now);
+impl Share {
+    fn pause_after(&self, busy: Duration, now: u64) -> Duration {
         if now >= self.busy_until.load(Ordering::Relaxed) {
             return Duration::ZERO;
         }
         let earned = (busy * PAUSE_MULTIPLE).min(PAUSE_MAX).as_micros() as u64;
         self.paused_until.fetch_max(now, Ordering::Relaxed);
         Duration::from_micros(self.paused_until.fetch_add(earned, Ordering::Relaxed) + earned - now)
+    }
+}
+
+impl BackgroundSchedule {
+    pub(crate) fn new() -> Self {
+        Self { origin: Instant::now(), jobs: Share::default(), replays: Share::default() }
+    }
+
+    /// Records a WAL sync.
+    pub(crate) fn log_synced(&self, now: Instant) {
+        let now = self.micros(now);
+        self.jobs.busy_until.store(now + BUSY_US, Ordering::Relaxed);
+        self.replays.busy_until.store(now + REPLAY_BUSY_US, Ordering::Relaxed);
+    }
+
+    /// Returns how long a job must pause after a step that ended at `now` and cost `busy`.
+    pub fn pause_after(&self, busy: Duration, now: Instant) -> Duration {
+        self.jobs.pause_after(busy, self.micros(now))
+    }
+
+    /// As [`Self::pause_after`], for a step of a watch replay.
+    pub fn replay_pause_after(&self, busy: Duration, now: Instant) -> Duration {
+        self.replays.pause_after(busy, self.micros(now))
     }
 
     /// Lowers the calling thread's priority, and returns a function to call between short steps.
@@ -135,9 +157,12 @@ mod tests {
         let pause = |from, to| schedule.pause_after(at(to) - at(from), at(to)).as_millis();
         assert_eq!(pause(0, 10), 0);
         schedule.log_synced(at(10));
-        assert_eq!(pause(10, 12), 6);
+        let replay = |now| schedule.replay_pause_after(Duration::from_millis(10), at(now));
+        assert_eq!([replay(10), replay(10)].map(|pause| pause.as_millis()), [30, 60]);
+        assert_eq!(pause(10, 12), 6, "replays do not delay jobs");
         assert_eq!(pause(11, 12), 9, "a second job waits for the first one's pause too");
         assert_eq!(pause(30, 100), 50, "a pause is bounded");
         assert_eq!(pause(105, 110), 0, "the log is idle again");
+        assert_eq!([replay(2000), replay(4000)].map(|pause| pause.as_millis()), [30, 0]);
     }
 }

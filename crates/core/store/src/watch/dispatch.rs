@@ -14,6 +14,9 @@ use super::watcher::{CancelReason, WatchStreamId};
 use crate::revision::Revision;
 use crate::view::View;
 
+/// A slice ends after reading this many bytes of values, even if no watcher wanted them.
+const SCANNED_BYTES_MAX: usize = 1 << 20;
+
 impl WatchHub {
     /// Delivers one slice of new events to the synced watchers. Returns `true` if events remain.
     pub fn dispatch(&mut self) -> bool {
@@ -161,7 +164,7 @@ impl WatchHub {
     ) -> Result<Covered, Error> {
         let CollectParams { matcher: among, to, bytes } = wanted;
         // The revision of the last event added. All earlier revisions are complete.
-        let mut last = from.main;
+        let (mut last, mut scanned) = (from.main, 0);
         let mut recipients = Recipients::new(among, &self.watchers);
         for (number, event) in view.events_at(from)?.enumerate() {
             let added = event.and_then(|event| {
@@ -169,7 +172,9 @@ impl WatchHub {
                 if revision > to {
                     return Ok(Some(Covered::UpTo(to)));
                 }
-                let has_enough = revision > last && batch.memory_bytes() >= bytes;
+                let has_enough = revision > last
+                    && (batch.memory_bytes() >= bytes || scanned >= SCANNED_BYTES_MAX);
+                scanned += event.pair.value.len();
                 if number > 0 && (has_enough || self.is_slice_full(batch, number)) {
                     return Ok(Some(match revision > last {
                         true => Covered::UpTo(last),

@@ -13,7 +13,7 @@ use tokio::time::{Sleep, sleep};
 /// A replay of fewer revisions than this is not paced, as when a client resumes after a reconnect.
 const REVISIONS_MIN: i64 = 100;
 /// Sending and receiving events costs about this many times as much as collecting them.
-const COST_MULTIPLE: u32 = 3;
+const COST_MULTIPLE: u32 = 4;
 
 /// The pacing state of one stream.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ impl Replay {
             return false;
         }
         let (started, more) = (Instant::now(), slice());
-        let pause = schedule.pause_after(started.elapsed() * COST_MULTIPLE, Instant::now());
+        let pause = schedule.replay_pause_after(started.elapsed() * COST_MULTIPLE, Instant::now());
         // Timers have a resolution of 1 ms. A shorter pause stays in the schedule and adds up.
         self.pause = (pause >= Duration::from_millis(1)).then(|| Box::pin(sleep(pause)));
         more
