@@ -20,6 +20,8 @@ const STEP_BYTES: u64 = 1 << 20;
 const BACKLOG_BYTES: u64 = 1 << 30;
 /// Maximum number of removed files that are kept open. Further ones are freed at once.
 const FILES_MAX: usize = 256;
+/// Files are freed at once while the file system has less free space than this.
+const AVAILABLE_BYTES_MIN: u64 = 2 << 30;
 
 /// The device and inode number of a file.
 type FileId = (u64, u64);
@@ -74,12 +76,18 @@ impl Drop for InUse {
     }
 }
 
+/// Returns true if the file system of `file` can afford to free it slowly.
+fn has_space(file: &fs::File) -> bool {
+    let space = rustix::fs::fstatvfs(file);
+    space.is_ok_and(|space| space.f_bavail.saturating_mul(space.f_frsize) >= AVAILABLE_BYTES_MIN)
+}
+
 /// Removes the file at `path`, which has `metadata`, and leaves its blocks to a reclaimer.
 pub(super) fn remove(path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
     let is_wanted = metadata.is_file() && metadata.len() > STEP_BYTES && files().reclaimers > 0;
     let file = is_wanted.then(|| fs::OpenOptions::new().write(true).open(path).ok()).flatten();
     fs::remove_file(path)?;
-    let Some(file) = file else { return Ok(()) };
+    let Some(file) = file.filter(has_space) else { return Ok(()) };
     let Some(metadata) = file.metadata().ok().filter(|it| it.nlink() == 0) else { return Ok(()) };
     // Otherwise a crash could bring the name back, with a truncated file behind it.
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -118,7 +126,10 @@ impl Reclaimer {
         };
         removed.length = removed.length.saturating_sub(STEP_BYTES * (1 + backlog / BACKLOG_BYTES));
         // After an error, closing the file frees the rest.
-        if removed.length > 0 && removed.file.set_len(removed.length).is_ok() {
+        if removed.length > 0
+            && has_space(&removed.file)
+            && removed.file.set_len(removed.length).is_ok()
+        {
             files().removed.insert(0, removed);
         }
         true
@@ -161,7 +172,8 @@ mod tests {
         OsFs.remove(&second).unwrap();
         assert_eq!(length_after(10), length, "the file is open");
         drop(handle);
-        assert_eq!(length_after(1), length - STEP_BYTES);
+        let freed = if has_space(&observer) { STEP_BYTES } else { 0 };
+        assert_eq!(length_after(1), length - freed);
         length_after(3);
         assert!(files().removed.is_empty());
         OsFs.remove(&dir).unwrap();
