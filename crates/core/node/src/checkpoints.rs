@@ -50,10 +50,10 @@ const RETRY_TICKS: u64 = 100;
 /// An incremental checkpoint is charged this fraction of the key files, because it brings their
 /// next complete rewrite closer.
 const INCREMENT_DIVISOR: u64 = 4;
-/// A checkpoint waits for a WAL segment to be sealed for at most this many ticks, and only up to
-/// this many unflushed bytes: a little more than two segments.
+/// A checkpoint waits for a WAL segment to be sealed for at most this many ticks, and only until
+/// the backlog reaches this multiple of the threshold, which is below [`BACKLOG_MULTIPLE`].
 const SEAL_WAIT_TICKS: u64 = 50;
-const SEAL_WAIT_BYTES: usize = 136 << 20;
+const SEAL_WAIT_MULTIPLE: usize = 7;
 /// A checkpoint counts as aligned with a sealed segment if it has at most this many later bytes.
 const SEAL_SLACK_BYTES: u64 = 6 << 20;
 
@@ -267,7 +267,7 @@ impl CheckpointScheduler {
         let since = *self.awaits_seal_since.get_or_insert(self.now);
         self.log_bytes_at_seal.is_none_or(|at| self.log_bytes - at > SEAL_SLACK_BYTES)
             && self.now < since.saturating_add(SEAL_WAIT_TICKS)
-            && store.unflushed_bytes() < SEAL_WAIT_BYTES
+            && self.backlog(store).factor() < SEAL_WAIT_MULTIPLE
     }
 
     /// Estimates the bytes of index that the next checkpoint costs.

@@ -165,6 +165,11 @@ impl Checkpoint {
         &self.view
     }
 
+    /// Makes this checkpoint write all keys again, so that it depends on no earlier key file.
+    pub fn discard_key_files(&mut self) {
+        self.segments.key_files.clear();
+    }
+
     pub(crate) fn conf(&self) -> &StoredConfState {
         &self.conf
     }

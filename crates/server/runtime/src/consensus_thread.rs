@@ -415,7 +415,11 @@ impl ConsensusThread {
 
     /// Writes a checkpoint on a separate thread. On failure, the WAL keeps its entries and the next
     /// attempt follows after another checkpoint interval.
-    fn write_checkpoint(&self, meta: SnapshotMeta, checkpoint: Checkpoint) {
+    fn write_checkpoint(&self, meta: SnapshotMeta, mut checkpoint: Checkpoint) {
+        // The corruption may be in a key file, which the index in memory can replace.
+        if self.deps.member.corruption.found().is_some() {
+            checkpoint.discard_key_files();
+        }
         let fs = Arc::clone(&self.deps.fs);
         let (inputs, metrics) = (self.deps.inputs.clone(), Arc::clone(&self.deps.member.metrics));
         let factor = Arc::clone(&self.backlog_factor);

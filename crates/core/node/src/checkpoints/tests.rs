@@ -7,7 +7,7 @@ use quoin_store::{EntryData, Store};
 
 use super::{
     Backlog, COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler,
-    REPLAY_WORK_MIN, RETRY_TICKS, REWRITE_TICKS, SEAL_SLACK_BYTES, SEAL_WAIT_BYTES,
+    REPLAY_WORK_MIN, RETRY_TICKS, REWRITE_TICKS, SEAL_SLACK_BYTES, SEAL_WAIT_MULTIPLE,
     SEAL_WAIT_TICKS, UNFLUSHED_MIN,
 };
 use crate::NodeOptions;
@@ -240,7 +240,9 @@ fn seal_wait_is_limited_in_time_and_memory() {
     assert!(member.starts());
 
     let mut member = awaiting_seal();
-    member.put_linkable(((SEAL_WAIT_BYTES - member.store.unflushed_bytes()) >> 20).max(1));
+    member.put_linkable(
+        ((SEAL_WAIT_MULTIPLE * UNFLUSHED_MIN - member.store.unflushed_bytes()) >> 20).max(1),
+    );
     assert!(!member.starts());
     let backlog = member.checkpoints.backlog(&member.store);
     assert_eq!(backlog.bulk_headroom(), None, "pacing would keep the segment from filling");

@@ -66,7 +66,7 @@ fn entries_of(version: Option<&str>, puts: u64, value_bytes: usize) -> Vec<Entry
     for n in 0..puts {
         let key = Bytes::from(format!("k{}", n % 5));
         // Pad with incompressible bytes, so that large values also make large segments.
-        let mut random = fastrand::Rng::with_seed(n as u64);
+        let mut random = fastrand::Rng::with_seed(n);
         let padding = (n.to_string().len()..value_bytes).map(|_| random.u8(..));
         let value: Bytes = padding.chain(n.to_string().bytes()).collect();
         let put = Some(PutRequest { key, value, ..Default::default() });

@@ -137,7 +137,7 @@ fn merge(mut decoders: Vec<RowDecoder<'_>>, sink: &mut KeySink<'_>) -> Result<()
     let mut next = BinaryHeap::new();
     for (at, decoder) in decoders.iter_mut().enumerate() {
         let mut key = Vec::new();
-        next.extend(decoder.next_key(&mut key)?.then(|| Reverse((key, at))));
+        next.extend(decoder.next_key(&mut key)?.then_some(Reverse((key, at))));
     }
     let (mut row, mut key, mut locations) = (KeyRow::default(), Vec::new(), Vec::new());
     while let Some(&Reverse((ref lowest, first))) = next.peek() {

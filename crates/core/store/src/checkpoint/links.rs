@@ -1,4 +1,4 @@
-//! Finds the values of unflushed records in sealed WAL segments, so that they are not written twice.
+//! Finds the values of unflushed records in sealed WAL segments, to avoid writing them twice.
 //!
 //! A WAL segment that consists mostly of such values is hard-linked into the checkpoint directory,
 //! where it becomes a value file. Values are matched by content, so a link is correct regardless of

@@ -104,6 +104,16 @@ fn removed_key_file_is_replaced_by_the_next_checkpoint() {
     member.check();
 }
 
+#[test]
+fn corrupt_key_file_is_replaced_on_request() {
+    let mut member = filled(200);
+    replace(&member.fs, &member.files("keys-")[0], b"corrupt");
+    let mut checkpoint = member.store.checkpoint(conf());
+    checkpoint.discard_key_files();
+    checkpoint.write(&member.fs, Path::new(DIR)).unwrap();
+    member.check();
+}
+
 /// Returns a store with two key files. The second one deletes key number `deleted`.
 fn with_deletion(deleted: usize) -> LoggedStore {
     let mut member = filled(20);
