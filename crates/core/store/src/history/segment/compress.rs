@@ -25,10 +25,10 @@ const SAMPLE_BYTES_MAX: usize = 32 << 10;
 /// compressed this many bytes. They start to use it after `REUSE_AFTER_BYTES` of samples.
 const REUSE_BYTES_MAX: usize = 256 << 20;
 const REUSE_AFTER_BYTES: usize = 256 << 10;
-/// Number of bytes that `looks_random` inspects.
+/// Number of bytes in each of the three probes of `looks_random`.
 const PROBE_BYTES: usize = 256;
-/// Random data has 162 distinct values in a probe on average, and text fewer than 100.
-const DISTINCT_MIN: usize = 136;
+/// A probe of random data has about 130 pairs of equal bytes, its base64 510, and a pod over 1,800.
+const EQUAL_PAIRS_MAX: u32 = 800;
 
 thread_local! {
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
@@ -37,15 +37,20 @@ thread_local! {
 /// A dictionary that is prepared for decompression.
 pub(super) struct Dictionary(DDict<'static>);
 
-/// Returns true if a sample of `record` suggests that it is encrypted or already compressed.
+/// Returns true if samples of `record` suggest that it is encrypted or already compressed, even if
+/// it is encoded as base64. Compression would then save a quarter at most.
 pub(super) fn looks_random(record: &[u8]) -> bool {
     let Some(spare) = record.len().checked_sub(PROBE_BYTES) else { return false };
-    let mut seen = [false; 256];
-    // Sample the second half, because keys and headers come first.
-    for byte in &record[spare / 4 * 3..][..PROBE_BYTES] {
-        seen[usize::from(*byte)] = true;
-    }
-    seen.iter().filter(|seen| **seen).count() >= DISTINCT_MIN
+    // Skip the start, because keys and headers come first.
+    (1..=3).all(|quarter| {
+        let (mut counts, mut pairs) = ([0_u16; 256], 0);
+        for byte in &record[spare / 4 * quarter..][..PROBE_BYTES] {
+            let count = &mut counts[usize::from(*byte)];
+            pairs += u32::from(*count);
+            *count += 1;
+        }
+        pairs <= EQUAL_PAIRS_MAX
+    })
 }
 
 /// Decompresses a frame. Returns `None` unless the result has `length` bytes.
@@ -170,5 +175,20 @@ impl Segment {
         let prepared = DDict::try_create(&content).map(Dictionary);
         let prepared = prepared.ok_or_else(|| self.corruption_error(offset, "a bad dictionary"))?;
         Ok(self.dictionary.get_or_init(|| prepared))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::looks_random;
+
+    #[test]
+    fn only_data_with_a_flat_distribution_looks_random() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut sample =
+            |symbols: u16| -> Vec<u8> { (0..4000).map(|_| random.u16(..symbols) as u8).collect() };
+        let verdicts = [256, 128, 64, 26, 1].map(|symbols| looks_random(&sample(symbols)));
+        assert_eq!(verdicts, [true, true, true, false, false]);
+        assert!(!looks_random(&[sample(26), sample(256)].concat()), "half of it compresses");
     }
 }
