@@ -227,6 +227,12 @@ fn server_certificate_trust_matches_etcdctl() {
     let (workshop, made) = CertificateDir::open("trust-hosts");
     workshop.sign("server", "root", &[LOCALHOST], &[]);
     let (_server, url) = workshop.start(&programs::reference_etcd(), "host", false);
+    // etcd loads its certificate once more after it reports readiness, and exits if that fails.
+    Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&url)).ok(&[
+        "--insecure-skip-tls-verify",
+        "get",
+        "key",
+    ]);
     let tools = [("etcd", programs::reference_etcdctl()), ("quoin", programs::subject_etcdctl())];
     let trusted = format!("--cacert={}", workshop.path("trusted"));
     let mut wrong = Vec::new();
