@@ -68,7 +68,7 @@ pub(crate) fn received(sent: &[u8]) -> LoadedStore {
 
 /// Returns the sample's checkpoint and a key file with `content`, both with the matching digest.
 fn with_key_file(content: &[u8]) -> [Vec<u8>; 2] {
-    // A key file ends with a terminator and its digest, and a checkpoint with the reverse.
+    // The last bytes of a key file are a terminator and its digest; a checkpoint has the reverse.
     let rows = &content[..content.len().saturating_sub(5)];
     let digest = crc32c::crc32c(rows).to_le_bytes();
     let index = content_of(&Sample::shared().file("checkpoint-").1);

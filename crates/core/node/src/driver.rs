@@ -68,7 +68,7 @@ pub enum NodeInput<C: ClientWaiters> {
     Backfilled(Option<Vec<Entry>>),
     /// The checkpoint that was written, or `None` if the write failed.
     Checkpointed(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
-    /// The WAL sealed a segment that ends with this entry. Only affects when checkpoints start.
+    /// The last entry of a newly sealed WAL segment. Only affects when checkpoints start.
     LogSealed(Index),
     /// Transfer leadership to this member.
     TransferLeader(NodeId),

@@ -221,7 +221,7 @@ impl<W> AdmissionController<W> {
     }
 
     /// Paces large writes in proportion to `headroom`, the bytes that the checkpoint backlog can
-    /// still take. `None` ends the pacing.
+    /// still take. `None` disables pacing.
     pub(crate) fn pace(&mut self, headroom: Option<usize>, now: impl FnOnce() -> Instant) {
         let window = &mut self.window;
         window.bulk_credit = headroom.map(|headroom| {

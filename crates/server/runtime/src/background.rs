@@ -70,7 +70,7 @@ impl BackgroundSchedule {
         self.replays.busy_until.store(now + REPLAY_BUSY_US, Ordering::Relaxed);
     }
 
-    /// Returns how long a job must pause after a step that ended at `now` and cost `busy`.
+    /// Returns how long a job must pause after a step that completed at `now` and cost `busy`.
     pub fn pause_after(&self, busy: Duration, now: Instant) -> Duration {
         self.jobs.pause_after(busy, self.micros(now))
     }

@@ -23,7 +23,7 @@ use crate::revision::Revision;
 /// The share of a WAL segment that unflushed values must fill. Below 80 %, the next checkpoint
 /// would rewrite it.
 const FILLED_PERCENT_MIN: u64 = 84;
-/// Number of trailing bytes by which values of one key and length are told apart.
+/// Number of trailing bytes that distinguish values with the same key and length.
 const SUFFIX_BYTES: usize = 16;
 
 /// The sealed segments of a member's WAL.

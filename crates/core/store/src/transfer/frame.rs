@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// Size of a frame header, and of the part that precedes the checksum.
 const HEADER_BYTES: usize = 13;
 const CHECKED_HEADER_BYTES: usize = 9;
-/// Maximum stored size of a payload. A batch ends with a whole record, and the peer protocol limits
+/// Maximum stored size of a payload. A batch never splits a record, and the peer protocol limits
 /// an entry to half of this.
 const STORED_BYTES_MAX: usize = 1 << 30;
 /// Larger payloads are sent uncompressed. This bounds what a short frame can make the receiver

@@ -151,8 +151,8 @@ pub(super) fn remove(fs: &dyn FileSystem, store_dir: &Path) {
     fs.remove(&dir).ok();
 }
 
-/// Removes a file in `dir` and waits until its blocks are freed. A WAL sync on the same file system
-/// then waits for at most one segment to be freed.
+/// Removes a file in `dir` and syncs the directory, so that a WAL sync on the same file system
+/// waits for at most one segment to be freed.
 fn remove_gently(fs: &dyn FileSystem, dir: &Path, path: &Path) {
     fs.remove(path).and_then(|()| fs.sync_dir(dir)).ok();
 }

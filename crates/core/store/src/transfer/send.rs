@@ -33,7 +33,7 @@ pub struct TransferStream<'a> {
     batch_bytes: usize,
     /// Uncompressed size of the records returned so far.
     record_bytes: u64,
-    /// Whether the records have ended and [`Self::needs_renewal`] has not seen that yet.
+    /// Whether all records are sent and [`Self::needs_renewal`] has not seen that yet.
     is_after_records: bool,
     encoder: FrameEncoder,
     /// The kind of the next frame, or `None` after the last one.

@@ -14,7 +14,7 @@ use super::watcher::{CancelReason, WatchStreamId};
 use crate::revision::Revision;
 use crate::view::View;
 
-/// A slice ends after reading this many bytes of values, even if no watcher wanted them.
+/// A slice is complete after reading this many bytes of values, even if no watcher matches.
 const SCANNED_BYTES_MAX: usize = 1 << 20;
 
 impl WatchHub {

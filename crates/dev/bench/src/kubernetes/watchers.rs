@@ -22,7 +22,7 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 /// Timeout for creating the watchers, and for their backlog after the writes.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the watchers received.
+/// Statistics of the events that the watchers received.
 #[derive(Debug, Default)]
 pub(super) struct WatchResults {
     pub(super) events: u64,

@@ -32,7 +32,7 @@ impl Replay {
     }
 
     /// Runs one `slice` of catch-up from revision `cursor` and returns its result. During a pause,
-    /// returns false instead, and wakes `context` when the pause ends.
+    /// returns false instead, and wakes `context` when the pause expires.
     pub(super) fn run(
         &mut self,
         cursor: Option<i64>,
