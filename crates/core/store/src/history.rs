@@ -21,6 +21,7 @@
 //! - `cached`: the cached bytes of a chunk's records.
 //! - `chunk`: the chunk type.
 //! - `gather`: builds chunks from unordered locations.
+//! - `paged_list`: the copy-on-write list of chunks.
 //! - `view`: the immutable view for readers.
 //! - `read`: batched record reads.
 //! - `sweep`: frees the memory of dropped records.
@@ -33,7 +34,7 @@
 //! - A filled slot of the tail chunk never changes.
 //! - Read results do not depend on whether a chunk is flushed or cached.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 
@@ -45,6 +46,7 @@ mod chunk;
 mod flushed;
 mod gather;
 mod locations;
+mod paged_list;
 mod read;
 pub(crate) mod segment;
 mod segments;
@@ -158,7 +160,7 @@ impl History {
             // The tail's length is kept only in the view, so that appends never modify a shared
             // chunk. Store it in the chunk now that the chunk is complete.
             let len = self.view.tail_len;
-            let chunk = &mut Arc::make_mut(&mut self.view.chunks)[sealed];
+            let chunk = self.view.chunks.make_mut(sealed);
             chunk.len = len;
             // Free the unused slots of a chunk that was closed early by a checkpoint or by large
             // values.
@@ -174,7 +176,7 @@ impl History {
         self.reserve_cache_for_unflushed();
         let slots = (0..CHUNK_SLOTS).map(|_| OnceLock::new()).collect();
         let chunk = Chunk { first, len: 0, records: Records::Unflushed(slots) };
-        Arc::make_mut(&mut self.view.chunks).push(chunk);
+        self.view.chunks.push(chunk);
         self.dropped.push(DroppedSlots::default());
         (self.view.tail_len, self.tail_bytes) = (0, 0);
     }

@@ -93,7 +93,7 @@ impl History {
             // the previous one.
             let at = self.view.chunks.partition_point(|chunk| chunk.first < flushed.next);
             // A checkpoint leaves most chunks of a large store in place, so pass those quickly.
-            let ahead = self.view.chunks[at..].iter().take(SKIPPED_PER_STEP);
+            let ahead = (at..at + SKIPPED_PER_STEP).map_while(|at| self.view.chunks.get(at));
             let at = at + ahead.take_while(|chunk| self.is_in_place(chunk, &flushed)).count();
             let first = self.view.chunks.get(at).map(|chunk| chunk.first);
             let Some(first) = first.filter(|first| last.is_some_and(|last| *first <= last)) else {
@@ -138,7 +138,7 @@ impl History {
             self.count_moved(at, locations);
             let records = Records::Flushed { locations: Arc::clone(locations), cached };
             // Slot numbers do not change, so the chunk's `DroppedSlots` remain valid.
-            Arc::make_mut(&mut self.view.chunks)[at].records = records;
+            self.view.chunks.make_mut(at).records = records;
             return;
         }
         // The checkpoint leaves most old chunks in place. Their locations remain valid unless one
@@ -153,7 +153,7 @@ impl History {
         if at + 1 == self.view.chunks.len() {
             self.view.tail_len = locations.len();
         }
-        Arc::make_mut(&mut self.view.chunks)[at] = Chunk::flushed(locations, cached);
+        *self.view.chunks.make_mut(at) = Chunk::flushed(locations, cached);
     }
 
     /// Rebuilds chunk `at` from the checkpoint's locations, omitting dropped records. Returns
@@ -204,13 +204,11 @@ impl History {
     /// because clients mostly read and watch recent writes.
     pub(super) fn evict(&mut self, budget: usize) {
         let kept = self.view.newest_within(budget, |chunk, _| chunk.cached_bytes());
-        // Return early if there is nothing to evict, because `Arc::make_mut` copies the chunk list
-        // when a reader shares it.
-        if self.view.chunks[..kept].iter().all(|chunk| chunk.cached_bytes() == 0) {
-            return;
-        }
-        for chunk in &mut Arc::make_mut(&mut self.view.chunks)[..kept] {
-            if let Records::Flushed { cached, .. } = &mut chunk.records {
+        // Touch only the cached chunks, because `make_mut` copies a page that a reader shares.
+        let older = self.view.chunks.iter().take(kept).enumerate();
+        let cached = older.filter(|(_, chunk)| chunk.cached_bytes() > 0).map(|(at, _)| at);
+        for at in cached.collect::<Vec<_>>() {
+            if let Records::Flushed { cached, .. } = &mut self.view.chunks.make_mut(at).records {
                 *cached = None;
             }
         }

@@ -1,7 +1,7 @@
 //! Sweeping: frees the memory of dropped records by rewriting their chunks.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use super::History;
 use super::cached::CachedRecords;
@@ -53,8 +53,14 @@ impl History {
         let is_tail = at + 1 == self.view.chunks.len();
         self.dropped.splice(first..=at, replacement.iter().map(|_| DroppedSlots::default()));
         // Existing views keep the old chunks, including the dropped records.
-        let chunks = Arc::make_mut(&mut self.view.chunks);
-        chunks.splice(first..=at, replacement);
+        let chunks = &mut self.view.chunks;
+        if first < at {
+            chunks.remove(at);
+        }
+        match replacement {
+            Some(chunk) => *chunks.make_mut(first) = chunk,
+            None => chunks.remove(first),
+        }
         if is_tail {
             self.view.tail_len = chunks.last().map_or(0, |last| last.len);
         }

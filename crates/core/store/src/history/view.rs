@@ -1,9 +1,9 @@
 //! The immutable, reader-side view of the history, and record lookup by revision.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use super::chunk::Chunk;
+use super::paged_list::PagedList;
 use super::segment::SegmentLocation;
 use crate::index::KeyChange;
 use crate::revision::Revision;
@@ -11,7 +11,7 @@ use crate::revision::Revision;
 /// An immutable point-in-time view of the history, shared by any number of readers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HistoryView {
-    pub(super) chunks: Arc<Vec<Chunk>>,
+    pub(super) chunks: PagedList<Chunk>,
     /// Number of slots in the tail chunk that this view may read.
     pub(super) tail_len: usize,
 }
@@ -29,7 +29,7 @@ impl HistoryView {
     /// Creates a view from completed chunks.
     pub(crate) fn new(chunks: Vec<Chunk>) -> Self {
         let tail_len = chunks.last().map_or(0, |chunk| chunk.len);
-        Self { chunks: Arc::new(chunks), tail_len }
+        Self { chunks: chunks.into_iter().collect(), tail_len }
     }
 
     /// Returns the memory used by cached records of flushed chunks, in bytes.
@@ -39,7 +39,10 @@ impl HistoryView {
 
     /// Returns each chunk with its number of filled slots.
     pub(crate) fn chunks(&self) -> impl Iterator<Item = (&Chunk, usize)> + '_ {
-        self.chunks.iter().enumerate().map(|(at, chunk)| (chunk, self.filled_len(at)))
+        let len = |at: usize, chunk: &Chunk| {
+            if at + 1 == self.chunks.len() { self.tail_len } else { chunk.len }
+        };
+        self.chunks.iter().enumerate().map(move |(at, chunk)| (chunk, len(at, chunk)))
     }
 
     /// Returns each record's change and size in bytes, in revision order and without any I/O.
@@ -141,11 +144,12 @@ impl HistoryView {
         mut bytes: impl FnMut(&Chunk, usize) -> usize,
     ) -> usize {
         let mut kept = 0_usize;
-        let fits = |at: &usize| {
-            kept = kept.saturating_add(bytes(&self.chunks[*at], self.filled_len(*at)));
+        let fits = |(age, chunk): &(usize, &Chunk)| {
+            let len = if *age == 0 { self.tail_len } else { chunk.len };
+            kept = kept.saturating_add(bytes(chunk, len));
             kept <= budget
         };
-        self.chunks.len() - (0..self.chunks.len()).rev().take_while(fits).count()
+        self.chunks.len() - self.chunks.iter().rev().enumerate().take_while(fits).count()
     }
 
     pub(super) fn find(&self, revision: Revision) -> Option<(usize, usize)> {
