@@ -26,6 +26,9 @@ const NUMBER_GAP: u64 = 1 << 20;
 /// The gap is multiplied by up to this much, depending on the snapshot's index. After a rejected
 /// snapshot, the member's own numbers continue from that snapshot's, with no file to show it.
 const GAP_FACTORS: u64 = 1 << 12;
+/// Bytes written between syncs. It exceeds a checkpoint's, because the transfer waits for each sync
+/// and this member has no writes to acknowledge.
+const SYNC_BYTES: u64 = 8 << 20;
 
 /// Writes received records to segments and collects their locations.
 pub(super) struct IncomingSegments {
@@ -98,11 +101,13 @@ impl IncomingSegments {
         let number = self.segments.next_number;
         let next = number.checked_add(1).ok_or(io::Error::other("segment numbers are exhausted"));
         self.segments.next_number = next.map_err(io_error(&self.dir))?;
-        Ok(SegmentWriter::create(fs, &self.dir, number)?)
+        let writer = SegmentWriter::create(fs, &self.dir, number)?;
+        Ok(writer.reusing(self.segments.dictionary.take()).syncing_every(SYNC_BYTES))
     }
 
     fn finish_segment(&mut self) -> Result<(), ReceiveError> {
         if let Some(writer) = self.writer.take() {
+            self.segments.dictionary = writer.dictionary();
             let listed = writer.finish(&mut |_| ())?;
             self.segments.by_number.insert(listed.segment.number(), listed);
         }

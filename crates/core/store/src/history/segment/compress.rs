@@ -23,7 +23,7 @@ const TRAINING_BYTES: usize = 1 << 20;
 const SAMPLE_BYTES_MAX: usize = 32 << 10;
 /// Training costs as much as compressing 30 MB, so later segments reuse a dictionary until it has
 /// compressed this many bytes. They start to use it after `REUSE_AFTER_BYTES` of samples.
-const REUSE_BYTES_MAX: usize = 256 << 20;
+const REUSE_BYTES_MAX: usize = 1 << 30;
 const REUSE_AFTER_BYTES: usize = 256 << 10;
 /// Number of bytes in each of the three probes of `looks_random`.
 const PROBE_BYTES: usize = 256;

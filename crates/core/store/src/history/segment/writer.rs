@@ -33,6 +33,7 @@ pub(crate) struct SegmentWriter {
     written: u64,
     /// Bytes written since the last sync.
     unsynced: u64,
+    sync_bytes: u64,
     /// Running CRC-32C of the bytes written to the file.
     checksum: u32,
     /// Number of records appended.
@@ -75,6 +76,7 @@ impl SegmentWriter {
             buffer: header(number, VERSION).to_vec(),
             written: 0,
             unsynced: 0,
+            sync_bytes: SYNC_BYTES,
             checksum: 0,
             count: 0,
             value_bytes,
@@ -89,6 +91,11 @@ impl SegmentWriter {
     pub(crate) fn reusing(mut self, dictionary: Option<TrainedDictionary>) -> Self {
         self.compressor.reuse(dictionary);
         self
+    }
+
+    /// Sets the number of bytes between syncs.
+    pub(crate) fn syncing_every(self, sync_bytes: u64) -> Self {
+        Self { sync_bytes, ..self }
     }
 
     /// Returns the dictionary for the next segment to reuse.
@@ -212,7 +219,7 @@ impl SegmentWriter {
         self.written += length as u64;
         self.unsynced += length as u64;
         self.buffer.clear();
-        if self.unsynced >= SYNC_BYTES {
+        if self.unsynced >= self.sync_bytes {
             self.segment.file.sync_data().map_err(|source| self.failed(source))?;
             self.unsynced = 0;
         }
