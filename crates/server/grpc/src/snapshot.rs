@@ -46,7 +46,7 @@ const STALL_POLL: Duration = Duration::from_secs(1);
 /// The number of file bytes per message, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
 /// The number of messages encoded in one call to a worker thread.
-const MESSAGES_PER_BATCH: usize = 8;
+const MESSAGES_PER_BATCH: usize = 16;
 
 static TRANSFERS: TransferLimiter = TransferLimiter::new(SNAPSHOTS_MAX);
 
@@ -287,7 +287,7 @@ mod tests {
         let cluster_version_set = Some(ClusterVersionSetRequest { ver });
         let mut requests = vec![InternalRaftRequest { cluster_version_set, ..Default::default() }];
         for n in 0..40_u8 {
-            let (key, value) = (Bytes::from(vec![n]), Bytes::from(vec![n; 20_000]));
+            let (key, value) = (Bytes::from(vec![n]), Bytes::from(vec![n; 30_000]));
             let put = Some(PutRequest { key, value, ..PutRequest::default() });
             requests.push(InternalRaftRequest { put, ..Default::default() });
         }

@@ -110,7 +110,13 @@ struct ChecksumVerifier {
 impl ChecksumVerifier {
     fn add(&mut self, bytes: &[u8]) {
         self.bytes = self.bytes.saturating_add(bytes.len() as u64);
-        self.end.extend_from_slice(bytes);
+        let (body, tail) = bytes.split_at(bytes.len().saturating_sub(CHECKSUM));
+        if !body.is_empty() {
+            self.hash.update(&self.end);
+            self.hash.update(body);
+            self.end.clear();
+        }
+        self.end.extend_from_slice(tail);
         let before = self.end.len().saturating_sub(CHECKSUM);
         self.hash.update(&self.end[..before]);
         self.end.drain(..before);

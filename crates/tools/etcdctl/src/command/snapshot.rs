@@ -10,6 +10,8 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
 use std::time::Instant;
 
 use quoin_cli::exit::Exit;
@@ -49,7 +51,7 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 };
 
 /// Bytes written between syncs. One large sync at the end would stall a member on the same disk.
-const SYNC_BYTES: u64 = 2 << 20;
+const SYNC_BYTES: u64 = 4 << 20;
 
 pub(super) async fn save(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [path] = invocation.arguments.as_slice() else {
@@ -121,27 +123,53 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, S
 /// Writes the whole snapshot to `file` and returns its size in bytes.
 async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, String> {
     let _progress = ProgressGuard::start("saving", Measure::BytesOf(snapshot.announced_bytes()));
+    let not_written =
+        |error: io::Error| format!("could not write snapshot: {}", system_error(&error));
+    let (requests, requested) = mpsc::sync_channel(0);
+    let synced_file = file.try_clone().map_err(not_written)?;
+    let syncer = thread::Builder::new().spawn(move || sync_and_evict(&synced_file, &requested));
+    let syncer = syncer.map_err(not_written)?;
     let mut size: u64 = 0;
     loop {
-        match snapshot.next().await {
-            Ok(Some(bytes)) => {
-                let before = size;
-                size = size.saturating_add(bytes.len() as u64);
-                progress::advance(bytes.len() as u64);
-                let syncs = size / SYNC_BYTES > before / SYNC_BYTES;
-                let written = file.write_all(&bytes);
-                let written = written.and_then(|()| if syncs { file.sync_data() } else { Ok(()) });
-                written.map_err(|error| {
-                    format!("could not write snapshot: {}", system_error(&error))
-                })?;
-            }
-            Ok(None) => return Ok(size),
+        let bytes = match snapshot.next().await {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => break,
             Err(error @ (Error::ChecksumMissing { .. } | Error::ChecksumMismatch)) => {
                 return Err(error.to_string());
             }
             Err(error) => return Err(format!("could not write snapshot: {error}")),
+        };
+        let before = size;
+        size = size.saturating_add(bytes.len() as u64);
+        progress::advance(bytes.len() as u64);
+        file.write_all(&bytes).map_err(not_written)?;
+        if size / SYNC_BYTES > before / SYNC_BYTES && requests.send(size).is_err() {
+            break;
         }
     }
+    drop(requests);
+    // The kernel reports a failed sync only once, so the caller's final sync would succeed.
+    syncer.join().expect("the thread does not panic").map_err(not_written)?;
+    Ok(size)
+}
+
+/// Syncs `file` whenever it has grown to a requested size, while the download continues. Evicts
+/// the synced pages, so that they do not displace a member's data from the page cache.
+fn sync_and_evict(file: &File, sizes: &Receiver<u64>) -> io::Result<()> {
+    let mut synced = 0;
+    for size in sizes {
+        file.sync_data()?;
+        #[cfg(target_os = "linux")]
+        rustix::fs::fadvise(
+            file,
+            synced,
+            (size - synced).try_into().ok(),
+            rustix::fs::Advice::DontNeed,
+        )
+        .ok();
+        synced = size;
+    }
+    Ok(())
 }
 
 /// Renames `part` to `path` and syncs the directory.
