@@ -245,6 +245,10 @@ where
         if chunks.is_empty() && message_bytes(&data).is_some_and(|bytes| bytes <= data.len()) {
             complete = Some(data);
         } else {
+            if chunks.is_empty() {
+                // The whole message has arrived, so a false length cannot allocate memory.
+                chunks.reserve(message_bytes(&data).unwrap_or(0));
+            }
             chunks.extend_from_slice(&data);
             if message_bytes(&chunks).is_some_and(|bytes| bytes <= chunks.len()) {
                 complete = Some(std::mem::take(&mut chunks).freeze());

@@ -367,6 +367,7 @@ fn append(out: &mut Vec<u8>, event: &HistoryEvent, previous: Option<&KeyValue>) 
     let pair = event.pair.encoded_len();
     let kind = if event.is_delete { 2 } else { 0 };
     let length = kind + field_len(pair) + previous.map_or(0, |old| field_len(old.encoded_len()));
+    out.reserve(field_len(length));
     out.push(EVENTS);
     encode_varint(length as u64, out);
     if event.is_delete {
