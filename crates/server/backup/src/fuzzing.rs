@@ -46,7 +46,9 @@ pub fn check_envelope(bytes: &[u8]) {
         }
     }
     // The hash detects only accidental corruption, so the compressed body may be malicious.
-    decompress(bytes);
+    for version in [2, 3] {
+        decompress(version, bytes);
+    }
 }
 
 /// Checks that a decoded batch survives re-encoding. Also feeds the payload to the manifest

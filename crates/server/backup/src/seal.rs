@@ -3,10 +3,10 @@
 //! | bytes | content |
 //! |---|---|
 //! | 8 | `QUOINBAK` |
-//! | 1 | format version: 2 or 1 (same envelope) |
+//! | 1 | format version, 3 |
 //! | 1 | 0: not encrypted; 1: encrypted |
 //! | 8 + 32 | only if encrypted: key ID, random salt |
-//! | 4 + n | payload length (little-endian), then the payload as an LZ4 block |
+//! | 4 + n | payload length (little-endian) and Zstandard frame; LZ4 before version 3 |
 //! | 32 or 16 | SHA-256 hash, or the AES-256-GCM tag if the previous row is encrypted |
 //!
 //! The hash or tag also covers the header and the object name, so one object cannot be substituted
@@ -14,6 +14,7 @@
 //! The nonce can therefore be constant, and a master key can encrypt any number of objects.
 
 use std::fmt;
+use std::io;
 use std::path::Path;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
@@ -27,15 +28,18 @@ use crate::error::Error;
 pub(crate) const OBJECT_BYTES_MAX: usize = 528 << 20;
 
 const MAGIC: &[u8] = b"QUOINBAK";
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
+const LAST_LZ4_VERSION: u8 = 2;
+const ZSTD_LEVEL: i32 = 1;
 const PLAIN: u8 = 0;
 const ENCRYPTED: u8 = 1;
 const KEY_BYTES: usize = 32;
 const KEY_ID_BYTES: usize = 8;
 const SALT_BYTES: usize = 32;
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
-/// Upper bound for the compression ratio of an LZ4 block.
-const EXPANSION_MAX: usize = 256;
+/// Upper bounds for the compression ratio of an LZ4 block and a Zstandard frame.
+const LZ4_EXPANSION_MAX: usize = 256;
+const ZSTD_EXPANSION_MAX: usize = 32 << 10;
 
 /// The encryption keys from a key file. The first key encrypts and all keys decrypt. An empty list
 /// disables encryption.
@@ -63,7 +67,7 @@ impl EncryptionKeys {
     }
 
     pub(crate) fn seal(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, Error> {
-        let mut body = lz4_flex::compress_prepend_size(payload);
+        let mut body = compress(payload).map_err(Error::local)?;
         let Some(key) = self.0.first() else {
             let header = [MAGIC, &[VERSION, PLAIN]].concat();
             return Ok([&header, &body, hash(&header, name, &body).as_ref()].concat());
@@ -87,15 +91,15 @@ impl EncryptionKeys {
             [1..=VERSION, PLAIN, ..] if !self.0.is_empty() => {
                 rejected("is not encrypted; if that is expected, omit the key file")
             }
-            [1..=VERSION, PLAIN, rest @ ..] => {
+            [version @ 1..=VERSION, PLAIN, rest @ ..] => {
                 let split = rest.split_last_chunk::<{ digest::SHA256_OUTPUT_LEN }>();
                 let (body, sum) = split.ok_or_else(corrupt)?;
                 if hash(header_before(rest), name, body).as_ref() != sum {
                     return Err(corrupt());
                 }
-                decompress(body).ok_or_else(corrupt)
+                decompress(*version, body).ok_or_else(corrupt)
             }
-            [1..=VERSION, ENCRYPTED, rest @ ..] => {
+            [version @ 1..=VERSION, ENCRYPTED, rest @ ..] => {
                 let (id, rest) = rest.split_first_chunk().ok_or_else(corrupt)?;
                 let (salt, rest) = rest.split_first_chunk().ok_or_else(corrupt)?;
                 let Some(key) = self.0.iter().find(|key| key.id() == *id) else {
@@ -103,7 +107,7 @@ impl EncryptionKeys {
                 };
                 let (mut body, associated) = (rest.to_vec(), associated(header_before(rest), name));
                 let body = key.cipher(salt).open_in_place(nonce(), associated, &mut body);
-                body.ok().and_then(|body| decompress(body)).ok_or_else(corrupt)
+                body.ok().and_then(|body| decompress(*version, body)).ok_or_else(corrupt)
             }
             [version, ..] if *version > VERSION => {
                 Err(Error::corrupt(name, "is corrupt, or was written by a newer release"))
@@ -155,11 +159,22 @@ fn hash(header: &[u8], name: &str, body: &[u8]) -> digest::Digest {
     hash.finish()
 }
 
-pub(crate) fn decompress(body: &[u8]) -> Option<Bytes> {
-    let (length, block) = lz4_flex::block::uncompressed_size(body).ok()?;
+pub(crate) fn compress(payload: &[u8]) -> io::Result<Vec<u8>> {
+    let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
+    Ok([&length.to_le_bytes()[..], &zstd::bulk::compress(payload, ZSTD_LEVEL)?].concat())
+}
+
+pub(crate) fn decompress(version: u8, body: &[u8]) -> Option<Bytes> {
+    let (length, block) = body.split_first_chunk()?;
+    let (length, is_lz4) = (u32::from_le_bytes(*length) as usize, version <= LAST_LZ4_VERSION);
+    let expansion_max = if is_lz4 { LZ4_EXPANSION_MAX } else { ZSTD_EXPANSION_MAX };
     // Validate the claimed length, because the decoder allocates that much up front.
-    if length > OBJECT_BYTES_MAX.min(block.len() * EXPANSION_MAX) {
+    if length > OBJECT_BYTES_MAX.min(block.len().saturating_mul(expansion_max)) {
         return None;
     }
-    lz4_flex::decompress(block, length).ok().map(Bytes::from)
+    let payload = match is_lz4 {
+        true => lz4_flex::decompress(block, length).ok()?,
+        false => zstd::bulk::decompress(block, length).ok()?,
+    };
+    (payload.len() == length).then(|| payload.into())
 }

@@ -6,7 +6,7 @@ use proptest::sample;
 
 use super::*;
 use crate::marks::{MARKS_MAX, Marks};
-use crate::seal::{EncryptionKeys, decompress};
+use crate::seal::{EncryptionKeys, compress, decompress};
 
 fn keys(digits: &str) -> EncryptionKeys {
     let lines: String = digits.chars().map(|digit| digit.to_string().repeat(64) + "\n").collect();
@@ -49,12 +49,14 @@ proptest! {
         let mut payload = batch.encode();
         prop_assert_eq!(&LogBatch::decode("", payload.clone().into()).unwrap(), &batch);
         prop_assert_eq!(batch.entries("").collect::<Result<Vec<_>, _>>().unwrap(), entries);
-        let mut compressed = lz4_flex::compress_prepend_size(&payload);
+        let (mut lz4, mut zstd) = (lz4_flex::compress_prepend_size(&payload), compress(&payload)?);
         for (at, byte) in changes {
             *at.get_mut(&mut payload) = byte;
-            *at.get_mut(&mut compressed) = byte;
+            *at.get_mut(&mut lz4) = byte;
+            *at.get_mut(&mut zstd) = byte;
         }
-        decompress(&compressed);
+        decompress(2, &lz4);
+        decompress(3, &zstd);
         if let Ok(batch) = LogBatch::decode("", payload.into()) {
             batch.entries("").for_each(drop);
         }
@@ -86,7 +88,7 @@ fn keys_can_be_rotated_but_not_skipped() {
 
 #[test]
 fn maximum_compression_ratio_is_accepted() {
-    let zeros = vec![0; 1 << 20];
+    let zeros = vec![0; 64 << 20];
     let object = keys("").seal("name", &zeros).unwrap();
     assert!(object.len() < 5000 && keys("").open("name", &object).unwrap() == zeros);
 }
