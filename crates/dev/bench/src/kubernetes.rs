@@ -147,30 +147,39 @@ fn steady_load(
 ) -> Result<u64, Error> {
     let (servers, client) = (cluster.pids(), [std::process::id()]);
     let counters = || -> Result<[u64; 3], Error> {
-        let device_bytes = process::device_bytes(&servers)?;
+        let device_bytes = process::device_bytes(&cluster.data_directory(0)).unwrap_or(0);
         Ok([process::cpu_us(&servers)?, device_bytes, process::cpu_us(&client)?])
     };
     let before = counters()?;
+    let mut halfway = before;
     let (results, compaction) = thread::scope(|scope| {
         // The compaction has its own thread, so that a slow one does not extend the load.
         let (results, compaction) = traffic::run(target, &options.traffic, population, || {
             let compact = || compact(cluster, options.duration / 4);
             let compaction = options.compact.then(|| scope.spawn(compact));
-            thread::sleep(options.duration);
+            thread::sleep(options.duration / 2);
+            halfway = counters()?;
+            thread::sleep(options.duration / 2);
             Ok(compaction)
         })?;
         Ok::<_, Error>((results, compaction.map(traffic::join).transpose()?))
     })?;
     let after = counters()?;
-    let [server_us, device_bytes, client_us] =
-        std::array::from_fn(|index| after[index].saturating_sub(before[index]) as f64);
+    let until = |end: [u64; 3]| [0, 1, 2].map(|at| end[at].saturating_sub(before[at]) as f64);
+    let [.., client_us] = until(after);
     results.report("", figures);
     if let Some(time) = compaction {
         figures.add("compaction, s", time.as_secs_f64());
     }
     let writes = results.writes.all.count().max(1) as f64;
-    figures.add("server CPU per write, us", server_us / writes);
-    figures.add("device bytes per write", device_bytes / writes);
+    for (phase, end, writes) in [("", after, writes), (" in the first half", halfway, writes / 2.0)]
+    {
+        let [server_us, device_bytes, _] = until(end);
+        figures.add(&format!("server CPU per write{phase}, us"), server_us / writes);
+        if end[1] > 0 {
+            figures.add(&format!("device bytes per write{phase}"), device_bytes / writes);
+        }
+    }
     figures.add("client CPU, cores", client_us / results.writes.elapsed.as_micros() as f64);
     Ok(results.writes.bytes)
 }

@@ -1,6 +1,8 @@
-//! Reads process and machine CPU time, memory use and disk writes from `/proc`.
+//! Reads process and machine CPU time, memory use and disk writes from the kernel.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use crate::Error;
 
@@ -19,16 +21,14 @@ pub fn cpu_us(pids: &[u32]) -> Result<u64, Error> {
     Ok(total)
 }
 
-/// Returns the total bytes that the processes have caused to be written to block devices.
-pub fn device_bytes(pids: &[u32]) -> Result<u64, Error> {
-    let of = |pid| {
-        let path = format!("/proc/{pid}/io");
-        let text = std::fs::read_to_string(&path).map_err(|cause| Error::io(&path, cause))?;
-        let field = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-        let bytes = field.and_then(|digits| digits.parse::<u64>().ok());
-        bytes.ok_or_else(|| Error::io(&path, io::ErrorKind::InvalidData.into()))
-    };
-    pids.iter().map(of).sum()
+/// Returns the bytes written to the block device that holds `path`, or `None` if there is none. The
+/// counter of a process is not used, because it charges a whole large folio for a small write.
+pub fn device_bytes(path: &Path) -> Option<u64> {
+    const SECTORS_WRITTEN: usize = 6;
+    let device = path.metadata().ok()?.dev();
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+    Some(stat.split_ascii_whitespace().nth(SECTORS_WRITTEN)?.parse::<u64>().ok()? * 512)
 }
 
 /// Returns the resident anonymous (not file-backed) memory of a process, in bytes.
