@@ -7,9 +7,14 @@ use super::format::ROW;
 use super::state::Checkpoint;
 use crate::file_error::CheckpointError;
 use crate::history::segment::SegmentLocation;
-use crate::history::{HistoryView, RecordPosition, SegmentList};
+use crate::history::{HistoryView, SegmentList};
+use crate::index::KeyState;
 use crate::record::{self, Record};
 use crate::revision::Revision;
+use crate::tree::Slot;
+
+/// Number of revisions whose locations are looked up together. They take about 35 MB.
+const BATCH_REVISIONS: usize = if cfg!(test) { 50 } else { 256 << 10 };
 
 /// The inputs for encoding rows.
 #[derive(Clone, Copy)]
@@ -49,26 +54,29 @@ impl WrittenChange {
 /// Receives each encoded row.
 type RowSink<'a> = dyn FnMut(&[u8]) -> Result<(), CheckpointError> + 'a;
 
-impl IndexSource<'_> {
+impl<'a> IndexSource<'a> {
     /// Encodes the row of every key.
     pub(super) fn encode_all(self, sink: &mut RowSink<'_>) -> Result<(), CheckpointError> {
-        let (mut encoder, mut key, mut revisions) = (RowEncoder::new(self), Vec::new(), Vec::new());
-        let compacted = self.checkpoint.view.compacted;
-        for slot in self.checkpoint.view.index.iter() {
+        let (mut encoder, mut key) = (RowEncoder::new(self), Vec::new());
+        let mut slots = self.checkpoint.view.index.iter().peekable();
+        let (mut rows, mut revisions) = (Vec::new(), Vec::new());
+        while slots.peek().is_some() {
             revisions.clear();
-            let latest = slot.visit_earlier(|change| revisions.push(change.revision));
-            revisions.push(latest.modified);
-            // Garbage collection may not have reached this key. Omit its compacted revisions
-            // anyway, because collection does not resume after a restart.
-            if revisions[0].main <= compacted {
-                let survivor = slot.survivor(compacted);
-                revisions.retain(|at| at.main > compacted || Some(*at) == survivor);
+            while revisions.len() < BATCH_REVISIONS
+                && let Some(slot) = slots.next()
+            {
+                let start = revisions.len();
+                let numbers = self.push_revisions(&slot, &mut revisions);
+                rows.extend((revisions.len() > start).then_some((
+                    slot,
+                    numbers,
+                    start..revisions.len(),
+                )));
             }
-            if !revisions.is_empty() {
+            let locations = self.locate(&revisions);
+            for (slot, numbers, changes) in rows.drain(..) {
                 slot.copy_key(&mut key);
-                let (created, version, lease) = (latest.created, latest.version, latest.lease);
-                let numbers = KeyNumbers { created, version, lease };
-                sink(encoder.encode(&key, numbers, revisions.iter().copied())?)?;
+                sink(encoder.encode(&key, numbers, &locations[changes])?)?;
             }
         }
         Ok(())
@@ -83,43 +91,73 @@ impl IndexSource<'_> {
         changes.sort_unstable_by(|left, right| {
             (&left.key, left.revision).cmp(&(&right.key, right.revision))
         });
-        let mut encoder = RowEncoder::new(self);
+        let locations = self.locate(&changes.iter().map(|it| it.revision).collect::<Vec<_>>());
+        let (mut encoder, mut start) = (RowEncoder::new(self), 0);
         for of_key in changes.chunk_by(|left, right| left.key == right.key) {
             let last = &of_key[of_key.len() - 1];
-            sink(encoder.encode(&last.key, last.numbers, of_key.iter().map(|it| it.revision))?)?;
+            sink(encoder.encode(&last.key, last.numbers, &locations[start..][..of_key.len()])?)?;
+            start += of_key.len();
         }
         Ok(())
+    }
+
+    /// Appends the revisions of a key's row, and returns the numbers of the last one.
+    fn push_revisions(
+        self,
+        slot: &Slot<'_, KeyState>,
+        revisions: &mut Vec<Revision>,
+    ) -> KeyNumbers {
+        let (start, compacted) = (revisions.len(), self.checkpoint.view.compacted);
+        let latest = slot.visit_earlier(|change| revisions.push(change.revision));
+        revisions.push(latest.modified);
+        // Garbage collection may not have reached this key. Omit its compacted revisions anyway,
+        // because collection does not resume after a restart.
+        if revisions[start].main <= compacted {
+            let survivor = slot.survivor(compacted);
+            let is_dead = |at: &mut Revision| at.main <= compacted && Some(*at) != survivor;
+            revisions.extract_if(start.., is_dead).for_each(drop);
+        }
+        KeyNumbers { created: latest.created, version: latest.version, lease: latest.lease }
+    }
+
+    /// Returns the record location of each revision. The lookups run in revision order, because in
+    /// key order each one would miss the CPU cache about twenty times in a large store.
+    fn locate(self, revisions: &[Revision]) -> Vec<SegmentLocation<'a>> {
+        let mut order: Vec<(Revision, usize)> = revisions.iter().copied().zip(0..).collect();
+        order.sort_unstable_by_key(|(revision, _)| *revision);
+        let (mut locations, mut previous) = (vec![None; revisions.len()], None);
+        for (revision, at) in order {
+            let record = self.view.locate_near(previous, revision);
+            previous = Some(record);
+            locations[at] = self.view.location_of(record);
+        }
+        locations.into_iter().map(|it| it.expect("every live revision is in a segment")).collect()
     }
 }
 
 /// Encodes rows in key order, and reuses its buffers.
-struct RowEncoder<'a> {
-    view: &'a HistoryView,
+struct RowEncoder {
     /// Sorted segment numbers. Rows store a position in this list, which takes one or two bytes,
     /// because segment numbers grow without bound.
     numbers: Vec<u64>,
-    /// The previous row's key and last record.
+    /// The previous row's key.
     last_key: Vec<u8>,
-    last_record: Option<RecordPosition>,
-    locations: Vec<SegmentLocation<'a>>,
     row: Vec<u8>,
 }
 
-impl<'a> RowEncoder<'a> {
-    fn new(source: IndexSource<'a>) -> Self {
+impl RowEncoder {
+    fn new(source: IndexSource<'_>) -> Self {
         let numbers = source.segments.by_number.keys().copied().collect();
-        let (last_key, last_record, locations, row) = Default::default();
-        Self { view: source.view, numbers, last_key, last_record, locations, row }
+        Self { numbers, last_key: Vec::new(), row: Vec::new() }
     }
 
-    /// Encodes one row. `latest` belongs to the last of `revisions`.
+    /// Encodes one row. `latest` belongs to the last of `locations`.
     fn encode(
         &mut self,
         key: &[u8],
         latest: KeyNumbers,
-        revisions: impl Iterator<Item = Revision>,
+        locations: &[SegmentLocation<'_>],
     ) -> Result<&[u8], CheckpointError> {
-        self.locate(revisions);
         let out = &mut self.row;
         let shared =
             self.last_key.iter().zip(key).take_while(|(left, right)| left == right).count();
@@ -131,9 +169,9 @@ impl<'a> RowEncoder<'a> {
         put_varint(out, latest.created as u64);
         put_varint(out, latest.version as u64);
         put_varint(out, latest.lease as u64);
-        put_varint(out, self.locations.len() as u64);
+        put_varint(out, locations.len() as u64);
         let mut before = 0;
-        for location in &self.locations {
+        for location in locations {
             let SegmentLocation { segment, offset, revision, tombstone, length, packing } =
                 *location;
             let Ok(position) = self.numbers.binary_search(&segment.number()) else {
@@ -154,17 +192,5 @@ impl<'a> RowEncoder<'a> {
         self.last_key.truncate(shared);
         self.last_key.extend_from_slice(&key[shared..]);
         Ok(&self.row)
-    }
-
-    /// Looks up the record locations of `revisions`. A separate tight loop lets the CPU overlap the
-    /// cache misses.
-    fn locate(&mut self, revisions: impl Iterator<Item = Revision>) {
-        self.locations.clear();
-        for revision in revisions {
-            let record = self.view.locate_near(self.last_record, revision);
-            self.last_record = Some(record);
-            let location = self.view.location_of(record);
-            self.locations.push(location.expect("every live revision is in a segment"));
-        }
     }
 }
