@@ -102,7 +102,15 @@ fn listed(
         if is_current { (content.u64()?, content.u32()?) } else { (0, 0) };
     let segment = Arc::new(open(SegmentEntry { number, length, checksum, value_bytes })?);
     // The history computes `live_bytes` once it has all locations.
-    Ok(ListedSegment { segment, length, checksum, value_bytes, overhead, live_bytes: 0 })
+    Ok(ListedSegment {
+        segment,
+        length,
+        checksum,
+        value_bytes,
+        overhead,
+        live_bytes: 0,
+        unpacked_bytes: 0,
+    })
 }
 
 fn key_file(content: &mut BlockReader) -> Result<KeyFile, CheckpointError> {

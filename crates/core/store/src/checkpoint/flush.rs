@@ -24,10 +24,11 @@ use crate::record::Record;
 use crate::revision::Revision;
 use crate::view::KeptRevisions;
 
-/// Maximum bytes that one job copies out of old segments. This bounds the temporary extra disk
-/// usage.
-const COPIED_BYTES_MAX: u64 = 256 << 20;
-/// A segment is short if it is smaller than the full segment size divided by this value.
+/// One job copies at most this many full segments' worth of uncompressed records out of mostly dead
+/// segments. This bounds the extra disk usage, and the time during which new records pile up.
+const COPIED_SEGMENTS_MAX: u64 = 4;
+/// A segment is short if it is smaller than the full segment size divided by this value, and its
+/// uncompressed records would not fill a segment either.
 const SHORT_SEGMENT_DIVISOR: u64 = 4;
 /// Short segments are merged when there are more than this many.
 const SHORT_SEGMENTS_MAX: usize = 8;
@@ -183,11 +184,12 @@ impl<'a> Flush<'a> {
         let mut mostly_dead: Vec<_> =
             listed.iter().filter(|(_, listed)| listed.is_mostly_dead()).collect();
         mostly_dead.sort_by_key(|(_, listed)| listed.live_bytes);
-        let mut copied = 0;
+        let (mut copied, copied_max) = (0, COPIED_SEGMENTS_MAX * self.full_segment_bytes);
         for (number, listed) in mostly_dead {
-            copied += listed.live_bytes;
+            let bytes = listed.live_bytes.max(listed.unpacked_bytes);
+            copied += bytes;
             // Always rewrite at least one, or a segment above the limit would never be reclaimed.
-            if copied > COPIED_BYTES_MAX && copied > listed.live_bytes {
+            if copied > copied_max && copied > bytes {
                 break;
             }
             rewritten.insert(*number);
@@ -197,6 +199,7 @@ impl<'a> Flush<'a> {
         let others = listed.iter().filter(|(number, _)| !rewritten.contains(number));
         let short = others.filter(|(_, listed)| {
             listed.disk_bytes() < self.full_segment_bytes / SHORT_SEGMENT_DIVISOR
+                && listed.unpacked_bytes < self.full_segment_bytes
         });
         let short: Vec<u64> = short.map(|(number, _)| *number).collect();
         if short.len() > SHORT_SEGMENTS_MAX {

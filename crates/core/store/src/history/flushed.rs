@@ -73,7 +73,8 @@ impl History {
         // chunk is installed.
         for (number, listed) in &mut flushed.segments.by_number {
             let present = self.segments.by_number.get(number);
-            listed.live_bytes = present.map_or(0, |present| present.live_bytes);
+            (listed.live_bytes, listed.unpacked_bytes) =
+                present.map_or((0, 0), |it| (it.live_bytes, it.unpacked_bytes));
         }
         self.segments = mem::take(&mut flushed.segments);
         self.installing = Some(flushed);

@@ -23,6 +23,8 @@ pub(crate) struct ListedSegment {
     pub(crate) overhead: u32,
     /// On-disk size in bytes of the records that have not been dropped.
     pub(crate) live_bytes: u64,
+    /// Their size before compression, which determines how long a rewrite takes.
+    pub(crate) unpacked_bytes: u64,
 }
 
 /// The segments that the latest checkpoint references. Dropped records may still point into
@@ -90,6 +92,7 @@ impl SegmentList {
     pub(super) fn add_live(&mut self, location: &SegmentLocation<'_>) {
         if let Some(listed) = self.by_number.get_mut(&location.segment.number()) {
             listed.live_bytes += location.stored_bytes();
+            listed.unpacked_bytes += u64::from(location.length);
         }
     }
 
@@ -99,6 +102,7 @@ impl SegmentList {
             // Saturate instead of panicking: the count only decides when to rewrite the segment, so
             // an accounting error must not stop the member.
             listed.live_bytes = listed.live_bytes.saturating_sub(location.stored_bytes());
+            listed.unpacked_bytes = listed.unpacked_bytes.saturating_sub(location.length.into());
         }
     }
 }

@@ -315,3 +315,38 @@ fn missing_truncated_or_foreign_value_file_is_corruption() {
     // The log may append to the file if an operator removes its later segments.
     scrub(&edited(&member.fs, path, Some(&[&bytes[..], b"more"].concat()))).unwrap();
 }
+
+/// Writes one segment whose 20 records take 2 kB on disk, but would overfill a segment of 64 KiB.
+fn write_compressible_segment(member: &mut LoggedStore, round: usize) {
+    (0..20).for_each(|n| member.put(&format!("key{n:02}/{round}"), &[b'v'; 10_000]));
+    member.checkpoint();
+}
+
+/// Merging them by their size on disk would compress the whole store again and again.
+#[test]
+fn highly_compressed_segments_are_not_merged() {
+    let mut member = LoggedStore::new(64 << 10);
+    (0..12).for_each(|round| write_compressible_segment(&mut member, round));
+    assert_eq!(member.files("segment-").len(), 12);
+    member.check();
+}
+
+#[test]
+fn rewrites_are_limited_by_the_uncompressed_size() {
+    let mut member = LoggedStore::new(64 << 10);
+    (0..6).for_each(|round| write_compressible_segment(&mut member, round));
+    let old = member.files("segment-");
+    for (n, round) in (0..8).flat_map(|n| (0..6).map(move |round| (n, round))) {
+        member.delete(&format!("key{n:02}/{round}"));
+    }
+    member.compact();
+    member.collect();
+    // Each segment has 120 kB left, and a checkpoint copies 256 KiB.
+    for left in [4, 2, 0] {
+        member.put("other", b"v");
+        member.checkpoint();
+        let files = member.files("segment-");
+        assert_eq!(old.iter().filter(|name| files.contains(name)).count(), left);
+        member.check();
+    }
+}

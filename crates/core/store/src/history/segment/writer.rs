@@ -207,7 +207,15 @@ impl SegmentWriter {
         self.segment.file.sync_all().map_err(|source| self.failed(source))?;
         // `live_bytes` starts at 0. The history adds each record when it installs the chunk.
         let (segment, value_bytes, overhead) = (self.segment, self.value_bytes, self.overhead);
-        Ok(ListedSegment { segment, length, checksum, value_bytes, overhead, live_bytes: 0 })
+        Ok(ListedSegment {
+            segment,
+            length,
+            checksum,
+            value_bytes,
+            overhead,
+            live_bytes: 0,
+            unpacked_bytes: 0,
+        })
     }
 
     fn flush(&mut self, pace: &mut dyn FnMut(usize)) -> Result<(), CheckpointError> {
