@@ -26,9 +26,9 @@ const SAMPLE_BYTES_MAX: usize = 32 << 10;
 const REUSE_BYTES_MAX: usize = 1 << 30;
 const REUSE_AFTER_BYTES: usize = 256 << 10;
 /// Number of bytes in each of the three probes of `looks_random`.
-const PROBE_BYTES: usize = 256;
-/// A probe of random data has about 130 pairs of equal bytes, its base64 510, and a pod over 1,800.
-const EQUAL_PAIRS_MAX: u32 = 800;
+const PROBE_BYTES: usize = 128;
+/// A probe of random data has about 30 pairs of equal bytes, its base64 130, and a pod over 450.
+const EQUAL_PAIRS_MAX: u32 = 200;
 
 thread_local! {
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
@@ -43,7 +43,7 @@ pub(super) fn looks_random(record: &[u8]) -> bool {
     let Some(spare) = record.len().checked_sub(PROBE_BYTES) else { return false };
     // Skip the start, because keys and headers come first.
     (1..=3).all(|quarter| {
-        let (mut counts, mut pairs) = ([0_u16; 256], 0);
+        let (mut counts, mut pairs) = ([0_u8; 256], 0);
         for byte in &record[spare / 4 * quarter..][..PROBE_BYTES] {
             let count = &mut counts[usize::from(*byte)];
             pairs += u32::from(*count);
