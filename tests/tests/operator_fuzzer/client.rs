@@ -21,6 +21,8 @@ pub(crate) const PASSWORD: &str = "secret";
 /// All keys of a sequence have this prefix.
 pub(crate) const PREFIX: &str = "/app/";
 const PREFIX_END: &str = "/app0";
+const PAGE_KEYS: i64 = 16;
+const PAGES_MAX: usize = 10_000;
 /// Per-RPC timeout. It is short because requests sent during an election are often dropped, so a
 /// retry is faster than waiting.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,7 +67,7 @@ impl Client {
             request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
         }
         let path = format!("/etcdserverpb.{method}").parse().expect("a valid path");
-        let mut grpc = Grpc::new(self.channel.clone());
+        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         let call = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             grpc.unary(request, path, BytesCodec).await
@@ -80,10 +82,27 @@ impl Client {
         self.call(method, message)
     }
 
+    /// Reads the sequence's keys at one revision, in pages that are small enough for the timeout.
     pub(crate) fn read_all(&self, serializable: bool) -> Result<Vec<KeyValue>, Status> {
         let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
-        let request = RangeRequest { key, range_end, serializable, ..RangeRequest::default() };
-        self.call("KV/Range", &request).map(|response: RangeResponse| response.kvs)
+        let mut request = RangeRequest {
+            key,
+            range_end,
+            serializable,
+            limit: PAGE_KEYS,
+            ..RangeRequest::default()
+        };
+        let mut all = Vec::new();
+        for _ in 0..PAGES_MAX {
+            let page: RangeResponse = self.call("KV/Range", &request)?;
+            all.extend(page.kvs);
+            let Some(last) = all.last().filter(|_| page.more) else { return Ok(all) };
+            request.key = [&last.key[..], &[0]].concat().into();
+            if request.revision == 0 {
+                request.revision = page.header.unwrap_or_default().revision;
+            }
+        }
+        Err(Status::internal("too many pages"))
     }
 
     pub(crate) fn read(&self, key: &Bytes) -> Result<(), Status> {

@@ -10,14 +10,25 @@ use quoin_tests::server::READY;
 use tonic::{Code, Status};
 
 use crate::check::{self, NotServingReason};
-use crate::client::Client;
+use crate::client::{Client, PREFIX};
 use crate::files::{self, text};
 use crate::world::{Node, Program, World, wait_for};
 use crate::{Verdict, backups, members, workload};
 
 /// Path fragments that identify kinds of files. The kind is drawn before the file, so that kinds
 /// with many files do not dominate.
-const KINDS: &[&str] = &["/checkpoint-", "/segment-", "/segment-", ".wal", "/snap/", "/"];
+const KINDS: &[&str] = &[
+    "/checkpoint-",
+    "/segment-",
+    "/segment-",
+    ".wal",
+    "/snap/",
+    "/",
+    "/values-",
+    "/values-",
+    "/keys-",
+    "/keys-",
+];
 
 /// A corrupted file and its contents after the corruption.
 struct InjectedCorruption {
@@ -158,7 +169,7 @@ fn salvage(world: &mut World, corrupt_file: &InjectedCorruption) -> Verdict<bool
     world.kill(0);
     let (dir, output) = (world.nodes[0].data_dir().to_owned(), world.new_path("salvaged"));
     let outcome = world.etcdutl(&["salvage", "--data-dir", text(&dir), "--output", text(&output)]);
-    world.note(outcome.stdout.replace('\n', " | "));
+    world.note(outcome.stdout.lines().take(40).collect::<Vec<_>>().join(" | "));
     if !matches!(outcome.code, 0 | 3) && corrupt_file.is_bit_flip {
         return Err(format!("one flipped bit fails the salvage: {}", outcome.stderr));
     }
@@ -167,7 +178,7 @@ fn salvage(world: &mut World, corrupt_file: &InjectedCorruption) -> Verdict<bool
     }
     let mut history = world.history().clone();
     let listed = outcome.stdout.lines().filter_map(|line| line.split_once(" key: \""));
-    for (_, key) in listed {
+    for (_, key) in listed.filter(|(_, key)| key.starts_with(PREFIX)) {
         history.mark_uncertain(key.trim_end_matches('"').to_owned().into());
     }
     backups::restore_file(world, &output, history, "--skip-hash-check=false")?;

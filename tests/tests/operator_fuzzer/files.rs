@@ -84,11 +84,19 @@ pub(crate) fn flip_bit(path: &Path, rng: &mut Rng) -> u64 {
     use std::os::unix::fs::FileExt as _;
     let (bytes, mark) = (contents(path), VALUE_MARK.as_bytes());
     let values: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(mark)).collect();
+    let used_bytes = match text(path).contains("/store/") {
+        true => path.metadata().expect("the file exists").len(),
+        false => bytes.len() as u64,
+    };
     let offset = match rng.chance(70) && !values.is_empty() {
         true => *rng.pick(&values),
-        false => rng.below(bytes.len() as u64) as usize,
+        false => rng.below(used_bytes) as usize,
     };
-    let byte = bytes.get(offset).unwrap_or(&0) ^ (1 << rng.below(8));
-    open(path).write_all_at(&[byte], offset as u64).expect("the file can be written");
+    let mut byte = [0];
+    std::fs::File::open(path)
+        .and_then(|file| file.read_at(&mut byte, offset as u64))
+        .expect("the file can be read");
+    byte[0] ^= 1 << rng.below(8);
+    open(path).write_all_at(&byte, offset as u64).expect("the file can be written");
     offset as u64
 }

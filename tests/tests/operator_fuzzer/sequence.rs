@@ -19,7 +19,9 @@ use crate::files::{self, text};
 use crate::history::Write;
 use crate::workload::with_traffic;
 use crate::world::{Program, World, wait_for};
-use crate::{Verdict, backups, check, damage, is_skipped, members, restarts, workload};
+use crate::{
+    Verdict, backups, check, damage, is_skipped, large_store, members, restarts, workload,
+};
 
 const STEPS: usize = 6;
 /// The percentage of steps drawn from a random theme.
@@ -93,12 +95,20 @@ const THEMES: &[Theme] = {
     ]
 };
 
+/// The theme of sequences on a large store.
+const LARGE: Theme = {
+    use Step::*;
+    let steps = &[Damage, Damage, Damage, Damage, Restart, RollBack, Compact, Grow, Swap];
+    Theme { sizes: &[1, 1, 3], etcd_percent: 0, steps }
+};
+
 /// Runs the sequence for `seed`. Returns its steps, or a failure report.
-pub(crate) fn run(seed: u64) -> Verdict<String> {
+pub(crate) fn run(seed: u64, is_large: bool) -> Verdict<String> {
     let mut report = String::new();
     for _ in 0..PORT_ATTEMPTS {
         let mut world = World::new(seed);
-        let theme = &THEMES[(seed % THEMES.len() as u64) as usize];
+        world.is_large = is_large;
+        let theme = if is_large { &LARGE } else { &THEMES[(seed % THEMES.len() as u64) as usize] };
         let outcome = catch_unwind(AssertUnwindSafe(|| play(&mut world, theme)));
         let failure = match outcome {
             Ok(Ok(steps)) => return Ok(format!("{steps:?}")),
@@ -119,6 +129,9 @@ fn play(world: &mut World, theme: &Theme) -> Verdict<Vec<Step>> {
     world.backs_up = theme.steps.contains(&Step::RestoreBackup) || world.rng.chance(10);
     std::fs::create_dir(world.dir.join("backup")).expect("the directory can be created");
     bootstrap(world, theme)?;
+    if world.is_large {
+        large_store::load(world)?;
+    }
     workload::grant_lease(world)?;
     let mut played = Vec::new();
     for _ in 0..STEPS {
@@ -198,7 +211,7 @@ impl Step {
 
 fn bootstrap(world: &mut World, theme: &Theme) -> Verdict {
     let size = *world.rng.pick(theme.sizes);
-    if size == 1 && world.rng.chance(20) {
+    if size == 1 && !world.is_large && world.rng.chance(20) {
         let (release, has_users) = *world.rng.pick(RELEASES);
         return open_release(world, release, has_users);
     }

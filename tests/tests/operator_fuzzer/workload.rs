@@ -72,7 +72,12 @@ fn large_suffix(number: u64) -> Vec<u8> {
 }
 
 /// Records a write, sends it, and records the revision of the response.
-fn write(client: &Client, log: &Mutex<History>, write: Write, lease: i64) -> Result<i64, Status> {
+pub(crate) fn write(
+    client: &Client,
+    log: &Mutex<History>,
+    write: Write,
+    lease: i64,
+) -> Result<i64, Status> {
     let history = || log.lock().expect("the lock is not poisoned");
     let Write { key, value, .. } = write.clone();
     let position = {

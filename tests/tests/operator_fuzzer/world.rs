@@ -118,6 +118,8 @@ pub(crate) struct World {
     pub(crate) backs_up: bool,
     /// The data includes v2 keys. etcd 3.7 rejects such data, so the sequence does not start etcd.
     pub(crate) has_v2_keys: bool,
+    /// The store has every kind of file; see `large_store`.
+    pub(crate) is_large: bool,
     /// Saved snapshots, each with the history that it contains.
     pub(crate) snapshots: Vec<(PathBuf, History)>,
     /// The number of the current step.
@@ -141,6 +143,7 @@ impl World {
             epoch: 0,
             backs_up: false,
             has_v2_keys: false,
+            is_large: false,
             snapshots: Vec::new(),
             step: 0,
             steps: Vec::new(),
@@ -225,6 +228,9 @@ impl World {
     /// Starts a member with new random flags, without waiting for it to be ready.
     pub(crate) fn start(&mut self, at: usize) {
         let mut settings = draw_flags(&mut self.rng, FLAGS);
+        settings.retain(|(flag, _)| {
+            !self.is_large || !crate::large_store::OMITTED_FLAGS.contains(flag)
+        });
         // etcd obeys `--force-new-cluster` at every start.
         let is_quoin = self.nodes[at].program == Program::Quoin;
         self.nodes[at].is_forced &= is_quoin;
