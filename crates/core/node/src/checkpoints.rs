@@ -29,8 +29,11 @@ const UNFLUSHED_MIN: usize = 8 << 20;
 const REPLAY_WORK_MIN: u64 = 250_000;
 const INDEX_BYTES_PER_WORK: u64 = 16;
 /// Proposals are held back when the unflushed bytes exceed this multiple of the checkpoint
-/// threshold. That is 128 MiB with a 32 MiB memory budget, or the index size of a large store.
+/// threshold. That is 128 MiB with a 32 MiB memory budget.
 const BACKLOG_MULTIPLE: usize = 8;
+/// The limit is at least this share of the key files, so that it covers the writes that arrive
+/// while a checkpoint replaces them, and until the next one has flushed those writes.
+const BACKLOG_INDEX_PERCENT: u64 = 250;
 /// Cooldown after a checkpoint if the index exceeds [`COOLDOWN_INDEX_BYTES`]. Without it, heavy
 /// load would cause back-to-back checkpoints.
 const COOLDOWN_TICKS: u64 = 10;
@@ -285,10 +288,15 @@ impl CheckpointScheduler {
     /// Returns the unflushed bytes and the thresholds that apply to them.
     pub(crate) fn backlog(&self, store: &Store) -> Backlog {
         let (bytes, due_bytes) = (store.unflushed_bytes(), self.due_bytes(store));
-        let max_bytes = due_bytes.saturating_mul(BACKLOG_MULTIPLE);
+        let max_bytes = backlog_limit(due_bytes, store.key_files().0);
         let is_flushing = self.in_progress || store.is_installing_checkpoint();
         Backlog { bytes, due_bytes, max_bytes, is_flushing }
     }
+}
+
+fn backlog_limit(due_bytes: usize, key_file_bytes: u64) -> usize {
+    let for_index = key_file_bytes.saturating_mul(BACKLOG_INDEX_PERCENT) / 100;
+    due_bytes.saturating_mul(BACKLOG_MULTIPLE).max(usize::try_from(for_index).unwrap_or(usize::MAX))
 }
 
 /// The records that are held in memory until a checkpoint flushes them to segment files.

@@ -8,7 +8,7 @@ use quoin_store::{EntryData, Store};
 use super::{
     Backlog, COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler,
     REPLAY_WORK_MIN, RETRY_TICKS, REWRITE_TICKS, SEAL_SLACK_BYTES, SEAL_WAIT_MULTIPLE,
-    SEAL_WAIT_TICKS, UNFLUSHED_MIN,
+    SEAL_WAIT_TICKS, UNFLUSHED_MIN, backlog_limit,
 };
 use crate::NodeOptions;
 
@@ -270,4 +270,19 @@ fn bulk_headroom_ends_before_small_writes_are_held_back() {
     let backlog = |bytes| Backlog { bytes, due_bytes: 100, max_bytes: 800, is_flushing: true };
     let headroom = [500, 501, 700, 900].map(|bytes| backlog(bytes).bulk_headroom());
     assert_eq!(headroom, [None, Some(199), Some(0), Some(0)]);
+}
+
+/// Replacing the 250 MB of key files of 10 million keys takes about 15 s, in which Kubernetes writes
+/// 255 MB. The threshold is back at its incremental value when the next checkpoint flushes those.
+#[test]
+fn writes_are_not_paced_after_a_large_index_was_replaced() {
+    let due_bytes = 31_000_000;
+    let backlog = |key_file_bytes| Backlog {
+        bytes: 255_000_000 + 100_000_000,
+        due_bytes,
+        max_bytes: backlog_limit(due_bytes, key_file_bytes),
+        is_flushing: true,
+    };
+    assert_eq!(backlog(250_000_000).bulk_headroom(), None);
+    assert!(backlog(1_000_000).throttles_proposals(), "a small index does not raise the limit");
 }
