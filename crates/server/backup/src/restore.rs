@@ -262,7 +262,7 @@ impl<'a> TimelineReplay<'a> {
         // A checkpoint of this store in another directory would still refer to the scratch
         // segments. Only a store loaded from a database has all its records copied, so export and
         // reload it.
-        let file = SnapshotFile::from_view(scratch, &store.view(), &mut || ())?;
+        let file = SnapshotFile::from_view(scratch, &store.view())?;
         drop(store);
         file.load().map_err(Error::Local)
     }

@@ -58,15 +58,11 @@ pub(crate) struct Manifest {
 }
 
 impl SnapshotFile {
-    /// Exports `view` to a file in the scratch directory. Calls `pace` between short steps.
+    /// Exports `view` to a file in the scratch directory.
     ///
     /// # Errors
     /// Fails if the state cannot be read or the file cannot be written.
-    pub fn from_view(
-        scratch: &Scratch,
-        view: &View,
-        pace: &mut dyn FnMut(),
-    ) -> Result<Self, Error> {
+    pub fn from_view(scratch: &Scratch, view: &View) -> Result<Self, Error> {
         let (index, term) = view.applied();
         let point = Point { time: Timestamp::now(), index, revision: view.revision() };
         let export = DbExport::with_v2(view.clone(), &view.conf()).map_err(Error::local)?;
@@ -74,12 +70,11 @@ impl SnapshotFile {
         let manifest = Manifest {
             database_bytes: export.file_bytes(),
             term,
-            digest: paced_digest(view, pace)?,
+            digest: digest(view)?,
             v2_store: view.v2().to_json().into(),
             log_checksum: None,
         };
-        let chunks = export.inspect(|_| pace()).map(|chunk| chunk.map_err(Error::local));
-        let path = scratch.write(EXPORTED, chunks)?;
+        let path = scratch.write(EXPORTED, export.map(|chunk| chunk.map_err(Error::local)))?;
         Ok(Self { path, point, manifest })
     }
 
@@ -173,10 +168,6 @@ impl Manifest {
 /// Returns the SHA-256 hash of the revision and of all live keys with their values, revisions and
 /// leases. Unlike etcd's `HashKV`, the result does not depend on compaction progress.
 pub(crate) fn digest(view: &View) -> Result<Vec<u8>, Error> {
-    paced_digest(view, &mut || ())
-}
-
-fn paced_digest(view: &View, pace: &mut dyn FnMut()) -> Result<Vec<u8>, Error> {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(&view.revision().to_be_bytes());
     let (key, range_end) = (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
@@ -186,6 +177,5 @@ fn paced_digest(view: &View, pace: &mut dyn FnMut()) -> Result<Vec<u8>, Error> {
         keys.iter().for_each(|key| hash.update(&key.encode_length_delimited_to_vec()));
         let Some(last) = keys.last() else { return Ok(hash.finish().as_ref().to_vec()) };
         page.key = [last.key.as_ref(), &[0]].concat().into();
-        pace();
     }
 }

@@ -137,7 +137,7 @@ impl Member<'_> {
 
     fn snapshot(&self) -> Point {
         let scratch = Scratch::create(&self.bucket.path("scratch")).unwrap();
-        let mut file = SnapshotFile::from_view(&scratch, &self.store.view(), &mut || ()).unwrap();
+        let mut file = SnapshotFile::from_view(&scratch, &self.store.view()).unwrap();
         file.point = self.at;
         file.upload(&self.bucket.repository, self.id).unwrap();
         self.at

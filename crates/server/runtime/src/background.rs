@@ -81,7 +81,7 @@ impl BackgroundSchedule {
     }
 
     /// Lowers the calling thread's priority, and returns a function to call between short steps.
-    pub fn pacer(&self) -> impl FnMut() + '_ {
+    pub(crate) fn pacer(&self) -> impl FnMut() + '_ {
         yield_to_requests();
         let mut started = Instant::now();
         move || {

@@ -91,6 +91,6 @@ impl BackupSource for LocalBackupSource {
     }
 
     fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
-        SnapshotFile::from_view(scratch, &self.member.view(), &mut self.member.background.pacer())
+        SnapshotFile::from_view(scratch, &self.member.view())
     }
 }

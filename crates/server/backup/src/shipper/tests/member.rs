@@ -200,7 +200,7 @@ impl BackupSource for Observed {
     }
 
     fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
-        let mut file = SnapshotFile::from_view(scratch, &self.view.lock().unwrap(), &mut || ())?;
+        let mut file = SnapshotFile::from_view(scratch, &self.view.lock().unwrap())?;
         file.point.time = self.clocks.now();
         Ok(file)
     }
