@@ -5,11 +5,11 @@ use quoin_sim::minimize::{minimize, script};
 use quoin_sim::suite::SuiteReport;
 
 /// Number of seeds run with network and disk faults, across all cluster sizes.
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 500;
 /// Number of seeds run with operator actions.
-const OPERATOR_SEEDS: u64 = 120;
+const OPERATOR_SEEDS: u64 = 200;
 /// Seeds below this are run twice to check determinism.
-const TWICE: u64 = 10;
+const TWICE: u64 = 30;
 
 #[test]
 fn no_fault_violates_an_invariant() {
