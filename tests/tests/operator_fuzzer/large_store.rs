@@ -19,7 +19,7 @@ use crate::{Verdict, check};
 pub(crate) const OMITTED_FLAGS: &[&str] =
     &["max-txn-ops", "max-request-bytes", "quota-backend-bytes", "snapshot-count"];
 
-/// A checkpoint writes a key file for more than 131,072 records.
+/// A checkpoint writes a key file for more than 65,536 records.
 const FILLER_TXNS: usize = 1100;
 const TXN_PUTS: usize = 128;
 /// A dictionary is trained on 1 MiB of values.
