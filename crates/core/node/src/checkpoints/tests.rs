@@ -272,7 +272,7 @@ fn bulk_headroom_ends_before_small_writes_are_held_back() {
     assert_eq!(headroom, [None, Some(199), Some(0), Some(0)]);
 }
 
-/// Replacing the 250 MB of key files of 10 million keys takes about 15 s, in which Kubernetes writes
+/// Replacing the 250 MB of key files of 10 million keys takes about 15 s, while Kubernetes writes
 /// 255 MB. The threshold is back at its incremental value when the next checkpoint flushes those.
 #[test]
 fn writes_are_not_paced_after_a_large_index_was_replaced() {

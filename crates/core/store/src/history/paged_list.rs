@@ -1,6 +1,6 @@
 //! A copy-on-write list that is split into pages.
 //!
-//! Every published view shares the list of chunks, and a store of 32 GB has 33,000 of them. A change
+//! Every published view shares the list of chunks, and a 32 GB store has 33,000 of them. A change
 //! copies one page and the list of pages, instead of every chunk.
 //!
 //! Invariant: no page is empty.
