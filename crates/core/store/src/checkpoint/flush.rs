@@ -17,15 +17,15 @@ use super::state::Checkpoint;
 use crate::file_error::CheckpointError;
 use crate::history::segment::{self, SegmentLocation, SegmentWriter};
 use crate::history::{
-    CachedRecords, Chunk, HistoryView, Locations, LocationsBuilder, MovedChunk, Records,
-    SegmentList, filled, read_locations,
+    CachedRecords, Chunk, HistoryView, ListedSegment, Locations, LocationsBuilder, MovedChunk,
+    Records, SegmentList, filled, read_locations,
 };
 use crate::record::Record;
 use crate::revision::Revision;
 use crate::view::KeptRevisions;
 
-/// One job copies at most this many full segments' worth of uncompressed records out of mostly dead
-/// segments. This bounds the extra disk usage, and the time during which new records pile up.
+/// One job copies about this many full segments' worth of uncompressed records out of old segments.
+/// This bounds the extra disk usage, and the time during which new records pile up.
 const COPIED_SEGMENTS_MAX: u64 = 4;
 /// A segment is short if it is smaller than the full segment size divided by this value, and its
 /// uncompressed records would not fill a segment either.
@@ -180,30 +180,21 @@ impl<'a> Flush<'a> {
         let mut rewritten = self.checkpoint.view.history.segment_numbers();
         rewritten.retain(|number| !listed.contains_key(number));
         rewritten.extend(listed.keys().filter(|number| !self.present.contains(number)));
-        // Start with the emptiest, which free the most space per byte copied.
-        let mut mostly_dead: Vec<_> =
-            listed.iter().filter(|(_, listed)| listed.is_mostly_dead()).collect();
-        mostly_dead.sort_by_key(|(_, listed)| listed.live_bytes);
-        let (mut copied, copied_max) = (0, COPIED_SEGMENTS_MAX * self.full_segment_bytes);
-        for (number, listed) in mostly_dead {
-            let bytes = listed.live_bytes.max(listed.unpacked_bytes);
-            copied += bytes;
-            // Always rewrite at least one, or a segment above the limit would never be reclaimed.
-            if copied > copied_max && copied > bytes {
-                break;
-            }
-            rewritten.insert(*number);
-        }
+        let mostly_dead = listed.values().filter(|listed| listed.is_mostly_dead()).collect();
+        let mut budget = COPIED_SEGMENTS_MAX * self.full_segment_bytes;
+        // Always rewrite at least one, or a segment above the limit would never be reclaimed.
+        rewritten.extend(take_within(mostly_dead, 1, &mut budget));
         // With few writes, every checkpoint adds a short segment. Each costs a file descriptor and
         // a read at startup.
-        let others = listed.iter().filter(|(number, _)| !rewritten.contains(number));
-        let short = others.filter(|(_, listed)| {
+        let is_short = |listed: &ListedSegment| {
             listed.disk_bytes() < self.full_segment_bytes / SHORT_SEGMENT_DIVISOR
                 && listed.unpacked_bytes < self.full_segment_bytes
-        });
-        let short: Vec<u64> = short.map(|(number, _)| *number).collect();
+        };
+        let others = listed.values().filter(|it| !rewritten.contains(&it.segment.number()));
+        let short: Vec<_> = others.filter(|listed| is_short(listed)).collect();
         if short.len() > SHORT_SEGMENTS_MAX {
-            rewritten.extend(short);
+            // This checkpoint adds one, so merging three reduces their number.
+            rewritten.extend(take_within(short, 3, &mut budget));
         }
         rewritten
     }
@@ -346,4 +337,20 @@ impl<'a> Flush<'a> {
         self.segments.by_number.insert(listed.segment.number(), listed);
         Ok(())
     }
+}
+
+/// Returns the numbers of the segments that fit into `budget`, but at least `count_min` of them, and
+/// charges their live records to it. The emptiest come first, because they cost the least.
+fn take_within(mut segments: Vec<&ListedSegment>, count_min: usize, budget: &mut u64) -> Vec<u64> {
+    let cost = |listed: &ListedSegment| listed.live_bytes.max(listed.unpacked_bytes);
+    segments.sort_by_key(|listed| cost(listed));
+    let mut taken = Vec::new();
+    for listed in segments {
+        if cost(listed) > *budget && taken.len() >= count_min {
+            break;
+        }
+        *budget = budget.saturating_sub(cost(listed));
+        taken.push(listed.segment.number());
+    }
+    taken
 }

@@ -91,12 +91,16 @@ impl<'a> IndexSource<'a> {
         changes.sort_unstable_by(|left, right| {
             (&left.key, left.revision).cmp(&(&right.key, right.revision))
         });
-        let locations = self.locate(&changes.iter().map(|it| it.revision).collect::<Vec<_>>());
-        let (mut encoder, mut start) = (RowEncoder::new(self), 0);
+        let mut encoder = RowEncoder::new(self);
+        let mut located = changes
+            .chunks(BATCH_REVISIONS)
+            .flat_map(|batch| self.locate(&batch.iter().map(|it| it.revision).collect::<Vec<_>>()));
+        let mut locations = Vec::new();
         for of_key in changes.chunk_by(|left, right| left.key == right.key) {
             let last = &of_key[of_key.len() - 1];
-            sink(encoder.encode(&last.key, last.numbers, &locations[start..][..of_key.len()])?)?;
-            start += of_key.len();
+            locations.clear();
+            locations.extend(located.by_ref().take(of_key.len()));
+            sink(encoder.encode(&last.key, last.numbers, &locations)?)?;
         }
         Ok(())
     }

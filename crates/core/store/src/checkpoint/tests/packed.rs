@@ -350,3 +350,24 @@ fn rewrites_are_limited_by_the_uncompressed_size() {
         member.check();
     }
 }
+
+/// The compaction makes all segments short at once.
+#[test]
+fn merging_short_segments_is_limited_too() {
+    let mut member = LoggedStore::new(64 << 10);
+    (0..16).for_each(|round| write_compressible_segment(&mut member, round));
+    let old = member.files("segment-");
+    for (n, round) in (0..15).flat_map(|n| (0..16).map(move |round| (n, round))) {
+        member.delete(&format!("key{n:02}/{round}"));
+    }
+    member.compact();
+    member.collect();
+    // Each segment has 50 kB left. Five fit into the limit, and a merge takes at least three.
+    for left in [8, 3, 0] {
+        member.put("other", b"v");
+        member.checkpoint();
+        let files = member.files("segment-");
+        assert_eq!(old.iter().filter(|name| files.contains(name)).count(), left);
+        member.check();
+    }
+}

@@ -33,7 +33,7 @@ fn only_files_of_the_newest_checkpoint_remain() {
     }
     // Segment numbers are never reused, and every job wrote a segment for its new records.
     let numbers = segments(&fs);
-    assert!(numbers[0] > 7 && numbers[numbers.len() - 1] >= 7 + 4, "{numbers:?}");
+    assert!(numbers.iter().all(|number| *number > 7) && numbers.len() >= 4, "{numbers:?}");
     assert_eq!(names(&fs).len(), numbers.len() + 2, "{:?}", names(&fs));
 }
 
