@@ -16,11 +16,16 @@ pub trait BackupSource: Send + Sync {
     /// Fails if the member does not respond.
     fn observe(&self) -> Result<Observation, Error>;
 
-    /// Writes a snapshot of the member's current state to `scratch`.
+    /// Writes a snapshot of the member's current state to `scratch`. If the state's last entry is
+    /// known in advance, passes it to `begin` first.
     ///
     /// # Errors
     /// Fails if the state cannot be read or the file cannot be written.
-    fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error>;
+    fn snapshot(
+        &self,
+        scratch: &Scratch,
+        begin: &mut dyn FnMut(EntryId),
+    ) -> Result<SnapshotFile, Error>;
 }
 
 /// A member's progress at one point in time.

@@ -90,7 +90,14 @@ impl BackupSource for LocalBackupSource {
         })
     }
 
-    fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
-        SnapshotFile::from_view(scratch, &self.member.view())
+    fn snapshot(
+        &self,
+        scratch: &Scratch,
+        begin: &mut dyn FnMut(EntryId),
+    ) -> Result<SnapshotFile, Error> {
+        let view = self.member.view();
+        let (index, term) = view.applied();
+        begin(EntryId { index: Index(index), term: Term(term) });
+        SnapshotFile::from_view(scratch, &view)
     }
 }

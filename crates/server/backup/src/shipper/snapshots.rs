@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quoin_log as log;
-use quoin_raft::Index;
+use quoin_raft::{EntryId, Index};
 
 use super::shared::{CLOCK_SKEW_MAX, ShipperContext, ShipperState, TimelineProgress};
 use crate::error::Error;
@@ -94,13 +94,19 @@ impl Snapshots {
         // deletes still receives snapshots.
         delete_orphaned_parts(repository, id, &timeline.snapshots).ok();
         let scratch = Scratch::create(&self.scratch_dir(id))?;
-        let mut file = source.snapshot(&scratch)?;
+        // Read the checksum early, because the WAL may drop the entry during a long export.
+        let mut checksum = None;
+        let mut file = source
+            .snapshot(&scratch, &mut |last| checksum = self.log_checksum(last.index, last))?;
         // Snapshots are ordered by time, so this snapshot would be mistaken for an older one.
         if file.point.time < timeline.snapshots.last().map_or(id.started, |newest| newest.time) {
             return Err(Error::local("the clock was set back during a snapshot"));
         }
         self.wait_for_log(id, file.point.index, wait)?;
-        file.manifest.log_checksum = self.log_checksum(Index(file.point.index));
+        file.manifest.log_checksum = checksum.or_else(|| {
+            let (observation, _) = self.shared.state().observed?;
+            self.log_checksum(Index(file.point.index), observation.committed)
+        });
         let bytes = file.upload(repository, id)?;
         metrics.uploaded_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.report(id, Some(file.point));
@@ -127,11 +133,9 @@ impl Snapshots {
         Err(Error::Local(format!("the log of timeline {id} did not reach the snapshot")))
     }
 
-    /// Returns the running WAL checksum at a shipped index, or `None` if the WAL no longer has that
-    /// entry.
-    fn log_checksum(&self, index: Index) -> Option<u32> {
-        let (observation, _) = self.shared.state().observed?;
-        self.shared.open_log_after(index, observation.committed).ok()?.1?.known_checksum()
+    /// Returns the running WAL checksum at `index`, or `None` if the WAL no longer has that entry.
+    fn log_checksum(&self, index: Index, committed: EntryId) -> Option<u32> {
+        self.shared.open_log_after(index, committed).ok()?.1?.known_checksum()
     }
 
     /// Test-restores the newest snapshot, and also the previous snapshot plus the log between the

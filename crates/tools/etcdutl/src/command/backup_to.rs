@@ -190,7 +190,11 @@ impl BackupSource for RemoteSource {
         })
     }
 
-    fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
+    fn snapshot(
+        &self,
+        scratch: &Scratch,
+        _: &mut dyn FnMut(EntryId),
+    ) -> Result<SnapshotFile, Error> {
         let applied = self.status()?.raft_index;
         self.linearize()?;
         self.call(self.snapshots.authenticate())?;

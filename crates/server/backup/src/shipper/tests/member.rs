@@ -199,8 +199,15 @@ impl BackupSource for Observed {
         })
     }
 
-    fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
-        let mut file = SnapshotFile::from_view(scratch, &self.view.lock().unwrap())?;
+    fn snapshot(
+        &self,
+        scratch: &Scratch,
+        begin: &mut dyn FnMut(EntryId),
+    ) -> Result<SnapshotFile, Error> {
+        let view = self.view.lock().unwrap().clone();
+        let (index, term) = view.applied();
+        begin(EntryId { index: Index(index), term: Term(term) });
+        let mut file = SnapshotFile::from_view(scratch, &view)?;
         file.point.time = self.clocks.now();
         Ok(file)
     }
