@@ -14,6 +14,8 @@ mod generated;
 pub mod error;
 pub mod keys;
 pub mod metadata;
+pub mod peer_extensions;
+pub mod replica;
 pub mod rpc;
 pub mod varint;
 

@@ -107,6 +107,9 @@ impl<C: ClientWaiters> Node<C> {
             }
         }
         self.applied_to_leases(entry, previous, &applied);
+        if entry.term > previous {
+            self.counts.retried_writes += self.writes.retry_before(entry.term) as u64;
+        }
         if let Some(waiter) = self.writes.take(applied.request_id) {
             turn.completions.push(Completion::Write(waiter, Ok(applied)));
         }

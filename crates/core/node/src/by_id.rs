@@ -81,10 +81,11 @@ impl<T> ById<T> {
         std::mem::replace(self, Self::new()).slots.into_iter().filter_map(|(_, value)| value)
     }
 
-    pub(crate) fn clear(&mut self) {
-        self.slots.clear();
-        self.slots.shrink_to(VACANT_MAX);
+    /// Removes and returns all IDs and values, oldest first. Keeps the allocation.
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = (u64, T)> {
         self.len = 0;
+        self.slots.shrink_to(VACANT_MAX);
+        self.slots.drain(..).filter_map(|(id, value)| Some((id, value?)))
     }
 
     fn find(&self, id: u64) -> Result<usize, usize> {

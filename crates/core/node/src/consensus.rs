@@ -1,9 +1,13 @@
 //! The consensus phase of a turn: passes pending requests to Raft, and routes Raft's `Ready` to the
 //! WAL, the peers and the apply phase.
 
-use quoin_raft::{Body, Entry, Message, NodeId, ProgressState, RaftSnapshot, Ready, SnapshotMeta};
+use bytes::Bytes;
+use quoin_raft::{
+    Body, Entry, Message, NodeId, ProgressState, Raft, RaftSnapshot, Ready, SnapshotMeta,
+};
 use quoin_store::{Checkpoint, StoredConfState};
 
+use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
 use crate::received_snapshots::received_id;
 use crate::{ClientWaiters, NodeEvent, RequestFailure, Turn};
@@ -18,10 +22,14 @@ impl<C: ClientWaiters> Node<C> {
         let is_held = self.writes.has_proposals() && self.backlog().throttles_proposals();
         self.counts.held_turns += u64::from(is_held);
         if self.writes.has_proposals() && can_propose && !is_held {
-            self.writes.offer(|batch| self.raft.propose(batch).is_ok());
+            let is_fenced = self.leadership.accepts_fence(leader, self.options.id);
+            let propose = if is_fenced { Raft::propose_fenced } else { Raft::propose };
+            let fence = is_fenced.then(|| self.raft.term());
+            self.writes.offer(fence, |batch| propose(&mut self.raft, batch).is_ok());
         }
-        let raft = &mut self.raft;
-        self.forwarded.offer(self.now, |batch| can_propose && raft.propose(batch.to_vec()).is_ok());
+        let led_term = (leader == self.options.id).then(|| self.raft.term());
+        let propose = |batch: &[Bytes]| can_propose && self.raft.propose(batch.to_vec()).is_ok();
+        self.forwarded.offer(self.now, led_term, propose);
         self.propose_for_leases();
         // Start the read round after the lease proposals, so that it can also confirm leadership
         // for the lessor.
@@ -79,7 +87,7 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
-    /// Emits an event if the leader changed, and fails the reads that the previous leader had not
+    /// Emits an event if the leader changed, and retries the reads that the previous leader had not
     /// confirmed.
     fn check_leader_change(&mut self, turn: &mut Turn<C>) {
         let leader = self.raft.leader();
@@ -91,7 +99,8 @@ impl<C: ClientWaiters> Node<C> {
             // Keep the reads pending: a new leader may be elected before their deadlines.
             return;
         }
-        let lost = self.reads.take_unconfirmed();
+        // Lease requests belong on the leader, so their callers must route them again.
+        let lost = self.reads.restart(|reader| matches!(reader, ReadIndexWaiter::Client(_)));
         self.counts.failed_reads += u64::from(!lost.is_empty());
         for reader in lost {
             self.fail_read(reader, RequestFailure::LeaderChanged);
@@ -141,6 +150,7 @@ impl<C: ClientWaiters> Node<C> {
         );
         // The snapshot carries the current membership, which supersedes the confirmed senders.
         self.senders.clear();
+        self.writes.forget_attempts();
         self.store = store;
         self.store.set_memory_budget(self.options.memory_budget);
         self.retention.clear();

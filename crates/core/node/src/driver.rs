@@ -16,8 +16,8 @@ use quoin_raft::{Entry, Index, Message, NodeId, Notice, SnapshotMeta, StepError}
 use quoin_store::{Store, V2Changes, View, WrittenCheckpoint};
 
 use crate::{
-    ClientWaiters, Completion, LeaseCall, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, Turn,
-    TurnCounts, Urgency,
+    ClientWaiters, Completion, LeaderLink, LeaseCall, LogWork, Node, NodeEvent, NodeFatal,
+    NodeStatus, Turn, TurnCounts, Urgency,
 };
 
 /// An input to a node.
@@ -62,6 +62,8 @@ pub enum NodeInput<C: ClientWaiters> {
     SenderConfirmed(NodeId),
     /// The transport cannot deliver messages to this peer.
     Unreachable(NodeId),
+    /// The connection to this peer broke, and its address refuses a new one.
+    PeerDown(NodeId),
     /// A snapshot transfer to this peer finished. The flag is true on success.
     SnapshotSent(NodeId, bool),
     /// The entries read from the WAL for a lagging follower, or `None` if the read failed.
@@ -107,8 +109,8 @@ pub trait Environment {
     /// Returns the sequence number of the latest log work that is durable.
     fn durable(&mut self) -> u64;
 
-    /// Returns true if the transport can currently deliver messages to `peer`.
-    fn is_reachable(&mut self, peer: NodeId) -> bool;
+    /// Returns the state of the transport's connection to the remote `leader`.
+    fn leader_link(&mut self, leader: NodeId) -> LeaderLink;
 
     /// Called before the node computes a turn.
     ///
@@ -207,6 +209,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::Snapshot(message, store) => return node.step_snapshot(message, *store),
         NodeInput::SenderConfirmed(sender) => node.confirm_sender(sender),
         NodeInput::Unreachable(peer) => node.report_unreachable(peer),
+        NodeInput::PeerDown(peer) => node.report_down(peer),
         NodeInput::SnapshotSent(peer, ok) => node.report_snapshot(peer, ok),
         NodeInput::Backfilled(entries) => node.backfilled(entries),
         NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
@@ -230,10 +233,8 @@ pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::StopReason> 
     let leader = environment.node().raft().leader();
     let is_remote_leader = !leader.is_none() && leader != environment.node().options().id;
     if is_remote_leader {
-        // A proposal forwarded to a dead leader is lost and its client waits for the timeout, so
-        // the node holds proposals while the leader is unreachable.
-        let is_reachable = environment.is_reachable(leader);
-        environment.node().set_leader_reachable(is_reachable);
+        let link = environment.leader_link(leader);
+        environment.node().set_leader_link(link);
     }
     environment.begin_turn()?;
     // Computing the turn has no external effects. They all happen in `execute`.

@@ -4,18 +4,29 @@
 
 use quoin_raft::NodeId;
 
+/// The state of the transport's connection to a remote leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaderLink {
+    /// Messages cannot reach the leader.
+    Down,
+    /// The leader speaks only etcd's protocol.
+    Basic,
+    /// The leader also accepts fenced proposals.
+    Extended,
+}
+
 /// This node's knowledge of the current leader.
 #[derive(Debug)]
 pub(crate) struct Leadership {
     leader: NodeId,
     /// The tick at which the last leader became known.
     since: u64,
-    is_reachable: bool,
+    link: LeaderLink,
 }
 
 impl Leadership {
     pub(crate) fn new() -> Self {
-        Self { leader: NodeId::NONE, since: 0, is_reachable: true }
+        Self { leader: NodeId::NONE, since: 0, link: LeaderLink::Basic }
     }
 
     /// Records the current leader, which may be `NodeId::NONE`. Returns true if the leader changed.
@@ -30,15 +41,19 @@ impl Leadership {
         true
     }
 
-    /// Records whether the transport can reach a remote leader.
-    pub(crate) fn set_reachable(&mut self, is_reachable: bool) {
-        self.is_reachable = is_reachable;
+    pub(crate) fn set_link(&mut self, link: LeaderLink) {
+        self.link = link;
+    }
+
+    /// Returns true if proposals from the local member `own` to `leader` can be fenced.
+    pub(crate) fn accepts_fence(&self, leader: NodeId, own: NodeId) -> bool {
+        leader == own || self.link == LeaderLink::Extended
     }
 
     /// Returns true if a proposal from the local member `own` can reach `leader`. The leader is a
     /// parameter because it may be newer than the last `update`.
     pub(crate) fn accepts_proposals(&self, leader: NodeId, own: NodeId) -> bool {
-        !leader.is_none() && (leader == own || self.is_reachable)
+        !leader.is_none() && (leader == own || self.link != LeaderLink::Down)
     }
 
     /// Returns true if a new leader appeared at most `within` ticks after the tick `request`, which

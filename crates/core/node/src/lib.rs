@@ -11,6 +11,7 @@
 //! - [`Node`]: the inputs, and the two phases of a turn in `consensus` and `apply`.
 //! - [`Turn`]: the effects of a turn.
 //! - `writes`, `reads`, `leases`, `members`: pending client requests.
+//! - `attempts`: proposing a write again after its leader failed.
 //! - [`MemberChange`]: membership changes as log entries.
 //! - `lessor`: lease expiry.
 //! - `leadership`, `senders`: the current leader, and which peers' messages are accepted.
@@ -24,6 +25,7 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 mod apply;
+mod attempts;
 mod backfill;
 mod by_id;
 mod checkpoints;
@@ -62,6 +64,7 @@ pub use quoin_wal as wal;
 pub use checkpoints::Backlog;
 pub use data_dir::DataDir;
 pub use driver::{Environment, NodeInput};
+pub use leadership::LeaderLink;
 pub use leases::LeaseCall;
 pub use lessor::LeaseTime;
 pub use log_work::LogWork;

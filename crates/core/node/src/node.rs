@@ -20,9 +20,9 @@ use quoin_raft::{
 use quoin_store::{EntryData, Store, V2Changes, WrittenCheckpoint};
 
 use crate::checkpoints::{Backlog, CheckpointScheduler};
-use crate::forwarded::Forwarded;
+use crate::forwarded::{Forwarded, ForwardedBatch};
 use crate::housekeeping::Housekeeping;
-use crate::leadership::Leadership;
+use crate::leadership::{LeaderLink, Leadership};
 use crate::lessor::LeaseClock;
 use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
@@ -196,7 +196,8 @@ impl<C: ClientWaiters> Node<C> {
             && entries.iter().all(|entry| entry.kind == EntryKind::Normal)
         {
             let deadline = self.now + 2 * u64::from(self.options.election_ticks);
-            self.forwarded.push(entries.iter().map(|entry| entry.data.clone()).collect(), deadline);
+            let proposals = entries.iter().map(|entry| entry.data.clone()).collect();
+            self.forwarded.push(ForwardedBatch { proposals, fence: message.term, deadline });
             return Ok(());
         }
         self.raft.step(message)
@@ -231,6 +232,7 @@ impl<C: ClientWaiters> Node<C> {
     /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.now += 1;
+        self.raft.set_replica(self.store.membership().is_replica(self.options.id.0));
         self.raft.tick();
         self.retention.tick(&self.raft, self.applied(), self.now);
         self.housekeeping.tick();
@@ -283,10 +285,15 @@ impl<C: ClientWaiters> Node<C> {
         self.raft.report_unreachable(peer);
     }
 
-    /// Records whether a remote leader is reachable. The node holds proposals while it is not,
-    /// because a proposal forwarded to a dead leader is lost and its client waits for the timeout.
-    pub fn set_leader_reachable(&mut self, reachable: bool) {
-        self.leadership.set_reachable(reachable);
+    /// Reports evidence that the process of `peer` is gone. See [`Raft::report_down`].
+    pub fn report_down(&mut self, peer: NodeId) {
+        self.raft.report_down(peer);
+    }
+
+    /// Records the state of the connection to a remote leader. The node holds proposals while it is
+    /// down, because they would be lost.
+    pub fn set_leader_link(&mut self, link: LeaderLink) {
+        self.leadership.set_link(link);
     }
 
     /// Reports that a snapshot transfer to `peer` finished, successfully if `ok` is true.

@@ -118,18 +118,17 @@ impl<W> PendingReads<W> {
         ready.map(|(_, read)| read.waiter).collect()
     }
 
-    /// Removes and returns all unconfirmed reads. Used when the leader changes.
-    pub(crate) fn take_unconfirmed(&mut self) -> Vec<W> {
-        let mut waiters: Vec<W> = self.arrived.drain(..).map(|read| read.waiter).collect();
-        for round in self.rounds.drain(..) {
-            waiters.extend(round.reads.into_iter().map(|read| read.waiter));
-        }
-        waiters
+    /// Abandons the rounds in flight after a leader change. The unconfirmed reads for which `stays`
+    /// is true join the next round, and the others are removed and returned.
+    pub(crate) fn restart(&mut self, stays: impl Fn(&W) -> bool) -> Vec<W> {
+        self.arrived.extend(self.rounds.drain(..).flat_map(|round| round.reads));
+        let removed = self.arrived.extract_if(.., |read| !stays(&read.waiter));
+        removed.map(|read| read.waiter).collect()
     }
 
     /// Removes and returns all reads. Used at shutdown.
     pub(crate) fn take_all(&mut self) -> Vec<W> {
-        let mut waiters = self.take_unconfirmed();
+        let mut waiters = self.restart(|_| false);
         waiters.extend(self.confirmed.drain(..).map(|(_, read)| read.waiter));
         waiters
     }

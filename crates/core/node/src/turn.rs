@@ -93,8 +93,10 @@ pub struct TurnCounts {
     pub store: Tally,
     /// Read index rounds that timed out, or were confirmed only after being abandoned.
     pub slow_reads: u64,
-    /// Number of leader changes that failed pending reads.
+    /// Number of leader changes that failed pending lease requests.
     pub failed_reads: u64,
+    /// Writes that were proposed again because their leader failed.
+    pub retried_writes: u64,
     /// Expired leases that this member revoked as the leader.
     pub leases_expired: u64,
     /// Turns in which proposals were held back by the checkpoint backlog.
@@ -166,7 +168,7 @@ pub enum RequestFailure {
     Timeout,
     /// The deadline passed, and the leader changed shortly after the write was submitted.
     LeaderFailed,
-    /// The leader changed before the read was confirmed.
+    /// The leader changed before the lease request was confirmed.
     LeaderChanged,
     /// The request must be served by the leader, and this node is not the leader.
     NotLeader,

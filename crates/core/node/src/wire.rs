@@ -1,9 +1,10 @@
 //! Converts Raft messages to and from raftpb, the format that etcd peers exchange.
 //!
 //! raftpb uses one flat message for all kinds, while [`quoin_raft::Body`] has one variant per kind.
-//! Encoding always succeeds. Decoding rejects any message that etcd never sends to a peer.
+//! Encoding always succeeds. Decoding rejects any message that no peer sends.
 
 use bytes::Bytes;
+use quoin_api::peer_extensions::{FEED, FENCED_PROPOSAL, SUBSCRIBE};
 use quoin_api::raftpb;
 use quoin_raft::{
     Body, ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Index, Message,
@@ -43,13 +44,12 @@ pub fn encode(message: Message) -> raftpb::Message {
         term: message.term.0,
         ..raftpb::Message::default()
     };
-    let kind = encode_body(message.body, &mut wire);
-    wire.set_type(kind);
+    wire.r#type = encode_body(message.body, &mut wire);
     wire
 }
 
-fn encode_body(body: Body, wire: &mut raftpb::Message) -> Type {
-    match body {
+fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
+    let kind = match body {
         Body::Append { prev_index, prev_term, entries, commit } => {
             (wire.index, wire.log_term, wire.commit) = (prev_index.0, prev_term.0, commit.0);
             wire.entries = entries.into_iter().map(encode_entry).collect();
@@ -99,6 +99,9 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> Type {
         }
         Body::Propose { entries } => {
             wire.entries = entries.into_iter().map(encode_proposal).collect();
+            if wire.term != 0 {
+                return FENCED_PROPOSAL;
+            }
             Type::MsgProp
         }
         Body::TransferLeader { transferee } => {
@@ -108,18 +111,29 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> Type {
         }
         Body::TimeoutNow => Type::MsgTimeoutNow,
         Body::ReadIndex { context } => {
-            // The read context is sent as the data of an entry that is never appended.
-            wire.entries =
-                vec![encode_proposal(Proposal { kind: EntryKind::Normal, data: context })];
+            wire.entries = context_entries(context);
             Type::MsgReadIndex
         }
         Body::ReadIndexResponse { index, context } => {
             wire.index = index.0;
-            wire.entries =
-                vec![encode_proposal(Proposal { kind: EntryKind::Normal, data: context })];
+            wire.entries = context_entries(context);
             Type::MsgReadIndexResp
         }
-    }
+        Body::Subscribe { source, commit } => {
+            (wire.index, wire.commit) = (source.0, commit.0);
+            return SUBSCRIBE;
+        }
+        Body::Feed { prev_index, prev_term, entries } => {
+            encode_body(Body::Append { prev_index, prev_term, entries, commit: Index::ZERO }, wire);
+            return FEED;
+        }
+    };
+    kind.into()
+}
+
+/// Encodes a read context as the data of an entry that is never appended.
+fn context_entries(context: Bytes) -> Vec<raftpb::Entry> {
+    vec![encode_proposal(Proposal { kind: EntryKind::Normal, data: context })]
 }
 
 /// Decodes a raftpb message.
@@ -127,9 +141,18 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> Type {
 /// # Errors
 /// Fails if the message is malformed, or of a type that peers may not send.
 pub fn decode(wire: raftpb::Message) -> Result<Message, WireError> {
-    let kind = Type::try_from(wire.r#type).map_err(|_| WireError::Type(wire.r#type))?;
     let (to, from, term) = (NodeId(wire.to), NodeId(wire.from), Term(wire.term));
-    Ok(Message { to, from, term, body: decode_body(kind, wire)? })
+    let body = match wire.r#type {
+        FENCED_PROPOSAL if term != Term::ZERO => decode_body(Type::MsgProp, wire)?,
+        SUBSCRIBE => Body::Subscribe { source: NodeId(wire.index), commit: Index(wire.commit) },
+        FEED => Body::Feed {
+            prev_index: Index(wire.index),
+            prev_term: Term(wire.log_term),
+            entries: wire.entries.into_iter().map(decode_entry).collect::<Result<_, _>>()?,
+        },
+        kind => decode_body(Type::try_from(kind).map_err(|_| WireError::Type(kind))?, wire)?,
+    };
+    Ok(Message { to, from, term, body })
 }
 
 fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {

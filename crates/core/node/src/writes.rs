@@ -2,15 +2,17 @@
 //! them.
 //!
 //! Invariants:
-//! - A proposal that is still queued was never sent, so its client can be certain that it has no
-//!   effect.
+//! - A proposal that is still queued was never sent or can never commit, so its client can be
+//!   certain that it has no effect.
 //! - Each waiter completes exactly once: when its entry is applied, at its deadline, or at
 //!   shutdown.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quoin_raft::Term;
 
+use crate::attempts::Attempts;
 use crate::by_id::ById;
 use crate::waiters::Waiters;
 
@@ -48,6 +50,7 @@ pub(crate) struct PendingWrites<W> {
     /// Encoded requests that Raft has not accepted yet, by request ID.
     proposals: ById<Bytes>,
     proposals_bytes: usize,
+    attempts: Attempts,
     waiters: Waiters<W>,
     /// Waiters without a deadline, for writes that timed out and may still commit.
     late: BTreeMap<u64, W>,
@@ -67,6 +70,7 @@ impl<W> PendingWrites<W> {
         Self {
             proposals: ById::new(),
             proposals_bytes: 0,
+            attempts: Attempts::new(),
             waiters: Waiters::new(),
             late: BTreeMap::new(),
         }
@@ -81,11 +85,29 @@ impl<W> PendingWrites<W> {
     /// Queues a proposal and registers its waiter. Returns any previous waiter with the same ID,
     /// which the caller must fail.
     pub(crate) fn push(&mut self, id: u64, data: Bytes, deadline: u64, waiter: W) -> Option<W> {
+        self.enqueue(id, data);
+        self.waiters.insert(id, deadline, waiter)
+    }
+
+    fn enqueue(&mut self, id: u64, data: Bytes) {
         self.proposals_bytes += data.len();
         if let Some(replaced) = self.proposals.insert(id, data) {
             self.proposals_bytes -= replaced.len();
         }
-        self.waiters.insert(id, deadline, waiter)
+    }
+
+    /// Queues the fenced proposals from before `term` again, and returns their number. Call this
+    /// when the first entry of `term` is applied.
+    pub(crate) fn retry_before(&mut self, term: Term) -> usize {
+        let lost = self.attempts.take_before(term);
+        let count = lost.len();
+        lost.into_iter().for_each(|(id, data)| self.enqueue(id, data));
+        count
+    }
+
+    /// Gives up on retrying the proposals in flight, because a snapshot may include them.
+    pub(crate) fn forget_attempts(&mut self) {
+        self.attempts = Attempts::new();
     }
 
     /// Registers a waiter for a request that was proposed without being queued here. Returns any
@@ -109,11 +131,16 @@ impl<W> PendingWrites<W> {
     }
 
     /// Passes all queued proposals to `propose` as one batch, and dequeues them if it returns true.
-    pub(crate) fn offer(&mut self, propose: impl FnOnce(Vec<Bytes>) -> bool) {
+    /// `fence` is the term with which `propose` fences them, if it does.
+    pub(crate) fn offer(&mut self, fence: Option<Term>, propose: impl FnOnce(Vec<Bytes>) -> bool) {
         // Raft rejects the whole batch during a leadership transfer or when too many bytes are
         // uncommitted. The batch is then retried every turn until its waiters time out.
         if propose(self.proposals.values().cloned().collect()) {
-            self.proposals.clear();
+            for (id, data) in self.proposals.drain() {
+                if let Some(term) = fence {
+                    self.attempts.insert(id, term, data);
+                }
+            }
             self.proposals_bytes = 0;
         }
     }
@@ -130,6 +157,7 @@ impl<W> PendingWrites<W> {
 
     /// Removes and returns the waiter for request `id`, including a late waiter.
     pub(crate) fn take(&mut self, id: u64) -> Option<W> {
+        self.attempts.forget(id);
         self.waiters.take(id).or_else(|| self.late.remove(&id))
     }
 
@@ -137,6 +165,7 @@ impl<W> PendingWrites<W> {
     /// proposal is dropped.
     pub(crate) fn take_expired(&mut self, now: u64) -> Option<ExpiredWrite<W>> {
         let (id, waiter) = self.waiters.take_expired(now)?;
+        self.attempts.forget(id);
         let proposal = self.proposals.remove(id);
         self.proposals_bytes -= proposal.as_ref().map_or(0, Bytes::len);
         Some(ExpiredWrite { id, waiter, was_proposed: proposal.is_none() })
@@ -162,6 +191,22 @@ mod tests {
     }
 
     #[test]
+    fn only_awaited_fenced_proposals_of_earlier_terms_are_retried() {
+        let mut writes = PendingWrites::new();
+        let fences = [Some(2), Some(2), Some(2), None, Some(3)];
+        for (id, fence) in (0..).zip(fences) {
+            writes.push(id, Bytes::from(id.to_string()), 1 + id, ());
+            writes.offer(fence.map(Term), |_| true);
+        }
+        assert!(writes.take_expired(1).is_some() && writes.take(1).is_some());
+        assert_eq!([writes.retry_before(Term(3)), writes.retry_before(Term(3))], [1, 0]);
+        writes.offer(Some(Term(3)), |batch| batch == ["2"]);
+        assert!(!writes.has_proposals());
+        writes.forget_attempts();
+        assert_eq!(writes.retry_before(Term(4)), 0);
+    }
+
+    #[test]
     fn urgent_writes_have_reserved_capacity() {
         let mut writes = PendingWrites::new();
         let is_full = |writes: &PendingWrites<()>, bytes| {
@@ -171,7 +216,7 @@ mod tests {
         assert!(writes.push(0, large, 1, ()).is_none());
         assert_eq!(is_full(&writes, 1), [true, false]);
         assert_eq!(is_full(&writes, PROPOSALS_BYTES_MAX), [true, true]);
-        writes.offer(|_| true);
+        writes.offer(None, |_| true);
         assert_eq!(is_full(&writes, 1), [false, false]);
         for id in 1..WAITING_MAX as u64 {
             assert!(writes.wait(id, 1, ()).is_none());

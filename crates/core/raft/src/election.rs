@@ -24,7 +24,7 @@ use crate::validate;
 
 /// The kind of campaign to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Campaign {
+pub(crate) enum Campaign {
     /// A pre-vote.
     Pre,
     /// A real election, without a pre-vote.
@@ -43,6 +43,8 @@ impl Raft {
             return;
         }
         self.timer.tick();
+        self.tick_feeds();
+        self.tick_failover();
         if self.is_promotable() && self.timer.is_timed_out() {
             // Restart the timer, or a candidate whose messages were lost would campaign on every
             // tick.
@@ -83,6 +85,7 @@ impl Raft {
 
     /// Accepts `from` as the leader of the current term and restarts the election timer.
     pub(crate) fn follow(&mut self, from: NodeId) -> Result<(), StepError> {
+        self.failover = None;
         match self.role() {
             // A term has only one leader, so either this message or this node's election is
             // invalid.
@@ -133,11 +136,13 @@ impl Raft {
         let own_term = self.ballot.term();
         // A vote in the current term does not restrict a later term.
         let is_free = term > own_term || self.is_free_to_vote(from);
-        let grant = self.can_vote() && is_free && self.log.is_up_to_date(last);
+        let outranks = self.outranks(from, last);
+        let grant = self.can_vote() && is_free && self.log.is_up_to_date(last) && !outranks;
         self.notice_vote(VoteKind::Pre, from, last, decision_of(grant));
         // Two simultaneous pre-candidates would both succeed and then split the real vote, so the
         // lower ID yields. Its timer keeps running in case the other never wins.
-        if grant && term > own_term && self.role() == Role::PreCandidate && from > self.config.id {
+        let yields = from > self.config.id || self.is_failing_over();
+        if grant && term > own_term && self.role() == Role::PreCandidate && yields {
             self.role.become_follower(NodeId::NONE);
             self.outbox.notice(Notice::Became { role: Role::Follower, term: own_term });
         }
@@ -145,6 +150,9 @@ impl Raft {
         // lagging candidate catches up.
         let term = if grant { term } else { own_term };
         self.outbox.send_after_sync(from, term, Body::PreVoteResponse { reject: !grant });
+        if outranks {
+            self.challenge(from);
+        }
     }
 
     /// Handles a vote response in the current term.
@@ -156,6 +164,7 @@ impl Raft {
 
     /// Handles the response to a pre-vote request.
     pub(crate) fn handle_pre_vote_response(&mut self, from: NodeId, term: Term, granted: bool) {
+        self.stop_failover_if_alive(from);
         // Ignore responses to an earlier pre-vote.
         let own_term = self.ballot.term();
         let asked = if granted { own_term.next() } else { own_term };
@@ -233,18 +242,20 @@ impl Raft {
         self.lost_log == LostLog::Intact
     }
 
-    fn start_campaign(&mut self, campaign: Campaign) {
-        let term = self.ballot.term();
+    pub(crate) fn can_campaign(&self) -> bool {
         // An unapplied, committed membership change may alter the voters. With an outdated voter
         // set, two nodes could each win a majority.
-        let can_campaign = self.role() != Role::Leader
+        self.role() != Role::Leader
             && self.is_promotable()
             && !self.log.has_unapplied_conf_change()
-            && term.0 < validate::LIMIT;
-        if !can_campaign {
+            && self.ballot.term().0 < validate::LIMIT
+    }
+
+    pub(crate) fn start_campaign(&mut self, campaign: Campaign) {
+        if !self.can_campaign() {
             return;
         }
-        self.outbox.notice(Notice::ElectionStarted { term });
+        self.outbox.notice(Notice::ElectionStarted { term: self.ballot.term() });
         match campaign {
             Campaign::Pre => self.start_pre_vote(),
             Campaign::Real => self.request_votes(false),
@@ -275,6 +286,7 @@ impl Raft {
         self.ballot.vote_for(self.config.id);
         self.timer.reset();
         self.role.become_candidate();
+        self.discount_down_leader();
         self.outbox.notice(Notice::Became { role: Role::Candidate, term });
         let last = self.log.last();
         let EntryId { index: last_index, term: last_term } = last;
@@ -297,13 +309,19 @@ impl Raft {
         self.outbox.notice(Notice::VotesCounted { poll, granted, rejected });
         match votes.result(&self.membership.conf().voters) {
             VoteResult::Pending => {}
-            VoteResult::Lost => self.become_follower(term, NodeId::NONE),
+            VoteResult::Lost => {
+                self.become_follower(term, NodeId::NONE);
+                if role == Role::Candidate {
+                    self.retry_failover();
+                }
+            }
             VoteResult::Won if role == Role::PreCandidate => self.request_votes(false),
             VoteResult::Won => self.become_leader(),
         }
     }
 
     fn become_leader(&mut self) {
+        self.failover = None;
         // Draw a new timeout for use after this leader steps down.
         self.timer.reset();
         let next = self.log.last_index().next();

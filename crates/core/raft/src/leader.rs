@@ -43,6 +43,8 @@ pub(crate) struct LeaderState {
     /// Ticks since the last quorum check.
     check_elapsed: u32,
     heartbeat_elapsed: u32,
+    /// The commit index at the last two quorum checks, older first.
+    checked_commits: [Index; 2],
     /// The leadership transfer in progress, if any.
     transfer: Option<Transfer>,
     /// Set after the leader applies its own removal, while it waits for the voters to learn of it.
@@ -67,6 +69,7 @@ impl LeaderState {
             reads: ReadOnly::new(last_round),
             check_elapsed: 0,
             heartbeat_elapsed: 0,
+            checked_commits: [Index::ZERO; 2],
             transfer: None,
             removal: None,
             pending_conf_index: Index::ZERO,
@@ -144,8 +147,10 @@ impl Leader<'_> {
     pub(crate) fn tick(&mut self) -> LeaderOutcome {
         self.state.check_elapsed = self.state.check_elapsed.saturating_add(1);
         self.state.heartbeat_elapsed = self.state.heartbeat_elapsed.saturating_add(1);
+        self.state.progress.values_mut().for_each(Progress::tick);
         if self.state.check_elapsed >= self.config.election_ticks {
             self.state.check_elapsed = 0;
+            self.state.checked_commits = [self.state.checked_commits[1], self.log.commit()];
             // Abort a transfer that did not finish within an election timeout, so that this leader
             // accepts proposals again.
             self.state.transfer = None;

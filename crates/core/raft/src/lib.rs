@@ -73,14 +73,16 @@
 //! | outgoing messages | `outbox` | sent once, in order; votes and acks only after the sync |
 //! | leader state | `leader` | cannot change the term, vote or role |
 //!
-//! The protocol logic is in `election` (elections), `follower` (handling a leader's
-//! messages) and the submodules of `leader` (replication, reads, transfer and the leader's own
-//! removal). The logic modules depend on the state modules, never the reverse.
+//! The protocol logic is in `election` and `failover` (elections), `follower` (handling a leader's
+//! messages), `feed` (read replicas) and the submodules of `leader` (replication, reads, transfer
+//! and the leader's own removal). The logic modules depend on the state modules, never the reverse.
 
 mod ballot;
 mod config;
 mod election;
 mod error;
+mod failover;
+mod feed;
 mod follower;
 mod inspect;
 mod leader;

@@ -1,7 +1,8 @@
 //! The messages that nodes exchange, with one `Body` variant per kind.
 //!
 //! This covers every message that etcd's raft sends over the network, with all of its raftpb
-//! fields. etcd's local messages (campaign, beat, storage) are methods here instead.
+//! fields. etcd's local messages (campaign, beat, storage) are methods here instead. `Subscribe`,
+//! `Feed` and a `Propose` with a term are quoin's extensions.
 
 use bytes::Bytes;
 
@@ -14,8 +15,9 @@ pub struct Message {
     pub to: NodeId,
     /// The sender. On the wire, a [`Body::TransferLeader`] uses this field for the transferee.
     pub from: NodeId,
-    /// The sender's term, or 0 for forwarded proposals and read requests. A pre-vote carries the
-    /// term that its sender would campaign in, and a granted pre-vote response echoes that term.
+    /// The sender's term, or 0 for forwarded reads and for proposals that are not fenced. A pre-vote
+    /// carries the term that its sender would campaign in, and a granted pre-vote response echoes
+    /// that term.
     pub term: Term,
     /// The message kind and its fields.
     pub body: Body,
@@ -112,6 +114,22 @@ pub enum Body {
         /// The context from the request.
         context: Bytes,
     },
+    /// A read replica's position, sent to the follower that feeds it and to the leader.
+    Subscribe {
+        /// The follower that feeds the replica.
+        source: NodeId,
+        /// The replica's log is committed and durable up to this index.
+        commit: Index,
+    },
+    /// Committed entries from a follower to a read replica.
+    Feed {
+        /// The index before the first entry.
+        prev_index: Index,
+        /// The term of the entry at `prev_index`.
+        prev_term: Term,
+        /// Entries with consecutive indexes from `prev_index + 1`.
+        entries: Vec<Entry>,
+    },
 }
 
 impl Body {
@@ -132,6 +150,8 @@ impl Body {
             Self::TimeoutNow => "MsgTimeoutNow",
             Self::ReadIndex { .. } => "MsgReadIndex",
             Self::ReadIndexResponse { .. } => "MsgReadIndexResp",
+            Self::Subscribe { .. } => "MsgSubscribe",
+            Self::Feed { .. } => "MsgFeed",
         }
     }
 }

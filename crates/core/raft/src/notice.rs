@@ -32,6 +32,13 @@ pub enum Notice {
         /// The node's term before the election.
         term: Term,
     },
+    /// The node has evidence that its leader's process is gone.
+    LeaderDown {
+        /// The leader.
+        leader: NodeId,
+        /// The node's term.
+        term: Term,
+    },
     /// The node changed its role, or entered a new term in the same role.
     Became {
         /// The new role.

@@ -17,6 +17,7 @@ impl Raft {
             leader.send_appends();
             leader.send_due_round();
         }
+        self.send_feeds();
         let (term, vote) = (self.ballot.term(), self.ballot.vote());
         let hard_state = HardState { term, vote, commit: self.log.commit() };
         let soft_state = SoftState { leader: self.leader(), role: self.role() };

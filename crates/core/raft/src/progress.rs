@@ -51,6 +51,8 @@ pub(crate) struct Progress {
     sent_commit: Index,
     /// Whether appends are paused until the follower responds again.
     paused: bool,
+    /// Ticks for which a follower feeds this read replica, so that the leader sends no appends.
+    fed_ticks: u32,
     flow: Flow,
     max_inflight: usize,
 }
@@ -65,6 +67,7 @@ impl Progress {
             is_learner,
             sent_commit: Index::ZERO,
             paused: false,
+            fed_ticks: 0,
             flow: Flow::Probe,
             max_inflight,
         }
@@ -98,6 +101,21 @@ impl Progress {
         self.is_learner = is_learner;
     }
 
+    /// Returns true if a follower feeds this read replica.
+    pub(crate) fn is_fed(&self) -> bool {
+        self.fed_ticks > 0 && self.is_learner
+    }
+
+    /// Pauses appends for `ticks`, because a follower feeds this read replica.
+    pub(crate) fn set_fed(&mut self, ticks: u32) {
+        self.fed_ticks = ticks;
+    }
+
+    /// Advances the clock by one tick.
+    pub(crate) fn tick(&mut self) {
+        self.fed_ticks = self.fed_ticks.saturating_sub(1);
+    }
+
     /// Updates the leader's own progress with its durable index. Only the match index affects
     /// replication. The other fields are set for status reports.
     pub(crate) fn acknowledge_own(&mut self, persisted: Index, last_index: Index) {
@@ -119,7 +137,7 @@ impl Progress {
     /// Returns true if no append may be sent, not even an empty one.
     pub(crate) fn is_paused(&self) -> bool {
         match self.flow {
-            Flow::Probe | Flow::Replicate { .. } => self.paused,
+            Flow::Probe | Flow::Replicate { .. } => self.paused || self.is_fed(),
             Flow::Snapshot { .. } => true,
         }
     }

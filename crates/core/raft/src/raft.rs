@@ -16,6 +16,8 @@ use bytes::Bytes;
 use crate::ballot::Ballot;
 use crate::config::{Config, Restored};
 use crate::error::{ProposalDropped, ReadDropped, RestoreError, StepError};
+use crate::failover::Failover;
+use crate::feed::Feeds;
 use crate::leader::Leader;
 use crate::log::Log;
 use crate::lost_log::LostLog;
@@ -47,6 +49,9 @@ pub struct Raft {
     pub(crate) membership: ActiveConf,
     /// Progress in recovering from a lost log, if any.
     pub(crate) lost_log: LostLog,
+    /// The election in progress because the leader is down, if any.
+    pub(crate) failover: Option<Failover>,
+    pub(crate) feeds: Feeds,
     /// Storage writes in flight.
     pub(crate) writes: WriteQueue,
     /// Output that the driver has not taken yet.
@@ -88,6 +93,8 @@ impl Raft {
             log,
             membership: ActiveConf::new(conf),
             lost_log: LostLog::restored(lost_log, hard_state.term),
+            failover: None,
+            feeds: Feeds::default(),
             writes: WriteQueue::new(hard_state, config.election_ticks),
             outbox: Outbox::new(config.id),
             last_soft_state: SoftState::default(),
@@ -120,7 +127,7 @@ impl Raft {
         if is_response(&body) && !self.conf().contains(from) {
             return Ok(());
         }
-        // Forwarded requests carry no term.
+        // Forwarded requests carry no term, unless they are fenced.
         if term != Term::ZERO && !self.check_term(from, term, &body) {
             return Ok(());
         }
@@ -135,9 +142,23 @@ impl Raft {
     /// # Errors
     /// Fails if the proposals were dropped. Nothing was appended or forwarded.
     pub fn propose(&mut self, payloads: Vec<Bytes>) -> Result<(), ProposalDropped> {
-        let kind = EntryKind::Normal;
-        let proposals = payloads.into_iter().map(|data| Proposal { kind, data }).collect();
-        self.propose_or_forward(self.config.id, proposals)
+        self.propose_or_forward(self.config.id, normal_proposals(payloads))
+    }
+
+    /// Like [`Self::propose`], but the payloads are *fenced*: only the leader of the current term
+    /// can append them. Once an entry of a later term is committed, those that are not committed
+    /// before it never will be.
+    ///
+    /// # Errors
+    /// Fails if the proposals were dropped. Nothing was appended or forwarded.
+    pub fn propose_fenced(&mut self, payloads: Vec<Bytes>) -> Result<(), ProposalDropped> {
+        let leader = self.role.followed();
+        if leader.is_none() || payloads.is_empty() {
+            return self.propose(payloads);
+        }
+        let body = Body::Propose { entries: normal_proposals(payloads) };
+        self.outbox.send(leader, self.ballot.term(), body);
+        Ok(())
     }
 
     /// Proposes a membership change. If another change may still be pending, the leader appends an
@@ -324,6 +345,8 @@ impl Raft {
             | Body::TransferLeader { .. }
             | Body::TimeoutNow
             | Body::ReadIndex { .. }
+            | Body::Subscribe { .. }
+            | Body::Feed { .. }
             | Body::ReadIndexResponse { .. } => {
                 let kind = body.etcd_name();
                 self.outbox.notice(Notice::EarlierTerm { kind, from, message_term, term });
@@ -360,6 +383,8 @@ impl Raft {
             | Body::TransferLeader { .. }
             | Body::TimeoutNow
             | Body::ReadIndex { .. }
+            | Body::Subscribe { .. }
+            | Body::Feed { .. }
             | Body::ReadIndexResponse { .. } => NodeId::NONE,
         };
         let (kind, term) = (body.etcd_name(), self.ballot.term());
@@ -402,6 +427,9 @@ impl Raft {
             }
             Body::VoteResponse { reject } => self.handle_vote_response(from, !reject),
             Body::PreVoteResponse { reject } => self.handle_pre_vote_response(from, term, !reject),
+            Body::Propose { .. } if term != Term::ZERO && self.role.leadership().is_none() => {
+                return Err(StepError::ProposalDropped(ProposalDropped::NoLeader));
+            }
             Body::Propose { entries } => {
                 self.propose_or_forward(from, entries).map_err(StepError::ProposalDropped)?;
             }
@@ -413,9 +441,17 @@ impl Raft {
             Body::ReadIndexResponse { index, context } => {
                 self.handle_read_index_response(index, context);
             }
+            Body::Subscribe { source, commit } => self.handle_subscribe(from, source, commit),
+            Body::Feed { prev_index: index, prev_term: term, entries } => {
+                return self.handle_feed(from, EntryId { index, term }, entries);
+            }
         }
         Ok(())
     }
+}
+
+fn normal_proposals(payloads: Vec<Bytes>) -> Vec<Proposal> {
+    payloads.into_iter().map(|data| Proposal { kind: EntryKind::Normal, data }).collect()
 }
 
 /// Returns the index of the second-to-last membership change, or zero. That entry must be
@@ -439,6 +475,8 @@ fn is_response(body: &Body) -> bool {
         | Body::HeartbeatResponse { .. }
         | Body::VoteResponse { .. }
         | Body::PreVoteResponse { .. }
+        | Body::Subscribe { .. }
+        | Body::Feed { .. }
         | Body::ReadIndexResponse { .. } => true,
         Body::Append { .. }
         | Body::Heartbeat { .. }

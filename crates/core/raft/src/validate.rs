@@ -79,6 +79,8 @@ pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
         | Body::PreVoteResponse { .. }
         | Body::Snapshot(_)
         | Body::TimeoutNow
+        | Body::Subscribe { .. }
+        | Body::Feed { .. }
         | Body::ReadIndexResponse { .. } => (false, false),
     };
     if *from == id && !may_name_self {
@@ -93,7 +95,8 @@ pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
 /// Returns the reason why a message body is invalid, if it is.
 fn body(body: &Body, term: Term) -> Option<&'static str> {
     match body {
-        Body::Append { prev_index, prev_term, entries, commit: _ } => {
+        Body::Append { prev_index, prev_term, entries, commit: _ }
+        | Body::Feed { prev_index, prev_term, entries } => {
             let prev = EntryId { index: *prev_index, term: *prev_term };
             if prev_index.0 > LIMIT || *prev_term > term {
                 return Some("its previous index or term is out of range");
@@ -116,6 +119,7 @@ fn body(body: &Body, term: Term) -> Option<&'static str> {
             .iter()
             .any(|it| it.kind == EntryKind::ConfChangeV2)
             .then_some("it proposes a membership change of more than one node"),
+        Body::Subscribe { commit, .. } => (commit.0 > LIMIT).then_some("its index is out of range"),
         Body::AppendResponse { .. }
         | Body::Heartbeat { .. }
         | Body::HeartbeatResponse { .. }

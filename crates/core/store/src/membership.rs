@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quoin_api::error::Error;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
+use quoin_api::replica::is_replica_id;
 
 mod identity;
 mod json;
@@ -105,6 +106,11 @@ impl Membership {
         self.members.get(&id)
     }
 
+    /// Returns whether `id` is a read replica. A replica that was forced to become a voter is not.
+    pub fn is_replica(&self, id: u64) -> bool {
+        self.member(id).is_some_and(Member::is_replica)
+    }
+
     /// Returns whether `id` was removed. Removal is permanent.
     pub fn is_removed(&self, id: u64) -> bool {
         self.removed.contains(&id)
@@ -135,12 +141,18 @@ impl Membership {
     }
 
     /// Validates a new learner before it is proposed, using the proposer's `max_learners` limit.
+    /// Read replicas do not count against it.
     pub fn validate_learner(&self, learner: &Member, max_learners: usize) -> Result<(), Error> {
         self.check(&MembershipChange::Add { member: learner.clone(), is_limited: false })?;
         // etcd 3.4 has no `--max-learners` and rejects every learner beyond the default limit.
         let has_setting = self.version.is_none_or(|it| (it.major, it.minor) >= (3, 5));
         let limit = if has_setting { max_learners } else { max_learners.min(DEFAULT_MAX_LEARNERS) };
-        if self.learners() < limit { Ok(()) } else { Err(Error::TooManyLearners) }
+        let replicas = self.members().filter(|member| member.is_replica()).count();
+        if learner.is_replica() || self.learners() - replicas < limit {
+            Ok(())
+        } else {
+            Err(Error::TooManyLearners)
+        }
     }
 
     /// Applies a membership change, or returns the reason for rejecting it.
@@ -287,6 +299,12 @@ impl MembershipChange {
 }
 
 impl Member {
+    /// Returns whether the member is a read replica: a learner that serves clients and is never
+    /// promoted.
+    pub fn is_replica(&self) -> bool {
+        self.is_learner && is_replica_id(self.id)
+    }
+
     /// Encodes the member as the JSON context of an add or update change. For an add, `is_promote`
     /// specifies whether the change promotes an existing learner.
     pub fn to_json(&self, is_promote: Option<bool>) -> String {

@@ -27,8 +27,8 @@ use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{Bootstrap, recover};
 use quoin_node::wal::{self, Wal, WalMetadata};
 use quoin_node::{
-    ClientWaiters, Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal,
-    NodeOptions, NodeStatus, Recovered, RequestIds, TurnCounts, Urgency,
+    ClientWaiters, Completion, DataDir, Environment, LeaderLink, LogWork, Node, NodeEvent,
+    NodeFatal, NodeOptions, NodeStatus, Recovered, RequestIds, TurnCounts, Urgency,
 };
 use quoin_store::{Checkpoint, Member, V2Changes, View, WriteOptions};
 use quoin_vfs::{FileSystem, OsFs};
@@ -271,8 +271,8 @@ impl Environment for Consensus {
         self.durable
     }
 
-    fn is_reachable(&mut self, _: NodeId) -> bool {
-        true
+    fn leader_link(&mut self, _: NodeId) -> LeaderLink {
+        LeaderLink::Extended
     }
 
     fn begin_turn(&mut self) -> Result<(), Infallible> {

@@ -168,8 +168,12 @@ marks! {
     ReadCompleted,
     /// A linearizable read completed after its first read index round was abandoned.
     ReadRetried,
-    /// A linearizable read failed because the leader changed.
-    ReadFailed,
+    /// A member had evidence that its leader was down.
+    LeaderReportedDown,
+    /// A write was proposed again because its leader failed.
+    WriteRetried,
+    /// A follower fed entries to a read replica.
+    ReplicaFed,
     /// A linearizable member list was served.
     MembersListed,
     /// Alarms were listed while one was active.

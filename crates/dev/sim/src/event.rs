@@ -57,6 +57,8 @@ pub(crate) enum ProcessEvent {
     SenderConfirmed(NodeId),
     /// The transport found a peer unreachable.
     Unreachable(NodeId),
+    /// The transport found that a peer's address refuses connections.
+    PeerDown(NodeId),
     /// The transport finished sending a snapshot, successfully or not.
     SnapshotSent(NodeId, bool),
     /// A leader's snapshot has been stored on disk.

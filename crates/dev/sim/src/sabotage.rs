@@ -105,6 +105,10 @@ sabotages! {
     CorruptValueIsFatal,
     /// A leader resumes a state transfer although a compaction may have dropped a tombstone.
     ResumeAfterCompaction,
+    /// A fenced proposal is accepted in a later term, although its sender proposes it again.
+    FenceIgnored,
+    /// A follower feeds a read replica entries that are not committed.
+    UncommittedFeed,
 }
 
 impl Sabotage {
@@ -157,6 +161,12 @@ impl Sabotage {
             Self::ResumeAfterCompaction => {
                 network.snapshot_truncated = 500;
                 faults.long_isolation = Some(4 * SECOND);
+            }
+            Self::FenceIgnored => faults.transfer = Some(SECOND),
+            Self::UncommittedFeed => {
+                faults.change_members = Some(SECOND / 2);
+                faults.learner = None;
+                faults.partition = Some(2 * SECOND);
             }
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
             Self::ExLeaderRevokes => faults.pause = Some(2 * SECOND),

@@ -408,6 +408,10 @@ impl Simulation {
                 self.input(member, SimInput::Unreachable(peer));
                 Ok(())
             }
+            ProcessEvent::PeerDown(peer) => {
+                self.input(member, SimInput::PeerDown(peer));
+                Ok(())
+            }
             ProcessEvent::SnapshotSent(peer, ok) => {
                 self.input(member, SimInput::SnapshotSent(peer, ok));
                 Ok(())

@@ -9,11 +9,11 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use prost::Message as _;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
-use quoin_api::raftpb;
+use quoin_api::{peer_extensions, raftpb};
 use quoin_log as log;
-use quoin_node::DataDir;
 use quoin_node::raft::{Message, NodeId};
 use quoin_node::wire;
+use quoin_node::{DataDir, LeaderLink};
 use quoin_peer::{
     BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
     SnapshotOffer, Transport, codec::is_append, entry_bytes,
@@ -120,8 +120,12 @@ impl PeerNetwork for Peers {
         OutgoingSnapshot { member, transport, runtime, rate, message }.start(checkpoint);
     }
 
-    fn is_reachable(&self, peer: NodeId) -> bool {
-        self.transport().is_some_and(|transport| transport.is_open(peer.0))
+    fn leader_link(&self, leader: NodeId) -> LeaderLink {
+        match self.transport().filter(|transport| transport.is_open(leader.0)) {
+            Some(transport) if transport.has_extensions(leader.0) => LeaderLink::Extended,
+            Some(_) => LeaderLink::Basic,
+            None => LeaderLink::Down,
+        }
     }
 
     fn leader_changed(&self, leader: NodeId) {
@@ -173,7 +177,7 @@ impl PeerNetwork for Peers {
 /// Splits forwarded proposals into messages of about [`PROPOSALS_BYTES`], so that a heartbeat never
 /// waits behind more than one such message. Proposals are independent, so splitting is safe.
 fn split(message: raftpb::Message) -> Vec<raftpb::Message> {
-    if message.r#type() != raftpb::MessageType::MsgProp || message.entries.len() < 2 {
+    if !peer_extensions::is_proposal(&message) || message.entries.len() < 2 {
         return vec![message];
     }
     let (entries, head) = (message.entries, raftpb::Message { entries: Vec::new(), ..message });
@@ -221,6 +225,11 @@ impl Inbound for Peers {
     fn unreachable(&self, peer: u64) {
         // Best effort: Raft also detects an unreachable peer by itself.
         self.member.input(Input::Unreachable(NodeId(peer))).ok();
+    }
+
+    fn peer_down(&self, peer: u64) {
+        // Best effort: the election timeout still applies.
+        self.member.input(Input::PeerDown(NodeId(peer))).ok();
     }
 
     fn snapshot_status(&self, peer: u64, ok: bool) {

@@ -93,6 +93,8 @@ pub struct ConsensusMetrics {
     pub slow_reads: Counter,
     /// The number of read index requests that the leader did not confirm.
     pub failed_reads: Counter,
+    /// The number of writes that were proposed again because their leader failed.
+    pub retried_writes: Counter,
     /// 1 while a snapshot from the leader is being applied, and 0 otherwise.
     pub snapshot_apply_in_progress: Gauge,
     /// Apply latency, indexed by request kind and then by outcome (0: failure, 1: success).
@@ -286,6 +288,7 @@ impl Metrics {
                 slow_applies: Counter::default(),
                 slow_reads: Counter::default(),
                 failed_reads: Counter::default(),
+                retried_writes: Counter::default(),
                 snapshot_apply_in_progress: Gauge::default(),
                 apply: array::from_fn(|_| [applies(), applies()]),
             },

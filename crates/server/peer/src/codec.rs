@@ -191,7 +191,8 @@ pub(super) fn is_snapshot(message: &Message) -> bool {
 
 /// Returns the name of a message's type as etcd logs it.
 pub(super) fn type_name(message: &Message) -> &'static str {
-    MessageType::try_from(message.r#type).map_or("unknown", |kind| kind.as_str_name())
+    let name = MessageType::try_from(message.r#type).ok().map(|kind| kind.as_str_name());
+    name.or_else(|| quoin_api::peer_extensions::name(message.r#type)).unwrap_or("unknown")
 }
 
 /// Buffer of received bytes that have not been decoded yet.

@@ -1,7 +1,7 @@
 //! Opens byte streams to peer URLs, with or without TLS.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use quoin_gocompat::connect_error_text;
@@ -52,6 +52,16 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// Returns true if the host responded that nothing listens at the address.
+    pub(super) fn is_refused(&self) -> bool {
+        match self {
+            Self::Unreachable { reason, .. } | Self::Dial(DialError::Connect(_, reason)) => {
+                reason.kind() == io::ErrorKind::ConnectionRefused
+            }
+            Self::Dial(_) | Self::Tls(_) | Self::TlsSetup(_) | Self::Url(_) => false,
+        }
+    }
+
     pub(super) fn unreachable(url: &PeerUrl, reason: io::Error) -> Self {
         let (network, address) = (url.network(), url.authority.clone());
         Self::Unreachable { network, address, reason }
@@ -74,6 +84,21 @@ impl Dialer {
         let url = PeerUrl::parse(url)?;
         let socket = self.open_socket(&url).await?;
         self.handshake(socket, &url).await
+    }
+
+    /// Like [`Self::connect`], but dials `address` instead of resolving the URL's host. The peer's
+    /// certificate must still be valid for that host.
+    ///
+    /// # Errors
+    /// See [`Self::connect`].
+    pub async fn connect_at(
+        &self,
+        url: &str,
+        address: SocketAddr,
+    ) -> Result<MaybeTlsStream, ConnectError> {
+        let url = PeerUrl::parse(url)?;
+        let resolved = PeerUrl { authority: address.to_string(), ..url.clone() };
+        self.handshake(self.open_socket(&resolved).await?, &url).await
     }
 
     /// If [`Self::connect`] uses an HTTP proxy for `url`, rewrites `request` for that proxy.

@@ -65,6 +65,7 @@ impl Transport {
             self.stream_checked(request, certificate).unwrap_or_else(HttpRejection::into_response);
         let headers = response.headers_mut();
         headers.insert(headers::SERVER_VERSION, self.shared.identity.version().clone());
+        headers.insert(headers::EXTENSIONS, HeaderValue::from_static("1"));
         self.with_cluster_id(response)
     }
 
@@ -105,6 +106,7 @@ impl Transport {
         // Authenticate the sender: the new stream replaces the member's current one and receives
         // all its entries.
         self.check_certificate(from, certificate)?;
+        self.link(from).inspect(|link| link.note_extensions(request.headers()));
         match self.attach(from, kind) {
             Some(body) => Ok(Response::new(PeerBody::Stream(Box::new(body)))),
             None => refuse(StatusCode::NOT_FOUND, "error sender not found"),

@@ -16,6 +16,9 @@ pub(super) const MIN_CLUSTER_VERSION: HeaderName = HeaderName::from_static("x-mi
 /// Header with the sender's cluster ID.
 pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(super) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
+/// Header with which a member announces that it accepts the messages in
+/// [`quoin_api::peer_extensions`].
+pub(super) const EXTENSIONS: HeaderName = HeaderName::from_static("x-quoin-extensions");
 pub(super) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 
 /// Response body for a peer with an incompatible version.

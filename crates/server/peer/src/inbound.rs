@@ -44,6 +44,9 @@ pub trait Inbound: Send + Sync + 'static {
     /// Reports that messages to `peer` were probably lost.
     fn unreachable(&self, peer: u64);
 
+    /// Reports that a stream from `peer` broke and that its addresses refuse connections.
+    fn peer_down(&self, peer: u64);
+
     /// Reports whether sending a snapshot to `peer` succeeded.
     fn snapshot_status(&self, peer: u64, ok: bool);
 

@@ -4,9 +4,11 @@
 //! its connections succeeded.
 
 use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use hyper::HeaderMap;
 use quoin_api::raftpb::Message;
 use quoin_log::{LogRecord, record};
 
@@ -14,7 +16,7 @@ use super::inbound::MessageRejected;
 use super::shared::TransportContext;
 use super::traffic::{FollowerStats, PeerReport, PeerTraffic};
 use super::urls::{PeerUrl, UrlError, UrlPicker};
-use super::{codec, id_text, limits, locked};
+use super::{codec, headers, id_text, limits, locked};
 
 /// The state that all tasks of one peer share.
 pub(super) struct PeerLink {
@@ -27,6 +29,8 @@ pub(super) struct PeerLink {
     picker: Mutex<UrlPicker>,
     active_since: Mutex<Option<Instant>>,
     drops: Mutex<Drops>,
+    /// Whether the process that last opened or accepted a stream announced the extensions.
+    has_extensions: AtomicBool,
 }
 
 /// Rate-limiting state for warnings about dropped messages.
@@ -50,6 +54,7 @@ impl PeerLink {
             picker: Mutex::new(UrlPicker::new(urls)?),
             active_since: Mutex::new(None),
             drops: Mutex::default(),
+            has_extensions: AtomicBool::new(false),
         })
     }
 
@@ -72,6 +77,19 @@ impl PeerLink {
 
     pub(super) fn any_host(&self, test: impl Fn(&str) -> bool) -> bool {
         locked(&self.picker).hosts().any(test)
+    }
+
+    pub(super) fn url_count(&self) -> usize {
+        locked(&self.picker).hosts().count()
+    }
+
+    /// Records whether the headers of a new stream announce the extensions.
+    pub(super) fn note_extensions(&self, fields: &HeaderMap) {
+        self.has_extensions.store(fields.contains_key(headers::EXTENSIONS), Ordering::Relaxed);
+    }
+
+    pub(super) fn has_extensions(&self) -> bool {
+        self.has_extensions.load(Ordering::Relaxed)
     }
 
     pub(super) fn url_failed(&self, url: &PeerUrl) {

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
-use quoin_api::raftpb::{Entry, Message, MessageType};
+use quoin_api::peer_extensions::{FEED, is_proposal};
+use quoin_api::raftpb::{Entry, Message};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
@@ -135,8 +136,8 @@ impl Receiver {
 }
 
 fn is_bulk(message: &Message) -> bool {
-    let is_proposal = message.r#type() == MessageType::MsgProp;
-    is_proposal || codec::is_append(message) || codec::is_snapshot(message)
+    let has_entries = is_proposal(message) || message.r#type == FEED;
+    has_entries || codec::is_append(message) || codec::is_snapshot(message)
 }
 
 /// Returns the in-memory size of a message's entries and snapshot data.

@@ -2,9 +2,11 @@
 //! to the local member.
 //!
 //! Each stream has one task, which runs until the peer is removed. It redials whenever the stream
-//! closes, at most once per [`limits::REDIAL_INTERVAL`].
+//! closes, normally once per [`limits::REDIAL_INTERVAL`]. If all of the peer's addresses then refuse
+//! the connection, it reports once that the peer's process is gone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http_body_util::BodyExt as _;
 use hyper::body::{Bytes, Incoming};
@@ -19,16 +21,46 @@ use super::link::PeerLink;
 use super::urls::PeerUrl;
 use super::{headers, id_text, limits};
 
+/// An exiting process may close a stream before its listener, so the first dial can still connect.
+/// This many dials follow each other quickly.
+const QUICK_DIALS_MAX: usize = 8;
+const QUICK_DIAL_INTERVAL: Duration = Duration::from_millis(5);
+
 /// Keeps one stream from a peer open, redialing as needed. Never returns.
 pub(super) async fn run(link: Arc<PeerLink>, kind: StreamKind) {
     let reader = StreamReader { link, kind };
+    // The number of quick dials left after a stream broke, and of refusals in a row among them.
+    let (mut quick_dials, mut refusals) = (0, 0);
     loop {
         // Measure from the start of the attempt, so that a long-lived stream is redialed
         // immediately.
-        let next_dial = Instant::now() + limits::REDIAL_INTERVAL;
-        reader.attach().await;
+        let mut next_dial = Instant::now() + limits::REDIAL_INTERVAL;
+        match reader.attach().await {
+            Attempt::Streamed => (quick_dials, refusals) = (QUICK_DIALS_MAX, 0),
+            Attempt::Refused => refusals += 1,
+            Attempt::Failed => refusals = 0,
+        }
+        // Each failed dial moves on to the peer's next URL.
+        if quick_dials > 0 && refusals >= reader.link.url_count() {
+            reader.link.shared.inbound.peer_down(reader.link.id);
+            quick_dials = 0;
+        } else if quick_dials > 0 {
+            if quick_dials < QUICK_DIALS_MAX {
+                next_dial = Instant::now() + QUICK_DIAL_INTERVAL;
+            }
+            quick_dials -= 1;
+        }
         sleep_until(next_dial).await;
     }
+}
+
+/// The outcome of one dial.
+enum Attempt {
+    /// The stream was established, and has since closed or failed.
+    Streamed,
+    /// Nothing listens at the address.
+    Refused,
+    Failed,
 }
 
 struct StreamReader {
@@ -71,7 +103,7 @@ enum StreamEnd {
 
 impl StreamReader {
     /// Opens the stream and reads from it until it closes or fails.
-    async fn attach(&self) {
+    async fn attach(&self) -> Attempt {
         let url = self.link.pick();
         let opened = self.open(&url).await;
         let (mut connection, body) = match opened {
@@ -83,7 +115,9 @@ impl StreamReader {
                 if !matches!(error, AttachError::Unsupported) {
                     self.link.deactivate(self.kind.name(), "dial", &error);
                 }
-                return;
+                let is_refused = matches!(&error,
+                    AttachError::Dial(PeerRequestError::Connect(error)) if error.is_refused());
+                return if is_refused { Attempt::Refused } else { Attempt::Failed };
             }
         };
         self.link.activate();
@@ -100,6 +134,7 @@ impl StreamReader {
                 self.link.deactivate(self.kind.name(), "read", &end);
             }
         }
+        Attempt::Streamed
     }
 
     async fn open(&self, url: &PeerUrl) -> Result<(PeerConnection, Incoming), AttachError> {
@@ -110,9 +145,9 @@ impl StreamReader {
         // Name the expected member: addresses get reused, and a different member must not feed the
         // local log.
         let to = HeaderValue::try_from(id_text(self.link.id));
-        request
-            .headers_mut()
-            .insert(headers::RAFT_TO, to.expect("hex digits are a valid header value"));
+        let fields = request.headers_mut();
+        fields.insert(headers::RAFT_TO, to.expect("hex digits are a valid header value"));
+        fields.insert(headers::EXTENSIONS, HeaderValue::from_static("1"));
 
         // An idle stream carries heartbeats, so a read timeout means that the link is dead.
         let mut connection = dial::connect(shared, url, ReadTimeout::Enabled).await?;
@@ -125,6 +160,7 @@ impl StreamReader {
             return Err(AttachError::Unsupported);
         }
         if response.status() == StatusCode::OK {
+            self.link.note_extensions(response.headers());
             return Ok((connection, response.into_body()));
         }
         let error = self.read_rejection(&mut connection, response).await?;

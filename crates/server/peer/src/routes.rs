@@ -4,10 +4,12 @@
 //! |---|---|
 //! | MsgApp | msgapp stream, else message stream, else POST |
 //! | MsgSnap | POST (with a database: [`Routes::send_snapshot`]) |
+//! | quoin's extensions | like others, but dropped unless the peer has announced them |
 //! | others | message stream, else POST |
 
 use std::sync::{Arc, Mutex};
 
+use quoin_api::peer_extensions;
 use quoin_api::raftpb::Message;
 use quoin_log::record;
 use tokio::sync::Semaphore;
@@ -71,6 +73,9 @@ impl Routes {
 
     /// Queues a message. If the queue is full, drops the message and reports the peer unreachable.
     pub(super) fn send(&self, message: Message) {
+        if peer_extensions::name(message.r#type).is_some() && !self.link.has_extensions() {
+            return;
+        }
         let kind = codec::type_name(&message);
         let was_snapshot = codec::is_snapshot(&message);
         if let Err(path) = self.offer(message) {

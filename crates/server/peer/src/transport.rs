@@ -97,8 +97,8 @@ impl Transport {
 
     /// Replaces a peer's URLs if they have changed. Open connections are kept.
     pub fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
-        let Some(routes) = self.peer(id) else { return Ok(()) };
-        if !routes.link.update(urls)? {
+        let Some(link) = self.link(id) else { return Ok(()) };
+        if !link.update(urls)? {
             return Ok(());
         }
         self.shared.log(&record!(
@@ -202,6 +202,12 @@ impl Transport {
     /// Returns whether messages can currently reach peer `id`.
     pub fn is_open(&self, id: u64) -> bool {
         self.peer(id).is_some_and(|routes| routes.is_open())
+    }
+
+    /// Returns whether peer `id` accepts the messages in [`quoin_api::peer_extensions`]. False until
+    /// it has been connected.
+    pub fn has_extensions(&self, id: u64) -> bool {
+        self.peer(id).is_some_and(|routes| routes.link.has_extensions())
     }
 
     /// Returns the IDs of all peers, in ascending order.

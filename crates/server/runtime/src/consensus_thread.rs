@@ -21,8 +21,8 @@ use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{rebuild, write_checkpoint};
 use quoin_node::wal::{EntrySpan, Wal, WalMetadata};
 use quoin_node::{
-    Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, TurnCounts,
-    etcd_db,
+    Completion, DataDir, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
+    TurnCounts, etcd_db,
 };
 use quoin_store::{AuthChange, Checkpoint, V2Changes, View, WriteOptions};
 use quoin_vfs::FileSystem;
@@ -471,8 +471,8 @@ impl Environment for ConsensusThread {
         self.durable.load(Ordering::Acquire)
     }
 
-    fn is_reachable(&mut self, peer: NodeId) -> bool {
-        self.deps.network.is_reachable(peer)
+    fn leader_link(&mut self, leader: NodeId) -> LeaderLink {
+        self.deps.network.leader_link(leader)
     }
 
     fn begin_turn(&mut self) -> Result<(), Infallible> {

@@ -11,12 +11,20 @@ const _: () = assert!(APPLY_KINDS == RequestKind::ALL.len());
 
 /// Records the counters of one turn, which lasted for `took`.
 pub(crate) fn record_turn(metrics: &Metrics, counts: TurnCounts, took: Duration) {
-    let TurnCounts { applied, store: tally, slow_reads, failed_reads, leases_expired, held_turns } =
-        counts;
+    let TurnCounts {
+        applied,
+        store: tally,
+        slow_reads,
+        failed_reads,
+        retried_writes,
+        leases_expired,
+        held_turns,
+    } = counts;
     let store = &metrics.store;
     store.held_turns.add(held_turns);
     metrics.consensus.slow_reads.add(slow_reads);
     metrics.consensus.failed_reads.add(failed_reads);
+    metrics.consensus.retried_writes.add(retried_writes);
     store.leases_expired.add(leases_expired);
     store.collected.add(tally.collected);
     if applied == 0 {

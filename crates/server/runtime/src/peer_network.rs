@@ -1,5 +1,6 @@
 //! The interface from the runtime to the peer transport.
 
+use quoin_node::LeaderLink;
 use quoin_node::raft::{Message, NodeId};
 use quoin_store::Checkpoint;
 
@@ -10,8 +11,8 @@ pub trait PeerNetwork: Send + Sync + 'static {
     /// Sends a snapshot to a peer, and reports completion with
     /// [`Input::SnapshotSent`](quoin_node::NodeInput::SnapshotSent).
     fn send_snapshot(&self, message: Message, checkpoint: Checkpoint);
-    /// Returns true if messages can currently reach `peer`.
-    fn is_reachable(&self, peer: NodeId) -> bool;
+    /// Returns the state of the connection to the remote `leader`.
+    fn leader_link(&self, leader: NodeId) -> LeaderLink;
     /// Called when the leader changes. `leader` is `NodeId::NONE` if there is none.
     fn leader_changed(&self, leader: NodeId);
     /// Called when the membership in the published view has changed.

@@ -15,6 +15,7 @@ pub(super) fn notice_record(id: NodeId, notice: &Notice) -> LogRecord {
     let record = match notice {
         Notice::QuorumLost | Notice::DiskStalled { .. } => record!(Warn, text),
         Notice::Started { .. }
+        | Notice::LeaderDown { .. }
         | Notice::ElectionStarted { .. }
         | Notice::Became { .. }
         | Notice::VoteRequested { .. }
@@ -56,6 +57,9 @@ fn text(id: NodeId, notice: &Notice) -> String {
                 last.index,
                 last.term,
             )
+        }
+        Notice::LeaderDown { leader, term } => {
+            format!("{id} found that leader {leader} refuses connections at term {term}")
         }
         Notice::ElectionStarted { term } => {
             format!("{id} is starting a new election at term {term}")

@@ -10,8 +10,8 @@ use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::{Bootstrap, recover};
 use quoin_node::wal::{self, Wal, WalMetadata};
 use quoin_node::{
-    Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeOptions, NodeStatus,
-    RecoverError, Recovered, TurnCounts,
+    Completion, DataDir, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeOptions,
+    NodeStatus, RecoverError, Recovered, TurnCounts,
 };
 use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_store::{Checkpoint, Member, V2Changes};
@@ -123,8 +123,8 @@ impl<O: Observer> Environment for TestEnvironment<'_, O> {
         self.machine.durable
     }
 
-    fn is_reachable(&mut self, _: NodeId) -> bool {
-        true
+    fn leader_link(&mut self, _: NodeId) -> LeaderLink {
+        LeaderLink::Extended
     }
 
     fn begin_turn(&mut self) -> Result<(), Infallible> {

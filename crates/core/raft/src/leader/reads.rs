@@ -40,7 +40,10 @@ impl Leader<'_> {
     /// Broadcasts heartbeats if a read round has started but has not been sent.
     pub(crate) fn send_due_round(&mut self) {
         if self.state.reads.is_due() {
-            self.broadcast_heartbeat();
+            // Read replicas do not count toward the quorum, and there may be many.
+            let mut nodes = self.peers();
+            nodes.retain(|node| self.state.progress.get(node).is_some_and(|it| !it.is_fed()));
+            self.send_heartbeats(nodes);
         }
     }
 

@@ -9,6 +9,7 @@
 use bytes::Bytes;
 
 use super::{Leader, LeaderOutcome};
+use crate::feed::feed_timeout;
 use crate::message::{Body, Rejection};
 use crate::progress::{Progress, ProgressState};
 use crate::quorum;
@@ -32,6 +33,11 @@ impl Leader<'_> {
 
     /// Sends a heartbeat to every follower. It carries the latest read round if reads are pending.
     pub(crate) fn broadcast_heartbeat(&mut self) {
+        self.send_heartbeats(self.peers());
+    }
+
+    /// Sends a heartbeat to each of `nodes`, which must include all voters.
+    pub(super) fn send_heartbeats(&mut self, nodes: Vec<NodeId>) {
         // A removed leader must know which heartbeat each follower acknowledged, so give every
         // broadcast its own round.
         if self.state.removal.is_some() {
@@ -41,7 +47,7 @@ impl Leader<'_> {
         let round = self.state.reads.round();
         let context =
             if is_wanted { Bytes::copy_from_slice(&round.to_le_bytes()) } else { Bytes::new() };
-        for node in self.peers() {
+        for node in nodes {
             let Some(progress) = self.state.progress.get_mut(&node) else { continue };
             // A heartbeat has no log consistency check, so cap the commit index at the match index.
             // Beyond it, the follower may hold conflicting entries and would commit them.
@@ -74,6 +80,20 @@ impl Leader<'_> {
             // The transferee may now be caught up.
             self.transfer_if_caught_up(from, false);
         }
+    }
+
+    /// Handles a read replica's report that a follower has fed it the log up to `commit`.
+    pub(crate) fn handle_feed_report(&mut self, from: NodeId, commit: Index) {
+        let (available, timeout) = (self.log.first_index(), feed_timeout(self.config));
+        // A replica that lags by more than an election timeout has a slow source.
+        let is_current = commit >= self.state.checked_commits[0];
+        if commit > self.log.last_index() {
+            return;
+        }
+        let Some(progress) = self.follower_mut(from).filter(|it| it.is_learner()) else { return };
+        progress.set_recently_active(true);
+        progress.accept(commit, available);
+        progress.set_fed(if is_current { timeout } else { 0 });
     }
 
     /// Handles a follower's response to a heartbeat.

@@ -148,6 +148,12 @@ impl ScriptCluster {
         match verb {
             "tick" => (0..arguments.first().map_or(1, |_| number(0))).for_each(|_| raft.tick()),
             "campaign" => raft.campaign(),
+            "down" => raft.report_down(NodeId(number(0))),
+            "replica" => raft.set_replica(true),
+            "fenced" => {
+                let payloads = (0..arguments.len()).map(bytes).collect();
+                refused = raft.propose_fenced(payloads).err().map(|error| error.to_string());
+            }
             "propose" => {
                 let payloads = (0..arguments.len()).map(bytes).collect();
                 refused = raft.propose(payloads).err().map(|error| error.to_string());
@@ -439,6 +445,11 @@ fn describe(message: &Message) -> String {
         Body::ReadIndex { context } => format!("read index {}", text(context)),
         Body::ReadIndexResponse { index, context } => {
             format!("read {} at {index}", text(context))
+        }
+        Body::Subscribe { source, commit } => format!("subscribe to {source} at {commit}"),
+        Body::Feed { prev_index, prev_term, entries } => {
+            let entries: Vec<String> = entries.iter().map(describe_entry).collect();
+            format!("feed after {prev_index}@{prev_term} [{}]", entries.join(" "))
         }
     };
     format!("{from}->{to} t{term} {body}").trim_end().to_owned()

@@ -5,7 +5,8 @@ use quoin_node::driver::{self, PublishedView};
 use quoin_node::etcd_db::write_snap_file;
 use quoin_node::recover::{rebuild, write_checkpoint};
 use quoin_node::{
-    Completion, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, TurnCounts,
+    Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
+    TurnCounts,
 };
 use quoin_raft::{Message, NodeId, Notice, StepError};
 use quoin_store::{V2Changes, WriteOptions};
@@ -93,8 +94,8 @@ impl Environment for OperatorEnvironment<'_> {
         self.process().durable
     }
 
-    fn is_reachable(&mut self, _: NodeId) -> bool {
-        true
+    fn leader_link(&mut self, _: NodeId) -> LeaderLink {
+        LeaderLink::Extended
     }
 
     fn begin_turn(&mut self) -> Result<(), OperatorStop> {

@@ -335,7 +335,7 @@ impl Simulation {
                 self.history.write_rejected(request.id)?;
             }
             (ClientRequest::Read(_) | ClientRequest::Members, RequestFailure::LeaderChanged) => {
-                self.coverage.hit(Mark::ReadFailed)
+                return Err(format!("read {number} failed instead of being retried").into());
             }
             (ClientRequest::Lease(_), RequestFailure::NotLeader) => {
                 self.coverage.hit(Mark::LeaseOnFollower)

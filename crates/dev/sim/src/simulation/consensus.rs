@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::rebuild;
 use quoin_node::{
-    Completion, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, TurnCounts,
+    Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
+    TurnCounts,
 };
 use quoin_raft::{EntryId, Index, Message, NodeId, Notice, StepError};
 use quoin_store::{V2Action, V2Changes, V2Notice, View};
@@ -340,8 +341,14 @@ impl Environment for SimEnvironment<'_> {
         self.simulation.process(self.member).durable
     }
 
-    fn is_reachable(&mut self, _: NodeId) -> bool {
-        self.simulation.process(self.member).leader_reachable
+    fn leader_link(&mut self, leader: NodeId) -> LeaderLink {
+        // In a quarter of the runs, some members stand for etcd or an older release.
+        let is_old = self.simulation.seed % 4 == 3 && leader.0.is_multiple_of(2);
+        match self.simulation.process(self.member).leader_reachable {
+            false => LeaderLink::Down,
+            true if is_old => LeaderLink::Basic,
+            true => LeaderLink::Extended,
+        }
     }
 
     fn begin_turn(&mut self) -> Result<(), SimStop> {
@@ -351,11 +358,16 @@ impl Environment for SimEnvironment<'_> {
         Ok(())
     }
 
-    fn end_turn(&mut self, _: TurnCounts, _: &[NodeEvent]) {
+    fn end_turn(&mut self, counts: TurnCounts, _: &[NodeEvent]) {
+        (0..counts.retried_writes).for_each(|_| self.simulation.coverage.hit(Mark::WriteRetried));
         self.reads = self.simulation.members[self.member].files.count() - self.reads;
     }
 
-    fn log_notices(&mut self, _: &[Notice]) {}
+    fn log_notices(&mut self, notices: &[Notice]) {
+        if notices.iter().any(|notice| matches!(notice, Notice::LeaderDown { .. })) {
+            self.simulation.coverage.hit(Mark::LeaderReportedDown);
+        }
+    }
 
     fn send(&mut self, messages: Vec<Message>) -> Result<(), SimStop> {
         let mut messages = messages.into_iter();

@@ -285,6 +285,10 @@ impl Simulation {
         if self.healing.is_none() {
             self.note(TraceEvent::Cut { links: cut.len(), hash: hash_of_cut(cut) });
             self.network.cut(cut);
+            // A firewall that rejects connections produces false evidence.
+            if self.rng.chance(200) {
+                cut.iter().for_each(|&(from, to)| self.report_down(from, to));
+            }
         }
     }
 

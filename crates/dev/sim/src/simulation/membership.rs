@@ -1,11 +1,12 @@
 //! Simulates membership changes concurrently with client requests and other faults.
 //!
-//! The operator adds voters and learners, promotes learners and removes members. Like any request,
-//! a change may be rejected or lost. A new machine starts once its addition is committed. A removed
-//! member keeps running until it learns of its removal or the healing phase starts.
+//! The operator adds voters, learners and replicas, promotes learners and removes members. Like any
+//! request, a change may be rejected or lost. A new machine starts once its addition is committed. A
+//! removed member keeps running until it learns of its removal or the healing phase starts.
 //!
 //! See `forgery` for learners that never start, and `model::members` for the effect of a change.
 
+use quoin_api::replica::{is_replica_id, replica_id};
 use quoin_node::MemberChange;
 use quoin_node::recover::rebuild::Rebuild;
 use quoin_raft::{EntryKind, NodeId};
@@ -48,7 +49,7 @@ impl Simulation {
         };
         let (learners, voters) = (of_kind(true), of_kind(false));
         if let Some(learner) = learners.first()
-            && self.faults.chance(700)
+            && self.faults.chance(if is_replica_id(learner.0) { 100 } else { 700 })
         {
             return Some(MemberChange::Promote(learner.0));
         }
@@ -111,6 +112,7 @@ impl Simulation {
         let number = self.members.len() + 1;
         let peer_urls = peer_urls(number);
         let id = member_id(&peer_urls, "", i64::try_from(number).ok());
+        let id = if is_learner && self.faults.chance(500) { replica_id(id) } else { id };
         self.members.push(machine(NodeId(id), &self.plan.limits, &mut self.faults));
         quoin_store::Member { id, peer_urls, is_learner, ..quoin_store::Member::default() }
     }

@@ -77,7 +77,20 @@ impl Simulation {
             (Sabotage::StrippedRanges, Body::Append { entries, .. }) if !serves => {
                 entries.iter_mut().for_each(strip_ranges);
             }
+            (Sabotage::FenceIgnored, Body::Propose { .. }) => *term = Term::ZERO,
             (_, _) => {}
+        }
+        message
+    }
+
+    /// With the `UncommittedFeed` bug, extends a feed to the end of the sender's log.
+    pub(super) fn plant_in_feed(&mut self, from: usize, mut message: Message) -> Message {
+        if self.has_bug(Sabotage::UncommittedFeed)
+            && let Some(process) = &self.members[from].process
+            && let Body::Feed { prev_index, entries, .. } = &mut message.body
+            && process.node.raft().term_at(*prev_index).is_some()
+        {
+            *entries = process.node.raft().entries_from(prev_index.next(), u64::MAX);
         }
         message
     }

@@ -292,6 +292,10 @@ impl Simulation {
         machine.disk = machine.disk.crash(mode);
         machine.files = counting_reads(&machine.disk);
         machine.incarnation += 1;
+        // A host that lost power refuses no connections.
+        if self.rng.chance(700) {
+            (0..self.members.len()).for_each(|observer| self.report_down(observer, member));
+        }
         let down = self.faults.around(SECOND);
         self.queue.push(self.now + down, SimEvent::Start { member });
     }

@@ -12,6 +12,7 @@ use quoin_raft::{Body, Message, NodeId};
 use super::forgery::is_learner;
 use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
 use crate::check::{CheckResult, Violation, ensure};
+use crate::coverage::Mark;
 use crate::member::SimInput;
 use crate::network::SendOutcome;
 use crate::queue::MS;
@@ -27,6 +28,7 @@ impl Simulation {
                 format!("a message for {}, which is not a member", message.to)
             });
         };
+        let message = self.plant_in_feed(from, message);
         let kind = kind_of(&message.body);
         let peer = message.to;
         // A duplicated proposal would be committed twice. Real connections never duplicate
@@ -69,11 +71,10 @@ impl Simulation {
                     format!("{id} campaigns in term {term} with {hard_state:?} on disk")
                 })
             }
-            Body::AppendResponse { index, reject: None } => {
-                ensure(*index <= last || is_exempt, || {
-                    format!("{id} acknowledges entry {index} to {to} with {last} on disk")
-                })
-            }
+            Body::AppendResponse { index, reject: None }
+            | Body::Subscribe { commit: index, .. } => ensure(*index <= last || is_exempt, || {
+                format!("{id} acknowledges entry {index} to {to} with {last} on disk")
+            }),
             Body::Append { .. }
             | Body::AppendResponse { .. }
             | Body::Heartbeat { .. }
@@ -86,8 +87,15 @@ impl Simulation {
             | Body::TransferLeader { .. }
             | Body::TimeoutNow
             | Body::ReadIndex { .. }
+            | Body::Feed { .. }
             | Body::ReadIndexResponse { .. } => Ok(()),
         }
+    }
+
+    /// Makes the transport of `observer` report soon that the process of `peer` is gone.
+    pub(super) fn report_down(&mut self, observer: usize, peer: usize) {
+        let (after, id) = (self.rng.between(0, 40 * MS), self.members[peer].id);
+        self.schedule_in_process(observer, after, ProcessEvent::PeerDown(id));
     }
 
     pub(super) fn receive(&mut self, to: usize, bytes: Bytes) -> CheckResult {
@@ -97,6 +105,9 @@ impl Simulation {
         let hash = hash_of(&bytes);
         let message = read(bytes)?;
         self.note(TraceEvent::Received { to, from: message.from.0, hash });
+        if matches!(&message.body, Body::Feed { entries, .. } if !entries.is_empty()) {
+            self.coverage.hit(Mark::ReplicaFed);
+        }
         let message = self.plant_in_message(to, message);
         self.input(to, SimInput::Message(message));
         Ok(())
@@ -130,5 +141,7 @@ fn kind_of(body: &Body) -> &'static str {
         Body::TimeoutNow => "timeout now",
         Body::ReadIndex { .. } => "read index",
         Body::ReadIndexResponse { .. } => "read index response",
+        Body::Subscribe { .. } => "subscribe",
+        Body::Feed { .. } => "feed",
     }
 }

@@ -6,6 +6,7 @@
 
 use bytes::Buf as _;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use quoin_api::peer_extensions::{FEED, FENCED_PROPOSAL};
 use quoin_api::raftpb::MessageType;
 
 use crate::limits;
@@ -45,10 +46,11 @@ impl MessagePrefix {
     /// Returns the maximum size of a message of this type. It does not apply to the header of a
     /// snapshot upload; elsewhere, a `MsgSnap` has no database and is limited as a short message.
     pub fn limit(self) -> u64 {
-        let kind = i32::try_from(self.kind).ok().and_then(|kind| MessageType::try_from(kind).ok());
-        match kind {
-            Some(MessageType::MsgApp) => limits::MESSAGE_BYTES,
-            Some(MessageType::MsgProp) => limits::PROPOSAL_MESSAGE_BYTES,
+        const APPEND: i32 = MessageType::MsgApp as i32;
+        const PROPOSAL: i32 = MessageType::MsgProp as i32;
+        match i32::try_from(self.kind) {
+            Ok(APPEND | FEED) => limits::MESSAGE_BYTES,
+            Ok(PROPOSAL | FENCED_PROPOSAL) => limits::PROPOSAL_MESSAGE_BYTES,
             // Unknown types get the short limit here and are rejected after decoding.
             _ => limits::SHORT_MESSAGE_BYTES,
         }

@@ -91,6 +91,8 @@ impl Inbound for Recorder {
         self.record(TransportEvent::Unreachable(peer));
     }
 
+    fn peer_down(&self, _: u64) {}
+
     fn snapshot_status(&self, peer: u64, ok: bool) {
         self.record(TransportEvent::SnapshotStatus(peer, ok));
     }

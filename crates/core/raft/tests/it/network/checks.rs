@@ -63,6 +63,8 @@ impl History {
             | Body::TransferLeader { .. }
             | Body::TimeoutNow
             | Body::ReadIndex { .. }
+            | Body::Subscribe { .. }
+            | Body::Feed { .. }
             | Body::ReadIndexResponse { .. } => {}
         }
     }

@@ -1,0 +1,216 @@
+//! Lets a follower replicate committed entries to a read replica, which spares the leader.
+//!
+//! The replica subscribes to a follower, its *source*, and acknowledges each batch there. While the
+//! source feeds it, the replica reports its position to the leader once per tick, and the leader
+//! sends it only heartbeats. If the reports stop or fall behind, the leader resumes normal
+//! replication. The leader also serves whatever the source no longer has in memory.
+//!
+//! Invariants:
+//! - A source sends only committed entries. The log of every later leader has them, so the replica
+//!   cannot diverge, whichever source it uses.
+//! - A replica reports only durable entries.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::config::Config;
+use crate::error::StepError;
+use crate::log::{AppendOutcome, Log};
+use crate::message::Body;
+use crate::raft::Raft;
+use crate::status::Role;
+use crate::types::{Entry, EntryId, Index, NodeId};
+
+/// While a batch is in flight, the next one waits until it has this many entries. A busy source then
+/// sends few, large messages.
+const BATCH_ENTRIES: u64 = 256;
+/// Maximum number of unacknowledged batches per replica.
+const INFLIGHT_MAX: usize = 16;
+
+/// A node's state as a read replica and as a source.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Feeds {
+    is_replica: bool,
+    /// The follower that this replica subscribes to, or `NodeId::NONE`.
+    source: NodeId,
+    /// Number of sources tried so far.
+    attempts: u64,
+    /// Ticks since the source was chosen or last sent a batch.
+    silent_ticks: u32,
+    /// Whether the source has sent a batch.
+    has_responded: bool,
+    subscribers: BTreeMap<NodeId, Subscriber>,
+}
+
+/// A source's state for one replica.
+#[derive(Clone, Debug, Default)]
+struct Subscriber {
+    /// The last index that the replica reported.
+    acknowledged: Index,
+    /// The last index of each unacknowledged batch.
+    inflight: VecDeque<Index>,
+    /// Ticks since the replica's last message.
+    silent_ticks: u32,
+    /// Ticks for which batches have been in flight without any being acknowledged.
+    stuck_ticks: u32,
+    /// Whether a batch is due even if it is empty, to show that the feed works.
+    is_due: bool,
+}
+
+/// Returns the ticks after which a silent feed counts as broken.
+pub(crate) fn feed_timeout(config: &Config) -> u32 {
+    config.election_ticks / 2 + 1
+}
+
+impl Raft {
+    /// Sets whether this node gets its entries from a follower when it can. Voters never do.
+    pub fn set_replica(&mut self, is_replica: bool) {
+        self.feeds.is_replica = is_replica;
+    }
+
+    pub(crate) fn tick_feeds(&mut self) {
+        let timeout = feed_timeout(&self.config);
+        self.feeds.subscribers.retain(|_, subscriber| subscriber.tick(timeout));
+        if !self.is_replica() {
+            return;
+        }
+        self.feeds.silent_ticks = self.feeds.silent_ticks.saturating_add(1);
+        let (source, leader) = (self.feeds.source, self.leader());
+        if self.feeds.silent_ticks > timeout || source == leader || !self.conf().is_voter(source) {
+            self.change_source();
+            return;
+        }
+        self.subscribe(source);
+        if self.feeds.has_responded {
+            self.subscribe(leader);
+        }
+    }
+
+    /// Switches to another source if `down` is the current one.
+    pub(crate) fn change_source_if(&mut self, down: NodeId) {
+        if self.is_replica() && self.feeds.source == down {
+            self.change_source();
+        }
+    }
+
+    /// Handles a replica's report that it has the log up to `commit` and subscribes to `source`.
+    pub(crate) fn handle_subscribe(&mut self, from: NodeId, source: NodeId, commit: Index) {
+        let is_source = source == self.config.id;
+        if let Some(mut leader) = self.as_leader() {
+            if !is_source {
+                leader.handle_feed_report(from, commit);
+            }
+        } else if is_source && !self.conf().is_voter(from) {
+            self.feeds.subscribers.entry(from).or_default().acknowledge(commit);
+        }
+    }
+
+    /// Sends each subscriber the batches that are due. Only a follower with a leader is a source,
+    /// because any other node may be stale.
+    pub(crate) fn send_feeds(&mut self) {
+        if self.role() != Role::Follower || self.leader().is_none() {
+            self.feeds.subscribers.clear();
+        }
+        for (&to, subscriber) in &mut self.feeds.subscribers {
+            while let Some(body) = subscriber.next_batch(&self.log, &self.config) {
+                self.outbox.send(to, self.ballot.term(), body);
+            }
+        }
+    }
+
+    /// Appends and commits a batch from the source.
+    pub(crate) fn handle_feed(
+        &mut self,
+        from: NodeId,
+        mut prev: EntryId,
+        mut entries: Vec<Entry>,
+    ) -> Result<(), StepError> {
+        if !self.is_replica() || from != self.feeds.source || self.log.is_installing() {
+            return Ok(());
+        }
+        let has_entries = !entries.is_empty();
+        // The leader may have sent the same entries, and they may be compacted already.
+        let known = entries.partition_point(|entry| entry.index <= self.log.commit());
+        prev = entries.drain(..known).next_back().map_or(prev, |entry| entry.id());
+        if !entries.is_empty() {
+            match self.log.try_append(prev, entries) {
+                AppendOutcome::Matched(last) => self.log.commit_to(last),
+                // An earlier batch was lost. The source sends it again.
+                AppendOutcome::Mismatch => return Ok(()),
+                AppendOutcome::CommittedConflict(index) => {
+                    return Err(StepError::CommittedConflict { index });
+                }
+            }
+        }
+        (self.feeds.silent_ticks, self.feeds.has_responded) = (0, true);
+        if has_entries {
+            self.subscribe(from);
+        }
+        Ok(())
+    }
+
+    fn is_replica(&self) -> bool {
+        self.feeds.is_replica && !self.conf().is_voter(self.config.id)
+    }
+
+    /// Subscribes to the next follower. The replica's ID spreads the replicas over the followers.
+    fn change_source(&mut self) {
+        let leader = self.leader();
+        let mut followers = self.conf().voters.clone();
+        followers.retain(|voter| *voter != leader);
+        let feeds = &mut self.feeds;
+        feeds.attempts = feeds.attempts.wrapping_add(1);
+        let turn = self.config.id.0.wrapping_add(feeds.attempts);
+        let position = turn.checked_rem(followers.len() as u64);
+        let source = position.and_then(|at| followers.get(usize::try_from(at).ok()?));
+        (feeds.source, feeds.silent_ticks) = (source.copied().unwrap_or(NodeId::NONE), 0);
+        feeds.has_responded = false;
+        self.subscribe(self.feeds.source);
+    }
+
+    fn subscribe(&mut self, to: NodeId) {
+        // Without a leader, this node's term may be one that would depose the leader.
+        if !to.is_none() && !self.leader().is_none() {
+            let body = Body::Subscribe { source: self.feeds.source, commit: self.log.commit() };
+            self.outbox.send_after_sync(to, self.ballot.term(), body);
+        }
+    }
+}
+
+impl Subscriber {
+    /// Advances the timers. Returns false if the subscription has expired.
+    fn tick(&mut self, timeout: u32) -> bool {
+        self.silent_ticks += 1;
+        self.stuck_ticks += u32::from(!self.inflight.is_empty());
+        // Resend before the replica gives up on this source.
+        if self.stuck_ticks > timeout / 2 {
+            self.inflight.clear();
+            self.stuck_ticks = 0;
+        }
+        self.is_due = self.inflight.is_empty();
+        self.silent_ticks <= timeout
+    }
+
+    fn acknowledge(&mut self, commit: Index) {
+        self.silent_ticks = 0;
+        if commit > self.acknowledged {
+            (self.acknowledged, self.stuck_ticks) = (commit, 0);
+            self.inflight.retain(|last| *last > commit);
+        }
+    }
+
+    /// Returns the next batch if one is due and the log still has its entries.
+    fn next_batch(&mut self, log: &Log, config: &Config) -> Option<Body> {
+        let prev_index = self.inflight.back().copied().unwrap_or(self.acknowledged);
+        let pending = log.commit().0.checked_sub(prev_index.0)?;
+        let is_due = match self.inflight.len() {
+            0 => pending > 0 || self.is_due,
+            count => count < INFLIGHT_MAX && pending >= BATCH_ENTRIES,
+        };
+        let prev_term = log.term(prev_index).filter(|_| is_due)?;
+        let mut entries = log.slice(prev_index.next(), config.max_size_per_message);
+        entries.truncate(usize::try_from(pending).unwrap_or(usize::MAX));
+        self.inflight.extend(entries.last().map(|entry| entry.index));
+        self.is_due = false;
+        Some(Body::Feed { prev_index, prev_term, entries })
+    }
+}
