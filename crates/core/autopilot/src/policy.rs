@@ -1,0 +1,257 @@
+//! The leader's rules. Each round yields at most one change, from the first rule that applies:
+//!
+//! 1. Record the new address of a member that has moved.
+//! 2. Remove a member that has come back without its data.
+//! 3. Add a blank node as a learner or replica.
+//! 4. Promote a stable spare while there are too few voters.
+//! 5. Remove a voter that is surplus, or dead and replaceable.
+//! 6. Remove a dead learner or replica.
+//! 7. Transfer leadership to a stable voter with a higher priority.
+//!
+//! A dead voter is removed before its replacement is promoted, so the quorum never grows while a
+//! voter is down.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crate::PilotSettings;
+use crate::health::{Condition, Standing};
+use crate::report::{Profile, Seat, SeatRole, name_order, quorum};
+
+/// Maximum number of members, including learners and replicas.
+const MEMBERS_MAX: usize = 32;
+
+/// A change that the leader makes, with its reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decision {
+    /// The kind of change.
+    pub action: Action,
+    /// The ID of the affected member.
+    pub member: u64,
+    /// Its name.
+    pub name: String,
+    /// The reason, for the operator.
+    pub reason: String,
+}
+
+/// A kind of change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Adds a learner with these peer URLs. Its ID shows whether it is a read replica.
+    Add(Vec<String>),
+    /// Changes the member's peer URLs.
+    Move(Vec<String>),
+    /// Makes a learner a voter.
+    Promote,
+    /// Removes the member permanently.
+    Remove,
+    /// Makes the member the leader.
+    TransferLeadership,
+}
+
+impl fmt::Display for Decision {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verb = match self.action {
+            Action::Add(_) => "add",
+            Action::Move(_) => "change the address of",
+            Action::Promote => "promote",
+            Action::Remove => "remove",
+            Action::TransferLeadership => "transfer leadership to",
+        };
+        write!(out, "{verb} {} ({:x}): {}", self.name, self.member, self.reason)
+    }
+}
+
+/// Everything that the leader knows in one round.
+pub(crate) struct Situation<'a> {
+    pub(crate) own: &'a Profile,
+    pub(crate) settings: &'a PilotSettings,
+    pub(crate) members: Vec<Standing<'a>>,
+    /// The blank nodes that ask to be added.
+    pub(crate) applicants: Vec<&'a Profile>,
+    /// The URLs at which the members respond, including the leader.
+    pub(crate) routes: &'a BTreeMap<u64, Vec<String>>,
+}
+
+impl<'a> Situation<'a> {
+    /// Returns the next membership change, if any. The error is the reason why none is made although
+    /// the cluster may need one.
+    pub(crate) fn membership_change(&self) -> Result<Option<Decision>, String> {
+        if self.own.size == 0 {
+            return Ok(None);
+        }
+        // etcd and older releases cannot apply the addition of several learners.
+        let is_manual = |member: &&Standing| match member.profile {
+            Some(profile) => profile.size == 0 && member.seat.role != SeatRole::Replica,
+            None => member.condition != Condition::Silent,
+        };
+        if let Some(member) = self.members.iter().find(is_manual) {
+            return Err(format!("{} does not respond as an autopilot", member.seat.title()));
+        }
+        if self.healthy_voters() < quorum(self.voters().count()) {
+            return Err("too few voters are healthy to change the membership".to_owned());
+        }
+        if let Some(decision) = self.moved().or_else(|| self.wiped()).or_else(|| self.admission()) {
+            return Ok(Some(decision));
+        }
+        let resized = self.resize();
+        if matches!(resized, Ok(Some(_))) {
+            return resized;
+        }
+        let is_dead = |it: &&Standing| it.has_been(Condition::Silent, self.settings.grace_ms);
+        let dead = self.members.iter().filter(is_dead).find(|it| it.seat.role != SeatRole::Voter);
+        let reason = "it has been down for the grace period";
+        dead.map_or(resized, |dead| Ok(Some(decide(Action::Remove, dead.seat, reason))))
+    }
+
+    /// Returns a transfer to the stable voter with the highest priority, if that is above this
+    /// leader's. Priorities only rise along such transfers, so they cannot cycle.
+    pub(crate) fn preferred_leader(&self) -> Option<Decision> {
+        let stable = self.voters().filter(|voter| self.is_stable(voter));
+        let best = stable.max_by_key(|voter| voter.priority())?;
+        let (higher, own) = (best.priority(), self.own.priority);
+        let reason = format!("its leader priority is {higher}, and that of the leader is {own}");
+        (higher > own).then(|| decide(Action::TransferLeadership, best.seat, &reason))
+    }
+
+    fn moved(&self) -> Option<Decision> {
+        self.members.iter().find_map(|member| {
+            let seat = member.seat;
+            let urls = self.routes.get(&seat.id).filter(|urls| **urls != seat.peer_urls)?;
+            let reason = format!("it responds at {}", urls.join(","));
+            self.vacate(urls, seat.id).or(Some(decide(Action::Move(urls.clone()), seat, &reason)))
+        })
+    }
+
+    /// Returns the change that frees `urls` for the node `id`, if another member is recorded there.
+    /// Two members may have swapped addresses, so that member gets a placeholder that nothing serves.
+    fn vacate(&self, urls: &[String], id: u64) -> Option<Decision> {
+        let mut seats = self.members.iter().map(|member| member.seat);
+        let seat = seats.find(|seat| seat.id != id && shares_url(seat, urls))?;
+        let placeholder = vec![format!("unix://moved-{:x}:0", seat.id)];
+        Some(decide(Action::Move(placeholder), seat, "another node responds at its address"))
+    }
+
+    fn wiped(&self) -> Option<Decision> {
+        let is_wiped = |member: &&Standing| {
+            let seat = member.seat;
+            let has_name = |other: &Profile| other.id != seat.id && other.name == seat.name;
+            let took_over = |other: &&Profile| {
+                other.id != seat.id
+                    && shares_url(seat, &other.peer_urls)
+                    && (has_name(other) || seat.name.is_empty())
+            };
+            // At another address, the name is the only evidence, so wait for the member to respond.
+            let mut responding = self.members.iter().filter_map(|other| other.profile);
+            let has_successor =
+                member.for_ms >= self.settings.stable_ms() && responding.any(has_name);
+            member.condition == Condition::Silent
+                && (has_successor || self.applicants.iter().any(took_over))
+        };
+        let member = self.members.iter().find(is_wiped)?;
+        Some(decide(Action::Remove, member.seat, "it has come back without its data"))
+    }
+
+    fn admission(&self) -> Option<Decision> {
+        let is_new = |node: &&&Profile| self.members.iter().all(|it| it.seat.id != node.id);
+        let node =
+            self.applicants.iter().find(is_new).filter(|_| self.members.len() < MEMBERS_MAX)?;
+        let role = if node.is_replica { "read replica" } else { "learner" };
+        self.vacate(&node.peer_urls, node.id).or(Some(Decision {
+            action: Action::Add(node.peer_urls.clone()),
+            member: node.id,
+            name: node.name.clone(),
+            reason: format!("it has no data and asks to join as a {role}"),
+        }))
+    }
+
+    /// Returns the next step toward the expected number of live voters.
+    fn resize(&self) -> Result<Option<Decision>, String> {
+        let (voters, size) = (self.voters().count(), self.own.size);
+        let disagrees = |voter: &&Standing| voter.profile.is_some_and(|it| it.size != size);
+        if let Some(voter) = self.voters().find(disagrees) {
+            return Err(format!("{} has another --autopilot-size", voter.seat.title()));
+        }
+        if voters > size {
+            return self.shrink().map(Some);
+        }
+        let is_spare = |it: &&Standing| it.seat.role == SeatRole::Learner && self.is_stable(it);
+        let spares: Vec<&Standing> = self.members.iter().filter(is_spare).collect();
+        let best = spares.iter().max_by_key(|it| rank(it));
+        let silent = self.voters().filter(|voter| voter.condition == Condition::Silent);
+        let silent = silent.max_by_key(|voter| voter.for_ms);
+        let is_dead = |voter: &&Standing| voter.for_ms >= self.settings.grace_ms;
+        if let Some(dead) = silent.filter(is_dead).filter(|_| best.is_some()) {
+            let reason = "it has been down for the grace period, and a spare can replace it";
+            return Ok(Some(decide(Action::Remove, dead.seat, reason)));
+        }
+        // Two voters fail more often than one, so pass through that size only on the way to three.
+        let is_useful = voters > 1 || size == 2 || spares.len() > 1;
+        match (best, silent) {
+            (Some(spare), _) if voters < size && is_useful => {
+                let reason = format!("the cluster has {voters} of {size} voters");
+                Ok(Some(decide(Action::Promote, spare.seat, &reason)))
+            }
+            _ if voters < size => {
+                Err(format!("the cluster has {voters} of {size} voters and too few stable spares"))
+            }
+            (Some(_), Some(voter)) => Err(format!(
+                "{} is down; it is replaced after the grace period",
+                voter.seat.title()
+            )),
+            (None, Some(voter)) => {
+                Err(format!("{} is down, and no spare is stable", voter.seat.title()))
+            }
+            (_, None) => Ok(None),
+        }
+    }
+
+    /// Removes a voter that is down, or else the least preferred one if all are stable.
+    fn shrink(&self) -> Result<Decision, String> {
+        let (voters, size) = (self.voters().count(), self.own.size);
+        let reason = format!("the cluster has {voters} voters and needs {size}");
+        let is_down = |it: &&Standing| it.has_been(Condition::Silent, self.settings.stable_ms());
+        let all_stable = self.voters().all(|voter| self.is_stable(voter));
+        let least = self.voters().min_by_key(|voter| rank(voter)).filter(|_| all_stable);
+        let decision = match self.voters().find(is_down).or(least) {
+            Some(voter) if voter.seat.id == self.own.id => self.hand_over(&reason),
+            voter => voter.map(|voter| decide(Action::Remove, voter.seat, &reason)),
+        };
+        decision.ok_or_else(|| format!("{reason}, but not all of them are stable"))
+    }
+
+    /// Returns a transfer to the most preferred other voter.
+    fn hand_over(&self, reason: &str) -> Option<Decision> {
+        let others = self.voters().filter(|it| it.seat.id != self.own.id && self.is_stable(it));
+        let best = others.max_by_key(|voter| rank(voter))?;
+        Some(decide(Action::TransferLeadership, best.seat, reason))
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Standing<'a>> {
+        self.members.iter().filter(|member| member.seat.role == SeatRole::Voter)
+    }
+
+    fn healthy_voters(&self) -> usize {
+        self.voters().filter(|voter| voter.condition == Condition::Healthy).count()
+    }
+
+    fn is_stable(&self, member: &Standing) -> bool {
+        member.has_been(Condition::Healthy, self.settings.stable_ms())
+    }
+}
+
+/// Orders members by how much they are wanted as voters. Low names come last in line for removal,
+/// because a StatefulSet deletes its highest ordinals first.
+fn rank<'a>(member: &Standing<'a>) -> impl Ord + use<'a> {
+    let name = member.profile.map_or(&member.seat.name, |profile| &profile.name);
+    (member.priority(), Reverse(name_order(name)), member.seat.id)
+}
+
+fn shares_url(seat: &Seat, urls: &[String]) -> bool {
+    seat.peer_urls.iter().any(|url| urls.contains(url))
+}
+
+fn decide(action: Action, seat: &Seat, reason: &str) -> Decision {
+    Decision { action, member: seat.id, name: seat.title(), reason: reason.to_owned() }
+}

@@ -1,0 +1,128 @@
+//! The rules by example. The simulator checks them under faults.
+
+use std::collections::BTreeSet;
+
+use super::*;
+
+const ELECTION_MS: u64 = 1000;
+const GRACE_MS: u64 = 60_000;
+
+fn settings(peers: &[u64]) -> PilotSettings {
+    let peers = peers.iter().map(|host| url(*host)).collect();
+    PilotSettings { peers, grace_ms: GRACE_MS, election_ms: ELECTION_MS }
+}
+
+fn url(host: u64) -> String {
+    format!("http://h{host}:1")
+}
+
+fn profile(id: u64, size: usize) -> Profile {
+    Profile { id, name: format!("n{id}"), peer_urls: vec![url(id)], size, ..Profile::default() }
+}
+
+/// Runs the leader of `members` for `duration_ms` and returns its last step as text. Each letter is
+/// a member, with IDs from 1: `v` voter, `p` voter with a priority, `l` learner, `r` replica, `e`
+/// etcd voter. An upper-case member is down, and `W` has come back blank.
+fn lead(members: &str, size: usize, duration_ms: u64) -> String {
+    let seat = |(id, letter): (u64, char)| {
+        let role = match letter.to_ascii_lowercase() {
+            'l' => SeatRole::Learner,
+            'r' => SeatRole::Replica,
+            _ => SeatRole::Voter,
+        };
+        Seat { id, name: format!("n{id}"), peer_urls: vec![url(id)], role, is_started: true }
+    };
+    let members = (1..).zip(members.chars());
+    let seats = members.clone().map(seat).collect();
+    let state = MemberState {
+        cluster: 7,
+        leader: 1,
+        term: 2,
+        is_intact: true,
+        seats,
+        ..Default::default()
+    };
+    let probe = |(id, letter): (u64, char)| {
+        let profile = Profile { priority: u32::from(letter == 'p'), ..profile(id, size) };
+        let report = |profile, state| Ok(Report { profile, contacts: Vec::new(), state });
+        let blank = NodeState::Blank { may_found: false, plan: Vec::new(), wants: Some(7) };
+        let result = match letter {
+            'W' => report(Profile { id: 99, ..profile }, blank),
+            'v' | 'p' | 'l' | 'r' => report(profile, NodeState::Member(state.clone())),
+            _ => Err("refused".to_owned()),
+        };
+        Probe { url: url(id), result }
+    };
+    let probes: Vec<Probe> = members.clone().skip(1).map(probe).collect();
+    let connected: BTreeSet<u64> =
+        members.filter(|it| it.1.is_lowercase()).map(|it| it.0).collect();
+    let mut pilot = Pilot::new(profile(1, size), settings(&[]));
+    pilot.round(&state, &connected, &probes, 0);
+    let step = pilot.round(&state, &connected, &probes, duration_ms);
+    step.decision.map(|it| it.to_string()).or(step.waiting).unwrap_or_default()
+}
+
+#[test]
+fn leader_takes_one_safe_step() {
+    let (soon, stable) = (ELECTION_MS, 5 * ELECTION_MS);
+    for (members, size, duration_ms, expected) in [
+        ("vvvlr", 3, GRACE_MS, ""),
+        ("vvl", 3, soon, "the cluster has 2 of 3 voters and too few stable spares"),
+        ("vvl", 3, stable, "promote n3 (3): the cluster has 2 of 3 voters"),
+        ("vvr", 3, GRACE_MS, "the cluster has 2 of 3 voters and too few stable spares"),
+        ("vl", 3, stable, "the cluster has 1 of 3 voters and too few stable spares"),
+        ("vll", 3, stable, "promote n2"),
+        ("vvVl", 3, stable, "n3 is down; it is replaced after the grace period"),
+        ("vvV", 3, GRACE_MS, "n3 is down, and no spare is stable"),
+        ("vvVl", 3, GRACE_MS, "remove n3"),
+        ("vVVl", 3, GRACE_MS, "too few voters are healthy"),
+        ("vvW", 3, soon, "remove n3 (3): it has come back without its data"),
+        ("vvvL", 3, stable, ""),
+        ("vvvL", 3, GRACE_MS, "remove n4"),
+        ("vvvvv", 3, stable, "remove n5 (5): the cluster has 5 voters and needs 3"),
+        ("vVvvv", 3, stable, "remove n2"),
+        ("vVvvv", 3, soon, "the cluster has 5 voters and needs 3, but not all"),
+        ("vpp", 1, stable, "transfer leadership to n2"),
+        ("vvel", 5, stable, "n3 does not respond as an autopilot"),
+        ("vvp", 0, soon, ""),
+        ("vvp", 0, stable, "transfer leadership to n3 (3): its leader priority is 1"),
+    ] {
+        let found = lead(members, size, duration_ms);
+        let is_expected = found.starts_with(expected) && found.is_empty() == expected.is_empty();
+        assert!(is_expected, "{members} of size {size} after {duration_ms} ms: {found:?}");
+    }
+}
+
+/// Runs ten rounds of blank nodes with IDs from 1, and returns their last steps. Each node is given
+/// by the hosts that it has configured.
+fn start(size: usize, peers: &[&[u64]]) -> Vec<NewcomerStep> {
+    let new = |(id, peers): (u64, &&[u64])| Newcomer::new(profile(id, size), settings(peers), true);
+    let mut nodes: Vec<Newcomer> = (1..).zip(peers).map(new).collect();
+    let mut steps = Vec::new();
+    for at in (0..nodes.len()).cycle().take(10 * nodes.len()) {
+        let (hello, urls) = nodes[at].probes();
+        let mut probe = |target: String| {
+            let node = (1..).zip(&mut nodes).find(|(id, _)| url(*id) == target);
+            let result = node.map(|(_, node)| node.respond(&hello, 0)).ok_or("refused".to_owned());
+            Probe { url: target, result }
+        };
+        let probes: Vec<Probe> = urls.into_iter().map(&mut probe).collect();
+        steps.push(nodes[at].round(&probes, 0));
+    }
+    steps.split_off(9 * nodes.len())
+}
+
+#[test]
+fn cluster_is_founded_only_if_all_known_nodes_agree() {
+    let founders = |step: &NewcomerStep| match step {
+        NewcomerStep::Found(seats) => seats.iter().map(|seat| seat.id).collect(),
+        _ => Vec::new(),
+    };
+    // Either half could found a cluster, but node 4 knows node 3.
+    let steps = start(3, &[&[2, 3], &[1, 3], &[1, 2], &[3, 5, 6], &[4, 6], &[4, 5]]);
+    assert!(steps[..3].iter().all(|step| founders(step) == [1, 2, 3]), "{steps:?}");
+    assert!(steps[3..].iter().all(|step| founders(step).is_empty()), "{steps:?}");
+    let steps = start(2, &[&[2], &[1, 9]]);
+    assert!(steps.iter().all(|step| founders(step).is_empty()), "{steps:?}");
+    assert_eq!(steps[1], NewcomerStep::Wait("http://h9:1 does not respond: refused".to_owned()));
+}
