@@ -34,6 +34,7 @@ use quoin_wal::{Repair, Replay, Wal, WalError, WalMetadata};
 
 use crate::{ClientWaiters, DataDir, Node, NodeOptions};
 
+pub mod autopilot;
 mod base;
 mod convert;
 mod error;
@@ -179,6 +180,7 @@ pub fn recover_with<C: ClientWaiters>(
     if is_forced {
         force_new_cluster::record(fs.as_ref(), dir, corruption_marker.map(|(path, _)| path))?;
     }
+    autopilot::forget_newcomer(fs.as_ref(), dir)?;
     // The IDs in the WAL override the flags, because the member voted under those IDs.
     let metadata = replay.metadata;
     let repaired = replay.repaired.take();

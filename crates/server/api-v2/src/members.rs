@@ -145,7 +145,8 @@ where
     B::Error: std::fmt::Display,
 {
     let urls = peer_urls(v2, parts, body).await?;
-    let (member, _) = v2.changes.add(urls, false).await.map_err(map_error)?;
+    let (member, _) =
+        v2.changes.add(urls, quoin_cluster::SeatRole::Voter).await.map_err(map_error)?;
     let mut body = Vec::new();
     push_member(&mut body, &member);
     body.push(b'\n');

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quoin_api::error::Error;
+use quoin_api::replica::replica_id;
+use quoin_autopilot::SeatRole;
 use quoin_config::Config;
 use quoin_log::{self as log, record};
 use quoin_node::raft::NodeId;
@@ -95,9 +97,11 @@ impl MemberChanges {
     pub async fn add(
         &self,
         peer_urls: Vec<String>,
-        is_learner: bool,
+        role: SeatRole,
     ) -> Result<(store::Member, Vec<store::Member>), Error> {
         let id = member_id(&peer_urls, "", Some(unix_seconds()));
+        let id = if role == SeatRole::Replica { replica_id(id) } else { id };
+        let is_learner = role != SeatRole::Voter;
         let new = store::Member { id, peer_urls, is_learner, ..store::Member::default() };
         if self.is_strict {
             let safe = quorum::check_add(&self.voters(), is_learner);
@@ -107,12 +111,31 @@ impl MemberChanges {
             self.member.linearize().await?;
             self.member.view().membership().validate_learner(&new, self.max_learners)?;
         }
-        let change = if is_learner && self.max_learners > DEFAULT_MAX_LEARNERS {
+        if role == SeatRole::Replica {
+            self.check_replica_support()?;
+        }
+        let has_replicas = self.member.view().membership().members().any(store::Member::is_replica);
+        let needs_mark =
+            self.max_learners > DEFAULT_MAX_LEARNERS || has_replicas || new.is_replica();
+        let change = if is_learner && needs_mark {
             MemberChange::AddCheckedLearner(new.clone())
         } else {
             MemberChange::Add(new.clone())
         };
         Ok((new, self.propose(&change).await?))
+    }
+
+    /// Fails unless all other members support replicas. etcd would count them against its own
+    /// `--max-learners`, and could reject an addition that the others accept.
+    fn check_replica_support(&self) -> Result<(), Error> {
+        let view = self.member.view();
+        let mut others = view.membership().members().filter(|it| it.id != self.member.id);
+        let lacks_support =
+            |it: &&store::Member| !it.is_replica() && !self.transport.has_extensions(it.id);
+        let Some(other) = others.find(lacks_support) else { return Ok(()) };
+        log::warn!("rejecting read replica; a member is not known to support replicas",
+            "member-id" => format!("{:x}", other.id));
+        Err(Error::NotCapable)
     }
 
     /// Admits deferred learners: those that etcd members accepted under a `--max-learners` above
@@ -236,7 +259,8 @@ impl MemberChanges {
     /// stopped must not be promoted: in a single-voter cluster, that would lose quorum.
     fn connected_learners(&self) -> Vec<u64> {
         let view = self.member.view();
-        let started = view.membership().members().filter(|it| it.is_learner && !it.name.is_empty());
+        let learners = view.membership().members().filter(|it| it.is_learner && !it.is_replica());
+        let started = learners.filter(|learner| !learner.name.is_empty());
         started.map(|learner| learner.id).filter(|id| self.is_connected(*id)).collect()
     }
 
@@ -256,6 +280,9 @@ impl MemberChanges {
     }
 
     async fn promote_as_leader(&self, id: u64) -> Result<Vec<store::Member>, Error> {
+        if self.member.view().membership().is_replica(id) {
+            return Err(Error::MemberNotLearner);
+        }
         if self.is_strict {
             let safe = quorum::check_promote(&self.voters());
             safe.inspect_err(|error| self.log_rejection(&PROMOTE_REJECTED, id, *error))?;

@@ -7,6 +7,7 @@
 //! See `unknown_senders` for how it accepts Raft messages in the meantime.
 
 use quoin_api::error::Error;
+use quoin_api::replica::is_replica_id;
 use quoin_config::{Config, InitialCluster, Url, url_strings, version};
 use quoin_log::{self as log, record};
 use quoin_node::raft::NodeId;
@@ -48,23 +49,30 @@ pub async fn identify(
         existing.map_err(|error| format!("cannot fetch cluster info from peer urls: {error}"))?;
     let local_id = find_local_id(&cluster, &config.name, &existing.members, resolve)
         .map_err(|reason| format!("error validating peerURLs {}: {reason}", describe(&existing)))?;
+    if config.read_replica && !is_replica_id(local_id) {
+        return Err(format!(
+            "--read-replica is set, but member {local_id:x} was not added with \
+             'etcdctl member add --read-replica'"
+        ));
+    }
     let others = existing.members.iter().filter(|member| member.id != local_id);
     if !is_compatible(dialer, others).await {
         return Err("incompatible with current running cluster".to_owned());
     }
-    let learners = existing.members.iter().filter(|member| member.is_learner).count();
+    let learners = existing.members.iter().filter(|it| it.is_learner && !it.is_replica()).count();
     if learners > usize::try_from(config.max_learners).unwrap_or(0) {
         return Err(Error::TooManyLearners.message().replace("etcdserver", "membership"));
     }
     Ok(WalMetadata { node: NodeId(local_id), cluster: existing.id })
 }
 
-/// Returns the peer URLs of the other members in `--initial-cluster`, sorted in the order in which
-/// they are tried.
+/// Returns the peer URLs of the other members in `--initial-cluster` and `--autopilot-peers`, sorted
+/// in the order in which they are tried.
 pub fn seed_urls(config: &Config) -> Vec<String> {
     let cluster = config.initial_cluster().unwrap_or_default().0;
     let others = cluster.iter().filter(|(name, _)| **name != config.name);
     let mut urls: Vec<String> = others.flat_map(|(_, urls)| url_strings(urls)).collect();
+    urls.extend(url_strings(&config.autopilot_peers));
     urls.sort_unstable();
     urls
 }

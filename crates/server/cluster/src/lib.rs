@@ -12,6 +12,7 @@
 //! - [`LeaseRouter`]: forwarding lease requests to the leader.
 //! - [`MemberChanges`]: adding, updating, promoting and removing members.
 //! - [`join`]: joining an existing cluster.
+//! - [`autopilot`]: founding a cluster and managing its members without an operator.
 //! - `quorum`: checks that a membership change preserves quorum.
 //! - `promotion`: forwarding learner promotion to the leader.
 //! - `member_list`: the member list as JSON.
@@ -21,6 +22,7 @@
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
 //! - [`peer_http`]: one-off HTTP requests to peers.
 
+pub mod autopilot;
 mod changes;
 mod corruption;
 pub mod downgrade;
@@ -47,4 +49,5 @@ pub use lease::LeaseRouter;
 pub use member_list::read_members;
 pub use peer_versions::{PeerVersions, V2Rejection, storage_version, versions};
 pub use peers::Peers;
+pub use quoin_autopilot::SeatRole;
 pub use send_rate::SendRate;

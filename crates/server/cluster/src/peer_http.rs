@@ -1,5 +1,6 @@
 //! One-off HTTP requests to another member's peer port, outside the Raft transport.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,7 +55,8 @@ pub(crate) async fn try_get(
     path: &str,
 ) -> Result<PeerResponse, String> {
     let reply =
-        exchange_with_timeout(dialer, url, empty_request(Method::GET, path), REQUEST_TIMEOUT).await;
+        exchange_with_timeout(dialer, url, None, empty_request(Method::GET, path), REQUEST_TIMEOUT)
+            .await;
     let reply = reply.and_then(|(status, reply)| match status.is_success() {
         true => Ok(reply),
         false => Err(format!("unexpected status {status}")),
@@ -69,7 +71,7 @@ pub(crate) async fn send(
     request: Request<Full<Bytes>>,
     timeout: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    let (status, reply) = exchange_with_timeout(dialer, url, request, timeout).await?;
+    let (status, reply) = exchange_with_timeout(dialer, url, None, request, timeout).await?;
     Ok((status, reply.body))
 }
 
@@ -79,22 +81,29 @@ pub(crate) fn empty_request(method: Method, path: &str) -> Request<Full<Bytes>> 
     request.expect("peer API paths are valid URIs")
 }
 
-async fn exchange_with_timeout(
+/// Sends `request` to `url`. If `address` is given, it is dialed in place of the URL's host.
+pub(crate) async fn exchange_with_timeout(
     dialer: &Dialer,
     url: &str,
+    address: Option<SocketAddr>,
     request: Request<Full<Bytes>>,
     within: Duration,
 ) -> Result<(StatusCode, PeerResponse), String> {
-    let reply = tokio::time::timeout(within, exchange(dialer, url, request)).await;
+    let reply = tokio::time::timeout(within, exchange(dialer, url, address, request)).await;
     reply.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
 }
 
 async fn exchange(
     dialer: &Dialer,
     url: &str,
+    address: Option<SocketAddr>,
     mut request: Request<Full<Bytes>>,
 ) -> Result<(StatusCode, PeerResponse), String> {
-    let stream = dialer.connect(url).await.map_err(|error| error.to_string())?;
+    let stream = match address {
+        Some(address) => dialer.connect_at(url, address).await,
+        None => dialer.connect(url).await,
+    };
+    let stream = stream.map_err(|error| error.to_string())?;
     let authority = match url.split_once("://") {
         // A Unix socket path may not be a valid `Host` value.
         Some(("http" | "https", authority)) => authority,

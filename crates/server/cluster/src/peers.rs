@@ -24,6 +24,7 @@ use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+use crate::autopilot::{self, Autopilot, PilotEffects};
 use crate::changes::MemberChanges;
 use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
@@ -48,6 +49,8 @@ pub struct Peers {
     transport: Mutex<Option<Arc<Transport>>>,
     /// Serves forwarded learner promotions. Set together with `transport`.
     changes: OnceLock<MemberChanges>,
+    /// Serves probes. Set together with `transport`.
+    autopilot: OnceLock<Arc<Autopilot>>,
     snapshot_rate: SendRate,
     runtime: Handle,
     snapshots: Arc<SnapshotReceiver>,
@@ -80,6 +83,7 @@ impl Peers {
             dir,
             transport,
             changes,
+            autopilot: OnceLock::new(),
             snapshot_rate,
             runtime,
             snapshots,
@@ -89,15 +93,41 @@ impl Peers {
     }
 
     /// Attaches the transport and registers the current members as its peers. `changes` serves the
-    /// learner promotions that peers forward.
-    pub fn connect(&self, transport: Arc<Transport>, changes: MemberChanges) {
+    /// learner promotions that peers forward, and `autopilot` their probes.
+    pub fn connect(&self, transport: Arc<Transport>, changes: MemberChanges, autopilot: Autopilot) {
         self.changes.get_or_init(|| changes);
+        self.autopilot.get_or_init(|| Arc::new(autopilot));
         *self.transport.lock().unwrap_or_else(PoisonError::into_inner) = Some(transport);
         self.members_changed();
     }
 
+    /// Runs the rounds of the autopilot, if [`Self::connect`] has been called.
+    pub async fn run_autopilot(self: Arc<Self>) {
+        if let (Some(autopilot), Some(transport)) = (self.autopilot.get(), self.transport()) {
+            autopilot.run(&transport, &*self).await;
+        }
+    }
+
     fn transport(&self) -> Option<Arc<Transport>> {
         self.transport.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl PilotEffects for Peers {
+    fn route(&self, id: u64, urls: &[String]) {
+        let Some(transport) = self.transport() else { return };
+        let view = self.member.view();
+        if view.membership().member(id).is_none() && !view.membership().is_removed(id) {
+            // This member lags, and may know none of the members that could confirm the sender.
+            self.unknown_senders.confirm(&self.member, id);
+            transport.add_remote(id, urls).ok();
+        }
+        // The URLs are valid, because one of them has just responded.
+        transport.update_peer(id, urls).ok();
+    }
+
+    fn stop_as_removed(&self) {
+        self.removed.notify_one();
     }
 }
 
@@ -266,8 +296,10 @@ impl Inbound for Peers {
 
     fn request(&self, request: Request<Incoming>) -> BoxFuture<Option<Response<String>>> {
         let (changes, member) = (self.changes.get().cloned(), Arc::clone(&self.member));
+        let pilot = self.autopilot.get().cloned();
         Box::pin(async move {
             match request.uri().path() {
+                autopilot::PATH => Some(pilot?.reply(request).await),
                 downgrade::PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
                 path if state_check::is_path(path) => {

@@ -66,6 +66,11 @@ impl UnknownSenders {
         locked(&self.state).confirmed.contains(&sender)
     }
 
+    /// Accepts `sender`, which has responded to a probe as a member of this cluster.
+    pub(crate) fn confirm(&self, member: &NodeHandle, sender: u64) {
+        confirm(&mut locked(&self.state), member, sender);
+    }
+
     /// Starts a background lookup of `sender` in the peers' member lists, unless a lookup is
     /// running or finished recently.
     pub(crate) fn verify(&self, member: &Arc<NodeHandle>, sender: u64) {
@@ -86,15 +91,20 @@ impl UnknownSenders {
             } else {
                 log::warn!("ignored messages from a non-member sender", "sender-id" => id);
             }
-            // If the input queue is full, the sender's next message triggers another lookup.
-            let is_accepted =
-                is_listed && member.input(Input::SenderConfirmed(NodeId(sender))).is_ok();
             let mut state = locked(&state);
             state.next = NextLookup::NotBefore(Instant::now() + LOOKUP_INTERVAL);
-            if is_accepted && state.confirmed.len() < CONFIRMED_MAX {
-                state.confirmed.insert(sender);
+            if is_listed {
+                confirm(&mut state, &member, sender);
             }
         });
+    }
+}
+
+fn confirm(state: &mut SenderLookups, member: &NodeHandle, sender: u64) {
+    // If the input queue is full, the sender's next message triggers another lookup.
+    let is_accepted = member.input(Input::SenderConfirmed(NodeId(sender))).is_ok();
+    if is_accepted && state.confirmed.len() < CONFIRMED_MAX {
+        state.confirmed.insert(sender);
     }
 }
 

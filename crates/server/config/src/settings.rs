@@ -507,6 +507,23 @@ settings! {
         "auto-promote" auto_promote: bool = false,
             "While this member is the leader, automatically promote each learner that \
              has caught up to a voting member. quoin only.";
+        "autopilot-size" autopilot_size: usize = 0,
+            "Number of voting members that the cluster maintains by itself: it founds \
+             itself, adds new members and replaces lost ones. 0 disables autopilot. \
+             Requires --autopilot-peers and a unique --name. quoin only.";
+        "autopilot-peers" autopilot_peers: Vec<Url> = Vec::new(),
+            "Comma-separated peer URLs at which autopilot looks for other members. \
+             A host name stands for all of its addresses. quoin only.";
+        "autopilot-grace" autopilot_grace: GoDuration = secs(10 * 60),
+            "Time for which a member must be down before autopilot removes it. A voting \
+             member is removed only if a spare can replace it. quoin only.";
+        "leader-priority" leader_priority: u32 = 0,
+            "Leadership moves to the healthy voting member with the highest priority. \
+             quoin only.";
+        "read-replica" read_replica: bool = false,
+            "Join as a read replica, which serves clients but never votes. Requires \
+             autopilot or a prior 'etcdctl member add --read-replica'. Used only on the \
+             first start. quoin only.";
         "downgrade-check-time" downgrade_check_time: GoDuration = secs(5),
             "Interval between checks of whether a cluster downgrade has completed.";
     }

@@ -23,6 +23,11 @@ const JOURNAL: &str = "systemd/journal";
 /// The maximum election timeout, in milliseconds.
 const MAX_ELECTION_MS: usize = 50_000;
 
+/// The maximum number of voters under autopilot.
+const AUTOPILOT_SIZE_MAX: usize = 9;
+/// The minimum grace period, in election timeouts. A shorter one would replace restarting members.
+const GRACE_ELECTIONS_MIN: u128 = 10;
+
 /// The maximum trace sampling rate.
 const MAX_SAMPLING_PER_MILLION: isize = 1_000_000;
 
@@ -118,6 +123,7 @@ impl Config {
         }
         self.validate_urls(notes)?;
         self.validate_bootstrap()?;
+        self.validate_autopilot()?;
         self.validate_timing()?;
         if self.advertise_client_urls.is_empty() {
             return Err(UNSET_ADVERTISE_CLIENT_URLS.to_owned());
@@ -196,6 +202,29 @@ impl Config {
             return Err("--discovery-endpoints must not contain empty endpoints".to_owned());
         }
         Ok(())
+    }
+
+    fn validate_autopilot(&self) -> Result<(), String> {
+        let is_enabled = self.autopilot_size > 0;
+        let grace_ms_min = GRACE_ELECTIONS_MIN * self.election_timeout as u128;
+        let reason = if is_enabled == self.autopilot_peers.is_empty() {
+            "both --autopilot-size and --autopilot-peers must be set"
+        } else if !is_enabled {
+            return Ok(());
+        } else if self.autopilot_size > AUTOPILOT_SIZE_MAX {
+            "--autopilot-size must be at most 9"
+        } else if self.name == "default" {
+            "--autopilot-size requires a unique --name, by which a member is recognized after it \
+             has lost its disk"
+        } else if !self.discovery_srv.is_empty() || !self.discovery_endpoints.is_empty() {
+            "--autopilot-size cannot be combined with --discovery-srv or --discovery-endpoints"
+        } else if self.autopilot_grace.std().as_millis() < grace_ms_min {
+            "--autopilot-grace must be at least 10 times --election-timeout"
+        } else {
+            let checked = self.autopilot_peers.iter().try_for_each(Url::check_reachable);
+            return checked.map_err(|reason| format!("--autopilot-peers is invalid ({reason})"));
+        };
+        Err(reason.to_owned())
     }
 
     fn validate_timing(&self) -> Result<(), String> {

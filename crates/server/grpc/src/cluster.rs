@@ -9,6 +9,7 @@ use quoin_api::etcdserverpb::{
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
 use quoin_api::rpc::Privilege;
+use quoin_cluster::SeatRole;
 use quoin_config::{Url, url_strings};
 use quoin_store::Member;
 
@@ -35,7 +36,12 @@ pub(super) async fn add(
     // Report invalid URLs before checking permissions, as etcd does.
     let urls = url_strings(&peer_urls(&request.peer_ur_ls)?);
     services.admit(&caller, Privilege::Root).await?;
-    let (member, members) = services.changes.add(urls, request.is_learner).await?;
+    let role = match (request.is_learner, caller.adds_replica) {
+        (true, true) => SeatRole::Replica,
+        (true, false) => SeatRole::Learner,
+        (false, _) => SeatRole::Voter,
+    };
+    let (member, members) = services.changes.add(urls, role).await?;
     let (member, members) = (Some(to_proto(&member)), members.iter().map(to_proto).collect());
     Ok(MemberAddResponse { header: header(services), member, members })
 }

@@ -117,6 +117,8 @@ pub struct Caller {
     pub password_user: Option<Arc<str>>,
     /// Exempts the request from limits. Set when the member itself cleans up after a client.
     pub is_unlimited: bool,
+    /// Whether the request's metadata asks `MemberAdd` for a read replica.
+    pub adds_replica: bool,
 }
 
 impl Caller {
@@ -131,7 +133,8 @@ impl Caller {
         // A gateway presents its own certificate, which must not authenticate the gateway's
         // clients.
         let common_name = self.common_name.clone().filter(|_| !headers.contains_key(GATEWAY));
-        Self { remote: self.remote, token, common_name, ..Self::default() }
+        let adds_replica = headers.contains_key(quoin_api::replica::READ_REPLICA);
+        Self { remote: self.remote, token, common_name, adds_replica, ..Self::default() }
     }
 }
 

@@ -49,7 +49,7 @@ impl Preflight {
 
     /// Rejects the request if the member must not serve it in its current state.
     pub fn check(self, member: &NodeHandle) -> Result<(), Error> {
-        if member.is_learner() && !self.is_served_by_learners {
+        if member.is_restricted() && !self.is_served_by_learners {
             return Err(Error::NotSupportedForLearner);
         }
         if !self.has_valid_version {

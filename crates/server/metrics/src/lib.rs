@@ -17,6 +17,7 @@
 //! The server's `exporter` module maps the fields of [`Metrics`] to metric names.
 
 mod appends;
+mod autopilot;
 mod clients;
 mod peers;
 pub mod process;
@@ -32,6 +33,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 pub use appends::{AppendRate, AppendReport, AppendState, Appends};
+pub use autopilot::{AutopilotActivity, AutopilotMetrics};
 pub use clients::{ClientVersionCounters, ClientVersionMetrics};
 pub use peers::{Direction, PeerMetrics};
 pub use rpc::{CallMetrics, ReceivedCounter, Rpcs, UnaryCallMetrics};
@@ -64,6 +66,8 @@ pub struct Metrics {
     pub client_port: ClientPortMetrics,
     /// Append message statistics for the v2 stats API.
     pub appends: Appends,
+    /// The recent activity of autopilot.
+    pub autopilot: AutopilotMetrics,
 }
 
 /// Metrics of the consensus thread and of the requests that wait for it.
@@ -275,6 +279,7 @@ impl Metrics {
             rpcs: Rpcs::new(measures_handlers),
             clients: ClientVersionMetrics::default(),
             peers: PeerMetrics::default(),
+            autopilot: AutopilotMetrics::default(),
             consensus: ConsensusMetrics {
                 leader_changes: Counter::default(),
                 heartbeat_failures: Counter::default(),

@@ -8,33 +8,43 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
+use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Response, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quoin_log as log;
 use quoin_tls::{Acceptor, Socket};
 use tokio::task::JoinSet;
 
+use super::inbound::BoxFuture;
 use super::limits;
 use super::listen::{PeerListener, open};
-use super::response::{PeerBody, text_response};
+use super::response::{PeerBody, plain_text};
 
-/// Responds to every request with 503. Never returns; dropping the future closes its connections.
-pub async fn serve_starting(listeners: Vec<PeerListener>) -> Infallible {
-    join_all(listeners.iter().map(accept_loop)).await;
+/// Handles a request during startup, or returns `None` if its path is not served yet.
+pub type StartupHandler =
+    Arc<dyn Fn(Request<Incoming>) -> BoxFuture<Option<Response<String>>> + Send + Sync>;
+
+/// Responds with 503 to every request that `handler` does not serve. Never returns; dropping the
+/// future closes its connections.
+pub async fn serve_starting(
+    listeners: Vec<PeerListener>,
+    handler: Option<StartupHandler>,
+) -> Infallible {
+    join_all(listeners.iter().map(|listener| accept_loop(listener, handler.as_ref()))).await;
     pending().await
 }
 
-async fn accept_loop(listener: &PeerListener) {
+async fn accept_loop(listener: &PeerListener, handler: Option<&StartupHandler>) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
         match listener.socket.accept().await {
             Ok(stream) if connections.len() < limits::CONNECTIONS => {
-                connections.spawn(serve_one(stream, listener.tls.clone()));
+                connections.spawn(serve_one(stream, listener.tls.clone(), handler.cloned()));
             }
             // Drop connections over the limit, as the transport does.
             Ok(_) => {}
@@ -44,9 +54,15 @@ async fn accept_loop(listener: &PeerListener) {
     }
 }
 
-async fn serve_one(stream: Socket, tls: Option<Arc<Acceptor>>) {
+async fn serve_one(stream: Socket, tls: Option<Arc<Acceptor>>, handler: Option<StartupHandler>) {
     let Some(stream) = open(stream, tls.as_deref(), log::write).await else { return };
-    let service = service_fn(|_| async { Ok::<_, Infallible>(starting()) });
+    let service = service_fn(|request| {
+        let handled = handler.as_ref().map(|handler| handler(request));
+        async move {
+            let response = OptionFuture::from(handled).await.flatten();
+            Ok::<_, Infallible>(closing(response.unwrap_or_else(starting)))
+        }
+    });
     // Ignore connection errors; the peer retries.
     http1::Builder::new()
         .timer(TokioTimer::new())
@@ -57,9 +73,12 @@ async fn serve_one(stream: Socket, tls: Option<Arc<Acceptor>>) {
         .ok();
 }
 
-fn starting() -> Response<PeerBody> {
-    let mut response = text_response(StatusCode::SERVICE_UNAVAILABLE, "this member is starting");
-    // Close the connection, so that a retry can reach the transport.
+fn starting() -> Response<String> {
+    plain_text(StatusCode::SERVICE_UNAVAILABLE, "this member is starting")
+}
+
+/// Makes `response` close the connection, so that a retry can reach the transport.
+fn closing(mut response: Response<String>) -> Response<PeerBody> {
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    response
+    response.map(PeerBody::from)
 }

@@ -58,7 +58,7 @@ use std::time::Duration;
 use quoin_log::{self as log, LogRecord};
 
 pub use dialer::{ConnectError, Dialer};
-pub use early::serve_starting;
+pub use early::{StartupHandler, serve_starting};
 pub use headers::{CLUSTER_ID, IdentityError, QUOIN_VERSION, SERVER_FROM};
 pub use inbound::{BoxFuture, Inbound, MessageRejected};
 pub use lease::{LeaseCallError, LeaseRejection, LeaseRequest};

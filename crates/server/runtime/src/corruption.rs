@@ -90,6 +90,11 @@ pub fn restart_for_rebuild(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> 
     if let Err(error) = rebuild::mark_corrupt(fs, dir, reason) {
         exit_fatal("failed to write the corruption marker", &error.to_string());
     }
+    restart_process()
+}
+
+/// Replaces this process with a new run of the same program and arguments.
+pub fn restart_process() -> ! {
     let mut arguments = std::env::args_os();
     let mut program = Command::new("/proc/self/exe");
     if let Some(name) = arguments.next() {

@@ -48,7 +48,7 @@ mod view_notifier;
 
 pub use background::{BackgroundSchedule, yield_to_requests};
 pub use consensus_thread::{Dependencies, NodeThreads, start};
-pub use corruption::{CorruptionState, restart_for_rebuild};
+pub use corruption::{CorruptionState, restart_for_rebuild, restart_process};
 pub use hashes::{CompactionHashes, store_bytes};
 pub use inputs::{INPUTS_MAX, Input, PeerQueuePermit, QueuedInput};
 pub use member::{NodeHandle, QueueStats, RequestLimits};

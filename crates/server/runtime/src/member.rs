@@ -16,7 +16,9 @@ use arc_swap::ArcSwap;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request, ResponseHeader};
+use quoin_api::replica::is_replica_id;
 use quoin_metrics::Metrics;
+use quoin_node::raft::NodeId;
 use quoin_node::{LeaseCall, LeaseTime, MemberChange, NodeStatus, RequestFailure, RequestIds};
 use quoin_store::{Applied, RequestUser, View};
 use tokio::sync::oneshot;
@@ -222,6 +224,17 @@ impl NodeHandle {
         self.progress.leadership.is_learner.load(Ordering::Relaxed)
     }
 
+    /// Returns true if this member is a read replica.
+    pub fn is_replica(&self) -> bool {
+        self.is_learner() && is_replica_id(self.id)
+    }
+
+    /// Returns true if this member is a learner that is not a read replica, and so rejects most
+    /// requests.
+    pub fn is_restricted(&self) -> bool {
+        self.is_learner() && !is_replica_id(self.id)
+    }
+
     /// Returns true if this member is neither being rebuilt nor about to discard its data for a
     /// rebuild.
     pub fn is_intact(&self) -> bool {
@@ -322,6 +335,24 @@ impl NodeHandle {
     /// # Errors
     /// Fails immediately if Raft cannot accept the change now; see [`RequestFailure`].
     pub async fn change_members(&self, change: &MemberChange) -> Result<Applied, RequestFailure> {
+        self.submit_change(change, change.promotes()).await
+    }
+
+    /// Like [`Self::change_members`], but never forwards the change. Use this for a change that is
+    /// safe only if this member's view of the cluster is the leader's.
+    ///
+    /// # Errors
+    /// Also fails if this member is not the leader.
+    pub async fn change_as_leader(&self, change: &MemberChange) -> Result<Applied, RequestFailure> {
+        // Only a leader can check a member's progress, and its own always passes.
+        self.submit_change(change, change.promotes().or(Some(NodeId(self.id)))).await
+    }
+
+    async fn submit_change(
+        &self,
+        change: &MemberChange,
+        promotes: Option<NodeId>,
+    ) -> Result<Applied, RequestFailure> {
         let id = self.ids.next();
         let (sender, receiver) = oneshot::channel();
         let record = SharedRecord::current();
@@ -331,7 +362,7 @@ impl NodeHandle {
             drop(sender.send(completion));
         });
         waiter.is_audited = is_audited;
-        let (data, promotes) = (change.encode(id), change.promotes());
+        let data = change.encode(id);
         self.submit(QueuedRequest::ChangeMembers { id, data, promotes, waiter });
         receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
@@ -474,7 +505,6 @@ fn is_learner(view: &View, id: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quoin_node::raft::NodeId;
     use quoin_store::Store;
 
     use super::*;

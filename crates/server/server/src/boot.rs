@@ -4,6 +4,7 @@
 //! the peer transport, publish this member through the log, log "ready to serve client requests",
 //! and serve. Shutdown drains client requests, transfers leadership, and stops the threads.
 
+mod autopilot;
 mod bootstrap;
 mod client_port;
 mod data_dir;
@@ -49,11 +50,12 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
         .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
     let backup = backup::PreparedBackup::new(&config)?;
     let listeners = bind(&config)?;
-    let _audit_log = audit_log(&config).map_err(BootError::Bootstrap)?;
+    let audit_log = audit_log(&config).map_err(BootError::Bootstrap)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let fs: Arc<dyn FileSystem> = Arc::new(OsFs);
     let dir = DataDir::new(Path::new(&config.data_dir))
         .with_wal(&data_dir::follow_links(config.wal_path()));
+    autopilot::set_aside(&config, fs.as_ref(), &dir)?;
     let has_log = wal::Wal::exists(fs.as_ref(), &dir.wal()).map_err(RecoverError::from)?;
     // A member that is being rebuilt may briefly have no WAL, but it must not bootstrap as a new
     // member.
@@ -73,7 +75,13 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     let dialer = &listeners.peer.tls.dialer;
     let mut running = RunningMember::start(&config, auth, recovered, db, dialer, runtime.handle())?;
     running.backup = backup.map(|backup| backup.start(&running.member)).transpose()?;
-    runtime.block_on(running.serve(listeners))
+    let signal = runtime.block_on(running.serve(listeners))?;
+    if signal.is_none() {
+        // Flush the audit log, because a restart runs no destructors.
+        drop(audit_log);
+        autopilot::rejoin(&config, fs.as_ref(), &dir)?;
+    }
+    Ok(signal)
 }
 
 /// Opens the audit log if one is configured. Dropping the result closes it.

@@ -42,11 +42,18 @@ pub(crate) struct Method {
     path: &'static str,
     retry: RetryPolicy,
     requires_leader: bool,
+    /// A metadata key that is sent with the value `true`.
+    flag: Option<&'static str>,
 }
 
 impl Method {
     pub(crate) fn new(path: &'static str, retry: RetryPolicy) -> Self {
-        Self { path, retry, requires_leader: false }
+        Self { path, retry, requires_leader: false, flag: None }
+    }
+
+    /// Sets the metadata key `flag` on the request.
+    pub(crate) fn with_flag(self, flag: &'static str) -> Self {
+        Self { flag: Some(flag), ..self }
     }
 
     /// Returns an RPC with the retry rule that its idempotence implies.
@@ -220,8 +227,9 @@ impl Client {
             let addresses = connection.addresses;
             let failed = |error| AttemptFailure { error, addresses };
             let mut request = self.request(request, deadline).map_err(failed)?;
-            if method.requires_leader {
-                request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+            for key in method.requires_leader.then_some("hasleader").into_iter().chain(method.flag)
+            {
+                request.metadata_mut().insert(key, MetadataValue::from_static("true"));
             }
             self.add_status_password(method.path, &mut request);
             let path = PathAndQuery::from_static(method.path);

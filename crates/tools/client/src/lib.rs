@@ -169,6 +169,17 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
+    /// Adds a read replica with these peer URLs. A server or proxy without support for replicas adds
+    /// a learner instead, which [`quoin_api::replica::is_replica_id`] detects.
+    pub async fn member_add_replica(
+        &self,
+        peer_urls: Vec<String>,
+    ) -> Result<pb::MemberAddResponse, Error> {
+        let method = Method::of(Rpc::MemberAdd).with_flag(quoin_api::replica::READ_REPLICA);
+        let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner: true };
+        self.unary(&self.pool, method, request).await
+    }
+
     /// Permanently removes a member.
     pub async fn member_remove(&self, id: u64) -> Result<pb::MemberRemoveResponse, Error> {
         let method = Method::of(Rpc::MemberRemove);

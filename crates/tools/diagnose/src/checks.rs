@@ -3,6 +3,7 @@
 //! Each check receives the whole observation. Data that a member did not report never causes a
 //! finding.
 
+mod autopilot;
 mod backups;
 mod load;
 mod members;
@@ -15,7 +16,7 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 24] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 26] = [
         members::foreign,
         members::unresponsive,
         members::lagging,
@@ -40,6 +41,8 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         load::watchers,
         load::requests,
         backups::stale,
+        autopilot::waiting,
+        autopilot::decisions,
     ];
     let mut findings: Vec<Finding> = CHECKS.iter().flat_map(|check| check(observed)).collect();
     if findings.iter().any(|finding| finding.kind == FindingKind::QuorumLost) {

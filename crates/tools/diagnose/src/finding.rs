@@ -111,6 +111,8 @@ pub enum FindingKind {
     NoLeader,
     /// One more member failure would lose the quorum.
     NoRedundancy,
+    /// Autopilot cannot make a necessary change.
+    AutopilotWaiting,
     /// The leader changes frequently.
     LeaderChanges,
     /// A member's applied index is far behind the others.
@@ -135,6 +137,8 @@ pub enum FindingKind {
     LearnerReady,
     /// The cluster has two voters, so a failure of either one loses the quorum.
     TwoMembers,
+    /// Autopilot has recently changed the membership or the leader.
+    AutopilotActed,
 }
 
 impl FindingKind {
@@ -159,6 +163,7 @@ impl FindingKind {
             | Self::SlowNetwork
             | Self::LimitNear
             | Self::NoRedundancy
+            | Self::AutopilotWaiting
             | Self::LeaderChanges
             | Self::MemberLagging
             | Self::LongHistory
@@ -167,9 +172,11 @@ impl FindingKind {
             | Self::FailingRequests
             | Self::BackupStale
             | Self::CertificateEnding => Severity::Warning,
-            Self::FreeSpace | Self::VersionsDiffer | Self::LearnerReady | Self::TwoMembers => {
-                Severity::Advice
-            }
+            Self::FreeSpace
+            | Self::VersionsDiffer
+            | Self::LearnerReady
+            | Self::TwoMembers
+            | Self::AutopilotActed => Severity::Advice,
         }
     }
 
@@ -186,6 +193,7 @@ impl FindingKind {
                 &[Self::MemberDown, Self::SlowDisk, Self::SlowNetwork]
             }
             Self::BackupStale => &[Self::DiskFull, Self::QuorumLost, Self::NoLeader],
+            Self::AutopilotWaiting => &[Self::MemberDown, Self::QuorumLost, Self::NoLeader],
             Self::MemberLagging => &[Self::SlowDisk, Self::SlowNetwork],
             Self::SlowRequests => &[
                 Self::HotPrefix,
@@ -222,7 +230,8 @@ impl FindingKind {
             | Self::FreeSpace
             | Self::VersionsDiffer
             | Self::LearnerReady
-            | Self::TwoMembers => &[],
+            | Self::TwoMembers
+            | Self::AutopilotActed => &[],
         }
     }
 }

@@ -297,6 +297,14 @@ pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     clean_up(fs, dir)
 }
 
+/// Aborts any rebuild in progress, and keeps its quarantined files.
+pub(super) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
+    clean_up(fs, dir)?;
+    keep_quarantined(fs, dir)?;
+    let markers = [alarm_path(dir), marker_path(dir)];
+    markers.iter().try_for_each(|path| remove_file(fs, path).map_err(|source| failed(path, source)))
+}
+
 /// Returns true if the quarantined files are safe to delete: they did not diverge, and the refilled
 /// log reaches their commit index.
 fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {

@@ -207,6 +207,11 @@ const EFFECTS: &[(&str, &str, &str)] = &[
         "tests/tests/peer_tls.rs",
         "verify_sender_rejects_a_stream_with_a_mismatched_certificate",
     ),
+    ("autopilot-size", "tests/tests/autopilot.rs", "cluster_follows_random_operations"),
+    ("autopilot-peers", "tests/tests/autopilot.rs", "dns_name_finds_all_members_over_tls"),
+    ("autopilot-grace", "tests/tests/autopilot.rs", "cluster_follows_random_operations"),
+    ("leader-priority", "tests/tests/failover.rs", "leadership_returns_to_the_preferred_member"),
+    ("read-replica", "tests/tests/replicas.rs", "replicas_serve_clients_and_never_vote"),
     ("auto-promote", "tests/tests/members.rs", "learner_is_promoted_automatically"),
     (
         "snapshot-send-rate-bytes",

@@ -14,6 +14,7 @@ impl Exporter {
         page.family(MetricKind::Gauge, "quoin_build_info", help)
             .sample(&[("revision", version::GIT_SHA), ("version", version::QUOIN_VERSION)], 1.0);
         self.write_quota(page, sample);
+        self.write_cluster(page);
         let audit = quoin_audit::counts();
         page.counter(
             "quoin_audit_records_total",
@@ -38,6 +39,30 @@ impl Exporter {
         let mut family = page.family(MetricKind::Gauge, "quoin_quota_warning", help);
         for (percent, reached) in self.quota.warnings(sample.view.size()) {
             family.sample(&[("percent", &percent.to_string())], flag(reached));
+        }
+    }
+
+    fn write_cluster(&self, page: &mut MetricsPage) {
+        let metrics = &self.member.metrics;
+        let help = "The total number of writes proposed again because their leader failed.";
+        page.counter("quoin_writes_retried_total", metrics.consensus.retried_writes.load(), help);
+        let help = "Whether this member is a read replica.";
+        page.gauge("quoin_is_read_replica", flag(self.member.is_replica()), help);
+        let help = "The number of voters that autopilot maintains; 0 if it is disabled.";
+        page.gauge("quoin_autopilot_size", self.config.autopilot_size as f64, help);
+        let activity = metrics.autopilot.activity();
+        if let Some(reason) = &activity.waiting {
+            let help = "The reason why autopilot cannot make a necessary change.";
+            page.family(MetricKind::Gauge, "quoin_autopilot_waiting", help)
+                .sample(&[("reason", reason)], 1.0);
+        }
+        if !activity.decisions.is_empty() {
+            let help = "The Unix time of each recent decision that this member made as the leader.";
+            let name = "quoin_autopilot_decision_timestamp_seconds";
+            let mut family = page.family(MetricKind::Gauge, name, help);
+            for (decision, time_s) in &activity.decisions {
+                family.sample(&[("decision", decision)], *time_s);
+            }
         }
     }
 

@@ -77,7 +77,9 @@ impl ProbeCheck {
             }
             Self::SerializableRead => serializable_read(member),
             Self::LinearizableRead => member.linearize().await.map_err(|error| error.to_string()),
-            Self::NonLearner if member.is_learner() => Err("not supported for learner".to_owned()),
+            Self::NonLearner if member.is_restricted() => {
+                Err("not supported for learner".to_owned())
+            }
             Self::NonLearner => Ok(()),
         }
     }

@@ -158,7 +158,7 @@ pub fn start(services: &Arc<Services>, request: Request, caller: Caller) -> KvSt
 
 fn validate(member: &NodeHandle, request: &Request) -> Result<(), Error> {
     match request {
-        Request::RequestRange(range) if !range.serializable && member.is_learner() => {
+        Request::RequestRange(range) if !range.serializable && member.is_restricted() => {
             Err(Error::NotSupportedForLearner)
         }
         Request::RequestRange(range) => check_range(range),

@@ -71,6 +71,11 @@ pub(super) fn bootstrap(
         let metadata = metadata.map_err(BootError::Bootstrap)?;
         return Ok(Bootstrap { metadata, members: Vec::new() });
     }
+    if config.read_replica {
+        let reason = "a read replica cannot bootstrap a cluster; run 'etcdctl member add \
+                      --read-replica' and use the settings that it prints";
+        return Err(BootError::Bootstrap(reason.to_owned()));
+    }
     let initial_members = config.check_bootstrap(retrying_resolver()).map_err(|reason| {
         for hint in config.bootstrap_hints() {
             log::write(&hint);
@@ -138,7 +143,7 @@ pub(super) async fn while_serving_peers<T>(
     let listeners = peer_listeners.open()?;
     tokio::select! {
         response = request => Ok(response),
-        never = peer::serve_starting(listeners) => match never {},
+        never = peer::serve_starting(listeners, None) => match never {},
     }
 }
 

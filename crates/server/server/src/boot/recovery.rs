@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quoin_cluster::autopilot::stored_bootstrap;
 use quoin_config::{Config, Feature};
 use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
@@ -17,7 +18,7 @@ use tokio::runtime::Runtime;
 
 use super::error::BootError;
 use super::listeners::PeerListeners;
-use super::{bootstrap, data_dir, rebuild};
+use super::{autopilot, bootstrap, data_dir, rebuild};
 use quoin_frontend::clock::{now_ms, request_timeout_ticks, ticks_of};
 
 /// The largest `--max-request-bytes` that etcd recommends.
@@ -46,7 +47,13 @@ pub(super) fn recover_member(
     warn_about_settings(config);
     let prepared = data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap);
     let bootstrap = prepared
-        .and_then(|()| bootstrap::bootstrap(config, initialized, peer_listeners, runtime))
+        .and_then(|()| match stored_bootstrap(fs.as_ref(), dir)? {
+            Some(stored) => Ok(stored),
+            None if config.autopilot_size > 0 && !initialized => {
+                autopilot::find_cluster(config, fs.as_ref(), dir, peer_listeners, runtime)
+            }
+            None => bootstrap::bootstrap(config, initialized, peer_listeners, runtime),
+        })
         .map_err(|error| bootstrap_failed(config, error))?;
     let ticks = u32::try_from(config.election_ticks()).unwrap_or(u32::MAX);
     let options = NodeOptions {

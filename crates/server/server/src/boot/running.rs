@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quoin_auth::Authenticator;
 use quoin_backup::Shipper;
+use quoin_cluster::autopilot::Autopilot;
 use quoin_cluster::{MemberChanges, Peers, SendRate, join};
 use quoin_config::{Config, Url, version};
 use quoin_log::{self as log, record};
@@ -80,7 +81,8 @@ impl RunningMember {
             config,
             request_timeout(config),
         );
-        peers.connect(Arc::clone(&transport), changes.clone());
+        let autopilot = Autopilot::new(Arc::clone(&member), config, &transport);
+        peers.connect(Arc::clone(&transport), changes.clone(), autopilot);
         log_start(&member);
         let watchers = Arc::new(V2Watchers::new(node.store().v2()));
         let inbox = Arc::clone(&watchers);

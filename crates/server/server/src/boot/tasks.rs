@@ -56,6 +56,7 @@ impl RunningMember {
         let mut tasks = vec![
             quoin_critical_task::spawn(publish::cluster_version(Arc::clone(peer_versions))),
             quoin_critical_task::spawn(self.changes.clone().admit_deferred_learners()),
+            quoin_critical_task::spawn(Arc::clone(&self.peers).run_autopilot()),
             quoin_critical_task::spawn(downgrade::monitor(Arc::clone(peer_versions), period)),
             quoin_critical_task::spawn(rebuilding::monitor(
                 Arc::clone(&self.peers),
@@ -63,7 +64,8 @@ impl RunningMember {
                 self.can_rebuild,
             )),
         ];
-        if config.auto_promote {
+        // Autopilot keeps learners as spares.
+        if config.auto_promote && config.autopilot_size == 0 {
             tasks.push(quoin_critical_task::spawn(self.changes.clone().auto_promote()));
         }
         let period = config.state_check_interval.std();

@@ -158,7 +158,13 @@ pub(super) fn versions(observed: &Observed) -> Vec<Finding> {
 
 /// Reports learners that are ready for promotion.
 pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
-    let ready = lags(observed).filter(|(it, lag)| it.is_learner && *lag < LEARNER_LAG_ENTRIES);
+    // Replicas and the spares of autopilot are meant to stay learners.
+    let stays = |member: &ObservedMember| {
+        let gauges = ["quoin_is_read_replica", "quoin_autopilot_size"];
+        gauges.iter().any(|name| member.metrics.value(name) > Some(0.0))
+    };
+    let learners = lags(observed).filter(|(member, _)| member.is_learner && !stays(member));
+    let ready = learners.filter(|(_, lag)| *lag < LEARNER_LAG_ENTRIES);
     let ready = ready.map(|(member, lag)| {
         let why = vec![format!("it is {} behind", count(lag, "entry", "entries"))];
         let what = format!("{} is a learner that has caught up", member.title());

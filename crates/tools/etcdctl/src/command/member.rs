@@ -1,6 +1,7 @@
 //! `member add`, `remove`, `update`, `list` and `promote`: manage cluster membership.
 
 use quoin_api::etcdserverpb::{Member, MemberAddRequest, MemberUpdateRequest};
+use quoin_api::replica::is_replica_id;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
@@ -35,6 +36,7 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
             flags: &[
                 Flag::text("peer-urls", "comma-separated peer URLs of the new member"),
                 Flag::bool("learner", "add the member as a non-voting learner"),
+                Flag::bool("read-replica", "add a member that serves clients but never votes"),
             ],
             ..CtlCommand::new("add", CtlAction::MemberAdd)
         },
@@ -81,9 +83,20 @@ pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let peer_ur_ls = checked(&urls)?;
-    let request = MemberAddRequest { peer_ur_ls, is_learner: invocation.flags.bool("learner") };
-    let response = client.member_add(request).await.map_err(rpc_error)?;
+    let (is_learner, is_replica) =
+        (invocation.flags.bool("learner"), invocation.flags.bool("read-replica"));
+    let response = match is_replica {
+        true => client.member_add_replica(peer_ur_ls).await,
+        false => client.member_add(MemberAddRequest { peer_ur_ls, is_learner }).await,
+    };
+    let response = response.map_err(rpc_error)?;
     let new = response.member.as_ref().map_or(0, |member| member.id);
+    if is_replica && !is_replica_id(new) {
+        return Err(Exit::failure(format!(
+            "the endpoint does not support read replicas and added a learner; undo that with \
+             'etcdctl member remove {new:x}'"
+        )));
+    }
     let settings = match globals.printer.format {
         CtlFormat::Simple => settings(&name, &urls, new, &response.members),
         CtlFormat::Fields | CtlFormat::Json | CtlFormat::Protobuf | CtlFormat::Table => {
@@ -115,9 +128,10 @@ fn settings(name: &str, urls: &str, new: u64, members: &[Member]) -> String {
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
     let cluster = pairs.collect::<Vec<String>>().join(",");
+    let replica = if is_replica_id(new) { "ETCD_READ_REPLICA=\"true\"\n" } else { "" };
     format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
-         ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
+         ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n{replica}",
         quote(name),
         quote(cluster),
         quote(urls),

@@ -1,0 +1,124 @@
+//! The files with which autopilot turns a blank node into a member, and a removed member back into a
+//! blank node.
+//!
+//! ```text
+//! <data-dir>/member/newcomer   a blank node's future identity, after a line with its CRC-32C
+//! <data-dir>/member/removed    empty file: the member was removed, and its data is being set aside
+//! ```
+//!
+//! Invariants:
+//! - `newcomer` is deleted before the member first votes, so no ID is used with two logs.
+//! - A removed member's data is renamed, never deleted. It may be newer than the cluster's if an
+//!   operator forced a new cluster on a stale member.
+
+use std::io;
+use std::path::PathBuf;
+
+use quoin_vfs::FileSystem;
+use quoin_wal::Wal;
+
+use super::error::{RecoverError, io_error};
+use super::files::{
+    checked, create_durably, keep, read_text, remove_file, touch, with_checksum, write_text,
+};
+use super::rebuild;
+use crate::DataDir;
+
+/// Returns the text that [`save_newcomer`] wrote, if any.
+///
+/// # Errors
+/// Fails if the file is corrupt or unreadable.
+pub fn load_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<String>, RecoverError> {
+    let path = newcomer_path(dir);
+    let corrupt = || io::Error::other("the checksum is wrong; delete this file");
+    let text = |bytes: Vec<u8>| checked(&bytes).map(str::to_owned).ok_or_else(corrupt);
+    read_text(fs, &path).and_then(|bytes| bytes.map(text).transpose()).map_err(io_error(&path))
+}
+
+/// Stores a blank node's future identity durably.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn save_newcomer(fs: &dyn FileSystem, dir: &DataDir, text: &str) -> Result<(), RecoverError> {
+    let path = newcomer_path(dir);
+    path.parent().map_or(Ok(()), |parent| create_durably(fs, parent)).map_err(io_error(&path))?;
+    write_text(fs, &path, &with_checksum(text)).map_err(io_error(&path))
+}
+
+/// Deletes the stored identity. Recovery calls this once the WAL has it.
+pub(super) fn forget_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
+    let path = newcomer_path(dir);
+    remove_file(fs, &path).map_err(io_error(&path))
+}
+
+/// Records that the cluster has removed this member, so that [`set_aside_if_removed`] acts.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn mark_removed(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
+    let path = removed_path(dir);
+    touch(fs, &path).map_err(io_error(&path))
+}
+
+/// Renames the directories of a removed member to `*.kept-<n>`, which leaves a blank node. Returns
+/// false if the member is not marked as removed. Resumes after a crash.
+///
+/// # Errors
+/// Fails if another process uses the files, or on an I/O error.
+pub fn set_aside_if_removed(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
+    let marker = removed_path(dir);
+    if !fs.exists(&marker).map_err(io_error(&marker))? {
+        return Ok(false);
+    }
+    let _lock = Wal::lock(fs, &dir.wal())?;
+    rebuild::abandon(fs, dir)?;
+    for path in [dir.wal(), dir.store(), dir.snap()] {
+        if fs.exists(&path).map_err(io_error(&path))? {
+            keep(fs, &path, &path).map_err(io_error(&path))?;
+        }
+    }
+    remove_file(fs, &marker).map_err(io_error(&marker))?;
+    Ok(true)
+}
+
+fn newcomer_path(dir: &DataDir) -> PathBuf {
+    dir.store().with_file_name("newcomer")
+}
+
+fn removed_path(dir: &DataDir) -> PathBuf {
+    dir.store().with_file_name("removed")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use quoin_vfs::{CrashMode, MemFs};
+
+    use super::*;
+    use crate::recover::kept_directories;
+
+    #[test]
+    fn data_is_kept_whole_after_a_crash_at_any_point() {
+        let dir = DataDir::new(Path::new("/data"));
+        let mut crashes = 0;
+        for (operations, seed) in (0..60).flat_map(|count| (0..4).map(move |seed| (count, seed))) {
+            let fs = MemFs::new();
+            for path in [dir.wal(), dir.store(), dir.snap()] {
+                create_durably(&fs, &path).unwrap();
+                touch(&fs, &path.join("file")).unwrap();
+            }
+            assert!(!set_aside_if_removed(&fs, &dir).unwrap());
+            mark_removed(&fs, &dir).unwrap();
+            fs.stop_after(fs.ops() + operations);
+            crashes += u32::from(set_aside_if_removed(&fs, &dir).is_err());
+            let fs = fs.crash(CrashMode::Subset { seed });
+            set_aside_if_removed(&fs, &dir).unwrap();
+            let kept = kept_directories(&fs, &dir);
+            assert_eq!(kept.len(), 3, "after {operations} operations");
+            assert!(kept.iter().all(|path| fs.exists(&path.join("file")).unwrap()));
+            assert_eq!(fs.list(Path::new("/data/member")).unwrap().len(), 3);
+        }
+        assert!((1..240).contains(&crashes), "{crashes} runs crashed");
+    }
+}

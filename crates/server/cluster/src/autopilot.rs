@@ -1,0 +1,63 @@
+//! Runs the policy of `quoin_autopilot` against real peers.
+//!
+//! - `probe`: the probe protocol on the peer port.
+//! - `newcomer`: the rounds of a node without data, before it starts Raft.
+//! - `member`: the rounds of a running member.
+
+mod member;
+mod newcomer;
+mod probe;
+
+use std::time::Instant;
+
+use quoin_autopilot::{PilotSettings, Profile};
+use quoin_config::{Config, url_strings};
+use quoin_log as log;
+
+pub use member::Autopilot;
+pub(crate) use member::PilotEffects;
+pub use newcomer::{NewcomerRounds, stored_bootstrap};
+pub(crate) use probe::PATH;
+
+fn profile(config: &Config, id: u64) -> Profile {
+    Profile {
+        id,
+        name: config.name.clone(),
+        peer_urls: url_strings(&config.initial_advertise_peer_urls),
+        token: config.initial_cluster_token.clone(),
+        size: config.autopilot_size,
+        priority: config.leader_priority,
+        is_replica: config.read_replica,
+    }
+}
+
+fn settings(config: &Config) -> PilotSettings {
+    PilotSettings {
+        peers: url_strings(&config.autopilot_peers),
+        grace_ms: u64::try_from(config.autopilot_grace.std().as_millis()).unwrap_or(u64::MAX),
+        election_ms: config.election_timeout as u64,
+    }
+}
+
+fn ms_since(start: Instant) -> u64 {
+    u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Logs a reason for waiting once it has held for two rounds, which hides those of normal progress.
+#[derive(Debug, Default)]
+struct WaitLog {
+    previous: Option<String>,
+    logged: Option<String>,
+}
+
+impl WaitLog {
+    /// Records a round's reason, and returns the one that was last logged and still applies.
+    fn update(&mut self, reason: Option<String>) -> Option<String> {
+        if reason == self.previous && reason != self.logged {
+            reason.iter().for_each(|it| log::warn!("autopilot is waiting", "reason" => it));
+            self.logged.clone_from(&reason);
+        }
+        self.previous = reason;
+        self.previous.as_ref().and(self.logged.clone())
+    }
+}

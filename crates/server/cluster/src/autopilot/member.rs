@@ -1,0 +1,144 @@
+//! The rounds of a running member: it follows moved peers, and as the leader carries out decisions.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use http::{Request, Response};
+use hyper::body::Incoming;
+use quoin_api::error::Error;
+use quoin_autopilot::{Action, Decision, Hello, MemberState, Pilot, Seat, SeatRole};
+use quoin_config::Config;
+use quoin_log as log;
+use quoin_node::MemberChange;
+use quoin_node::raft::NodeId;
+use quoin_peer::Transport;
+use quoin_runtime::{Input, NodeHandle, error_of};
+use quoin_store::Member;
+
+use super::probe::{self, Prober};
+use super::{WaitLog, ms_since, profile, settings};
+
+/// A member's autopilot. Every member has one, because leader priorities use the same probes.
+#[derive(Debug)]
+pub struct Autopilot {
+    member: Arc<NodeHandle>,
+    pilot: Mutex<Pilot>,
+    prober: Prober,
+    pause: Duration,
+    started: Instant,
+}
+
+/// The effects of a round beyond the member itself.
+pub(crate) trait PilotEffects {
+    /// Directs messages for member `id` to `urls`, and accepts messages from it.
+    fn route(&self, id: u64, urls: &[String]);
+    /// Reports that this member has been removed from the cluster.
+    fn stop_as_removed(&self);
+}
+
+impl Autopilot {
+    /// Creates the autopilot of `member`, which probes with the dialer of `transport`.
+    pub fn new(member: Arc<NodeHandle>, config: &Config, transport: &Transport) -> Self {
+        let settings = settings(config);
+        let pause = Duration::from_millis(settings.round_ms());
+        let pilot = Mutex::new(Pilot::new(profile(config, member.id), settings));
+        let prober = Prober::new(config, transport.dialer());
+        Self { member, pilot, prober, pause, started: Instant::now() }
+    }
+
+    /// Handles another node's probe.
+    pub(crate) async fn reply(&self, request: Request<Incoming>) -> Response<String> {
+        let report = |hello: &Hello| {
+            let is_ours = hello.cluster.is_none_or(|cluster| cluster == self.member.cluster_id);
+            let is_removed =
+                is_ours && self.member.view().membership().is_removed(hello.profile.id);
+            let state = MemberState { is_caller_removed: is_removed, ..self.state() };
+            self.pilot().respond(hello, state, ms_since(self.started))
+        };
+        probe::reply(request, report).await
+    }
+
+    /// Runs rounds. Never returns.
+    pub(crate) async fn run(&self, transport: &Transport, effects: &impl PilotEffects) {
+        let mut waits = WaitLog::default();
+        loop {
+            tokio::time::sleep(self.pause).await;
+            let state = self.state();
+            let ids = state.seats.iter().map(|seat| seat.id);
+            let connected: BTreeSet<u64> =
+                ids.filter(|id| transport.active_since(*id).is_some()).collect();
+            let (hello, urls) = self.pilot().probes(&state, &connected, ms_since(self.started));
+            let probes = self.prober.probe(&hello, urls).await;
+            let step = self.pilot().round(&state, &connected, &probes, ms_since(self.started));
+            if step.is_removed {
+                effects.stop_as_removed();
+            }
+            let others = step.routes.iter().filter(|(id, _)| **id != self.member.id);
+            others.for_each(|(id, urls)| effects.route(*id, urls));
+            self.member.metrics.autopilot.set_waiting(waits.update(step.waiting));
+            let Some(decision) = step.decision else { continue };
+            match self.carry_out(&decision, &state).await {
+                Ok(()) => {
+                    log::info!("autopilot carried out a decision", "decision" => decision.to_string());
+                    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                    self.member.metrics.autopilot.decided(decision.to_string(), now.as_secs_f64());
+                }
+                Err(error) => log::warn!("autopilot failed to carry out a decision",
+                    "decision" => decision.to_string(), "error" => error.to_string()),
+            }
+        }
+    }
+
+    async fn carry_out(&self, decision: &Decision, basis: &MemberState) -> Result<(), Error> {
+        // The probes take time, and the decision is safe only for the membership that it is based on.
+        self.member.linearize().await?;
+        let state = self.state();
+        let roles =
+            |it: &MemberState| it.seats.iter().map(|it| (it.id, it.role)).collect::<Vec<_>>();
+        if state.term != basis.term || roles(&state) != roles(basis) {
+            return Err(Error::LeaderChanged);
+        }
+        let id = decision.member;
+        let change = match decision.action.clone() {
+            Action::Add(peer_urls) => {
+                let learner = Member { id, peer_urls, is_learner: true, ..Member::default() };
+                MemberChange::AddCheckedLearner(learner)
+            }
+            Action::Move(peer_urls) => MemberChange::Update { id, peer_urls },
+            Action::Promote => MemberChange::Promote(id),
+            Action::Remove => MemberChange::Remove(id),
+            Action::TransferLeadership => {
+                return self.member.input(Input::TransferLeader(NodeId(id)));
+            }
+        };
+        self.member.change_as_leader(&change).await.map_err(error_of)?.reply().map(drop)
+    }
+
+    fn state(&self) -> MemberState {
+        let (member, view) = (&self.member, self.member.view());
+        MemberState {
+            cluster: member.cluster_id,
+            leader: member.leader(),
+            term: member.term(),
+            applied: view.applied().0,
+            is_intact: member.is_intact() && member.corruption.found().is_none(),
+            seats: view.membership().members().map(seat).collect(),
+            is_caller_removed: false,
+        }
+    }
+
+    fn pilot(&self) -> MutexGuard<'_, Pilot> {
+        self.pilot.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn seat(member: &Member) -> Seat {
+    let role = match (member.is_learner, member.is_replica()) {
+        (false, _) => SeatRole::Voter,
+        (true, false) => SeatRole::Learner,
+        (true, true) => SeatRole::Replica,
+    };
+    let (name, peer_urls) = (member.name.clone(), member.peer_urls.clone());
+    Seat { id: member.id, name, peer_urls, role, is_started: !member.client_urls.is_empty() }
+}

@@ -1,0 +1,181 @@
+//! The rounds of a node without data, until it founds a cluster or has been added to one.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use quoin_api::replica::replica_id;
+use quoin_autopilot::{Newcomer, NewcomerStep, Seat};
+use quoin_config::{ClusterState, Config};
+use quoin_log as log;
+use quoin_node::raft::NodeId;
+use quoin_node::recover::autopilot::{load_newcomer, save_newcomer};
+use quoin_node::recover::{Bootstrap, kept_directories};
+use quoin_node::wal::WalMetadata;
+use quoin_node::{DataDir, RecoverError};
+use quoin_peer::{Dialer, StartupHandler};
+use quoin_store::{Member, cluster_id, member_id};
+use quoin_vfs::FileSystem;
+use serde::{Deserialize, Serialize};
+
+use super::probe::{self, PATH, Prober};
+use super::{WaitLog, ms_since, profile, settings};
+
+/// The content of `member/newcomer`.
+#[derive(Debug, Serialize, Deserialize)]
+struct StoredIdentity {
+    /// A random number, from which the ID is derived. It survives a restart, because other nodes may
+    /// have founded a cluster with that ID in the meantime.
+    nonce: u64,
+    /// The decision, which is stored first so that a crash cannot leave a founder without members.
+    start: Option<StoredStart>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct StoredStart {
+    id: u64,
+    cluster: u64,
+    /// Empty unless this node founds the cluster.
+    founders: Vec<Seat>,
+}
+
+/// A blank node's search for its cluster.
+pub struct NewcomerRounds<'a> {
+    config: &'a Config,
+    fs: &'a dyn FileSystem,
+    dir: &'a DataDir,
+    nonce: u64,
+    newcomer: Arc<Mutex<Newcomer>>,
+    started: Instant,
+}
+
+/// Returns the decision of a start that was interrupted before its WAL was complete.
+///
+/// # Errors
+/// Fails if the file is unreadable.
+pub fn stored_bootstrap(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+) -> Result<Option<Bootstrap>, RecoverError> {
+    Ok(load(fs, dir)?.and_then(|stored| stored.start).map(StoredStart::into_bootstrap))
+}
+
+impl<'a> NewcomerRounds<'a> {
+    /// Loads or creates the node's identity.
+    ///
+    /// # Errors
+    /// Fails if it cannot be read or stored.
+    pub fn new(
+        config: &'a Config,
+        fs: &'a dyn FileSystem,
+        dir: &'a DataDir,
+    ) -> Result<Self, RecoverError> {
+        let nonce = load(fs, dir)?.map_or_else(|| renew(fs, dir), |stored| Ok(stored.nonce))?;
+        // Kept directories prove that a cluster has existed.
+        let may_found = config.initial_cluster_state == ClusterState::New
+            && kept_directories(fs, dir).is_empty();
+        let newcomer =
+            Newcomer::new(profile(config, id(config, nonce)), settings(config), may_found);
+        let newcomer = Arc::new(Mutex::new(newcomer));
+        Ok(Self { config, fs, dir, nonce, newcomer, started: Instant::now() })
+    }
+
+    /// Returns the handler of other nodes' probes, which must be served during [`Self::run`].
+    pub fn handler(&self) -> StartupHandler {
+        let (newcomer, started) = (Arc::clone(&self.newcomer), self.started);
+        Arc::new(move |request| {
+            let newcomer = Arc::clone(&newcomer);
+            Box::pin(async move {
+                let report = |hello: &_| locked(&newcomer).respond(hello, ms_since(started));
+                match request.uri().path() {
+                    PATH => Some(probe::reply(request, report).await),
+                    _ => None,
+                }
+            })
+        })
+    }
+
+    /// Runs rounds until this node has a cluster, however long that takes.
+    ///
+    /// # Errors
+    /// Fails if the decision cannot be stored.
+    pub async fn run(mut self, dialer: &Dialer) -> Result<Bootstrap, RecoverError> {
+        let (prober, mut waits) = (Prober::new(self.config, dialer), WaitLog::default());
+        let pause = Duration::from_millis(settings(self.config).round_ms());
+        let (cluster, founders) = loop {
+            let (hello, urls) = locked(&self.newcomer).probes();
+            let probes = prober.probe(&hello, urls).await;
+            let step = locked(&self.newcomer).round(&probes, ms_since(self.started));
+            match step {
+                NewcomerStep::Wait(reason) => drop(waits.update(Some(reason))),
+                NewcomerStep::RenewId => {
+                    self.nonce = renew(self.fs, self.dir)?;
+                    locked(&self.newcomer).renew_id(id(self.config, self.nonce));
+                }
+                NewcomerStep::Join(cluster) => break (cluster, Vec::new()),
+                NewcomerStep::Found(seats) => {
+                    let ids: Vec<u64> = seats.iter().map(|seat| seat.id).collect();
+                    break (cluster_id(&ids), seats);
+                }
+            }
+            tokio::time::sleep(pause).await;
+        };
+        let names: Vec<String> = founders.iter().map(|seat| seat.name.clone()).collect();
+        let cluster_text = format!("{cluster:x}");
+        match names.is_empty() {
+            true => log::info!("autopilot joins a cluster that has added this node",
+                "cluster-id" => cluster_text),
+            false => log::info!("autopilot founds a cluster; all known nodes are blank and agree",
+                "cluster-id" => cluster_text, "founders" => names),
+        }
+        let start = StoredStart { id: id(self.config, self.nonce), cluster, founders };
+        let stored = StoredIdentity { nonce: self.nonce, start: Some(start) };
+        save(self.fs, self.dir, &stored)?;
+        Ok(stored.start.expect("it was just set").into_bootstrap())
+    }
+}
+
+impl std::fmt::Debug for NewcomerRounds<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NewcomerRounds").field("newcomer", &self.newcomer).finish_non_exhaustive()
+    }
+}
+
+impl StoredStart {
+    fn into_bootstrap(self) -> Bootstrap {
+        let member = |Seat { id, name, peer_urls, .. }: Seat| Member {
+            id,
+            name,
+            peer_urls,
+            ..Member::default()
+        };
+        let metadata = WalMetadata { node: NodeId(self.id), cluster: self.cluster };
+        Bootstrap { metadata, members: self.founders.into_iter().map(member).collect() }
+    }
+}
+
+/// Derives the member ID. It includes the name, because machines may be cloned from a waiting node.
+fn id(config: &Config, nonce: u64) -> u64 {
+    let id = member_id(std::slice::from_ref(&config.name), &nonce.to_string(), None);
+    if config.read_replica { replica_id(id) } else { id }
+}
+
+/// Stores and returns a new nonce.
+fn renew(fs: &dyn FileSystem, dir: &DataDir) -> Result<u64, RecoverError> {
+    let nonce = RandomState::new().hash_one(std::process::id());
+    save(fs, dir, &StoredIdentity { nonce, start: None }).map(|()| nonce)
+}
+
+fn load(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<StoredIdentity>, RecoverError> {
+    // The checksum is valid, so only another release can have written something else. A new identity
+    // is always safe.
+    Ok(load_newcomer(fs, dir)?.and_then(|text| serde_json::from_str(&text).ok()))
+}
+
+fn save(fs: &dyn FileSystem, dir: &DataDir, stored: &StoredIdentity) -> Result<(), RecoverError> {
+    save_newcomer(fs, dir, &serde_json::to_string(stored).expect("an identity serializes to JSON"))
+}
+
+fn locked(newcomer: &Mutex<Newcomer>) -> MutexGuard<'_, Newcomer> {
+    newcomer.lock().unwrap_or_else(PoisonError::into_inner)
+}

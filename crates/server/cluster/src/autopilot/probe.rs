@@ -1,0 +1,119 @@
+//! The probe protocol: `POST /quoin/autopilot` with a JSON `Hello`, which returns a JSON `Report`.
+//!
+//! A probe changes nothing in the cluster. The leader adds a node only after each has probed the
+//! other, so joining takes the same peer credentials in both directions as replication does.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use quoin_autopilot::{Hello, Probe, Report};
+use quoin_config::{Config, Url};
+use quoin_peer::{Dialer, plain_text, wrong_method};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use crate::peer_http;
+
+pub(crate) const PATH: &str = "/quoin/autopilot";
+
+/// Maximum size of a request body, and the time allowed for reading it.
+const HELLO_BYTES_MAX: usize = 8 << 10;
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of addresses probed for one name.
+const ADDRESSES_MAX: usize = 64;
+
+/// Sends probes over the peer port.
+#[derive(Debug)]
+pub(super) struct Prober {
+    dialer: Dialer,
+    /// The configured URLs, each of which stands for all addresses of its host.
+    expanded: Vec<Url>,
+    timeout: Duration,
+}
+
+impl Prober {
+    pub(super) fn new(config: &Config, dialer: &Dialer) -> Self {
+        let timeout = Duration::from_millis(config.election_timeout as u64);
+        Self { dialer: dialer.clone(), expanded: config.autopilot_peers.clone(), timeout }
+    }
+
+    /// Probes all `urls` concurrently.
+    pub(super) async fn probe(&self, hello: &Hello, urls: BTreeSet<String>) -> Vec<Probe> {
+        let body = Bytes::from(serde_json::to_vec(hello).expect("a probe serializes to JSON"));
+        let probes = urls.iter().map(|url| self.probe_url(url, &body));
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    async fn probe_url(&self, url: &str, body: &Bytes) -> Vec<Probe> {
+        let probe = |result| Probe { url: url.to_owned(), result };
+        let addresses = match self.addresses(url).await {
+            Ok(addresses) => addresses,
+            Err(error) => return vec![probe(Err(error))],
+        };
+        if addresses.len() < 2 {
+            return vec![probe(self.exchange(url, None, body).await)];
+        }
+        let exchanges = addresses.iter().map(|at| self.exchange(url, Some(*at), body));
+        let results: Vec<_> = addresses.iter().zip(join_all(exchanges).await).collect();
+        // Nodes often listen on only one of their IPv4 and IPv6 addresses, so ignore a family in
+        // which every address refuses the connection.
+        let is_used = |address: &SocketAddr| {
+            let mut family = results.iter().filter(|(at, _)| at.is_ipv4() == address.is_ipv4());
+            family.any(|(_, result)| !result.as_ref().is_err_and(|it| it.ends_with("refused")))
+        };
+        let any_used = addresses.iter().any(is_used);
+        let kept = results.iter().filter(|(address, _)| !any_used || is_used(address));
+        kept.map(|(_, result)| probe(result.clone())).collect()
+    }
+
+    /// Returns the addresses of a configured URL, or none for any other.
+    async fn addresses(&self, url: &str) -> Result<BTreeSet<SocketAddr>, String> {
+        let expanded =
+            self.expanded.iter().find(|it| it.as_str() == url && url.starts_with("http"));
+        let Some(expanded) = expanded else { return Ok(BTreeSet::new()) };
+        match timeout(self.timeout, lookup_host(expanded.address())).await {
+            Ok(Ok(addresses)) => Ok(addresses.take(ADDRESSES_MAX).collect()),
+            Ok(Err(_)) | Err(_) => Err("its host name does not resolve".to_owned()),
+        }
+    }
+
+    async fn exchange(
+        &self,
+        url: &str,
+        address: Option<SocketAddr>,
+        body: &Bytes,
+    ) -> Result<Report, String> {
+        let request = peer_http::empty_request(Method::POST, PATH).map(|_| Full::new(body.clone()));
+        let (status, response) =
+            peer_http::exchange_with_timeout(&self.dialer, url, address, request, self.timeout)
+                .await?;
+        if !status.is_success() {
+            return Err(format!("unexpected status {status}"));
+        }
+        serde_json::from_slice(&response.body).map_err(|error| error.to_string())
+    }
+}
+
+/// Handles a probe request with the report that `report` builds.
+pub(super) async fn reply(
+    request: Request<Incoming>,
+    report: impl FnOnce(&Hello) -> Report,
+) -> Response<String> {
+    if request.method() != Method::POST {
+        return wrong_method(Method::POST);
+    }
+    let body = timeout(HELLO_TIMEOUT, Limited::new(request.into_body(), HELLO_BYTES_MAX).collect());
+    let body = body.await.ok().and_then(Result::ok).map(|body| body.to_bytes());
+    match body.and_then(|body| serde_json::from_slice::<Hello>(&body).ok()) {
+        Some(hello) => {
+            Response::new(serde_json::to_string(&report(&hello)).expect("a report serializes"))
+        }
+        None => plain_text(StatusCode::BAD_REQUEST, "invalid probe"),
+    }
+}

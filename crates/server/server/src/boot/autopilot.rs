@@ -1,0 +1,68 @@
+//! The steps of startup and shutdown that autopilot adds: a blank node finds its cluster, and a
+//! removed member restarts as a blank node.
+
+use quoin_cluster::autopilot::NewcomerRounds;
+use quoin_config::Config;
+use quoin_log as log;
+use quoin_node::DataDir;
+use quoin_node::recover::Bootstrap;
+use quoin_node::recover::autopilot::{mark_removed, set_aside_if_removed};
+use quoin_peer::serve_starting;
+use quoin_runtime::restart_process;
+use quoin_vfs::FileSystem;
+use tokio::runtime::Runtime;
+
+use super::data_dir::rebuild_blocker;
+use super::error::BootError;
+use super::listeners::PeerListeners;
+
+/// Waits until this blank node has founded a cluster or has been added to one.
+pub(super) fn find_cluster(
+    config: &Config,
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    peer_listeners: &PeerListeners,
+    runtime: &Runtime,
+) -> Result<Bootstrap, BootError> {
+    let rounds = NewcomerRounds::new(config, fs, dir)?;
+    runtime.block_on(async {
+        let serving = serve_starting(peer_listeners.open()?, Some(rounds.handler()));
+        tokio::select! {
+            bootstrap = rounds.run(&peer_listeners.tls.dialer) => Ok(bootstrap?),
+            never = serving => match never {},
+        }
+    })
+}
+
+/// Restarts a member that has stopped because it was removed, so that it rejoins under a new ID.
+/// Returns if autopilot is disabled.
+pub(super) fn rejoin(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootError> {
+    if config.autopilot_size == 0 {
+        return Ok(());
+    }
+    if let Some(obstacle) = rebuild_blocker(dir) {
+        return Err(BootError::Bootstrap(format!(
+            "this member was removed and cannot rejoin, because {obstacle}; empty its directories"
+        )));
+    }
+    mark_removed(fs, dir)?;
+    restart_process()
+}
+
+/// Completes [`rejoin`] at startup.
+pub(super) fn set_aside(
+    config: &Config,
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+) -> Result<(), BootError> {
+    if !set_aside_if_removed(fs, dir)? {
+        return Ok(());
+    }
+    log::warn!("moved the files of this removed member aside; rejoining as a new member");
+    if config.autopilot_size == 0 {
+        // The other flags could bootstrap a second cluster.
+        let reason = "this member was removed; add it again, or restart it with --autopilot-size";
+        return Err(BootError::Bootstrap(reason.to_owned()));
+    }
+    Ok(())
+}
