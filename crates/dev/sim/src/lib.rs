@@ -15,6 +15,7 @@
 //!   shrinking a failure.
 //! - [`Sabotage`]: planted bugs, which prove that the checks can fail.
 //! - `operator`: a second kind of run, in which the faults are operator actions.
+//! - [`autopilot`]: a third kind, in which the cluster founds and repairs itself.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -24,6 +25,8 @@ pub mod simulation;
 mod store_files;
 
 mod operator;
+
+pub mod autopilot;
 
 mod event;
 

@@ -6,6 +6,7 @@
 //!           [--variant V] [--simpler A,B] [--strikes 1,2]
 //! quoin-sim --seeds A..B [--operator] [--members M] [--twice]
 //! quoin-sim --planted SEEDS
+//! quoin-sim --autopilot A..B
 //! ```
 
 use std::process::ExitCode;
@@ -23,7 +24,8 @@ const USAGE: &str = "usage: quoin-sim --seed N [--operator] [--members M] [--tra
                  [--sabotage NAME [--only-consequences]]
                  [--variant V] [--simpler A,B] [--strikes 1,2]
        quoin-sim --seeds A..B [--operator] [--members M] [--twice]
-       quoin-sim --planted SEEDS [--sabotage NAME]";
+       quoin-sim --planted SEEDS [--sabotage NAME]
+       quoin-sim --autopilot A..B";
 
 /// Maximum number of failures to minimize. Minimizing a bug that many seeds hit would take hours.
 const MINIMIZED_MAX: usize = 3;
@@ -36,6 +38,7 @@ struct Arguments {
     seed: Option<u64>,
     seeds: Option<(u64, u64)>,
     planted: Option<u64>,
+    autopilot: Option<(u64, u64)>,
     members: Option<usize>,
     sabotage: Option<Sabotage>,
     only_consequences: bool,
@@ -58,10 +61,11 @@ fn main() -> ExitCode {
     };
     // Silence the panic hook: a member's panic is reported as a violation of its run.
     std::panic::set_hook(Box::new(|_| ()));
-    let ok = match (arguments.seed, arguments.seeds, arguments.planted) {
-        (Some(seed), None, None) => run_one(seed, &arguments),
-        (None, Some((first, end)), None) => run_many(first..end, &arguments),
-        (None, None, Some(seeds)) => planted(seeds, arguments.sabotage),
+    let ok = match (arguments.seed, arguments.seeds, arguments.planted, arguments.autopilot) {
+        (None, None, None, Some((first, end))) => run_autopilot(first..end),
+        (Some(seed), None, None, None) => run_one(seed, &arguments),
+        (None, Some((first, end)), None, None) => run_many(first..end, &arguments),
+        (None, None, Some(seeds), None) => planted(seeds, arguments.sabotage),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);
@@ -77,11 +81,8 @@ impl Arguments {
             let mut value = || words.next().ok_or(format!("{word} needs a value"));
             match word.as_str() {
                 "--seed" => arguments.seed = Some(number(&value()?)?),
-                "--seeds" => {
-                    let range = value()?;
-                    let (first, end) = range.split_once("..").unwrap_or(("0", &range));
-                    arguments.seeds = Some((number(first)?, number(end)?));
-                }
+                "--seeds" => arguments.seeds = Some(range(&value()?)?),
+                "--autopilot" => arguments.autopilot = Some(range(&value()?)?),
                 "--planted" => arguments.planted = Some(number(&value()?)?),
                 "--members" => {
                     let members = usize::try_from(number(&value()?)?);
@@ -134,6 +135,11 @@ impl Arguments {
 
 fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|error| format!("{text}: {error}"))
+}
+
+fn range(text: &str) -> Result<(u64, u64), String> {
+    let (first, end) = text.split_once("..").unwrap_or(("0", text));
+    Ok((number(first)?, number(end)?))
 }
 
 fn sabotage(name: &str) -> Result<Sabotage, String> {
@@ -195,6 +201,19 @@ fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
         println!("\n{}", script(&minimize(outcome)));
     }
     is_clean
+}
+
+fn run_autopilot(seeds: std::ops::Range<u64>) -> bool {
+    let (mut runs, mut failed) = (0, 0);
+    for seed in seeds {
+        runs += 1;
+        if let Err(violation) = quoin_sim::autopilot::run(seed, None) {
+            println!("seed {seed}: {violation}");
+            failed += 1;
+        }
+    }
+    println!("{runs} runs, {failed} failed");
+    failed == 0
 }
 
 /// Prints the first seed that detects each planted bug. Returns false if any goes undetected.
