@@ -259,6 +259,21 @@ impl Cluster {
         self.members.iter().map(|member| member.client_url.clone()).collect()
     }
 
+    /// Waits until the first member knows a leader, and returns its index.
+    ///
+    /// # Panics
+    /// If no leader is elected in time.
+    pub async fn leader(&self) -> usize {
+        let deadline = Instant::now() + START_TIMEOUT;
+        loop {
+            if let Some(leader) = leader_known_to(&self.endpoints(), 0).await {
+                return leader;
+            }
+            assert!(Instant::now() < deadline, "no leader\n{}", self.logs());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
     /// Returns the cluster's temporary directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()

@@ -23,6 +23,7 @@ pub mod fields;
 pub mod flood;
 pub mod frames;
 pub mod generate;
+pub mod go_client;
 pub mod grpc_proxy;
 pub mod history;
 pub mod hung_disk;

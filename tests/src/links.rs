@@ -52,6 +52,20 @@ pub fn run_inside(test: &str) -> bool {
     false
 }
 
+/// Re-executes the calling test in its own network and mount namespaces, and runs `test` there.
+///
+/// # Panics
+/// If this machine does not allow namespaces.
+pub fn isolated(test: impl FnOnce()) {
+    if is_inside() {
+        ip(&["link", "set", "lo", "up"]);
+        test();
+    } else {
+        let name = std::thread::current().name().expect("the test's name").to_owned();
+        assert!(run_inside(&name), "this machine does not allow namespaces");
+    }
+}
+
 /// Sets up the network and gives each member its own peer IP address.
 ///
 /// # Panics
@@ -99,6 +113,19 @@ pub fn lose_packets(to: usize, percent: u32) {
     let rule = format!("ip daddr {} numgen random mod 100 < {percent} drop", address(to));
     let chain = format!("chain input {{ type filter hook input priority 0; {rule}; }}");
     succeed(Command::new("nft").arg(format!("table ip loss {{ {chain}; }}")));
+}
+
+/// Runs `during` while a firewall resets every connection from member `from` to member `to`.
+///
+/// # Panics
+/// If the firewall rule cannot be added.
+pub fn rejecting(from: usize, to: usize, during: impl FnOnce()) {
+    let (from, to) = (address(from), address(to));
+    let rule = format!("ip saddr {from} ip daddr {to} tcp dport 2380 reject with tcp reset");
+    let chain = format!("chain input {{ type filter hook input priority 0; {rule}; }}");
+    succeed(Command::new("nft").arg(format!("table ip firewall {{ {chain}; }}")));
+    during();
+    succeed(Command::new("nft").arg("delete table ip firewall"));
 }
 
 /// Stops the packet loss started by [`lose_packets`].

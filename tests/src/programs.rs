@@ -141,3 +141,16 @@ mod tests {
         assert_eq!(parse_version(""), None);
     }
 }
+
+/// Returns a number of repetitions: the value of `variable` if it is set, and otherwise `slow` or
+/// `quick`, depending on [`slow_tests`].
+///
+/// # Panics
+/// If the variable is not a number.
+pub fn repetitions(variable: &str, quick: usize, slow: usize) -> usize {
+    match std::env::var(variable) {
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable}={text:?}")),
+        Err(_) if slow_tests() => slow,
+        Err(_) => quick,
+    }
+}

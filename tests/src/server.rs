@@ -279,3 +279,15 @@ fn new_log(launch: &Launch) -> PathBuf {
     let mut names = (1..).map(|number| launch.dir.join(format!("{}.{number}.log", launch.name)));
     names.find(|path| !path.exists()).expect("the sequence of names is infinite")
 }
+
+/// Polls `is_done` until it returns true.
+///
+/// # Panics
+/// If that takes longer than [`START_TIMEOUT`].
+pub fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
+    let deadline = Instant::now() + START_TIMEOUT;
+    while !is_done() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}

@@ -3,15 +3,13 @@
 //! If a member returns `DeadlineExceeded` slightly before the client's deadline, clientv3 resends
 //! the write to another endpoint, and both copies can commit.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use quoin_tests::cluster::{Cluster, leader_known_to};
+use quoin_tests::cluster::Cluster;
 use quoin_tests::frames::{DATA, END_STREAM, Frame, HEADERS, RawConnection};
+use quoin_tests::go_client::GoClient;
 use quoin_tests::grpc_proxy::Proxy;
-use quoin_tests::install::{once, succeed};
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{slow_tests, subject_etcd};
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
@@ -20,66 +18,6 @@ use rustix::process::Signal;
 
 /// How long a burst runs before a member is stopped, so that writes are in flight.
 const HEAD_START: Duration = Duration::from_millis(40);
-
-/// The Go program, which exits when its input is closed.
-struct Writer {
-    process: Child,
-    responses: BufReader<ChildStdout>,
-}
-
-impl Writer {
-    fn build() -> PathBuf {
-        let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("go");
-        let files = ["once/main.go", "go.mod", "go.sum"].map(|name| module.join(name));
-        let root = once("clients/go-once", &files.each_ref().map(PathBuf::as_path), |root| {
-            let mut go = Command::new("go");
-            go.env("CGO_ENABLED", "0").current_dir(&module).args(["build", "-o"]);
-            succeed(go.arg(root.join("once")).arg("./once"));
-        });
-        root.join("once")
-    }
-
-    fn start(program: &Path, clients: &[String]) -> Self {
-        let mut command = Command::new(program);
-        command.env_clear().args(clients).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = command.spawn().expect("the program was built");
-        let responses = BufReader::new(process.stdout.take().expect("stdout is piped"));
-        Self { process, responses }
-    }
-
-    /// Runs a command, and `fault` while it is in progress.
-    fn run_with(&mut self, command: &str, fault: impl FnOnce()) -> String {
-        let input = self.process.stdin.as_mut().expect("stdin is piped");
-        writeln!(input, "{command}").expect("the writer is running");
-        fault();
-        let mut response = String::new();
-        self.responses.read_line(&mut response).expect("a line of text");
-        assert!(!response.is_empty(), "the writer exited during {command}");
-        response
-    }
-
-    fn run(&mut self, command: &str) -> String {
-        self.run_with(command, || ())
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        self.process.kill().ok();
-        self.process.wait().ok();
-    }
-}
-
-async fn leader(cluster: &Cluster) -> usize {
-    let deadline = Instant::now() + START_TIMEOUT;
-    loop {
-        if let Some(leader) = leader_known_to(&cluster.endpoints(), 0).await {
-            return leader;
-        }
-        assert!(Instant::now() < deadline, "no leader\n{}", cluster.logs());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
 
 /// Starts `etcd gateway` and returns it with its URL.
 fn tcp_gateway(dir: &TempDir, endpoints: &[String]) -> (Server, String) {
@@ -93,25 +31,24 @@ fn tcp_gateway(dir: &TempDir, endpoints: &[String]) -> (Server, String) {
 
 #[tokio::test]
 async fn clientv3_never_duplicates_writes_during_leader_faults() {
-    let program = Writer::build();
     let mut cluster = Cluster::start(&subject_etcd(), 3, "at-most-once");
     let (dir, endpoints) = (TempDir::new("at-most-once-proxies"), cluster.endpoints());
     let proxy = Proxy::start(&subject_etcd(), &dir, &endpoints, &[]);
     let (_gateway, gateway_url) = tcp_gateway(&dir, &endpoints);
-    let mut writer = Writer::start(&program, &[endpoints.join(","), proxy.url(), gateway_url]);
+    let mut writer = GoClient::start("once", &[endpoints.join(","), proxy.url(), gateway_url]);
     writer.run("settle");
     writer.run("burst");
 
     for _ in 0..3 {
         writer.run("settle");
-        let leader = leader(&cluster).await;
+        let leader = cluster.leader().await;
         cluster.server(leader).signal(Signal::STOP);
         writer.run("burst");
         cluster.server(leader).signal(Signal::CONT);
     }
     for signal in [Signal::KILL, Signal::TERM] {
         writer.run("settle");
-        let leader = leader(&cluster).await;
+        let leader = cluster.leader().await;
         writer.run_with("burst", || {
             std::thread::sleep(HEAD_START);
             cluster.server(leader).signal(signal);
@@ -131,9 +68,8 @@ async fn clientv3_never_duplicates_writes_during_leader_faults() {
 #[test]
 fn rolling_restarts_fail_no_request() {
     let restarts = if slow_tests() { 100 } else { 18 };
-    let program = Writer::build();
     let mut cluster = Cluster::start(&subject_etcd(), 3, "rolling");
-    let mut writer = Writer::start(&program, &vec![cluster.endpoints().join(","); 8]);
+    let mut writer = GoClient::start("once", &vec![cluster.endpoints().join(","); 8]);
     writer.run("start");
     for position in (0..3).cycle().take(restarts) {
         cluster.server(position).terminate(START_TIMEOUT).unwrap();

@@ -40,7 +40,7 @@ impl LeaderFailure {
     /// Returns the bound on the 99th percentile of write downtime.
     fn bound(self) -> Duration {
         match self {
-            Self::Killed => 2 * ELECTION_TIMEOUT,
+            Self::Killed => Duration::from_millis(150),
             Self::Terminated => Duration::from_millis(300),
             Self::DiskHangs => 3 * ELECTION_TIMEOUT,
         }
@@ -63,11 +63,7 @@ fn writes_resume_after_leader_disk_hangs() {
 }
 
 fn hand_over(end: LeaderFailure) {
-    let times = match std::env::var("HANDOVERS") {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("HANDOVERS={text:?}")),
-        Err(_) if programs::slow_tests() => MANY,
-        Err(_) => 3,
-    };
+    let times = programs::repetitions("HANDOVERS", 3, MANY);
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "handover");
     let mut gaps: Vec<Duration> = (0..times).map(|_| one_gap(&mut cluster, end)).collect();
     gaps.sort_unstable();

@@ -1,0 +1,243 @@
+//! Runs autopilot on real processes, with no membership command.
+//!
+//! `AUTOPILOT_OPERATIONS` sets the number of random operations.
+
+#[path = "autopilot/fleet.rs"]
+mod fleet;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use fleet::{Fleet, SLOTS, client_url, shell};
+use quoin_api::etcdserverpb::PutRequest;
+use quoin_tests::certificates::CertificateAuthority;
+use quoin_tests::ctl::Etcdctl;
+use quoin_tests::links::isolated;
+use quoin_tests::load::runtime;
+use quoin_tests::programs::{repetitions, subject_etcdctl};
+use quoin_tests::rng::Rng;
+use quoin_tests::rpc;
+use quoin_tests::server::wait_until;
+
+const SIZE_MAX: u64 = 7;
+
+fn ctl(fleet: &Fleet, at: usize) -> Etcdctl {
+    Etcdctl::new(&subject_etcdctl(), &[client_url(fleet.machines[at].slot)])
+}
+
+fn voter(fleet: &Fleet) -> usize {
+    (0..fleet.machines.len()).find(|at| fleet.is_voter(*at)).expect("the cluster has settled")
+}
+
+/// Sets the flag when dropped, so that a failed test stops its writer.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Writes new keys through all client ports. Returns the acknowledged keys and the cluster IDs seen.
+async fn write(is_stopped: &AtomicBool) -> (Vec<String>, BTreeSet<u64>) {
+    let connect = |slot| rpc::kv(rpc::channel(&client_url(slot), Duration::from_millis(300)));
+    let mut clients: Vec<_> = (0..SLOTS).map(connect).collect();
+    let (mut keys, mut clusters) = (Vec::new(), BTreeSet::new());
+    for number in (0..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
+        let key = format!("k{number}");
+        let put = PutRequest { key: key.clone().into(), ..PutRequest::default() };
+        if let Ok(response) = clients[number % SLOTS].put(put).await {
+            clusters.extend(response.into_inner().header.map(|header| header.cluster_id));
+            keys.push(key);
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    (keys, clusters)
+}
+
+/// Starts six machines at once, in two halves that could each found a cluster of three. DNS lists
+/// only some of the machines, and one address that is dead.
+fn start_partitioned(fleet: &mut Fleet) {
+    fleet.grow_to(6);
+    let addresses: Vec<String> = fleet.machines.iter().map(|it| it.address.clone()).collect();
+    let (left, right) = (addresses[..3].join(","), addresses[3..].join(","));
+    let rules = [(&left, &right), (&right, &left)]
+        .map(|(from, to)| format!("ip saddr {{ {from} }} ip daddr {{ {to} }} drop;"));
+    let chain = format!("chain input {{ type filter hook input priority 0; {} }}", rules.concat());
+    shell(&format!("nft 'table ip split {{ {chain}; }}'"));
+    let stale = [&addresses[1], &addresses[4], &fleet.new_address()];
+    std::fs::write(fleet.dir.join("hosts"), stale.map(|it| format!("{it} etcd.test\n")).concat())
+        .expect("a writable file");
+    fleet.restart_all();
+    wait_until("all wait", || (0..6).all(|at| fleet.log(at).contains("does not respond")));
+    shell("nft delete table ip split");
+    std::thread::sleep(Duration::from_secs(1));
+    assert!((0..6).all(|at| !fleet.log(at).contains("founds a cluster")));
+    fleet.update_dns();
+}
+
+/// Performs a random operation on a settled cluster, and returns its description.
+fn operate(fleet: &mut Fleet, rng: &mut Rng) -> String {
+    let count = fleet.machines.len();
+    let at = usize::try_from(rng.below(count as u64)).expect("a small number");
+    let (name, can_lose) = (fleet.machines[at].name.clone(), fleet.size > 2 || !fleet.is_voter(at));
+    match rng.below(8) {
+        0 | 1 if can_lose => {
+            fleet.wipe(at);
+            if rng.chance(50) {
+                fleet.machines[at].address = fleet.new_address();
+            }
+            fleet.restart(at);
+            format!("wipe {name}")
+        }
+        2 | 3 if can_lose => {
+            fleet.wipe(at);
+            fleet.machines.remove(at);
+            let new = fleet.add();
+            fleet.restart(new);
+            format!("replace {name}")
+        }
+        4 => {
+            fleet.machines[at].address = fleet.new_address();
+            fleet.restart(at);
+            format!("move {name}")
+        }
+        5 => {
+            // Every machine takes the address of the next.
+            let mut addresses: Vec<String> =
+                fleet.machines.iter().map(|it| it.address.clone()).collect();
+            addresses.push(if rng.chance(50) { addresses[0].clone() } else { fleet.new_address() });
+            for (machine, address) in fleet.machines.iter_mut().zip(addresses.split_off(1)) {
+                (machine.server, machine.address) = (None, address);
+            }
+            fleet.restart_all();
+            "move all".to_owned()
+        }
+        _ => resize(fleet, rng),
+    }
+}
+
+fn resize(fleet: &mut Fleet, rng: &mut Rng) -> String {
+    fleet.size = usize::try_from(1 + rng.below(SIZE_MAX)).expect("a small number");
+    fleet.grow_to(fleet.size);
+    fleet.restart_all();
+    let description = format!("resize to {}", fleet.size);
+    fleet.settle(&description);
+    // Keep one spare.
+    let spares: Vec<usize> = (0..fleet.machines.len()).filter(|at| !fleet.is_voter(*at)).collect();
+    for at in spares.into_iter().skip(1).rev() {
+        fleet.wipe(at);
+        fleet.machines.remove(at);
+    }
+    description
+}
+
+#[test]
+fn cluster_follows_random_operations() {
+    isolated(|| {
+        let seed = Rng::seed_of_run("autopilot");
+        let (mut fleet, mut rng) = (Fleet::new(3, "http"), Rng::new(seed));
+        let is_stopped = AtomicBool::new(false);
+        let (keys, clusters) = std::thread::scope(|scope| {
+            let stop = Stop(&is_stopped);
+            let writer = scope.spawn(|| runtime().block_on(write(&is_stopped)));
+            start_partitioned(&mut fleet);
+            fleet.settle("the start");
+            for number in 1..=repetitions("AUTOPILOT_OPERATIONS", 6, 300) {
+                let operation = operate(&mut fleet, &mut rng);
+                println!("{number}: {operation}");
+                // In half of the cases, DNS is stale until the cluster has settled.
+                if rng.chance(50) {
+                    fleet.update_dns();
+                }
+                fleet.settle(&format!("QUOIN_SEED={seed}, {operation}"));
+                fleet.update_dns();
+            }
+            drop(stop);
+            writer.join().expect("the writer does not panic")
+        });
+        assert!(clusters.len() == 1 && keys.len() > 100, "{clusters:x?}, {} keys", keys.len());
+        let stored = ctl(&fleet, voter(&fleet)).ok(&["get", "k", "--prefix", "--keys-only"]);
+        let stored: BTreeSet<&str> = stored.lines().collect();
+        let lost: Vec<&String> = keys.iter().filter(|key| !stored.contains(key.as_str())).collect();
+        assert!(lost.is_empty(), "QUOIN_SEED={seed}: lost {lost:?}");
+        println!("{} acknowledged writes", keys.len());
+    });
+}
+
+#[test]
+fn dns_name_finds_all_members_over_tls() {
+    isolated(|| {
+        let mut fleet = Fleet::new(3, "https");
+        let [ours, theirs] =
+            ["ours", "theirs"].map(|it| CertificateAuthority::new(&fleet.dir.join(it)));
+        let add = |fleet: &mut Fleet, issuer: &CertificateAuthority| {
+            let at = fleet.add();
+            let machine = &mut fleet.machines[at];
+            issuer.sign(&machine.name, &format!("DNS:etcd.test,IP:{}", machine.address));
+            let path = issuer.path(&machine.name);
+            machine.flags.push(format!(
+                "--peer-client-cert-auth --peer-trusted-ca-file={} --peer-cert-file={path}.pem \
+                 --peer-key-file={path}.key --peer-verify-sender",
+                ours.path("ca.pem")
+            ));
+            at
+        };
+        for _ in 0..4 {
+            add(&mut fleet, &ours);
+        }
+        fleet.machines[0].flags.push("--read-replica".to_owned());
+        fleet.update_dns();
+        fleet.restart_all();
+        fleet.settle("the start");
+        assert!(!fleet.is_voter(0));
+        assert_eq!(ctl(&fleet, 0).ok(&["put", "k", "v"]), "OK\n");
+
+        let outsider = add(&mut fleet, &theirs);
+        fleet.update_dns();
+        fleet.restart(outsider);
+        wait_until("the outsider waits", || fleet.log(outsider).contains("does not respond"));
+        fleet.wipe(1);
+        fleet.restart(1);
+        let outsider = fleet.machines.remove(outsider);
+        fleet.settle("a wipe");
+        drop(outsider);
+        let report = ctl(&fleet, 2).run(&["diagnose"]).stdout;
+        assert!(report.contains("it has come back without its data"), "{report}");
+        assert!(!report.contains("member promote"), "{report}");
+    });
+}
+
+#[test]
+fn lost_majority_waits_for_the_command_that_it_names() {
+    isolated(|| {
+        let mut fleet = Fleet::new(3, "http");
+        fleet.grow_to(3);
+        fleet.update_dns();
+        fleet.restart_all();
+        fleet.settle("the start");
+        ctl(&fleet, 2).ok(&["put", "k", "v"]);
+        (0..2).for_each(|at| fleet.wipe(at));
+        (0..2).for_each(|at| fleet.restart(at));
+        let advice = "restart only m3, which has the newest data, with --force-new-cluster";
+        wait_until("all name the command", || (0..3).all(|at| fleet.log(at).contains(advice)));
+        let report = ctl(&fleet, 2).run(&["diagnose"]).stdout;
+        assert!(report.contains("2 of 3 voters have lost their data"), "{report}");
+
+        // Enough blank nodes for a new cluster, but they have seen the old one.
+        fleet.machines[2].server = None;
+        fleet.add();
+        let (survivor, new) = (fleet.machines.remove(2), 2);
+        fleet.update_dns();
+        fleet.restart(new);
+        wait_until("the new node waits", || fleet.log(new).contains("autopilot is waiting"));
+        assert!(!fleet.log(new).contains("founds a cluster"));
+
+        fleet.machines.push(survivor);
+        fleet.machines[3].flags.push("--force-new-cluster".to_owned());
+        fleet.restart(3);
+        fleet.settle("the forced start");
+        assert_eq!(ctl(&fleet, voter(&fleet)).ok(&["get", "k"]), "k\nv\n");
+    });
+}

@@ -1,0 +1,140 @@
+//! Checks that clients of the surviving members do not notice the death of the leader, that one bad
+//! link does not replace it, and that leadership follows `--leader-priority`.
+//!
+//! `FAILOVERS` sets the number of kills. `REFERENCE_FAILOVERS` adds kills of etcd's leader, spread
+//! over the run, whose results are only printed.
+
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Duration;
+
+use quoin_tests::cluster::Cluster;
+use quoin_tests::go_client::GoClient;
+use quoin_tests::links::{self, isolated};
+use quoin_tests::load::runtime;
+use quoin_tests::metrics::page;
+use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd};
+use quoin_tests::server::wait_until;
+use serde_json::Value;
+
+/// How long the load runs before the leader is killed.
+const HEAD_START: Duration = Duration::from_millis(50);
+
+/// A cluster whose leader is killed under load, with the clients' counts for each kill.
+struct Trial {
+    client: GoClient,
+    cluster: Cluster,
+    results: Vec<Value>,
+}
+
+impl Trial {
+    fn start(program: &Path) -> Self {
+        // A short log keeps the restarts quick.
+        let cluster = Cluster::start_with(program, 3, "failover", &[("snapshot-count", "10000")]);
+        let client = GoClient::start("failover", &cluster.endpoints());
+        Self { client, cluster, results: Vec::new() }
+    }
+
+    fn kill_leader(&mut self) {
+        let leader = runtime().block_on(self.cluster.leader());
+        self.client.run(&format!("start {leader}"));
+        sleep(HEAD_START);
+        self.cluster.kill(leader);
+        self.results.push(serde_json::from_str(&self.client.run("stop")).expect("JSON"));
+        self.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    }
+
+    fn counts(&self, name: &str) -> Vec<u64> {
+        self.results.iter().map(|result| result[name].as_u64().expect("a count")).collect()
+    }
+
+    fn print(&self, label: &str) {
+        let mut gaps = self.counts("gap_us");
+        gaps.sort_unstable();
+        let at =
+            |percent: usize| Duration::from_micros(gaps[(gaps.len() * percent).div_ceil(100) - 1]);
+        let [calls, failed, wrong] =
+            ["calls", "failed", "wrong"].map(|name| self.counts(name).iter().sum::<u64>());
+        println!(
+            "{label}: {} kills, slowest write {:?} (p50, p99, max); of {calls} calls, {failed} \
+             failed and {wrong} were wrong",
+            gaps.len(),
+            [50, 99, 100].map(at),
+        );
+    }
+}
+
+#[test]
+fn no_request_fails_when_the_leader_is_killed() {
+    let kills = repetitions("FAILOVERS", 10, 1000);
+    let reference_kills = repetitions("REFERENCE_FAILOVERS", 0, 20);
+    let mut trial = Trial::start(&subject_etcd());
+    let mut reference = (reference_kills > 0).then(|| Trial::start(&reference_etcd()));
+    let mut retried = 0.0;
+    for kill in 0..kills {
+        trial.kill_leader();
+        let counts = &trial.results[kill];
+        assert!(
+            counts["failed"] == 0 && counts["wrong"] == 0,
+            "{counts}\n{}",
+            trial.cluster.logs()
+        );
+        let leader = &trial.cluster.members[runtime().block_on(trial.cluster.leader())];
+        retried += page(&leader.client_url).value("quoin_writes_retried_total", &[]);
+        let is_due = |it: &&mut Trial| it.results.len() * kills <= kill * reference_kills;
+        reference.as_mut().filter(is_due).map(Trial::kill_leader);
+    }
+    trial.print("quoin");
+    reference.inspect(|reference| reference.print("etcd"));
+    assert!(retried > 0.0, "no write was lost with its leader, so the test proves nothing");
+}
+
+#[test]
+fn one_bad_link_does_not_replace_the_leader() {
+    isolated(|| {
+        let mut cluster = Cluster::prepare(&subject_etcd(), 3, "bad-link");
+        links::connect(&mut cluster.members);
+        // A busy machine must not cause an election of its own.
+        let patient = ("election-timeout", "3000".to_owned());
+        cluster.members.iter_mut().for_each(|member| member.settings.push(patient.clone()));
+        cluster.start_all().unwrap();
+        let leader = runtime().block_on(cluster.leader());
+        let (follower, pause) = ((leader + 1) % 3, || sleep(Duration::from_millis(400)));
+        for _ in 0..repetitions("BAD_LINKS", 2, 50) {
+            links::rejecting(follower, leader, pause);
+            pause();
+            links::cut(leader, follower);
+            pause();
+            links::heal(leader, follower);
+            pause();
+            let log = cluster.server(follower).log_text();
+            assert!(log.contains("refuses connections"), "the follower had no evidence:\n{log}");
+            cluster.kill(follower);
+            cluster.start_all().unwrap();
+        }
+        let changes = page(&cluster.members[leader].client_url);
+        let changes = changes.value("etcd_server_leader_changes_seen_total", &[]);
+        assert_eq!((changes, runtime().block_on(cluster.leader())), (1.0, leader));
+    });
+}
+
+#[test]
+fn leadership_returns_to_the_preferred_member() {
+    let mut cluster = Cluster::prepare(&subject_etcd(), 3, "priority");
+    for (member, priority) in cluster.members.iter_mut().zip(["0", "1", "7"]) {
+        let timing = [("heartbeat-interval", "50"), ("election-timeout", "400")];
+        let settings = timing.into_iter().chain([("leader-priority", priority)]);
+        member.settings.extend(settings.map(|(key, value)| (key, value.to_owned())));
+    }
+    let wait_for = |cluster: &Cluster, leader| {
+        wait_until("the leader is right", || runtime().block_on(cluster.leader()) == leader);
+    };
+    cluster.start_all().unwrap();
+    wait_for(&cluster, 2);
+    cluster.kill(2);
+    wait_for(&cluster, 1);
+    cluster.start_all().unwrap();
+    wait_for(&cluster, 2);
+    let log = cluster.server(1).log_text();
+    assert!(log.contains("its leader priority is 7, and that of the leader is 1"), "{log}");
+}
