@@ -220,7 +220,8 @@ fn lost_majority_waits_for_the_command_that_it_names() {
         ctl(&fleet, 2).ok(&["put", "k", "v"]);
         (0..2).for_each(|at| fleet.wipe(at));
         (0..2).for_each(|at| fleet.restart(at));
-        let advice = "restart only m3, which has the newest data, with --force-new-cluster";
+        let advice =
+            "restart only m3, which has the newest data of those that respond, with --force";
         wait_until("all name the command", || (0..3).all(|at| fleet.log(at).contains(advice)));
         let report = ctl(&fleet, 2).run(&["diagnose"]).stdout;
         assert!(report.contains("2 of 3 voters have lost their data"), "{report}");
@@ -239,5 +240,30 @@ fn lost_majority_waits_for_the_command_that_it_names() {
         fleet.restart(3);
         fleet.settle("the forced start");
         assert_eq!(ctl(&fleet, voter(&fleet)).ok(&["get", "k"]), "k\nv\n");
+    });
+}
+
+/// A forced member keeps the cluster ID, and responds to its former peers with 403 and 410.
+#[test]
+fn forced_standby_does_not_dissolve_a_working_cluster() {
+    isolated(|| {
+        let mut fleet = Fleet::new(3, "http");
+        fleet.grow_to(4);
+        fleet.machines[3].flags.push("--read-replica".to_owned());
+        fleet.update_dns();
+        fleet.restart_all();
+        fleet.settle("the start");
+        fleet.machines[3].server = None;
+        ctl(&fleet, 0).ok(&["put", "k", "v"]);
+        fleet.machines[3].flags.push("--force-new-cluster".to_owned());
+        fleet.restart(3);
+        wait_until("all warn", || {
+            (0..3).all(|at| fleet.log(at).contains("m4 leads another cluster"))
+        });
+        // Longer than a removed member takes to set its data aside.
+        std::thread::sleep(Duration::from_secs(3));
+        for at in 0..3 {
+            assert_eq!(ctl(&fleet, at).ok(&["get", "k"]), "k\nv\n");
+        }
     });
 }

@@ -114,6 +114,11 @@ fn members_with_etcd() {
     check_reference("docs/guides/members.md");
 }
 
+#[test]
+fn autopilot_with_quoin() {
+    check_ours("docs/guides/autopilot.md");
+}
+
 /// This page uses quoin-only commands, so the official `etcdctl` cannot run it.
 #[test]
 fn etcdctl_page_with_quoin() {

@@ -240,7 +240,8 @@ fn pre_vote_keeps_an_isolated_member_from_campaigning() {
     ] {
         let (mut cluster, leader, follower) = pair(&[("pre-vote", pre_vote)]);
         let before = cluster.server(follower).log_text().len();
-        cluster.kill(leader);
+        // A closed port would start a pre-vote regardless of the flag.
+        cluster.server(leader).signal(rustix::process::Signal::STOP);
         let deadline = Instant::now() + PATIENCE;
         let mut said = String::new();
         while !said.contains(becomes) {

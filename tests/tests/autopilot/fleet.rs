@@ -100,7 +100,7 @@ impl Fleet {
              --advertise-client-urls={client} --autopilot-size={} \
              --autopilot-peers={}://etcd.test:2380 --autopilot-grace=3s --heartbeat-interval=50 \
              --election-timeout=300 --snapshot-count=500 --snapshot-catchup-entries=200 \
-             --feature-gates=SetMemberLocalAddr=true {}",
+             --initial-cluster-token=test --feature-gates=SetMemberLocalAddr=true {}",
             self.size,
             self.scheme,
             flags.join(" "),

@@ -1,7 +1,7 @@
 //! The policy of a node without data: found a cluster, or wait until one has added this node.
 //!
 //! A node is ready to found a cluster once *every* address that it knows responds, and none of them
-//! has data or remembers a cluster. It then publishes the IDs of all these nodes as its plan. It
+//! has data or remembers a cluster. It then publishes all these nodes as its plan. It
 //! founds the cluster when all of them publish the same plan. Two groups can therefore found
 //! separate clusters only if no node of one knows an address of the other.
 
@@ -21,7 +21,9 @@ pub struct Newcomer {
     settings: PilotSettings,
     contacts: Contacts,
     may_found: bool,
-    plan: Vec<u64>,
+    plan: Vec<Profile>,
+    /// The voters of the last plan.
+    planned: Vec<Seat>,
     wants: Option<u64>,
 }
 
@@ -32,8 +34,14 @@ pub enum NewcomerStep {
     Wait(String),
     /// Bootstrap a cluster with these voters, which include this node.
     Found(Vec<Seat>),
-    /// Start with an empty log as a member of this cluster.
-    Join(u64),
+    /// Start as a member of an existing cluster.
+    Join {
+        /// The cluster ID.
+        cluster: u64,
+        /// The voters of this node's last plan. If the cluster was founded with them, bootstrap
+        /// too, so that it does not depend on its first founder. Otherwise start with an empty log.
+        planned: Vec<Seat>,
+    },
     /// This node's ID has been used. Generate a new one and pass it to [`Newcomer::renew_id`].
     RenewId,
 }
@@ -43,7 +51,21 @@ impl Newcomer {
     #[must_use]
     pub fn new(profile: Profile, settings: PilotSettings, may_found: bool) -> Self {
         let contacts = Contacts::default();
-        Self { profile, settings, contacts, may_found, plan: Vec::new(), wants: None }
+        Self {
+            profile,
+            settings,
+            contacts,
+            may_found,
+            plan: Vec::new(),
+            planned: Vec::new(),
+            wants: None,
+        }
+    }
+
+    /// Returns false once the node knows of a cluster. The caller should store that.
+    #[must_use]
+    pub fn may_found(&self) -> bool {
+        self.may_found
     }
 
     /// Replaces the node's ID.
@@ -94,23 +116,24 @@ impl Newcomer {
             return NewcomerStep::RenewId;
         }
         if let Some(state) = states.clone().find(|state| state.seat(self.profile.id).is_some()) {
-            return NewcomerStep::Join(state.cluster);
+            return NewcomerStep::Join { cluster: state.cluster, planned: self.planned.clone() };
         }
-        let led = states.filter(|state| state.leader != 0);
-        let clusters: BTreeSet<u64> = led.map(|state| state.cluster).collect();
-        NewcomerStep::Wait(match clusters.iter().collect::<Vec<_>>()[..] {
+        let leaders =
+            related.iter().filter_map(|it| Some((it.leader()?.cluster, &it.profile.name)));
+        let leaders: BTreeSet<(u64, &String)> = leaders.collect();
+        NewcomerStep::Wait(match leaders.into_iter().collect::<Vec<_>>()[..] {
             [] => {
                 let blank = related.iter().filter(|report| report.member().is_none());
                 let blank = blank.map(|report| &report.profile).chain([&self.profile]);
                 leaderless_advice(related, &blank.collect::<Vec<_>>())
             }
-            [&cluster] => {
+            [(cluster, leader)] => {
                 self.wants = Some(cluster);
-                format!("the leader of cluster {cluster:x} has not added this node yet")
+                format!("the leader {leader} has not added this node yet")
             }
-            [first, second, ..] => format!(
-                "clusters {first:x} and {second:x} have the same --initial-cluster-token; stop \
-                 the members of the one that is obsolete"
+            [(_, first), (_, second), ..] => format!(
+                "{first} and {second} lead separate clusters with the same \
+                 --initial-cluster-token; stop the members of the obsolete one"
             ),
         })
     }
@@ -118,7 +141,8 @@ impl Newcomer {
     /// Returns the other nodes by ID if all of them could found a cluster with this one, or else the
     /// obstacle.
     fn nodes<'a>(&self, probes: &'a [Probe]) -> Result<BTreeMap<u64, &'a Report>, String> {
-        const RESTORE: &str = "if all data is lost, restore a backup with etcdutl on one member";
+        const RESTORE: &str = "if no member is left, recover one from member/*.kept-N if that \
+                               exists, or restore a backup with etcdutl";
         if !self.may_found {
             return Err(format!("no member of the existing cluster responds; {RESTORE}"));
         }
@@ -151,22 +175,22 @@ impl Newcomer {
         }
     }
 
-    fn found(&mut self, nodes: &BTreeMap<u64, &Report>, published: &[u64]) -> NewcomerStep {
+    fn found(&mut self, nodes: &BTreeMap<u64, &Report>, published: &[Profile]) -> NewcomerStep {
         let profiles = nodes.values().map(|report| &report.profile).chain([&self.profile]);
         let mut founders: Vec<&Profile> = profiles.clone().filter(|it| !it.is_replica).collect();
         let (count, size) = (founders.len(), self.profile.size);
         if count < size {
             return NewcomerStep::Wait(format!("found {count} of {size} nodes for a new cluster"));
         }
-        self.plan = profiles.map(|profile| profile.id).collect();
-        self.plan.sort_unstable();
+        let names: BTreeSet<&String> = profiles.clone().map(|profile| &profile.name).collect();
+        if names.len() <= nodes.len() {
+            return NewcomerStep::Wait("two nodes have the same --name".to_owned());
+        }
+        self.plan = profiles.cloned().collect();
+        self.plan.sort_unstable_by_key(|profile| profile.id);
         let agrees = |report: &&Report| matches!(&report.state, NodeState::Blank { plan, .. } if *plan == self.plan);
         founders.sort_by_key(|profile| (name_order(&profile.name), profile.id));
         founders.truncate(size);
-        let is_founder = founders.iter().any(|profile| profile.id == self.profile.id);
-        if !is_founder || self.plan != published || !nodes.values().all(agrees) {
-            return NewcomerStep::Wait("the nodes are agreeing on a new cluster".to_owned());
-        }
         let seat = |profile: &Profile| Seat {
             id: profile.id,
             name: profile.name.clone(),
@@ -174,6 +198,11 @@ impl Newcomer {
             role: SeatRole::Voter,
             is_started: false,
         };
-        NewcomerStep::Found(founders.into_iter().map(seat).collect())
+        self.planned = founders.into_iter().map(seat).collect();
+        let is_founder = self.planned.iter().any(|seat| seat.id == self.profile.id);
+        if !is_founder || self.plan != published || !nodes.values().all(agrees) {
+            return NewcomerStep::Wait("the nodes are agreeing on a new cluster".to_owned());
+        }
+        NewcomerStep::Found(self.planned.clone())
     }
 }

@@ -7,7 +7,7 @@ use crate::contacts::Contacts;
 use crate::health::Health;
 use crate::policy::{Action, Decision, Situation};
 use crate::report::{
-    Hello, MemberState, NodeState, Probe, Profile, Report, quorum, reports, verified,
+    Hello, MemberState, NodeState, Probe, Profile, Report, Seat, quorum, reports, verified,
 };
 
 /// The pause after a leadership transfer doubles up to this many times, and is reset after twice
@@ -23,6 +23,10 @@ pub struct Pilot {
     health: Health,
     /// The last time that a member with a higher leader priority sent a probe.
     outranked_ms: Option<u64>,
+    /// The members that are known to run autopilot.
+    automatic: BTreeSet<u64>,
+    /// The time since which this member has been reported as removed.
+    disowned_ms: Option<u64>,
     /// The number of recent leadership transfers by this member, and the time of the last one.
     transfers: Option<(u32, u64)>,
 }
@@ -46,7 +50,16 @@ impl Pilot {
     #[must_use]
     pub fn new(profile: Profile, settings: PilotSettings) -> Self {
         let (contacts, health) = (Contacts::default(), Health::default());
-        Self { profile, settings, contacts, health, outranked_ms: None, transfers: None }
+        Self {
+            profile,
+            settings,
+            contacts,
+            health,
+            outranked_ms: None,
+            automatic: BTreeSet::new(),
+            disowned_ms: None,
+            transfers: None,
+        }
     }
 
     /// Responds to a probe. `state` is this member's.
@@ -54,6 +67,7 @@ impl Pilot {
         if self.is_related(&hello.profile, hello.cluster, &state) {
             if self.profile.size > 0 {
                 self.contacts.add(&hello.profile.peer_urls, now_ms);
+                self.note_settings(&hello.profile, &state);
             }
             if hello.cluster.is_some() && hello.profile.priority > self.profile.priority {
                 self.outranked_ms = Some(now_ms);
@@ -106,8 +120,8 @@ impl Pilot {
         let mut step = PilotStep::default();
         if self.profile.size > 0 {
             self.contacts.update(related.iter().copied(), &self.settings, now_ms);
-            step.is_removed =
-                related.iter().any(|it| it.member().is_some_and(|it| it.is_caller_removed));
+            related.iter().for_each(|report| self.note_settings(&report.profile, state));
+            step.is_removed = self.is_removed(state, &related, now_ms);
             step.routes = routes(state, probes);
         }
         if state.leader == self.profile.id {
@@ -120,7 +134,43 @@ impl Pilot {
             related.push(&own);
             step.waiting = Some(leaderless_advice(&related, &blank));
         }
+        // A member that was removed in the normal way rejoins by itself.
+        if self.profile.size > 0 && self.disowned_ms.is_none() {
+            step.waiting = self.rival(state, probes).or(step.waiting);
+        }
         step
+    }
+
+    fn note_settings(&mut self, other: &Profile, state: &MemberState) {
+        self.automatic.retain(|id| *id != other.id && state.seat(*id).is_some());
+        if other.size > 0 {
+            self.automatic.insert(other.id);
+        }
+    }
+
+    /// Returns true if a leader has reported this member as removed for a while, and no leader has
+    /// contradicted it. A member that was forced to form a new cluster keeps the cluster ID, and must
+    /// not dissolve the old cluster if that still works.
+    fn is_removed(&mut self, state: &MemberState, related: &[&Report], now_ms: u64) -> bool {
+        let own = self.profile.id;
+        let mut leaders = related.iter().filter_map(|report| report.leader());
+        let is_listed = state.leader == own || leaders.clone().any(|it| it.seat(own).is_some());
+        let is_disowned = !is_listed && leaders.any(|leader| leader.is_caller_removed);
+        self.disowned_ms = is_disowned.then(|| self.disowned_ms.unwrap_or(now_ms));
+        self.disowned_ms.is_some_and(|at_ms| now_ms - at_ms >= self.settings.stable_ms())
+    }
+
+    /// Describes a second cluster that has this one's token, if its leader has responded.
+    fn rival(&self, state: &MemberState, probes: &[Probe]) -> Option<String> {
+        let is_rival =
+            |leader: &MemberState| leader.cluster != state.cluster || leader.is_caller_removed;
+        let mut ours = reports(probes).filter(|report| report.profile.token == self.profile.token);
+        let rival = ours.find(|report| report.leader().is_some_and(is_rival))?;
+        Some(format!(
+            "{} leads another cluster, which was forced or restored; stop the members of the \
+             obsolete one and empty their data directories",
+            rival.profile.name
+        ))
     }
 
     fn lead(
@@ -142,6 +192,7 @@ impl Pilot {
             members: self.health.observe(own, state, probes, connected, now_ms),
             applicants: verified(probes).filter(wants_in).map(|it| &it.profile).collect(),
             routes: &step.routes,
+            automatic: &self.automatic,
         };
         match situation.membership_change() {
             Ok(decision) => step.decision = decision,
@@ -183,18 +234,30 @@ fn routes(state: &MemberState, probes: &[Probe]) -> BTreeMap<u64, Vec<String>> {
 /// Explains a cluster without a leader, from the responses of its members and of the blank nodes.
 pub(crate) fn leaderless_advice(reports: &[&Report], blank: &[&Profile]) -> String {
     let members = reports.iter().filter_map(|report| Some((&report.profile, report.member()?)));
-    let newest = members.clone().max_by_key(|(it, state)| (state.is_intact, state.applied, it.id));
+    let newest =
+        members.clone().max_by_key(|(it, state)| (state.is_intact, state.last_entry, it.id));
     let Some((best, state)) = newest else { return "no member responds".to_owned() };
     let voters = state.voters().count();
     let missing = state.voters().filter(|seat| members.clone().all(|(it, _)| it.id != seat.id));
-    let wiped = missing.filter(|seat| blank.iter().any(|it| it.name == seat.name)).count();
-    if voters == 0 || voters - wiped >= quorum(voters) {
-        return "the cluster has no leader; start or reconnect its voters".to_owned();
+    let is_wiped = |seat: &&Seat| blank.iter().any(|node| node.name == seat.name);
+    let (wiped, silent): (Vec<&Seat>, Vec<&Seat>) = missing.partition(is_wiped);
+    if voters == 0 || voters - wiped.len() - silent.len() >= quorum(voters) {
+        return "no leader responds; check the connections between the voters".to_owned();
     }
-    format!(
-        "{wiped} of {voters} voters have lost their data, so no leader can be elected; restart \
-         only {}, which has the newest data, with --force-new-cluster, or restore a backup with \
-         etcdutl",
+    let remedy = format!(
+        "restart only {}, which has the newest data of those that respond, with \
+         --force-new-cluster, or restore a backup with etcdutl and empty the other members",
         best.name
+    );
+    let lost = format!("{} of {voters} voters have lost their data", wiped.len());
+    let silent: Vec<String> = silent.into_iter().map(Seat::title).collect();
+    if silent.is_empty() {
+        return format!("{lost}, so no leader can be elected; {remedy}");
+    }
+    let lost = if wiped.is_empty() { String::new() } else { format!("{lost}; ") };
+    format!(
+        "{lost}start or reconnect the voters that do not respond and may have newer data: {}. Only \
+         if their disks are permanently lost, {remedy}",
+        silent.join(", ")
     )
 }

@@ -5,14 +5,15 @@
 //! 3. Add a blank node as a learner or replica.
 //! 4. Promote a stable spare while there are too few voters.
 //! 5. Remove a voter that is surplus, or dead and replaceable.
-//! 6. Remove a dead learner or replica.
+//! 6. Remove a dead spare. A dead replica may be a standby behind a broken link, so it stays until
+//!    its slot is needed.
 //! 7. Transfer leadership to a stable voter with a higher priority.
 //!
 //! A dead voter is removed before its replacement is promoted, so the quorum never grows while a
 //! voter is down.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::PilotSettings;
@@ -72,6 +73,8 @@ pub(crate) struct Situation<'a> {
     pub(crate) applicants: Vec<&'a Profile>,
     /// The URLs at which the members respond, including the leader.
     pub(crate) routes: &'a BTreeMap<u64, Vec<String>>,
+    /// The members that are known to run autopilot.
+    pub(crate) automatic: &'a BTreeSet<u64>,
 }
 
 impl<'a> Situation<'a> {
@@ -92,17 +95,18 @@ impl<'a> Situation<'a> {
         if self.healthy_voters() < quorum(self.voters().count()) {
             return Err("too few voters are healthy to change the membership".to_owned());
         }
-        if let Some(decision) = self.moved().or_else(|| self.wiped()).or_else(|| self.admission()) {
+        if let Some(decision) = self.moved().or_else(|| self.wiped()) {
             return Ok(Some(decision));
         }
-        let resized = self.resize();
-        if matches!(resized, Ok(Some(_))) {
-            return resized;
+        let mut outcome = Ok(None);
+        for rule in [Self::admission, Self::resize, Self::dead_learner] {
+            match rule(self) {
+                Ok(None) => {}
+                Ok(decision) => return Ok(decision),
+                Err(reason) => outcome = outcome.and(Err(reason)),
+            }
         }
-        let is_dead = |it: &&Standing| it.has_been(Condition::Silent, self.settings.grace_ms);
-        let dead = self.members.iter().filter(is_dead).find(|it| it.seat.role != SeatRole::Voter);
-        let reason = "it has been down for the grace period";
-        dead.map_or(resized, |dead| Ok(Some(decide(Action::Remove, dead.seat, reason))))
+        outcome
     }
 
     /// Returns a transfer to the stable voter with the highest priority, if that is above this
@@ -118,7 +122,8 @@ impl<'a> Situation<'a> {
     fn moved(&self) -> Option<Decision> {
         self.members.iter().find_map(|member| {
             let seat = member.seat;
-            let urls = self.routes.get(&seat.id).filter(|urls| **urls != seat.peer_urls)?;
+            let urls = self.routes.get(&seat.id).filter(|urls| **urls != seat.peer_urls);
+            let urls = urls.filter(|urls| !self.is_served(urls, seat.id))?;
             let reason = format!("it responds at {}", urls.join(","));
             self.vacate(urls, seat.id).or(Some(decide(Action::Move(urls.clone()), seat, &reason)))
         })
@@ -153,17 +158,63 @@ impl<'a> Situation<'a> {
         Some(decide(Action::Remove, member.seat, "it has come back without its data"))
     }
 
-    fn admission(&self) -> Option<Decision> {
+    fn admission(&self) -> Result<Option<Decision>, String> {
         let is_new = |node: &&&Profile| self.members.iter().all(|it| it.seat.id != node.id);
-        let node =
-            self.applicants.iter().find(is_new).filter(|_| self.members.len() < MEMBERS_MAX)?;
+        let applicants = self.applicants.iter().filter(is_new);
+        let Some(node) = applicants.min_by_key(|node| self.obstacle(node).is_some()) else {
+            return Ok(None);
+        };
+        if let Some(obstacle) = self.obstacle(node) {
+            return Err(format!("{} cannot be added, because {obstacle}", node.name));
+        }
         let role = if node.is_replica { "read replica" } else { "learner" };
-        self.vacate(&node.peer_urls, node.id).or(Some(Decision {
+        Ok(self.vacate(&node.peer_urls, node.id).or(Some(Decision {
             action: Action::Add(node.peer_urls.clone()),
             member: node.id,
             name: node.name.clone(),
             reason: format!("it has no data and asks to join as a {role}"),
-        }))
+        })))
+    }
+
+    /// Returns the reason why `node` must not be added now.
+    fn obstacle(&self, node: &Profile) -> Option<String> {
+        let mut responding = self.members.iter().filter_map(|member| member.profile);
+        // etcd crashes on a second learner, and a member that is down may be etcd.
+        let may_be_etcd = |member: &&Standing| {
+            member.condition == Condition::Silent
+                && member.for_ms < self.settings.grace_ms
+                && member.seat.role != SeatRole::Replica
+                && member.seat.is_started
+                && !self.automatic.contains(&member.seat.id)
+        };
+        if self.members.len() >= MEMBERS_MAX {
+            Some(format!("the cluster has {MEMBERS_MAX} members"))
+        } else if responding.any(|it| it.name == node.name)
+            || self.is_served(&node.peer_urls, node.id)
+        {
+            Some("a running member has its name or one of its peer URLs".to_owned())
+        } else {
+            let has_learner = self.voters().count() < self.members.len();
+            let member = self.members.iter().find(may_be_etcd).filter(|_| has_learner)?;
+            Some(format!("{} is down and may not run autopilot", member.seat.title()))
+        }
+    }
+
+    /// Returns true if a member other than `id` responds at one of `urls`.
+    fn is_served(&self, urls: &[String], id: u64) -> bool {
+        let mut others = self.routes.iter().filter(|(other, _)| **other != id);
+        others.any(|(_, served)| served.iter().any(|url| urls.contains(url)))
+    }
+
+    fn dead_learner(&self) -> Result<Option<Decision>, String> {
+        let is_unwanted = |member: &&Standing| match member.seat.role {
+            SeatRole::Voter => false,
+            SeatRole::Learner => true,
+            SeatRole::Replica => self.members.len() >= MEMBERS_MAX,
+        };
+        let mut unwanted = self.members.iter().filter(is_unwanted);
+        let dead = unwanted.find(|it| it.has_been(Condition::Silent, self.settings.grace_ms));
+        Ok(dead.map(|it| decide(Action::Remove, it.seat, "it has been down for the grace period")))
     }
 
     /// Returns the next step toward the expected number of live voters.

@@ -48,8 +48,8 @@ pub enum NodeState {
     Blank {
         /// False if it knows that a cluster exists or has existed.
         may_found: bool,
-        /// The sorted IDs of all nodes, if it is ready to found a cluster with them.
-        plan: Vec<u64>,
+        /// All nodes, sorted by ID, if it is ready to found a cluster with them.
+        plan: Vec<Profile>,
         /// The cluster that it asks to be added to.
         wants: Option<u64>,
     },
@@ -68,6 +68,8 @@ pub struct MemberState {
     pub term: u64,
     /// The applied index.
     pub applied: u64,
+    /// The term and the index of the last log entry, which may be acknowledged but not applied.
+    pub last_entry: (u64, u64),
     /// False while the member is corrupt or being rebuilt.
     pub is_intact: bool,
     /// The membership as of the applied index.
@@ -112,9 +114,15 @@ pub struct Probe {
 }
 
 impl Report {
-    /// Returns the node's state if it is a member of `cluster`.
+    /// Returns the node's state if it is a member of `cluster` and has not removed the prober. A copy
+    /// that was started with `--force-new-cluster` keeps the cluster ID, but has removed all others.
     pub(crate) fn member_of(&self, cluster: u64) -> Option<&MemberState> {
-        self.member().filter(|state| state.cluster == cluster)
+        self.member().filter(|state| state.cluster == cluster && !state.is_caller_removed)
+    }
+
+    /// Returns the node's state if it is a leader.
+    pub(crate) fn leader(&self) -> Option<&MemberState> {
+        self.member().filter(|state| state.leader == self.profile.id)
     }
 
     pub(crate) fn member(&self) -> Option<&MemberState> {

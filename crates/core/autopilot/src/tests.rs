@@ -22,7 +22,8 @@ fn profile(id: u64, size: usize) -> Profile {
 
 /// Runs the leader of `members` for `duration_ms` and returns its last step as text. Each letter is
 /// a member, with IDs from 1: `v` voter, `p` voter with a priority, `l` learner, `r` replica, `e`
-/// etcd voter. An upper-case member is down, and `W` has come back blank.
+/// etcd voter. An upper-case member is down, and `W` has come back blank. `+` is a new node, and
+/// `=` one with the name of member 2.
 fn lead(members: &str, size: usize, duration_ms: u64) -> String {
     let seat = |(id, letter): (u64, char)| {
         let role = match letter.to_ascii_lowercase() {
@@ -33,7 +34,7 @@ fn lead(members: &str, size: usize, duration_ms: u64) -> String {
         Seat { id, name: format!("n{id}"), peer_urls: vec![url(id)], role, is_started: true }
     };
     let members = (1..).zip(members.chars());
-    let seats = members.clone().map(seat).collect();
+    let seats = members.clone().filter(|it| it.1.is_alphabetic()).map(seat).collect();
     let state = MemberState {
         cluster: 7,
         leader: 1,
@@ -47,6 +48,8 @@ fn lead(members: &str, size: usize, duration_ms: u64) -> String {
         let report = |profile, state| Ok(Report { profile, contacts: Vec::new(), state });
         let blank = NodeState::Blank { may_found: false, plan: Vec::new(), wants: Some(7) };
         let result = match letter {
+            '+' => report(Profile { name: "new".to_owned(), ..profile }, blank),
+            '=' => report(Profile { name: "n2".to_owned(), ..profile }, blank),
             'W' => report(Profile { id: 99, ..profile }, blank),
             'v' | 'p' | 'l' | 'r' => report(profile, NodeState::Member(state.clone())),
             _ => Err("refused".to_owned()),
@@ -79,6 +82,11 @@ fn leader_takes_one_safe_step() {
         ("vvW", 3, soon, "remove n3 (3): it has come back without its data"),
         ("vvvL", 3, stable, ""),
         ("vvvL", 3, GRACE_MS, "remove n4"),
+        ("vvvR", 3, GRACE_MS, ""),
+        ("vvV+", 3, soon, "add new"),
+        ("vvVr+", 3, stable, "new cannot be added, because n3 is down and may not run autopilot"),
+        ("vvVr+", 3, GRACE_MS, "add new"),
+        ("vvv=", 3, stable, "n2 cannot be added, because a running member has its name"),
         ("vvvvv", 3, stable, "remove n5 (5): the cluster has 5 voters and needs 3"),
         ("vVvvv", 3, stable, "remove n2"),
         ("vVvvv", 3, soon, "the cluster has 5 voters and needs 3, but not all"),
@@ -125,4 +133,58 @@ fn cluster_is_founded_only_if_all_known_nodes_agree() {
     let steps = start(2, &[&[2], &[1, 9]]);
     assert!(steps.iter().all(|step| founders(step).is_empty()), "{steps:?}");
     assert_eq!(steps[1], NewcomerStep::Wait("http://h9:1 does not respond: refused".to_owned()));
+}
+
+/// Returns a report from member `id` of a cluster of `ids`.
+fn member_probe(id: u64, ids: &[u64], state: MemberState) -> Probe {
+    let seat = |&id: &u64| Seat {
+        id,
+        name: format!("n{id}"),
+        peer_urls: vec![url(id)],
+        role: SeatRole::Voter,
+        is_started: true,
+    };
+    let state = NodeState::Member(MemberState { seats: ids.iter().map(seat).collect(), ..state });
+    Probe {
+        url: url(id),
+        result: Ok(Report { profile: profile(id, 3), contacts: Vec::new(), state }),
+    }
+}
+
+fn state_of(probe: &Probe) -> &MemberState {
+    probe.result.as_ref().ok().and_then(Report::member).expect("a member's report")
+}
+
+#[test]
+fn forced_copy_does_not_dissolve_a_working_cluster() {
+    let led = MemberState { leader: 2, ..MemberState::default() };
+    let [own, leader] = [1, 2].map(|id| member_probe(id, &[1, 2, 3], led.clone()));
+    let forced = MemberState { leader: 3, is_caller_removed: true, ..MemberState::default() };
+    let probes = [member_probe(3, &[3], forced), leader];
+    let mut pilot = Pilot::new(profile(1, 3), settings(&[]));
+    let mut round = |probes, now_ms| pilot.round(state_of(&own), &BTreeSet::new(), probes, now_ms);
+    for now_ms in [0, GRACE_MS] {
+        let step = round(&probes[..], now_ms);
+        assert!(!step.is_removed && !step.routes.contains_key(&3), "{step:?}");
+        assert!(step.waiting.is_some_and(|it| it.starts_with("n3 leads another cluster")));
+    }
+    // Without the leader, the report counts once it has outlasted an election.
+    assert!(!round(&probes[..1], GRACE_MS).is_removed);
+    assert!(round(&probes[..1], 2 * GRACE_MS).is_removed);
+}
+
+#[test]
+fn advice_names_the_longest_log_even_if_it_is_not_applied() {
+    let with = |id, applied, last_entry| {
+        member_probe(
+            id,
+            &[1, 2, 3, 4, 5],
+            MemberState { applied, last_entry, ..Default::default() },
+        )
+    };
+    let probes = [with(2, 8, (3, 10)), with(3, 9, (3, 9))];
+    let step = Newcomer::new(profile(9, 3), settings(&[]), true).round(&probes, 0);
+    let expected = "start or reconnect the voters that do not respond and may have newer data: n1, \
+                    n4, n5. Only if their disks are permanently lost, restart only n2,";
+    assert!(matches!(&step, NewcomerStep::Wait(text) if text.starts_with(expected)), "{step:?}");
 }

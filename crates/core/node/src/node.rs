@@ -361,6 +361,7 @@ impl<C: ClientWaiters> Node<C> {
             leader: self.raft.leader(),
             commit: self.raft.commit(),
             applied: self.applied(),
+            last_entry: self.raft.last_entry(),
             is_leader: self.raft.role() == Role::Leader,
             is_refilling: self.raft.is_refilling(),
         }

@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use quoin_raft::{Index, Message, NodeId, Notice, SnapshotMeta, StepError, Term};
+use quoin_raft::{EntryId, Index, Message, NodeId, Notice, SnapshotMeta, StepError, Term};
 use quoin_store::{
     Applied, AuthChange, Checkpoint, CompactionHash, StatePoint, Tally, V2Changes, View,
 };
@@ -114,6 +114,8 @@ pub struct NodeStatus {
     pub commit: Index,
     /// The highest applied index.
     pub applied: Index,
+    /// The last entry of the log.
+    pub last_entry: EntryId,
     /// True if this node is the leader.
     pub is_leader: bool,
     /// True if this node lost its log and does not vote until the leader has refilled it.

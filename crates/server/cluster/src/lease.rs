@@ -55,10 +55,17 @@ impl LeaseRouter {
                     Err(RequestFailure::NotLeader | RequestFailure::LeaderChanged) => {}
                     Err(failure) => return Err(error_of(failure)),
                 }
-            } else if leader != 0
-                && let Ok(reply) = self.transport.forward_lease_request(leader, request).await
-            {
-                return Ok(reply);
+            } else if leader != 0 {
+                tokio::select! {
+                    biased;
+                    reply = self.transport.forward_lease_request(leader, request) => {
+                        if let Ok(reply) = reply {
+                            return Ok(reply);
+                        }
+                    }
+                    // A silent leader would hold the request while its successor expires the lease.
+                    () = self.replaced(leader) => {}
+                }
             }
             if Instant::now() >= deadline {
                 return Err(if self.member.leader() == 0 {
@@ -67,6 +74,13 @@ impl LeaseRouter {
                     Error::Timeout
                 });
             }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Completes once another leader than `leader` is known.
+    async fn replaced(&self, leader: u64) {
+        while [leader, 0].contains(&self.member.leader()) {
             sleep(RETRY_DELAY).await;
         }
     }

@@ -284,6 +284,10 @@ impl Inbound for Peers {
     }
 
     fn removed_by(&self, peer: u64) {
+        // Autopilot would set the data aside, which needs better evidence than a status code.
+        if self.autopilot.get().is_some_and(|autopilot| autopilot.is_enabled) {
+            return;
+        }
         log::warn!("this member was removed from the cluster",
             "local-member-id" => format!("{:x}", self.member.id),
             "reported-by" => format!("{peer:x}"));

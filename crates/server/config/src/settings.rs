@@ -510,13 +510,15 @@ settings! {
         "autopilot-size" autopilot_size: usize = 0,
             "Number of voting members that the cluster maintains by itself: it founds \
              itself, adds new members and replaces lost ones. 0 disables autopilot. \
-             Requires --autopilot-peers and a unique --name. quoin only.";
+             Requires --autopilot-peers, a unique --name and a unique \
+             --initial-cluster-token. quoin only.";
         "autopilot-peers" autopilot_peers: Vec<Url> = Vec::new(),
             "Comma-separated peer URLs at which autopilot looks for other members. \
              A host name stands for all of its addresses. quoin only.";
         "autopilot-grace" autopilot_grace: GoDuration = secs(10 * 60),
             "Time for which a member must be down before autopilot removes it. A voting \
-             member is removed only if a spare can replace it. quoin only.";
+             member is removed only if a spare can replace it, and a read replica stays. \
+             quoin only.";
         "leader-priority" leader_priority: u32 = 0,
             "Leadership moves to the healthy voting member with the highest priority. \
              quoin only.";

@@ -216,6 +216,8 @@ impl Config {
         } else if self.name == "default" {
             "--autopilot-size requires a unique --name, by which a member is recognized after it \
              has lost its disk"
+        } else if self.initial_cluster_token == Self::default().initial_cluster_token {
+            "--autopilot-size requires an --initial-cluster-token that no other cluster has"
         } else if !self.discovery_srv.is_empty() || !self.discovery_endpoints.is_empty() {
             "--autopilot-size cannot be combined with --discovery-srv or --discovery-endpoints"
         } else if self.autopilot_grace.std().as_millis() < grace_ms_min {

@@ -118,12 +118,14 @@ struct LeadershipStatus {
     is_refilling: AtomicBool,
 }
 
-/// The commit index, the applied index and the tick count.
+/// The commit index, the applied index, the last log entry and the tick count.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct IndexStatus {
     commit: AtomicU64,
     applied: AtomicU64,
+    last_term: AtomicU64,
+    last_index: AtomicU64,
     ticks: AtomicU64,
 }
 
@@ -202,6 +204,8 @@ impl NodeHandle {
         }
         position.commit.store(status.commit.0, Ordering::Relaxed);
         position.applied.store(status.applied.0, Ordering::Relaxed);
+        position.last_term.store(status.last_entry.term.0, Ordering::Relaxed);
+        position.last_index.store(status.last_entry.index.0, Ordering::Relaxed);
     }
 
     /// Returns the current term.
@@ -246,6 +250,12 @@ impl NodeHandle {
     pub fn indexes(&self) -> (u64, u64) {
         let commit = self.progress.position.commit.load(Ordering::Relaxed);
         (commit, self.progress.position.applied.load(Ordering::Relaxed))
+    }
+
+    /// Returns the term and the index of the last log entry.
+    pub fn last_entry(&self) -> (u64, u64) {
+        let IndexStatus { last_term, last_index, .. } = &self.progress.position;
+        (last_term.load(Ordering::Relaxed), last_index.load(Ordering::Relaxed))
     }
 
     /// Returns a response header for `revision`.

@@ -60,6 +60,15 @@ pub fn mark_removed(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverErr
     touch(fs, &path).map_err(io_error(&path))
 }
 
+/// Returns whether [`mark_removed`] was called and the files are not set aside yet.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn is_marked_removed(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
+    let path = removed_path(dir);
+    fs.exists(&path).map_err(io_error(&path))
+}
+
 /// Renames the directories of a removed member to `*.kept-<n>`, which leaves a blank node. Returns
 /// false if the member is not marked as removed. Resumes after a crash.
 ///
@@ -67,7 +76,7 @@ pub fn mark_removed(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverErr
 /// Fails if another process uses the files, or on an I/O error.
 pub fn set_aside_if_removed(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
     let marker = removed_path(dir);
-    if !fs.exists(&marker).map_err(io_error(&marker))? {
+    if !is_marked_removed(fs, dir)? {
         return Ok(false);
     }
     let _lock = Wal::lock(fs, &dir.wal())?;

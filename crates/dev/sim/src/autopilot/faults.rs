@@ -58,10 +58,9 @@ impl World {
             2 => self.partition(),
             3..=5 => self.machines.iter_mut().for_each(|machine| machine.side = false),
             6 | 7 if self.can_lose(at) => self.wipe(at),
-            8 if self.can_lose(at) => {
-                let is_replica = is_replica_id(self.machines[at].id);
+            8 if !is_replica_id(self.machines[at].id) && self.can_lose(at) => {
                 self.crash(at);
-                self.add_machine(is_replica);
+                self.add_machine(false);
                 self.machines.remove(at);
             }
             9 => self.change_address(at),

@@ -191,6 +191,7 @@ impl Machine {
             leader: member.raft.leader().0,
             term: member.raft.term().0,
             applied: member.applied,
+            last_entry: (member.raft.last_entry().term.0, member.raft.last_entry().index.0),
             is_intact: true,
             seats: member.seats.clone(),
             is_caller_removed: false,

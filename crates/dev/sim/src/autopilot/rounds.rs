@@ -12,6 +12,7 @@ use quoin_raft::NodeId;
 use super::machine::{Change, DNS_URL, Disk, Process, Round, encode};
 use super::{AutopilotBug, ELECTION_MS, World};
 use crate::check::{CheckResult, ensure};
+use crate::trace::hash_of;
 
 impl World {
     pub(super) fn run_round(&mut self, at: usize) -> CheckResult {
@@ -106,7 +107,11 @@ impl World {
                 self.renew_id(at);
                 None
             }
-            NewcomerStep::Join(cluster) => Some(Disk::new(cluster, 0)),
+            NewcomerStep::Join { cluster, planned } => {
+                let is_founder = planned.iter().any(|seat| seat.id == self.machines[at].id);
+                let is_same = is_founder && founded_id(&planned) == cluster;
+                Some(Disk::new(cluster, if is_same { planned.len() } else { 0 }))
+            }
             NewcomerStep::Found(seats) => Some(self.found(seats)?),
         };
         self.machines[at].disk = disk;
@@ -115,7 +120,7 @@ impl World {
     }
 
     fn found(&mut self, seats: Vec<Seat>) -> Result<Disk, crate::Violation> {
-        let cluster = quoin_store::cluster_id(&seats.iter().map(|it| it.id).collect::<Vec<_>>());
+        let cluster = founded_id(&seats);
         let disk = Disk::new(cluster, seats.len());
         if self.cluster.is_none() {
             self.changes.extend(seats.into_iter().map(Change::Found));
@@ -173,4 +178,8 @@ impl World {
         (machine.disk, machine.may_found) = (None, false);
         machine.start(self.rng.seed());
     }
+}
+
+fn founded_id(founders: &[Seat]) -> u64 {
+    hash_of(format!("{founders:?}").as_bytes())
 }

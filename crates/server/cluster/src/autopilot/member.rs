@@ -24,6 +24,8 @@ use super::{WaitLog, ms_since, profile, settings};
 pub struct Autopilot {
     member: Arc<NodeHandle>,
     pilot: Mutex<Pilot>,
+    /// False if it only handles leader priorities.
+    pub(crate) is_enabled: bool,
     prober: Prober,
     pause: Duration,
     started: Instant,
@@ -44,7 +46,8 @@ impl Autopilot {
         let pause = Duration::from_millis(settings.round_ms());
         let pilot = Mutex::new(Pilot::new(profile(config, member.id), settings));
         let prober = Prober::new(config, transport.dialer());
-        Self { member, pilot, prober, pause, started: Instant::now() }
+        let is_enabled = config.autopilot_size > 0;
+        Self { member, pilot, is_enabled, prober, pause, started: Instant::now() }
     }
 
     /// Handles another node's probe.
@@ -59,7 +62,7 @@ impl Autopilot {
         probe::reply(request, report).await
     }
 
-    /// Runs rounds. Never returns.
+    /// Runs rounds until this member is removed.
     pub(crate) async fn run(&self, transport: &Transport, effects: &impl PilotEffects) {
         let mut waits = WaitLog::default();
         loop {
@@ -72,7 +75,9 @@ impl Autopilot {
             let probes = self.prober.probe(&hello, urls).await;
             let step = self.pilot().round(&state, &connected, &probes, ms_since(self.started));
             if step.is_removed {
-                effects.stop_as_removed();
+                log::warn!("this member was removed from the cluster",
+                    "local-member-id" => format!("{:x}", self.member.id));
+                return effects.stop_as_removed();
             }
             let others = step.routes.iter().filter(|(id, _)| **id != self.member.id);
             others.for_each(|(id, urls)| effects.route(*id, urls));
@@ -122,6 +127,7 @@ impl Autopilot {
             leader: member.leader(),
             term: member.term(),
             applied: view.applied().0,
+            last_entry: member.last_entry(),
             is_intact: member.is_intact() && member.corruption.found().is_none(),
             seats: view.membership().members().map(seat).collect(),
             is_caller_removed: false,

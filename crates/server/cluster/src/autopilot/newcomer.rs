@@ -22,16 +22,18 @@ use super::probe::{self, PATH, Prober};
 use super::{WaitLog, ms_since, profile, settings};
 
 /// The content of `member/newcomer`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct StoredIdentity {
     /// A random number, from which the ID is derived. It survives a restart, because other nodes may
     /// have founded a cluster with that ID in the meantime.
     nonce: u64,
+    /// Whether the node has seen a cluster, after which it never founds one.
+    has_seen_cluster: bool,
     /// The decision, which is stored first so that a crash cannot leave a founder without members.
     start: Option<StoredStart>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct StoredStart {
     id: u64,
     cluster: u64,
@@ -44,7 +46,7 @@ pub struct NewcomerRounds<'a> {
     config: &'a Config,
     fs: &'a dyn FileSystem,
     dir: &'a DataDir,
-    nonce: u64,
+    stored: StoredIdentity,
     newcomer: Arc<Mutex<Newcomer>>,
     started: Instant,
 }
@@ -70,14 +72,17 @@ impl<'a> NewcomerRounds<'a> {
         fs: &'a dyn FileSystem,
         dir: &'a DataDir,
     ) -> Result<Self, RecoverError> {
-        let nonce = load(fs, dir)?.map_or_else(|| renew(fs, dir), |stored| Ok(stored.nonce))?;
+        let stored = load(fs, dir)?;
+        let stored =
+            stored.unwrap_or_else(|| StoredIdentity { nonce: new_nonce(), ..Default::default() });
+        save(fs, dir, &stored)?;
         // Kept directories prove that a cluster has existed.
         let may_found = config.initial_cluster_state == ClusterState::New
+            && !stored.has_seen_cluster
             && kept_directories(fs, dir).is_empty();
-        let newcomer =
-            Newcomer::new(profile(config, id(config, nonce)), settings(config), may_found);
-        let newcomer = Arc::new(Mutex::new(newcomer));
-        Ok(Self { config, fs, dir, nonce, newcomer, started: Instant::now() })
+        let profile = profile(config, id(config, stored.nonce));
+        let newcomer = Arc::new(Mutex::new(Newcomer::new(profile, settings(config), may_found)));
+        Ok(Self { config, fs, dir, stored, newcomer, started: Instant::now() })
     }
 
     /// Returns the handler of other nodes' probes, which must be served during [`Self::run`].
@@ -102,21 +107,29 @@ impl<'a> NewcomerRounds<'a> {
     pub async fn run(mut self, dialer: &Dialer) -> Result<Bootstrap, RecoverError> {
         let (prober, mut waits) = (Prober::new(self.config, dialer), WaitLog::default());
         let pause = Duration::from_millis(settings(self.config).round_ms());
+        let mut could_found = locked(&self.newcomer).may_found();
         let (cluster, founders) = loop {
             let (hello, urls) = locked(&self.newcomer).probes();
             let probes = prober.probe(&hello, urls).await;
             let step = locked(&self.newcomer).round(&probes, ms_since(self.started));
+            if could_found && !locked(&self.newcomer).may_found() {
+                (could_found, self.stored.has_seen_cluster) = (false, true);
+                save(self.fs, self.dir, &self.stored)?;
+            }
             match step {
                 NewcomerStep::Wait(reason) => drop(waits.update(Some(reason))),
                 NewcomerStep::RenewId => {
-                    self.nonce = renew(self.fs, self.dir)?;
-                    locked(&self.newcomer).renew_id(id(self.config, self.nonce));
+                    self.stored.nonce = new_nonce();
+                    save(self.fs, self.dir, &self.stored)?;
+                    locked(&self.newcomer).renew_id(id(self.config, self.stored.nonce));
                 }
-                NewcomerStep::Join(cluster) => break (cluster, Vec::new()),
-                NewcomerStep::Found(seats) => {
-                    let ids: Vec<u64> = seats.iter().map(|seat| seat.id).collect();
-                    break (cluster_id(&ids), seats);
+                NewcomerStep::Join { cluster, planned } if founded_id(&planned) == cluster => {
+                    let own = id(self.config, self.stored.nonce);
+                    let is_founder = planned.iter().any(|seat| seat.id == own);
+                    break (cluster, if is_founder { planned } else { Vec::new() });
                 }
+                NewcomerStep::Join { cluster, .. } => break (cluster, Vec::new()),
+                NewcomerStep::Found(seats) => break (founded_id(&seats), seats),
             }
             tokio::time::sleep(pause).await;
         };
@@ -128,10 +141,10 @@ impl<'a> NewcomerRounds<'a> {
             false => log::info!("autopilot founds a cluster; all known nodes are blank and agree",
                 "cluster-id" => cluster_text, "founders" => names),
         }
-        let start = StoredStart { id: id(self.config, self.nonce), cluster, founders };
-        let stored = StoredIdentity { nonce: self.nonce, start: Some(start) };
-        save(self.fs, self.dir, &stored)?;
-        Ok(stored.start.expect("it was just set").into_bootstrap())
+        let start = StoredStart { id: id(self.config, self.stored.nonce), cluster, founders };
+        self.stored.start = Some(start.clone());
+        save(self.fs, self.dir, &self.stored)?;
+        Ok(start.into_bootstrap())
     }
 }
 
@@ -160,10 +173,14 @@ fn id(config: &Config, nonce: u64) -> u64 {
     if config.read_replica { replica_id(id) } else { id }
 }
 
-/// Stores and returns a new nonce.
-fn renew(fs: &dyn FileSystem, dir: &DataDir) -> Result<u64, RecoverError> {
-    let nonce = RandomState::new().hash_one(std::process::id());
-    save(fs, dir, &StoredIdentity { nonce, start: None }).map(|()| nonce)
+/// Derives the cluster ID from everything in the first entries, so that equal IDs mean equal logs.
+fn founded_id(founders: &[Seat]) -> u64 {
+    let hash = |it: &Seat| member_id(&it.peer_urls, &format!("{:x} {}", it.id, it.name), None);
+    cluster_id(&founders.iter().map(hash).collect::<Vec<u64>>())
+}
+
+fn new_nonce() -> u64 {
+    RandomState::new().hash_one(std::process::id())
 }
 
 fn load(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<StoredIdentity>, RecoverError> {

@@ -6,7 +6,7 @@ use quoin_config::Config;
 use quoin_log as log;
 use quoin_node::DataDir;
 use quoin_node::recover::Bootstrap;
-use quoin_node::recover::autopilot::{mark_removed, set_aside_if_removed};
+use quoin_node::recover::autopilot::{is_marked_removed, mark_removed, set_aside_if_removed};
 use quoin_peer::serve_starting;
 use quoin_runtime::restart_process;
 use quoin_vfs::FileSystem;
@@ -55,14 +55,14 @@ pub(super) fn set_aside(
     fs: &dyn FileSystem,
     dir: &DataDir,
 ) -> Result<(), BootError> {
-    if !set_aside_if_removed(fs, dir)? {
-        return Ok(());
-    }
-    log::warn!("moved the files of this removed member aside; rejoining as a new member");
-    if config.autopilot_size == 0 {
-        // The other flags could bootstrap a second cluster.
-        let reason = "this member was removed; add it again, or restart it with --autopilot-size";
+    if config.autopilot_size == 0 && is_marked_removed(fs, dir)? {
+        // On an empty directory, the other flags could bootstrap a second cluster.
+        let reason = "this member was removed; restart it with --autopilot-size, or empty its data \
+                      directory and add it again";
         return Err(BootError::Bootstrap(reason.to_owned()));
+    }
+    if set_aside_if_removed(fs, dir)? {
+        log::warn!("moved the files of this removed member aside; rejoining as a new member");
     }
     Ok(())
 }
