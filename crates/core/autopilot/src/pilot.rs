@@ -23,6 +23,8 @@ pub struct Pilot {
     health: Health,
     /// The last time that a member with a higher leader priority sent a probe.
     outranked_ms: Option<u64>,
+    /// The last time that the leader sent a probe.
+    probed_ms: u64,
     /// The members that are known to run autopilot.
     automatic: BTreeSet<u64>,
     /// The time since which this member has been reported as removed.
@@ -56,6 +58,7 @@ impl Pilot {
             contacts,
             health,
             outranked_ms: None,
+            probed_ms: 0,
             automatic: BTreeSet::new(),
             disowned_ms: None,
             transfers: None,
@@ -68,6 +71,9 @@ impl Pilot {
             if self.profile.size > 0 {
                 self.contacts.add(&hello.profile.peer_urls, now_ms);
                 self.note_settings(&hello.profile, &state);
+            }
+            if hello.profile.id == state.leader && !state.is_caller_removed {
+                self.probed_ms = now_ms;
             }
             if hello.cluster.is_some() && hello.profile.priority > self.profile.priority {
                 self.outranked_ms = Some(now_ms);
@@ -89,7 +95,9 @@ impl Pilot {
         let own = &self.profile;
         let is_leader = state.leader == own.id;
         let others = state.seats.iter().filter(|seat| seat.id != own.id);
+        // A learner has no election timer, so it would not notice that its leader has dropped it.
         let is_settled = state.leader != 0
+            && now_ms.saturating_sub(self.probed_ms) < self.settings.stable_ms()
             && state.seat(own.id).is_some_and(|seat| seat.peer_urls == own.peer_urls)
             && others.clone().all(|seat| connected.contains(&seat.id));
         let searches = own.size > 0 && (is_leader || !is_settled);
@@ -126,7 +134,7 @@ impl Pilot {
         }
         if state.leader == self.profile.id {
             self.lead(state, connected, probes, now_ms, &mut step);
-        } else if state.leader == 0 && self.profile.size > 0 {
+        } else if self.profile.size > 0 && !connected.contains(&state.leader) {
             let (profile, state) = (self.profile.clone(), NodeState::Member(state.clone()));
             let own = Report { profile, contacts: Vec::new(), state };
             let blank = related.iter().filter(|it| it.member().is_none()).map(|it| &it.profile);
@@ -239,7 +247,8 @@ pub(crate) fn leaderless_advice(reports: &[&Report], blank: &[&Profile]) -> Stri
     let Some((best, state)) = newest else { return "no member responds".to_owned() };
     let voters = state.voters().count();
     let missing = state.voters().filter(|seat| members.clone().all(|(it, _)| it.id != seat.id));
-    let is_wiped = |seat: &&Seat| blank.iter().any(|node| node.name == seat.name);
+    let is_wiped =
+        |seat: &&Seat| blank.iter().any(|node| node.name == seat.name && node.id != seat.id);
     let (wiped, silent): (Vec<&Seat>, Vec<&Seat>) = missing.partition(is_wiped);
     if voters == 0 || voters - wiped.len() - silent.len() >= quorum(voters) {
         return "no leader responds; check the connections between the voters".to_owned();

@@ -210,7 +210,7 @@ impl<'a> Situation<'a> {
         let is_unwanted = |member: &&Standing| match member.seat.role {
             SeatRole::Voter => false,
             SeatRole::Learner => true,
-            SeatRole::Replica => self.members.len() >= MEMBERS_MAX,
+            SeatRole::Replica => !member.seat.is_started || self.members.len() >= MEMBERS_MAX,
         };
         let mut unwanted = self.members.iter().filter(is_unwanted);
         let dead = unwanted.find(|it| it.has_been(Condition::Silent, self.settings.grace_ms));
