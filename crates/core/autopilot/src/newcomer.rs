@@ -76,7 +76,7 @@ impl Newcomer {
     /// Returns the probe request and the URLs to send it to.
     #[must_use]
     pub fn probes(&self) -> (Hello, BTreeSet<String>) {
-        let hello = Hello { profile: self.profile.clone(), cluster: None };
+        let hello = Hello { profile: self.profile.clone(), cluster: None, members: Vec::new() };
         (hello, self.contacts.targets(&self.settings, &self.profile))
     }
 

@@ -23,7 +23,7 @@ pub struct Pilot {
     health: Health,
     /// The last time that a member with a higher leader priority sent a probe.
     outranked_ms: Option<u64>,
-    /// The last time that the leader sent a probe.
+    /// The last time that the leader sent a probe that lists this member.
     probed_ms: u64,
     /// The members that are known to run autopilot.
     automatic: BTreeSet<u64>,
@@ -72,7 +72,7 @@ impl Pilot {
                 self.contacts.add(&hello.profile.peer_urls, now_ms);
                 self.note_settings(&hello.profile, &state);
             }
-            if hello.profile.id == state.leader && !state.is_caller_removed {
+            if hello.profile.id == state.leader && hello.members.contains(&self.profile.id) {
                 self.probed_ms = now_ms;
             }
             if hello.cluster.is_some() && hello.profile.priority > self.profile.priority {
@@ -111,7 +111,8 @@ impl Pilot {
             let moved = state.seat(own.id).filter(|seat| seat.peer_urls != own.peer_urls);
             urls.extend(moved.iter().flat_map(|it| [&it.peer_urls[..], &own.peer_urls].concat()));
         }
-        (Hello { profile: own.clone(), cluster: Some(state.cluster) }, urls)
+        let members = state.seats.iter().map(|seat| seat.id).collect();
+        (Hello { profile: own.clone(), cluster: Some(state.cluster), members }, urls)
     }
 
     /// Completes a round. `state` must be from before the probes were sent.

@@ -28,6 +28,8 @@ pub struct Hello {
     pub profile: Profile,
     /// The sender's cluster, if it has one.
     pub cluster: Option<u64>,
+    /// The IDs in the sender's membership.
+    pub members: Vec<u64>,
 }
 
 /// A probe response.
