@@ -39,7 +39,8 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Writes new keys through all client ports. Returns the acknowledged keys and the cluster IDs seen.
+/// Writes new keys through all client ports. Returns the acknowledged keys and the cluster IDs
+/// seen.
 async fn write(is_stopped: &AtomicBool) -> (Vec<String>, BTreeSet<u64>) {
     let connect = |slot| rpc::kv(rpc::channel(&client_url(slot), Duration::from_millis(300)));
     let mut clients: Vec<_> = (0..SLOTS).map(connect).collect();

@@ -14,7 +14,8 @@ use quoin_tests::rpc;
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 
-/// The number of client ports. A new machine takes a free one, so that clients keep their endpoints.
+/// The number of client ports. A new machine takes a free one, so that clients keep their
+/// endpoints.
 pub(crate) const SLOTS: usize = 10;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -131,8 +132,8 @@ impl Fleet {
         self.machines[at].server.as_ref().map(Server::log_text).unwrap_or_default()
     }
 
-    /// Waits until the members are exactly the machines, at their addresses and with the right number
-    /// of voters, and all voters serve linearizable requests.
+    /// Waits until the members are exactly the machines, at their addresses and with the right
+    /// number of voters, and all voters serve linearizable requests.
     pub(crate) fn settle(&mut self, after: &str) {
         let (deadline, runtime) = (Instant::now() + SETTLE_TIMEOUT, runtime());
         let wanted = self.machines.iter().map(|it| (it.name.clone(), vec![self.peer_url(it)]));

@@ -1,8 +1,8 @@
 //! The peer URLs that a node has recently heard of, beyond the configured ones.
 //!
 //! Nodes learn of each other from probes in both directions and from each other's contacts. A node
-//! that is missing from a stale DNS response is thus still found. Only nodes that respond are passed
-//! on, so a dead address is forgotten everywhere.
+//! that is missing from a stale DNS response is thus still found. Only nodes that respond are
+//! passed on, so a dead address is forgotten everywhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,12 @@
 //! The policy that founds a cluster, manages its members and places its leader. It does no I/O, so
 //! the simulator drives the same code as the server.
 //!
-//! Every node works in rounds. It sends a [`Hello`] to a set of peer URLs, collects a [`Report`] from
-//! each, and passes the results to its policy, which returns the next step:
+//! Every node works in rounds. It sends a [`Hello`] to a set of peer URLs, collects a [`Report`]
+//! from each, and passes the results to its policy, which returns the next step:
 //!
 //! - [`Newcomer`] is the policy of a node without data. It founds a cluster or waits to be added.
-//! - [`Pilot`] is the policy of a member. On the leader, it decides on membership changes (`policy`)
-//!   from each member's history (`health`).
+//! - [`Pilot`] is the policy of a member. On the leader, it decides on membership changes
+//!   (`policy`) from each member's history (`health`).
 //! - `contacts` decides which URLs are probed.
 //!
 //! Invariants:

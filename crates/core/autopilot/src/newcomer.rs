@@ -138,8 +138,8 @@ impl Newcomer {
         })
     }
 
-    /// Returns the other nodes by ID if all of them could found a cluster with this one, or else the
-    /// obstacle.
+    /// Returns the other nodes by ID if all of them could found a cluster with this one, or else
+    /// the obstacle.
     fn nodes<'a>(&self, probes: &'a [Probe]) -> Result<BTreeMap<u64, &'a Report>, String> {
         const RESTORE: &str = "if no member is left, recover one from member/*.kept-N if that \
                                exists, or restore a backup with etcdutl";

@@ -158,8 +158,8 @@ impl Pilot {
     }
 
     /// Returns true if a leader has reported this member as removed for a while, and no leader has
-    /// contradicted it. A member that was forced to form a new cluster keeps the cluster ID, and must
-    /// not dissolve the old cluster if that still works.
+    /// contradicted it. A member that was forced to form a new cluster keeps the cluster ID, and
+    /// must not dissolve the old cluster if that still works.
     fn is_removed(&mut self, state: &MemberState, related: &[&Report], now_ms: u64) -> bool {
         let own = self.profile.id;
         let mut leaders = related.iter().filter_map(|report| report.leader());

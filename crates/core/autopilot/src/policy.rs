@@ -78,8 +78,8 @@ pub(crate) struct Situation<'a> {
 }
 
 impl<'a> Situation<'a> {
-    /// Returns the next membership change, if any. The error is the reason why none is made although
-    /// the cluster may need one.
+    /// Returns the next membership change, if any. The error is the reason why none is made
+    /// although the cluster may need one.
     pub(crate) fn membership_change(&self) -> Result<Option<Decision>, String> {
         if self.own.size == 0 {
             return Ok(None);
@@ -130,7 +130,8 @@ impl<'a> Situation<'a> {
     }
 
     /// Returns the change that frees `urls` for the node `id`, if another member is recorded there.
-    /// Two members may have swapped addresses, so that member gets a placeholder that nothing serves.
+    /// Two members may have swapped addresses, so that member gets a placeholder that nothing
+    /// serves.
     fn vacate(&self, urls: &[String], id: u64) -> Option<Decision> {
         let mut seats = self.members.iter().map(|member| member.seat);
         let seat = seats.find(|seat| seat.id != id && shares_url(seat, urls))?;

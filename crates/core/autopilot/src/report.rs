@@ -116,8 +116,9 @@ pub struct Probe {
 }
 
 impl Report {
-    /// Returns the node's state if it is a member of `cluster` and has not removed the prober. A copy
-    /// that was started with `--force-new-cluster` keeps the cluster ID, but has removed all others.
+    /// Returns the node's state if it is a member of `cluster` and has not removed the prober. A
+    /// copy that was started with `--force-new-cluster` keeps the cluster ID, but has removed all
+    /// others.
     pub(crate) fn member_of(&self, cluster: u64) -> Option<&MemberState> {
         self.member().filter(|state| state.cluster == cluster && !state.is_caller_removed)
     }

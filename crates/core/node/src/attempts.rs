@@ -1,11 +1,11 @@
 //! Remembers fenced proposals in flight, so that those lost with their leader are proposed again.
 //!
-//! Only the leader of one term can append a fenced proposal, and terms in the log never decrease. If
-//! this node has applied every entry up to one of a later term without seeing the proposal, the
+//! Only the leader of one term can append a fenced proposal, and terms in the log never decrease.
+//! If this node has applied every entry up to one of a later term without seeing the proposal, the
 //! proposal can never commit. Proposing it again therefore cannot apply it twice.
 //!
-//! Invariant: an attempt is forgotten when its entry is applied, when its waiter times out, and when
-//! a snapshot skips entries that may include it.
+//! Invariant: an attempt is forgotten when its entry is applied, when its waiter times out, and
+//! when a snapshot skips entries that may include it.
 
 use bytes::Bytes;
 use quoin_raft::Term;

@@ -1,8 +1,8 @@
 //! Starts an election without waiting for the timeout when the leader's process is gone.
 //!
-//! A voter that learns of this drops its leader lease and starts a pre-vote. Voters without the same
-//! evidence are still within their lease and ignore it, so the leader is replaced only if a majority
-//! has evidence. Wrong evidence costs one pre-vote and changes no term.
+//! A voter that learns of this drops its leader lease and starts a pre-vote. Voters without the
+//! same evidence are still within their lease and ignore it, so the leader is replaced only if a
+//! majority has evidence. Wrong evidence costs one pre-vote and changes no term.
 //!
 //! All survivors get the evidence at about the same time. To avoid a split vote, they rank each
 //! other by log and then by ID: a node yields to a better candidate and rejects a worse one. These

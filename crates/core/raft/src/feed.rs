@@ -20,8 +20,8 @@ use crate::raft::Raft;
 use crate::status::Role;
 use crate::types::{Entry, EntryId, Index, NodeId};
 
-/// While a batch is in flight, the next one waits until it has this many entries. A busy source then
-/// sends few, large messages.
+/// While a batch is in flight, the next one waits until it has this many entries. A busy source
+/// then sends few, large messages.
 const BATCH_ENTRIES: u64 = 256;
 /// Maximum number of unacknowledged batches per replica.
 const INFLIGHT_MAX: usize = 16;

@@ -15,9 +15,9 @@ pub struct Message {
     pub to: NodeId,
     /// The sender. On the wire, a [`Body::TransferLeader`] uses this field for the transferee.
     pub from: NodeId,
-    /// The sender's term, or 0 for forwarded reads and for proposals that are not fenced. A pre-vote
-    /// carries the term that its sender would campaign in, and a granted pre-vote response echoes
-    /// that term.
+    /// The sender's term, or 0 for forwarded reads and for proposals that are not fenced. A
+    /// pre-vote carries the term that its sender would campaign in, and a granted pre-vote response
+    /// echoes that term.
     pub term: Term,
     /// The message kind and its fields.
     pub body: Body,

@@ -9,8 +9,8 @@
 //! - `faults`: the faults.
 //!
 //! A run checks that only one cluster is ever founded, that members agree on the log, and that no
-//! replica is promoted. After the faults, the cluster must reach its size and keep its leader. After
-//! the loss of a majority, it must wait and name a remedy.
+//! replica is promoted. After the faults, the cluster must reach its size and keep its leader.
+//! After the loss of a majority, it must wait and name a remedy.
 
 mod faults;
 mod machine;

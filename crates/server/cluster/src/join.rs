@@ -66,8 +66,8 @@ pub async fn identify(
     Ok(WalMetadata { node: NodeId(local_id), cluster: existing.id })
 }
 
-/// Returns the peer URLs of the other members in `--initial-cluster` and `--autopilot-peers`, sorted
-/// in the order in which they are tried.
+/// Returns the peer URLs of the other members in `--initial-cluster` and `--autopilot-peers`,
+/// sorted in the order in which they are tried.
 pub fn seed_urls(config: &Config) -> Vec<String> {
     let cluster = config.initial_cluster().unwrap_or_default().0;
     let others = cluster.iter().filter(|(name, _)| **name != config.name);

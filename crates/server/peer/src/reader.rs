@@ -2,8 +2,8 @@
 //! to the local member.
 //!
 //! Each stream has one task, which runs until the peer is removed. It redials whenever the stream
-//! closes, normally once per [`limits::REDIAL_INTERVAL`]. If all of the peer's addresses then refuse
-//! the connection, it reports once that the peer's process is gone.
+//! closes, normally once per [`limits::REDIAL_INTERVAL`]. If all of the peer's addresses then
+//! refuse the connection, it reports once that the peer's process is gone.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -204,8 +204,8 @@ impl Transport {
         self.peer(id).is_some_and(|routes| routes.is_open())
     }
 
-    /// Returns whether peer `id` accepts the messages in [`quoin_api::peer_extensions`]. False until
-    /// it has been connected.
+    /// Returns whether peer `id` accepts the messages in [`quoin_api::peer_extensions`]. False
+    /// until it has been connected.
     pub fn has_extensions(&self, id: u64) -> bool {
         self.peer(id).is_some_and(|routes| routes.link.has_extensions())
     }

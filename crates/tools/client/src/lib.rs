@@ -169,8 +169,8 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
-    /// Adds a read replica with these peer URLs. A server or proxy without support for replicas adds
-    /// a learner instead, which [`quoin_api::replica::is_replica_id`] detects.
+    /// Adds a read replica with these peer URLs. A server or proxy without support for replicas
+    /// adds a learner instead, which [`quoin_api::replica::is_replica_id`] detects.
     pub async fn member_add_replica(
         &self,
         peer_urls: Vec<String>,

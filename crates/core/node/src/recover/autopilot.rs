@@ -1,5 +1,5 @@
-//! The files with which autopilot turns a blank node into a member, and a removed member back into a
-//! blank node.
+//! The files with which autopilot turns a blank node into a member, and a removed member back into
+//! a blank node.
 //!
 //! ```text
 //! <data-dir>/member/newcomer   a blank node's future identity, after a line with its CRC-32C

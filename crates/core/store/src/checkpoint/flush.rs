@@ -339,8 +339,8 @@ impl<'a> Flush<'a> {
     }
 }
 
-/// Returns the numbers of the segments that fit into `budget`, but at least `count_min` of them, and
-/// charges their live records to it. The emptiest come first, because they cost the least.
+/// Returns the numbers of the segments that fit into `budget`, but at least `count_min` of them,
+/// and charges their live records to it. The emptiest come first, because they cost the least.
 fn take_within(mut segments: Vec<&ListedSegment>, count_min: usize, budget: &mut u64) -> Vec<u64> {
     let cost = |listed: &ListedSegment| listed.live_bytes.max(listed.unpacked_bytes);
     segments.sort_by_key(|listed| cost(listed));

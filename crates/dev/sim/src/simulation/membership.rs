@@ -1,8 +1,8 @@
 //! Simulates membership changes concurrently with client requests and other faults.
 //!
 //! The operator adds voters, learners and replicas, promotes learners and removes members. Like any
-//! request, a change may be rejected or lost. A new machine starts once its addition is committed. A
-//! removed member keeps running until it learns of its removal or the healing phase starts.
+//! request, a change may be rejected or lost. A new machine starts once its addition is committed.
+//! A removed member keeps running until it learns of its removal or the healing phase starts.
 //!
 //! See `forgery` for learners that never start, and `model::members` for the effect of a change.
 

@@ -96,7 +96,8 @@ impl Autopilot {
     }
 
     async fn carry_out(&self, decision: &Decision, basis: &MemberState) -> Result<(), Error> {
-        // The probes take time, and the decision is safe only for the membership that it is based on.
+        // The probes take time, and the decision is safe only for the membership that it is based
+        // on.
         self.member.linearize().await?;
         let state = self.state();
         let roles =

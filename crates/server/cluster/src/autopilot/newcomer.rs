@@ -24,8 +24,8 @@ use super::{WaitLog, ms_since, profile, settings};
 /// The content of `member/newcomer`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct StoredIdentity {
-    /// A random number, from which the ID is derived. It survives a restart, because other nodes may
-    /// have founded a cluster with that ID in the meantime.
+    /// A random number, from which the ID is derived. It survives a restart, because other nodes
+    /// may have founded a cluster with that ID in the meantime.
     nonce: u64,
     /// Whether the node has seen a cluster, after which it never founds one.
     has_seen_cluster: bool,
@@ -184,8 +184,8 @@ fn new_nonce() -> u64 {
 }
 
 fn load(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<StoredIdentity>, RecoverError> {
-    // The checksum is valid, so only another release can have written something else. A new identity
-    // is always safe.
+    // The checksum is valid, so only another release can have written something else. A new
+    // identity is always safe.
     Ok(load_newcomer(fs, dir)?.and_then(|text| serde_json::from_str(&text).ok()))
 }
 
