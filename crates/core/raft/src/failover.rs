@@ -12,20 +12,9 @@ use crate::election::Campaign;
 use crate::message::Body;
 use crate::notice::Notice;
 use crate::raft::Raft;
+use crate::role::Failover;
 use crate::status::Role;
-use crate::types::{EntryId, NodeId, Term};
-
-/// An election that was started because the leader is down.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Failover {
-    /// The leader that is down.
-    down: NodeId,
-    /// The term in which this node runs its pre-votes.
-    term: Term,
-    ticks_left: u32,
-    /// Whether a split vote is retried immediately.
-    may_retry: bool,
-}
+use crate::types::{EntryId, NodeId};
 
 impl Raft {
     /// Reports evidence that the process of `id` is gone: its connection broke, and its address

@@ -100,6 +100,7 @@ mod read_only;
 mod ready;
 mod role;
 mod status;
+mod subscription;
 mod timer;
 mod types;
 mod validate;

@@ -9,7 +9,7 @@
 use crate::leader::LeaderState;
 use crate::quorum::Votes;
 use crate::status::Role;
-use crate::types::{ConfState, Index, NodeId};
+use crate::types::{ConfState, Index, NodeId, Term};
 
 /// The role and its role-specific state.
 #[derive(Clone, Debug)]
@@ -111,4 +111,16 @@ impl RoleState {
         let leadership = LeaderState::new(conf, next, max_inflight, self.last_read_round);
         self.state = RaftState::Leader(Box::new(leadership));
     }
+}
+
+/// An election that was started because the leader is down.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Failover {
+    /// The leader that is down.
+    pub(crate) down: NodeId,
+    /// The term in which this node runs its pre-votes.
+    pub(crate) term: Term,
+    pub(crate) ticks_left: u32,
+    /// Whether a split vote is retried immediately.
+    pub(crate) may_retry: bool,
 }

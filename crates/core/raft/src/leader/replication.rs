@@ -9,10 +9,10 @@
 use bytes::Bytes;
 
 use super::{Leader, LeaderOutcome};
-use crate::feed::feed_timeout;
 use crate::message::{Body, Rejection};
 use crate::progress::{Progress, ProgressState};
 use crate::quorum;
+use crate::subscription::feed_timeout;
 use crate::types::{Index, NodeId, RaftSnapshot, SnapshotMeta, Term};
 
 impl Leader<'_> {

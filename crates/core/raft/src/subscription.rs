@@ -1,0 +1,88 @@
+//! The state of the subscriptions that `feed` maintains, and the batches that a source sends.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::config::Config;
+use crate::log::Log;
+use crate::message::Body;
+use crate::types::{Index, NodeId};
+
+/// While a batch is in flight, the next one waits until it has this many entries. A busy source
+/// then sends few, large messages.
+const BATCH_ENTRIES: u64 = 256;
+/// Maximum number of unacknowledged batches per replica.
+const INFLIGHT_MAX: usize = 16;
+
+/// A node's state as a read replica and as a source.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Feeds {
+    pub(crate) is_replica: bool,
+    /// The follower that this replica subscribes to, or `NodeId::NONE`.
+    pub(crate) source: NodeId,
+    /// Number of sources tried so far.
+    pub(crate) attempts: u64,
+    /// Ticks since the source was chosen or last sent a batch.
+    pub(crate) silent_ticks: u32,
+    /// Whether the source has sent a batch.
+    pub(crate) has_responded: bool,
+    pub(crate) subscribers: BTreeMap<NodeId, Subscriber>,
+}
+
+/// A source's state for one replica.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Subscriber {
+    /// The last index that the replica reported.
+    acknowledged: Index,
+    /// The last index of each unacknowledged batch.
+    inflight: VecDeque<Index>,
+    /// Ticks since the replica's last message.
+    silent_ticks: u32,
+    /// Ticks for which batches have been in flight without any being acknowledged.
+    stuck_ticks: u32,
+    /// Whether a batch is due even if it is empty, to show that the feed works.
+    is_due: bool,
+}
+
+/// Returns the ticks after which a silent feed counts as broken.
+pub(crate) fn feed_timeout(config: &Config) -> u32 {
+    config.election_ticks / 2 + 1
+}
+
+impl Subscriber {
+    /// Advances the timers. Returns false if the subscription has expired.
+    pub(crate) fn tick(&mut self, timeout: u32) -> bool {
+        self.silent_ticks += 1;
+        self.stuck_ticks += u32::from(!self.inflight.is_empty());
+        // Resend before the replica gives up on this source.
+        if self.stuck_ticks > timeout / 2 {
+            self.inflight.clear();
+            self.stuck_ticks = 0;
+        }
+        self.is_due = self.inflight.is_empty();
+        self.silent_ticks <= timeout
+    }
+
+    pub(crate) fn acknowledge(&mut self, commit: Index) {
+        self.silent_ticks = 0;
+        if commit > self.acknowledged {
+            (self.acknowledged, self.stuck_ticks) = (commit, 0);
+            self.inflight.retain(|last| *last > commit);
+        }
+    }
+
+    /// Returns the next batch if one is due and the log still has its entries.
+    pub(crate) fn next_batch(&mut self, log: &Log, config: &Config) -> Option<Body> {
+        let prev_index = self.inflight.back().copied().unwrap_or(self.acknowledged);
+        let pending = log.commit().0.checked_sub(prev_index.0)?;
+        let is_due = match self.inflight.len() {
+            0 => pending > 0 || self.is_due,
+            count => count < INFLIGHT_MAX && pending >= BATCH_ENTRIES,
+        };
+        let prev_term = log.term(prev_index).filter(|_| is_due)?;
+        let mut entries = log.slice(prev_index.next(), config.max_size_per_message);
+        entries.truncate(usize::try_from(pending).unwrap_or(usize::MAX));
+        self.inflight.extend(entries.last().map(|entry| entry.index));
+        self.is_due = false;
+        Some(Body::Feed { prev_index, prev_term, entries })
+    }
+}
