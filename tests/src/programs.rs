@@ -128,6 +128,19 @@ fn parse_version(text: &str) -> Option<Version> {
     Some(Version { major: parts.next()??, minor: parts.next()?? })
 }
 
+/// Returns a number of repetitions: the value of `variable` if it is set, and otherwise `slow` or
+/// `quick`, depending on [`slow_tests`].
+///
+/// # Panics
+/// If the variable is not a number.
+pub fn repetitions(variable: &str, quick: usize, slow: usize) -> usize {
+    match std::env::var(variable) {
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable}={text:?}")),
+        Err(_) if slow_tests() => slow,
+        Err(_) => quick,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -139,18 +152,5 @@ mod tests {
         assert!(old < parse_version("3.7.1").unwrap());
         assert_eq!(parse_version("none"), None);
         assert_eq!(parse_version(""), None);
-    }
-}
-
-/// Returns a number of repetitions: the value of `variable` if it is set, and otherwise `slow` or
-/// `quick`, depending on [`slow_tests`].
-///
-/// # Panics
-/// If the variable is not a number.
-pub fn repetitions(variable: &str, quick: usize, slow: usize) -> usize {
-    match std::env::var(variable) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable}={text:?}")),
-        Err(_) if slow_tests() => slow,
-        Err(_) => quick,
     }
 }

@@ -188,7 +188,10 @@ impl Newcomer {
         }
         self.plan = profiles.cloned().collect();
         self.plan.sort_unstable_by_key(|profile| profile.id);
-        let agrees = |report: &&Report| matches!(&report.state, NodeState::Blank { plan, .. } if *plan == self.plan);
+        let agrees = |report: &&Report| match &report.state {
+            NodeState::Blank { plan, .. } => *plan == self.plan,
+            _ => false,
+        };
         founders.sort_by_key(|profile| (name_order(&profile.name), profile.id));
         founders.truncate(size);
         let seat = |profile: &Profile| Seat {

@@ -81,18 +81,12 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
             }
             Type::MsgVote
         }
-        Body::VoteResponse { reject } => {
-            wire.reject = reject;
-            Type::MsgVoteResp
-        }
+        Body::VoteResponse { reject } => vote_response(Type::MsgVoteResp, reject, wire),
         Body::PreVote { last_index, last_term } => {
             (wire.index, wire.log_term) = (last_index.0, last_term.0);
             Type::MsgPreVote
         }
-        Body::PreVoteResponse { reject } => {
-            wire.reject = reject;
-            Type::MsgPreVoteResp
-        }
+        Body::PreVoteResponse { reject } => vote_response(Type::MsgPreVoteResp, reject, wire),
         Body::Snapshot(snapshot) => {
             wire.snapshot = Some(encode_snapshot(snapshot));
             Type::MsgSnap
@@ -129,6 +123,11 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
         }
     };
     kind.into()
+}
+
+fn vote_response(kind: Type, reject: bool, wire: &mut raftpb::Message) -> Type {
+    wire.reject = reject;
+    kind
 }
 
 /// Encodes a read context as the data of an entry that is never appended.

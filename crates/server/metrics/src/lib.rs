@@ -268,13 +268,29 @@ pub struct ClientPortMetrics {
     pub too_many_pings: Counter,
 }
 
+impl DiskMetrics {
+    fn new() -> Self {
+        let disk = || Histogram::seconds(Duration::from_millis(1), 14);
+        Self {
+            log_sync: disk(),
+            log_write: disk(),
+            log_bytes: AtomicU64::new(0),
+            commit: disk(),
+            background_bytes: Counter::default(),
+            backup: Histogram::seconds(Duration::from_millis(10), 17),
+            defragment: Histogram::seconds(Duration::from_millis(100), 13),
+            defragmenting: Gauge::default(),
+            received_save: Histogram::seconds(Duration::from_millis(100), 10),
+        }
+    }
+}
+
 impl Metrics {
     /// Creates zeroed metrics. `measures_handlers` enables the gRPC handling time histograms.
     pub fn new(measures_handlers: bool) -> Self {
         let requests = || Histogram::seconds(Duration::from_millis(1), 14);
         let applies = || Histogram::seconds(Duration::from_micros(100), 20);
         let hashes = || Histogram::seconds(Duration::from_millis(10), 15);
-        let disk = || Histogram::seconds(Duration::from_millis(1), 14);
         Self {
             rpcs: Rpcs::new(measures_handlers),
             clients: ClientVersionMetrics::default(),
@@ -328,17 +344,7 @@ impl Metrics {
                 unwritten_max_bytes: AtomicU64::new(0),
                 held_turns: Counter::default(),
             },
-            disk: DiskMetrics {
-                log_sync: disk(),
-                log_write: disk(),
-                log_bytes: AtomicU64::new(0),
-                commit: disk(),
-                background_bytes: Counter::default(),
-                backup: Histogram::seconds(Duration::from_millis(10), 17),
-                defragment: Histogram::seconds(Duration::from_millis(100), 13),
-                defragmenting: Gauge::default(),
-                received_save: Histogram::seconds(Duration::from_millis(100), 10),
-            },
+            disk: DiskMetrics::new(),
             http: HttpMetrics::default(),
             client_port: ClientPortMetrics::default(),
             appends: Appends::default(),

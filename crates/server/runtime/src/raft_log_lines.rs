@@ -4,7 +4,7 @@
 //! are events that etcd does not have, such as a stalled disk.
 
 use quoin_log::{LogRecord, record};
-use quoin_node::raft::{EntryId, Index, NodeId, Notice, Role, Term, VoteDecision, VoteKind};
+use quoin_node::raft::{EntryId, NodeId, Notice, Role, Term, VoteDecision, VoteKind};
 
 /// The logger name, as in etcd.
 const LOGGER: &str = "raft";
@@ -88,9 +88,7 @@ fn text(id: NodeId, notice: &Notice) -> String {
             "{id} [term: {term}] ignored a {kind} message with lower term from {from} \
              [term: {message_term}]"
         ),
-        Notice::QuorumLost => {
-            format!("{id} stepped down to follower since quorum is not active")
-        }
+        Notice::QuorumLost => format!("{id} stepped down to follower since quorum is not active"),
         Notice::Configured { voters, learners } => configured(id, voters, learners),
         Notice::TransferStarted { to, term } => {
             format!("{id} [term {term}] starts to transfer leadership to {to}")
@@ -114,7 +112,7 @@ fn text(id: NodeId, notice: &Notice) -> String {
         Notice::Refilled { last } => refilled(id, last),
         Notice::SnapshotReceived { accepted: taken, id: last, commit } => {
             let what = if *taken { "restored" } else { "ignored" };
-            let (index, term): (Index, Term) = (last.index, last.term);
+            let EntryId { index, term } = last;
             format!("{id} [commit: {commit}] {what} snapshot [index: {index}, term: {term}]")
         }
     }
@@ -184,6 +182,8 @@ fn request(poll: VoteKind) -> &'static str {
 #[cfg(test)]
 mod tests {
     use quoin_node::raft::EntryId;
+
+    use quoin_node::raft::Index;
 
     use super::*;
     use quoin_log::Level;

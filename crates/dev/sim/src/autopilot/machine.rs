@@ -62,7 +62,7 @@ pub(super) struct Disk {
 
 #[derive(Debug)]
 pub(super) enum Process {
-    Blank(Newcomer),
+    Blank(Box<Newcomer>),
     Member(Box<Member>),
 }
 
@@ -126,7 +126,8 @@ impl Machine {
         let settings = PilotSettings { peers, grace_ms: GRACE_MS, election_ms: ELECTION_MS };
         self.round = None;
         let Some(Disk { hard_state, entries, .. }) = self.disk.clone() else {
-            self.process = Some(Process::Blank(Newcomer::new(profile, settings, self.may_found)));
+            self.process =
+                Some(Process::Blank(Box::new(Newcomer::new(profile, settings, self.may_found))));
             return;
         };
         let config = Config {

@@ -85,7 +85,8 @@ impl Autopilot {
             let Some(decision) = step.decision else { continue };
             match self.carry_out(&decision, &state).await {
                 Ok(()) => {
-                    log::info!("autopilot carried out a decision", "decision" => decision.to_string());
+                    let text = decision.to_string();
+                    log::info!("autopilot carried out a decision", "decision" => text);
                     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                     self.member.metrics.autopilot.decided(decision.to_string(), now.as_secs_f64());
                 }
