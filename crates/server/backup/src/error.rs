@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use quoin_s3::with_cause;
+
 /// An error from writing, reading or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -50,10 +52,11 @@ impl From<quoin_wal::TailError> for Error {
     }
 }
 
-/// Formats an error together with its root cause. The HTTP client's own message is only "error
-/// sending request".
-fn with_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let cause = std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error);
-    let (error, cause) = (error.to_string(), cause.to_string());
-    if error.contains(&cause) { error } else { format!("{error}: {cause}") }
+impl From<quoin_s3::Error> for Error {
+    fn from(error: quoin_s3::Error) -> Self {
+        match error {
+            quoin_s3::Error::Settings(reason) => Self::Settings(reason),
+            quoin_s3::Error::Build(error) => Self::Store(error),
+        }
+    }
 }

@@ -36,7 +36,6 @@ mod planted;
 mod prune;
 mod repository;
 mod restore;
-mod s3;
 mod scratch;
 mod seal;
 mod shipper;

@@ -13,12 +13,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
+use quoin_s3::{S3Url, may_reject_checksum};
 use quoin_vfs::{FileSystem, OsFs};
 use tokio::runtime::Runtime;
 
 use crate::error::Error;
 use crate::names::TimelineId;
-use crate::s3;
 use crate::seal::{EncryptionKeys, OBJECT_BYTES_MAX};
 
 /// Retry timeout for S3 requests from command-line tools, where one failed request fails the whole
@@ -82,12 +82,9 @@ impl Repository {
                 repository.directory = Some(PathBuf::from(path));
                 repository
             }
-            Some(("s3", rest)) => {
-                let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-                if !is_host_name(bucket) || path.contains('?') {
-                    return Err(bad_url());
-                }
-                let (prefix, clients) = (prefix(path)?, s3::clients(bucket, retry_timeout)?);
+            Some(("s3", _)) => {
+                let S3Url { bucket, prefix } = S3Url::parse(url).ok_or_else(bad_url)?;
+                let clients = quoin_s3::clients(&bucket, Some(retry_timeout))?;
                 let fallback = PrefixStore::new(clients.without_checksum, prefix.clone());
                 let mut repository =
                     Self::with_store(PrefixStore::new(clients.with_checksum, prefix))?;
@@ -140,7 +137,7 @@ impl Repository {
             false => (&self.store, without_checksum),
         };
         let Err(error) = first.put(&path, object.clone()).await else { return Ok(()) };
-        if !s3::may_reject_checksum(&error) || second.put(&path, object).await.is_err() {
+        if !may_reject_checksum(&error) || second.put(&path, object).await.is_err() {
             return Err(error);
         }
         self.rejects_checksum.store(!rejects_checksum, Ordering::Relaxed);
@@ -264,11 +261,6 @@ impl Drop for Repository {
             runtime.shutdown_background();
         }
     }
-}
-
-fn is_host_name(text: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    !text.is_empty() && text.bytes().all(is_allowed)
 }
 
 /// Durably creates a directory and its missing parents, accessible only to the owner.

@@ -1,4 +1,4 @@
-//! Builds S3 clients from the `AWS_*` environment variables.
+//! Parses `s3://` URLs and builds S3 clients from the `AWS_*` environment variables.
 //!
 //! S3-compatible servers differ, so the clients rely on few features:
 //! - Objects are deleted individually, because some servers lack `DeleteObjects`.
@@ -9,29 +9,81 @@
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::path::Path;
 use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
-
-use crate::error::Error;
 
 /// High enough that the retry timeout is always reached first, even with the shortest backoff.
 const RETRIES_MAX: usize = 1000;
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
 
-/// Two clients for the same bucket, with and without upload checksums.
-pub(crate) struct S3Clients {
-    pub(crate) with_checksum: AmazonS3,
-    pub(crate) without_checksum: AmazonS3,
+/// An error in building a client.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// An environment variable is invalid, or CA certificates are missing.
+    #[error("{0}")]
+    Settings(String),
+    /// `object_store` rejected the settings.
+    #[error("{}", with_cause(.0))]
+    Build(#[from] object_store::Error),
 }
 
-/// Builds the clients without contacting the server. They retry 5xx, 429 and connection errors
-/// until `retry_timeout` has elapsed.
-pub(crate) fn clients(bucket: &str, retry_timeout: Duration) -> Result<S3Clients, Error> {
+/// The parts of an `s3://bucket[/prefix]` URL.
+#[derive(Clone, Debug)]
+pub struct S3Url {
+    /// The name of the bucket.
+    pub bucket: String,
+    /// The path within the bucket, which may be empty.
+    pub prefix: Path,
+}
+
+impl S3Url {
+    /// Returns `None` if `url` is malformed, or has credentials or a query.
+    pub fn parse(url: &str) -> Option<Self> {
+        let rest = url.strip_prefix("s3://")?;
+        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+        if bucket.is_empty() || !bucket.bytes().all(is_allowed) || path.contains('?') {
+            return None;
+        }
+        Some(Self { bucket: bucket.to_owned(), prefix: Path::parse(path).ok()? })
+    }
+}
+
+/// Two clients for the same bucket, with and without upload checksums.
+#[derive(Debug)]
+pub struct S3Clients {
+    /// Uploads with a checksum header.
+    pub with_checksum: AmazonS3,
+    /// Uploads without one, unless the settings name an algorithm.
+    pub without_checksum: AmazonS3,
+}
+
+/// Builds the clients from the environment without contacting the server. They retry 5xx, 429 and
+/// connection errors until `retry_timeout` has elapsed, or never if it is `None`.
+///
+/// # Errors
+/// Fails if a variable is invalid, or if HTTPS is needed and there are no CA certificates.
+pub fn clients(bucket: &str, retry_timeout: Option<Duration>) -> Result<S3Clients, Error> {
+    clients_with(AmazonS3Builder::from_env(), bucket, retry_timeout)
+}
+
+/// Like [`clients`], but takes the settings from `builder`.
+///
+/// # Errors
+/// See [`clients`].
+pub fn clients_with(
+    builder: AmazonS3Builder,
+    bucket: &str,
+    retry_timeout: Option<Duration>,
+) -> Result<S3Clients, Error> {
     // The HTTP client uses the process-wide crypto provider, which may already be installed.
     rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
-    let builder = AmazonS3Builder::from_env();
     check_variables(&builder).map_err(Error::Settings)?;
     let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout };
+    let retry = match retry_timeout {
+        Some(retry_timeout) => RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout },
+        None => RetryConfig { backoff, max_retries: 0, retry_timeout: Duration::ZERO },
+    };
     let builder = builder.with_bucket_name(bucket).with_retry(retry).with_disable_bulk_delete(true);
     let checked = match builder.get_config_value(&AmazonS3ConfigKey::Checksum) {
         Some(_) => builder.clone(),
@@ -41,10 +93,18 @@ pub(crate) fn clients(bucket: &str, retry_timeout: Duration) -> Result<S3Clients
 }
 
 /// Returns whether a failed upload may have been rejected because of its checksum header.
-pub(crate) fn may_reject_checksum(error: &object_store::Error) -> bool {
+pub fn may_reject_checksum(error: &object_store::Error) -> bool {
     // `object_store` exposes the status code only in the error message.
     let message = error.to_string();
     ["400 Bad Request", "501 Not Implemented"].iter().any(|status| message.contains(status))
+}
+
+/// Formats an error together with its root cause. The HTTP client's own message is only "error
+/// sending request".
+pub fn with_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let cause = std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error);
+    let (error, cause) = (error.to_string(), cause.to_string());
+    if error.contains(&cause) { error } else { format!("{error}: {cause}") }
 }
 
 fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {

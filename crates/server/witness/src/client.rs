@@ -1,0 +1,115 @@
+//! The client of a witness store. It validates requests and passes them to `bucket` (S3) or
+//! `remote` (`etcd witness`). `verify` tests a store before it is trusted.
+
+mod bucket;
+mod remote;
+mod verify;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quoin_peer::Dialer;
+
+use crate::error::Error;
+use crate::protocol::{VALUE_BYTES_MAX, is_name};
+use crate::url::WitnessUrl;
+use bucket::BucketClient;
+use remote::RemoteClient;
+
+/// A store of records. Clones share their connections.
+///
+/// The methods must run on Tokio and are cancel-safe. The caller applies timeouts.
+#[derive(Clone, Debug)]
+pub struct Store {
+    url: Arc<str>,
+    backend: Arc<StoreBackend>,
+}
+
+/// Identifies the content of a record: its `ETag`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Version(String);
+
+#[derive(Debug)]
+enum StoreBackend {
+    Bucket(BucketClient),
+    Remote(RemoteClient),
+}
+
+impl Store {
+    /// Creates a client without contacting the store. `dialer` connects to an `etcd witness`
+    /// server; S3 uses the `AWS_*` environment variables.
+    ///
+    /// # Errors
+    /// Fails if the URL or the S3 settings are invalid.
+    pub fn open(url: &str, dialer: Dialer) -> Result<Self, Error> {
+        let backend = match WitnessUrl::parse(url)? {
+            WitnessUrl::S3(location) => {
+                let clients = quoin_s3::clients(&location.bucket, None);
+                let clients = clients.map_err(|error| Error::Settings(error.to_string()))?;
+                StoreBackend::Bucket(BucketClient::new(clients, location.prefix))
+            }
+            WitnessUrl::Server(address) => {
+                StoreBackend::Remote(RemoteClient::new(url, address.authority, dialer))
+            }
+        };
+        Ok(Self { url: url.into(), backend: Arc::new(backend) })
+    }
+
+    /// Reads a record. Returns `None` only if the store reports that the record does not exist.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or the request fails, including if the bucket is missing or
+    /// the server is not a witness.
+    pub async fn read(&self, name: &str) -> Result<Option<(Bytes, Version)>, Error> {
+        check_name(name)?;
+        let result = match &*self.backend {
+            StoreBackend::Bucket(bucket) => bucket.read(name).await,
+            StoreBackend::Remote(remote) => remote.read(name).await,
+        };
+        result.map_err(|reason| self.failed(reason))
+    }
+
+    /// Writes a record if its version is `expected`, or creates it if `expected` is `None` and it
+    /// does not exist. Returns false if that condition does not hold. Never retries.
+    ///
+    /// # Errors
+    /// Fails if the name or size is invalid, or if the request fails. A failed or canceled request
+    /// may take effect, even later.
+    pub async fn write(
+        &self,
+        name: &str,
+        value: Bytes,
+        expected: Option<&Version>,
+    ) -> Result<bool, Error> {
+        check_name(name)?;
+        if value.len() > VALUE_BYTES_MAX {
+            return Err(Error::TooLarge(value.len()));
+        }
+        let result = match &*self.backend {
+            StoreBackend::Bucket(bucket) => bucket.write(name, value, expected).await,
+            StoreBackend::Remote(remote) => remote.write(name, value, expected).await,
+        };
+        result.map_err(|reason| self.failed(reason))
+    }
+
+    /// Deletes a record. A missing record is not an error.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or the request fails.
+    pub async fn delete(&self, name: &str) -> Result<(), Error> {
+        check_name(name)?;
+        let result = match &*self.backend {
+            StoreBackend::Bucket(bucket) => bucket.delete(name).await,
+            StoreBackend::Remote(remote) => remote.delete(name).await,
+        };
+        result.map_err(|reason| self.failed(reason))
+    }
+
+    fn failed(&self, reason: String) -> Error {
+        Error::Request { url: self.url.to_string(), reason }
+    }
+}
+
+fn check_name(name: &str) -> Result<(), Error> {
+    if is_name(name) { Ok(()) } else { Err(Error::Name(name.to_owned())) }
+}
