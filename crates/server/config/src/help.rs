@@ -29,6 +29,9 @@ pub const USAGE: &str = "Usage:
   etcd grpc-proxy start [flags]
     Starts a gRPC proxy that coalesces the requests of many clients to a cluster.
 
+  etcd witness --listen-url <url> --data-dir <path> [flags]
+    Starts a witness, which breaks ties for clusters with an even number of voters.
+
   etcd manual | etcd completion bash
     Prints the man page, or a shell completion script.
 

@@ -58,6 +58,7 @@ fn page() -> String {
     page.heading("COMMANDS");
     page.commands(&quoin_proxy::tcp::ROOT);
     page.commands(&quoin_proxy::grpc::ROOT);
+    page.commands(&quoin_witness::ROOT);
     page.heading("ENVIRONMENT");
     page.paragraphs(
         "Each flag can also be set by an environment variable: ETCD_ followed by the \
@@ -75,9 +76,10 @@ fn completions(shell: &[u8]) -> Option<String> {
         new(setting.flag, setting.help)
     };
     let settings: Vec<Flag> = config::flag_descriptions().map(flag).chain(EXTRA_FLAGS).collect();
-    // Each proxy has its own root row for `etcd`. Keep only the subcommands of those rows.
+    // Each subcommand has its own root row for `etcd`. Keep only the subcommands of those rows.
     let mut below = completion::rows(&quoin_proxy::tcp::ROOT);
     below.extend(completion::rows(&quoin_proxy::grpc::ROOT));
+    below.extend(completion::rows(&quoin_witness::ROOT));
     let (roots, below): (Vec<CompletionEntry<'_>>, Vec<CompletionEntry<'_>>) =
         below.into_iter().partition(|row| row.called.is_empty());
     let subcommands = roots.into_iter().flat_map(|root| root.subcommands).collect();
@@ -101,6 +103,7 @@ mod tests {
             "\n\\fB\\-\\-data\\-dir ''\\fR\n",
             "\n.SS \"etcd gateway start\"\n",
             "\n.SS \"etcd grpc\\-proxy start\"\n",
+            "\n.SS \"etcd witness\"\n",
         ] {
             assert!(page.contains(wanted), "{wanted:?} is missing");
         }
@@ -109,7 +112,7 @@ mod tests {
     #[test]
     fn completion_covers_settings_and_subcommands() {
         let script = completions(b"bash").expect("bash is supported");
-        assert!(script.contains("'') words='gateway grpc-proxy --name "), "{script}");
+        assert!(script.contains("'') words='gateway grpc-proxy witness --name "), "{script}");
         assert!(script.contains("' gateway start') words='--listen-addr "), "{script}");
         assert_eq!(completions(b"csh"), None);
     }

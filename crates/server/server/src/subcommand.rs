@@ -1,8 +1,8 @@
 //! Dispatches the `etcd` subcommands, selected by the first argument. They ignore a member's flags
 //! and environment variables.
 //!
-//! See `quoin-proxy` for `gateway` and `grpc-proxy`, and `about` for the
-//! others.
+//! See `quoin-proxy` for `gateway` and `grpc-proxy`, `quoin-witness` for `witness`, and `about`
+//! for the others.
 
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
@@ -18,6 +18,7 @@ pub fn run() -> Option<ExitCode> {
     match arguments.first()?.as_slice() {
         b"gateway" => Some(quoin_proxy::tcp::run(arguments, on_ready)),
         b"grpc-proxy" => Some(quoin_proxy::grpc::run(arguments, on_ready)),
+        b"witness" => Some(quoin_witness::run(arguments, on_ready)),
         b"manual" => Some(about::manual()),
         b"completion" => Some(about::completion(&arguments[1..])),
         _ => None,

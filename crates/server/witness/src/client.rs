@@ -8,6 +8,7 @@ mod verify;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use object_store::aws::AmazonS3Builder;
 use quoin_peer::Dialer;
 
 use crate::error::Error;
@@ -42,9 +43,17 @@ impl Store {
     /// # Errors
     /// Fails if the URL or the S3 settings are invalid.
     pub fn open(url: &str, dialer: Dialer) -> Result<Self, Error> {
+        Self::open_with(url, dialer, AmazonS3Builder::from_env)
+    }
+
+    pub(crate) fn open_with(
+        url: &str,
+        dialer: Dialer,
+        s3_settings: impl FnOnce() -> AmazonS3Builder,
+    ) -> Result<Self, Error> {
         let backend = match WitnessUrl::parse(url)? {
             WitnessUrl::S3(location) => {
-                let clients = quoin_s3::clients(&location.bucket, None);
+                let clients = quoin_s3::clients_with(s3_settings(), &location.bucket, None);
                 let clients = clients.map_err(|error| Error::Settings(error.to_string()))?;
                 StoreBackend::Bucket(BucketClient::new(clients, location.prefix))
             }

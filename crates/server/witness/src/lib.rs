@@ -1,7 +1,8 @@
 //! The witness's storage: small opaque records, addressed by name and updated by compare-and-swap.
 //! This crate knows nothing of Raft.
 //!
-//! [`Store`] is the client. It keeps records in S3 or in an `etcd witness` server.
+//! [`Store`] is the client. It keeps records in S3 or in an `etcd witness` server, which
+//! [`run`] starts.
 //!
 //! Invariants:
 //! - A record is reported as missing only if the store positively says so.
@@ -11,9 +12,13 @@
 mod client;
 mod error;
 mod protocol;
+mod server;
+#[cfg(test)]
+mod tests;
 mod url;
 
 pub use client::{Store, Version};
 pub use error::Error;
 pub use protocol::VALUE_BYTES_MAX;
+pub use server::{ROOT, run};
 pub use url::check_url;
