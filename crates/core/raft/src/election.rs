@@ -37,6 +37,7 @@ impl Raft {
     /// Advances the node's clock by one tick.
     pub fn tick(&mut self) {
         self.writes.tick();
+        self.tick_witness();
         if let Some(mut leader) = self.as_leader() {
             let outcome = leader.tick();
             self.step_down_if_due(outcome);
@@ -280,7 +281,7 @@ impl Raft {
         self.count_vote(self.config.id, true);
     }
 
-    fn request_votes(&mut self, transfer: bool) {
+    pub(crate) fn request_votes(&mut self, transfer: bool) {
         let term = self.ballot.term().next();
         self.ballot.enter(term);
         self.ballot.vote_for(self.config.id);
@@ -303,11 +304,16 @@ impl Raft {
         let (role, term) = (self.role(), self.ballot.term());
         let poll = if role == Role::PreCandidate { VoteKind::Pre } else { VoteKind::Real };
         let Some(votes) = self.role.votes_mut() else { return };
-        votes.record(from, granted);
+        let is_new_grant = votes.record(from, granted) && granted;
         self.outbox.notice(Notice::VoteReceived { poll, from, granted, term });
         let (granted, rejected) = (votes.granted(), votes.rejected());
         self.outbox.notice(Notice::VotesCounted { poll, granted, rejected });
         match votes.result(&self.membership.conf().voters) {
+            VoteResult::Pending | VoteResult::Lost if self.can_win_with_witness() => {
+                if is_new_grant {
+                    self.ask_witness_if_tied();
+                }
+            }
             VoteResult::Pending => {}
             VoteResult::Lost => {
                 self.become_follower(term, NodeId::NONE);
@@ -316,11 +322,12 @@ impl Raft {
                 }
             }
             VoteResult::Won if role == Role::PreCandidate => self.request_votes(false),
-            VoteResult::Won => self.become_leader(),
+            VoteResult::Won => self.become_leader(None),
         }
     }
 
-    fn become_leader(&mut self) {
+    /// `half` is the voters that elected this node, if the witness decided the election.
+    pub(crate) fn become_leader(&mut self, half: Option<&[NodeId]>) {
         self.failover = None;
         // Draw a new timeout for use after this leader steps down.
         self.timer.reset();
@@ -329,6 +336,7 @@ impl Raft {
         self.role.become_leader(self.membership.conf(), next, max_inflight);
         if let Some(mut leader) = self.as_leader() {
             leader.begin_term();
+            leader.reset_halves(half);
         }
         let term = self.ballot.term();
         self.outbox.notice(Notice::Became { role: Role::Leader, term });

@@ -21,6 +21,9 @@ impl Raft {
     /// refuses a new one. Wrong reports are safe.
     pub fn report_down(&mut self, id: NodeId) {
         self.change_source_if(id);
+        if let Some(mut leader) = self.as_leader() {
+            leader.handle_down(id);
+        }
         let is_own_leader = self.role() == Role::Follower && !id.is_none() && self.leader() == id;
         if !is_own_leader || !self.conf().is_voter(self.config.id) {
             return;

@@ -10,8 +10,10 @@
 //! - `replication` sends and commits them.
 //! - `reads` confirms read index requests.
 //! - `transfer` transfers leadership.
+//! - `halves` uses half of the voters as a quorum, with a witness.
 //! - `members` reacts to membership changes.
 
+mod halves;
 mod members;
 mod proposals;
 mod reads;
@@ -21,6 +23,7 @@ mod transfer;
 
 use std::collections::BTreeMap;
 
+use self::halves::Halves;
 use self::removal::LeaderRemoval;
 use crate::config::Config;
 use crate::log::Log;
@@ -40,6 +43,7 @@ pub(crate) struct LeaderState {
     /// Replication progress of every member, including this node.
     progress: BTreeMap<NodeId, Progress>,
     reads: ReadOnly,
+    halves: Halves,
     /// Ticks since the last quorum check.
     check_elapsed: u32,
     heartbeat_elapsed: u32,
@@ -67,6 +71,7 @@ impl LeaderState {
         Self {
             progress: voters.chain(learners).map(|(node, learns)| (node, new(learns))).collect(),
             reads: ReadOnly::new(last_round),
+            halves: Halves::default(),
             check_elapsed: 0,
             heartbeat_elapsed: 0,
             checked_commits: [Index::ZERO; 2],
@@ -135,6 +140,8 @@ pub(crate) struct Leader<'a> {
     pub(crate) config: &'a Config,
     pub(crate) term: Term,
     pub(crate) conf: &'a ConfState,
+    /// The name of the witness's record.
+    pub(crate) witness: Option<u64>,
     pub(crate) writes: &'a WriteQueue,
     pub(crate) log: &'a mut Log,
     pub(crate) outbox: &'a mut Outbox,
@@ -148,6 +155,7 @@ impl Leader<'_> {
         self.state.check_elapsed = self.state.check_elapsed.saturating_add(1);
         self.state.heartbeat_elapsed = self.state.heartbeat_elapsed.saturating_add(1);
         self.state.progress.values_mut().for_each(Progress::tick);
+        self.tick_halves();
         if self.state.check_elapsed >= self.config.election_ticks {
             self.state.check_elapsed = 0;
             self.state.checked_commits = [self.state.checked_commits[1], self.log.commit()];
@@ -171,7 +179,7 @@ impl Leader<'_> {
         LeaderOutcome::Continue
     }
 
-    /// Returns `LeaderOutcome::StepDown` unless a majority was active since the last check.
+    /// Returns `LeaderOutcome::StepDown` unless a quorum was active since the last check.
     ///
     /// A partitioned leader cannot commit, and the others may have elected a new leader. Stepping
     /// down lets its clients find that leader.
@@ -181,7 +189,9 @@ impl Leader<'_> {
         let is_active = |node: NodeId| {
             Some(node == id || progress.get(&node).is_some_and(Progress::is_recently_active))
         };
-        if quorum::vote_result(&self.conf.voters, is_active) != VoteResult::Won {
+        let is_half_active =
+            self.granted_half().is_some_and(|it| it.iter().all(|&id| is_active(id) == Some(true)));
+        if quorum::vote_result(&self.conf.voters, is_active) != VoteResult::Won && !is_half_active {
             self.outbox.notice(Notice::QuorumLost);
             return LeaderOutcome::StepDown;
         }
@@ -194,6 +204,10 @@ impl Leader<'_> {
 
     fn send(&mut self, to: NodeId, body: Body) {
         self.outbox.send(to, self.term, body);
+    }
+
+    fn match_index(&self, node: NodeId) -> Index {
+        self.state.progress.get(&node).map_or(Index::ZERO, Progress::match_index)
     }
 
     /// Returns the IDs of all members except this node.

@@ -73,9 +73,10 @@
 //! | outgoing messages | `outbox` | sent once, in order; votes and acks only after the sync |
 //! | leader state | `leader` | cannot change the term, vote or role |
 //!
-//! The protocol logic is in `election` and `failover` (elections), `follower` (handling a leader's
-//! messages), `feed` (read replicas) and the submodules of `leader` (replication, reads, transfer
-//! and the leader's own removal). The logic modules depend on the state modules, never the reverse.
+//! The protocol logic is in `election`, `failover` and `tiebreak` (elections), `follower` (handling
+//! a leader's messages), `feed` (read replicas) and the submodules of `leader` (replication, reads,
+//! transfer and the leader's own removal). The logic modules depend on the state modules, never the
+//! reverse.
 
 mod ballot;
 mod config;
@@ -101,9 +102,11 @@ mod ready;
 mod role;
 mod status;
 mod subscription;
+mod tiebreak;
 mod timer;
 mod types;
 mod validate;
+mod witness;
 mod write_queue;
 
 pub use config::{Config, Restored};
@@ -117,4 +120,7 @@ pub use status::{PeerStatus, RaftStatus, Role};
 pub use types::{
     ConfChange, ConfChangeKind, ConfState, Entry, EntryId, EntryKind, HardState, Index, NodeId,
     RaftSnapshot, SnapshotMeta, Term,
+};
+pub use witness::{
+    Candidacy, Grant, WitnessCall, WitnessPosition, WitnessRecord, WitnessRequest, WitnessResponse,
 };

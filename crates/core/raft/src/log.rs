@@ -302,6 +302,11 @@ impl Log {
         self.is_installing() || self.has_conf_change(self.applied, self.commit)
     }
 
+    /// Returns the index of the first unapplied membership change, whether or not it is committed.
+    pub(crate) fn next_conf_change(&self) -> Option<Index> {
+        self.conf_changes(self.applied, self.last_index()).next().map(|entry| entry.index)
+    }
+
     /// Returns true if there is a membership change in the index range `(after, to]`.
     pub(crate) fn has_conf_change(&self, after: Index, to: Index) -> bool {
         self.conf_changes(after, to).next().is_some()

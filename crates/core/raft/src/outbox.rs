@@ -11,6 +11,7 @@ use crate::message::{Body, Message};
 use crate::notice::{NOTICES_MAX, Notice};
 use crate::ready::{ReadState, Ready};
 use crate::types::{NodeId, Term};
+use crate::witness::WitnessRequest;
 
 /// Messages, confirmed reads and notices that the driver has not taken yet.
 #[derive(Clone, Debug)]
@@ -20,6 +21,7 @@ pub(crate) struct Outbox {
     messages: Vec<Message>,
     messages_after_sync: Vec<Message>,
     read_states: Vec<ReadState>,
+    witness: Vec<WitnessRequest>,
     notices: Vec<Notice>,
 }
 
@@ -30,6 +32,7 @@ impl Outbox {
             messages: Vec::new(),
             messages_after_sync: Vec::new(),
             read_states: Vec::new(),
+            witness: Vec::new(),
             notices: Vec::new(),
         }
     }
@@ -50,6 +53,10 @@ impl Outbox {
         self.messages.push(Message { to: leader, from, term: Term::ZERO, body });
     }
 
+    pub(crate) fn ask_witness(&mut self, request: WitnessRequest) {
+        self.witness.push(request);
+    }
+
     /// Reports the read index for one of this node's own reads to the driver.
     pub(crate) fn confirm_read(&mut self, read: ReadState) {
         self.read_states.push(read);
@@ -67,6 +74,7 @@ impl Outbox {
     pub(crate) fn empty_into(&mut self, ready: &mut Ready) {
         ready.messages = mem::take(&mut self.messages);
         ready.messages_after_sync = mem::take(&mut self.messages_after_sync);
+        ready.witness = mem::take(&mut self.witness);
         ready.read_states = mem::take(&mut self.read_states);
     }
 

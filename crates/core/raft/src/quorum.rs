@@ -11,10 +11,17 @@ use crate::types::NodeId;
 pub(crate) struct Votes(BTreeMap<NodeId, bool>);
 
 impl Votes {
-    /// Records a node's first response. Later responses are duplicates or predate a crash, and are
-    /// ignored.
-    pub(crate) fn record(&mut self, node: NodeId, granted: bool) {
+    /// Records a node's first response. Returns false for a later one, which is a duplicate or
+    /// predates a crash, and is ignored.
+    pub(crate) fn record(&mut self, node: NodeId, granted: bool) -> bool {
+        let is_first = !self.0.contains_key(&node);
         self.0.entry(node).or_insert(granted);
+        is_first
+    }
+
+    /// Returns those of `voters` whose response was `granted`.
+    pub(crate) fn cast_by(&self, voters: &[NodeId], granted: bool) -> Vec<NodeId> {
+        voters.iter().copied().filter(|voter| self.0.get(voter) == Some(&granted)).collect()
     }
 
     /// Returns the number of votes granted.

@@ -29,6 +29,7 @@ use crate::subscription::Feeds;
 use crate::timer::ElectionTimer;
 use crate::types::{ConfChange, ConfState, Entry, EntryId, EntryKind, Index, NodeId, Term};
 use crate::validate;
+use crate::witness::WitnessLink;
 use crate::write_queue::WriteQueue;
 
 /// One node of a Raft group.
@@ -51,6 +52,7 @@ pub struct Raft {
     /// The election in progress because the leader is down, if any.
     pub(crate) failover: Option<Failover>,
     pub(crate) feeds: Feeds,
+    pub(crate) witness: Option<WitnessLink>,
     /// Storage writes in flight.
     pub(crate) writes: WriteQueue,
     /// Output that the driver has not taken yet.
@@ -94,6 +96,7 @@ impl Raft {
             lost_log: LostLog::restored(lost_log, hard_state.term),
             failover: None,
             feeds: Feeds::default(),
+            witness: None,
             writes: WriteQueue::new(hard_state, config.election_ticks),
             outbox: Outbox::new(config.id),
             last_soft_state: SoftState::default(),
@@ -234,6 +237,9 @@ impl Raft {
     /// Panics if `index` was not delivered in [`Ready::committed`](crate::Ready::committed).
     pub fn set_applied(&mut self, index: Index) {
         self.log.applied_to(index);
+        if let Some(mut leader) = self.as_leader() {
+            leader.use_grant();
+        }
     }
 
     /// Reports that the follower `id` is unreachable, so that the leader stops pipelining appends
@@ -268,6 +274,7 @@ impl Raft {
             config: &self.config,
             term: self.ballot.term(),
             conf: self.membership.conf(),
+            witness: self.witness.map(|link| link.name),
             writes: &self.writes,
             log: &mut self.log,
             outbox: &mut self.outbox,

@@ -131,17 +131,19 @@ impl ReadOnly {
         }));
     }
 
-    /// Removes and returns the reads whose round a majority has acknowledged. The leader implicitly
-    /// acknowledges every round.
+    /// Removes and returns the reads whose round a majority, or all of `half`, has acknowledged.
+    /// The leader implicitly acknowledges every round.
     pub(crate) fn take_confirmed(
         &mut self,
         voters: &[NodeId],
+        half: Option<&[NodeId]>,
         leader: NodeId,
     ) -> Vec<QueuedReadIndex> {
         let acked = |node: NodeId| {
             if node == leader { self.round } else { self.acked.get(&node).copied().unwrap_or(0) }
         };
-        let confirmed = quorum::reached_by_majority(voters, acked).unwrap_or(0);
+        let by_half = half.and_then(|half| half.iter().map(|&node| acked(node)).min());
+        let confirmed = quorum::reached_by_majority(voters, acked).max(by_half).unwrap_or(0);
         // Rounds start at 1 and only increase, so the confirmed reads form a prefix.
         let count = self.unconfirmed.partition_point(|read| read.round <= confirmed);
         self.unconfirmed.drain(..count).collect()

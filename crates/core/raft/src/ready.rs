@@ -7,6 +7,7 @@
 use crate::message::Message;
 use crate::status::Role;
 use crate::types::{Entry, HardState, Index, NodeId, RaftSnapshot};
+use crate::witness::WitnessRequest;
 
 /// The index at which a read may be served.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +66,9 @@ pub struct Ready {
     /// Messages that may be sent only after the writes of *this and all earlier batches* are
     /// durable: vote requests, votes and append responses.
     pub messages_after_sync: Vec<Message>,
+    /// Requests for the witness, which may be sent immediately. Report each outcome with
+    /// [`Raft::step_witness`](crate::Raft::step_witness).
+    pub witness: Vec<WitnessRequest>,
     /// Entries to apply, in order and exactly once. They are committed, and were reported as
     /// locally durable by an earlier [`Raft::persisted`](crate::Raft::persisted). Report progress
     /// with [`Raft::set_applied`](crate::Raft::set_applied).
@@ -88,6 +92,7 @@ impl Ready {
         !self.needs_write()
             && self.messages.is_empty()
             && self.messages_after_sync.is_empty()
+            && self.witness.is_empty()
             && self.committed.is_empty()
             && self.read_states.is_empty()
             && self.soft_state.is_none()

@@ -56,6 +56,14 @@ impl RoleState {
     }
 
     /// Returns the votes received, if this node is a candidate or pre-candidate.
+    pub(crate) fn votes(&self) -> Option<&Votes> {
+        match &self.state {
+            RaftState::PreCandidate(votes) | RaftState::Candidate(votes) => Some(votes),
+            RaftState::Follower { .. } | RaftState::Leader(_) => None,
+        }
+    }
+
+    /// Like [`Self::votes`], but mutable.
     pub(crate) fn votes_mut(&mut self) -> Option<&mut Votes> {
         match &mut self.state {
             RaftState::PreCandidate(votes) | RaftState::Candidate(votes) => Some(votes),

@@ -47,10 +47,11 @@ impl Leader<'_> {
         }
     }
 
-    /// Responds to the reads whose round a majority has acknowledged. The leader counts as one
+    /// Responds to the reads whose round a quorum has acknowledged. The leader counts as one
     /// acknowledgment.
     pub(crate) fn confirm_reads(&mut self) {
-        for read in self.state.reads.take_confirmed(&self.conf.voters, self.config.id) {
+        let (half, id) = (self.reading_half(), self.config.id);
+        for read in self.state.reads.take_confirmed(&self.conf.voters, half.as_deref(), id) {
             let (index, ReadIndexRequest { from, context }) = (read.index, read.request);
             if from == self.config.id {
                 self.outbox.confirm_read(ReadState { index, context });

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{Leader, LeaderOutcome};
 use crate::message::{Body, Rejection};
-use crate::progress::{Progress, ProgressState};
+use crate::progress::ProgressState;
 use crate::quorum;
 use crate::subscription::feed_timeout;
 use crate::types::{Index, NodeId, RaftSnapshot, SnapshotMeta, Term};
@@ -68,6 +68,7 @@ impl Leader<'_> {
         index: Index,
         reject: Option<Rejection>,
     ) {
+        self.state.halves.responded(from);
         let hint = reject.map(|it| self.probe_hint(it));
         let available = self.log.first_index();
         let Some(progress) = self.follower_mut(from) else { return };
@@ -102,6 +103,7 @@ impl Leader<'_> {
         from: NodeId,
         context: &[u8],
     ) -> LeaderOutcome {
+        self.state.halves.responded(from);
         let last_index = self.log.last_index();
         let Some(progress) = self.follower_mut(from) else { return LeaderOutcome::Continue };
         progress.record_heartbeat_response();
@@ -149,17 +151,14 @@ impl Leader<'_> {
         own.acknowledge_own(persisted, self.log.last_index());
     }
 
-    /// Commits up to the highest index replicated on a majority, if that entry is from this term.
+    /// Commits up to the highest index replicated on a quorum, if that entry is from this term.
     pub(crate) fn advance_commit(&mut self) {
-        let progress = &self.state.progress;
-        let match_index =
-            |node: NodeId| progress.get(&node).map_or(Index::ZERO, Progress::match_index);
-        let Some(index) = quorum::reached_by_majority(&self.conf.voters, match_index) else {
-            return;
-        };
+        let reached = quorum::reached_by_majority(&self.conf.voters, |node| self.match_index(node));
         // An entry from an earlier term can be on a majority and still be overwritten by a leader
         // whose last entry has a higher term (Raft paper, figure 8).
-        if index > self.log.commit() && self.log.term(index) == Some(self.term) {
+        let reached = reached.filter(|&index| self.log.term(index) == Some(self.term));
+        let index = reached.max(self.reached_by_half()).unwrap_or(Index::ZERO);
+        if index > self.log.commit() {
             self.log.commit_to(index);
             self.start_postponed_reads();
         }

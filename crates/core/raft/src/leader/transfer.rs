@@ -6,13 +6,12 @@
 //!
 //! Invariants:
 //! - A transfer only triggers an election. The new leader still needs a majority of votes.
-//! - A stalled leader transfers only while a majority, excluding itself, has durable entries beyond
+//! - A stalled leader transfers only while a quorum, excluding itself, has durable entries beyond
 //!   its own. If all disks are slow or the other voters are down, it remains the leader.
 
 use super::{Leader, Transfer, TransferReason};
 use crate::message::Body;
 use crate::notice::Notice;
-use crate::quorum::{self, VoteResult};
 use crate::types::{Index, NodeId};
 
 impl Leader<'_> {
@@ -68,7 +67,7 @@ impl Leader<'_> {
         }
     }
 
-    /// Returns the voter with the highest match index, if a majority excluding this node is ahead
+    /// Returns the voter with the highest match index, if a quorum excluding this node is ahead
     /// of this node's durable log. Ties go to the lowest ID.
     fn successor(&self) -> Option<NodeId> {
         let persisted = self.log.persisted();
@@ -79,8 +78,8 @@ impl Leader<'_> {
         };
         // If only a minority is ahead, the other disks are stalled too, and a new leader would not
         // help.
-        let is_ahead = |node: NodeId| Some(held_by(node).is_some());
-        if quorum::vote_result(&self.conf.voters, is_ahead) != VoteResult::Won {
+        let ahead = self.conf.voters.iter().filter(|&&voter| held_by(voter).is_some()).count();
+        if 2 * ahead + usize::from(self.witness.is_some()) <= self.conf.voters.len() {
             return None;
         }
         // The most up-to-date voter catches up soonest.

@@ -1,0 +1,204 @@
+//! The witness's record, and the requests that it accepts.
+//!
+//! A witness lets one half of an even number of voters act as a quorum. `docs/internals/witness.md`
+//! specifies the protocol. `tiebreak` has a candidate's side, and `leader::halves` the leader's.
+//!
+//! Invariant: the half in the record, or a majority if there is no grant, has every committed
+//! entry.
+
+use crate::types::{NodeId, Term};
+
+/// Everything that a witness stores for one cluster. The default is a new record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WitnessRecord {
+    /// The position of the last accepted request.
+    pub position: WitnessPosition,
+    /// The sender of that request.
+    pub vote: NodeId,
+    /// The half that may commit without a majority.
+    pub grant: Option<Grant>,
+}
+
+/// Orders the requests that change a record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WitnessPosition {
+    /// The sender's term, or for a pre-vote the next one.
+    pub term: Term,
+    /// Counts a leader's requests from 1. Zero for any other request.
+    pub serial: u64,
+}
+
+/// The permission for the leader of `term` to use `half` as a quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The leader's term.
+    pub term: Term,
+    /// Half of the voters, including the leader.
+    pub half: Vec<NodeId>,
+}
+
+/// A request to the witness. It may be lost, delayed or repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WitnessRequest {
+    /// The name of the record.
+    pub name: u64,
+    /// The sender.
+    pub from: NodeId,
+    /// The position that the record has if it stores this request.
+    pub position: WitnessPosition,
+    /// The operation.
+    pub call: WitnessCall,
+}
+
+/// The operation of a [`WitnessRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WitnessCall {
+    /// Reads the record.
+    Probe,
+    /// Asks whether a vote would be accepted.
+    PreVote(Candidacy),
+    /// Asks for the witness's vote.
+    Vote(Candidacy),
+    /// Lets the sender use this half as a quorum.
+    Grant(Vec<NodeId>),
+    /// Removes the grant, because a majority has every committed entry.
+    Release,
+}
+
+/// A candidate's evidence that it has every committed entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidacy {
+    /// The voters that voted for the candidate, including itself.
+    pub half: Vec<NodeId>,
+    /// The term of the candidate's last entry.
+    pub last_term: Term,
+    /// The newest record that the candidate has seen. An older one was rolled back.
+    pub seen: WitnessPosition,
+}
+
+/// The outcome of a request for which the record exists.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WitnessResponse {
+    /// The request.
+    pub request: WitnessRequest,
+    /// Whether the record accepted the request.
+    pub accepted: bool,
+    /// The record after the request.
+    pub record: WitnessRecord,
+}
+
+impl WitnessRecord {
+    /// Evaluates `request`. If the response has a different record, the driver may deliver it only
+    /// after it has durably replaced this one by compare-and-swap.
+    #[must_use]
+    pub fn respond(&self, request: WitnessRequest) -> WitnessResponse {
+        let WitnessRequest { from: vote, position, .. } = request;
+        let is_newer = position > self.position;
+        let with = |grant| Self { position, vote, grant };
+        let changed = match &request.call {
+            WitnessCall::Probe => Some(self.clone()),
+            WitnessCall::PreVote(it) => self.may_vote(&request, it).then(|| self.clone()),
+            // The grant stays: the new leader's half may not have the committed entries yet.
+            WitnessCall::Vote(it) => self
+                .may_vote(&request, it)
+                .then(|| if is_newer { with(self.grant.clone()) } else { self.clone() }),
+            WitnessCall::Grant(half) => {
+                is_newer.then(|| with(Some(Grant { term: position.term, half: half.clone() })))
+            }
+            WitnessCall::Release => is_newer.then(|| with(None)),
+        };
+        let accepted = changed.is_some();
+        WitnessResponse { request, accepted, record: changed.unwrap_or_else(|| self.clone()) }
+    }
+
+    fn may_vote(&self, request: &WitnessRequest, candidacy: &Candidacy) -> bool {
+        let (own, asked) = (self.position.term, request.position.term);
+        let is_free = own < asked || (own == asked && self.vote == request.from);
+        let is_complete = self.grant.as_ref().is_none_or(|grant| {
+            candidacy.last_term > grant.term
+                || grant.half.iter().any(|node| candidacy.half.contains(node))
+        });
+        is_free && is_complete && self.position >= candidacy.seen
+    }
+}
+
+/// A node's knowledge of the witness.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WitnessLink {
+    /// The name of the record.
+    pub(crate) name: u64,
+    /// The newest record that this node has seen.
+    pub(crate) seen: WitnessPosition,
+    /// Ticks until the next probe.
+    pub(crate) probe_ticks: u32,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ask(
+        record: &mut WitnessRecord,
+        from: u64,
+        term: u64,
+        serial: u64,
+        call: WitnessCall,
+    ) -> bool {
+        let position = WitnessPosition { term: Term(term), serial };
+        let response =
+            record.respond(WitnessRequest { name: 1, from: NodeId(from), position, call });
+        assert!(response.accepted || response.record == *record);
+        *record = response.record;
+        response.accepted
+    }
+
+    fn ids(nodes: &[u64]) -> Vec<NodeId> {
+        nodes.iter().copied().map(NodeId).collect()
+    }
+
+    fn candidacy(half: &[u64], last_term: u64) -> Candidacy {
+        Candidacy { half: ids(half), last_term: Term(last_term), seen: WitnessPosition::default() }
+    }
+
+    fn vote(half: &[u64], last_term: u64) -> WitnessCall {
+        WitnessCall::Vote(candidacy(half, last_term))
+    }
+
+    #[test]
+    fn one_vote_per_term() {
+        let record = &mut WitnessRecord::default();
+        assert!(ask(record, 2, 3, 0, WitnessCall::PreVote(candidacy(&[2], 2))));
+        assert!(ask(record, 1, 3, 0, vote(&[1], 2)));
+        assert!(ask(record, 1, 3, 0, vote(&[1], 2)));
+        assert!(!ask(record, 2, 3, 0, vote(&[2], 2)));
+        assert!(!ask(record, 2, 2, 9, WitnessCall::Grant(ids(&[2]))));
+    }
+
+    #[test]
+    fn excluded_half_needs_an_entry_of_a_later_term() {
+        let record = &mut WitnessRecord::default();
+        assert!(ask(record, 1, 2, 1, WitnessCall::Grant(ids(&[1, 2]))));
+        assert!(!ask(record, 3, 3, 0, vote(&[3, 4], 2)));
+        assert!(ask(record, 3, 3, 0, vote(&[2, 3], 2)));
+        assert!(!ask(record, 3, 4, 0, vote(&[3, 4], 2)));
+        assert!(ask(record, 3, 4, 0, vote(&[3, 4], 3)));
+    }
+
+    #[test]
+    fn late_requests_are_rejected() {
+        let record = &mut WitnessRecord::default();
+        assert!(ask(record, 1, 2, 3, WitnessCall::Grant(ids(&[1]))));
+        assert!(!ask(record, 1, 2, 2, WitnessCall::Release));
+        assert!(ask(record, 1, 2, 0, vote(&[1], 1)));
+        assert_eq!(record.position.serial, 3);
+        assert!(ask(record, 1, 2, 4, WitnessCall::Release));
+        assert!(ask(record, 2, 3, 0, vote(&[2], 2)));
+    }
+
+    #[test]
+    fn rolled_back_record_does_not_vote() {
+        let seen = WitnessPosition { term: Term(2), serial: 1 };
+        let call = WitnessCall::Vote(Candidacy { seen, ..candidacy(&[2], 2) });
+        assert!(!ask(&mut WitnessRecord::default(), 2, 3, 0, call));
+    }
+}
