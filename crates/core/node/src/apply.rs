@@ -105,6 +105,7 @@ impl<C: ClientWaiters> Node<C> {
                     self.apply_conf_change(&removal, turn);
                 }
             }
+            self.raft.set_witness(self.store.membership().witness_record());
         }
         self.applied_to_leases(entry, previous, &applied);
         if entry.term > previous {

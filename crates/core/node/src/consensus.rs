@@ -71,6 +71,7 @@ impl<C: ClientWaiters> Node<C> {
         for message in ready.messages {
             self.send(message, turn);
         }
+        turn.events.extend(ready.witness.into_iter().map(NodeEvent::Witness));
         // A confirmation that matches no round arrived after that round was retried or timed out.
         for read in ready.read_states {
             let known = self.reads.confirm(&read.context, read.index);
@@ -152,6 +153,7 @@ impl<C: ClientWaiters> Node<C> {
         self.senders.clear();
         self.writes.forget_attempts();
         self.store = store;
+        self.raft.set_witness(self.store.membership().witness_record());
         self.store.set_memory_budget(self.options.memory_budget);
         self.retention.clear();
         self.checkpoints.installed(meta.index);

@@ -12,7 +12,7 @@
 //! - After a fatal error, the member sends and publishes nothing more.
 
 use bytes::Bytes;
-use quoin_raft::{Entry, Index, Message, NodeId, Notice, SnapshotMeta, StepError};
+use quoin_raft::{Entry, Index, Message, NodeId, Notice, SnapshotMeta, StepError, WitnessResponse};
 use quoin_store::{Store, V2Changes, View, WrittenCheckpoint};
 
 use crate::{
@@ -64,6 +64,8 @@ pub enum NodeInput<C: ClientWaiters> {
     Unreachable(NodeId),
     /// The connection to this peer broke, and its address refuses a new one.
     PeerDown(NodeId),
+    /// The outcome of a [`NodeEvent::Witness`].
+    Witness(Box<WitnessResponse>),
     /// A snapshot transfer to this peer finished. The flag is true on success.
     SnapshotSent(NodeId, bool),
     /// The entries read from the WAL for a lagging follower, or `None` if the read failed.
@@ -210,6 +212,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::SenderConfirmed(sender) => node.confirm_sender(sender),
         NodeInput::Unreachable(peer) => node.report_unreachable(peer),
         NodeInput::PeerDown(peer) => node.report_down(peer),
+        NodeInput::Witness(response) => node.raft.step_witness(&response),
         NodeInput::SnapshotSent(peer, ok) => node.report_snapshot(peer, ok),
         NodeInput::Backfilled(entries) => node.backfilled(entries),
         NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),

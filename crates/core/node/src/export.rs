@@ -46,6 +46,8 @@ pub struct Exported {
     pub version: Option<ClusterVersion>,
     /// Whether the v2 store holds client data. etcd 3.6 and later refuse to start if it does.
     pub is_v2_used: bool,
+    /// The URL of the witness, which etcd cannot use and the export omits.
+    pub dropped_witness: Option<String>,
 }
 
 /// An error from exporting a data directory. Any partial output remains in `member.unfinished`.
@@ -134,6 +136,7 @@ pub fn export(
         revision,
         version,
         is_v2_used,
+        dropped_witness,
     } = state;
     // Write under a temporary name and rename last, so etcd finds a complete directory or none.
     let snap = draft.join("snap");
@@ -153,7 +156,7 @@ pub fn export(
     fs.sync_dir(target).map_err(io_error("sync", target))?;
     let (index, term) = (meta.index.0, meta.term.0);
     let entries = entries.len();
-    Ok(Exported { metadata, index, term, revision, entries, version, is_v2_used })
+    Ok(Exported { metadata, index, term, revision, entries, version, is_v2_used, dropped_witness })
 }
 
 /// The committed state of a member, used to seed a new cluster. Entries not known to be committed
@@ -228,6 +231,7 @@ struct ExportSource {
     /// The cluster version, after any requested downgrade.
     version: Option<ClusterVersion>,
     is_v2_used: bool,
+    dropped_witness: Option<String>,
 }
 
 impl ExportSource {
@@ -258,6 +262,7 @@ impl ExportSource {
             applied += 1;
         }
         entries.drain(..applied);
+        let dropped_witness = store.take_witness().map(|witness| witness.url);
         let (index, term) = store.applied();
         if index == 0 {
             return Err(ExportDirError::Empty { path: source.wal() });
@@ -286,6 +291,7 @@ impl ExportSource {
             revision,
             version,
             is_v2_used: store.v2().is_used(),
+            dropped_witness,
         })
     }
 }

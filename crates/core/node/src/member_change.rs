@@ -6,9 +6,9 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::NodeId;
-use quoin_store::Member;
+use quoin_store::{Member, WitnessChange};
 
-/// A change to one member of the cluster.
+/// A change to one member of the cluster, or to its witness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     /// Adds a member that has not started yet.
@@ -27,6 +27,8 @@ pub enum MemberChange {
     },
     /// Promotes the learner with this ID to a voter.
     Promote(u64),
+    /// Changes the witness.
+    Witness(WitnessChange),
 }
 
 impl MemberChange {
@@ -35,9 +37,11 @@ impl MemberChange {
     pub fn promotes(&self) -> Option<NodeId> {
         match self {
             Self::Promote(id) => Some(NodeId(*id)),
-            Self::Add(_) | Self::AddCheckedLearner(_) | Self::Remove(_) | Self::Update { .. } => {
-                None
-            }
+            Self::Add(_)
+            | Self::AddCheckedLearner(_)
+            | Self::Remove(_)
+            | Self::Update { .. }
+            | Self::Witness(_) => None,
         }
     }
 
@@ -62,6 +66,7 @@ impl MemberChange {
                 let member = Member { peer_urls: peer_urls.clone(), ..named(*id) };
                 (ConfChangeType::ConfChangeUpdateNode, *id, member.to_json(None))
             }
+            Self::Witness(change) => (ConfChangeType::ConfChangeUpdateNode, 0, change.to_json()),
             // etcd encodes a promotion as adding a voter with the learner's ID and `isPromote` set.
             Self::Promote(id) => {
                 (ConfChangeType::ConfChangeAddNode, *id, named(*id).to_json(Some(true)))

@@ -87,7 +87,8 @@ pub struct Node<C: ClientWaiters> {
 impl<C: ClientWaiters> Node<C> {
     /// Creates a node from a restored `raft` instance and the `store` that its log continues.
     #[must_use]
-    pub fn new(options: NodeOptions, raft: Raft, mut store: Store) -> Self {
+    pub fn new(options: NodeOptions, mut raft: Raft, mut store: Store) -> Self {
+        raft.set_witness(store.membership().witness_record());
         store.set_memory_budget(options.memory_budget);
         let clock = LeaseClock::new(
             options.tick_ms,

@@ -6,7 +6,9 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use quoin_raft::{EntryId, Index, Message, NodeId, Notice, SnapshotMeta, StepError, Term};
+use quoin_raft::{
+    EntryId, Index, Message, NodeId, Notice, SnapshotMeta, StepError, Term, WitnessRequest,
+};
 use quoin_store::{
     Applied, AuthChange, Checkpoint, CompactionHash, StatePoint, Tally, V2Changes, View,
 };
@@ -33,6 +35,9 @@ pub enum NodeEvent {
     /// A follower needs entries that are no longer in memory. Read them from the WAL and call
     /// [`Node::backfilled`](crate::Node::backfilled), even if the read fails.
     Backfill(EntrySpan),
+    /// A request for the witness. Report the outcome, if there is one, with
+    /// [`NodeInput::Witness`](crate::NodeInput::Witness).
+    Witness(WitnessRequest),
     /// A compaction was applied. Compute its hash, which members compare to detect corruption.
     Compacted(CompactionHash),
     /// The state hash at a log index where members compare their states.

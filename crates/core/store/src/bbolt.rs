@@ -71,6 +71,9 @@ const AUTH_REVISION: &[u8] = b"authRevision";
 const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// Written only if there are deferred learners. etcd ignores the row.
 const DEFERRED_LEARNERS: &[u8] = b"deferredLearners";
+/// The witness's URL, if any. The record's name is omitted: etcd would keep it after a change of
+/// the voters.
+const WITNESS: &[u8] = b"witness";
 const DOWNGRADE: &[u8] = b"downgrade";
 const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 const TERM: &[u8] = b"term";

@@ -33,14 +33,13 @@
 //! | 1 [+ 24] | 1 and the cluster version (3 x 8), or 0 |
 //! | 1 [+ text] | 1 and the downgrade target version, or 0 |
 //! | list | deferred learners, encoded like members |
-//! | list | alarms: type 4, member ID 8 |
-//! | 1 + 8 | 1 if authentication is enabled, else 0; auth revision |
-//! | list, list | users and roles, encoded as in etcd's database |
-//! | n x 25, 1 | leases: tag 1, ID 8, TTL 8, remaining TTL 8; terminated by 0 |
-//! | 8 | index of the v2 store |
-//! | 15 x 8 | v2 store counters, in the order of `V2Stats` |
-//! | list | v2 events, oldest first: action 1, refresh 1, node, 1 and the previous node or 0 |
-//! | n x .., 1 | v2 nodes, each directory before its children: tag 1, node; terminated by 0 |
+//! | text, list | versions 11 and 12 only: the witness's URL, and the name of its record (8) if any
+//! | | list | alarms: type 4, member ID 8 | | 1 + 8 | 1 if authentication is enabled, else 0; auth
+//! revision | | list, list | users and roles, encoded as in etcd's database | | n x 25, 1 | leases:
+//! tag 1, ID 8, TTL 8, remaining TTL 8; terminated by 0 | | 8 | index of the v2 store | | 15 x 8 |
+//! v2 store counters, in the order of `V2Stats` | | list | v2 events, oldest first: action 1,
+//! refresh 1, node, 1 and the previous node or 0 | | n x .., 1 | v2 nodes, each directory before
+//! its children: tag 1, node; terminated by 0 |
 //!
 //! A v2 node consists of: its path; a directory flag (in events only); 1 and its value, or 0; 1 and
 //! its expiration (8, nanoseconds since the epoch), or 0; modified index 8; created index 8.

@@ -17,7 +17,7 @@ use quoin_api::etcdserverpb::Request as V2Request;
 use quoin_api::raftpb::ConfChange;
 
 use crate::membership::{
-    ClusterVersion, Downgrade, MalformedConfChange, Member, Membership, MembershipChange,
+    ClusterVersion, Downgrade, MalformedConfChange, Member, Membership, MembershipChange, Witness,
 };
 use crate::v2::{V2ApplyError, V2Notice, V2Outcome, V2Store};
 
@@ -121,6 +121,11 @@ impl ClusterMetadata {
         }
     }
 
+    /// Removes the witness and returns it.
+    pub(crate) fn take_witness(&mut self) -> Option<Witness> {
+        Arc::make_mut(&mut self.membership).witness.take()
+    }
+
     /// Sets a member's published name and client URLs. Ignores unknown members.
     pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         let membership = Arc::make_mut(&mut self.membership);
@@ -145,14 +150,19 @@ impl ClusterMetadata {
     ) -> Result<Result<(), Error>, MalformedConfChange> {
         let read = MembershipChange::read(change)?;
         let membership = Arc::make_mut(&mut self.membership);
+        let voters = membership.conf().voters;
         if let Some((learner, evicted)) = membership.admit_deferred(&read) {
             paths::write_new_member(&mut self.v2, &learner);
             evicted.into_iter().for_each(|id| paths::write_removed(&mut self.v2, id));
         }
         // Validate against the membership first. A rejected change must not touch the v2 store,
         // because every write there advances the client-visible index.
-        if let Err(refused) = membership.apply(&read) {
-            return Ok(Err(refused));
+        let outcome = membership.apply(&read);
+        if membership.conf().voters != voters {
+            membership.drop_witness_record();
+        }
+        if outcome.is_err() {
+            return Ok(outcome);
         }
         match read {
             MembershipChange::Add { member, .. } => paths::write_new_member(&mut self.v2, &member),
@@ -162,6 +172,7 @@ impl ClusterMetadata {
                 }
             }
             MembershipChange::Remove { id } => paths::write_removed(&mut self.v2, id),
+            MembershipChange::Witness(_) => {}
         }
         Ok(Ok(()))
     }

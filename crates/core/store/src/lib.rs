@@ -78,7 +78,7 @@ pub use kv::{RangeRead, ReadBudget, SelectedRange};
 pub use lease::{Lease, LeaseChange, MAX_LEASE_TTL_S};
 pub use membership::{
     ClusterVersion, DEFAULT_MAX_LEARNERS, Downgrade, MalformedConfChange, Member, Membership,
-    StoredConfState, cluster_id, member_id,
+    StoredConfState, Witness, WitnessChange, cluster_id, member_id,
 };
 pub use pending::{Effect, EntryReply, PendingReply};
 pub use revision::Revision;

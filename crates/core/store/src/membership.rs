@@ -18,10 +18,12 @@ mod json;
 mod learners;
 #[cfg(test)]
 mod tests;
+mod witness;
 
 pub use identity::{cluster_id, member_id};
 pub(crate) use json::{read_attributes, read_member};
 pub use learners::DEFAULT_MAX_LEARNERS;
+pub use witness::{Witness, WitnessChange};
 
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,6 +67,7 @@ pub struct Membership {
     pub(crate) downgrade: Downgrade,
     /// Learners that apply rejected but that etcd members may have accepted. See [`learners`].
     pub(crate) deferred: Vec<Member>,
+    pub(crate) witness: Option<Witness>,
 }
 
 /// Raft's voters and learners as of a checkpoint's last applied entry.
@@ -185,6 +188,7 @@ impl Membership {
                     member.peer_urls.clone_from(peer_urls);
                 }
             }
+            MembershipChange::Witness(change) => self.change_witness(change),
         }
         Ok(())
     }
@@ -219,6 +223,7 @@ impl Membership {
             MembershipChange::Remove { .. } => Ok(()),
             MembershipChange::Update { .. } if current.is_none() => Err(Error::MemberNotFound),
             MembershipChange::Update { id, peer_urls } => self.check_peer_urls(*id, peer_urls),
+            MembershipChange::Witness(_) => Ok(()),
         }
     }
 
@@ -248,6 +253,7 @@ pub(crate) enum MembershipChange {
         id: u64,
         peer_urls: Vec<String>,
     },
+    Witness(WitnessChange),
 }
 
 impl MembershipChange {
@@ -285,6 +291,10 @@ impl MembershipChange {
             ConfChangeType::ConfChangeRemoveNode => Ok(Self::Remove { id }),
             ConfChangeType::ConfChangeUpdateNode => {
                 let (member, _) = described()?;
+                if let Some(change) = WitnessChange::from_json(&change.context).filter(|_| id == 0)
+                {
+                    return Ok(Self::Witness(change));
+                }
                 Ok(Self::Update { id, peer_urls: member.peer_urls })
             }
         }
@@ -294,6 +304,7 @@ impl MembershipChange {
         match self {
             Self::Add { member, .. } => member.id,
             Self::Promote { id } | Self::Remove { id } | Self::Update { id, .. } => *id,
+            Self::Witness(_) => 0,
         }
     }
 }

@@ -263,6 +263,11 @@ impl Store {
         self.cluster.lower_version(version);
     }
 
+    /// Removes the witness outside the log, for an export to etcd, and returns it.
+    pub fn take_witness(&mut self) -> Option<crate::membership::Witness> {
+        self.cluster.take_witness()
+    }
+
     /// Returns the latest periodic state hash, if one was recorded since the last call.
     pub fn take_state_point(&mut self) -> Option<StatePoint> {
         self.state_point.take()

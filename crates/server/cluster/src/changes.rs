@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::promotion;
 use crate::quorum::{self, Voter};
+use crate::witness::WitnessClient;
 
 /// Minimum time that a peer must have been connected to count as healthy, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
@@ -61,6 +62,7 @@ const PROMOTE_REJECTED: RejectionMessages = RejectionMessages {
 pub struct MemberChanges {
     member: Arc<NodeHandle>,
     transport: Arc<Transport>,
+    witness: Arc<WitnessClient>,
     is_strict: bool,
     max_learners: usize,
     election_timeout: Duration,
@@ -80,13 +82,23 @@ impl MemberChanges {
     pub fn new(
         member: Arc<NodeHandle>,
         transport: Arc<Transport>,
+        witness: WitnessClient,
         config: &Config,
         forward_timeout: Duration,
     ) -> Self {
         let election_timeout = Duration::from_millis(config.election_timeout as u64);
         let is_strict = config.strict_reconfig_check;
         let max_learners = usize::try_from(config.max_learners).unwrap_or(0);
-        Self { member, transport, is_strict, max_learners, election_timeout, forward_timeout }
+        let witness = Arc::new(witness);
+        Self {
+            member,
+            transport,
+            witness,
+            is_strict,
+            max_learners,
+            election_timeout,
+            forward_timeout,
+        }
     }
 
     /// Adds an unstarted member with the given peer URLs. Returns the new member and the updated
@@ -128,14 +140,33 @@ impl MemberChanges {
     /// Fails unless all other members support replicas. etcd would count them against its own
     /// `--max-learners`, and could reject an addition that the others accept.
     fn check_replica_support(&self) -> Result<(), Error> {
-        let view = self.member.view();
-        let mut others = view.membership().members().filter(|it| it.id != self.member.id);
-        let lacks_support =
-            |it: &&store::Member| !it.is_replica() && !self.transport.has_extensions(it.id);
-        let Some(other) = others.find(lacks_support) else { return Ok(()) };
+        let Some(other) = self.member_without_extensions() else { return Ok(()) };
         log::warn!("rejecting read replica; a member is not known to support replicas",
-            "member-id" => format!("{:x}", other.id));
+            "member-id" => format!("{other:x}"));
         Err(Error::NotCapable)
+    }
+
+    /// Returns a member that is not known to support quoin's extensions of the peer protocol.
+    pub(crate) fn member_without_extensions(&self) -> Option<u64> {
+        let view = self.member.view();
+        let others = view.membership().members().filter(|it| it.id != self.member.id);
+        others
+            .filter(|it| !it.is_replica())
+            .map(|it| it.id)
+            .find(|id| !self.transport.has_extensions(*id))
+    }
+
+    /// Returns whether this member has connections to a majority of the voters, itself included.
+    pub(crate) fn has_connected_majority(&self) -> bool {
+        let voters = self.voters();
+        let is_up =
+            |it: &&Voter| it.id == self.member.id || self.transport.active_since(it.id).is_some();
+        2 * voters.iter().filter(is_up).count() > voters.len()
+    }
+
+    /// Returns the client for the cluster's witness.
+    pub fn witness(&self) -> &Arc<WitnessClient> {
+        &self.witness
     }
 
     /// Admits deferred learners: those that etcd members accepted under a `--max-learners` above
@@ -290,7 +321,7 @@ impl MemberChanges {
         self.propose(&MemberChange::Promote(id)).await
     }
 
-    async fn propose(&self, change: &MemberChange) -> Result<Vec<store::Member>, Error> {
+    pub(crate) async fn propose(&self, change: &MemberChange) -> Result<Vec<store::Member>, Error> {
         // A new leader rejects membership changes until it has applied an entry of its own term. A
         // linearizable read waits for that, which takes little time after an election.
         self.member.linearize().await?;

@@ -13,6 +13,7 @@
 //! - [`MemberChanges`]: adding, updating, promoting and removing members.
 //! - [`join`]: joining an existing cluster.
 //! - [`autopilot`]: founding a cluster and managing its members without an operator.
+//! - [`witness`]: the client of the cluster's witness.
 //! - `quorum`: checks that a membership change preserves quorum.
 //! - `promotion`: forwarding learner promotion to the leader.
 //! - `member_list`: the member list as JSON.
@@ -42,6 +43,7 @@ mod snapshot_receiver;
 mod snapshot_sender;
 pub mod state_check;
 mod unknown_senders;
+pub mod witness;
 
 pub use changes::MemberChanges;
 pub use corruption::CorruptionChecker;

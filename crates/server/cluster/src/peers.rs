@@ -11,7 +11,7 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::{peer_extensions, raftpb};
 use quoin_log as log;
-use quoin_node::raft::{Message, NodeId};
+use quoin_node::raft::{Message, NodeId, WitnessRequest};
 use quoin_node::wire;
 use quoin_node::{DataDir, LeaderLink};
 use quoin_peer::{
@@ -140,6 +140,12 @@ impl PeerNetwork for Peers {
                 appends.sent(self.member.id, message.encoded_len());
             }
             transport.send(messages);
+        }
+    }
+
+    fn ask_witness(&self, request: WitnessRequest) {
+        if let Some(changes) = self.changes.get() {
+            changes.witness().ask(request);
         }
     }
 

@@ -522,6 +522,10 @@ settings! {
         "leader-priority" leader_priority: u32 = 0,
             "Leadership moves to the healthy voting member with the highest priority. \
              quoin only.";
+        "witness" witness: String = String::new(),
+            "URL of a witness that lets half of an even number of voting members continue: \
+             s3://bucket/path, or the URL of an 'etcd witness' server. Applies if the cluster has \
+             no witness. quoin only.";
         "read-replica" read_replica: bool = false,
             "Join as a read replica, which serves clients but never votes. Requires \
              autopilot or a prior 'etcdctl member add --read-replica'. Used only on the \

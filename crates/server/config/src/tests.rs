@@ -332,6 +332,7 @@ fn every_etcd_flag_is_known() {
         &"snap-db-max-age",
         &"snapshot-send-rate-bytes",
         &"state-check-interval",
+        &"witness",
     ];
     assert_eq!(extra, own);
 }

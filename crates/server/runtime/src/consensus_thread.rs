@@ -548,6 +548,7 @@ impl Environment for ConsensusThread {
             NodeEvent::SendSnapshot(message, checkpoint) => {
                 self.deps.network.send_snapshot(message, checkpoint);
             }
+            NodeEvent::Witness(request) => self.deps.network.ask_witness(request),
             NodeEvent::Backfill(span) => self.backfill(span),
             NodeEvent::Compacted(hash) => {
                 let bytes = store_bytes(&self.node.store().view());

@@ -1,7 +1,7 @@
 //! The interface from the runtime to the peer transport.
 
 use quoin_node::LeaderLink;
-use quoin_node::raft::{Message, NodeId};
+use quoin_node::raft::{Message, NodeId, WitnessRequest};
 use quoin_store::Checkpoint;
 
 /// Sends Raft messages to peers and receives notifications of leader and membership changes.
@@ -11,6 +11,9 @@ pub trait PeerNetwork: Send + Sync + 'static {
     /// Sends a snapshot to a peer, and reports completion with
     /// [`Input::SnapshotSent`](quoin_node::NodeInput::SnapshotSent).
     fn send_snapshot(&self, message: Message, checkpoint: Checkpoint);
+    /// Sends a request to the witness without blocking, and reports any outcome with
+    /// [`Input::Witness`](quoin_node::NodeInput::Witness).
+    fn ask_witness(&self, request: WitnessRequest);
     /// Returns the state of the connection to the remote `leader`.
     fn leader_link(&self, leader: NodeId) -> LeaderLink;
     /// Called when the leader changes. `leader` is `NodeId::NONE` if there is none.

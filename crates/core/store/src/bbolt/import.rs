@@ -16,7 +16,8 @@ use super::v2_row::{self, V2_STORE};
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
-    MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, TERM, is_pre_3_5_cluster,
+    MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, TERM, WITNESS,
+    is_pre_3_5_cluster,
 };
 use crate::alarm::Alarms;
 use crate::auth::Auth;
@@ -25,7 +26,7 @@ use crate::cluster::ClusterMetadata;
 use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
 use crate::membership::{
-    ClusterVersion, Downgrade, Member, Membership, StoredConfState, read_member,
+    ClusterVersion, Downgrade, Member, Membership, StoredConfState, Witness, read_member,
 };
 use crate::store::Store;
 use crate::v2::V2Store;
@@ -226,7 +227,8 @@ impl DbImport {
             if replayed.deferred.is_empty() {
                 replayed.deferred.clone_from(&self.membership.deferred);
             }
-            Membership { downgrade, ..self.fill_unpublished_attributes(replayed) }
+            let witness = self.membership.witness.clone();
+            Membership { downgrade, witness, ..self.fill_unpublished_attributes(replayed) }
         };
         self.load(term, cluster.with_membership(membership))
     }
@@ -456,6 +458,9 @@ impl<'a> RowReader<'a> {
                 }
             }
         }
+        let url =
+            self.value(CLUSTER, WITNESS)?.map(|url| String::from_utf8_lossy(&url).into_owned());
+        membership.witness = url.map(|url| Witness { url, record: None });
         if let Some(value) = self.value(CLUSTER, DOWNGRADE)? {
             // Canceling a downgrade keeps the row and sets `enabled` to false.
             let row: DowngradeRow = serde_json::from_slice(&value)

@@ -11,7 +11,7 @@ use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
     MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, STORAGE_VERSION_SINCE,
-    TERM, is_pre_3_5_cluster,
+    TERM, WITNESS, is_pre_3_5_cluster,
 };
 use crate::lease::Lease;
 use crate::membership::StoredConfState;
@@ -167,6 +167,7 @@ impl DbRows {
             let downgrade = DowngradeRow { target_version: target.clone(), enabled: true };
             rows.push(row(CLUSTER, DOWNGRADE, json(&downgrade)));
         }
+        rows.extend(membership.witness().map(|it| row(CLUSTER, WITNESS, it.url.clone())));
         rows
     }
 

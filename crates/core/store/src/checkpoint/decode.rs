@@ -9,6 +9,7 @@ use quoin_vfs::FileSystem;
 use super::blocks::BlockReader;
 use super::format::{
     AUTH_SINCE, DEFERRED_SINCE, DELETE, END, INDEX_VERSION, LEASE, MAGIC, PUT, V2_SINCE,
+    WITNESS_SINCE,
 };
 use super::{auth, decode_index, v2};
 use crate::alarm::Alarms;
@@ -20,7 +21,7 @@ use crate::history::{History, SegmentList};
 use crate::index::{IndexBuilder, KeyChange, KeyState, LoadedIndex};
 use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
-use crate::membership::{ClusterVersion, Downgrade, Member, Membership, StoredConfState};
+use crate::membership::{ClusterVersion, Downgrade, Member, Membership, StoredConfState, Witness};
 use crate::record;
 use crate::revision::Revision;
 use crate::store::Store;
@@ -122,7 +123,7 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     }
     let version = content.u32()?;
     // Accept older versions, so that an upgraded member can start from its existing files.
-    if !matches!(version, 1..=8 | INDEX_VERSION) {
+    if !matches!(version, 1..=8 | INDEX_VERSION | 11 | 12) {
         return Err(CheckpointError::Version { path: content.path().to_owned(), version });
     }
     let (index, term) = (content.u64()?, content.u64()?);
@@ -138,6 +139,10 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     let mut membership = membership(content)?;
     if version >= DEFERRED_SINCE {
         membership.deferred = content.list(member)?;
+    }
+    if version >= WITNESS_SINCE {
+        let (url, record) = (content.text()?, content.list(BlockReader::u64)?.pop());
+        membership.witness = Some(Witness { url, record });
     }
     let mut alarms = Alarms::default();
     for alarm in content.list(alarm)? {

@@ -5,7 +5,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::auth;
 use super::blocks::{block, trailer_block};
 use super::format::{
-    BLOCK_BYTES, DELETE, END, LEASE, MAGIC, PUT, WHOLE_STATE_VERSION, put_bytes, put_list,
+    BLOCK_BYTES, DELETE, END, LEASE, MAGIC, PUT, WHOLE_STATE_VERSION, WITNESS_SINCE, put_bytes,
+    put_list,
 };
 use super::state::Checkpoint;
 use super::v2::V2Encoder;
@@ -135,7 +136,8 @@ impl Iterator for CheckpointStream {
 pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, version: u32) {
     let view = &checkpoint.view;
     out.put_slice(MAGIC);
-    out.put_u32_le(version);
+    let witness = view.membership.witness();
+    out.put_u32_le(if witness.is_some() { WITNESS_SINCE + 1 - version % 2 } else { version });
     out.put_u64_le(view.applied.0);
     out.put_u64_le(view.applied.1);
     put_list(out, &checkpoint.conf.voters, |out, id| out.put_u64_le(*id));
@@ -157,6 +159,10 @@ pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, version: u32
         put_bytes(out, target.as_bytes());
     }
     put_list(out, &view.membership.deferred, put_member);
+    if let Some(witness) = witness {
+        put_bytes(out, witness.url.as_bytes());
+        put_list(out, witness.record.as_slice(), |out, name| out.put_u64_le(*name));
+    }
     put_list(out, &view.alarms.of_kind(0), |out, alarm| {
         out.put_i32_le(alarm.alarm);
         out.put_u64_le(alarm.member_id);

@@ -19,6 +19,9 @@ pub(super) const V2_SINCE: u32 = 3;
 pub(super) const AUTH_SINCE: u32 = 5;
 /// The first format version that includes deferred learners.
 pub(super) const DEFERRED_SINCE: u32 = 7;
+/// The first format version that includes a witness. A cluster without one writes the earlier
+/// versions, which older releases can read.
+pub(super) const WITNESS_SINCE: u32 = 11;
 /// Maximum payload size of a block.
 pub(super) const BLOCK_BYTES: usize = 64 * 1024;
 /// Size of a block header: the payload length and the checksum.

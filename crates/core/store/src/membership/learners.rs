@@ -68,7 +68,7 @@ impl Membership {
                 self.deferred_mut(*id)?.peer_urls.clone_from(peer_urls);
                 return None;
             }
-            MembershipChange::Add { .. } => return None,
+            MembershipChange::Add { .. } | MembershipChange::Witness(_) => return None,
         };
         let position = self.deferred.iter().position(|learner| learner.id == id)?;
         let learner = self.deferred.remove(position);

@@ -211,6 +211,7 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     ("autopilot-peers", "tests/tests/autopilot.rs", "dns_name_finds_all_members_over_tls"),
     ("autopilot-grace", "tests/tests/autopilot.rs", "cluster_follows_random_operations"),
     ("leader-priority", "tests/tests/failover.rs", "leadership_returns_to_the_preferred_member"),
+    ("witness", "tests/tests/witness.rs", "survivor_continues_and_nothing_is_lost"),
     ("read-replica", "tests/tests/replicas.rs", "replicas_serve_clients_and_never_vote"),
     ("auto-promote", "tests/tests/members.rs", "learner_is_promoted_automatically"),
     (

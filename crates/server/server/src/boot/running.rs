@@ -7,6 +7,7 @@ use std::time::Duration;
 use quoin_auth::Authenticator;
 use quoin_backup::Shipper;
 use quoin_cluster::autopilot::Autopilot;
+use quoin_cluster::witness::WitnessClient;
 use quoin_cluster::{MemberChanges, Peers, SendRate, join};
 use quoin_config::{Config, Url, version};
 use quoin_log::{self as log, record};
@@ -74,10 +75,12 @@ impl RunningMember {
             runtime.clone(),
         );
         let peers = Arc::new(peers);
+        let witness = WitnessClient::new(Arc::clone(&member), dialer.clone(), runtime.clone());
         let transport = transport(config, &member, &peers, dialer, runtime)?;
         let changes = MemberChanges::new(
             Arc::clone(&member),
             Arc::clone(&transport),
+            witness,
             config,
             request_timeout(config),
         );

@@ -57,6 +57,10 @@ impl RunningMember {
             quoin_critical_task::spawn(publish::cluster_version(Arc::clone(peer_versions))),
             quoin_critical_task::spawn(self.changes.clone().admit_deferred_learners()),
             quoin_critical_task::spawn(Arc::clone(&self.peers).run_autopilot()),
+            quoin_critical_task::spawn(
+                Arc::clone(self.changes.witness())
+                    .maintain(self.changes.clone(), config.witness.clone()),
+            ),
             quoin_critical_task::spawn(downgrade::monitor(Arc::clone(peer_versions), period)),
             quoin_critical_task::spawn(rebuilding::monitor(
                 Arc::clone(&self.peers),

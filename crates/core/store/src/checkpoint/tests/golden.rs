@@ -266,3 +266,30 @@ fn check_hex(found: &str, expected: &str) {
     }
     assert_eq!(at, found.len(), "{found}");
 }
+
+#[test]
+fn witness_is_stored_in_version_12() {
+    use quoin_api::raftpb::{ConfChange, ConfChangeType};
+
+    let mut store = two_keys();
+    let to = Some(crate::Witness { url: "s3://b".to_owned(), record: Some(7) });
+    let context = crate::WitnessChange { to: to.clone(), if_url: None }.to_json().into();
+    let r#type = ConfChangeType::ConfChangeUpdateNode.into();
+    let entry = ConfChange { id: 1, r#type, node_id: 0, context }.encode_to_vec();
+    store.apply(4, 2, EntryData::ConfChange(&entry.into())).unwrap();
+    let fs = new_fs();
+    let conf = StoredConfState { voters: vec![1], learners: vec![] };
+    store.checkpoint(conf).write(&fs, Path::new(DIR)).unwrap();
+    let witness = "0600000073333a2f2f62010000000700000000000000";
+    let alarms = ["00000000", NO_USERS, "0105"].concat();
+    let expected = head("0c000000").replacen("0300000000000000", "0400000000000000", 1).replacen(
+        &alarms,
+        &[witness, &alarms].concat(),
+        1,
+    );
+    assert!(content(&fs, "checkpoint-0000000000000004").starts_with(&expected));
+    let loaded =
+        super::super::decode::load(&fs, &Path::new(DIR).join("checkpoint-0000000000000004"))
+            .unwrap();
+    assert_eq!(loaded.store.membership().witness(), to.as_ref());
+}

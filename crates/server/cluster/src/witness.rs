@@ -1,0 +1,125 @@
+//! Connects a member to its cluster's witness. `quoin_node::raft` has the protocol, and
+//! `quoin_witness` the storage.
+//!
+//! This file executes Raft's requests. `setting` changes the witness, `record` encodes a record,
+//! and `status` describes the witness to operators.
+
+mod record;
+mod setting;
+mod status;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quoin_node::raft::{WitnessRequest, WitnessResponse};
+use quoin_peer::Dialer;
+use quoin_runtime::{Input, NodeHandle};
+use quoin_witness::Store;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+pub use setting::WitnessError;
+use status::Observations;
+pub use status::{WitnessState, WitnessStatus};
+
+/// Maximum number of requests in flight. Further ones are dropped, and Raft repeats them.
+const REQUESTS_MAX: usize = 32;
+/// Maximum number of compare-and-swap attempts per request.
+const ATTEMPTS_MAX: usize = 4;
+/// Time limit for a request, including all attempts.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A member's client for the witness.
+#[derive(Debug)]
+pub struct WitnessClient {
+    member: Arc<NodeHandle>,
+    dialer: Dialer,
+    runtime: Handle,
+    permits: Arc<Semaphore>,
+    /// The store that was last used, with its URL.
+    store: Mutex<Option<(String, Store)>>,
+    observations: Mutex<Observations>,
+}
+
+impl WitnessClient {
+    /// Creates a client. `dialer` connects to an `etcd witness` server.
+    pub fn new(member: Arc<NodeHandle>, dialer: Dialer, runtime: Handle) -> Self {
+        let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
+        let (store, observations) = (Mutex::default(), Mutex::default());
+        Self { member, dialer, runtime, permits, store, observations }
+    }
+
+    /// Executes a request in the background, and passes its outcome to Raft.
+    pub(crate) fn ask(self: &Arc<Self>, request: WitnessRequest) {
+        let view = self.member.view();
+        let witness = view.membership().witness().filter(|it| it.record == Some(request.name));
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let (Some(witness), Ok(permit)) = (witness, permit) else { return };
+        let (this, url) = (Arc::clone(self), witness.url.clone());
+        self.runtime.spawn(async move {
+            let name = request.name;
+            let outcome = with_timeout(REQUEST_TIMEOUT, this.execute(&url, request)).await;
+            this.observations().observe(&url, name, &outcome);
+            if let Ok(Some(response)) = outcome {
+                // If the input queue is full, the response is lost like any other message.
+                this.member.input(Input::Witness(Box::new(response))).ok();
+            }
+            drop(permit);
+        });
+    }
+
+    /// Returns `None` if the record is missing or corrupt.
+    async fn execute(
+        &self,
+        url: &str,
+        request: WitnessRequest,
+    ) -> Result<Option<WitnessResponse>, String> {
+        let (store, name) = (self.store(url)?, self.record_name(request.name));
+        for _ in 0..ATTEMPTS_MAX {
+            let stored = store.read(&name).await.map_err(|error| error.to_string())?;
+            let Some((bytes, version)) = stored else { return Ok(None) };
+            let Some(before) = record::decode(&bytes)? else { return Ok(None) };
+            let response = before.respond(request.clone());
+            if response.record == before {
+                return Ok(Some(response));
+            }
+            let written = store.write(&name, record::encode(&response.record), Some(&version));
+            if written.await.map_err(|error| error.to_string())? {
+                return Ok(Some(response));
+            }
+        }
+        Err("the record keeps changing".to_owned())
+    }
+
+    fn store(&self, url: &str) -> Result<Store, String> {
+        let mut cached = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, store)) = cached.as_ref().filter(|(cached, _)| cached == url) {
+            return Ok(store.clone());
+        }
+        let store = Store::open(url, self.dialer.clone()).map_err(|error| error.to_string())?;
+        *cached = Some((url.to_owned(), store.clone()));
+        Ok(store)
+    }
+
+    fn record_name(&self, name: u64) -> String {
+        format!("{:016x}-{name:016x}", self.member.cluster_id)
+    }
+
+    fn observations(&self) -> MutexGuard<'_, Observations> {
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns this member's knowledge of the witness, or `None` if the cluster has none.
+    pub fn status(&self) -> Option<WitnessStatus> {
+        self.observations().status(self.member.view().membership())
+    }
+}
+
+async fn with_timeout<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let outcome = timeout(limit, work).await;
+    outcome.unwrap_or_else(|_| Err(format!("no response within {}s", limit.as_secs())))
+}

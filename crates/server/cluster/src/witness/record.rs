@@ -1,0 +1,88 @@
+//! The stored form of the witness's record: one JSON object.
+//!
+//! | field | content |
+//! |---|---|
+//! | `version` | 1 |
+//! | `term`, `serial`, `vote` | numbers |
+//! | `grant` | `null`, or an object with `term` and the member IDs in `half` |
+
+use bytes::Bytes;
+use quoin_node::raft::{Grant, NodeId, Term, WitnessPosition, WitnessRecord};
+use serde::{Deserialize, Serialize};
+
+const VERSION: u32 = 1;
+
+#[derive(Deserialize)]
+struct Header {
+    version: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RecordJson {
+    version: u32,
+    term: u64,
+    serial: u64,
+    vote: u64,
+    /// Required, so that a record cannot lose its grant with the field.
+    #[serde(deserialize_with = "Option::deserialize")]
+    grant: Option<GrantJson>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct GrantJson {
+    term: u64,
+    half: Vec<u64>,
+}
+
+pub(super) fn encode(record: &WitnessRecord) -> Bytes {
+    let WitnessRecord { position: WitnessPosition { term, serial }, vote, grant } = record.clone();
+    let grant = grant
+        .map(|it| GrantJson { term: it.term.0, half: it.half.iter().map(|id| id.0).collect() });
+    let json = RecordJson { version: VERSION, term: term.0, serial, vote: vote.0, grant };
+    serde_json::to_vec(&json).expect("a record has only numbers").into()
+}
+
+/// Returns `None` for a corrupt record, and an error for one that a newer release wrote.
+pub(super) fn decode(bytes: &[u8]) -> Result<Option<WitnessRecord>, String> {
+    if let Ok(Header { version }) = serde_json::from_slice(bytes)
+        && version > VERSION
+    {
+        return Err(format!("the record has the unknown version {version}"));
+    }
+    let Ok(json) = serde_json::from_slice::<RecordJson>(bytes) else { return Ok(None) };
+    let grant = json
+        .grant
+        .map(|it| Grant { term: Term(it.term), half: it.half.into_iter().map(NodeId).collect() });
+    let position = WitnessPosition { term: Term(json.term), serial: json.serial };
+    Ok(Some(WitnessRecord { position, vote: NodeId(json.vote), grant }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SAMPLE: &str =
+        r#"{"version":1,"term":5,"serial":2,"vote":7,"grant":{"term":4,"half":[7,9]}}"#;
+
+    #[test]
+    fn format_is_stable() {
+        let record = WitnessRecord {
+            position: WitnessPosition { term: Term(5), serial: 2 },
+            vote: NodeId(7),
+            grant: Some(Grant { term: Term(4), half: vec![NodeId(7), NodeId(9)] }),
+        };
+        assert_eq!(encode(&record), SAMPLE);
+        assert_eq!(decode(SAMPLE.as_bytes()), Ok(Some(record)));
+        let new = WitnessRecord::default();
+        assert_eq!(decode(&encode(&new)), Ok(Some(new)));
+    }
+
+    #[test]
+    fn incomplete_record_is_not_taken_for_a_new_one() {
+        for text in ["", "{}", &SAMPLE[..40], r#"{"version":1,"term":5,"serial":2,"vote":7}"#] {
+            assert_eq!(decode(text.as_bytes()), Ok(None), "{text}");
+        }
+        assert!(decode(br#"{"version":2}"#).is_err());
+    }
+}

@@ -1,0 +1,181 @@
+//! Adds, replaces and removes the witness, and gives it a new record when it needs one.
+//!
+//! Invariant: a record is created once, under a new random name, before that name is proposed.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quoin_api::error::Error;
+use quoin_log as log;
+use quoin_node::MemberChange;
+use quoin_node::raft::WitnessRecord;
+use quoin_store::{Membership, Witness, WitnessChange};
+use tokio::time::sleep;
+
+use super::{REQUEST_TIMEOUT, WitnessClient, record, with_timeout};
+use crate::MemberChanges;
+
+/// Interval at which a member checks whether the witness needs a record.
+const CHECK_PERIOD: Duration = Duration::from_millis(250);
+/// Number of checks for which a follower leaves that to the leader.
+const FOLLOWER_CHECKS: u32 = 40;
+/// Delay after a failed attempt.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Time limit for testing a store and creating a record.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reason why the witness was not changed.
+#[derive(Debug, PartialEq, Eq)]
+pub enum WitnessError {
+    /// The change is invalid or unsafe. Nothing was proposed.
+    Rejected(String),
+    /// The cluster did not commit the change in time, or at all.
+    Cluster(Error),
+}
+
+impl std::fmt::Display for WitnessError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Rejected(reason) => f.write_str(reason),
+            Self::Cluster(error) => error.fmt(f),
+        }
+    }
+}
+
+impl WitnessClient {
+    /// Makes the store at `url` the cluster's witness, in place of any other.
+    ///
+    /// # Errors
+    /// Fails if the store is unusable, or if a member does not support a witness.
+    pub async fn set(&self, changes: &MemberChanges, url: &str) -> Result<(), WitnessError> {
+        self.install(changes, url, None).await
+    }
+
+    /// Removes the cluster's witness.
+    ///
+    /// # Errors
+    /// Fails if there is none, or if the cluster has no quorum without it.
+    pub async fn remove(&self, changes: &MemberChanges) -> Result<(), WitnessError> {
+        self.member.linearize().await.map_err(WitnessError::Cluster)?;
+        let reason = if self.member.view().membership().witness().is_none() {
+            "the cluster has no witness"
+        } else if !changes.has_connected_majority() {
+            "the cluster has no quorum without its witness; start or remove the missing member \
+             first"
+        } else {
+            return self.propose(changes, WitnessChange { to: None, if_url: None }).await;
+        };
+        Err(WitnessError::Rejected(reason.to_owned()))
+    }
+
+    async fn install(
+        &self,
+        changes: &MemberChanges,
+        url: &str,
+        if_url: Option<String>,
+    ) -> Result<(), WitnessError> {
+        quoin_witness::check_url(url).map_err(|it| WitnessError::Rejected(it.to_string()))?;
+        self.member.linearize().await.map_err(WitnessError::Cluster)?;
+        let view = self.member.view();
+        // The voters of a record have already been checked, and one of them may be down now.
+        let unsupported = changes.member_without_extensions();
+        if let Some(id) = unsupported.filter(|_| view.membership().witness_record().is_none()) {
+            let reason = format!("member {id:x} is down or is not a quoin that supports a witness");
+            return Err(WitnessError::Rejected(reason));
+        }
+        let created = self.create_record(url, view.membership().can_tie());
+        let record = with_timeout(SETUP_TIMEOUT, created).await;
+        let record =
+            record.map_err(|it| WitnessError::Rejected(format!("unusable witness: {it}")))?;
+        let to = Some(Witness { url: url.to_owned(), record });
+        self.propose(changes, WitnessChange { to, if_url }).await
+    }
+
+    /// Tests the store, and creates a record if one `is_needed`.
+    async fn create_record(&self, url: &str, is_needed: bool) -> Result<Option<u64>, String> {
+        let (store, id) = (self.store(url)?, RandomState::new().hash_one(self.member.id));
+        let name = self.record_name(id);
+        store.verify(&format!("{name}-test")).await.map_err(|error| error.to_string())?;
+        if !is_needed {
+            return Ok(None);
+        }
+        let created = store.write(&name, record::encode(&WitnessRecord::default()), None).await;
+        let created = created.map_err(|error| error.to_string())?;
+        created.then_some(Some(id)).ok_or_else(|| format!("the record {name} already exists"))
+    }
+
+    async fn propose(
+        &self,
+        changes: &MemberChanges,
+        change: WitnessChange,
+    ) -> Result<(), WitnessError> {
+        let proposed = changes.propose(&MemberChange::Witness(change)).await;
+        proposed.map(drop).map_err(WitnessError::Cluster)
+    }
+
+    /// Keeps the witness usable, and never returns. `flag` is the value of `--witness`, which
+    /// applies until this process has seen a witness.
+    pub async fn maintain(self: Arc<Self>, changes: MemberChanges, flag: String) {
+        let mut flag = Some(flag).filter(|url| !url.is_empty());
+        let (mut known, mut due_checks) = (None, 0);
+        loop {
+            sleep(CHECK_PERIOD).await;
+            let membership = self.member.view().membership().clone();
+            if membership.witness() != known.as_ref() {
+                self.retire(std::mem::replace(&mut known, membership.witness().cloned()), &known);
+            }
+            if let Some(witness) = &known
+                && let Some(unused) = flag.take().filter(|url| *url != witness.url)
+            {
+                log::warn!("ignoring --witness; the cluster already has another witness",
+                    "flag" => unused, "url" => witness.url.clone());
+            }
+            let due = self.due_url(&membership).or(flag.as_deref());
+            due_checks =
+                if due.is_some() && self.member.leader() != 0 { due_checks + 1 } else { 0 };
+            let checks_min = if self.member.is_leader() { 1 } else { FOLLOWER_CHECKS };
+            let Some(url) = due.filter(|_| due_checks >= checks_min) else { continue };
+            let if_url = known.as_ref().map(|witness| witness.url.clone()).unwrap_or_default();
+            let error = self.install(&changes, url, Some(if_url)).await.err();
+            let error = error.map(|error| error.to_string());
+            let before = std::mem::replace(&mut self.observations().setup_error, error.clone());
+            due_checks = 0;
+            if let Some(error) = error {
+                if before.as_ref() != Some(&error) {
+                    log::warn!("failed to set up the witness; retrying",
+                        "url" => url.to_owned(), "error" => error);
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+
+    /// Returns the witness's URL if it needs a new record.
+    fn due_url<'a>(&self, membership: &'a Membership) -> Option<&'a str> {
+        let witness = membership.witness().filter(|_| membership.can_tie())?;
+        let is_due = witness.record.is_none_or(|name| self.observations().is_missing(name));
+        (is_due && !self.member.is_learner()).then_some(&witness.url)
+    }
+
+    /// Logs a change of the witness, and deletes the record that it made obsolete.
+    fn retire(self: &Arc<Self>, before: Option<Witness>, now: &Option<Witness>) {
+        match now {
+            Some(Witness { url, record }) => log::info!("witness changed", "url" => url.clone(),
+                "record" => record.map(|name| self.record_name(name)).unwrap_or_default()),
+            None => log::info!("witness removed"),
+        }
+        // Another member may still use a record that this one lost with a snapshot.
+        let is_replaced = now.as_ref().is_none_or(|witness| witness.record.is_some());
+        let is_obsolete = is_replaced || !self.member.view().membership().can_tie();
+        let Some(Witness { url, record: Some(name) }) = before.filter(|_| is_obsolete) else {
+            return;
+        };
+        let Ok(store) = quoin_witness::Store::open(&url, self.dialer.clone()) else { return };
+        let name = self.record_name(name);
+        // A record that stays behind is never read again.
+        self.runtime.spawn(async move {
+            tokio::time::timeout(REQUEST_TIMEOUT, store.delete(&name)).await.ok();
+        });
+    }
+}
