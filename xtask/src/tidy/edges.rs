@@ -34,11 +34,13 @@ const NETWORKED: &[&str] = &[
     "proxy",
     "response-budget",
     "runtime",
+    "s3",
     "server",
     "telemetry",
     "tests",
     "tls",
     "utl",
+    "witness",
 ];
 
 /// External crates that provide networking or an async runtime.
