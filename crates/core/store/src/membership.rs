@@ -143,6 +143,38 @@ impl Membership {
         &self.downgrade
     }
 
+    /// Returns the witness, if the cluster has one.
+    pub fn witness(&self) -> Option<&Witness> {
+        self.witness.as_ref()
+    }
+
+    /// Returns the name of the witness's record, if there is one for the current voters.
+    pub fn witness_record(&self) -> Option<u64> {
+        self.witness.as_ref()?.record
+    }
+
+    /// Returns whether the voters can split into two halves, so that a witness is of use.
+    pub fn can_tie(&self) -> bool {
+        self.members().filter(|member| !member.is_learner).count().is_multiple_of(2)
+    }
+
+    fn change_witness(&mut self, change: &WitnessChange) {
+        let url = self.witness.as_ref().map_or("", |witness| &witness.url);
+        let applies = change.if_url.as_deref().is_none_or(|expected| expected == url);
+        if applies {
+            self.witness.clone_from(&change.to);
+        }
+        if !applies || !self.can_tie() {
+            self.drop_witness_record();
+        }
+    }
+
+    pub(crate) fn drop_witness_record(&mut self) {
+        if let Some(witness) = &mut self.witness {
+            witness.record = None;
+        }
+    }
+
     /// Validates a new learner before it is proposed, using the proposer's `max_learners` limit.
     /// Read replicas do not count against it.
     pub fn validate_learner(&self, learner: &Member, max_learners: usize) -> Result<(), Error> {

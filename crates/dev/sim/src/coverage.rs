@@ -256,6 +256,16 @@ marks! {
     Salvaged,
     /// A member with peers started with `--force-new-cluster` left set.
     ForceFlagLeft,
+    /// An entry was committed by half of the voters.
+    HalfCommitted,
+    /// The witness voted for a candidate.
+    WitnessVoted,
+    /// A write to the witness lost a race.
+    WitnessSwapFailed,
+    /// The witness lost its records.
+    WitnessDeleted,
+    /// A record of the witness was replaced by an older version.
+    WitnessRolledBack,
 }
 
 /// Hit counts for all coverage points.

@@ -1,7 +1,7 @@
 //! The events that the simulator schedules. See `simulation` for how they are handled.
 
 use bytes::Bytes;
-use quoin_raft::{Message, NodeId, SnapshotMeta};
+use quoin_raft::{Message, NodeId, SnapshotMeta, WitnessRequest, WitnessResponse};
 use quoin_store::{Checkpoint, Store, WrittenCheckpoint};
 use quoin_wal::{EntrySpan, SpareJob};
 
@@ -11,33 +11,78 @@ use crate::network::Cut;
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     /// An event inside a member's process. Ignored if that process has exited.
-    ProcessEvent { member: usize, incarnation: u32, event: ProcessEvent },
+    ProcessEvent {
+        member: usize,
+        incarnation: u32,
+        event: ProcessEvent,
+    },
     /// A Raft message arrives.
-    Arrival { to: usize, message: Bytes },
+    Arrival {
+        to: usize,
+        message: Bytes,
+    },
     /// A snapshot transfer completes or fails.
-    SnapshotArrival { to: usize, snapshot: SnapshotInTransit },
+    SnapshotArrival {
+        to: usize,
+        snapshot: SnapshotInTransit,
+    },
     /// A client request reaches a member.
-    RequestArrival { member: usize, request: u64 },
+    RequestArrival {
+        member: usize,
+        request: u64,
+    },
     /// A client sends its next request.
-    NextRequest { client: usize },
+    NextRequest {
+        client: usize,
+    },
     /// A client's request times out.
-    ClientTimeout { client: usize, request: u64 },
+    ClientTimeout {
+        client: usize,
+        request: u64,
+    },
     /// A fault is injected.
     FaultKind(FaultKind),
     /// A newly elected leader is crashed, paused or isolated.
-    NewLeaderFault { member: usize, incarnation: u32 },
+    NewLeaderFault {
+        member: usize,
+        incarnation: u32,
+    },
     /// Links are cut.
     Cut(Cut),
     /// Cut links are restored.
     Reconnect(Cut),
     /// A paused process resumes.
-    Resume { member: usize, incarnation: u32 },
+    Resume {
+        member: usize,
+        incarnation: u32,
+    },
     /// A machine starts.
-    Start { member: usize },
+    Start {
+        member: usize,
+    },
     /// Fault injection stops and active faults are cleared.
     Heal,
     /// The simulator checks whether the cluster has recovered.
     Probe,
+    Witness(Box<WitnessEvent>),
+}
+
+/// An event at the witness.
+#[derive(Debug)]
+pub(crate) enum WitnessEvent {
+    /// A member reads the record for a request.
+    Read(WitnessSender, WitnessRequest),
+    /// A member's write arrives. It succeeds if the record still has this many versions.
+    Swap { sender: WitnessSender, response: WitnessResponse, versions: usize },
+    /// Members check whether the witness needs a new record.
+    Renew,
+}
+
+/// The process that sent a request to the witness.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WitnessSender {
+    pub(crate) member: usize,
+    pub(crate) incarnation: u32,
 }
 
 /// An event inside a member's process.
@@ -65,6 +110,8 @@ pub(crate) enum ProcessEvent {
     SnapshotStored(Message, Box<Store>),
     /// A confirmed linearizable read is served.
     Serve(u64),
+    /// The witness responds.
+    Witness(Box<WitnessResponse>),
 }
 
 /// A kind of fault.
@@ -93,6 +140,8 @@ pub(crate) enum FaultKind {
     ClockJump,
     /// An operator changes the membership.
     ChangeMembers,
+    /// The witness is cut off, loses data or is replaced.
+    Witness,
 }
 
 /// The form of a snapshot in transit.

@@ -1,10 +1,10 @@
 //! `quoin-sim`: runs seeds of the simulator.
 //!
 //! ```text
-//! quoin-sim --seed N [--operator] [--members M] [--trace] [--minimise]
+//! quoin-sim --seed N [--operator | --witness] [--members M] [--trace] [--minimise]
 //!           [--sabotage NAME [--only-consequences]]
 //!           [--variant V] [--simpler A,B] [--strikes 1,2]
-//! quoin-sim --seeds A..B [--operator] [--members M] [--twice]
+//! quoin-sim --seeds A..B [--operator | --witness] [--members M] [--twice]
 //! quoin-sim --planted SEEDS
 //! quoin-sim --autopilot A..B
 //! ```
@@ -13,17 +13,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quoin_sim::minimize::{minimize, script};
-use quoin_sim::suite::{SuiteReport, first_found, operator_members, run_plan};
+use quoin_sim::suite::{SuiteReport, first_found, operator_members, run_plan, witness_members};
 use quoin_sim::{Plan, Sabotage};
 
 /// With the system allocator, a run spends a seventh of its time allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "usage: quoin-sim --seed N [--operator] [--members M] [--trace] [--minimise]
-                 [--sabotage NAME [--only-consequences]]
+const USAGE: &str = "usage: quoin-sim --seed N [--operator | --witness] [--members M] [--trace]
+                 [--minimise] [--sabotage NAME [--only-consequences]]
                  [--variant V] [--simpler A,B] [--strikes 1,2]
-       quoin-sim --seeds A..B [--operator] [--members M] [--twice]
+       quoin-sim --seeds A..B [--operator | --witness] [--members M] [--twice]
        quoin-sim --planted SEEDS [--sabotage NAME]
        quoin-sim --autopilot A..B";
 
@@ -49,6 +49,7 @@ struct Arguments {
     trace: bool,
     twice: bool,
     operator: bool,
+    witness: bool,
 }
 
 fn main() -> ExitCode {
@@ -106,6 +107,7 @@ impl Arguments {
                 "--minimise" => arguments.minimize = true,
                 "--trace" => arguments.trace = true,
                 "--operator" => arguments.operator = true,
+                "--witness" => arguments.witness = true,
                 "--twice" => arguments.twice = true,
                 unknown => return Err(format!("unknown argument {unknown}")),
             }
@@ -114,8 +116,15 @@ impl Arguments {
     }
 
     fn plan(&self, seed: u64) -> Result<Plan, String> {
-        let default_members = if self.operator { operator_members(seed) } else { 3 };
+        let default_members = match (self.operator, self.witness) {
+            (true, _) => operator_members(seed),
+            (false, true) => witness_members(seed),
+            (false, false) => 3,
+        };
         let mut plan = Plan::draw(seed, self.members.unwrap_or(default_members));
+        if self.witness {
+            plan = plan.with_witness();
+        }
         plan.operator = self.operator;
         plan.print = self.trace;
         plan.variant = self.variant;
@@ -179,6 +188,8 @@ fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
         let before = report.runs;
         if arguments.operator {
             report.run_operator(seed, arguments.members, arguments.twice);
+        } else if arguments.witness {
+            report.run_witness(seed, arguments.members, arguments.twice);
         } else {
             report.run_sizes(seed, arguments.members, arguments.twice);
         }

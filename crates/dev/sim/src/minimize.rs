@@ -104,6 +104,9 @@ pub fn script(outcome: &RunOutcome) -> String {
     if plan.operator {
         text += " --operator";
     }
+    if plan.has_witness() {
+        text += " --witness";
+    }
     if let Some(sabotage) = plan.sabotage {
         write!(text, " --sabotage {sabotage:?}").ok();
     }

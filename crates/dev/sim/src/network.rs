@@ -90,6 +90,11 @@ impl Network {
         (at, self.rng.chance(self.plan.snapshot_truncated))
     }
 
+    /// Returns the position of the witness, which is the last party.
+    pub(crate) fn witness(&self) -> usize {
+        self.members - 1
+    }
+
     pub(crate) fn is_cut(&mut self, from: usize, to: usize) -> bool {
         self.link(from, to).cuts > 0
     }

@@ -158,6 +158,8 @@ pub(crate) struct FaultPlan {
     pub(crate) learner: Option<Time>,
     /// Mean time between requests to add, promote or remove a member.
     pub(crate) change_members: Option<Time>,
+    /// Mean time between faults of the witness, or `None` if the run has no witness.
+    pub(crate) witness: Option<Time>,
     /// Probability, in thousandths, that a start is first attempted without the WAL, which must
     /// fail.
     pub(crate) lost_log: u64,
@@ -204,6 +206,19 @@ impl Plan {
         simplify(self);
         self.simpler.push(name);
         true
+    }
+
+    /// Gives the cluster a witness.
+    #[must_use]
+    pub fn with_witness(mut self) -> Self {
+        self.faults.witness = Some(self.duration / 20);
+        self
+    }
+
+    /// Returns whether the cluster has a witness.
+    #[must_use]
+    pub fn has_witness(&self) -> bool {
+        self.faults.witness.is_some()
     }
 
     /// Plants a bug and adjusts the plan so that the bug can be triggered.
@@ -308,6 +323,7 @@ impl FaultPlan {
             hung_disk: every(500, 3, 12),
             change_members: every(400, 1, 6),
             clock_jump: every(400, 2, 8),
+            witness: None,
             new_leader_fault,
             crash_at_snapshot,
         }

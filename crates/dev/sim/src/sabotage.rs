@@ -109,6 +109,18 @@ sabotages! {
     FenceIgnored,
     /// A follower feeds a read replica entries that are not committed.
     UncommittedFeed,
+    /// The witness votes for a member that a grant excludes.
+    WitnessIgnoresGrant,
+    /// A request that did not reach the witness counts as accepted.
+    WitnessTimeoutIsSuccess,
+    /// A delayed release removes a later grant of the same term.
+    WitnessIgnoresSerial,
+    /// A missing record is treated as a new one.
+    WitnessRecordRecreated,
+    /// The witness's store ignores the condition of a write.
+    WitnessBlindWrite,
+    /// A record with a grant or a vote is restored from a backup.
+    WitnessGrantRolledBack,
 }
 
 impl Sabotage {
@@ -167,6 +179,17 @@ impl Sabotage {
                 faults.change_members = Some(SECOND / 2);
                 faults.learner = None;
                 faults.partition = Some(2 * SECOND);
+            }
+            Self::WitnessIgnoresSerial | Self::WitnessBlindWrite => {
+                (network.late, network.lateness, network.reorders) = (150, 3 * SECOND, true);
+                network.duplicated = 300;
+                (faults.partition, faults.witness) = (Some(2 * SECOND), Some(10 * SECOND));
+            }
+            Self::WitnessIgnoresGrant
+            | Self::WitnessTimeoutIsSuccess
+            | Self::WitnessRecordRecreated
+            | Self::WitnessGrantRolledBack => {
+                (faults.partition, faults.witness) = (Some(2 * SECOND), Some(SECOND));
             }
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
             Self::ExLeaderRevokes => faults.pause = Some(2 * SECOND),

@@ -11,6 +11,7 @@
 //! - `forgery`: messages that no quoin member would send.
 //! - `hung_disk`: checks that a leader with a hung disk steps down.
 //! - `membership`: membership changes.
+//! - `witness`: the witness and its faults.
 //! - `snapshot_loop`: checks that a follower is not sent one snapshot after another.
 //! - `misdirected`: disk writes that land in the wrong place.
 //! - `healing`: the final phase, in which faults stop and the cluster must recover.
@@ -36,6 +37,7 @@ mod snapshot_loop;
 mod snapshots;
 mod storage;
 mod transport;
+mod witness;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -57,7 +59,7 @@ use crate::check::states::StateChecker;
 use crate::check::watches::WatchChecker;
 use crate::check::{CheckResult, Violation};
 use crate::coverage::Coverage;
-use crate::event::{FaultKind, ProcessEvent, SimEvent};
+use crate::event::{FaultKind, ProcessEvent, SimEvent, WitnessEvent};
 use crate::history::HistoryChecker;
 use crate::member::{SimInput, SimMachine};
 use crate::network::Network;
@@ -114,6 +116,7 @@ pub(crate) enum TraceEvent {
     Transfer { member: usize, to: u64 },
     Campaign { member: usize },
     Retired { member: usize },
+    WitnessWritten { member: usize, term: u64, serial: u64, has_grant: bool },
     Healed,
     Healthy,
 }
@@ -146,6 +149,7 @@ impl TraceEvent {
             | Self::Transfer { .. }
             | Self::Campaign { .. }
             | Self::Retired { .. }
+            | Self::WitnessWritten { .. }
             | Self::Healed
             | Self::Healthy => true,
             Self::Turn { .. }
@@ -203,6 +207,7 @@ pub struct Simulation {
     members: Vec<SimMachine>,
     bootstrap: Vec<quoin_store::Member>,
     network: Network,
+    witness: witness::SimWitness,
     workload: Workload,
     clients: Vec<SimClient>,
     requests: BTreeMap<u64, PendingRequest>,
@@ -231,7 +236,7 @@ impl Simulation {
         let mut rng = Rng::new(seed ^ (plan.variant << 32));
         let mut faults = rng.fork();
         let machines_max = plan.members + membership::NEW_MACHINES_MAX;
-        let network = Network::new(rng.fork(), plan.network, machines_max);
+        let network = Network::new(rng.fork(), plan.network, machines_max + 1);
         let workload = Workload::new(rng.fork(), &plan.load);
         let bootstrap = configured(plan.members);
         let founder =
@@ -244,6 +249,7 @@ impl Simulation {
             members,
             bootstrap,
             network,
+            witness: witness::SimWitness::default(),
             linearizability: LinearizabilityChecker::new(workload.keys()),
             workload,
             clients: vec![SimClient::default(); plan.load.clients],
@@ -312,6 +318,9 @@ impl Simulation {
             self.queue.push(at, SimEvent::NextRequest { client });
         }
         self.schedule_faults();
+        if self.plan.faults.witness.is_some() {
+            self.schedule_witness(1000 * MS, WitnessEvent::Renew);
+        }
         self.queue.push(self.plan.duration, SimEvent::Heal);
     }
 
@@ -378,6 +387,10 @@ impl Simulation {
             SimEvent::Start { member } => self.start(member),
             SimEvent::Heal => self.heal(),
             SimEvent::Probe => self.probe(),
+            SimEvent::Witness(event) => {
+                self.handle_witness_event(*event);
+                Ok(())
+            }
         }
     }
 
@@ -418,6 +431,10 @@ impl Simulation {
             }
             ProcessEvent::SnapshotStored(message, store) => {
                 self.input(member, SimInput::Snapshot(message, store));
+                Ok(())
+            }
+            ProcessEvent::Witness(response) => {
+                self.input(member, SimInput::Witness(response));
                 Ok(())
             }
             ProcessEvent::Serve(request) => self.serve(member, request),
@@ -519,6 +536,7 @@ fn target_member(event: &SimEvent) -> Option<usize> {
         | SimEvent::Reconnect(_)
         | SimEvent::Resume { .. }
         | SimEvent::Start { .. }
+        | SimEvent::Witness(_)
         | SimEvent::Heal
         | SimEvent::Probe => None,
     }

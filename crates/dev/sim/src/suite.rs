@@ -42,6 +42,16 @@ pub fn operator_members(seed: u64) -> usize {
     }
 }
 
+/// Returns the initial cluster size of a seed's run with a witness.
+#[must_use]
+pub fn witness_members(seed: u64) -> usize {
+    match seed % 8 {
+        3 | 7 => 4,
+        5 => 3,
+        _ => 2,
+    }
+}
+
 /// Runs a seed with the plan drawn from it.
 #[must_use]
 pub fn run(seed: u64, members: usize) -> RunOutcome {
@@ -69,6 +79,7 @@ pub fn first_found(
 ) -> Option<RunOutcome> {
     let members = |seed| match sabotage.needs_operator() {
         true => operator_members(seed),
+        false if Plan::draw(0, 1).sabotaged(sabotage).has_witness() => 2,
         false if seed % 2 == 0 => 3,
         false => 5,
     };
@@ -96,7 +107,17 @@ impl SuiteReport {
     /// Runs the operator actions of a seed.
     pub fn run_operator(&mut self, seed: u64, members: Option<usize>, twice: bool) {
         let members = members.unwrap_or_else(|| operator_members(seed));
-        let plan = Plan { operator: true, ..Plan::draw(seed, members) };
+        self.run_repeatably(seed, Plan { operator: true, ..Plan::draw(seed, members) }, twice);
+    }
+
+    /// Runs a seed with a witness.
+    pub fn run_witness(&mut self, seed: u64, members: Option<usize>, twice: bool) {
+        let members = members.unwrap_or_else(|| witness_members(seed));
+        self.run_repeatably(seed, Plan::draw(seed, members).with_witness(), twice);
+    }
+
+    fn run_repeatably(&mut self, seed: u64, plan: Plan, twice: bool) {
+        let members = plan.members;
         let hash = self.add(run_plan(seed, plan.clone()));
         if twice && run_plan(seed, plan).hash != hash {
             self.differing.push((seed, members));

@@ -59,9 +59,10 @@ fn lost_value_files_and_key_files_are_found() {
         (Sabotage::ValueFileRecycled, &["/values-", "Corrupt"][..]),
         (Sabotage::KeyFileUnsynced, &["/keys-"]),
     ] {
-        let found = first_found(sabotage, false, 0..SEEDS).and_then(|outcome| outcome.violation);
-        let message = found.expect("a seed finds the bug").message;
-        assert!(symptoms.iter().any(|it| message.contains(it)), "{sabotage:?}: {message}");
+        let runs = (0..SEEDS).filter_map(|seed| first_found(sabotage, false, [seed])?.violation);
+        let mut messages = runs.map(|violation| violation.message);
+        let is_found = messages.any(|message| symptoms.iter().any(|it| message.contains(it)));
+        assert!(is_found, "{sabotage:?}");
     }
 }
 

@@ -8,6 +8,8 @@ use quoin_sim::suite::SuiteReport;
 const SEEDS: u64 = 500;
 /// Number of seeds run with operator actions.
 const OPERATOR_SEEDS: u64 = 200;
+/// Number of seeds run with a witness.
+const WITNESS_SEEDS: u64 = 100;
 /// Seeds below this are run twice to check determinism.
 const TWICE: u64 = 30;
 
@@ -20,6 +22,9 @@ fn no_fault_violates_an_invariant() {
         }
         for seed in (first..OPERATOR_SEEDS).step_by(2) {
             report.run_operator(seed, None, seed < TWICE);
+        }
+        for seed in (first..WITNESS_SEEDS).step_by(2) {
+            report.run_witness(seed, None, seed < TWICE);
         }
         report
     };

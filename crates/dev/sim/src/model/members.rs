@@ -72,11 +72,16 @@ impl MembershipModel {
     /// Either of the last two configurations before the entry counts. The leader may not have
     /// applied the latest change, but it has applied the previous one, or it would not have
     /// proposed another.
-    pub(crate) fn may_commit(&self, entry: usize, holds: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn may_commit(
+        &self,
+        entry: usize,
+        has_witness: bool,
+        holds: impl Fn(u64) -> bool,
+    ) -> bool {
         let is_majority = |members: &BTreeMap<u64, MemberSlot>| {
             let voters = members.iter().filter(|(_, member)| !member.is_learner);
             let holders = voters.clone().filter(|(id, _)| holds(**id)).count();
-            holders > voters.count() / 2
+            2 * holders + usize::from(has_witness) > voters.count()
         };
         self.history.range(..entry).rev().take(2).any(|(_, members)| is_majority(members))
     }
@@ -106,7 +111,8 @@ impl MembershipModel {
         let context = String::from_utf8_lossy(&change.context);
         let is_promotion = context.contains("\"isPromote\":true");
         let is_learner = change.r#type() == ConfChangeType::ConfChangeAddLearnerNode;
-        if self.removed.contains(&id) {
+        // A change of the witness is an update of member 0.
+        if id == 0 || self.removed.contains(&id) {
             return MembershipOutcome::Rejected;
         }
         if change.r#type() == ConfChangeType::ConfChangeRemoveNode {

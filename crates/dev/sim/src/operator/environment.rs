@@ -198,6 +198,7 @@ impl Environment for OperatorEnvironment<'_> {
             NodeEvent::Removed => return Err(OperatorStop::Exit("it was removed".to_owned())),
             NodeEvent::Leader(_)
             | NodeEvent::Members
+            | NodeEvent::Witness(_)
             | NodeEvent::Compacted(_)
             | NodeEvent::StateHashed(_)
             | NodeEvent::Auth(_) => return Ok(()),

@@ -217,6 +217,10 @@ impl Simulation {
                 self.schedule_in_process(member, after, ProcessEvent::Backfill(span));
                 Ok(())
             }
+            NodeEvent::Witness(request) => {
+                self.ask_witness(member, &request);
+                Ok(())
+            }
             NodeEvent::Auth(_) => {
                 Err("unexpected auth change: the workload has no auth requests".to_owned().into())
             }
@@ -269,8 +273,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Checks that a committed entry is durable on a majority.
-    fn check_quorum(&self, entry: EntryId) -> CheckResult {
+    /// Checks that a committed entry is durable on a majority, or with a witness on a half.
+    fn check_quorum(&mut self, entry: EntryId) -> CheckResult {
         // Every founding member bootstraps with the entries that add the initial members.
         let is_first = entry.index <= Index(self.plan.members as u64);
         if is_first || self.plan.only_consequences {
@@ -281,7 +285,13 @@ impl Simulation {
             position.is_some_and(|member| self.members[member].shadow.counts_toward_quorum(entry))
         };
         let index = usize::try_from(entry.index.0).expect("a log fits in memory");
-        ensure(self.history.model().members().may_commit(index, holds), || {
+        let members = self.history.model().members();
+        if members.may_commit(index, false, holds) {
+            return Ok(());
+        }
+        let is_on_half = self.plan.has_witness() && members.may_commit(index, true, holds);
+        self.coverage.hit(Mark::HalfCommitted);
+        ensure(is_on_half, || {
             let logs: BTreeMap<_, _> = self
                 .members
                 .iter()

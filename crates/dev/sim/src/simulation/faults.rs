@@ -13,7 +13,7 @@ use crate::rng::Rng;
 use crate::trace::hash_of;
 
 /// All fault kinds, in scheduling order.
-const KINDS: [FaultKind; 16] = [
+const KINDS: [FaultKind; 17] = [
     FaultKind::Crash,
     FaultKind::CrashAll,
     FaultKind::CrashInWrite,
@@ -30,6 +30,7 @@ const KINDS: [FaultKind; 16] = [
     FaultKind::Learner,
     FaultKind::ChangeMembers,
     FaultKind::ClockJump,
+    FaultKind::Witness,
 ];
 
 /// Multiplier that turns a fault's sequence number into a seed.
@@ -69,6 +70,7 @@ impl Simulation {
             FaultKind::HungDisk => faults.hung_disk,
             FaultKind::ChangeMembers => faults.change_members,
             FaultKind::ClockJump => faults.clock_jump,
+            FaultKind::Witness => faults.witness,
         }
     }
 
@@ -113,6 +115,7 @@ impl Simulation {
             FaultKind::HungDisk => self.hang_disk(),
             FaultKind::ChangeMembers => self.change_members(),
             FaultKind::ClockJump => self.set_clock(victim),
+            FaultKind::Witness => self.inject_witness_fault(victim),
         }
         Ok(())
     }
@@ -287,7 +290,9 @@ impl Simulation {
             self.network.cut(cut);
             // A firewall that rejects connections produces false evidence.
             if self.rng.chance(200) {
-                cut.iter().for_each(|&(from, to)| self.report_down(from, to));
+                let witness = self.network.witness();
+                let peers = cut.iter().filter(|(from, to)| *from != witness && *to != witness);
+                peers.for_each(|&(from, to)| self.report_down(from, to));
             }
         }
     }

@@ -45,6 +45,10 @@ impl Simulation {
     pub(super) fn probe(&mut self) -> CheckResult {
         let Some(healing) = &self.healing else { return Ok(()) };
         let late = self.now - healing.since > HEALING_MAX;
+        if late && self.waits_for_removed_leader() {
+            self.is_healthy = true;
+            return Ok(());
+        }
         ensure(!late, || format!("the cluster does not recover: {}", self.diagnosis()))?;
         for member in 0..self.members.len() {
             if self.is_member(member) {
@@ -61,6 +65,20 @@ impl Simulation {
         }
         self.queue.push(self.now + PROBE_EVERY, SimEvent::Probe);
         Ok(())
+    }
+
+    /// Returns whether the only voter does not know that the other one's removal is committed. As
+    /// in etcd, it then needs the removed member.
+    fn waits_for_removed_leader(&self) -> bool {
+        let members = self.history.model().members();
+        let is_stuck = |process: &crate::member::SimProcess| {
+            let (raft, id) = (process.node.raft(), process.node.options().id);
+            let is_removed = |other: quoin_raft::NodeId| members.is_removed(other.0);
+            let [a, b] = raft.conf().voters[..] else { return false };
+            [a, b].contains(&id) && (is_removed(a) || is_removed(b))
+        };
+        let mut processes = self.members.iter().filter_map(|member| member.process.as_ref());
+        self.plan.has_witness() && processes.any(|process| is_stuck(process))
     }
 
     fn probe_member(&mut self, member: usize) {
@@ -105,7 +123,8 @@ impl Simulation {
         let is_caught_up = |member: usize| {
             self.members[member].process.as_ref().is_some_and(|process| {
                 let status = process.node.status();
-                status.applied == last && status.commit == last
+                let needs_record = self.needs_record(process.node.store().membership());
+                status.applied == last && status.commit == last && !needs_record
             })
         };
         if !probed

@@ -22,7 +22,7 @@ use crate::workload::ClientRequest;
 /// Maximum number of machines added per run.
 pub(super) const NEW_MACHINES_MAX: usize = 4;
 /// Minimum number of voters to keep. With only two, one could be removed without the other ever
-/// learning of it.
+/// learning of it. Runs with a witness go one lower.
 const VOTERS_MIN: usize = 2;
 /// A requested change that is not in the log after this time is assumed never to reach it.
 const CHANGE_MAX: Time = 10 * SECOND;
@@ -55,7 +55,7 @@ impl Simulation {
         }
         let is_full = self.members.len() == self.plan.members + NEW_MACHINES_MAX;
         if is_full || self.faults.chance(500) {
-            if voters.len() <= VOTERS_MIN {
+            if voters.len() + usize::from(self.plan.has_witness()) <= VOTERS_MIN {
                 return None;
             }
             // The remaining quorum could depend on a rebuilding member, which cannot vote yet.
