@@ -21,7 +21,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const EMPTY_STREAM: &str = "";
 
 /// The proxy serves `MemberList` itself, and does not implement the others.
-const NOT_PROXIED: [&str; 4] = ["Cluster/MemberList", "KV/RangeStream", "Health/", "Inspect/"];
+const NOT_PROXIED: [&str; 5] =
+    ["Cluster/MemberList", "KV/RangeStream", "Health/", "Inspect/", "Witness/"];
 const CONSOLE_METHODS: [&str; 13] = [
     "Auth/Authenticate",
     "Auth/RoleGet",

@@ -190,6 +190,11 @@ rpcs! {
         Usage "Usage" Unary PerRequest Read Voter Ready Audit [];
         Watched "Watched" Unary Root Read Voter Ready Audit [];
     }
+    "quoinpb.Witness" {
+        WitnessStatus "WitnessStatus" Unary User Read Learner Early Audit [];
+        WitnessSet "WitnessSet" Unary Root Write Voter Ready Audit [];
+        WitnessRemove "WitnessRemove" Unary Root Write Voter Ready Audit [];
+    }
     "v3electionpb.Election" {
         Campaign "Campaign" Unary PerRequest Idempotent Voter Ready Both ["election/campaign"];
         Proclaim "Proclaim" Unary PerRequest Write Voter Ready Both ["election/proclaim"];

@@ -46,8 +46,8 @@ impl Services {
     /// Authenticates a status request by the password in its metadata, if there is no leader.
     ///
     /// A login is a Raft entry, so no token can be issued without a quorum. The password is checked
-    /// against local state only, so it grants access to nothing but the member's status and member
-    /// list.
+    /// against local state only, so it grants access to nothing but the member's status, its member
+    /// list and the witness's status.
     pub(super) async fn with_password(&self, caller: Caller, headers: &HeaderMap) -> Reply<Caller> {
         if !headers.contains_key(STATUS_USER) || self.member.leader() != 0 {
             return Ok(caller);

@@ -90,11 +90,11 @@ fn peer_urls(given: &[String]) -> Result<Vec<Url>, Error> {
 }
 
 /// Returns the response header for the Cluster service, which has no revision, as in etcd.
-fn header(services: &Services) -> Option<ResponseHeader> {
+pub(super) fn header(services: &Services) -> Option<ResponseHeader> {
     Some(services.member.header(0))
 }
 
-fn to_proto(member: &Member) -> etcdserverpb::Member {
+pub(super) fn to_proto(member: &Member) -> etcdserverpb::Member {
     etcdserverpb::Member {
         id: member.id,
         name: member.name.clone(),

@@ -7,8 +7,8 @@
 //! The modules, in reading order:
 //! - Dispatch and authorization: `preflight`, `methods`, `access`.
 //! - The KV pipeline, which is the hot path: `kv::pipeline`.
-//! - Services: `kv`, `lease`, `cluster`, `maintenance`, `auth`, `health`, `watch`, and `inspect` (a
-//!   quoin extension).
+//! - Services: `kv`, `lease`, `cluster`, `maintenance`, `auth`, `health`, `watch`, and quoin's
+//!   extensions `inspect` and `witness`.
 //! - Locks and elections: `lock` and `election`, built on `ownership` and `local_client`.
 //! - Protocol handling common to all RPCs: `call`.
 //! - Reading requests: `messages`, `requests`, `partial_requests`.
@@ -48,6 +48,7 @@ mod slow_reads;
 mod snapshot;
 mod stats;
 pub mod watch;
+mod witness;
 pub mod yielding;
 
 use std::net::SocketAddr;

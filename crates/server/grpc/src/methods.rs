@@ -13,7 +13,7 @@ use prost::Message;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::*;
 use quoin_api::healthpb::{HealthCheckRequest, HealthCheckResponse};
-use quoin_api::quoinpb::{UsageRequest, WatchedRequest};
+use quoin_api::quoinpb::{UsageRequest, WatchedRequest, WitnessSetRequest};
 use quoin_api::rpc::{Rpc, unknown_path_message};
 use quoin_api::v3electionpb::{
     CampaignRequest, LeaderRequest, LeaderResponse, ProclaimRequest, ResignRequest,
@@ -26,7 +26,7 @@ use tonic::body::Body;
 use crate::encoded::{self, Encode as _, EncodedResponse, StreamTerms};
 use crate::{
     Caller, Reply, Services, audit, auth, cluster, election, health, inspect, kv, lease, lock,
-    maintenance, snapshot,
+    maintenance, snapshot, witness,
 };
 
 /// A running handler. Boxing each one separately keeps the future of a small RPC small.
@@ -170,6 +170,10 @@ handlers! {
             record.text("prefix", it.prefix));
         Watched => inspect::watched, fields(WatchedRequest, |record, it|
             record.text("prefix", it.prefix));
+        WitnessStatus => witness::status, name_only;
+        WitnessSet => witness::set, fields(WitnessSetRequest, |record, it|
+            record.text("url", witness::audited_url(&it.url)));
+        WitnessRemove => witness::remove, name_only;
         Campaign => election::campaign, fields(CampaignRequest, |record, it|
             record.text("name", it.name));
         Proclaim => election::proclaim, fields(ProclaimRequest, |record, it|

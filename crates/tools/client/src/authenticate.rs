@@ -29,8 +29,8 @@ impl Client {
     }
 
     /// Like [`Self::authenticate`], but also succeeds if the server has no leader and so cannot
-    /// issue a token. [`Self::status`] and a serializable [`Self::member_list`] then send the
-    /// password, which a quoin member checks locally.
+    /// issue a token. [`Self::status`], [`Self::witness_status`] and a serializable
+    /// [`Self::member_list`] then send the password, which a quoin member checks locally.
     pub async fn authenticate_for_status(&self) -> Result<(), Error> {
         let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
         let method = Method::new(AUTHENTICATE, RetryPolicy::IfUnavailable).requiring_leader();
@@ -45,12 +45,12 @@ impl Client {
         }
     }
 
-    /// Attaches the user and password to a `Status` or `MemberList` request, if login was deferred
+    /// Attaches the user and password to a request that accepts them, if login was deferred
     /// because the server had no leader.
     pub(crate) fn add_status_password<T>(&self, path: &str, request: &mut Request<T>) {
         if self.token.is_deferred.load(Ordering::Relaxed)
             && self.token.current().is_none()
-            && (path.ends_with("Maintenance/Status") || path.ends_with("/MemberList"))
+            && Rpc::from_path(path).is_some_and(Rpc::is_served_early)
             && let Some(Credentials::Password { user, password }) = &self.options.credentials
         {
             for (name, value) in [(STATUS_USER, user), (STATUS_PASSWORD, password)] {

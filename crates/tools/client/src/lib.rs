@@ -35,6 +35,7 @@ mod stream;
 mod tls;
 pub mod v2;
 mod watch;
+mod witness;
 
 #[cfg(test)]
 mod tests;

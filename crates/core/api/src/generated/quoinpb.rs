@@ -68,6 +68,96 @@ pub struct WatchedRange {
     #[prost(uint64, tag = "3")]
     pub watchers: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WitnessStatusRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WitnessStatusResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(enumeration = "witness_status_response::State", tag = "2")]
+    pub state: i32,
+    #[prost(string, tag = "3")]
+    pub url: ::prost::alloc::string::String,
+    /// The reason why the witness is not ready.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    /// The voters that the cluster continues without. Unless this is empty, new writes are on only
+    /// half of the voters.
+    #[prost(message, repeated, tag = "5")]
+    pub excluded: ::prost::alloc::vec::Vec<super::etcdserverpb::Member>,
+}
+/// Nested message and enum types in `WitnessStatusResponse`.
+pub mod witness_status_response {
+    /// Whether the witness can decide between two halves of the voters.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        /// The cluster has no witness.
+        None = 0,
+        /// The number of voters is odd, so there are no halves.
+        Unused = 1,
+        /// There is no usable record yet, or this member has not read it. A learner never does.
+        Pending = 2,
+        /// This member's last request to the witness succeeded.
+        Ready = 3,
+        /// This member's last request to the witness failed.
+        Unreachable = 4,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::None => "NONE",
+                Self::Unused => "UNUSED",
+                Self::Pending => "PENDING",
+                Self::Ready => "READY",
+                Self::Unreachable => "UNREACHABLE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NONE" => Some(Self::None),
+                "UNUSED" => Some(Self::Unused),
+                "PENDING" => Some(Self::Pending),
+                "READY" => Some(Self::Ready),
+                "UNREACHABLE" => Some(Self::Unreachable),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WitnessSetRequest {
+    /// An S3 location, or the URL of an `etcd witness` server.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WitnessSetResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WitnessRemoveRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WitnessRemoveResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+}
 /// Generated client implementations.
 #[cfg(feature = "client")]
 pub mod inspect_client {
@@ -190,6 +280,165 @@ pub mod inspect_client {
             let path = http::uri::PathAndQuery::from_static("/quoinpb.Inspect/Watched");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("quoinpb.Inspect", "Watched"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "client")]
+pub mod witness_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Shows and changes the cluster's witness. etcd responds with `Unimplemented`.
+    #[derive(Debug, Clone)]
+    pub struct WitnessClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> WitnessClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> WitnessClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            WitnessClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns this member's knowledge of the witness. Needs no quorum.
+        pub async fn witness_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WitnessStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WitnessStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoinpb.Witness/WitnessStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoinpb.Witness", "WitnessStatus"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Tests a store and makes it the witness, in place of any other. Requires the `root` role.
+        pub async fn witness_set(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WitnessSetRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WitnessSetResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoinpb.Witness/WitnessSet",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoinpb.Witness", "WitnessSet"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes the witness. Requires the `root` role.
+        pub async fn witness_remove(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WitnessRemoveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WitnessRemoveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoinpb.Witness/WitnessRemove",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoinpb.Witness", "WitnessRemove"));
             self.inner.unary(req, path, codec).await
         }
     }

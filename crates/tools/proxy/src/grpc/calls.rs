@@ -196,7 +196,7 @@ fn to_etcd_status(status: Status) -> Status {
 
 /// Returns true for the RPCs that etcd's proxy serves: neither health checks nor quoin's additions.
 fn is_proxied(rpc: Rpc) -> bool {
-    !matches!(rpc.service(), "grpc.health.v1.Health" | "quoinpb.Inspect")
+    !matches!(rpc.service(), "grpc.health.v1.Health" | "quoinpb.Inspect" | "quoinpb.Witness")
 }
 
 #[cfg(test)]
