@@ -115,3 +115,23 @@ tests:
         eval_time: 27h
         exp_samples:
           - {labels: '{alertname="QuoinBackupNotPruned"}', value: 1}
+  - name: a witness is ready, then fails while one of two voters is excluded
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="etcd",instance="a"}', values: '1x60'}
+      - {series: 'quoin_witness_needed{job="etcd",instance="a"}', values: '1x60'}
+      - {series: 'quoin_witness_ready{job="etcd",instance="a"}', values: '1x30 0x30'}
+      - {series: 'quoin_witness_excluded_voters{job="etcd",instance="a"}', values: '0x30 1x30'}
+      - {series: 'etcd_server_is_leader{job="etcd",instance="stale"}', values: '0x60'}
+      - {series: 'quoin_witness_excluded_voters{job="etcd",instance="stale"}', values: '1x60'}
+      - {series: 'quoin_witness_needed{job="etcd",instance="learner"}', values: '0x60'}
+      - {series: 'quoin_witness_ready{job="etcd",instance="learner"}', values: '0x60'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="QuoinRunningOnHalf"}', value: 1}
+          - {labels: '{alertname="QuoinWitnessUnusable"}', value: 1}

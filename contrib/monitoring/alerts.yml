@@ -67,6 +67,25 @@ groups:
           summary: 'Watchers on {{ $labels.instance }} do not keep up.'
           description: 'Look for a client that does not read. `etcdctl top --watched` shows what is watched.'
 
+  # Silent without a witness.
+  - name: quoin-witness
+    rules:
+      # Only the leader's view counts: a member that is cut off may report an old record.
+      - alert: QuoinRunningOnHalf
+        expr: quoin_witness_excluded_voters > 0 and etcd_server_is_leader == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'New writes of {{ $labels.job }} are on only half of its voters.'
+          description: '`etcdctl witness status` names the excluded members. Start or reconnect them.'
+      - alert: QuoinWitnessUnusable
+        expr: quoin_witness_needed == 1 and quoin_witness_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot use the witness, so a member failure may stop writes.'
+          description: '`etcdctl witness status` on that member shows the error. Start the witness, or replace it with `etcdctl witness set`.'
+
   # Silent where backups were never on. One member ships them, so these look at the whole job.
   - name: quoin-backup
     rules:

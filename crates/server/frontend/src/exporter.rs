@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use quoin_cluster::witness::WitnessClient;
 use quoin_config::Config;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::partial_requests::PartialRequestBudget;
@@ -23,6 +24,7 @@ mod network;
 mod quoin;
 mod server;
 mod store;
+mod witness;
 
 /// The sources of all metrics.
 #[derive(Clone)]
@@ -39,6 +41,8 @@ pub struct Exporter {
     pub response_budget: Arc<ResponseBudget>,
     /// The peer connections.
     pub transport: Arc<Transport>,
+    /// The client of the cluster's witness.
+    pub witness: Arc<WitnessClient>,
     /// The state of the client port, which registers itself once it is created.
     pub client_port_sources: Arc<ClientPortSources>,
     /// Whether requests are checked against `--host-whitelist`.
@@ -93,6 +97,7 @@ impl Exporter {
         self.write_disk(&mut page);
         self.write_network(&mut page, &sample);
         self.write_quoin(&mut page, &sample);
+        witness::write(&mut page, self.witness.status().as_ref(), self.member.is_learner());
         if let Some(backup) = &self.backup {
             backup.write(&mut page);
         }

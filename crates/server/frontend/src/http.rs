@@ -26,6 +26,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use http_body_util::Full;
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_cluster::versions;
+use quoin_cluster::witness::{WitnessState, WitnessStatus};
 use quoin_config::{Config, version};
 use quoin_grpc::partial_requests::{ChargedBody, ConnectionBudget};
 use quoin_grpc::{Caller, Services};
@@ -49,6 +50,17 @@ use quoin_api_v2::{self as v2, FastPathResponse, V2Service};
 struct HealthBody {
     health: String,
     reason: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    witness: Option<WitnessHealth>,
+}
+
+/// The witness's part of a `/health` response. It omits the URL and the error, because the endpoint
+/// needs no login.
+#[derive(Serialize)]
+struct WitnessHealth {
+    state: &'static str,
+    /// Whether new writes are on only half of the voters.
+    reduced_redundancy: bool,
 }
 
 /// Serves a non-gRPC request. Like etcd's router, it redirects a path that is not normalized.
@@ -181,7 +193,7 @@ pub(crate) async fn handle_metrics<B>(
     match request.uri().path() {
         "/health" => {
             let query = request.uri().query().unwrap_or_default().to_owned();
-            health(&exporter.member, request.method(), &query).await
+            health(&exporter, request.method(), &query).await
         }
         "/metrics" => {
             let accepts_gzip = accepts_gzip(request.headers());
@@ -336,16 +348,15 @@ fn version(member: &NodeHandle, method: &Method) -> Response<Full<Bytes>> {
     response
 }
 
-async fn health(member: &NodeHandle, method: &Method, query: &str) -> Response<Full<Bytes>> {
+async fn health(exporter: &Exporter, method: &Method, query: &str) -> Response<Full<Bytes>> {
+    let member = &exporter.member;
     if method != Method::GET {
         log::warn!("/health error", "status-code" => 405);
         return method_not_allowed();
     }
     let serializable = parameters(query, "serializable").first().is_some_and(|it| it == "true");
     let reason = unhealthy(member, &parameters(query, "exclude"), serializable).await;
-    let health = if reason.is_empty() { "true" } else { "false" }.to_owned();
-    let body = serde_json::to_string(&HealthBody { health, reason: reason.clone() })
-        .expect("strings always serialize");
+    let body = health_body(reason.clone(), exporter.witness.status());
     // etcd sends this JSON as plain text.
     if reason.is_empty() {
         member.metrics.http.healthy.add(1);
@@ -354,6 +365,21 @@ async fn health(member: &NodeHandle, method: &Method, query: &str) -> Response<F
     member.metrics.http.unhealthy.add(1);
     log::warn!("/health error", "output" => body.clone(), "status-code" => 503);
     failure(StatusCode::SERVICE_UNAVAILABLE, &format!("{body}\n"))
+}
+
+fn health_body(reason: String, witness: Option<WitnessStatus>) -> String {
+    let health = if reason.is_empty() { "true" } else { "false" }.to_owned();
+    let witness = witness.map(|status| WitnessHealth {
+        state: match status.state {
+            WitnessState::Unused => "unused",
+            WitnessState::Pending => "pending",
+            WitnessState::Ready => "ready",
+            WitnessState::Unreachable => "unreachable",
+        },
+        reduced_redundancy: !status.excluded.is_empty(),
+    });
+    serde_json::to_string(&HealthBody { health, reason, witness })
+        .expect("strings always serialize")
 }
 
 /// Returns the reason that this member is unhealthy, or an empty string if it is healthy.
@@ -382,6 +408,19 @@ async fn unhealthy(member: &NodeHandle, excluded: &[String], serializable: bool)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn health_mentions_only_a_configured_witness() {
+        assert_eq!(health_body(String::new(), None), r#"{"health":"true","reason":""}"#);
+        let (url, error) = ("s3://b".to_owned(), "refused".to_owned());
+        let status =
+            WitnessStatus { url, state: WitnessState::Unreachable, excluded: vec![2], error };
+        let witness = r#"{"state":"unreachable","reduced_redundancy":true}"#;
+        assert_eq!(
+            health_body(String::new(), Some(status)),
+            format!(r#"{{"health":"true","reason":"","witness":{witness}}}"#)
+        );
+    }
 
     #[test]
     fn accept_encoding_selects_gzip() {

@@ -45,6 +45,7 @@ use crate::backup;
 /// # Errors
 /// Fails if the member cannot start. A failure after startup terminates the process.
 pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
+    check_witness(&config.witness).map_err(BootError::Bootstrap)?;
     let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
     data_dir::check_contents(&config.data_dir)
         .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
@@ -84,6 +85,14 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     Ok(signal)
 }
 
+/// Checks the syntax of `--witness`, if it is set.
+fn check_witness(url: &str) -> Result<(), String> {
+    if url.is_empty() {
+        return Ok(());
+    }
+    quoin_witness::check_url(url).map_err(|error| format!("invalid --witness: {error}"))
+}
+
 /// Opens the audit log if one is configured. Dropping the result closes it.
 fn audit_log(config: &Config) -> Result<Option<AuditLog>, String> {
     let path = &config.audit_log;
@@ -101,4 +110,16 @@ fn authenticator(config: &Config) -> Result<Authenticator, String> {
         token_ttl: Duration::from_secs(config.auth_token_ttl as u64),
         bcrypt_cost: config.bcrypt_cost,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_witness_is_rejected_without_its_credentials() {
+        assert_eq!((check_witness(""), check_witness("s3://bucket/path")), (Ok(()), Ok(())));
+        let error = check_witness("s3://key:secret@bucket").expect_err("it has credentials");
+        assert!(error.starts_with("invalid --witness: ") && !error.contains("secret"), "{error}");
+    }
 }

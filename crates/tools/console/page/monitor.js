@@ -88,8 +88,12 @@ export function health() {
   if (!status) return metrics ? ["Health unknown", "plain"] : ["No connection", "bad"];
   if (!status.leader) return ["No leader", "bad"];
   if (status.errors) return ["Alarm raised", "bad"];
+  if (metrics?.value("quoin_witness_excluded_voters")) return ["Reduced redundancy", "warn"];
   const missing = members.filter((member) => isConnected(member) === false).length;
   if (missing) return [`${format.plural(missing, "member")} unreachable`, "warn"];
+  if (metrics?.value("quoin_witness_needed") && !metrics.value("quoin_witness_ready")) {
+    return ["Witness unusable", "warn"];
+  }
   const isKnown = members.length && members.every(isConnected);
   return isKnown ? ["Healthy", "good"] : ["Has a leader", "plain"];
 }

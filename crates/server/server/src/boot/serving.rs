@@ -145,6 +145,7 @@ impl RunningMember {
             response_budget: Arc::clone(&services.response_budget),
             transport: Arc::clone(&self.transport),
             client_port_sources: Arc::default(),
+            witness: Arc::clone(services.changes.witness()),
             checks_host: true,
             db: Arc::clone(&self.db.status),
             backup: self.backup.as_ref().map(Shipper::metrics),

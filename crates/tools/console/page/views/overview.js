@@ -1,4 +1,4 @@
-// The cluster at a glance, as the polled member sees it: size, load, members and backups.
+// The cluster at a glance, as the polled member sees it: size, load, members, witness and backups.
 
 import { visible } from "../bytes.js";
 import { chart } from "../chart.js";
@@ -14,7 +14,7 @@ const metric = (name) => state.metrics?.value(name) ?? NaN;
 export function show(root, { signal }) {
   const charts = () => h("div.charts", ["Requests", "Puts", "Mean log sync"].map(chart));
   patch(root, empty("Loading…"));
-  subscribe(() => patch(root, tiles(), charts(), members(), backups()), signal);
+  subscribe(() => patch(root, tiles(), charts(), members(), witness(), backups()), signal);
 }
 
 function tiles() {
@@ -67,6 +67,24 @@ function connection(member) {
   if (!member.name) return badge("Not started", "warn");
   if (isConnected(member) === undefined) return badge("Unknown");
   return isConnected(member) ? badge("Connected", "good") : badge("Unreachable", "bad");
+}
+
+/** @returns {Element | false} The witness's card, or nothing if the cluster has no witness. */
+function witness() {
+  if (metric("quoin_witness_configured") !== 1) return false;
+  const excluded = metric("quoin_witness_excluded_voters");
+  const voters = format.plural(excluded, "voter");
+  const writes = excluded
+    ? badge(`On only half of the voters; ${voters} excluded`, "bad")
+    : badge("On a majority", "good");
+  const details = h("code", "etcdctl witness status");
+  return card("Witness", facts({ State: witnessState(), "New writes": writes, Details: details }));
+}
+
+/** @returns {Element} A badge that shows whether the polled member can use the witness. */
+function witnessState() {
+  if (metric("quoin_witness_ready")) return badge("Ready", "good");
+  return metric("quoin_witness_needed") ? badge("Unusable", "bad") : badge("Not used");
 }
 
 function backups() {
