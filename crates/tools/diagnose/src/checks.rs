@@ -10,13 +10,14 @@ mod members;
 mod quorum;
 mod space;
 mod times;
+mod witness;
 
 use crate::{Finding, FindingKind, Observed};
 
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 26] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 28] = [
         members::foreign,
         members::unresponsive,
         members::lagging,
@@ -25,6 +26,8 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         quorum::voters,
         quorum::leader,
         quorum::leader_changes,
+        witness::unusable,
+        witness::half,
         space::corrupt,
         space::full,
         space::disks,
@@ -54,5 +57,6 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
 }
 
 fn needs_quorum(command: &str) -> bool {
-    command.starts_with("etcdctl ") && !command.starts_with("etcdctl endpoint status")
+    const LOCAL: [&str; 2] = ["etcdctl endpoint status", "etcdctl witness status"];
+    command.starts_with("etcdctl ") && !LOCAL.iter().any(|local| command.starts_with(local))
 }

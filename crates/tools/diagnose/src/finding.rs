@@ -105,12 +105,16 @@ pub enum FindingKind {
     SlowNetwork,
     /// A member is close to a limit on connections, open files or requests.
     LimitNear,
+    /// A voter cannot use the witness.
+    WitnessUnusable,
     /// Too many members are down for the cluster to accept writes.
     QuorumLost,
     /// Some members have no leader.
     NoLeader,
     /// One more member failure would lose the quorum.
     NoRedundancy,
+    /// The witness lets half of the voters commit without the others.
+    ReducedRedundancy,
     /// Autopilot cannot make a necessary change.
     AutopilotWaiting,
     /// The leader changes frequently.
@@ -163,6 +167,8 @@ impl FindingKind {
             | Self::SlowNetwork
             | Self::LimitNear
             | Self::NoRedundancy
+            | Self::WitnessUnusable
+            | Self::ReducedRedundancy
             | Self::AutopilotWaiting
             | Self::LeaderChanges
             | Self::MemberLagging
@@ -186,7 +192,7 @@ impl FindingKind {
         match self {
             Self::CertificateExpired => &[Self::ClockSkew],
             Self::MemberDown | Self::MemberUnreachable => &[Self::CertificateExpired],
-            Self::QuorumLost | Self::NoRedundancy => {
+            Self::QuorumLost | Self::NoRedundancy | Self::ReducedRedundancy => {
                 &[Self::CertificateExpired, Self::MemberDown, Self::MemberNotStarted]
             }
             Self::NoLeader | Self::LeaderChanges => {
@@ -224,6 +230,7 @@ impl FindingKind {
             | Self::SlowDisk
             | Self::SlowNetwork
             | Self::LimitNear
+            | Self::WitnessUnusable
             | Self::LongHistory
             | Self::ForgottenLeases
             | Self::CertificateEnding

@@ -473,3 +473,47 @@ fn control_characters_from_servers_are_escaped() {
     let text = diagnosis.to_string();
     assert!(text.contains("   why   \\u{1b}[2Jm\\n: a read failed"), "{text}");
 }
+
+/// Gives a cluster of `voters` members a witness, as all of them report it.
+fn witness(observed: &mut Observed, voters: u64, ready: u64, excluded: u64) {
+    observed.members = (1..=voters).map(member).collect();
+    for member in &mut observed.members {
+        member.metrics = metrics(&format!(
+            "quoin_witness_needed 1\nquoin_witness_ready {ready}\n\
+             quoin_witness_excluded_voters {excluded}\n"
+        ));
+    }
+}
+
+#[test]
+fn ready_witness_replaces_the_advice_about_two_members() {
+    let without = check(|it| it.members.truncate(2), &[FindingKind::TwoMembers]);
+    assert!(without.to_string().contains("etcdctl witness set URL"), "{without}");
+    check(|it| witness(it, 2, 1, 0), &[]);
+    check(|it| witness(it, 2, 0, 0), &[FindingKind::WitnessUnusable, FindingKind::TwoMembers]);
+    let one_of_four_down = |it: &mut Observed| {
+        witness(it, 4, 1, 0);
+        it.members[3].status = None;
+    };
+    check(one_of_four_down, &[FindingKind::MemberDown]);
+}
+
+#[test]
+fn granted_half_is_a_quorum_and_the_excluded_half_is_not() {
+    let survivor = |it: &mut Observed| {
+        witness(it, 2, 1, 1);
+        it.members[1].status = None;
+    };
+    check(survivor, &[FindingKind::MemberDown, FindingKind::ReducedRedundancy]);
+    let excluded = |it: &mut Observed| {
+        survivor(it);
+        status(it, 0).leader = 0;
+    };
+    let lost = check(excluded, &[FindingKind::MemberDown, FindingKind::QuorumLost]);
+    assert!(lost.to_string().contains("may still accept writes"), "{lost}");
+    let stale_follower = |it: &mut Observed| {
+        witness(it, 2, 1, 0);
+        it.members[1].metrics = metrics("quoin_witness_excluded_voters 1\n");
+    };
+    check(stale_follower, &[]);
+}

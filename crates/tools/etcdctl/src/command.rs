@@ -45,6 +45,7 @@ mod undo;
 mod user;
 mod version;
 mod watch;
+mod witness;
 
 #[cfg(test)]
 mod tests;
@@ -104,6 +105,7 @@ pub(crate) static ROOT: CtlCommand = CtlCommand {
         version::COMMAND,
         lease::COMMAND,
         member::COMMAND,
+        witness::COMMAND,
         snapshot::COMMAND,
         make_mirror::COMMAND,
         lock::LOCK,
@@ -168,6 +170,9 @@ pub(crate) fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         CtlAction::MemberUpdate => block_on(member::update(invocation)),
         CtlAction::MemberList => block_on(member::list(invocation)),
         CtlAction::MemberPromote => block_on(member::promote(invocation)),
+        CtlAction::WitnessSet => block_on(witness::set(invocation)),
+        CtlAction::WitnessRemove => block_on(witness::remove(invocation)),
+        CtlAction::WitnessStatus => block_on(witness::status(invocation)),
         CtlAction::EndpointHealth => block_on(endpoint::health(invocation)),
         CtlAction::EndpointStatus => block_on(endpoint::status(invocation)),
         CtlAction::EndpointHashKv => block_on(endpoint::hash_kv(invocation)),

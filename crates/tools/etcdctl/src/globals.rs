@@ -175,6 +175,21 @@ impl Globals {
         Ok(client)
     }
 
+    /// Like `status_client`, but for whichever endpoint responds, and without logging.
+    pub(crate) async fn any_status_client(&self) -> Result<Client, Exit> {
+        let options = Options { endpoints: self.endpoints.clone(), ..self.options.clone() };
+        let client = Client::connect_for_status(options).map_err(connect_error)?;
+        client.authenticate_for_status().await.map_err(connect_error)?;
+        Ok(client)
+    }
+
+    /// Like `silent_client`, but with this RPC timeout unless the user set `--command-timeout`.
+    pub(crate) async fn silent_client_with_timeout(&self, limit: Duration) -> Result<Client, Exit> {
+        let is_set = self.flags.is_set("command-timeout");
+        let limit = if is_set { self.options.command_timeout } else { Some(limit) };
+        self.silent_client_of(self.endpoints.clone(), limit).await.map_err(connect_error)
+    }
+
     /// Returns the same endpoints and credentials for HTTP requests, such as v2 lookups.
     pub(crate) fn servers(&self) -> Servers {
         let credentials = match &self.options.credentials {

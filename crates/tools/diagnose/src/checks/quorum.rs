@@ -1,6 +1,7 @@
 //! Checks of the quorum, fault tolerance and leader stability.
 
 use super::members::is_alive;
+use super::witness;
 use crate::english::count;
 use crate::{Finding, FindingKind, Observed};
 
@@ -31,8 +32,17 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     };
     let live = count(alive, "is up", "are up");
-    let why = vec![format!("of {voters} voting members, {live}; a quorum needs {needed}")];
+    let mut why = vec![format!("of {voters} voting members, {live}; a quorum needs {needed}")];
+    // `witness::half` reports a cluster that runs on a half.
+    if 2 * alive >= voters && witness::excluded_voters(observed).is_some() {
+        return Vec::new();
+    }
     if alive < needed {
+        if witness::has_grant(observed) {
+            let grant = "the witness has chosen a half, which may still accept writes if it is \
+                only cut off from this host";
+            why.push(grant.to_owned());
+        }
         let what = "the cluster has lost its quorum and cannot accept writes";
         let note =
             "only if the other members are permanently lost: run on one member with intact data";
@@ -41,6 +51,10 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
                 .fix("", format!("start {}", count(needed - alive, "member", "members")))
                 .fix("etcd --force-new-cluster ...", note),
         ];
+    }
+    // With a witness, half of the voters are enough, and more than half are up.
+    if witness::is_ready(observed) {
+        return Vec::new();
     }
     if alive == needed && alive < voters {
         let finding = Finding::new(
@@ -54,7 +68,12 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
         let why = vec!["every write needs both members".to_owned()];
         let what = "a two-member cluster is unavailable if either member fails";
         let finding = Finding::new(FindingKind::TwoMembers, what, why);
-        return vec![finding.fix("etcdctl member add NAME --peer-urls=URL", "adds a third member")];
+        return vec![
+            finding.fix("etcdctl member add NAME --peer-urls=URL", "adds a third member").fix(
+                "etcdctl witness set URL",
+                "or, if both are quoin: lets either continue alone",
+            ),
+        ];
     }
     Vec::new()
 }

@@ -68,12 +68,18 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     create_dir_durably(invocation.fs.as_ref(), &target).map_err(Exit::failure)?;
     let exported = export(&invocation.fs, &source, &target, version);
     let exported = exported.map_err(|error| Exit::failure(with_salvage_hint(&error)))?;
-    let Exported { metadata, index, revision, version, is_v2_used, .. } = exported;
+    let Exported { metadata, index, revision, version, is_v2_used, dropped_witness, .. } = exported;
     let refuses_v2 = |version: ClusterVersion| {
         TargetVersion { major: version.major, minor: version.minor } >= WITHOUT_V2
     };
     if is_v2_used && version.is_none_or(refuses_v2) {
         output::eprint(NO_V2);
+    }
+    if let Some(url) = dropped_witness {
+        output::eprint(&format!(
+            "Warning: the export omits the witness {url}, because etcd cannot use one. The cluster \
+             needs a majority of its voters. Start etcd without --witness.\n"
+        ));
     }
     let version = version.map_or("none".to_owned(), |version| version.to_string());
     output::print(&format!(

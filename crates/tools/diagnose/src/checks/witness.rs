@@ -1,0 +1,68 @@
+//! Checks of the witness, which lets half of an even number of voters act as a quorum.
+
+use crate::english::count;
+use crate::shell::shell_quote;
+use crate::{Finding, FindingKind, Observed, ObservedMember};
+
+const NEEDED: &str = "quoin_witness_needed";
+const READY: &str = "quoin_witness_ready";
+const EXCLUDED: &str = "quoin_witness_excluded_voters";
+
+/// Reports voters that cannot use the witness.
+pub(super) fn unusable(observed: &Observed) -> Vec<Finding> {
+    let failing = dependents(observed).filter(|member| !is_set(member, READY));
+    let endpoint = failing.clone().next().map(|member| shell_quote(member.endpoint.as_bytes()));
+    let Some(endpoint) = endpoint else { return Vec::new() };
+    let why = failing.map(|member| format!("{} cannot read its record", member.title())).collect();
+    let what = "the witness is unusable, so it cannot help if a member fails";
+    vec![
+        Finding::new(FindingKind::WitnessUnusable, what, why)
+            .fix(format!("etcdctl witness status --endpoints={endpoint}"), "shows the error")
+            .fix("", "start the witness, or fix the members' access to it")
+            .fix("etcdctl witness set URL", "only if it is permanently lost: replaces it"),
+    ]
+}
+
+/// Reports that the cluster commits with half of its voters.
+pub(super) fn half(observed: &Observed) -> Vec<Finding> {
+    let Some(excluded) = excluded_voters(observed) else { return Vec::new() };
+    let excluded = count(excluded, "voter", "voters");
+    let why = vec![format!("the witness lets the cluster continue without {excluded}")];
+    let what = "new writes are on only half of the voters";
+    vec![
+        Finding::new(FindingKind::ReducedRedundancy, what, why)
+            .fix("etcdctl witness status", "names the excluded members")
+            .fix("", "start or reconnect them; redundancy returns when they have caught up"),
+    ]
+}
+
+/// Returns the number of excluded voters if the cluster has a leader that commits with a half.
+///
+/// Followers are consulted only if the leader did not respond, because their view can be stale.
+pub(super) fn excluded_voters(observed: &Observed) -> Option<u64> {
+    let led = observed.responding().filter(|(_, status)| status.leader != 0);
+    let reports = led.filter_map(|(member, status)| {
+        Some((status.leader == status.member_id, member.metrics.value(EXCLUDED)? as u64))
+    });
+    reports.max().map(|(_, excluded)| excluded).filter(|excluded| *excluded > 0)
+}
+
+/// Returns whether any member has seen a grant, including a member outside the granted half.
+pub(super) fn has_grant(observed: &Observed) -> bool {
+    observed.responding().any(|(member, _)| is_set(member, EXCLUDED))
+}
+
+/// Returns whether there is a witness that all responding voters can use.
+pub(super) fn is_ready(observed: &Observed) -> bool {
+    let mut dependents = dependents(observed).peekable();
+    dependents.peek().is_some() && dependents.all(|member| is_set(member, READY))
+}
+
+/// Returns the responding members that would need the witness after a failure.
+fn dependents(observed: &Observed) -> impl Iterator<Item = &ObservedMember> + Clone {
+    observed.members.iter().filter(|member| member.status.is_some() && is_set(member, NEEDED))
+}
+
+fn is_set(member: &ObservedMember, gauge: &str) -> bool {
+    member.metrics.value(gauge).is_some_and(|value| value > 0.0)
+}
