@@ -212,6 +212,8 @@ pub struct Simulation {
     clients: Vec<SimClient>,
     requests: BTreeMap<u64, PendingRequest>,
     next_request: u64,
+    /// Number of requests to remove a member.
+    removals: usize,
     agreement: Agreement,
     states: StateChecker,
     leases: LeaseChecker,
@@ -255,6 +257,7 @@ impl Simulation {
             clients: vec![SimClient::default(); plan.load.clients],
             requests: BTreeMap::new(),
             next_request: 0,
+            removals: 0,
             agreement: Agreement::default(),
             states: StateChecker::default(),
             leases: LeaseChecker::new(plan.limits.drift),

@@ -53,6 +53,8 @@ fn crashes_at_rare_moments_cause_no_violation() {
     for (seed, members) in [(3193, 3), (15663, 3), (14864, 5), (1782, 3)] {
         report.run_sizes(seed, Some(members), false);
     }
+    // Its disk stops while it sends or installs a snapshot.
+    [5540, 5605].into_iter().for_each(|seed| report.run_witness(seed, None, false));
     let scripts: Vec<String> = report.failed.iter().map(script).collect();
     assert!(scripts.is_empty(), "{}", scripts.concat());
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use quoin_api::error::Error;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::rebuild;
 use quoin_node::{
@@ -56,6 +57,10 @@ impl Simulation {
         self.process(member).is_scheduled = false;
         match self.run_thread(member) {
             Ok(()) | Err(SimStop::Crashed) => Ok(()),
+            // A checker or a snapshot read values from a disk that the simulator may have stopped.
+            Err(SimStop::Violated(it)) if it.message.starts_with(Error::Corrupt.message()) => {
+                self.disk_failed(member, &it.message)
+            }
             Err(SimStop::Violated(violation)) => Err(violation),
         }
     }

@@ -55,7 +55,9 @@ impl Simulation {
         }
         let is_full = self.members.len() == self.plan.members + NEW_MACHINES_MAX;
         if is_full || self.faults.chance(500) {
-            if voters.len() + usize::from(self.plan.has_witness()) <= VOTERS_MIN {
+            // Two concurrent removals could leave no member.
+            let is_settled = self.removals == self.history.model().members().counts().removed;
+            if voters.len() + usize::from(self.plan.has_witness() && is_settled) <= VOTERS_MIN {
                 return None;
             }
             // The remaining quorum could depend on a rebuilding member, which cannot vote yet.
@@ -64,6 +66,7 @@ impl Simulation {
             }
             let removed = *self.faults.pick(&voters);
             self.replace_leader(removed, &voters);
+            self.removals += 1;
             return Some(MemberChange::Remove(removed.0));
         }
         let is_learner = self.faults.chance(500);
