@@ -38,6 +38,8 @@ pub struct Member {
     pub initial_cluster: String,
     /// Additional settings. They override the fields above.
     pub settings: Vec<(&'static str, String)>,
+    /// Environment variables for [`Self::launch`].
+    pub env: Vec<(&'static str, String)>,
 }
 
 impl Member {
@@ -52,6 +54,7 @@ impl Member {
             initial_cluster: format!("{name}={peer_url}"),
             peer_url,
             settings: Vec::new(),
+            env: Vec::new(),
         }
     }
 
@@ -117,7 +120,8 @@ impl Member {
         let file = dir.join(format!("{}.yaml", self.name));
         std::fs::write(&file, self.yaml()).unwrap_or_else(|error| panic!("{file:?}: {error}"));
         let file = file.display().to_string();
-        Launch::new(program, dir, &self.name).args(&["--config-file", &file])
+        let launch = Launch::new(program, dir, &self.name).args(&["--config-file", &file]);
+        self.env.iter().fold(launch, |launch, (name, value)| launch.env(name, value))
     }
 }
 

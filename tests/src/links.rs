@@ -44,7 +44,10 @@ pub fn run_inside(test: &str) -> bool {
             continue;
         }
         let mut inside = command();
-        inside.arg(&program).args([test, "--exact", "--nocapture"]).env(INSIDE, "1");
+        inside
+            .arg(&program)
+            .args([test, "--exact", "--include-ignored", "--nocapture"])
+            .env(INSIDE, "1");
         let status = inside.status().expect("the test binary can be started");
         assert!(status.success(), "{test} in its own network namespace: {status}");
         return true;
@@ -76,7 +79,7 @@ pub fn connect(members: &mut [Member]) {
     ip(&["rule", "del", "pref", "0"]);
     let mut everyone = Vec::new();
     for (position, member) in members.iter_mut().enumerate() {
-        ip(&["addr", "add", &format!("{}/32", address(position)), "dev", "lo"]);
+        add_address(position);
         member.peer_url = format!("http://{}:2380", address(position));
         member.advertised_peer_url.clone_from(&member.peer_url);
         everyone.push(format!("{}={}", member.name, member.peer_url));
@@ -86,6 +89,14 @@ pub fn connect(members: &mut [Member]) {
     for member in members {
         member.initial_cluster = everyone.join(",");
     }
+}
+
+/// Adds the IP address of the party at `position`, which [`connect`] does for the members.
+///
+/// # Panics
+/// If the address cannot be added.
+pub fn add_address(position: usize) {
+    ip(&["addr", "add", &format!("{}/32", address(position)), "dev", "lo"]);
 }
 
 /// Drops all packets from member `from` to member `to`.
@@ -136,7 +147,8 @@ pub fn lose_no_packets() {
     succeed(Command::new("nft").arg("delete table ip loss"));
 }
 
-fn address(position: usize) -> String {
+/// Returns the IP address of the party at `position`.
+pub fn address(position: usize) -> String {
     format!("10.9.0.{}", position + 1)
 }
 
