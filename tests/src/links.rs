@@ -44,10 +44,7 @@ pub fn run_inside(test: &str) -> bool {
             continue;
         }
         let mut inside = command();
-        inside
-            .arg(&program)
-            .args([test, "--exact", "--include-ignored", "--nocapture"])
-            .env(INSIDE, "1");
+        inside.arg(&program).args([test, "--exact", "--nocapture"]).env(INSIDE, "1");
         let status = inside.status().expect("the test binary can be started");
         assert!(status.success(), "{test} in its own network namespace: {status}");
         return true;

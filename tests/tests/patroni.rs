@@ -9,7 +9,7 @@
 //!
 //! ```sh
 //! cargo build --release
-//! cargo test -p quoin-tests --test patroni -- --ignored --nocapture
+//! cargo test -p quoin-tests --test patroni -- --nocapture
 //! ```
 
 use std::fs::Permissions;
@@ -239,7 +239,6 @@ impl Site {
 }
 
 #[test]
-#[ignore = "takes minutes, and installs Patroni and PostgreSQL"]
 fn patroni_survives_the_loss_of_either_host() {
     let mut site = Site::start();
     // The first round fails over from host 0 to host 1, and the second one back.

@@ -6,13 +6,13 @@
 mod site;
 
 use std::path::Path;
-use std::thread::sleep;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quoin_tests::checker::check;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::install::from_conda_forge;
+use quoin_tests::install::{from_conda_forge, succeed};
 use quoin_tests::links::{self, isolated};
 use quoin_tests::load::{Load, read_everywhere, runtime};
 use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd, subject_etcdctl};
@@ -127,16 +127,7 @@ fn member_that_missed_writes_cannot_lead() {
         assert!(refused.stderr.contains("no quorum without its witness"), "{refused:?}");
 
         site.cluster.kill(0);
-        site.cluster.spawn(1);
-        site.cluster.server(1).wait_log("redundancy is reduced", Duration::from_secs(60)).unwrap();
-        // Several election timeouts.
-        sleep(Duration::from_secs(4));
-        let log = site.cluster.server(1).log_text();
-        let since_start = log.rsplit("newRaft").next().expect("the member has started");
-        assert!(since_start.contains("became pre-candidate"), "{log}");
-        assert!(!since_start.contains("became leader"), "{log}");
-
-        site.cluster.kill(1);
+        site.assert_cannot_lead(1);
         site.restart(0);
         assert_eq!(site.ctl(0).ok(&["get", "k", "--print-value-only"]), "on one disk\n");
         site.kill_witness();
@@ -183,6 +174,36 @@ fn witness_and_members_are_replaced_online() {
         site.ctl(0).ok(&["witness", "remove"]);
         site.cluster.kill(1);
         assert!(!site.accepts_write(0, Duration::from_secs(3)));
+    });
+}
+
+#[test]
+fn restored_or_forced_member_causes_no_second_history() {
+    isolated(|| {
+        let mut site = Site::start(None, true);
+        site.wait_for_redundancy();
+        let (data, copy) =
+            (site.cluster.members[0].data_dir.clone(), site.cluster.dir().join("copy"));
+        site.cluster.kill(0);
+        succeed(Command::new("cp").arg("-a").arg(&data).arg(&copy));
+        wait_until("the survivor writes", || site.accepts_write(1, ATTEMPT));
+        site.restart(0);
+        site.wait_for_redundancy();
+        (0..2).for_each(|member| site.cluster.kill(member));
+        std::fs::remove_dir_all(&data).unwrap();
+        std::fs::rename(&copy, &data).unwrap();
+        site.assert_cannot_lead(0);
+
+        let records = |site: &Site| {
+            let output =
+                Command::new("grep").args(["-rl", "serial"]).arg(site.witness_dir()).output();
+            output.unwrap().stdout.iter().filter(|byte| **byte == b'\n').count()
+        };
+        assert_eq!(records(&site), 1);
+        site.cluster.members[0].settings.push(("force-new-cluster", "true".to_owned()));
+        site.restart(0);
+        wait_until("the record is deleted", || records(&site) == 0);
+        site.assert_cannot_lead(1);
     });
 }
 

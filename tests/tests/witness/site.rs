@@ -42,7 +42,7 @@ impl Site {
                 ("AWS_SECRET_ACCESS_KEY", "dummy-secret".to_owned()),
             ];
         }
-        site.cluster.start_all().unwrap();
+        site.cluster.start_all().expect("the members start");
         site
     }
 
@@ -61,7 +61,7 @@ impl Site {
         let (dir, data) = (self.cluster.dir(), self.witness_dir().display().to_string());
         let (launch, ready) = match &self.s3 {
             Some(program) => {
-                std::fs::create_dir_all(&data).unwrap();
+                std::fs::create_dir_all(&data).expect("the directory is writable");
                 let launch = Launch::new(program, dir, "s3")
                     .args(&["mini", "-dir", &data, "-ip=127.0.0.1", "-ip.bind=127.0.0.1"])
                     .args(&["-webdav=false", "-admin.ui=false", &format!("-s3.port={PORT}")])
@@ -90,7 +90,25 @@ impl Site {
 
     pub(crate) fn restart(&mut self, member: usize) {
         self.cluster.spawn(member);
-        self.cluster.wait_ready(member, START_TIMEOUT).unwrap();
+        self.cluster.wait_ready(member, START_TIMEOUT).expect("the member starts");
+    }
+
+    /// Starts a member alone, checks that it loses three elections, and kills it.
+    pub(crate) fn assert_cannot_lead(&mut self, member: usize) {
+        let peer = 1 - member;
+        links::cut(member, peer);
+        links::cut(peer, member);
+        self.cluster.spawn(member);
+        self.cluster.server(member).wait_log("newRaft", START_TIMEOUT).expect("the member starts");
+        wait_until("it has campaigned", || {
+            let log = self.cluster.server(member).log_text();
+            let since_start = log.rsplit("newRaft").next().expect("the member has started");
+            assert!(!since_start.contains("became leader"), "{log}");
+            since_start.matches("became pre-candidate").count() > 3
+        });
+        self.cluster.kill(member);
+        links::heal(member, peer);
+        links::heal(peer, member);
     }
 
     pub(crate) fn ctl(&self, member: usize) -> Etcdctl {

@@ -79,6 +79,7 @@ impl<C: ClientWaiters> Node<C> {
         };
         let previous = Term(self.store.applied().1);
         let before = (entry.kind == EntryKind::ConfChange).then(|| self.store.view().conf());
+        let witness = before.as_ref().and_then(|_| self.store.membership().witness().cloned());
         let version = self.store.membership().version();
         // Retain response data only for awaited requests. Otherwise replay would retain it for
         // every entry.
@@ -105,7 +106,10 @@ impl<C: ClientWaiters> Node<C> {
                     self.apply_conf_change(&removal, turn);
                 }
             }
-            self.raft.set_witness(self.store.membership().witness_record());
+            let record = self.store.membership().witness_record();
+            self.raft.set_witness(record);
+            let retired = witness.filter(|it| it.record.is_some() && it.record != record);
+            turn.events.extend(retired.map(NodeEvent::WitnessRetired));
         }
         self.applied_to_leases(entry, previous, &applied);
         if entry.term > previous {

@@ -10,7 +10,7 @@ use quoin_raft::{
     EntryId, Index, Message, NodeId, Notice, SnapshotMeta, StepError, Term, WitnessRequest,
 };
 use quoin_store::{
-    Applied, AuthChange, Checkpoint, CompactionHash, StatePoint, Tally, V2Changes, View,
+    Applied, AuthChange, Checkpoint, CompactionHash, StatePoint, Tally, V2Changes, View, Witness,
 };
 use quoin_wal::EntrySpan;
 
@@ -38,6 +38,9 @@ pub enum NodeEvent {
     /// A request for the witness. Report the outcome, if there is one, with
     /// [`NodeInput::Witness`](crate::NodeInput::Witness).
     Witness(WitnessRequest),
+    /// A membership change made this witness's record obsolete. Delete it, so that members that
+    /// `--force-new-cluster` removed cannot use it.
+    WitnessRetired(Witness),
     /// A compaction was applied. Compute its hash, which members compare to detect corruption.
     Compacted(CompactionHash),
     /// The state hash at a log index where members compare their states.

@@ -66,7 +66,13 @@ impl Raft {
             link.probe_ticks = self.config.election_ticks;
             let position = WitnessPosition { term: self.ballot.term(), serial: 0 };
             let (name, from, call) = (link.name, self.config.id, WitnessCall::Probe);
-            self.outbox.ask_witness(WitnessRequest { name, from, position, call });
+            self.outbox.ask_witness(WitnessRequest {
+                name,
+                from,
+                position,
+                entry: self.log.last(),
+                call,
+            });
         }
     }
 
@@ -85,13 +91,19 @@ impl Raft {
         if 2 * half.len() != voters.len() || !half.contains(&from) || !self.may_use_witness() {
             return;
         }
-        let candidacy = Candidacy { half, last_term: self.log.last().term, seen: link.seen };
+        let candidacy = Candidacy { half, seen: link.seen };
         let (term, call) = match self.role() == Role::PreCandidate {
             true => (self.ballot.term().next(), WitnessCall::PreVote(candidacy)),
             false => (self.ballot.term(), WitnessCall::Vote(candidacy)),
         };
         let position = WitnessPosition { term, serial: 0 };
-        self.outbox.ask_witness(WitnessRequest { name: link.name, from, position, call });
+        self.outbox.ask_witness(WitnessRequest {
+            name: link.name,
+            from,
+            position,
+            entry: self.log.last(),
+            call,
+        });
     }
 
     fn may_use_witness(&self) -> bool {

@@ -6,7 +6,7 @@
 //! Invariant: the half in the record, or a majority if there is no grant, has every committed
 //! entry.
 
-use crate::types::{NodeId, Term};
+use crate::types::{EntryId, NodeId, Term};
 
 /// Everything that a witness stores for one cluster. The default is a new record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub struct WitnessRecord {
     pub vote: NodeId,
     /// The half that may commit without a majority.
     pub grant: Option<Grant>,
+    /// An entry that is committed. A candidate without it was restored from an old copy.
+    pub committed: EntryId,
 }
 
 /// Orders the requests that change a record.
@@ -46,6 +48,9 @@ pub struct WitnessRequest {
     pub from: NodeId,
     /// The position that the record has if it stores this request.
     pub position: WitnessPosition,
+    /// The sender's last entry if it is a candidate, and its last committed one if it is the
+    /// leader.
+    pub entry: EntryId,
     /// The operation.
     pub call: WitnessCall,
 }
@@ -70,8 +75,6 @@ pub enum WitnessCall {
 pub struct Candidacy {
     /// The voters that voted for the candidate, including itself.
     pub half: Vec<NodeId>,
-    /// The term of the candidate's last entry.
-    pub last_term: Term,
     /// The newest record that the candidate has seen. An older one was rolled back.
     pub seen: WitnessPosition,
 }
@@ -92,16 +95,16 @@ impl WitnessRecord {
     /// after it has durably replaced this one by compare-and-swap.
     #[must_use]
     pub fn respond(&self, request: WitnessRequest) -> WitnessResponse {
-        let WitnessRequest { from: vote, position, .. } = request;
+        let WitnessRequest { from: vote, position, entry, .. } = request;
         let is_newer = position > self.position;
-        let with = |grant| Self { position, vote, grant };
+        let with = |grant| Self { position, vote, grant, committed: entry };
         let changed = match &request.call {
             WitnessCall::Probe => Some(self.clone()),
             WitnessCall::PreVote(it) => self.may_vote(&request, it).then(|| self.clone()),
             // The grant stays: the new leader's half may not have the committed entries yet.
-            WitnessCall::Vote(it) => self
-                .may_vote(&request, it)
-                .then(|| if is_newer { with(self.grant.clone()) } else { self.clone() }),
+            WitnessCall::Vote(it) => self.may_vote(&request, it).then(|| {
+                if is_newer { Self { position, vote, ..self.clone() } } else { self.clone() }
+            }),
             WitnessCall::Grant(half) => {
                 is_newer.then(|| with(Some(Grant { term: position.term, half: half.clone() })))
             }
@@ -115,10 +118,12 @@ impl WitnessRecord {
         let (own, asked) = (self.position.term, request.position.term);
         let is_free = own < asked || (own == asked && self.vote == request.from);
         let is_complete = self.grant.as_ref().is_none_or(|grant| {
-            candidacy.last_term > grant.term
+            request.entry.term > grant.term
                 || grant.half.iter().any(|node| candidacy.half.contains(node))
         });
-        is_free && is_complete && self.position >= candidacy.seen
+        let (last, committed) = (request.entry, self.committed);
+        let is_current = (last.term, last.index) >= (committed.term, committed.index);
+        is_free && is_complete && is_current && self.position >= candidacy.seen
     }
 }
 
@@ -135,70 +140,80 @@ pub(crate) struct WitnessLink {
 
 #[cfg(test)]
 mod tests {
+    use super::WitnessCall::{PreVote, Release, Vote};
     use super::*;
+    use crate::types::Index;
 
+    /// Sends a request. The arrays are the term and serial, and the entry's term and index.
     fn ask(
         record: &mut WitnessRecord,
         from: u64,
-        term: u64,
-        serial: u64,
+        [term, serial]: [u64; 2],
+        entry: [u64; 2],
         call: WitnessCall,
     ) -> bool {
         let position = WitnessPosition { term: Term(term), serial };
-        let response =
-            record.respond(WitnessRequest { name: 1, from: NodeId(from), position, call });
+        let entry = EntryId { term: Term(entry[0]), index: Index(entry[1]) };
+        let request = WitnessRequest { name: 1, from: NodeId(from), position, entry, call };
+        let response = record.respond(request);
         assert!(response.accepted || response.record == *record);
         *record = response.record;
         response.accepted
     }
 
-    fn ids(nodes: &[u64]) -> Vec<NodeId> {
-        nodes.iter().copied().map(NodeId).collect()
+    fn half(nodes: &[u64]) -> Candidacy {
+        let half = nodes.iter().copied().map(NodeId).collect();
+        Candidacy { half, seen: WitnessPosition::default() }
     }
 
-    fn candidacy(half: &[u64], last_term: u64) -> Candidacy {
-        Candidacy { half: ids(half), last_term: Term(last_term), seen: WitnessPosition::default() }
-    }
-
-    fn vote(half: &[u64], last_term: u64) -> WitnessCall {
-        WitnessCall::Vote(candidacy(half, last_term))
+    fn grant(nodes: &[u64]) -> WitnessCall {
+        WitnessCall::Grant(half(nodes).half)
     }
 
     #[test]
     fn one_vote_per_term() {
         let record = &mut WitnessRecord::default();
-        assert!(ask(record, 2, 3, 0, WitnessCall::PreVote(candidacy(&[2], 2))));
-        assert!(ask(record, 1, 3, 0, vote(&[1], 2)));
-        assert!(ask(record, 1, 3, 0, vote(&[1], 2)));
-        assert!(!ask(record, 2, 3, 0, vote(&[2], 2)));
-        assert!(!ask(record, 2, 2, 9, WitnessCall::Grant(ids(&[2]))));
+        assert!(ask(record, 2, [3, 0], [2, 5], PreVote(half(&[2]))));
+        assert!(ask(record, 1, [3, 0], [2, 5], Vote(half(&[1]))));
+        assert!(ask(record, 1, [3, 0], [2, 5], Vote(half(&[1]))));
+        assert!(!ask(record, 2, [3, 0], [2, 5], Vote(half(&[2]))));
+        assert!(!ask(record, 2, [2, 9], [2, 5], grant(&[2])));
     }
 
     #[test]
     fn excluded_half_needs_an_entry_of_a_later_term() {
         let record = &mut WitnessRecord::default();
-        assert!(ask(record, 1, 2, 1, WitnessCall::Grant(ids(&[1, 2]))));
-        assert!(!ask(record, 3, 3, 0, vote(&[3, 4], 2)));
-        assert!(ask(record, 3, 3, 0, vote(&[2, 3], 2)));
-        assert!(!ask(record, 3, 4, 0, vote(&[3, 4], 2)));
-        assert!(ask(record, 3, 4, 0, vote(&[3, 4], 3)));
+        assert!(ask(record, 1, [2, 1], [2, 5], grant(&[1, 2])));
+        assert!(!ask(record, 3, [3, 0], [2, 9], Vote(half(&[3, 4]))));
+        assert!(ask(record, 3, [3, 0], [2, 9], Vote(half(&[2, 3]))));
+        assert!(!ask(record, 3, [4, 0], [2, 9], Vote(half(&[3, 4]))));
+        assert!(ask(record, 3, [4, 0], [3, 10], Vote(half(&[3, 4]))));
     }
 
     #[test]
     fn late_requests_are_rejected() {
         let record = &mut WitnessRecord::default();
-        assert!(ask(record, 1, 2, 3, WitnessCall::Grant(ids(&[1]))));
-        assert!(!ask(record, 1, 2, 2, WitnessCall::Release));
-        assert!(ask(record, 1, 2, 0, vote(&[1], 1)));
+        assert!(ask(record, 1, [2, 3], [2, 5], grant(&[1])));
+        assert!(!ask(record, 1, [2, 2], [2, 5], Release));
+        assert!(ask(record, 1, [2, 0], [2, 5], Vote(half(&[1]))));
         assert_eq!(record.position.serial, 3);
-        assert!(ask(record, 1, 2, 4, WitnessCall::Release));
-        assert!(ask(record, 2, 3, 0, vote(&[2], 2)));
+        assert!(ask(record, 1, [2, 4], [2, 5], Release));
+        assert!(ask(record, 2, [3, 0], [2, 5], Vote(half(&[2]))));
     }
 
     #[test]
     fn rolled_back_record_does_not_vote() {
         let seen = WitnessPosition { term: Term(2), serial: 1 };
-        let call = WitnessCall::Vote(Candidacy { seen, ..candidacy(&[2], 2) });
-        assert!(!ask(&mut WitnessRecord::default(), 2, 3, 0, call));
+        let call = Vote(Candidacy { seen, ..half(&[2]) });
+        assert!(!ask(&mut WitnessRecord::default(), 2, [3, 0], [2, 5], call));
+    }
+
+    #[test]
+    fn rolled_back_member_gets_no_vote() {
+        let record = &mut WitnessRecord::default();
+        assert!(ask(record, 1, [2, 1], [2, 5], Release));
+        assert!(!ask(record, 2, [3, 0], [2, 4], Vote(half(&[2]))));
+        assert!(ask(record, 1, [3, 0], [2, 9], Vote(half(&[1]))));
+        assert!(ask(record, 2, [4, 0], [2, 5], Vote(half(&[2]))));
     }
 }

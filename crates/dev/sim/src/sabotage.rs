@@ -5,7 +5,7 @@
 //! `simulation::planted`). The node code is unchanged, and no shipped binary can enable them.
 
 use crate::plan::Plan;
-use crate::queue::{MS, SECOND};
+use crate::queue::{MS, SECOND, Time};
 
 macro_rules! sabotages {
     ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
@@ -171,26 +171,18 @@ impl Sabotage {
             Self::StaleSnapshot => faults.stale_snapshot = Some(2 * SECOND),
             Self::VoterForgotten => faults.long_isolation = Some(4 * SECOND),
             Self::ResumeAfterCompaction => {
-                network.snapshot_truncated = 500;
-                faults.long_isolation = Some(4 * SECOND);
+                (network.snapshot_truncated, faults.long_isolation) = (500, Some(4 * SECOND));
             }
             Self::FenceIgnored => faults.transfer = Some(SECOND),
             Self::UncommittedFeed => {
-                faults.change_members = Some(SECOND / 2);
-                faults.learner = None;
+                (faults.change_members, faults.learner) = (Some(SECOND / 2), None);
                 faults.partition = Some(2 * SECOND);
             }
-            Self::WitnessIgnoresSerial | Self::WitnessBlindWrite => {
-                (network.late, network.lateness, network.reorders) = (150, 3 * SECOND, true);
-                network.duplicated = 300;
-                (faults.partition, faults.witness) = (Some(2 * SECOND), Some(10 * SECOND));
-            }
+            Self::WitnessIgnoresSerial | Self::WitnessBlindWrite => delay_witness(plan),
             Self::WitnessIgnoresGrant
             | Self::WitnessTimeoutIsSuccess
             | Self::WitnessRecordRecreated
-            | Self::WitnessGrantRolledBack => {
-                (faults.partition, faults.witness) = (Some(2 * SECOND), Some(SECOND));
-            }
+            | Self::WitnessGrantRolledBack => disturb_witness(plan, SECOND),
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
             Self::ExLeaderRevokes => faults.pause = Some(2 * SECOND),
             Self::LyingDisk
@@ -211,4 +203,15 @@ impl Sabotage {
             | Self::SplitRevision => {}
         }
     }
+}
+
+fn disturb_witness(plan: &mut Plan, interval: Time) {
+    (plan.faults.partition, plan.faults.witness) = (Some(2 * SECOND), Some(interval));
+}
+
+fn delay_witness(plan: &mut Plan) {
+    let network = &mut plan.network;
+    (network.late, network.lateness, network.reorders) = (150, 3 * SECOND, true);
+    network.duplicated = 300;
+    disturb_witness(plan, 10 * SECOND);
 }

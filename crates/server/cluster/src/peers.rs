@@ -19,7 +19,7 @@ use quoin_peer::{
     SnapshotOffer, Transport, codec::is_append, entry_bytes,
 };
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, QueuedInput};
-use quoin_store::Checkpoint;
+use quoin_store::{Checkpoint, Witness};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -146,6 +146,12 @@ impl PeerNetwork for Peers {
     fn ask_witness(&self, request: WitnessRequest) {
         if let Some(changes) = self.changes.get() {
             changes.witness().ask(request);
+        }
+    }
+
+    fn retire_witness(&self, witness: Witness) {
+        if let Some(changes) = self.changes.get() {
+            changes.witness().retire(witness);
         }
     }
 

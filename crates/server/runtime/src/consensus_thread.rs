@@ -549,6 +549,7 @@ impl Environment for ConsensusThread {
                 self.deps.network.send_snapshot(message, checkpoint);
             }
             NodeEvent::Witness(request) => self.deps.network.ask_witness(request),
+            NodeEvent::WitnessRetired(witness) => self.deps.network.retire_witness(witness),
             NodeEvent::Backfill(span) => self.backfill(span),
             NodeEvent::Compacted(hash) => {
                 let bytes = store_bytes(&self.node.store().view());

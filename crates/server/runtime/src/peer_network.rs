@@ -2,7 +2,7 @@
 
 use quoin_node::LeaderLink;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
-use quoin_store::Checkpoint;
+use quoin_store::{Checkpoint, Witness};
 
 /// Sends Raft messages to peers and receives notifications of leader and membership changes.
 pub trait PeerNetwork: Send + Sync + 'static {
@@ -14,6 +14,8 @@ pub trait PeerNetwork: Send + Sync + 'static {
     /// Sends a request to the witness without blocking, and reports any outcome with
     /// [`Input::Witness`](quoin_node::NodeInput::Witness).
     fn ask_witness(&self, request: WitnessRequest);
+    /// Deletes a witness's obsolete record in the background.
+    fn retire_witness(&self, witness: Witness);
     /// Returns the state of the connection to the remote `leader`.
     fn leader_link(&self, leader: NodeId) -> LeaderLink;
     /// Called when the leader changes. `leader` is `NodeId::NONE` if there is none.

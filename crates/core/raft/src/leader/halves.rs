@@ -13,12 +13,15 @@ use std::collections::BTreeMap;
 use super::Leader;
 use crate::progress::Progress;
 use crate::quorum;
-use crate::types::{Index, NodeId};
+use crate::types::{EntryId, Index, NodeId};
 use crate::witness::{WitnessCall, WitnessPosition, WitnessRequest, WitnessResponse};
 
 /// Election timeouts without a response from the witness after which a half stops being a quorum.
 /// Safety does not depend on it unless the record is rolled back.
 const SILENT_TIMEOUTS_MAX: u32 = 3;
+/// Election timeouts between updates of the committed entry in the record. A member that is
+/// restored from an older copy than this cannot win the witness's vote.
+const REFRESH_TIMEOUTS: u32 = 10;
 
 /// The leader's choice of a quorum, and the witness's view of it.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +30,9 @@ pub(super) struct Halves {
     followers: BTreeMap<NodeId, Pace>,
     /// The serial of the last request in this term.
     serial: u64,
+    /// The commit index in that request, and the ticks since then.
+    reported: Index,
+    reported_ticks: u32,
     choice: Choice,
 }
 
@@ -105,13 +111,18 @@ impl Leader<'_> {
 
     pub(super) fn tick_halves(&mut self) {
         let (last_index, timeout) = (self.log.last_index(), self.pace_timeout());
-        let Halves { followers, choice, .. } = &mut self.state.halves;
+        let Halves { followers, choice, reported, reported_ticks, .. } = &mut self.state.halves;
         for (node, pace) in followers {
             let match_index = self.state.progress.get(node).map(Progress::match_index);
             pace.tick(match_index.unwrap_or(Index::ZERO), last_index, timeout);
         }
         choice.request_ticks = choice.request_ticks.map(|ticks| ticks.saturating_sub(1));
         choice.silent_ticks = choice.silent_ticks.saturating_add(1);
+        *reported_ticks = reported_ticks.saturating_add(1);
+        let is_old = *reported_ticks / REFRESH_TIMEOUTS >= self.config.election_ticks;
+        if is_old && *reported < self.log.commit() {
+            choice.request_ticks = choice.request_ticks.or(Some(0));
+        }
     }
 
     /// Chooses a quorum of the voters that keep up, and sends the witness the request that is due.
@@ -127,11 +138,13 @@ impl Leader<'_> {
         }
         if self.state.halves.choice.request_ticks == Some(0) && self.is_choice_complete() {
             let halves = &mut self.state.halves;
-            halves.serial += 1;
+            let index = self.log.commit();
+            let entry = EntryId { index, term: self.log.term(index).unwrap_or_default() };
+            (halves.serial, halves.reported, halves.reported_ticks) = (halves.serial + 1, index, 0);
             halves.choice.request_ticks = Some(self.config.election_ticks);
             let call = halves.choice.half.clone().map_or(WitnessCall::Release, WitnessCall::Grant);
             let position = WitnessPosition { term: self.term, serial: halves.serial };
-            self.outbox.ask_witness(WitnessRequest { name, from: id, position, call });
+            self.outbox.ask_witness(WitnessRequest { name, from: id, position, entry, call });
         }
     }
 

@@ -199,6 +199,7 @@ impl Environment for OperatorEnvironment<'_> {
             NodeEvent::Leader(_)
             | NodeEvent::Members
             | NodeEvent::Witness(_)
+            | NodeEvent::WitnessRetired(_)
             | NodeEvent::Compacted(_)
             | NodeEvent::StateHashed(_)
             | NodeEvent::Auth(_) => return Ok(()),

@@ -226,6 +226,10 @@ impl Simulation {
                 self.ask_witness(member, &request);
                 Ok(())
             }
+            NodeEvent::WitnessRetired(witness) => {
+                self.retire_record(&witness);
+                Ok(())
+            }
             NodeEvent::Auth(_) => {
                 Err("unexpected auth change: the workload has no auth requests".to_owned().into())
             }

@@ -143,6 +143,13 @@ impl Simulation {
             && !membership.witness_record().is_some_and(exists)
     }
 
+    /// Deletes an obsolete record. Most attempts fail, because safety must not depend on them.
+    pub(super) fn retire_record(&mut self, witness: &Witness) {
+        if self.rng.chance(100) {
+            self.witness.records.retain(|name, _| Some(*name) != witness.record);
+        }
+    }
+
     fn new_witness(&mut self, url: String) -> Witness {
         self.witness.last_name += 1;
         self.witness.records.insert(self.witness.last_name, vec![WitnessRecord::default()]);

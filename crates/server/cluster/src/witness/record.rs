@@ -4,10 +4,11 @@
 //! |---|---|
 //! | `version` | 1 |
 //! | `term`, `serial`, `vote` | numbers |
+//! | `committed` | the term and the index of an entry |
 //! | `grant` | `null`, or an object with `term` and the member IDs in `half` |
 
 use bytes::Bytes;
-use quoin_node::raft::{Grant, NodeId, Term, WitnessPosition, WitnessRecord};
+use quoin_node::raft::{EntryId, Grant, Index, NodeId, Term, WitnessPosition, WitnessRecord};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u32 = 1;
@@ -24,6 +25,7 @@ struct RecordJson {
     term: u64,
     serial: u64,
     vote: u64,
+    committed: [u64; 2],
     /// Required, so that a record cannot lose its grant with the field.
     #[serde(deserialize_with = "Option::deserialize")]
     grant: Option<GrantJson>,
@@ -36,10 +38,13 @@ struct GrantJson {
 }
 
 pub(super) fn encode(record: &WitnessRecord) -> Bytes {
-    let WitnessRecord { position: WitnessPosition { term, serial }, vote, grant } = record.clone();
+    let WitnessRecord { position, vote, grant, committed } = record.clone();
+    let (WitnessPosition { term, serial }, committed) =
+        (position, [committed.term.0, committed.index.0]);
     let grant = grant
         .map(|it| GrantJson { term: it.term.0, half: it.half.iter().map(|id| id.0).collect() });
-    let json = RecordJson { version: VERSION, term: term.0, serial, vote: vote.0, grant };
+    let json =
+        RecordJson { version: VERSION, term: term.0, serial, vote: vote.0, committed, grant };
     serde_json::to_vec(&json).expect("a record has only numbers").into()
 }
 
@@ -55,21 +60,25 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Option<WitnessRecord>, String> {
         .grant
         .map(|it| Grant { term: Term(it.term), half: it.half.into_iter().map(NodeId).collect() });
     let position = WitnessPosition { term: Term(json.term), serial: json.serial };
-    Ok(Some(WitnessRecord { position, vote: NodeId(json.vote), grant }))
+    let committed = EntryId { term: Term(json.committed[0]), index: Index(json.committed[1]) };
+    Ok(Some(WitnessRecord { position, vote: NodeId(json.vote), grant, committed }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SAMPLE: &str =
-        r#"{"version":1,"term":5,"serial":2,"vote":7,"grant":{"term":4,"half":[7,9]}}"#;
+    const SAMPLE: &str = concat!(
+        r#"{"version":1,"term":5,"serial":2,"vote":7,"committed":[4,80],"#,
+        r#""grant":{"term":4,"half":[7,9]}}"#
+    );
 
     #[test]
     fn format_is_stable() {
         let record = WitnessRecord {
             position: WitnessPosition { term: Term(5), serial: 2 },
             vote: NodeId(7),
+            committed: EntryId { term: Term(4), index: Index(80) },
             grant: Some(Grant { term: Term(4), half: vec![NodeId(7), NodeId(9)] }),
         };
         assert_eq!(encode(&record), SAMPLE);
@@ -80,7 +89,9 @@ mod tests {
 
     #[test]
     fn incomplete_record_is_not_taken_for_a_new_one() {
-        for text in ["", "{}", &SAMPLE[..40], r#"{"version":1,"term":5,"serial":2,"vote":7}"#] {
+        for text in
+            ["", "{}", &SAMPLE[..40], &format!("{}}}", &SAMPLE[..SAMPLE.find(",\"grant").unwrap()])]
+        {
             assert_eq!(decode(text.as_bytes()), Ok(None), "{text}");
         }
         assert!(decode(br#"{"version":2}"#).is_err());

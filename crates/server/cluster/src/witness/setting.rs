@@ -11,8 +11,9 @@ use quoin_log as log;
 use quoin_node::MemberChange;
 use quoin_node::raft::WitnessRecord;
 use quoin_store::{Membership, Witness, WitnessChange};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use super::status::UNUSABLE;
 use super::{REQUEST_TIMEOUT, WitnessClient, record, with_timeout};
 use crate::MemberChanges;
 
@@ -22,6 +23,8 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 const FOLLOWER_CHECKS: u32 = 40;
 /// Delay after a failed attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Number of attempts to delete an obsolete record.
+const DELETE_ATTEMPTS: usize = 30;
 /// Time limit for testing a store and creating a record.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -86,8 +89,7 @@ impl WitnessClient {
         }
         let created = self.create_record(url, view.membership().can_tie());
         let record = with_timeout(SETUP_TIMEOUT, created).await;
-        let record =
-            record.map_err(|it| WitnessError::Rejected(format!("unusable witness: {it}")))?;
+        let record = record.map_err(|it| WitnessError::Rejected(format!("{UNUSABLE}: {it}")))?;
         let to = Some(Witness { url: url.to_owned(), record });
         self.propose(changes, WitnessChange { to, if_url }).await
     }
@@ -123,7 +125,8 @@ impl WitnessClient {
             sleep(CHECK_PERIOD).await;
             let membership = self.member.view().membership().clone();
             if membership.witness() != known.as_ref() {
-                self.retire(std::mem::replace(&mut known, membership.witness().cloned()), &known);
+                known = membership.witness().cloned();
+                self.log_change(known.as_ref());
             }
             if let Some(witness) = &known
                 && let Some(unused) = flag.take().filter(|url| *url != witness.url)
@@ -158,24 +161,26 @@ impl WitnessClient {
         (is_due && !self.member.is_learner()).then_some(&witness.url)
     }
 
-    /// Logs a change of the witness, and deletes the record that it made obsolete.
-    fn retire(self: &Arc<Self>, before: Option<Witness>, now: &Option<Witness>) {
+    fn log_change(&self, now: Option<&Witness>) {
         match now {
             Some(Witness { url, record }) => log::info!("witness changed", "url" => url.clone(),
                 "record" => record.map(|name| self.record_name(name)).unwrap_or_default()),
             None => log::info!("witness removed"),
         }
-        // Another member may still use a record that this one lost with a snapshot.
-        let is_replaced = now.as_ref().is_none_or(|witness| witness.record.is_some());
-        let is_obsolete = is_replaced || !self.member.view().membership().can_tie();
-        let Some(Witness { url, record: Some(name) }) = before.filter(|_| is_obsolete) else {
-            return;
-        };
-        let Ok(store) = quoin_witness::Store::open(&url, self.dialer.clone()) else { return };
-        let name = self.record_name(name);
-        // A record that stays behind is never read again.
+    }
+
+    /// Deletes the obsolete record of `witness` in the background, if the store responds.
+    pub(crate) fn retire(&self, witness: Witness) {
+        let Witness { url, record: Some(name) } = witness else { return };
+        let (name, dialer) = (self.record_name(name), self.dialer.clone());
         self.runtime.spawn(async move {
-            tokio::time::timeout(REQUEST_TIMEOUT, store.delete(&name)).await.ok();
+            let Ok(store) = quoin_witness::Store::open(&url, dialer) else { return };
+            for _ in 0..DELETE_ATTEMPTS {
+                if let Ok(Ok(())) = timeout(REQUEST_TIMEOUT, store.delete(&name)).await {
+                    return;
+                }
+                sleep(RETRY_DELAY).await;
+            }
         });
     }
 }

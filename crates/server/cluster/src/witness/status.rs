@@ -4,6 +4,9 @@ use quoin_log as log;
 use quoin_node::raft::{WitnessRecord, WitnessResponse};
 use quoin_store::Membership;
 
+/// Prefix of an error that the store caused.
+pub(super) const UNUSABLE: &str = "unusable witness";
+
 /// Whether the witness can decide between two halves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WitnessState {
@@ -103,9 +106,10 @@ impl Observations {
             _ if !membership.can_tie() => (WitnessState::Unused, "the number of voters is odd"),
             (Some(error), _) if is_current => (WitnessState::Unreachable, error.as_str()),
             _ if is_current && !self.is_missing => (WitnessState::Ready, ""),
-            (_, Some(error)) => (WitnessState::Unreachable, error.as_str()),
+            (_, Some(it)) if it.starts_with(UNUSABLE) => (WitnessState::Unreachable, it.as_str()),
+            (_, Some(error)) => (WitnessState::Pending, error.as_str()),
             _ if is_current => (WitnessState::Pending, "the record is missing"),
-            _ => (WitnessState::Pending, "this member has not read a record yet"),
+            _ => (WitnessState::Pending, "this member has not read the record; only voters do"),
         };
         let grant = self.record.as_ref().filter(|_| is_current).and_then(|it| it.grant.as_ref());
         let is_excluded = |id: &u64| grant.is_some_and(|it| it.half.iter().all(|it| it.0 != *id));

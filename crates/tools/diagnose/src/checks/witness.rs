@@ -18,7 +18,7 @@ pub(super) fn unusable(observed: &Observed) -> Vec<Finding> {
     vec![
         Finding::new(FindingKind::WitnessUnusable, what, why)
             .fix(format!("etcdctl witness status --endpoints={endpoint}"), "shows the error")
-            .fix("", "start the witness, or fix the members' access to it")
+            .fix("", "start the witness with its data, or fix the access to it")
             .fix("etcdctl witness set URL", "only if it is permanently lost: replaces it"),
     ]
 }
