@@ -81,6 +81,11 @@ impl WitnessClient {
         quoin_witness::check_url(url).map_err(|it| WitnessError::Rejected(it.to_string()))?;
         self.member.linearize().await.map_err(WitnessError::Cluster)?;
         let view = self.member.view();
+        // The caller's view may have been stale, and a change that does not apply drops the record.
+        let current = view.membership().witness().map_or("", |witness| &witness.url);
+        if if_url.as_deref().is_some_and(|expected| expected != current) {
+            return Ok(());
+        }
         // The voters of a record have already been checked, and one of them may be down now.
         let unsupported = changes.member_without_extensions();
         if let Some(id) = unsupported.filter(|_| view.membership().witness_record().is_none()) {
