@@ -304,14 +304,18 @@ impl Raft {
         let (role, term) = (self.role(), self.ballot.term());
         let poll = if role == Role::PreCandidate { VoteKind::Pre } else { VoteKind::Real };
         let Some(votes) = self.role.votes_mut() else { return };
-        let is_new_grant = votes.record(from, granted) && granted;
+        let new_vote = votes.record(from, granted).then_some(granted);
         self.outbox.notice(Notice::VoteReceived { poll, from, granted, term });
         let (granted, rejected) = (votes.granted(), votes.rejected());
         self.outbox.notice(Notice::VotesCounted { poll, granted, rejected });
         match votes.result(&self.membership.conf().voters) {
             VoteResult::Pending | VoteResult::Lost if self.can_win_with_witness() => {
-                if is_new_grant {
+                if new_vote == Some(true) {
                     self.ask_witness_if_tied();
+                } else if new_vote == Some(false) {
+                    // Wait as long as after a lost election, or a candidate that cannot win would
+                    // keep timing out first.
+                    self.timer.reset();
                 }
             }
             VoteResult::Pending => {}
