@@ -426,11 +426,11 @@ fn swapped_blocks_are_detected() {
 fn newer_format_version_is_rejected() {
     let fs = new_fs();
     let mut content = b"QUOINCKP".to_vec();
-    content.extend([11, 0, 0, 0]);
+    content.extend([13, 0, 0, 0]);
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&[0; 8]), &content);
     let block = [&[12, 0, 0, 0], &checksum.to_le_bytes()[..], &content].concat();
     replace(&fs, &CheckpointId { index: 1 }.path(Path::new(DIR)), &block);
-    assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 11, .. })));
+    assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 13, .. })));
 }
 
 /// A snapshot from the leader can be written while a checkpoint job runs. Without the directory
