@@ -1,7 +1,7 @@
 //! Checks that Patroni with PostgreSQL on two hosts survives the loss of either host.
 //!
 //! Each host runs a member, a Patroni that uses only that member, and PostgreSQL. A witness runs
-//! beside them. Losing a host kills all its processes with SIGKILL. The versions and Patroni's
+//! alongside them. Losing a host kills all its processes with SIGKILL. The versions and Patroni's
 //! settings are in `tests/patroni`.
 //!
 //! The test takes minutes and prints the failover times. It needs PID namespaces. When root runs

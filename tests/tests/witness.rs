@@ -40,7 +40,7 @@ enum Fault {
 const FAULTS: [Fault; 5] =
     [Fault::Kill, Fault::Partition, Fault::Freeze, Fault::OneWayCut, Fault::Isolation];
 
-/// Injects a fault and ends it. Returns how long no member accepted writes.
+/// Injects a fault, then clears it. Returns how long no member accepted writes.
 fn survive(site: &mut Site, fault: Fault, victim: usize) -> Duration {
     let other = 1 - victim;
     let cuts = match fault {

@@ -53,7 +53,7 @@ impl Subscriber {
     pub(crate) fn tick(&mut self, timeout: u32) -> bool {
         self.silent_ticks += 1;
         self.stuck_ticks += u32::from(!self.inflight.is_empty());
-        // Resend before the replica gives up on this source.
+        // Resend before the replica switches to another source.
         if self.stuck_ticks > timeout / 2 {
             self.inflight.clear();
             self.stuck_ticks = 0;

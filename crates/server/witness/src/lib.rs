@@ -5,7 +5,7 @@
 //! [`run`] starts.
 //!
 //! Invariants:
-//! - A record is reported as missing only if the store positively says so.
+//! - A record is reported as missing only if the store confirms that it does not exist.
 //! - A write is sent at most once. After an error or a cancellation, it may still take effect.
 //! - Different contents of a record have different versions. Equal contents may share a version.
 

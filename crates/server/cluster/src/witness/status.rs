@@ -34,7 +34,7 @@ pub struct WitnessStatus {
     pub error: String,
 }
 
-/// What the latest requests showed.
+/// The outcomes of the latest requests.
 #[derive(Debug, Default)]
 pub(super) struct Observations {
     /// The name of the record that the other fields describe.

@@ -92,7 +92,7 @@ fn is_failed_condition(error: &Error) -> bool {
             is_missing_key(error) || !error.to_string().contains("404 Not Found")
         }
         // A rejected create wraps the error for its 412 or 304. Otherwise the status is 409, which
-        // reports a concurrent request and says nothing about the condition.
+        // reports a concurrent request without evaluating the condition.
         Error::AlreadyExists { source, .. } => source.is::<Error>(),
         _ => false,
     }
