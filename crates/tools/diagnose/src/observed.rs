@@ -35,7 +35,9 @@ pub struct Observed {
 
 impl Observed {
     /// Returns the members that responded, each with its reported status.
-    pub(crate) fn responding(&self) -> impl Iterator<Item = (&ObservedMember, &ObservedStatus)> {
+    pub(crate) fn responding(
+        &self,
+    ) -> impl Iterator<Item = (&ObservedMember, &ObservedStatus)> + Clone {
         self.members.iter().filter_map(|member| Some((member, member.status.as_ref()?)))
     }
 }
@@ -51,6 +53,8 @@ pub struct ObservedMember {
     pub name: String,
     /// Whether the member is a learner (non-voting).
     pub is_learner: bool,
+    /// Whether the member is a read replica, which is a learner that is never promoted.
+    pub is_read_replica: bool,
     /// The client endpoint used to query the member.
     pub endpoint: String,
     /// Whether a connection to the endpoint could be opened.
@@ -86,6 +90,12 @@ impl ObservedMember {
         }
     }
 
+    /// Returns whether the member is known to run quoin rather than etcd.
+    pub(crate) fn is_quoin(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| !status.quoin_version.is_empty())
+            || self.metrics.labeled("quoin_build_info").next().is_some()
+    }
+
     /// Returns the increase of the counter `name` during the observation, or `None` if unknown.
     pub(crate) fn growth(&self, name: &str) -> Option<f64> {
         let growth = self.metrics.value(name)? - self.before.value(name)?;
@@ -115,6 +125,31 @@ pub struct ObservedStatus {
     pub db_used_bytes: u64,
     /// The database quota in bytes.
     pub quota_bytes: u64,
+    /// The term of the last entry in the member's log.
+    pub last_log_term: u64,
+    /// The index of the last entry in the member's log.
+    pub last_log_index: u64,
+    /// The highest index that the member knows to be committed.
+    pub commit_index: u64,
+    /// The quoin version. Empty for etcd, and if only the metrics report it.
+    pub quoin_version: String,
+    /// Whether the member runs with `--backup-to`.
+    pub has_backup: bool,
+    /// The time up to which the member's backup is complete, in Unix milliseconds.
+    pub backup_unix_ms: u64,
+}
+
+impl ObservedStatus {
+    /// Returns whether the member reported its Raft state. An etcd member that is observed through
+    /// a peer reports only its version, so its zero `leader` does not mean that it has none.
+    pub(crate) fn has_raft_state(&self) -> bool {
+        self.leader != 0 || self.revision != 0 || self.applied_index != 0
+    }
+
+    /// Returns whether the member reported that it has no leader.
+    pub(crate) fn is_leaderless(&self) -> bool {
+        self.leader == 0 && self.has_raft_state()
+    }
 }
 
 /// An active cluster alarm.

@@ -34,6 +34,7 @@ fn member(id: u64) -> ObservedMember {
         db_bytes: 1_000_000,
         db_used_bytes: 1_000_000,
         quota_bytes: 2_000_000_000,
+        ..ObservedStatus::default()
     };
     ObservedMember {
         id,

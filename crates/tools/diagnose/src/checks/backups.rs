@@ -22,9 +22,20 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
         let values = observed.responding().filter_map(|(member, _)| member.metrics.value(name));
         values.reduce(f64::max)
     };
-    let Some(failures) = highest(FAILURES) else { return Vec::new() };
-    // A timestamp of zero means "never".
-    let newest = |name| highest(name).filter(|time| *time > 0.0);
+    // A member whose metrics are unknown may be the one that ships the backup. Only its status
+    // shows how recent that is.
+    let unscraped = observed.responding().filter(|(it, _)| it.metrics.is_empty());
+    let is_partial = unscraped.clone().any(|(_, status)| status.has_backup);
+    let shipped = unscraped.map(|(_, status)| status.backup_unix_ms as f64 / 1000.0);
+    let shipped = shipped.chain(highest(SHIPPED)).reduce(f64::max);
+    let Some(failures) = is_partial.then_some(0.0).or_else(|| highest(FAILURES)) else {
+        return Vec::new();
+    };
+    let newest = |name| {
+        let time = if name == SHIPPED { shipped } else { highest(name).filter(|_| !is_partial) };
+        // A timestamp of zero means "never".
+        time.filter(|time| *time > 0.0)
+    };
     let too_old = AGES_MAX.into_iter().filter_map(|(name, minutes_max, what)| {
         let minutes = (observed.time - newest(name)?) as u64 / 60;
         (minutes >= minutes_max)

@@ -2,7 +2,7 @@
 
 use crate::metrics::{LatencyCounts, label};
 use crate::shell::shell_quote;
-use crate::{Finding, FindingKind, Observed, ObservedMember, ScrapedMetrics};
+use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus, ScrapedMetrics};
 
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 const PEER_ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
@@ -178,7 +178,7 @@ fn partitioned(member: &ObservedMember, members: &[&ObservedMember]) -> Option<S
 
 /// Returns whether the member has no leader, or saw a leader change during the observation.
 fn has_lost_leader(member: &ObservedMember) -> bool {
-    member.status.as_ref().is_some_and(|status| status.leader == 0)
+    member.status.as_ref().is_some_and(ObservedStatus::is_leaderless)
         || member.growth("etcd_server_leader_changes_seen_total").is_some_and(|more| more > 0.0)
 }
 

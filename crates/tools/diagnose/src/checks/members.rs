@@ -131,7 +131,8 @@ pub(super) fn lagging(observed: &Observed) -> Vec<Finding> {
 /// Returns how far each responding member is behind the highest applied index.
 fn lags(observed: &Observed) -> impl Iterator<Item = (&ObservedMember, u64)> {
     let newest = observed.responding().map(|(_, status)| status.applied_index).max().unwrap_or(0);
-    observed.responding().map(move |(member, status)| (member, newest - status.applied_index))
+    let reported = observed.responding().filter(|(_, status)| status.has_raft_state());
+    reported.map(move |(member, status)| (member, newest - status.applied_index))
 }
 
 /// Reports members that run different minor versions.
@@ -159,9 +160,10 @@ pub(super) fn versions(observed: &Observed) -> Vec<Finding> {
 /// Reports learners that are ready for promotion.
 pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
     // Replicas and the spares of autopilot are meant to stay learners.
+    let is_set = |member: &ObservedMember, gauge| member.metrics.value(gauge) > Some(0.0);
+    let has_autopilot = observed.members.iter().any(|it| is_set(it, "quoin_autopilot_size"));
     let stays = |member: &ObservedMember| {
-        let gauges = ["quoin_is_read_replica", "quoin_autopilot_size"];
-        gauges.iter().any(|name| member.metrics.value(name) > Some(0.0))
+        has_autopilot || member.is_read_replica || is_set(member, "quoin_is_read_replica")
     };
     let learners = lags(observed).filter(|(member, _)| member.is_learner && !stays(member));
     let ready = learners.filter(|(_, lag)| *lag < LEARNER_LAG_ENTRIES);

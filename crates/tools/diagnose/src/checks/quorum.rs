@@ -81,7 +81,7 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
 /// Reports members that have no leader even though a quorum of voters is alive.
 pub(super) fn leader(observed: &Observed) -> Vec<Finding> {
     let is_possible = VoterCount::count(observed).is_none_or(|votes| votes.alive >= votes.needed);
-    let lost = observed.responding().filter(|(_, status)| is_possible && status.leader == 0);
+    let lost = observed.responding().filter(|(_, status)| is_possible && status.is_leaderless());
     let why: Vec<String> =
         lost.map(|(member, _)| format!("{} has no leader", member.title())).collect();
     if why.is_empty() {

@@ -30,7 +30,7 @@ pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
         let title = member.map_or_else(|| format!("member {id:x}"), ObservedMember::title);
         let why = vec![format!("{title} has an active CORRUPT alarm")];
         let finding = Finding::new(FindingKind::Corrupt, "the members' data is inconsistent", why);
-        if member.is_some_and(is_quoin) {
+        if member.is_some_and(ObservedMember::is_quoin) {
             return finding
                 .fix("", "wait a few minutes: the member is rebuilt from its peers automatically")
                 .fix("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");
@@ -105,7 +105,8 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     let mut finding = Finding::new(kind, what, why)
         .fix("etcdctl du", "shows which keys use the space")
         .fix(format!("etcdctl compaction --physical {revision}"), "discards old revisions");
-    if observed.responding().any(|(member, _)| !is_quoin(member)) {
+    // etcd keeps free space in its database file until it is defragmented.
+    if observed.responding().any(|(member, _)| !member.is_quoin()) {
         let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
         finding = finding.fix(defrag, "reclaims the space; blocks each member while it runs");
     }
@@ -129,12 +130,6 @@ fn usage(percent: u64, member: &ObservedMember, status: &ObservedStatus) -> Stri
         free => format!("; {} of that is free but not yet reclaimed", size(free)),
     };
     format!("{title} uses {bytes} of {quota} ({percent}%){free}")
-}
-
-/// Returns whether a member runs quoin rather than etcd. etcd keeps free space in its database file
-/// until it is defragmented.
-fn is_quoin(member: &ObservedMember) -> bool {
-    member.metrics.labeled("quoin_build_info").next().is_some()
 }
 
 /// Reports a long history that is not being compacted.
@@ -162,7 +157,7 @@ pub(super) fn history(observed: &Observed) -> Vec<Finding> {
 pub(super) fn free(observed: &Observed) -> Vec<Finding> {
     let wasteful = observed.responding().filter(|(member, status)| {
         let is_large = status.db_bytes >= FREE_MIN_BYTES;
-        is_large && status.db_used_bytes < status.db_bytes / 2 && !is_quoin(member)
+        is_large && (1..status.db_bytes / 2).contains(&status.db_used_bytes) && !member.is_quoin()
     });
     let why: Vec<String> = wasteful
         .map(|(member, status)| {
