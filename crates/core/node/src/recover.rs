@@ -49,7 +49,7 @@ pub mod restored;
 pub(crate) mod tests;
 
 use base::ReplayBase;
-pub(crate) use base::newest_state;
+pub use base::newest_state;
 pub use convert::data_of;
 use error::io_error;
 pub use error::{MismatchError, RecoverError};

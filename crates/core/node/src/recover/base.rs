@@ -143,7 +143,10 @@ impl ReplayBase {
 
 /// Loads the checkpoint that a startup would use as its base state. Does not import etcd's database
 /// or modify any file.
-pub(crate) fn newest_state(
+///
+/// # Errors
+/// Fails if a file is corrupt, or the checkpoint and the WAL do not belong together.
+pub fn newest_state(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
 ) -> Result<Option<(Store, SnapshotMeta)>, RecoverError> {
