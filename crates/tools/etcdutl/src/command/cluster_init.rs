@@ -1,0 +1,126 @@
+//! `cluster init`: writes the CAs, certificates and configuration of a cluster with TLS and
+//! authentication.
+//!
+//! ```text
+//! DIR/ca/        both CAs with their keys, which no member needs
+//! DIR/NAME/      one member: etcd.yaml, its certificates and keys, and the root password
+//! DIR/client/    contexts.yaml, a client certificate and the root password
+//! ```
+//!
+//! See `pki` for the certificates, and `new_files` for how the files are written.
+
+mod member;
+mod templates;
+
+use std::path::Path;
+
+use quoin_cli::exit::Exit;
+use quoin_cli::flags::Flag;
+use quoin_cli::output;
+use time::OffsetDateTime;
+
+use super::tls::shared::{CA_DAYS, CERTIFICATE_DAYS, directory_argument, lifetime};
+use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::new_files::{NewFile, check_empty, create_all};
+use crate::pki::{Authority, AuthorityKind, Lifetime, Profile, check_name, random_hex};
+use member::{CA_DIR, CLIENT_DIR, PlannedMember};
+use templates::{CONFIG_FILE, CONTEXT_FILE, PASSWORD_FILE};
+
+pub(super) use templates::DATA_DIR;
+
+const HELP: &str = "\
+Writes everything that a cluster with TLS and authentication needs to DIR, which must be absent or
+empty. The command starts no member and contacts no host.
+
+  DIR/ca       the certificate authorities and their keys; keep them off the members' hosts
+  DIR/NAME     one member's etcd.yaml, certificates and keys, and the initial root password
+  DIR/client   a context for etcdctl, a client certificate, and the root password
+
+A member is NAME=HOST, or NAME=HOST:CLIENT_PORT:PEER_PORT if its ports are not 2379 and 2380. HOST
+is a DNS name, an IPv4 address, or an IPv6 address in brackets.
+
+The paths in etcd.yaml are relative, so start etcd in the member's directory.
+
+Examples:
+  etcdutl cluster init prod --member m1=10.0.0.1 --member m2=10.0.0.2 --member m3=10.0.0.3
+  etcdutl cluster init test --member a=127.0.0.1:12379:12380 --member b=[::1]:22379:22380
+";
+
+static FLAGS: &[Flag] = &[
+    Flag::list("member", "", "a member, as NAME=HOST[:CLIENT_PORT:PEER_PORT] (required)"),
+    Flag::list("alt-name", "", "another host for a member's certificates, as NAME=HOST"),
+    Flag::text("context", "name of the etcdctl context (default: the name of DIR)"),
+    Flag::int("days", "validity of the certificates, in days").with_default(CERTIFICATE_DAYS),
+    Flag::int("ca-days", "validity of the CAs, in days").with_default(CA_DAYS),
+];
+
+const INIT: UtlCommand = UtlCommand {
+    arguments: "DIR",
+    short: "Writes the certificates and configuration of a secure cluster",
+    long: HELP,
+    flags: FLAGS,
+    ..UtlCommand::new("init", UtlAction::ClusterInit)
+};
+
+pub(super) const COMMAND: UtlCommand = UtlCommand {
+    short: "Sets up a cluster with TLS and authentication",
+    subcommands: &[INIT],
+    exact_match_only: true,
+    ..UtlCommand::new("cluster", UtlAction::Group)
+};
+
+pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
+    invocation.require(&["member"])?;
+    let (dir, flags) = (directory_argument(invocation)?, &invocation.flags);
+    let members = member::parse_all(&flags.list("member"), &flags.list("alt-name"));
+    let members = members.map_err(Exit::bad_arguments)?;
+    let context = context_name(&flags.text("context"), &dir).map_err(Exit::bad_arguments)?;
+    let now = OffsetDateTime::now_utc();
+    let (of_ca, of_certificates) =
+        (lifetime(invocation, "ca-days", now)?, lifetime(invocation, "days", now)?);
+    if of_certificates.end() > of_ca.end() {
+        let days = flags.int("days");
+        return Err(Exit::bad_arguments(format!("--ca-days must be at least --days ({days})")));
+    }
+    check_empty(&dir).map_err(Exit::failure)?;
+    let files = generate(&members, &context, of_ca, of_certificates).map_err(Exit::failure)?;
+    create_all(&dir, &files).map_err(Exit::failure)?;
+    output::print(&templates::next_steps(&dir, &members, of_certificates.end().date()))
+}
+
+fn context_name(flag: &str, dir: &Path) -> Result<String, String> {
+    if !flag.is_empty() {
+        return check_name(flag).map(|()| flag.to_owned());
+    }
+    let name = dir.file_name().and_then(|name| name.to_str());
+    Ok(name.filter(|name| check_name(name).is_ok()).unwrap_or("default").to_owned())
+}
+
+fn generate(
+    members: &[PlannedMember],
+    context: &str,
+    of_ca: Lifetime,
+    lifetime: Lifetime,
+) -> Result<Vec<NewFile>, String> {
+    let ca = Authority::create(AuthorityKind::Client, of_ca)?;
+    let peer_ca = Authority::create(AuthorityKind::Peer, of_ca)?;
+    let token = format!("{context}-{}", random_hex::<16>()?);
+    let password = NewFile::new(PASSWORD_FILE, random_hex::<16>()? + "\n");
+    let mut files = Vec::new();
+    let mut add = |dir: &str, added: &[NewFile]| {
+        files.extend(added.iter().cloned().map(|file| file.inside(dir)));
+    };
+    add(CA_DIR, &[ca.files(), peer_ca.files()].concat());
+    for member in members {
+        let (name, hosts) = (member.name.as_str(), &member.hosts());
+        let config = NewFile::new(CONFIG_FILE, templates::config(member, members, &token));
+        add(name, &[config, password.clone()]);
+        add(name, &ca.issue(Profile::Server { name, hosts }, lifetime)?);
+        add(name, &peer_ca.issue(Profile::Peer { name, hosts }, lifetime)?);
+    }
+    // The certificate names no user. It would otherwise grant root without the password, and the
+    // JSON gateway would reject it.
+    add(CLIENT_DIR, &ca.issue(Profile::Client { name: "admin", user: None }, lifetime)?);
+    add(CLIENT_DIR, &[NewFile::new(CONTEXT_FILE, templates::context(context, members)), password]);
+    Ok(files)
+}
