@@ -1,11 +1,16 @@
-// The dialogs that change keys. Each calls `onChange(key)` when it has succeeded.
+// The dialogs that change a key. Each calls `onChange(key)` when it has succeeded.
 //
-// Every change is a transaction on the revision that the person has seen, so it never overwrites
-// what somebody else wrote in the meantime.
+// Invariants:
+// - Every change is a transaction on the revision that the user has seen, so it never overwrites
+//   another client's write.
+// - Unsaved text is discarded only after a confirmation. The editor is modal, so the ways to leave
+//   it are Cancel, Escape, the browser's history and unloading the page.
 
 import * as api from "./api.js";
 import { fromText, label, toPlainText } from "./bytes.js";
-import { dialog, field, h } from "./dom.js";
+import { button, dialog, field, fill, form, h, load } from "./dom.js";
+import { describeRange, isDenied, rangeOfKey } from "./keys/source.js";
+import { syntaxWarning } from "./keys/validate.js";
 
 const EDITED_BYTES_MAX = 256 << 10;
 
@@ -14,25 +19,34 @@ export function isEditable({ value }) {
   return value.length <= EDITED_BYTES_MAX && !value.includes("\r") && toPlainText(value) !== null;
 }
 
-export function createKey(onChange) {
-  const name = h("input.mono", { required: "", spellcheck: false });
-  const text = editor("");
-  const absent = () => ({ key: fromText(name.value), mod_revision: "0" });
-  dialog({
+export function createKey(granted, onChange) {
+  const name = h("input.mono", { required: "", spellcheck: false, autocapitalize: "off" });
+  const text = textArea("");
+  const writable = `You may write ${granted.write.map(describeRange).join(", ")}`;
+  const save = async () => {
+    const key = fromText(name.value);
+    if (!granted.mayChange(rangeOfKey(key))) throw new Error("Your roles do not allow this key.");
+    onChange(await put({ key, mod_revision: "0" }, fromText(text.value)));
+  };
+  editor({
     title: "New key",
-    body: [field("Key", name), field("Value", text)],
+    body: [field("Key", name), granted.isRestricted && h("p.hint", writable), field("Value", text)],
     verb: "Create",
-    action: () => put(absent(), fromText(text.value)).then(onChange),
+    isDirty: () => text.value !== "",
+    save,
   });
 }
 
 export function editKey(seen, onChange) {
-  const text = editor(toPlainText(seen.value));
-  dialog({
+  const before = toPlainText(seen.value);
+  const text = textArea(before);
+  editor({
     title: "Edit value",
     body: [h("p.mono", label(seen.key)), field("Value", text)],
     verb: "Save",
-    action: () => put(seen, fromText(text.value)).then(onChange),
+    isDirty: () => text.value !== before,
+    check: () => syntaxWarning(seen.key, before, text.value),
+    save: () => put(seen, fromText(text.value)).then(onChange),
   });
 }
 
@@ -57,19 +71,84 @@ export function deleteKey(seen, onChange) {
   });
 }
 
-function editor(text) {
-  // Some browsers send what they spell-check to their vendor.
-  return h("textarea.mono", { rows: 14, spellcheck: false }, text);
-}
-
-function put(seen, value) {
+/** Writes a value with the lease of `seen`, if the key is still at its `mod_revision`. */
+export function put(seen, value) {
   const request = { key: btoa(seen.key), value: btoa(value), lease: seen.lease };
   return change(seen, { request_put: request });
 }
 
-async function change({ key, mod_revision }, operation) {
+/** Opens a modal form. If `check` returns a warning, saving takes a second submit. */
+function editor({ title, body, verb, isDirty, check = () => "", save }) {
+  const problem = h("div");
+  const submit = h("button.primary", verb);
+  const open = new AbortController();
+  let isWarned = false;
+  const setWarned = (value) => {
+    isWarned = value;
+    fill(submit, value ? `${verb} anyway` : verb);
+  };
+  const close = () => {
+    open.abort();
+    modal.close();
+    modal.remove();
+  };
+  const run = async () => {
+    // The text is read-only from the check to the write, so the saved text is the checked one.
+    const text = modal.querySelector("textarea");
+    text.readOnly = true;
+    try {
+      const warning = !isWarned && (await check());
+      if (!warning) return await save().then(close);
+      setWarned(true);
+      return h("p.notice", { role: "alert" }, warning);
+    } finally {
+      text.readOnly = false;
+    }
+  };
+  const leave = () => {
+    if (!isDirty()) return close();
+    if (modal.nextElementSibling?.matches("dialog")) return;
+    const body = h("p", "Your changes have not been saved.");
+    dialog({ title: "Discard your changes?", body, verb: "Discard", action: async () => close() });
+  };
+  const buttons = h("div.actions", button("Cancel", leave), submit);
+  const onSubmit = () => problem.ariaBusy || load(problem, run);
+  const attributes = {
+    "aria-label": title,
+    oninput: () => setWarned(false),
+    oncancel: (event) => {
+      event.preventDefault();
+      if (event.cancelable) leave();
+    },
+    // Browsers do not let a page cancel a repeated Escape.
+    onclose: () => {
+      if (open.signal.aborted) return;
+      modal.showModal();
+      leave();
+    },
+  };
+  const modal = h("dialog", attributes, form(onSubmit, h("h2", title), body, problem, buttons));
+  const { signal } = open;
+  addEventListener("hashchange", leave, { signal });
+  addEventListener("beforeunload", (event) => isDirty() && event.preventDefault(), { signal });
+  document.body.append(modal);
+  modal.showModal();
+}
+
+function textArea(text) {
+  // Some browsers send spell-checked text to their vendor.
+  return h("textarea.mono", { rows: 14, spellcheck: false, autocapitalize: "off" }, text);
+}
+
+async function change({ key, mod_revision, lease }, operation) {
   const compare = [{ key: btoa(key), target: "MOD", result: "EQUAL", mod_revision }];
-  const { succeeded } = await api.call("kv/txn", { compare, success: [operation] });
+  const { succeeded } = await api
+    .call("kv/txn", { compare, success: [operation] })
+    .catch((error) => {
+      if (!isDenied(error)) throw error;
+      const others = lease && operation.request_put ? ", or another key on its lease" : "";
+      throw new Error(`Your roles do not allow changing this key${others}.`);
+    });
   if (succeeded) return key;
   if (mod_revision === "0") throw new Error("This key already exists.");
   throw new Error("The key has changed since you opened it. Nothing was written; open it again.");

@@ -12,7 +12,8 @@ import { formatsOf, render } from "./value.js";
 
 const VERSIONS_PER_PAGE = 20;
 
-export async function historyView(newest, onChange) {
+/** `mayChange` resolves to whether the user may restore a version. */
+export async function historyView(newest, mayChange, onChange) {
   const versions = [newest];
   const body = h("div.fill");
   const footer = h("div.footer.spread");
@@ -40,8 +41,9 @@ export async function historyView(newest, onChange) {
   from.selectedIndex = 1;
   compare();
   const restore = button("Restore “From”", () => restoreKey(newest, from.value, onChange));
-  const controls = [field("From", from), field("To", to), api.settings.writable && restore];
-  return [h("div.toolbar", controls), body, footer];
+  const toolbar = h("div.toolbar", field("From", from), field("To", to));
+  mayChange.then((isAllowed) => isAllowed && toolbar.append(restore));
+  return [toolbar, body, footer];
 }
 
 function option({ version, mod_revision }) {

@@ -33,7 +33,7 @@ export function valueView(value) {
     h(
       "div.toolbar.spread",
       formats,
-      button("Download", () => download(value)),
+      button("Download", () => saveFile([toArray(value)], "value.bin")),
     ),
     body,
   ];
@@ -94,10 +94,10 @@ function colour(line) {
   return [indentation, name && h("span.name", name), isLiteral ? h("span.literal", rest) : rest];
 }
 
-function download(value) {
+export function saveFile(parts, name) {
   // With this type the browser saves the bytes and never interprets them.
-  const blob = new Blob([toArray(value)], { type: "application/octet-stream" });
+  const blob = new Blob(parts, { type: "application/octet-stream" });
   const href = URL.createObjectURL(blob);
-  h("a", { href, download: "value.bin" }).click();
+  h("a", { href, download: name }).click();
   URL.revokeObjectURL(href);
 }

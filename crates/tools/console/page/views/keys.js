@@ -1,89 +1,247 @@
-// The keys: a tree with a search, and the value and history of the selected one.
+// The keys: a tree with a search, and the details of the selected key or prefix.
 //
-// The names are loaded once, page by page and without values. Searching asks the server nothing.
+// The tree, the inputs and the selection outlive the view. A later visit reloads only the top level
+// and the open folders whose totals have changed.
 
 import * as api from "../api.js";
-import { fromText, label, prefixRange } from "../bytes.js";
+import { fromText, label } from "../bytes.js";
 import { button, choices, empty, facts, failure, fill, form, h, keyAddress, load } from "../dom.js";
 import { createKey, deleteKey, editKey, isEditable } from "../edit.js";
 import * as format from "../format.js";
 import { historyView } from "../history.js";
+import { deletedView } from "../keys/deleted.js";
+import { prefixView } from "../keys/prefix.js";
+import { search } from "../keys/search.js";
+import * as source from "../keys/source.js";
 import { Tree } from "../tree.js";
 import { valueView } from "../value.js";
 
-const PAGE_KEYS = 2000;
-// Loading stops at either bound. A prefix reaches the other keys.
-const KEYS_MAX = 200_000;
-const KEY_BYTES_MAX = 32 << 20;
+const TYPING_PAUSE_MS = 200;
+/** Beyond this many matches, the next page replaces the earlier ones. */
+const MATCHES_MAX = 20_000;
+
+let page;
 
 export function show(root, { signal, params }) {
-  let keys = [];
-  let remark = "";
-  let selected = params.get("key");
-  let loading = new AbortController();
+  page ??= new KeysPage();
+  page.show(root, signal, params.get("key"));
+}
 
-  const tree = new Tree(select);
-  const detail = h("section.card.pane", empty("Select a key to see its value and history."));
-  const status = h("div.footer", { role: "status" });
-  const input = (name, more) =>
-    h("input", { "aria-label": name, placeholder: name, spellcheck: false, ...more });
-  const search = input("Search keys", { type: "search", maxlength: 1000, oninput: filter });
-  const prefix = input("Prefix to load");
-  const controls = [
-    h("div.toolbar", search, api.settings.writable && button("New key", () => createKey(changed))),
-    form(reload, h("div.toolbar", prefix, h("button", "Reload"))),
-  ];
-  fill(root, h("div.split", h("div.card.pane", controls, tree.element, status), detail));
-  reload();
+class KeysPage {
+  #tree = new Tree("Keys", source.listFolder);
+  #matches = new Tree("Keys");
+  #text = input("Search keys", { type: "search", maxlength: 1000 });
+  #prefix = input("Prefix");
+  #list = h("div.fill");
+  #create = h("span.create");
+  #status = h("span", { role: "status" });
+  #progress = h("span.progress");
+  #detail = h("section.card.pane.detail");
+  #element;
+  #isDeleted = false;
+  /** The selected key, or undefined while the details show a prefix. */
+  #key;
+  #visit;
+  /** Aborts the search, or the status update of the tree. */
+  #listing = new AbortController();
+  /** Returns no promise, so that a dialog closes without waiting for the tree. */
+  #onChange = (key) => void this.#changed(key);
 
-  function filter() {
-    const found = tree.show(keys, fromText(search.value));
-    const all = format.plural(keys.length, "key");
-    fill(status, search.value && `${format.count(found)} of `, all, remark);
+  constructor() {
+    this.#tree.onSelect = this.#matches.onSelect = (entry) => {
+      if (entry.isFolder) return this.#showPrefix(entry);
+      // On a phone, the details are below the tree.
+      this.#showKey(entry.path).then(() => this.#detail.scrollIntoView({ block: "nearest" }));
+    };
+    let typing;
+    this.#text.oninput = () => {
+      this.#listing.abort();
+      clearTimeout(typing);
+      typing = setTimeout(() => this.#update(), TYPING_PAUSE_MS);
+    };
+    const kinds = choices("Kind of keys", ["Live", "Deleted"], (kind) => {
+      this.#isDeleted = kind === "Deleted";
+      if (this.#visit) this.#update();
+    });
+    const summary = button("Summary", () => this.#showSummary());
+    const controls = [
+      h("div.toolbar", this.#text, kinds),
+      form(
+        () => this.#reload(),
+        h("div.toolbar", this.#prefix, h("button", "Reload"), this.#create),
+      ),
+    ];
+    const footer = h("div.footer.spread", this.#status, this.#progress, summary);
+    const browser = h("div.card.pane.browser", controls, this.#list, footer);
+    this.#element = h("div.split.keys", browser, this.#detail);
   }
 
-  function select(key) {
-    selected = key;
-    if (!signal.aborted) history.replaceState(null, "", keyAddress(key) ?? "#/keys");
-    load(detail, () => keyView(key, changed));
+  async show(root, signal, linkedKey) {
+    this.#visit = signal;
+    fill(root, this.#element);
+    this.#tree.resume();
+    this.#offerCreate();
+    if (linkedKey) {
+      this.#text.value = "";
+      if (!linkedKey.startsWith(fromText(this.#prefix.value))) this.#prefix.value = "";
+    }
+    const key = linkedKey || this.#key;
+    if (key) this.#showKey(key);
+    else fill(this.#detail, empty("Select a key to see its value and history."));
+    await this.#update();
+    if (signal.aborted) return;
+    if (linkedKey && this.#key === linkedKey) this.#tree.reveal(linkedKey);
   }
 
-  function changed(key) {
-    selected = key;
-    // The button that opened the dialog is replaced, and cannot take the focus back.
-    reload().then(() => document.activeElement === document.body && tree.element.focus());
+  async #offerCreate() {
+    if (!api.settings.writable) return;
+    const granted = await source.permissions();
+    const writable = granted.write.flatMap((range) => granted.readableParts(range));
+    const create = () => createKey(granted, this.#onChange);
+    fill(this.#create, writable.length > 0 && button("New key", create));
   }
 
-  async function reload() {
-    loading.abort();
-    loading = new AbortController();
-    const stop = AbortSignal.any([signal, loading.signal]);
-    if (selected) select(selected);
-    fill(status, "Loading…");
+  async #reload() {
+    source.forgetPermissions();
+    this.#offerCreate();
+    if (this.#key && this.#tree.root.path === fromText(this.#prefix.value))
+      this.#showKey(this.#key);
+    else this.#clearSelection();
+    await this.#update(() => true);
+  }
+
+  async #changed(key) {
+    this.#showKey(key);
+    await this.#update((folder) => key.startsWith(folder));
+    if (this.#key === key && this.#tree.element.isConnected) await this.#tree.reveal(key);
+    // The button that opened the dialog has been replaced, so it cannot take the focus back.
+    if (document.activeElement === document.body) this.#list.firstChild.focus();
+  }
+
+  /** Shows the tree or the matches, as the inputs require. */
+  async #update(isStale = () => false) {
+    const signal = this.#restartListing();
+    const [prefix, text] = [this.#prefix, this.#text].map(({ value }) => fromText(value));
+    const isSearch = text !== "" || this.#isDeleted;
+    const shown = isSearch ? this.#matches : this.#tree;
+    if (this.#list.firstChild !== shown.element) fill(this.#list, shown.element);
+    if (prefix !== this.#tree.root.path) this.#tree.reset(prefix);
+    shown.mark(this.#key);
+    if (isSearch) {
+      this.#matches.reset("");
+      return this.#search({ prefix, text, isDeleted: this.#isDeleted }, "", []);
+    }
+    this.#tree.resume();
+    fill(this.#status, "Loading…");
+    await this.#tree.refresh(isStale);
+    if (signal.aborted) return;
+    const { keys, error } = this.#tree.root;
+    if (error) return fill(this.#status, failure(error));
+    fill(this.#status, format.plural(keys, "key"));
+    if (!this.#key && this.#detail.firstChild?.matches(".empty")) this.#showSummary();
+    source.permissions().then((granted) => {
+      const isPartial = !granted.mayRead(source.rangeOfPrefix(prefix));
+      if (isPartial && !signal.aborted) this.#status.append(" that you may read");
+    });
+  }
+
+  #restartListing() {
+    this.#listing.abort();
+    this.#listing = new AbortController();
+    fill(this.#progress);
+    return AbortSignal.any([this.#visit, this.#listing.signal]);
+  }
+
+  /** Searches from `start`, and appends the matches to `kept`. */
+  async #search(query, start, kept) {
+    const signal = this.#restartListing();
+    let [entries, next] = [kept, start];
+    const finish = (remark, isComplete) => {
+      this.#restartListing();
+      const earlier = () => (entries.length < MATCHES_MAX ? entries : []);
+      const more = { text: "Search further", action: () => this.#search(query, next, earlier()) };
+      this.#matches.showList(entries, isComplete ? undefined : more);
+      const noun = query.isDeleted ? "deleted key" : "key";
+      fill(this.#status, `${format.plural(entries.length, noun)} found`, remark);
+    };
+    const position = h("span.mono");
+    const stop = button("Stop", () => finish(", stopped", false));
+    this.#matches.showList(entries, { text: "Searching…" });
+    fill(this.#status, "Searching…");
+    fill(this.#progress, position, stop);
     try {
-      ({ keys, remark } = await list(fromText(prefix.value), stop));
-      filter();
-      if (selected) tree.reveal(selected);
+      for await (const found of search(query, start, signal)) {
+        [entries, next] = [kept.concat(found.entries), found.next];
+        this.#matches.showList(entries, { text: "Searching…" });
+        fill(position, label(next));
+      }
+      if (!signal.aborted) finish(next && " so far", !next);
     } catch (error) {
-      if (!stop.aborted) fill(status, failure(error));
+      if (signal.aborted) return;
+      finish("", !next);
+      fill(this.#status, failure(error));
     }
   }
+
+  #showKey(key) {
+    this.#setKey(key);
+    return load(this.#detail, () => keyView(key, this.#onChange));
+  }
+
+  #showPrefix(folder) {
+    this.#setKey(undefined);
+    const deleted = () => this.#update((path) => folder.path.startsWith(path));
+    load(this.#detail, async () => prefixView(folder, deleted, this.#visit));
+  }
+
+  #showSummary() {
+    const { path, keys } = this.#tree.root;
+    this.#showPrefix({ path, keys });
+  }
+
+  #clearSelection() {
+    this.#setKey(undefined);
+    load(this.#detail, async () => empty("Select a key to see its value and history."));
+  }
+
+  #setKey(key) {
+    this.#key = key;
+    this.#tree.mark(key);
+    if (!this.#visit.aborted) history.replaceState(null, "", (key && keyAddress(key)) || "#/keys");
+  }
+}
+
+function input(name, more) {
+  const literal = { spellcheck: false, autocapitalize: "off" };
+  return h("input", { "aria-label": name, placeholder: name, ...literal, ...more });
 }
 
 async function keyView(key, onChange) {
   const title = h("h2.mono", label(key));
-  const found = await api.get(key);
-  if (!found) return [h("div.heading", title), empty("This key does not exist.")];
+  const without = (reason) => [h("div.heading", title), empty(reason)];
+  let found;
+  try {
+    found = await api.get(key);
+  } catch (error) {
+    if (!source.isDenied(error)) throw error;
+    return without("Your roles do not allow reading this key.");
+  }
+  if (!found) return (await deletedView(key, onChange)) ?? without("This key does not exist.");
+
+  // The permissions need a quorum, so the value does not wait for them.
+  const range = source.rangeOfKey(key);
+  const mayChange = source.permissions().then((granted) => granted.mayChange(range));
   const body = h("div.fill");
   const views = {
     Value: async () => valueView(found.value),
-    History: () => historyView(found, onChange),
+    History: () => historyView(found, mayChange, onChange),
   };
   const tabs = choices("View", Object.keys(views), (name) => load(body, views[name]));
-  const changes = api.settings.writable && [
-    isEditable(found) && button("Edit", () => editKey(found, onChange)),
-    button("Delete", () => deleteKey(found, onChange)),
-  ];
+  mayChange.then((isAllowed) => {
+    if (!isAllowed) return;
+    if (isEditable(found)) tabs.before(button("Edit", () => editKey(found, onChange)));
+    tabs.after(button("Delete", () => deleteKey(found, onChange)));
+  });
   const about = facts({
     Size: format.size(found.value.length),
     Version: found.version,
@@ -91,63 +249,9 @@ async function keyView(key, onChange) {
     Modified: `revision ${found.mod_revision}`,
     Lease: found.lease ? leaseLink(format.id(found.lease)) : "none",
   });
-  return [h("div.heading", h("div.spread", title, h("div.actions", changes, tabs)), about), body];
+  return [h("div.heading", h("div.spread", title, h("div.actions", tabs)), about), body];
 }
 
 function leaseLink(id) {
   return h("a.mono", { href: `#/leases?id=${id}` }, id);
-}
-
-/** Lists a prefix. A user who may not read everything gets what its roles allow instead. */
-async function list(prefix, signal) {
-  try {
-    return await listRanges([prefixRange(prefix)], signal);
-  } catch (error) {
-    if (error.code !== api.Code.PERMISSION_DENIED) throw error;
-    if (prefix || !api.userName()) throw new Error(`${error.message}. Try another prefix.`);
-  }
-  const { roles = [] } = await api.call("auth/user/get", { name: api.userName() });
-  const granted = await api.callEach(
-    "auth/role/get",
-    roles.map((role) => ({ role })),
-    signal,
-  );
-  const readable = granted.flatMap(({ perm = [] }) => perm).filter((it) => it.permType !== "WRITE");
-  const { keys, remark } = await listRanges(readable, signal);
-  // The ranges of roles may overlap.
-  return { keys: [...new Set(keys)].sort(), remark: remark || " that you may read" };
-}
-
-async function listRanges(ranges, signal) {
-  const keys = [];
-  let bytes = 0;
-  for (const range of ranges) {
-    for await (const page of pages(range)) {
-      signal.throwIfAborted();
-      for (const key of page) {
-        bytes += key.length;
-        if (keys.length === KEYS_MAX || bytes > KEY_BYTES_MAX) {
-          return { keys, remark: ". There are more: enter a prefix to load them." };
-        }
-        keys.push(key);
-      }
-    }
-  }
-  return { keys, remark: "" };
-}
-
-async function* pages({ key = btoa("\0"), range_end }) {
-  for (let limit = PAGE_KEYS; ;) {
-    try {
-      const { kvs = [], more } = await api.range({ key, range_end, limit, keys_only: true });
-      const page = kvs.map((pair) => atob(pair.key));
-      yield page;
-      if (!more) return;
-      key = btoa(`${page.at(-1)}\0`);
-    } catch (error) {
-      // Keys can be as large as values.
-      if (error.code !== api.Code.RESOURCE_EXHAUSTED || limit === 1) throw error;
-      limit = Math.ceil(limit / 10);
-    }
-  }
 }

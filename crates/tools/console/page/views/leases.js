@@ -6,6 +6,7 @@
 import * as api from "../api.js";
 import { button, dialog, failure, fill, h, keyLink, load, patch, row, table } from "../dom.js";
 import * as format from "../format.js";
+import * as source from "../keys/source.js";
 import { repeat } from "../monitor.js";
 
 const PAGE_LEASES = 25;
@@ -18,6 +19,8 @@ const POLLED_IDS_MAX = 5000;
 export function show(root, { signal, params }) {
   let ids = [];
   let page = 0;
+  /** Listing needs read permission on the keys of all leases. Without it, only lookups work. */
+  let mayList = true;
   let shown = new Map();
 
   const name = "Find a lease by ID";
@@ -36,23 +39,27 @@ export function show(root, { signal, params }) {
   const rows = list.querySelector("tbody");
   const status = h("div.footer", "Loading…");
   fill(root, h("div.card.pane.leases", toolbar, list, status));
-  repeat(() => (ids.length > POLLED_IDS_MAX ? turnTo(page) : reload()), REFRESH_MS, signal);
+  const refresh = () => (mayList && ids.length <= POLLED_IDS_MAX ? reload() : turnTo(page));
+  repeat(refresh, REFRESH_MS, signal);
   repeat(() => shown.forEach((lease) => lease.tick()), TICK_MS, signal);
 
   async function reload() {
     try {
       const { leases = [] } = await api.call("lease/leases");
       ids = leases.map(({ ID }) => ID).sort();
-      await turnTo(page);
+      mayList = true;
     } catch (error) {
-      patch(status, failure(error));
+      if (!source.isDenied(error)) return patch(status, failure(error));
+      mayList = false;
     }
+    await turnTo(page);
   }
 
   async function turnTo(wanted) {
     // etcdctl pads IDs with zeros.
     const query = search.value.trim().toLowerCase().replace(/^0+/, "");
-    const found = query ? ids.filter((ID) => format.id(ID).includes(query)) : ids;
+    const matches = (ID) => format.id(ID).includes(query);
+    const found = mayList ? (query ? ids.filter(matches) : ids) : parseId(query);
     const pages = Math.ceil(found.length / PAGE_LEASES) || 1;
     page = Math.max(0, Math.min(wanted, pages - 1));
     const onPage = found.slice(page * PAGE_LEASES, (page + 1) * PAGE_LEASES);
@@ -64,7 +71,12 @@ export function show(root, { signal, params }) {
         signal,
       );
       times.forEach((time, at) => shown.get(onPage[at])?.update(time));
-      patch(status, `${format.plural(found.length, "lease")}, page ${page + 1} of ${pages}`);
+      if (mayList) {
+        patch(status, `${format.plural(found.length, "lease")}, page ${page + 1} of ${pages}`);
+      } else {
+        if (Number(times[0]?.TTL) < 0) showRows([]);
+        patch(status, "Your roles do not allow listing all leases. Enter the full ID of one.");
+      }
     } catch (error) {
       patch(status, failure(error));
     }
@@ -80,19 +92,28 @@ export function show(root, { signal, params }) {
   }
 }
 
+/** Returns the decimal ID for a hexadecimal one, in a list that is empty if the text is no ID. */
+function parseId(text) {
+  const isId = /^[0-9a-f]{1,16}$/.test(text);
+  return isId ? [String(BigInt.asIntN(64, BigInt(`0x${text}`)))] : [];
+}
+
 function leaseRow(ID, onChange) {
   let endsAtMs = NaN;
   const bar = h("progress", { value: 0, "aria-hidden": true });
   const remaining = h("span", { role: "timer" });
   const granted = h("span");
   const keys = h("div");
+  const action = h("span");
+  const revoke = button("Revoke", () => revokeLease(ID, onChange));
+  if (api.settings.writable) mayRevoke(ID).then((isAllowed) => fill(action, isAllowed && revoke));
   const ontoggle = ({ target }) => target.open && load(keys, () => attachedKeys(ID));
   const element = row(
     h("span.mono", format.id(ID)),
     h("div.countdown", bar, remaining),
     granted,
     h("details", { ontoggle }, h("summary", "Show keys"), keys),
-    ...(api.settings.writable ? [button("Revoke", () => revokeLease(ID, onChange))] : []),
+    ...(api.settings.writable ? [action] : []),
   );
   const tick = () => {
     const seconds = (endsAtMs - performance.now()) / 1000;
@@ -108,9 +129,28 @@ function leaseRow(ID, onChange) {
   return { element, tick, update };
 }
 
+/** Revoking needs write permission on every attached key. */
+async function mayRevoke(ID) {
+  const granted = await source.permissions();
+  if (!granted.isRestricted) return true;
+  const keys = await readKeys(ID).catch(() => undefined);
+  return keys?.every((key) => granted.mayChange(source.rangeOfKey(key)));
+}
+
+/** Returns the attached keys, or undefined if the user may not read all of them. */
+async function readKeys(ID) {
+  try {
+    const { keys = [] } = await api.call("lease/timetolive", { ID, keys: true });
+    return keys.map((key) => atob(key));
+  } catch (error) {
+    if (!source.isDenied(error)) throw error;
+  }
+}
+
 async function attachedKeys(ID) {
-  const { keys = [] } = await api.call("lease/timetolive", { ID, keys: true });
-  const links = keys.slice(0, KEYS_SHOWN_MAX).map((key) => h("div", keyLink(atob(key))));
+  const keys = await readKeys(ID);
+  if (!keys) return h("div.hint", "Your roles do not allow reading all of its keys.");
+  const links = keys.slice(0, KEYS_SHOWN_MAX).map((key) => h("div", keyLink(key)));
   return [links, h("div.hint", `${format.plural(keys.length, "key")} in all`)];
 }
 

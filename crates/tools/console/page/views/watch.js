@@ -1,9 +1,22 @@
 // Changes below a prefix as they happen, the newest first.
 
 import * as api from "../api.js";
-import { fromText, label, prefixRange } from "../bytes.js";
-import { badge, failure, field, fill, form, h, keyLink, patch, row, table } from "../dom.js";
+import { fromText, label, toText } from "../bytes.js";
+import {
+  badge,
+  button,
+  failure,
+  field,
+  fill,
+  form,
+  h,
+  keyLink,
+  patch,
+  row,
+  table,
+} from "../dom.js";
 import * as format from "../format.js";
+import * as source from "../keys/source.js";
 
 const ROWS_MAX = 200;
 /** Events are drawn in batches, however fast they come. */
@@ -16,8 +29,11 @@ export function show(root, { signal }) {
   let pending = [];
   let pendingBytes = 0;
   let total = 0;
+  /** A range from the user's roles. It applies until the prefix is edited. */
+  let chosen;
 
   const prefix = h("input.mono", { placeholder: "all keys", spellcheck: false });
+  prefix.oninput = () => (chosen = undefined);
   const from = h("input", { placeholder: "now", inputmode: "numeric", pattern: "\\d{1,18}" });
   const toggle = h("button.primary", "Start");
   const status = h("span", { role: "status" }, "Not started");
@@ -26,13 +42,29 @@ export function show(root, { signal }) {
   const rows = events.querySelector("tbody");
   const toolbar = h("div.toolbar", field("Prefix", prefix), field("From revision", from), toggle);
   const controls = form(() => (running ? running.abort() : run()), toolbar);
-  fill(root, h("div.card.pane.events", controls, events, h("div.footer.spread", status, counter)));
+  const footer = h("div.footer.spread", status, counter);
+  fill(root, h("div.card.pane.events", controls, events, footer));
+  source.permissions().then(offerRanges);
+
+  function offerRanges(granted) {
+    if (granted.mayRead(source.rangeOfPrefix(""))) return;
+    const choose = (range) => {
+      if (running) return;
+      chosen = range;
+      prefix.value = toText(source.prefixOfRange(range) ?? "") || source.describeRange(range);
+    };
+    const offers = granted.read.map((it) => button(source.describeRange(it), () => choose(it)));
+    const text = offers.length ? "You may watch" : "Your roles do not allow watching any keys.";
+    controls.after(h("div.toolbar.offers", h("span.hint", text), offers));
+    toggle.disabled = !offers.length;
+    if (offers.length && !prefix.value) choose(granted.read[0]);
+  }
 
   async function run() {
     running = new AbortController();
     const stop = AbortSignal.any([signal, running.signal]);
     const timer = setInterval(draw, DRAW_MS);
-    const range = prefixRange(fromText(prefix.value));
+    const range = source.encodeRange(chosen ?? source.rangeOfPrefix(fromText(prefix.value)));
     let next = BigInt(from.value);
     fill(toggle, "Stop");
     prefix.readOnly = from.readOnly = true;
@@ -48,7 +80,8 @@ export function show(root, { signal }) {
         if (events.length) next = BigInt(events.at(-1).kv.mod_revision) + (fragment ? 0n : 1n);
       }
     } catch (error) {
-      fill(status, stop.aborted ? "Stopped" : failure(error));
+      const denial = { message: "Your roles do not allow reading every key with this prefix." };
+      fill(status, stop.aborted ? "Stopped" : failure(source.isDenied(error) ? denial : error));
     }
     clearInterval(timer);
     draw();
