@@ -7,7 +7,9 @@ async function seed() {
   await cluster.call("lease/grant", { ID: 255, TTL: 3000 });
   await cluster.put("/app/colour", "blue", 255);
   await cluster.put("/app/windows", "a\r\nb");
-  await cluster.put("/private/key", "hush");
+  await cluster.call("lease/grant", { ID: 254, TTL: 3000 });
+  await cluster.put("/private/key", "hush", 254);
+  await cluster.put("/private/alice", "hers");
   for (const [name, role] of Object.entries({ root: "root", alice: "<b>reader" })) {
     await cluster.call("auth/user/add", { name, password: `${name}-password` });
     await cluster.call("auth/role/add", { name: role });
@@ -15,6 +17,8 @@ async function seed() {
   }
   const perm = { permType: "READ", key: base64("/app/"), range_end: base64("/app0") };
   await cluster.call("auth/role/grant", { name: "<b>reader", perm });
+  const own = { permType: "READWRITE", key: base64("/private/alice") };
+  await cluster.call("auth/role/grant", { name: "<b>reader", perm: own });
   await cluster.call("auth/enable");
   const root = { name: "root", password: "root-password" };
   cluster.headers.authorization = (await cluster.call("auth/authenticate", root)).token;
@@ -33,24 +37,63 @@ async function edit({ find, click }, value) {
 }
 
 async function restrictedUser(ui) {
-  const { find, see, go, click, press } = ui;
+  const { see } = ui;
   await signIn(ui, "alice", "wrong");
   await see("authentication failed");
   await ui.audit();
   await signIn(ui, "alice");
-  await go("Users and roles");
-  await see("Only users with the role root");
+}
+
+async function restrictedKeys(ui) {
+  const { find, see, go, click } = ui;
   await go("Keys");
-  await see("2 keys that you may read");
+  await see("3 keys that you may read");
+  await see("You may read/app/*/private/aliceYou may write/private/alice");
+  await ui.audit();
   await find("treeitem", /app/).click();
+  await find("button", "Export").waitFor();
+  assert.equal(await find("button", "Delete prefix").count(), 0);
   await find("treeitem", "windows").click();
   await see("a\\x0d", "pre");
   assert.equal(await find("button", "Edit").count(), 0);
   await find("treeitem", "colour").click();
-  await edit(ui, "red");
-  await see("permission denied", "dialog");
-  await ui.audit();
-  await press("Escape");
+  await see("blue", "pre");
+  assert.equal(await find("button", /^(Edit|Delete)$/).count(), 0);
+  await find("searchbox").fill("priv");
+  await see("1 key found");
+  await find("treeitem", "/private/alice").click();
+  await edit(ui, "mine");
+  await see("mine", "pre");
+  await click("New key");
+  await find("textbox", "Key").fill("/app/new");
+  await click("Create");
+  await see("Your roles do not allow this key.", "dialog");
+  await click("Cancel");
+}
+
+async function restrictedWatchAndLeases({ page, find, see, go, click }) {
+  await go("Watch");
+  await click("/private/alice");
+  await click("Start");
+  await see("Watching");
+  await cluster.put("/private/alice", "watched");
+  await see("watched", "td");
+  await click("Stop");
+  await find("button", "Start").waitFor();
+  await find("textbox", "Prefix").fill("/private/");
+  await click("Start");
+  await see("Your roles do not allow reading every key");
+
+  await go("Leases");
+  await see("Enter the full ID");
+  await find("searchbox").fill("fe");
+  await page.getByText("Show keys").click();
+  await see("Your roles do not allow reading all of its keys.");
+  assert.equal(await find("button", "Revoke").count(), 0);
+  await cluster.call("lease/revoke", { ID: 254 });
+  await cluster.put("/private/key", "hush");
+  await page.evaluate(() => (location.hash = "#/keys?key=/app/colour"));
+  await see("blue", "pre");
   await click("Sign out alice");
 }
 
@@ -66,6 +109,7 @@ async function changes(ui) {
   await edit(ui, "ours");
   await see("has changed since you opened it", "dialog");
   await click("Cancel");
+  await click("Discard");
   await click("Reload");
   await see("theirs", "pre");
   await click("History");
@@ -79,11 +123,12 @@ async function changes(ui) {
   await see("already exists", "dialog");
   await find("textbox", "Key").fill("/app/new");
   await click("Create");
-  await see("4 keys");
+  await see("5 keys");
   await see("/app/new", "h2");
   await click("Delete");
   await click("Delete");
-  await see("This key does not exist.");
+  await see("Deleted", ".badge");
+  assert.equal(await cluster.get("/app/new"), undefined);
 
   await ui.go("Leases");
   await click("Revoke");
@@ -109,4 +154,5 @@ async function theAuditCanFail({ page, audit }) {
   await assert.rejects(audit(), /label/);
 }
 
-seed().then(() => run([restrictedUser, changes, usersAndRoles, revokedToken, theAuditCanFail]));
+const restricted = [restrictedUser, restrictedKeys, restrictedWatchAndLeases];
+seed().then(() => run([...restricted, changes, usersAndRoles, revokedToken, theAuditCanFail]));
