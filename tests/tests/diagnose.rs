@@ -159,8 +159,9 @@ fn reports_large_values_and_hot_keys() {
     assert_eq!(put.code, 0, "{put:?}");
     let bundle = cluster.dir().join("bundle.json");
     let flag = format!("--bundle={}", bundle.display());
-    let report = check(&urls, &[&flag], &["large-value"]);
-    assert!(report.contains("/secrets/bob"), "{report}");
+    let (kinds, code, report) = diagnose(&urls, &[&flag]);
+    assert_eq!((kinds, code), (vec!["large-value".to_owned()], 0), "{report}");
+    assert!(report.contains("/secrets/bob") && report.contains("no continuous backup"), "{report}");
     let bundle = std::fs::read_to_string(bundle).expect("the bundle was written");
     let bundle: Value = serde_json::from_str(&bundle).expect("JSON");
     assert_eq!(bundle["findings"][0]["kind"], "large-value");

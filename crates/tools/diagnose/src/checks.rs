@@ -8,6 +8,7 @@ mod backups;
 mod load;
 mod members;
 mod quorum;
+mod recovery;
 mod space;
 mod times;
 mod witness;
@@ -54,6 +55,11 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Returns remarks that are not problems of the running cluster.
+pub(crate) fn notes(observed: &Observed) -> Vec<String> {
+    backups::missing(observed).into_iter().collect()
 }
 
 fn needs_quorum(command: &str) -> bool {

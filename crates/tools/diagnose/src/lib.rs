@@ -34,3 +34,4 @@ pub use observed::{
     Alarm, CertificateValidity, ClockOffset, Gap, Observed, ObservedMember, ObservedStatus,
 };
 pub use report::Diagnosis;
+pub use shell::shell_quote;

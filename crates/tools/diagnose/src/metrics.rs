@@ -33,6 +33,18 @@ impl ScrapedMetrics {
         self.0.get(name).copied()
     }
 
+    /// Returns the member's quoin version, or `None` for etcd.
+    pub fn quoin_version(&self) -> Option<&str> {
+        self.labeled("quoin_build_info").find_map(|(labels, _)| label(labels, "version"))
+    }
+
+    /// Returns whether the member has a peer connection to member `id`, if it reports that.
+    pub fn is_connected_to(&self, id: u64) -> Option<bool> {
+        let id = format!("{id:x}");
+        let mut peers = self.labeled("etcd_network_active_peers");
+        peers.find(|(labels, _)| label(labels, "Remote") == Some(&id)).map(|(_, count)| count > 0.0)
+    }
+
     /// Returns the labels and the value of each series with this name.
     pub(crate) fn labeled(&self, name: &str) -> impl Iterator<Item = (&str, f64)> {
         let start = format!("{name}{{");

@@ -93,7 +93,7 @@ impl ObservedMember {
     /// Returns whether the member is known to run quoin rather than etcd.
     pub(crate) fn is_quoin(&self) -> bool {
         self.status.as_ref().is_some_and(|status| !status.quoin_version.is_empty())
-            || self.metrics.labeled("quoin_build_info").next().is_some()
+            || self.metrics.quoin_version().is_some()
     }
 
     /// Returns the increase of the counter `name` during the observation, or `None` if unknown.

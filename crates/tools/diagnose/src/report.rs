@@ -13,6 +13,7 @@ use crate::{Finding, Gap, Observed, RemediationStep, Severity, checks, order};
 pub struct Diagnosis {
     observed: Observed,
     findings: Vec<Finding>,
+    notes: Vec<String>,
 }
 
 /// The JSON output of a diagnosis.
@@ -21,6 +22,8 @@ struct Summary<'a> {
     healthy: bool,
     findings: &'a [Finding],
     gaps: &'a [Gap],
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    notes: &'a [String],
 }
 
 /// The contents of a bug report bundle.
@@ -36,12 +39,18 @@ impl Diagnosis {
     /// Runs all checks on an observation.
     pub fn new(observed: Observed) -> Self {
         let findings = order::arrange(checks::all(&observed));
-        Self { observed, findings }
+        let notes = checks::notes(&observed);
+        Self { observed, findings, notes }
     }
 
     /// Returns the findings in the order in which they should be fixed.
     pub fn findings(&self) -> &[Finding] {
         &self.findings
+    }
+
+    /// Returns remarks that do not affect [`Self::is_healthy`], such as a missing backup.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
     }
 
     /// Returns true if no finding is more severe than advice.
@@ -52,14 +61,14 @@ impl Diagnosis {
     /// Returns the findings as one line of JSON.
     pub fn json(&self) -> String {
         let (healthy, findings, gaps) = (self.is_healthy(), &self.findings, &self.observed.gaps);
-        json(serde_json::to_string(&Summary { healthy, findings, gaps }))
+        json(serde_json::to_string(&Summary { healthy, findings, gaps, notes: &self.notes }))
     }
 
     /// Returns the observations and findings as JSON for a bug report. The bundle contains no
     /// values, and key segments are replaced consistently with numbers.
     pub fn bundle(&self, version: &str) -> String {
         let anonymous = Self::new(self.observed.clone().anonymized());
-        let Self { observed, findings } = &anonymous;
+        let Self { observed, findings, .. } = &anonymous;
         json(serde_json::to_string_pretty(&Bundle { version, findings, observed }))
     }
 
@@ -120,13 +129,13 @@ impl fmt::Display for Diagnosis {
                 writeln!(f, "   {head}  {}", escape_control(&line(step)))?;
             }
         }
-        if !self.findings.is_empty() && !self.observed.gaps.is_empty() {
+        if !self.findings.is_empty() && self.observed.gaps.len() + self.notes.len() > 0 {
             writeln!(f)?;
         }
         for Gap { what, why } in &self.observed.gaps {
             writeln!(f, "not checked: {} ({})", escape_control(what), escape_control(why))?;
         }
-        Ok(())
+        self.notes.iter().try_for_each(|note| writeln!(f, "note: {note}"))
     }
 }
 

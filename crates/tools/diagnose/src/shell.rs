@@ -2,7 +2,7 @@
 //! commands into a shell.
 
 /// Quotes `bytes` as a single shell word that contains only printable ASCII.
-pub(crate) fn shell_quote(bytes: &[u8]) -> String {
+pub fn shell_quote(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._-:=@%+,".contains(byte);
     let is_shown = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'\'';
     let text: String = bytes.iter().map(|&byte| char::from(byte)).collect();

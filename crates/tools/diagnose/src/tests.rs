@@ -105,7 +105,7 @@ fn check_metrics(seen: &str, expected: &[FindingKind]) {
 
 #[test]
 fn healthy_cluster_has_no_findings() {
-    let diagnosis = check(|_| {}, &[]);
+    let diagnosis = check(|it| status(it, 0).has_backup = true, &[]);
     assert!(diagnosis.is_healthy());
     let expected = "3 of 3 members responding, 120 keys, 1.0 MB of 2.0 GB\nno problems found\n";
     assert_eq!(diagnosis.to_string(), expected);
@@ -273,6 +273,9 @@ fn long_history_leaked_leases_and_large_values_are_reported() {
     };
     let diagnosis = check(large, &[FindingKind::LargeValue]);
     assert!(diagnosis.to_string().contains("$'/secrets/bob\\047s' is 1.0 MB"), "{diagnosis}");
+    assert!(diagnosis.is_healthy(), "one large value is only advice");
+    let many = check(|it| (0..10).for_each(|_| large(it)), &[FindingKind::LargeValue]);
+    assert!(!many.is_healthy());
 }
 
 #[test]
@@ -517,4 +520,77 @@ fn granted_half_is_a_quorum_and_the_excluded_half_is_not() {
         it.members[1].metrics = metrics("quoin_witness_excluded_voters 1\n");
     };
     check(stale_follower, &[]);
+}
+
+#[test]
+fn missing_backup_is_a_note_only_if_it_is_certain() {
+    let missing = check(|_| {}, &[]);
+    assert!(missing.is_healthy());
+    assert!(missing.to_string().contains("no problems found\nnote: no continuous backup"));
+    assert!(missing.json().contains(r#""notes":["no continuous backup"#));
+    let unknown = check(|it| it.members[1].metrics = ScrapedMetrics::default(), &[]);
+    assert!(unknown.notes().is_empty());
+    let present = check(|it| it.members[1].metrics = metrics("quoin_backup_failures_total 0"), &[]);
+    assert!(present.notes().is_empty());
+}
+
+/// The console has the metrics of one member, and only the version of an etcd member.
+#[test]
+fn member_states_without_metrics_cause_no_findings() {
+    let relayed = |it: &mut Observed| {
+        it.members[0].metrics = metrics(
+            "quoin_backup_failures_total 1\nquoin_backup_last_shipped_timestamp_seconds 5\n",
+        );
+        it.members.push(ObservedMember { is_learner: true, is_read_replica: true, ..member(4) });
+        for member in &mut it.members[1..] {
+            (member.before, member.metrics) = Default::default();
+        }
+        (status(it, 1).has_backup, status(it, 1).backup_unix_ms) = (true, NOW as u64 * 1000);
+        *status(it, 2) = ObservedStatus { version: "3.7.1".to_owned(), ..Default::default() };
+    };
+    check(relayed, &[]);
+}
+
+/// Diagnoses five members of which the first two respond, with these log positions.
+fn without_quorum(logs: [[u64; 3]; 2]) -> String {
+    let mut observed = Observed { members: (1..=5).map(member).collect(), ..healthy() };
+    (2..5).for_each(|index| down(&mut observed, index, false, 0));
+    for (index, [term, last, commit]) in logs.into_iter().enumerate() {
+        let it = status(&mut observed, index);
+        (it.leader, it.applied_index, it.commit_index) = (0, commit, commit);
+        (it.last_log_term, it.last_log_index) = (term, last);
+    }
+    Diagnosis::new(observed).to_string()
+}
+
+#[test]
+fn lost_quorum_names_the_member_with_the_newest_data() {
+    let text = without_quorum([[2, 90, 50], [3, 60, 40]]);
+    let places = [
+        "m2 has the newest data of the members that respond: its log ends at term 3, index 60",
+        "m1 is behind: its log ends at term 2, index 90",
+        "m3, m4 and m5 could not be asked",
+        "first try to bring back 1 more voter",
+        "etcdutl recover --dry-run --data-dir DIR",
+        "etcdutl recover --data-dir DIR   # on m2, unless",
+    ]
+    .map(|expected| text.find(expected));
+    assert!(places[0].is_some() && places.is_sorted(), "{text}");
+    assert!(!text.contains("member replace"), "that needs a quorum: {text}");
+    let tied = without_quorum([[3, 60, 50], [3, 60, 40]]);
+    assert!(tied.contains("m2 is equally recent"), "{tied}");
+    let with_etcd = without_quorum([[3, 60, 40], [0, 0, 50]]);
+    assert!(with_etcd.contains("m1 is behind: it has committed index 40"), "{with_etcd}");
+}
+
+#[test]
+fn advice_uses_a_name_only_if_it_is_unambiguous() {
+    for (name, argument) in [("m3", "m3"), ("a b", "'a b'"), ("m1", "3"), ("1", "3"), ("-x", "3")] {
+        let fault = |it: &mut Observed| {
+            down(it, 2, false, 0);
+            it.members[2].name = name.to_owned();
+        };
+        let text = check(fault, &[FindingKind::MemberDown, FindingKind::NoRedundancy]).to_string();
+        assert!(text.contains(&format!("etcdctl member replace {argument}   #")), "{text}");
+    }
 }

@@ -1,6 +1,6 @@
 //! Checks for missing or stale backups.
 
-use crate::{Finding, FindingKind, Observed};
+use crate::{Finding, FindingKind, Observed, ObservedMember};
 
 const SNAPSHOT: &str = "quoin_backup_last_snapshot_timestamp_seconds";
 const SHIPPED: &str = "quoin_backup_last_shipped_timestamp_seconds";
@@ -59,4 +59,19 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
                 "on the members: shows why --backup-to is failing",
             ),
     ]
+}
+
+/// Returns a note if every member is known to run without a continuous backup. It is not a finding,
+/// because the operator may take snapshots in another way. etcd has no continuous backups.
+pub(super) fn missing(observed: &Observed) -> Option<String> {
+    let has_none = |member: &ObservedMember| {
+        member.status.as_ref().is_some_and(|status| {
+            let is_known = !status.quoin_version.is_empty() || !member.metrics.is_empty();
+            is_known && !status.has_backup && member.metrics.value(FAILURES).is_none()
+        })
+    };
+    let members = &observed.members;
+    (members.iter().all(has_none) && members.iter().any(ObservedMember::is_quoin)).then(|| {
+        "no continuous backup: set --backup-to, or schedule `etcdctl snapshot save`".to_owned()
+    })
 }

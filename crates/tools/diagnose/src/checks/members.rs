@@ -1,7 +1,6 @@
 //! Checks of individual members: reachability, lag, version and learner status.
 
 use crate::english::{count, list};
-use crate::metrics::label;
 use crate::shell::shell_quote;
 use crate::{Finding, FindingKind, Observed, ObservedMember};
 
@@ -77,8 +76,39 @@ fn diagnose_unresponsive(observed: &Observed, member: &ObservedMember) -> Findin
     if member.id == 0 {
         return finding;
     }
-    let remove = format!("etcdctl member remove {:x}", member.id);
-    finding.fix(remove, "only if its data is lost; then replace it with `etcdctl member add`")
+    if has_autopilot(observed) {
+        let note = "if its data is lost, start it with an empty data directory: autopilot adds it";
+        return finding.fix("", note);
+    }
+    finding.fix(replace_command(observed, member), "only if its data or its host is lost")
+}
+
+/// Returns the command that replaces `member` with an empty one of the same role.
+pub(super) fn replace_command(observed: &Observed, member: &ObservedMember) -> String {
+    let role = match (member.is_read_replica, member.is_learner) {
+        (true, _) => " --read-replica",
+        (false, true) => " --learner",
+        (false, false) => "",
+    };
+    let command = format!("etcdctl member replace {}{role}", argument(observed, member));
+    let needs_force = member.status.is_some() || (member.is_learner && !member.is_read_replica);
+    if needs_force { format!("{command} --force-id={:x}", member.id) } else { command }
+}
+
+/// Returns the command-line argument that selects `member`: its name if that is unambiguous, and
+/// otherwise its ID.
+fn argument(observed: &Observed, member: &ObservedMember) -> String {
+    let name = &member.name;
+    let as_id = u64::from_str_radix(name, 16).ok();
+    let matching = observed.members.iter().filter(|it| it.name == *name || Some(it.id) == as_id);
+    if name.is_empty() || name.starts_with('-') || matching.count() > 1 {
+        return format!("{:x}", member.id);
+    }
+    shell_quote(name.as_bytes())
+}
+
+fn has_autopilot(observed: &Observed) -> bool {
+    observed.members.iter().any(|it| it.metrics.value("quoin_autopilot_size") > Some(0.0))
 }
 
 /// Returns whether a member is running, even if it does not respond to this client.
@@ -104,12 +134,10 @@ fn is_connected_to_peers(observed: &Observed, member: &ObservedMember) -> bool {
 /// Returns the members that report an active peer connection to member `id`, and those that report
 /// an inactive one.
 fn connected(observed: &Observed, id: u64) -> (Vec<String>, Vec<String>) {
-    let id = format!("{id:x}");
     let (mut linked, mut unlinked) = (Vec::new(), Vec::new());
     for (member, _) in observed.responding() {
-        let peers = member.metrics.labeled("etcd_network_active_peers");
-        for (_, active) in peers.filter(|(labels, _)| label(labels, "Remote") == Some(&id)) {
-            if active > 0.0 { &mut linked } else { &mut unlinked }.push(member.title());
+        if let Some(is_active) = member.metrics.is_connected_to(id) {
+            if is_active { &mut linked } else { &mut unlinked }.push(member.title());
         }
     }
     (linked, unlinked)
@@ -160,17 +188,17 @@ pub(super) fn versions(observed: &Observed) -> Vec<Finding> {
 /// Reports learners that are ready for promotion.
 pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
     // Replicas and the spares of autopilot are meant to stay learners.
-    let is_set = |member: &ObservedMember, gauge| member.metrics.value(gauge) > Some(0.0);
-    let has_autopilot = observed.members.iter().any(|it| is_set(it, "quoin_autopilot_size"));
     let stays = |member: &ObservedMember| {
-        has_autopilot || member.is_read_replica || is_set(member, "quoin_is_read_replica")
+        has_autopilot(observed)
+            || member.is_read_replica
+            || member.metrics.value("quoin_is_read_replica") > Some(0.0)
     };
     let learners = lags(observed).filter(|(member, _)| member.is_learner && !stays(member));
     let ready = learners.filter(|(_, lag)| *lag < LEARNER_LAG_ENTRIES);
     let ready = ready.map(|(member, lag)| {
         let why = vec![format!("it is {} behind", count(lag, "entry", "entries"))];
         let what = format!("{} is a learner that has caught up", member.title());
-        let promote = format!("etcdctl member promote {:x}", member.id);
+        let promote = format!("etcdctl member promote {}", argument(observed, member));
         Finding::new(FindingKind::LearnerReady, what, why).fix(promote, "makes it a voting member")
     });
     ready.collect()

@@ -1,7 +1,7 @@
 //! Checks of the quorum, fault tolerance and leader stability.
 
 use super::members::is_alive;
-use super::witness;
+use super::{recovery, witness};
 use crate::english::count;
 use crate::{Finding, FindingKind, Observed};
 
@@ -44,13 +44,10 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
             why.push(grant.to_owned());
         }
         let what = "the cluster has lost its quorum and cannot accept writes";
-        let note =
-            "only if the other members are permanently lost: run on one member with intact data";
-        return vec![
-            Finding::new(FindingKind::QuorumLost, what, why)
-                .fix("", format!("start {}", count(needed - alive, "member", "members")))
-                .fix("etcd --force-new-cluster ...", note),
-        ];
+        let missing = count(needed - alive, "more voter", "more voters");
+        let first = format!("first try to bring back {missing}, which loses no data");
+        let finding = Finding::new(FindingKind::QuorumLost, what, why).fix("", first);
+        return vec![recovery::advise(observed, finding)];
     }
     // With a witness, half of the voters are enough, and more than half are up.
     if witness::is_ready(observed) {

@@ -2,11 +2,11 @@
 
 use quoin_gocompat::size;
 
-use super::members::endpoints;
+use super::members::{endpoints, replace_command};
 use crate::english::count;
 use crate::metrics::label;
 use crate::shell::shell_quote;
-use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus};
+use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus, Severity};
 
 /// The percentage of the quota that triggers a finding. The server warns at the same level.
 const QUOTA_NEAR_PERCENT: u64 = 75;
@@ -18,6 +18,8 @@ const HISTORY_MIN: u64 = 100_000;
 const HISTORY_PER_KEY: u64 = 10;
 /// Unused space is not reported for databases smaller than this.
 const FREE_MIN_BYTES: u64 = 100_000_000;
+/// Fewer large values than this are advice rather than a warning.
+const LARGE_VALUES_MIN: u64 = 10;
 /// Leaked leases are not reported below this number of leases.
 const LEASES_MIN: u64 = 1_000;
 
@@ -35,12 +37,10 @@ pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
                 .fix("", "wait a few minutes: the member is rebuilt from its peers automatically")
                 .fix("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");
         }
+        let replace = member.map(|member| replace_command(observed, member));
         finding
             .fix("etcdctl endpoint hashkv --cluster", "shows which member differs")
-            .fix(
-                format!("etcdctl member remove {id:x}"),
-                "then add it again with an empty data directory",
-            )
+            .fix(replace.unwrap_or_default(), "replace the member that differs")
             .fix("etcdctl alarm disarm", "once all members have the same data")
     });
     raised.collect()
@@ -185,8 +185,9 @@ pub(super) fn large_values(observed: &Observed) -> Vec<Finding> {
     why.push(format!("larger than 500 kB: {large} of the {examined} examined"));
     let delete = format!("etcdctl del -- {}", shell_quote(&first.key));
     let what = "some values are too large; every write replicates them to all members";
+    let severity = if large < LARGE_VALUES_MIN { Severity::Advice } else { Severity::Warning };
     vec![
-        Finding::new(FindingKind::LargeValue, what, why)
+        Finding { severity, ..Finding::new(FindingKind::LargeValue, what, why) }
             .fix("", "move them to an object store and keep only references here")
             .fix(delete, "if the key is not needed"),
     ]

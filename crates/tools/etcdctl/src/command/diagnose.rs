@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_client::Validity;
+use quoin_client::{Error, Validity};
 use quoin_diagnose::{CertificateValidity, Diagnosis};
 
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -31,7 +31,9 @@ The command checks all members within ten seconds and lists the most urgent prob
 reachability, versions, clocks, disks, networks, space, alarms, slow and failing requests, large
 values, hot keys, history, leases, watchers, certificates and backups. It changes nothing.
 
-The exit code is 0 if no action is needed, and 1 otherwise.
+Without a quorum, it names the member that has the newest data.
+
+The exit code is 0 if no action is needed, and 1 otherwise. Advice and notes do not change it.
 
 $ diagnose
 3 of 3 members responding, 1240 keys, 2.4 MB of 2.1 GB
@@ -85,6 +87,19 @@ fn certificate(holder: String, validity: Validity) -> CertificateValidity {
     CertificateValidity { holder, begins, ends }
 }
 
+/// Describes an RPC failure, without gRPC's wrapper text.
+pub(super) fn failure_reason(error: Error) -> String {
+    match error {
+        Error::Deadline { unreachable: Some(reason) } => {
+            let plain =
+                reason.split_once("desc = \"").map(|(_, plain)| plain.trim_end_matches('"'));
+            plain.unwrap_or(&reason).to_owned()
+        }
+        Error::Deadline { unreachable: None } => "no response in time".to_owned(),
+        other => other.to_string(),
+    }
+}
+
 /// Strips the user and password from an endpoint URL.
 pub(super) fn without_user(endpoint: &str) -> String {
     let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
@@ -100,5 +115,13 @@ mod tests {
     fn passwords_in_urls_are_not_shown() {
         assert_eq!(without_user("http://bob:secret@h:1"), "http://h:1");
         assert_eq!(without_user("h:1"), "h:1");
+    }
+
+    #[test]
+    fn reason_strips_the_grpc_wrapper() {
+        let refused = "latest balancer error: connection error: desc = \"transport: tls: bad\"";
+        let error = |reason: &str| Error::Deadline { unreachable: Some(reason.to_owned()) };
+        assert_eq!(failure_reason(error(refused)), "transport: tls: bad");
+        assert_eq!(failure_reason(error("late")), "late");
     }
 }

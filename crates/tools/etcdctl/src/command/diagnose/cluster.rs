@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::{
     AlarmType, MemberListResponse, RangeRequest, ResponseHeader, WatchCreateRequest,
 };
+use quoin_api::replica::is_replica_id;
 use quoin_cli::exit::Exit;
 use quoin_client::{Client, certificate_of_file};
 use quoin_diagnose::{Alarm, Gap, Observed, ObservedMember, ValueStats, WriteStats};
@@ -137,6 +138,7 @@ fn targets(
                 id: listed.id,
                 name: listed.name.clone(),
                 is_learner: listed.is_learner,
+                is_read_replica: listed.is_learner && is_replica_id(listed.id),
                 ..ObservedMember::default()
             },
             endpoints: given.chain(listed.client_ur_ls.iter().cloned()).collect(),

@@ -3,13 +3,16 @@
 use std::time::{Duration, SystemTime};
 
 use quoin_api::etcdserverpb::{RangeRequest, StatusResponse};
+use quoin_api::quoinpb::{MemberState, MemberStatesRequest};
 use quoin_client::{Client, Code, Error, certificate_of};
 use quoin_diagnose::{ClockOffset, ObservedMember, ObservedStatus, ScrapedMetrics};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, seconds, without_user};
+use super::{
+    PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, failure_reason, seconds, without_user,
+};
 use crate::command::metric;
 use crate::globals::Globals;
 
@@ -67,12 +70,14 @@ async fn probe(globals: &Globals, target: &ProbeTarget, member: &mut ObservedMem
     let (client, status) = match (client, result) {
         (Ok(client), Ok(status)) => (client, status),
         (_, Err(error)) | (Err(error), _) => {
-            member.failure = reason(error);
+            member.failure = failure_reason(error);
             return;
         }
     };
     member.failure.clear();
-    member.status = Some(status_of(&status, &ScrapedMetrics::default()));
+    member.status = Some(status_of(&status, &MemberState::default(), &member.metrics));
+    let state = local_state(&client, endpoint).await.unwrap_or_default();
+    member.status = Some(status_of(&status, &state, &member.metrics));
 
     (member.before, member.clock) = metrics(globals, endpoint).await;
     let started = Instant::now();
@@ -105,26 +110,21 @@ async fn probe(globals: &Globals, target: &ProbeTarget, member: &mut ObservedMem
     (member.metrics, clock) = metrics(globals, endpoint).await;
     member.clock = member.clock.into_iter().chain(clock).reduce(ClockOffset::and);
     let status = client.status(endpoint).await.unwrap_or(status);
-    member.status = Some(status_of(&status, &member.metrics));
+    member.status = Some(status_of(&status, &state, &member.metrics));
 }
 
-/// Describes an RPC failure, without gRPC's wrapper text.
-fn reason(error: Error) -> String {
-    match error {
-        Error::Deadline { unreachable: Some(reason) } => {
-            let plain =
-                reason.split_once("desc = \"").map(|(_, plain)| plain.trim_end_matches('"'));
-            plain.unwrap_or(&reason).to_owned()
-        }
-        Error::Deadline { unreachable: None } => {
-            format!("no response within {} s", RPC_TIMEOUT.as_secs())
-        }
-        other => other.to_string(),
-    }
+/// Returns the member's own state, which includes the end of its log. etcd does not report it.
+async fn local_state(client: &Client, endpoint: &str) -> Option<MemberState> {
+    let response = client.member_states(endpoint, MemberStatesRequest { local_only: true }).await;
+    response.ok()?.members.into_iter().next()
 }
 
 /// Converts a status response. Older servers report the quota only as a metric.
-fn status_of(status: &StatusResponse, metrics: &ScrapedMetrics) -> ObservedStatus {
+fn status_of(
+    status: &StatusResponse,
+    state: &MemberState,
+    metrics: &ScrapedMetrics,
+) -> ObservedStatus {
     let size = |bytes: i64| u64::try_from(bytes).unwrap_or(0);
     let header = status.header.unwrap_or_default();
     let quota = metrics.value("etcd_server_quota_backend_bytes").unwrap_or(0.0);
@@ -134,6 +134,12 @@ fn status_of(status: &StatusResponse, metrics: &ScrapedMetrics) -> ObservedStatu
         leader: status.leader,
         revision: size(header.revision),
         applied_index: status.raft_applied_index,
+        commit_index: status.raft_index,
+        last_log_term: state.last_log_term,
+        last_log_index: state.last_log_index,
+        quoin_version: state.quoin_version.clone(),
+        has_backup: state.has_backup,
+        backup_unix_ms: state.backup_unix_ms,
         db_bytes: size(status.db_size),
         db_used_bytes: size(status.db_size_in_use),
         // The metric is negative if the quota is disabled; the cast saturates to 0.
@@ -193,7 +199,7 @@ async fn reads(client: &Client, is_voter: bool, end: Instant) -> (Vec<f64>, Stri
                 || matches!(error.code(), Some(Code::Unavailable | Code::DeadlineExceeded));
             // Other errors, such as permission denied, reveal nothing about the quorum and are not
             // faults.
-            return (times, if is_fault { reason(error) } else { String::new() });
+            return (times, if is_fault { failure_reason(error) } else { String::new() });
         }
         times.push(sent_at.elapsed().as_secs_f64() * 1000.0);
     }
@@ -209,13 +215,5 @@ mod tests {
         let date = "Thu, 01 Jan 1970 00:01:40 GMT";
         assert_eq!(clock(date, 97.5, 98.0), Some(ClockOffset { low_s: 2.0, high_s: 3.5 }));
         assert_eq!(clock("", 97.5, 98.0), None);
-    }
-
-    #[test]
-    fn reason_strips_the_grpc_wrapper() {
-        let refused = "latest balancer error: connection error: desc = \"transport: tls: bad\"";
-        let error = |reason: &str| Error::Deadline { unreachable: Some(reason.to_owned()) };
-        assert_eq!(reason(error(refused)), "transport: tls: bad");
-        assert_eq!(reason(error("late")), "late");
     }
 }
