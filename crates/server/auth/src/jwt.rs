@@ -39,7 +39,7 @@ const OPTIONS: [&str; 4] = ["priv-key", "pub-key", "sign-method", "ttl"];
 pub(crate) struct JwtTokens {
     method: String,
     key: JwtKey,
-    ttl: Duration,
+    pub(crate) ttl: Duration,
     /// Cache of verified tokens, keyed by the token's SHA-256.
     cache: Mutex<HashMap<[u8; 32], Claims>>,
 }

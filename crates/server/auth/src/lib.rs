@@ -3,13 +3,14 @@
 //! A client sends its password once, receives a token, and includes that token in each later
 //! request. `--auth-token` selects the token type: a random string that every member stores for a
 //! limited time (`simple`), or a signed token that names its user (`jwt`, with the keys in `keys`).
-//! `passwords` hashes and verifies passwords.
+//! `passwords` hashes and verifies passwords, and `local` has the tokens that need no log entry.
 //!
 //! See `quoin_store` for users, roles and permissions.
 
 mod change_log;
 mod jwt;
 mod keys;
+mod local;
 mod passwords;
 mod simple;
 
@@ -21,6 +22,7 @@ use quoin_log as log;
 use quoin_store::{Auth, AuthChange, RequestUser};
 
 use jwt::{INVALID_OPTIONS, JwtTokens};
+use local::{LocalTokens, TokenLifetime};
 use passwords::Passwords;
 use simple::SimpleTokens;
 
@@ -39,7 +41,18 @@ pub struct AuthSettings<'a> {
 #[derive(Debug)]
 pub struct Authenticator {
     tokens: TokenProvider,
+    local_tokens: LocalTokens,
     passwords: Passwords,
+}
+
+/// The requests that a token may authenticate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenScope {
+    /// All requests.
+    Full,
+    /// Only single reads of the issuing member's state. That member could not confirm that the
+    /// password is current, so the token must not outlive the state in which it was.
+    LocalReads,
 }
 
 /// The configured token provider.
@@ -67,23 +80,31 @@ impl Authenticator {
             "" => TokenProvider::None,
             _ => return Err(INVALID_OPTIONS.to_owned()),
         };
-        Ok(Self { tokens, passwords: Passwords::new(settings.bcrypt_cost) })
+        let local_tokens = LocalTokens::new(match &tokens {
+            TokenProvider::Simple(tokens) => TokenLifetime::Idle(tokens.ttl),
+            TokenProvider::Jwt(tokens) => TokenLifetime::Fixed(tokens.ttl),
+            TokenProvider::None => TokenLifetime::Fixed(Duration::ZERO),
+        });
+        Ok(Self { tokens, local_tokens, passwords: Passwords::new(settings.bcrypt_cost) })
     }
 
-    /// Returns the token's user and auth revision: the current revision for a simple token, or the
-    /// `revision` claim for a JWT.
+    /// Returns the token's user and its scope. The user's auth revision is the `revision` claim for
+    /// a JWT, and the current revision for other tokens.
     ///
     /// # Errors
     /// Fails if the token is invalid or expired.
-    pub fn user_of(&self, token: &str, auth: &Auth) -> Result<RequestUser, Error> {
+    pub fn user_of(&self, token: &str, auth: &Auth) -> Result<(RequestUser, TokenScope), Error> {
+        let user = |name| RequestUser { name, auth_revision: auth.revision() };
+        if local::is_local(token) {
+            let found = self.local_tokens.user_of(token, auth);
+            return found.map(|(name, scope)| (user(name), scope)).ok_or(Error::InvalidAuthToken);
+        }
         let found = match &self.tokens {
-            TokenProvider::Simple(tokens) => tokens
-                .user_of(token)
-                .map(|name| RequestUser { name, auth_revision: auth.revision() }),
+            TokenProvider::Simple(tokens) => tokens.user_of(token).map(user),
             TokenProvider::Jwt(tokens) => tokens.user_of(token),
             TokenProvider::None => None,
         };
-        found.ok_or(Error::InvalidAuthToken)
+        found.map(|user| (user, TokenScope::Full)).ok_or(Error::InvalidAuthToken)
     }
 
     /// Returns whether this member can validate `token` without waiting for apply to catch up. Does
@@ -119,6 +140,33 @@ impl Authenticator {
         }
         self.passwords.check(auth.password(name), name, password).await?;
         Ok(auth.revision())
+    }
+
+    /// Verifies a password against `auth`, and issues a token without a log entry.
+    ///
+    /// Only a token of [`TokenScope::Full`] can be a JWT. Administrative requests ignore a JWT's
+    /// auth revision, so every member would accept one that was issued for a replaced password.
+    ///
+    /// # Errors
+    /// Fails if the password is wrong, or if this member issues no tokens.
+    pub async fn log_in_locally(
+        &self,
+        auth: &Auth,
+        name: &str,
+        password: &str,
+        scope: TokenScope,
+    ) -> Result<String, Error> {
+        let revision = self.check_password(auth, name, password).await?;
+        let local = || self.local_tokens.issue(auth, name, scope).ok_or(Error::AuthFailed);
+        match (&self.tokens, scope) {
+            (TokenProvider::Simple(_), _) => local(),
+            (TokenProvider::Jwt(tokens), TokenScope::Full) => tokens.token(name, revision),
+            // A member without a signing key allows no login by password.
+            (TokenProvider::Jwt(tokens), TokenScope::LocalReads) => {
+                tokens.token(name, revision).and_then(|_| local())
+            }
+            (TokenProvider::None, _) => Err(Error::AuthFailed),
+        }
     }
 
     /// Hashes a new password and returns the hash as log entries store it: bcrypt, in base64.
@@ -160,20 +208,27 @@ impl Authenticator {
         }
     }
 
-    /// Logs an applied auth change and updates the simple token table accordingly.
+    /// Logs an applied auth change and updates the token tables accordingly.
     pub fn on_change(&self, change: AuthChange) {
         if let Some(line) = change_log::record_for(&change) {
             log::write(&line);
         }
-        let TokenProvider::Simple(tokens) = &self.tokens else { return };
+        let simple = match &self.tokens {
+            TokenProvider::Simple(tokens) => Some(tokens),
+            TokenProvider::Jwt(_) | TokenProvider::None => None,
+        };
         match change {
             AuthChange::Authenticated { user, token_prefix, .. } => {
-                tokens.insert(token_prefix, user);
+                simple.inspect(|tokens| tokens.insert(token_prefix, user));
             }
             AuthChange::UserDeleted(user, _) | AuthChange::PasswordChanged(user, _) => {
-                tokens.remove_user(&user);
+                simple.inspect(|tokens| tokens.remove_user(&user));
+                self.local_tokens.remove_user(&user);
             }
-            AuthChange::Disabled | AuthChange::Replaced => tokens.clear(),
+            AuthChange::Disabled | AuthChange::Replaced => {
+                simple.inspect(|tokens| tokens.clear());
+                self.local_tokens.clear();
+            }
             AuthChange::Enabled
             | AuthChange::UserAdded(_)
             | AuthChange::RoleGranted(..)

@@ -25,7 +25,7 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct SimpleTokens {
-    ttl: Duration,
+    pub(crate) ttl: Duration,
     tokens: Mutex<TokenTable>,
 }
 

@@ -10,7 +10,7 @@ use quoin_store::{EntryData, Store};
 
 use super::*;
 
-const SIMPLE: AuthSettings<'_> =
+pub(crate) const SIMPLE: AuthSettings<'_> =
     AuthSettings { tokens: "simple", token_ttl: Duration::from_millis(50), bcrypt_cost: 4 };
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -20,7 +20,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// Returns a store with auth enabled, two users with the password `secret`, and one user without a
 /// password.
-fn store(authenticator: &Authenticator) -> Store {
+pub(crate) fn store(authenticator: &Authenticator) -> Store {
     let mut store = Store::new();
     let mut apply = |request: InternalRaftRequest| {
         let entry = Bytes::from(request.encode_to_vec());
@@ -95,7 +95,7 @@ fn simple_token_is_valid_until_expired_or_revoked() {
     assert_eq!(token, format!("{prefix}.8"));
     assert_eq!(authenticator.issuing_index(&token), Some(9));
     assert!(!authenticator.can_validate(&token));
-    let user_of = |token: &str| authenticator.user_of(token, store.auth()).map(|user| user.name);
+    let user_of = |token: &str| authenticator.user_of(token, store.auth()).map(|it| it.0.name);
     assert_eq!(user_of(&token), Err(Error::InvalidAuthToken));
     let issue = || {
         let (user, token_prefix) = ("alice".to_owned(), prefix.clone());
@@ -118,6 +118,30 @@ fn simple_token_is_valid_until_expired_or_revoked() {
     issue();
     std::thread::sleep(Duration::from_millis(60));
     assert!(user_of(&token).is_err(), "an idle token must expire");
+}
+
+#[test]
+fn local_token_is_bound_to_its_member_and_password() {
+    let settings = AuthSettings { token_ttl: Duration::from_secs(3600), ..SIMPLE };
+    let [issuer, other] = [(); 2].map(|()| Authenticator::new(settings).unwrap());
+    // The two stores have different salts, like the states before and after a password change.
+    let (before, after) = (store(&issuer), store(&issuer));
+    let scope = TokenScope::LocalReads;
+    let log_in =
+        |password| block_on(issuer.log_in_locally(before.auth(), "alice", password, scope));
+    assert_eq!(log_in("wrong"), Err(Error::AuthFailed));
+    let token = log_in("secret").unwrap();
+    let alice = RequestUser { name: "alice".to_owned(), auth_revision: before.auth().revision() };
+    assert_eq!(issuer.user_of(&token, before.auth()), Ok((alice, scope)));
+    assert_eq!(issuer.user_of(&token, after.auth()), Err(Error::InvalidAuthToken));
+    assert!(other.can_validate(&token), "other members must not wait for the token");
+    assert_eq!(other.user_of(&token, before.auth()), Err(Error::InvalidAuthToken));
+    let deleted = AuthChange::UserDeleted("alice".to_owned(), Vec::new());
+    for change in [deleted, AuthChange::Disabled, AuthChange::Replaced] {
+        let token = log_in("secret").unwrap();
+        issuer.on_change(change);
+        assert_eq!(issuer.user_of(&token, before.auth()), Err(Error::InvalidAuthToken));
+    }
 }
 
 #[test]
@@ -149,7 +173,7 @@ fn jwt_must_use_configured_signing_method() {
     let token = authenticator.token("alice", "", 9, 4).unwrap();
     let user_of = |token: &str| authenticator.user_of(token, store.auth());
     let alice = RequestUser { name: "alice".to_owned(), auth_revision: 4 };
-    assert_eq!(user_of(&token), Ok(alice));
+    assert_eq!(user_of(&token), Ok((alice, TokenScope::Full)));
     let parts: Vec<&str> = token.split('.').collect();
     for header in [r#"{"alg":"none"}"#, r#"{"alg":"HS512"}"#, "{}", "x"] {
         let header = URL_SAFE_NO_PAD.encode(header);
