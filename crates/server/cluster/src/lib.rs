@@ -17,6 +17,7 @@
 //! - `quorum`: checks that a membership change preserves quorum.
 //! - `promotion`: forwarding learner promotion to the leader.
 //! - `member_list`: the member list as JSON.
+//! - [`MemberStates`]: the state of every member, collected without a quorum.
 //! - [`CorruptionChecker`] and `hash_kv`: etcd's corruption checks.
 //! - [`state_check`]: quoin's cheap, continuous state hash check.
 //! - [`downgrade`]: cluster downgrade.
@@ -31,6 +32,7 @@ mod hash_kv;
 pub mod join;
 mod lease;
 mod member_list;
+mod member_states;
 pub mod peer_http;
 mod peer_versions;
 mod peers;
@@ -49,6 +51,7 @@ pub use changes::MemberChanges;
 pub use corruption::CorruptionChecker;
 pub use lease::LeaseRouter;
 pub use member_list::read_members;
+pub use member_states::{BackupProgress, MemberStates};
 pub use peer_versions::{PeerVersions, V2Rejection, storage_version, versions};
 pub use peers::Peers;
 pub use quoin_autopilot::SeatRole;

@@ -234,8 +234,8 @@ impl Display for PeerVersion {
 
 /// The server version in a peer's `/version` response.
 #[derive(Deserialize)]
-struct ServerVersionResponse {
-    etcdserver: String,
+pub(crate) struct ServerVersionResponse {
+    pub(crate) etcdserver: String,
 }
 
 /// Fetches a peer's version, or returns `None` if it is unreachable. Tries all of its URLs

@@ -26,6 +26,7 @@ use tokio::sync::Notify;
 
 use crate::autopilot::{self, Autopilot, PilotEffects};
 use crate::changes::MemberChanges;
+use crate::member_states::{self, MemberStates};
 use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
 use crate::snapshot_receiver::SnapshotReceiver;
@@ -51,6 +52,8 @@ pub struct Peers {
     changes: OnceLock<MemberChanges>,
     /// Serves probes. Set together with `transport`.
     autopilot: OnceLock<Arc<Autopilot>>,
+    /// Serves requests for this member's state.
+    states: OnceLock<Arc<MemberStates>>,
     snapshot_rate: SendRate,
     runtime: Handle,
     snapshots: Arc<SnapshotReceiver>,
@@ -84,6 +87,7 @@ impl Peers {
             transport,
             changes,
             autopilot: OnceLock::new(),
+            states: OnceLock::new(),
             snapshot_rate,
             runtime,
             snapshots,
@@ -99,6 +103,11 @@ impl Peers {
         self.autopilot.get_or_init(|| Arc::new(autopilot));
         *self.transport.lock().unwrap_or_else(PoisonError::into_inner) = Some(transport);
         self.members_changed();
+    }
+
+    /// Reports this member's state from `states` to the peers that ask for it.
+    pub fn serve_states(&self, states: Arc<MemberStates>) {
+        self.states.get_or_init(|| states);
     }
 
     /// Runs the rounds of the autopilot, if [`Self::connect`] has been called.
@@ -312,12 +321,13 @@ impl Inbound for Peers {
 
     fn request(&self, request: Request<Incoming>) -> BoxFuture<Option<Response<String>>> {
         let (changes, member) = (self.changes.get().cloned(), Arc::clone(&self.member));
-        let pilot = self.autopilot.get().cloned();
+        let (pilot, states) = (self.autopilot.get().cloned(), self.states.get().cloned());
         Box::pin(async move {
             match request.uri().path() {
                 autopilot::PATH => Some(pilot?.reply(request).await),
                 downgrade::PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
+                member_states::PATH => Some(states?.reply(request.method())),
                 path if state_check::is_path(path) => {
                     Some(state_check::reply(&member, request.method()))
                 }

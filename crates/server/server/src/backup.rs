@@ -9,6 +9,7 @@ use std::time::Duration;
 use quoin_backup::{
     BackupSettings, BackupSource, Error, Observation, Repository, Scratch, Shipper, SnapshotFile,
 };
+use quoin_cluster::BackupProgress;
 use quoin_config::Config;
 use quoin_node::raft::{EntryId, Index, NodeId, Term};
 use quoin_node::wal::WalMetadata;
@@ -51,6 +52,17 @@ impl PreparedBackup {
         let source = LocalBackupSource { member: Arc::clone(member) };
         Shipper::start(self.repository, Box::new(source), self.settings)
     }
+}
+
+/// Returns a reader of the time up to which the backup is complete.
+pub(crate) fn progress(shipper: &Shipper) -> BackupProgress {
+    const SHIPPED: &str = "quoin_backup_last_shipped_timestamp_seconds ";
+    let metrics = shipper.metrics();
+    Box::new(move || {
+        let page = metrics.page();
+        let seconds = page.lines().find_map(|line| line.strip_prefix(SHIPPED)?.parse().ok());
+        seconds.map_or(0, |seconds: f64| (seconds * 1000.0).round() as u64)
+    })
 }
 
 struct LocalBackupSource {

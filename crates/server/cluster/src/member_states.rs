@@ -1,0 +1,284 @@
+//! Collects the state of every member over the peer port. Needs no leader and no log entry.
+//!
+//! `GET /quoin/member-state` returns a member's own state as JSON. A peer without that route, which
+//! is etcd or an older quoin, reports only its version.
+//!
+//! Invariants:
+//! - One round of requests runs at a time, and all callers that wait for it share its result.
+//! - A response counts only if it carries this cluster's ID, because another cluster may have taken
+//!   over the peer's URL.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all, select_ok};
+use http::{Method, Response, StatusCode};
+use quoin_api::quoinpb::MemberState;
+use quoin_config::version;
+use quoin_peer::{CLUSTER_ID, Dialer, QUOIN_VERSION, SERVER_FROM, wrong_method};
+use quoin_runtime::{NodeHandle, store_bytes};
+use quoin_store::Member;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::peer_http::{self, PeerResponse};
+use crate::peer_versions::ServerVersionResponse;
+
+pub(crate) const PATH: &str = "/quoin/member-state";
+
+/// The time that a peer has to respond, including the dial and the fallback to `/version`.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The minimum time between the starts of two rounds, which bounds the load that clients can put on
+/// the peer port.
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(200);
+
+/// Returns the time up to which a continuous backup is complete, in Unix milliseconds.
+pub type BackupProgress = Box<dyn Fn() -> u64 + Send + Sync>;
+
+/// Reports this member's state, and asks the peers for theirs.
+pub struct MemberStates {
+    member: Arc<NodeHandle>,
+    dialer: Dialer,
+    quota_bytes: i64,
+    backup: Option<BackupProgress>,
+    /// Locked for the duration of a round, so that later callers wait for its result.
+    last_round: Mutex<Option<StatesRound>>,
+}
+
+struct StatesRound {
+    started_at: Instant,
+    completed_at: Instant,
+    states: Vec<(Member, MemberState)>,
+}
+
+/// The body of the peer route: the fields that only the member itself knows. Unknown fields are
+/// ignored and missing ones are zero, so that members of different versions interoperate.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "MemberState", default = "MemberState::default")]
+struct MemberStateFields {
+    #[serde(skip)]
+    member: Option<quoin_api::etcdserverpb::Member>,
+    #[serde(skip)]
+    is_read_replica: bool,
+    #[serde(skip)]
+    error: String,
+    version: String,
+    quoin_version: String,
+    leader: u64,
+    raft_term: u64,
+    last_log_term: u64,
+    last_log_index: u64,
+    commit_index: u64,
+    applied_index: u64,
+    revision: i64,
+    db_size: i64,
+    db_size_in_use: i64,
+    db_size_quota: i64,
+    has_backup: bool,
+    backup_unix_ms: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MemberStateBody(#[serde(with = "MemberStateFields")] MemberState);
+
+impl fmt::Debug for MemberStates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemberStates").finish_non_exhaustive()
+    }
+}
+
+impl MemberStates {
+    /// Creates the collector. `backup` is `None` if this member has no continuous backup.
+    pub fn new(
+        member: Arc<NodeHandle>,
+        dialer: Dialer,
+        quota_bytes: i64,
+        backup: Option<BackupProgress>,
+    ) -> Self {
+        Self { member, dialer, quota_bytes, backup, last_round: Mutex::default() }
+    }
+
+    /// Returns this member's state, without the fields that come from the member list.
+    pub fn local(&self) -> MemberState {
+        let (member, view) = (&self.member, self.member.view());
+        let (commit_index, applied_index) = member.indexes();
+        let (last_log_term, last_log_index) = member.last_entry();
+        let db_size = i64::try_from(store_bytes(&view)).unwrap_or(i64::MAX);
+        MemberState {
+            version: version::ETCD_VERSION.to_owned(),
+            quoin_version: version::QUOIN_VERSION.to_owned(),
+            leader: member.leader(),
+            raft_term: member.term(),
+            last_log_term,
+            last_log_index,
+            commit_index,
+            applied_index,
+            revision: view.revision(),
+            db_size,
+            db_size_in_use: db_size,
+            db_size_quota: self.quota_bytes,
+            has_backup: self.backup.is_some(),
+            backup_unix_ms: self.backup.as_ref().map_or(0, |progress| progress()),
+            ..MemberState::default()
+        }
+    }
+
+    /// Returns each member with its state, from a round that completed after this call began.
+    pub async fn all(&self) -> Vec<(Member, MemberState)> {
+        let called_at = Instant::now();
+        let mut last_round = self.last_round.lock().await;
+        if let Some(round) = &*last_round {
+            let members = round.states.iter().map(|(member, _)| member);
+            if round.completed_at >= called_at
+                && members.eq(self.member.view().membership().members())
+            {
+                return round.states.clone();
+            }
+            sleep_until(round.started_at + ROUND_INTERVAL_MIN).await;
+        }
+        let started_at = Instant::now();
+        let members: Vec<Member> = self.member.view().membership().members().cloned().collect();
+        // Sample the local state within the round, so that its indexes are comparable to the peers'.
+        let states = join_all(members.iter().map(|member| self.state_of(member))).await;
+        let states: Vec<_> = members.into_iter().zip(states).collect();
+        let completed_at = Instant::now();
+        *last_round = Some(StatesRound { started_at, completed_at, states: states.clone() });
+        states
+    }
+
+    async fn state_of(&self, member: &Member) -> MemberState {
+        if member.id == self.member.id {
+            return self.local();
+        }
+        let state = fetch(&self.dialer, self.member.cluster_id, member).await;
+        state.unwrap_or_else(|error| MemberState { error, ..MemberState::default() })
+    }
+
+    /// Handles a peer's request for this member's state.
+    pub(crate) fn reply(&self, method: &Method) -> Response<String> {
+        if method != Method::GET {
+            return wrong_method(Method::GET);
+        }
+        respond(self.member.cluster_id, self.member.id, self.local())
+    }
+}
+
+fn respond(cluster_id: u64, member_id: u64, state: MemberState) -> Response<String> {
+    let body = serde_json::to_string(&MemberStateBody(state));
+    let mut response = Response::new(body.expect("a member state serializes to JSON"));
+    peer_http::set_id(&mut response, CLUSTER_ID, cluster_id);
+    peer_http::set_id(&mut response, SERVER_FROM, member_id);
+    response
+}
+
+/// Asks a peer at all of its URLs concurrently, so that an unresponsive URL does not hide the peer.
+async fn fetch(dialer: &Dialer, cluster_id: u64, peer: &Member) -> Result<MemberState, String> {
+    if peer.peer_urls.is_empty() {
+        return Err("the member has no peer URL".to_owned());
+    }
+    let requests = peer.peer_urls.iter().map(|url| {
+        Box::pin(async move {
+            let state = timeout(PEER_TIMEOUT, fetch_at(dialer, url, cluster_id, peer.id)).await;
+            let state = state.unwrap_or_else(|_| Err(format!("no response in {PEER_TIMEOUT:?}")));
+            state.map_err(|reason| format!("{url}: {reason}"))
+        })
+    });
+    select_ok(requests).await.map(|(state, _)| state)
+}
+
+async fn fetch_at(
+    dialer: &Dialer,
+    url: &str,
+    cluster_id: u64,
+    member_id: u64,
+) -> Result<MemberState, String> {
+    let Some(response) = get(dialer, url, PATH).await? else {
+        return fetch_version_at(dialer, url, cluster_id).await;
+    };
+    check_cluster(&response, cluster_id)?;
+    if !response.has_id(&SERVER_FROM, member_id) {
+        return Err("another member responds at this URL".to_owned());
+    }
+    let MemberStateBody(state) = serde_json::from_slice(&response.body).map_err(malformed)?;
+    Ok(state)
+}
+
+/// Returns the versions of a peer that cannot report its state.
+async fn fetch_version_at(
+    dialer: &Dialer,
+    url: &str,
+    cluster_id: u64,
+) -> Result<MemberState, String> {
+    // The response to `/version` has no cluster ID, but the response to `/members` does.
+    let (versions, members) =
+        join(get(dialer, url, "/version"), get(dialer, url, "/members")).await;
+    let (versions, members) = versions?.zip(members?).ok_or("this is not an etcd peer port")?;
+    check_cluster(&members, cluster_id)?;
+    let body: ServerVersionResponse = serde_json::from_slice(&versions.body).map_err(malformed)?;
+    let quoin_version = versions.headers.get(QUOIN_VERSION).and_then(|it| it.to_str().ok());
+    let quoin_version = quoin_version.unwrap_or_default().to_owned();
+    Ok(MemberState { version: body.etcdserver, quoin_version, ..MemberState::default() })
+}
+
+/// Sends a `GET` request. Returns `None` if the peer does not serve the path.
+async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Option<PeerResponse>, String> {
+    let request = peer_http::empty_request(Method::GET, path);
+    // The caller's timeout is shorter, and names its duration in the error.
+    match peer_http::exchange_with_timeout(dialer, url, None, request, 2 * PEER_TIMEOUT).await? {
+        (StatusCode::OK, response) => Ok(Some(response)),
+        (StatusCode::NOT_FOUND, _) => Ok(None),
+        (StatusCode::SERVICE_UNAVAILABLE, _) => Err("the member is starting".to_owned()),
+        (status, _) => Err(format!("unexpected status {status}")),
+    }
+}
+
+fn check_cluster(response: &PeerResponse, cluster_id: u64) -> Result<(), String> {
+    if response.has_id(&CLUSTER_ID, cluster_id) {
+        return Ok(());
+    }
+    Err("a member of another cluster responds at this URL".to_owned())
+}
+
+fn malformed(error: impl fmt::Display) -> String {
+    format!("malformed response: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::peer_http::tests::serve;
+
+    async fn fetch_from(urls: &[&str], cluster_id: u64, id: u64) -> Result<MemberState, String> {
+        let peer_urls = urls.iter().map(|url| (*url).to_owned()).collect();
+        fetch(&Dialer::default(), cluster_id, &Member { id, peer_urls, ..Member::default() }).await
+    }
+
+    #[tokio::test]
+    async fn only_the_expected_member_is_believed() {
+        let state = MemberState { revision: 9, leader: u64::MAX, ..MemberState::default() };
+        let url = serve(&respond(1, 2, state.clone()), 3).await;
+        assert_eq!(fetch_from(&[&url], 1, 2).await, Ok(state));
+        assert!(fetch_from(&[&url], 7, 2).await.unwrap_err().contains("another cluster"));
+        assert!(fetch_from(&[&url], 1, 7).await.unwrap_err().contains("another member"));
+        assert!(fetch_from(&[], 1, 2).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn an_unresponsive_url_times_out_and_does_not_hide_another() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let silent = format!("http://{}", listener.local_addr().unwrap());
+        let url = serve(&respond(1, 2, MemberState::default()), 1).await;
+        assert_eq!(fetch_from(&[&silent, &url], 1, 2).await, Ok(MemberState::default()));
+        assert_eq!(fetch_from(&[&silent], 1, 2).await, Err(format!("{silent}: no response in 1s")));
+    }
+
+    #[test]
+    fn unknown_and_missing_fields_are_tolerated() {
+        let MemberStateBody(state) = serde_json::from_str(r#"{"revision":3,"later":1}"#).unwrap();
+        assert_eq!(state, MemberState { revision: 3, ..MemberState::default() });
+    }
+}
