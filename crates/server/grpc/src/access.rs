@@ -12,7 +12,8 @@ use http::HeaderMap;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use quoin_api::metadata::{STATUS_PASSWORD, STATUS_USER};
-use quoin_api::rpc::Privilege;
+use quoin_api::rpc::{Privilege, Rpc};
+use quoin_auth::TokenScope;
 use quoin_log as log;
 use quoin_store::{Auth, RequestUser, View};
 use tonic::metadata::MetadataMap;
@@ -25,6 +26,20 @@ use super::{Caller, Reply, Services};
 const TOKEN_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often a waiting request checks whether its token is recognized.
 const TOKEN_POLL: Duration = Duration::from_millis(5);
+/// Election timeouts within which a member that has lost its quorum notices that it has no leader.
+const LEADER_LOSS_ELECTIONS: u32 = 3;
+/// How often a login that waits for a read index checks whether the leader is lost.
+const LEADER_POLL: Duration = Duration::from_millis(20);
+
+/// Returns whether an RPC accepts a token that was issued without a quorum. The KV pipeline decides
+/// for its own RPCs.
+///
+/// The password behind such a token may have been replaced in an entry that this member has not
+/// applied. A write could commit after that entry, and a stream could deliver later changes.
+pub(super) fn is_single_read(rpc: Rpc) -> bool {
+    rpc.is_served_early()
+        || matches!(rpc, Rpc::Browse | Rpc::Search | Rpc::RevisionAt | Rpc::RevisionTimes)
+}
 
 impl Services {
     /// Rejects a caller that does not meet a method's requirement.
@@ -47,9 +62,26 @@ impl Services {
     ///
     /// A login is a Raft entry, so no token can be issued without a quorum. The password is checked
     /// against local state only, so it grants access to nothing but the member's status, its member
-    /// list and the witness's status.
-    pub(super) async fn with_password(&self, caller: Caller, headers: &HeaderMap) -> Reply<Caller> {
-        if !headers.contains_key(STATUS_USER) || self.member.leader() != 0 {
+    /// list, the members' states and the witness's status.
+    ///
+    /// `MemberStates` accepts the password with a leader too, because it must also work on a learner
+    /// and on a member that has not yet noticed the loss of its quorum.
+    pub(super) async fn with_password(
+        &self,
+        rpc: Rpc,
+        caller: Caller,
+        headers: &HeaderMap,
+    ) -> Reply<Caller> {
+        if !headers.contains_key(STATUS_USER) {
+            return Ok(caller);
+        }
+        if rpc == Rpc::MemberStates {
+            let has_user = caller.token.is_some() && self.require_user(&caller).is_ok();
+            if has_user || !self.member.peek().auth().is_enabled() {
+                return Ok(caller);
+            }
+            self.confirm_passwords().await?;
+        } else if self.member.leader() != 0 {
             return Ok(caller);
         }
         let view = self.member.view();
@@ -67,6 +99,33 @@ impl Services {
         });
         RpcAudit::for_password(&caller, &name).end(&checked);
         checked.map(|_| Caller { token: None, password_user: Some(name.into()), ..caller })
+    }
+
+    /// Waits until this member has applied every password change, or has no leader to ask. Returns
+    /// the scope that a login against the local state then gets.
+    pub(super) async fn confirm_passwords(&self) -> Result<TokenScope, Error> {
+        let member = &self.member;
+        if member.leader() == 0 {
+            return Ok(TokenScope::LocalReads);
+        }
+        let leader_lost = async {
+            while member.leader() != 0 {
+                tokio::time::sleep(LEADER_POLL).await;
+            }
+        };
+        let election_timeout = Duration::from_millis(self.config.election_timeout as u64);
+        let error = tokio::select! {
+            confirmed = member.linearize() => match confirmed {
+                Ok(()) => return Ok(TokenScope::Full),
+                Err(error) => error,
+            },
+            _ = tokio::time::timeout(election_timeout * LEADER_LOSS_ELECTIONS, leader_lost) => {
+                Error::Timeout
+            }
+        };
+        // A learner never campaigns, so it can remember a leader that is long gone.
+        let has_no_leader = member.leader() == 0 || member.is_learner();
+        if has_no_leader { Ok(TokenScope::LocalReads) } else { Err(error) }
     }
 
     /// Requires the caller to have the `root` role if authentication is enabled.
@@ -110,7 +169,7 @@ impl Services {
         }
         let user =
             match (&caller.token, caller.password_user.as_ref().or(caller.common_name.as_ref())) {
-                (Some(token), _) => self.auth.user_of(token, auth),
+                (Some(token), _) => self.user_of_token(caller, token, auth),
                 (None, Some(name)) => {
                     Ok(RequestUser { name: name.to_string(), auth_revision: auth.revision() })
                 }
@@ -119,6 +178,21 @@ impl Services {
         // The audit record names the user that the call was authorized as.
         quoin_runtime::audit::update(|record| record.user(&user.name));
         Ok(user)
+    }
+
+    fn user_of_token(
+        &self,
+        caller: &Caller,
+        token: &str,
+        auth: &Auth,
+    ) -> Result<RequestUser, Error> {
+        match self.auth.user_of(token, auth)? {
+            (user, TokenScope::Full) => Ok(user),
+            (user, TokenScope::LocalReads) if caller.is_single_read => Ok(user),
+            // Clients log in again after `InvalidAuthToken`, which helps only if there is a leader.
+            (_, TokenScope::LocalReads) if self.member.leader() == 0 => Err(Error::NoLeader),
+            (_, TokenScope::LocalReads) => Err(Error::InvalidAuthToken),
+        }
     }
 
     /// Checks the caller's read permission against the same view that serves the read.

@@ -38,7 +38,7 @@ use super::partial_requests::ConnectionBudget;
 use super::preflight::{Preflight, RpcOptions, requires_leader};
 use super::requests::RequestStream;
 use super::stats::RpcStats;
-use super::{Caller, Services, rpc_metrics, watch};
+use super::{Caller, Services, access, rpc_metrics, watch};
 
 /// The pending HTTP response to an RPC.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
@@ -165,8 +165,9 @@ where
     let connection = head.extensions.get::<Arc<ConnectionBudget>>().cloned();
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
     let mut caller = caller.with_token_of(&head.headers);
+    caller.is_single_read = access::is_single_read(rpc);
     if rpc.is_served_early() {
-        caller = services.with_password(caller, &head.headers).await?;
+        caller = services.with_password(rpc, caller, &head.headers).await?;
     }
     let terms = StreamTerms { deadline, requires_leader: requires_leader(&head.headers) };
     let handler = Handler::of(rpc);
@@ -182,7 +183,8 @@ where
         read_single_message(&mut Inflated::new(messages, encoding, limit, received)).await?;
     match handler {
         Handler::Kv(decode) => {
-            let response = pipeline::execute(&services, decode(message)?, caller).await?;
+            let started = pipeline::start(&services, decode(message)?, caller);
+            let response = pipeline::finish(&services, started).await?;
             Ok(response.encode().await?.into_http())
         }
         Handler::Unary(handler, fields) => {

@@ -201,7 +201,7 @@ fn permission_error(view: &View, user: &RequestUser, error: Error) -> Error {
 }
 
 /// Returns whether a request goes through the log. Nested transactions do, even if read-only.
-fn is_proposed(request: &Request) -> bool {
+pub(super) fn is_proposed(request: &Request) -> bool {
     match request {
         Request::RequestRange(_) => false,
         Request::RequestTxn(txn) => !is_txn_readonly(txn),

@@ -47,11 +47,17 @@ impl Client {
 
     /// Attaches the user and password to a request that accepts them, if login was deferred
     /// because the server had no leader.
+    ///
+    /// `MemberStates` always carries them, because a member that is cut off from the others may not
+    /// know the client's token. A member that accepts the token ignores the password.
     pub(crate) fn add_status_password<T>(&self, path: &str, request: &mut Request<T>) {
-        if self.token.is_deferred.load(Ordering::Relaxed)
+        let is_deferred = self.token.is_deferred.load(Ordering::Relaxed)
             && self.token.current().is_none()
-            && Rpc::from_path(path).is_some_and(Rpc::is_served_early)
+            && Rpc::from_path(path).is_some_and(Rpc::is_served_early);
+        if (is_deferred || path == Rpc::MemberStates.path())
             && let Some(Credentials::Password { user, password }) = &self.options.credentials
+            && !user.is_empty()
+            && !password.is_empty()
         {
             for (name, value) in [(STATUS_USER, user), (STATUS_PASSWORD, password)] {
                 let mut value = MetadataValue::from_bytes(value.as_bytes());

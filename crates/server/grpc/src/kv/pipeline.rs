@@ -1,13 +1,13 @@
 //! The stages of `Range`, `Put`, `DeleteRange` and `Txn`, for every entry point.
 //!
 //! ```text
-//! start -> enforce_limits -> route -+-> Read:  [read index] -> execute ------------> KvResponse
+//! admit -> enforce_limits -> route -+-> Read:  [read index] -> execute ------------> KvResponse
 //! (validate, await token)           +-> Write: charge_quota -> propose -> complete -> respond
 //! ```
 //!
 //! No stage blocks. Each returns a [`KvStep`], and [`Submission::submit`] hands the request to the
 //! consensus thread. The result returns through a callback, so the fast path needs no task per RPC.
-//! Async callers use [`execute`], which is the same driver with a channel as its [`Responder`].
+//! Async callers use [`finish`], which is the same driver with a channel as its [`Responder`].
 //! `RangeStream` shares only the read's checks, through [`open_view`].
 //!
 //! A write's result has three forms: the store's `PendingReply` points into the applied state,
@@ -30,7 +30,7 @@ use super::large_reads::InlineOutcome;
 use super::read::{KvRead, ReadRequest};
 use super::write::KvWrite;
 use crate::encoded::KvResult;
-use crate::limits::Allowance;
+use crate::limits::{Allowance, is_proposed};
 use crate::quota::{StoreSize, put_cost, txn_cost};
 use crate::stats::RpcStats;
 use crate::{Caller, Reply, Services};
@@ -114,13 +114,13 @@ impl Responder for TaskResponder {
     }
 }
 
-/// Runs a request through all stages.
+/// Runs a request through all stages on behalf of another RPC, which may go on to watch or write.
 pub(crate) async fn execute(
     services: &Arc<Services>,
     request: Request,
     caller: Caller,
 ) -> KvResult {
-    finish(services, start(services, request, caller)).await
+    finish(services, admit(services, request, caller)).await
 }
 
 /// Runs a request through its remaining stages.
@@ -139,8 +139,14 @@ pub(crate) async fn finish(services: &Arc<Services>, mut next: KvStep) -> KvResu
     }
 }
 
+/// Starts a request that is an RPC of its own.
+pub fn start(services: &Arc<Services>, request: Request, mut caller: Caller) -> KvStep {
+    caller.is_single_read = !is_proposed(&request);
+    admit(services, request, caller)
+}
+
 /// Stage 1: validates the request as etcd does, and waits until this member knows its token.
-pub fn start(services: &Arc<Services>, request: Request, caller: Caller) -> KvStep {
+fn admit(services: &Arc<Services>, request: Request, caller: Caller) -> KvStep {
     let mut stats = RpcStats::begin_kv(&caller, &request);
     if let Err(error) = validate(&services.member, &request) {
         stats.audit.identify(services, &caller);
