@@ -22,9 +22,12 @@ use crate::db_status::DbStatus;
 mod disk;
 mod network;
 mod quoin;
+mod recent;
 mod server;
 mod store;
 mod witness;
+
+pub use recent::RecentMetrics;
 
 /// The sources of all metrics.
 #[derive(Clone)]
@@ -51,6 +54,8 @@ pub struct Exporter {
     pub db: Arc<DbStatus>,
     /// The continuous backup's progress, if one is configured.
     pub backup: Option<Arc<quoin_backup::BackupMetrics>>,
+    /// The recent history of the metrics that the console charts.
+    pub recent: Arc<RecentMetrics>,
 }
 
 /// Metric sources owned by the client port. They are registered when its router is built.
@@ -83,11 +88,18 @@ struct ScrapeSample {
 }
 
 impl Exporter {
-    /// Renders the metrics page. This reads system files and visits every watch stream, so it must
-    /// not run on a network thread.
+    /// Renders the metrics page for a scrape, which it counts.
     pub(crate) fn page(&self) -> String {
         let http = &self.member.metrics.http;
         let _in_flight = http.scrapes_in_flight.enter();
+        let page = self.render();
+        http.scrapes.add(1);
+        page
+    }
+
+    /// Renders the metrics page. This reads system files and visits every watch stream, so it must
+    /// not run on a network thread.
+    fn render(&self) -> String {
         let sample = ScrapeSample { view: self.member.view(), watch: self.watch() };
         let mut page = MetricsPage::default();
         self.write_server(&mut page, &sample);
@@ -106,7 +118,6 @@ impl Exporter {
         process::write(&mut page);
         unused::write(&mut page);
         self.write_http(&mut page);
-        http.scrapes.add(1);
         page.finish()
     }
 

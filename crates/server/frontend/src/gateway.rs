@@ -35,7 +35,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::requests::{JsonRequestStream, read_single_request};
-use self::responses::error_response;
+pub(crate) use self::responses::error_response;
 
 /// The prefix of HTTP headers that are forwarded as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";

@@ -1,7 +1,7 @@
 //! Routes the non-gRPC requests of the client port, and applies the host and origin checks to them.
 //!
-//! This module serves `/version`, `/health`, `/livez`, `/readyz`, `/metrics` and `/debug/vars`. The
-//! metrics listeners serve the same endpoints except `/version` and `/debug/vars`.
+//! This module serves `/version`, `/health`, `/livez`, `/readyz`, `/metrics`, `/metrics/recent` and
+//! `/debug/vars`. The metrics listeners serve the same endpoints except the first and the last.
 //!
 //! See `v2` for `/v2/...` and `gateway` for `/v3/...`.
 
@@ -124,7 +124,7 @@ where
             }
             b"/config/local/log" => log_level::handle(services, request).await.map(Body::new),
             b"/debug/vars" => vars::handle(&exporter.member, request.method()).map(Body::new),
-            b"/health" | b"/metrics" => {
+            b"/health" | b"/metrics" | b"/metrics/recent" => {
                 handle_metrics(Arc::clone(exporter), request).await.map(Body::new)
             }
             _ => match checks::handle(&exporter.member, &request).await {
@@ -195,9 +195,15 @@ pub(crate) async fn handle_metrics<B>(
             let query = request.uri().query().unwrap_or_default().to_owned();
             health(&exporter, request.method(), &query).await
         }
+        // Any HTTP method gets the page, as in etcd.
         "/metrics" => {
             let accepts_gzip = accepts_gzip(request.headers());
-            metrics(exporter, accepts_gzip).await
+            metrics(move || exporter.page(), METRICS_TYPE, accepts_gzip).await
+        }
+        "/metrics/recent" if request.method() != Method::GET => method_not_allowed(),
+        "/metrics/recent" => {
+            let accepts_gzip = accepts_gzip(request.headers());
+            metrics(move || exporter.recent.json(), "application/json", accepts_gzip).await
         }
         _ => {
             let result = checks::handle(&exporter.member, &request).await;
@@ -309,13 +315,17 @@ const CONCURRENT_SCRAPES_MAX: usize = 2;
 
 static SCRAPES: Semaphore = Semaphore::const_new(CONCURRENT_SCRAPES_MAX);
 
-/// Serves the metrics page for any HTTP method, as etcd does.
-async fn metrics(exporter: Arc<Exporter>, accepts_gzip: bool) -> Response<Full<Bytes>> {
+/// Serves a page of metrics, which `render` builds on a blocking thread.
+async fn metrics(
+    render: impl FnOnce() -> String + Send + 'static,
+    content_type: &'static str,
+    accepts_gzip: bool,
+) -> Response<Full<Bytes>> {
     // Limit concurrency, because each scrape occupies a blocking thread.
     let permit = SCRAPES.acquire().await;
     let page = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        let page = exporter.page().into_bytes();
+        let page = render().into_bytes();
         if accepts_gzip { gzip(&page) } else { Ok(page) }
     });
     let page = match page.await {
@@ -325,7 +335,7 @@ async fn metrics(exporter: Arc<Exporter>, accepts_gzip: bool) -> Response<Full<B
     };
     let mut response = Response::new(Full::new(Bytes::from(page)));
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(METRICS_TYPE));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     if accepts_gzip {
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }

@@ -26,7 +26,7 @@ use super::limits::RpcLimiter;
 use super::traced;
 use crate::clock::request_timeout;
 use crate::exporter::Exporter;
-use crate::gateway::{GatewayFuture, GrpcBackend};
+use crate::gateway::{self, GatewayFuture, GrpcBackend};
 use crate::http as endpoints;
 use crate::tls::ListenerTraffic;
 
@@ -104,7 +104,13 @@ impl Router {
 
     /// Returns true if a request must wait until the member is ready.
     fn must_wait<B>(&self, request: &Request<B>) -> bool {
-        !self.is_ready() && (self.member.leader() != 0 || !gate::is_status(request.uri().path()))
+        if self.is_ready() {
+            return false;
+        }
+        let path = request.uri().path();
+        // The console's own routes read no state.
+        let is_console = self.config.enable_console && quoin_console::owns(path.as_bytes());
+        !is_console && (self.member.leader() != 0 || !gate::is_status(path))
     }
 
     /// Returns a router for one network thread, with its own watch shard.
@@ -126,6 +132,10 @@ impl Router {
             return self.serve_grpc(request);
         }
         if self.must_wait(&request) {
+            if self.member.leader() == 0 && gate::fails_without_leader(request.headers()) {
+                let rejection = gateway::error_response(&Error::NoLeader.into());
+                return Box::pin(async move { rejection });
+            }
             let router = Arc::clone(self);
             return Box::pin(async move {
                 // Bound the wait, so that a write does not run long after its client has
