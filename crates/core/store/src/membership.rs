@@ -252,7 +252,12 @@ impl Membership {
                 None => Err(Error::MemberNotFound),
             },
             MembershipChange::Remove { .. } if current.is_none() => Err(Error::MemberNotFound),
-            MembershipChange::Remove { .. } => Ok(()),
+            MembershipChange::Remove { id } => {
+                // Two concurrent removals can both pass the proposer's check. etcd panics here.
+                let voters = self.members().filter(|member| !member.is_learner);
+                let is_last = voters.map(|voter| voter.id).eq([*id]);
+                if is_last { Err(Error::MemberNotEnoughStarted) } else { Ok(()) }
+            }
             MembershipChange::Update { .. } if current.is_none() => Err(Error::MemberNotFound),
             MembershipChange::Update { id, peer_urls } => self.check_peer_urls(*id, peer_urls),
             MembershipChange::Witness(_) => Ok(()),

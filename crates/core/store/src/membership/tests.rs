@@ -146,6 +146,7 @@ fn invalid_changes_are_rejected() {
         remove(3),
     ]);
     let refused = |change, error| assert_rejected(&membership, &change, error);
+    refused(remove(1), Error::MemberNotEnoughStarted);
     refused(add(&member(1, "http://d:1")), Error::MemberExists);
     refused(add(&member(3, "http://d:1")), Error::MemberNotFound);
     refused(add(&member(4, "http://b:1")), Error::PeerUrlExists);
