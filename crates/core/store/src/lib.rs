@@ -94,5 +94,5 @@ pub use v2::{
     V2Row, V2Stats, V2Store, V2View, V2Watch, V2WatchHub, V2WatchOptions, V2WatcherId,
     push_json_string,
 };
-pub use view::{CompactionHash, HashKv, HistoryEvent, RangeUsage, View};
+pub use view::{CompactionHash, HashKv, HistoryEvent, KeyStatus, RangeSummary, RangeUsage, View};
 pub use watch::{WatchHub, WatchLimits, WatchOptions, WatchStats, WatchStreamId};

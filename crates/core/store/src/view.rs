@@ -24,10 +24,12 @@ use crate::revision::Revision;
 use crate::state_hash::{self, KeySums, NonKeyState, StatePoint};
 use crate::v2::V2View;
 
+mod browse;
 mod hash;
 mod retained;
 mod usage;
 
+pub use browse::{KeyStatus, RangeSummary};
 pub use hash::{CompactionHash, HashKv};
 pub(crate) use retained::KeptRevisions;
 pub use usage::RangeUsage;

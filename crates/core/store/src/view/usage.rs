@@ -56,10 +56,14 @@ impl View {
     /// Returns the length of a key's current value, or `None` if the key does not exist. Unlike
     /// [`View::usage`], this takes one lookup regardless of the key's history.
     pub fn value_bytes(&self, key: &[u8]) -> Option<usize> {
-        let latest = Some(self.index.find(key)?.latest()).filter(|latest| !latest.tombstone)?;
+        self.current_value_bytes(&self.index.find(key)?)
+    }
+
+    pub(super) fn current_value_bytes(&self, slot: &Slot<'_, KeyState>) -> Option<usize> {
+        let latest = Some(slot.latest()).filter(|latest| !latest.tombstone)?;
         let numbers = [latest.created, latest.modified.main, latest.version, latest.lease];
         let record_bytes = self.history.locate(latest.modified).bytes;
-        let other_bytes = record::length(key.len(), numbers, 0);
+        let other_bytes = record::length(slot.key_len(), numbers, 0);
         Some(record::value_length(record_bytes.saturating_sub(other_bytes)))
     }
 
