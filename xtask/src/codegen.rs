@@ -27,8 +27,12 @@ const PROTOS: [&str; 14] = [
 
 /// Schema files of the client-facing services. Their descriptors are committed too, because the
 /// JSON gateway needs the field names at run time.
-const SERVICES: [&str; 3] =
-    ["etcdserverpb/rpc.proto", "v3electionpb/v3election.proto", "v3lockpb/v3lock.proto"];
+const SERVICES: [&str; 4] = [
+    "etcdserverpb/rpc.proto",
+    "quoinpb/inspect.proto",
+    "v3electionpb/v3election.proto",
+    "v3lockpb/v3lock.proto",
+];
 /// Name of the generated file that holds the service descriptors.
 const DESCRIPTORS: &str = "services.bin";
 

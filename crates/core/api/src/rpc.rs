@@ -189,6 +189,13 @@ rpcs! {
     "quoinpb.Inspect" {
         Usage "Usage" Unary PerRequest Read Voter Ready Audit [];
         Watched "Watched" Unary Root Read Voter Ready Audit [];
+        Browse "Browse" Unary PerRequest Read Learner Ready Audit ["quoin/browse"];
+        Search "Search" Unary PerRequest Read Learner Ready Audit ["quoin/search"];
+        RevisionAt "RevisionAt" Unary User Read Learner Ready Audit ["quoin/revision-at"];
+        RevisionTimes "RevisionTimes" Unary User Read Learner Ready Audit ["quoin/revision-times"];
+        MemberStates "MemberStates" Unary User Read Learner Early Audit ["quoin/member-states"];
+        AuthenticateLocally "AuthenticateLocally" Unary Anyone Read Learner Early Audit
+            ["quoin/authenticate"];
     }
     "quoinpb.Witness" {
         WitnessStatus "WitnessStatus" Unary User Read Learner Early Audit [];

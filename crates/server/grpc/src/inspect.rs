@@ -1,7 +1,11 @@
-//! The `quoinpb.Inspect` service, a quoin extension used by `etcdctl du` and `etcdctl top`.
+//! The `quoinpb.Inspect` service, a quoin extension used by `etcdctl` and the console.
 //!
-//! Both RPCs run on a worker thread and share the concurrency limit of large reads. No state is
+//! RPCs that scan run on a worker thread and share the concurrency limit of large reads. No state is
 //! kept between pages, so a stalled client does not pin a view.
+
+pub(super) mod browse;
+pub(super) mod members;
+pub(super) mod times;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,6 +22,7 @@ use quoin_api::quoinpb::{
 use quoin_store::{RangeUsage, View};
 use tonic::Status;
 
+use super::limits::Allowance;
 use super::watch::WatchShard;
 use super::{Caller, Reply, Services};
 
@@ -47,18 +52,29 @@ pub(super) async fn usage(
         let message = format!("the separator must have 1 to {SEPARATOR_BYTES_MAX} bytes");
         return Err(Status::invalid_argument(message));
     }
-    let (key, range_end) = prefix_range(&request.prefix);
-    let range =
-        RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() };
-    let allowance = services.allow(&caller, &Request::RequestRange(range))?;
+    let allowance = allow_prefix(services, &caller, &request.prefix)?;
     services.member.linearize().await?;
-    let view = services.member.view();
-    services.check_read(&caller, &view, |access| access.check_read(&key, &range_end))?;
+    let view = check_prefix(services, &caller, &request.prefix)?;
     let mut response =
         services.response_budget.off_thread(move || usage_page(&view, &request)).await?;
     services.member.fill(&mut response.header);
     allowance.charge_response(|| response.encoded_len());
     Ok(response)
+}
+
+/// Applies the caller's limits as for a range request of all keys with `prefix`.
+fn allow_prefix(services: &Services, caller: &Caller, prefix: &[u8]) -> Reply<Allowance> {
+    let (key, range_end) = prefix_range(prefix);
+    let range = RangeRequest { key, range_end, ..Default::default() };
+    services.allow(caller, &Request::RequestRange(range))
+}
+
+/// Returns the current view if the caller may read all keys with `prefix` in it.
+fn check_prefix(services: &Services, caller: &Caller, prefix: &[u8]) -> Reply<Arc<View>> {
+    let (key, range_end) = prefix_range(prefix);
+    let view = services.member.view();
+    services.check_read(caller, &view, |access| access.check_read(&key, &range_end))?;
+    Ok(view)
 }
 
 fn usage_page(view: &View, request: &UsageRequest) -> UsageResponse {

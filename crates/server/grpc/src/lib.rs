@@ -63,7 +63,7 @@ use quoin_api::etcdserverpb::{
     LeaseGrantResponse, LeaseRevokeResponse, ResponseHeader,
 };
 use quoin_auth::Authenticator;
-use quoin_cluster::{LeaseRouter, MemberChanges};
+use quoin_cluster::{LeaseRouter, MemberChanges, MemberStates};
 use quoin_config::Config;
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
@@ -72,6 +72,8 @@ use tokio::sync::watch as watched;
 use tonic::Status;
 
 use crate::quota::{Quota, QuotaGuard, QuotaShortage, StoreSize};
+
+pub use inspect::times::RevisionSampler;
 
 /// The metadata key in which gRPC clients send their auth token.
 const TOKEN: &str = "token";
@@ -99,6 +101,10 @@ pub struct Services {
     pub leases: LeaseRouter,
     /// Performs membership changes.
     pub changes: MemberChanges,
+    /// Collects the state of every member.
+    pub member_states: Arc<MemberStates>,
+    /// The wall-clock times of revisions.
+    pub times: Arc<RevisionSampler>,
     /// The watch shard of the network thread that serves the caller.
     pub watch: Arc<watch::WatchShard>,
     /// Becomes true when the member is shutting down.
@@ -116,6 +122,9 @@ pub struct Caller {
     pub common_name: Option<Arc<str>>,
     /// The user whose password was sent with a status request and verified.
     pub password_user: Option<Arc<str>>,
+    /// Whether the request is a single read that is authorized on the view that serves it. Only
+    /// such a request accepts a token that was issued without a quorum.
+    pub is_single_read: bool,
     /// Exempts the request from limits. Set when the member itself cleans up after a client.
     pub is_unlimited: bool,
     /// Whether the request's metadata asks `MemberAdd` for a read replica.

@@ -13,7 +13,9 @@ use prost::Message;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::*;
 use quoin_api::healthpb::{HealthCheckRequest, HealthCheckResponse};
-use quoin_api::quoinpb::{UsageRequest, WatchedRequest, WitnessSetRequest};
+use quoin_api::quoinpb::{
+    BrowseRequest, SearchRequest, UsageRequest, WatchedRequest, WitnessSetRequest,
+};
 use quoin_api::rpc::{Rpc, unknown_path_message};
 use quoin_api::v3electionpb::{
     CampaignRequest, LeaderRequest, LeaderResponse, ProclaimRequest, ResignRequest,
@@ -170,6 +172,15 @@ handlers! {
             record.text("prefix", it.prefix));
         Watched => inspect::watched, fields(WatchedRequest, |record, it|
             record.text("prefix", it.prefix));
+        Browse => inspect::browse::browse, fields(BrowseRequest, |record, it|
+            record.text("prefix", it.prefix));
+        Search => inspect::browse::search, fields(SearchRequest, |record, it|
+            record.text("prefix", it.prefix));
+        RevisionAt => inspect::times::revision_at, name_only;
+        RevisionTimes => inspect::times::revision_times, name_only;
+        MemberStates => inspect::members::states, name_only;
+        AuthenticateLocally => inspect::members::authenticate,
+            fields(AuthenticateRequest, |record, it| record.text("name", it.name));
         WitnessStatus => witness::status, name_only;
         WitnessSet => witness::set, fields(WitnessSetRequest, |record, it|
             record.text("url", witness::audited_url(&it.url)));

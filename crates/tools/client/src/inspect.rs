@@ -1,7 +1,11 @@
 //! RPCs of quoin's `quoinpb.Inspect` service. etcd and gRPC proxies return `Unimplemented`.
 
 use bytes::Bytes;
-use quoin_api::quoinpb::{UsageRequest, UsageResponse, WatchedRequest, WatchedResponse};
+use quoin_api::quoinpb::{
+    BrowseRequest, BrowseResponse, MemberStatesRequest, MemberStatesResponse, RevisionAtRequest,
+    RevisionAtResponse, RevisionTimesRequest, RevisionTimesResponse, SearchRequest, SearchResponse,
+    UsageRequest, UsageResponse, WatchedRequest, WatchedResponse,
+};
 use quoin_api::rpc::Rpc;
 
 use crate::call::Method;
@@ -20,5 +24,45 @@ impl Client {
         let method = Method::of(Rpc::Watched);
         let pool = self.pool_of(endpoint)?;
         self.unary(&pool, method, WatchedRequest { prefix }).await
+    }
+
+    /// Returns one page of a directory's entries.
+    pub async fn browse(&self, request: BrowseRequest) -> Result<BrowseResponse, Error> {
+        self.unary(&self.pool, Method::of(Rpc::Browse), request).await
+    }
+
+    /// Returns one page of the keys whose name contains a text.
+    pub async fn search(&self, request: SearchRequest) -> Result<SearchResponse, Error> {
+        self.unary(&self.pool, Method::of(Rpc::Search), request).await
+    }
+
+    /// Returns the revision that was current at a time, according to the member at `endpoint`.
+    pub async fn revision_at(
+        &self,
+        endpoint: &str,
+        request: RevisionAtRequest,
+    ) -> Result<RevisionAtResponse, Error> {
+        let pool = self.pool_of(endpoint)?;
+        self.unary(&pool, Method::of(Rpc::RevisionAt), request).await
+    }
+
+    /// Returns the commit times of `revisions`, according to the member at `endpoint`.
+    pub async fn revision_times(
+        &self,
+        endpoint: &str,
+        revisions: Vec<i64>,
+    ) -> Result<RevisionTimesResponse, Error> {
+        let pool = self.pool_of(endpoint)?;
+        self.unary(&pool, Method::of(Rpc::RevisionTimes), RevisionTimesRequest { revisions }).await
+    }
+
+    /// Returns the members' states as reported to the member at `endpoint`. Needs no quorum.
+    pub async fn member_states(
+        &self,
+        endpoint: &str,
+        request: MemberStatesRequest,
+    ) -> Result<MemberStatesResponse, Error> {
+        let pool = self.pool_of(endpoint)?;
+        self.unary(&pool, Method::of(Rpc::MemberStates), request).await
     }
 }

@@ -68,6 +68,198 @@ pub struct WatchedRange {
     #[prost(uint64, tag = "3")]
     pub watchers: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BrowseRequest {
+    /// The directory, or empty for the top level. A directory ends with `/`. A `/` directly after the
+    /// prefix belongs to the name, so the top level lists `/registry/` rather than `/`.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// The `next` field of the previous response, or empty for the first page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub start: ::prost::bytes::Bytes,
+    /// The maximum number of entries. 0 and values above 1,000 mean 1,000.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BrowseResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// The entries, sorted by path.
+    #[prost(message, repeated, tag = "2")]
+    pub entries: ::prost::alloc::vec::Vec<BrowseEntry>,
+    /// The start of the next page, or empty if this is the last page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next: ::prost::bytes::Bytes,
+    /// The number of keys with the prefix, on all pages.
+    #[prost(uint64, tag = "4")]
+    pub keys: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BrowseEntry {
+    /// A key, or the common prefix of a directory's keys.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub path: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub is_directory: bool,
+    #[prost(uint64, tag = "3")]
+    pub keys: u64,
+    /// The total size of the current values.
+    #[prost(uint64, tag = "4")]
+    pub value_bytes: u64,
+    /// Whether `value_bytes` is extrapolated from a sample of the keys.
+    #[prost(bool, tag = "5")]
+    pub is_estimate: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SearchRequest {
+    /// Searches only the keys with this prefix.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// The text that a key must contain, ignoring ASCII case. Empty matches every key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub text: ::prost::bytes::Bytes,
+    /// The `next` field of the previous response, or empty for the first page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub start: ::prost::bytes::Bytes,
+    /// The maximum number of keys. 0 and values above 1,000 mean 1,000.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// Finds deleted keys whose last value has not been compacted, instead of live keys.
+    #[prost(bool, tag = "5")]
+    pub deleted: bool,
+}
+/// One page of results. A page examines a bounded number of keys, so it can be empty although
+/// later pages are not.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SearchResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// The matching keys, sorted.
+    #[prost(message, repeated, tag = "2")]
+    pub matches: ::prost::alloc::vec::Vec<SearchMatch>,
+    /// The start of the next page, or empty if this is the last page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SearchMatch {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The revision of the key's last change. For a deleted key, the last value is at the revision
+    /// before this one.
+    #[prost(int64, tag = "2")]
+    pub mod_revision: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionAtRequest {
+    /// Milliseconds since the Unix epoch, or 0 to use `ago_ms`.
+    #[prost(uint64, tag = "1")]
+    pub unix_ms: u64,
+    /// Milliseconds before the member's current time.
+    #[prost(uint64, tag = "2")]
+    pub ago_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionAtResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// The requested time.
+    #[prost(uint64, tag = "2")]
+    pub unix_ms: u64,
+    /// The highest revision that is known to have been committed by `unix_ms`, or 0 if the member has
+    /// no times that far back.
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+    /// `revision` includes every write that completed before this time. At most `unix_ms`, and 0 if
+    /// unknown.
+    #[prost(uint64, tag = "4")]
+    pub complete_unix_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionTimesRequest {
+    /// At most 10,000 revisions.
+    #[prost(int64, repeated, tag = "1")]
+    pub revisions: ::prost::alloc::vec::Vec<i64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RevisionTimesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// One element for each requested revision.
+    #[prost(message, repeated, tag = "2")]
+    pub times: ::prost::alloc::vec::Vec<RevisionTime>,
+}
+/// Bounds on the time at which a revision was committed. An unknown bound is 0.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionTime {
+    #[prost(uint64, tag = "1")]
+    pub earliest_unix_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub latest_unix_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberStatesRequest {
+    /// Returns only this member, without contacting its peers.
+    #[prost(bool, tag = "1")]
+    pub local_only: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberStatesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// One element for each member in this member's list.
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<MemberState>,
+    /// The active alarms, as of this member's applied index.
+    #[prost(message, repeated, tag = "3")]
+    pub alarms: ::prost::alloc::vec::Vec<super::etcdserverpb::AlarmMember>,
+}
+/// Fields that a member does not report are zero. An etcd member reports only `version`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberState {
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<super::etcdserverpb::Member>,
+    #[prost(bool, tag = "2")]
+    pub is_read_replica: bool,
+    /// The reason why the member did not respond, or empty if it did.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    /// The etcd version that the member implements.
+    #[prost(string, tag = "4")]
+    pub version: ::prost::alloc::string::String,
+    /// Empty for an etcd member.
+    #[prost(string, tag = "5")]
+    pub quoin_version: ::prost::alloc::string::String,
+    /// The leader that the member knows, or 0.
+    #[prost(uint64, tag = "6")]
+    pub leader: u64,
+    #[prost(uint64, tag = "7")]
+    pub raft_term: u64,
+    /// The term and index of the last entry in the member's log.
+    #[prost(uint64, tag = "8")]
+    pub last_log_term: u64,
+    #[prost(uint64, tag = "9")]
+    pub last_log_index: u64,
+    #[prost(uint64, tag = "10")]
+    pub commit_index: u64,
+    #[prost(uint64, tag = "11")]
+    pub applied_index: u64,
+    #[prost(int64, tag = "12")]
+    pub revision: i64,
+    #[prost(int64, tag = "13")]
+    pub db_size: i64,
+    #[prost(int64, tag = "14")]
+    pub db_size_in_use: i64,
+    #[prost(int64, tag = "15")]
+    pub db_size_quota: i64,
+    /// Whether the member runs with `--backup-to`.
+    #[prost(bool, tag = "16")]
+    pub has_backup: bool,
+    /// The time up to which the member's backup is complete, or 0 if nothing has been shipped.
+    #[prost(uint64, tag = "17")]
+    pub backup_unix_ms: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WitnessStatusRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -280,6 +472,148 @@ pub mod inspect_client {
             let path = http::uri::PathAndQuery::from_static("/quoinpb.Inspect/Watched");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("quoinpb.Inspect", "Watched"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists one directory, in a time that does not depend on the number of keys below it. The read is
+        /// serializable and requires read permission on all keys with the prefix.
+        pub async fn browse(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BrowseRequest>,
+        ) -> std::result::Result<tonic::Response<super::BrowseResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/quoinpb.Inspect/Browse");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quoinpb.Inspect", "Browse"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Finds live or deleted keys by a part of their name. Consistency and permission are as in
+        /// `Browse`.
+        pub async fn search(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SearchRequest>,
+        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/quoinpb.Inspect/Search");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quoinpb.Inspect", "Search"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the revision that was current at a time, by this member's clock.
+        pub async fn revision_at(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevisionAtRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RevisionAtResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoinpb.Inspect/RevisionAt",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoinpb.Inspect", "RevisionAt"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the times at which revisions were committed, by this member's clock.
+        pub async fn revision_times(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevisionTimesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RevisionTimesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoinpb.Inspect/RevisionTimes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoinpb.Inspect", "RevisionTimes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the state of every member, as reported to this member. Needs no quorum.
+        pub async fn member_states(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MemberStatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MemberStatesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoinpb.Inspect/MemberStates",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoinpb.Inspect", "MemberStates"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like `Authenticate`, but needs no quorum. Other members need not accept the token.
+        pub async fn authenticate_locally(
+            &mut self,
+            request: impl tonic::IntoRequest<
+                super::super::etcdserverpb::AuthenticateRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<super::super::etcdserverpb::AuthenticateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoinpb.Inspect/AuthenticateLocally",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoinpb.Inspect", "AuthenticateLocally"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -12,9 +12,9 @@ use quoin_cluster::{MemberChanges, Peers, SendRate, join};
 use quoin_config::{Config, Url, version};
 use quoin_log::{self as log, record};
 use quoin_metrics::Metrics;
-use quoin_node::RequestIds;
 use quoin_node::etcd_db::EtcdDb;
 use quoin_node::recover::{Rebuild, Recovered};
+use quoin_node::{DataDir, RequestIds};
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
     Dependencies, INPUTS_MAX, NodeHandle, NodeThreads, PeerNetwork, QueuedInput, RequestLimits,
@@ -48,6 +48,9 @@ pub(super) struct RunningMember {
     /// The commit index recovered from the WAL.
     pub(super) recovered_commit: u64,
     pub(super) can_rebuild: bool,
+    /// Whether this startup imported an etcd database.
+    pub(super) has_imported: bool,
+    pub(super) dir: DataDir,
 }
 
 impl RunningMember {
@@ -61,7 +64,7 @@ impl RunningMember {
     ) -> Result<Self, BootError> {
         let (inputs, receiver) = mpsc::sync_channel(INPUTS_MAX);
         let member = Arc::new(new_member(config, &recovered, inputs.clone()));
-        let Recovered { node, wal, rebuild, .. } = recovered;
+        let Recovered { node, wal, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
         let can_rebuild = rebuild::is_possible(db.dir());
         let (fs, dir, view) = (Arc::clone(db.fs()), db.dir().clone(), node.store().view());
@@ -97,7 +100,7 @@ impl RunningMember {
             network: Arc::clone(&peers) as Arc<dyn PeerNetwork>,
             inputs: inputs.clone(),
             fs,
-            data_dir: dir,
+            data_dir: dir.clone(),
             scrub_period: Some(config.scrub_interval.std()).filter(|period| !period.is_zero()),
             hashes: Arc::clone(&member.hashes),
             tick: config.heartbeat(),
@@ -119,6 +122,8 @@ impl RunningMember {
             backup: None,
             recovered_commit,
             can_rebuild,
+            has_imported: imported.is_some(),
+            dir,
         })
     }
 }

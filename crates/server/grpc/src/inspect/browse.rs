@@ -1,0 +1,125 @@
+//! `Browse` and `Search`, which back the console's key tree.
+//!
+//! Both are serializable, so they work without a quorum. The work of one page is bounded
+//! regardless of the number of keys.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quoin_api::keys::{prefix_end, prefix_range};
+use quoin_api::quoinpb::{
+    BrowseEntry, BrowseRequest, BrowseResponse, SearchMatch, SearchRequest, SearchResponse,
+};
+use quoin_store::{KeyStatus, RangeSummary, View};
+
+use super::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, allow_prefix, check_prefix};
+use crate::{Caller, Reply, Services};
+
+/// The number of value sizes looked up for one page, shared equally by its entries.
+const PAGE_SAMPLES: usize = 64 << 10;
+/// The number of key bytes that one page of a search examines, about 50 ms of work. Every key
+/// counts as [`SEARCH_KEY_BYTES_MIN`] or more.
+const SEARCH_BYTES_MAX: usize = 32 << 20;
+const SEARCH_KEY_BYTES_MIN: usize = 32;
+
+pub(crate) async fn browse(
+    services: &Arc<Services>,
+    request: BrowseRequest,
+    caller: Caller,
+) -> Reply<BrowseResponse> {
+    let allowance = allow_prefix(services, &caller, &request.prefix)?;
+    let view = check_prefix(services, &caller, &request.prefix)?;
+    let mut response =
+        services.response_budget.off_thread(move || browse_page(&view, &request)).await?;
+    services.member.fill(&mut response.header);
+    allowance.charge_response(|| response.encoded_len());
+    Ok(response)
+}
+
+pub(crate) async fn search(
+    services: &Arc<Services>,
+    request: SearchRequest,
+    caller: Caller,
+) -> Reply<SearchResponse> {
+    let allowance = allow_prefix(services, &caller, &request.prefix)?;
+    let view = check_prefix(services, &caller, &request.prefix)?;
+    let mut response =
+        services.response_budget.off_thread(move || search_page(&view, &request)).await?;
+    services.member.fill(&mut response.header);
+    allowance.charge_response(|| response.encoded_len());
+    Ok(response)
+}
+
+fn browse_page(view: &View, request: &BrowseRequest) -> BrowseResponse {
+    let BrowseRequest { prefix, start, limit } = request;
+    let (first, range_end) = prefix_range(prefix);
+    let mut page = BrowseResponse::default();
+    page.header.get_or_insert_default().revision = view.revision();
+    page.keys = view.live_keys(&first, bound(&range_end));
+    // Only the prefix was authorized, so `start` must not move the scan outside it.
+    let mut from = first.max(start.clone());
+    let (mut ranges, mut page_bytes) = (Vec::new(), 0);
+    while let Some(key) = view.first_live_key(&from, bound(&range_end)) {
+        if ranges.len() == page_limit(*limit) || page_bytes >= PAGE_BYTES_MAX {
+            page.next = from;
+            break;
+        }
+        page_bytes += key.len();
+        let name_start = prefix.len() + 1;
+        let slash = key.get(name_start..).and_then(|name| memchr::memchr(b'/', name));
+        let path = Bytes::copy_from_slice(slash.map_or(&key[..], |at| &key[..=name_start + at]));
+        // A directory ends with a slash, so its end is never unbounded.
+        from = if slash.is_some() { prefix_end(&path) } else { [&key[..], b"\0"].concat().into() };
+        ranges.push((path, from.clone(), slash.is_some()));
+    }
+    let directories = ranges.iter().filter(|(_, _, is_directory)| *is_directory).count();
+    let samples = PAGE_SAMPLES / directories.max(1);
+    for (path, end, is_directory) in ranges {
+        let RangeSummary { keys, value_bytes, is_estimate } =
+            view.summary(&path, Some(&end), samples);
+        page.entries.push(BrowseEntry { path, is_directory, keys, value_bytes, is_estimate });
+    }
+    page
+}
+
+fn search_page(view: &View, request: &SearchRequest) -> SearchResponse {
+    let SearchRequest { prefix, text, start, limit, deleted } = request;
+    let (first, range_end) = prefix_range(prefix);
+    let status = if *deleted { KeyStatus::Deleted } else { KeyStatus::Live };
+    let text = text.to_ascii_lowercase();
+    let finder = memchr::memmem::Finder::new(&text);
+    let mut page = SearchResponse::default();
+    page.header.get_or_insert_default().revision = view.revision();
+    let (mut examined_bytes, mut page_bytes) = (0, 0);
+    let mut lowercase = Vec::new();
+    view.scan_names(&first.max(start.clone()), bound(&range_end), status, |key, revision| {
+        if page.matches.len() == page_limit(*limit)
+            || page_bytes >= PAGE_BYTES_MAX
+            || examined_bytes >= SEARCH_BYTES_MAX
+        {
+            page.next = Bytes::copy_from_slice(key);
+            return false;
+        }
+        examined_bytes += key.len().max(SEARCH_KEY_BYTES_MIN);
+        if let Some(mod_revision) = revision {
+            lowercase.clear();
+            lowercase.extend(key.iter().map(u8::to_ascii_lowercase));
+            if finder.find(&lowercase).is_some() {
+                page_bytes += key.len();
+                page.matches.push(SearchMatch { key: Bytes::copy_from_slice(key), mod_revision });
+            }
+        }
+        true
+    });
+    page
+}
+
+fn page_limit(limit: u32) -> usize {
+    Some(limit as usize).filter(|limit| *limit > 0).unwrap_or(usize::MAX).min(PAGE_ENTRIES_MAX)
+}
+
+/// Converts a `range_end` to an exclusive upper bound.
+fn bound(range_end: &[u8]) -> Option<&[u8]> {
+    (range_end != b"\0").then_some(range_end)
+}
