@@ -120,3 +120,42 @@ fn untrusted_resume_position_is_rejected() {
     fails(pair.mirror(RESUMING), "has compacted");
     assert_eq!(pair.diff(), "+ m/0\n+ m/1\n");
 }
+
+#[test]
+fn one_shot_mirror_copies_then_catches_up() {
+    let pair = Pair::start();
+    let to = pair.clusters[1].endpoints().remove(0);
+    let once = || pair.source.ok(&[&["make-mirror", "--once", &to], RESUMING].concat());
+    assert_eq!(once(), "10 keys written; mirrored up to revision 11\n");
+    assert_eq!(pair.diff(), "");
+    for change in [&["del", "m/3"][..], &["put", "m/4", "second"], &["put", "other", "key"]] {
+        pair.source.ok(change);
+    }
+    assert_eq!(once(), "2 keys written; mirrored up to revision 14\n");
+    assert_eq!(pair.diff(), "");
+    assert_eq!(once(), "0 keys written; mirrored up to revision 14\n");
+}
+
+#[test]
+fn export_imports_into_etcd_without_overwriting() {
+    let pair = Pair::start();
+    let lease = pair.source.ok(&["lease", "grant", "600"]);
+    pair.source.ok(&["put", "m/lock", "held", "--lease", lease.split(' ').nth(1).unwrap()]);
+    let export = pair.source.ok(&["export", "--prefix=m/"]);
+    let import = |flags: &[&str], input: &str| {
+        let outcome = pair.target.run_with_input(&[&["import", "-"], flags].concat(), input);
+        outcome.stdout + &outcome.stderr
+    };
+    pair.target.ok(&["put", "m/7", "mine"]);
+    assert!(import(&[], &export).contains("-:9: m/7 exists with another value"));
+    let truncated = &export[..export.find("{\"end\"").unwrap()];
+    assert!(import(&["--overwrite"], truncated).contains("-:12: the last line is missing"));
+    assert_eq!(pair.target.ok(&["get", "--prefix", "m/"]), "m/7\nmine\n");
+
+    let kept = import(&["--skip-existing"], &export);
+    assert!(kept.starts_with("9 keys created, 0 overwritten, 1 unchanged\n"), "{kept}");
+    assert!(kept.contains("skipped 1 key with a lease"), "{kept}");
+    let all = import(&["--overwrite", "--leased"], &export);
+    assert_eq!(all, "1 key created, 1 overwritten, 9 unchanged\n");
+    assert_eq!(pair.diff(), "");
+}

@@ -28,10 +28,12 @@ use quoin_cli::output;
 use quoin_cli::progress::{self, Measure, ProgressGuard};
 use quoin_client::Error;
 use quoin_limits::RULES_PREFIX;
-use tokio::time::interval;
+use tokio::time::{interval, timeout};
 
+use super::confirm;
+use super::diff::Differences;
 use super::key::{ZERO, mod_revision_equals};
-use super::scan::{ClusterStore as _, is_compacted, read_one};
+use super::scan::{ClusterStore as _, Scan, is_compacted, newest, read_one};
 use super::throttle::Throttled;
 use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -45,6 +47,8 @@ const PAGE_KEYS: i64 = 1000;
 /// The maximum key and value bytes per transaction of the initial copy. Servers accept at least 1.5
 /// MiB.
 const BATCH_BYTES: usize = 1 << 20;
+/// How long the watch must be idle before `--once` checks whether it has caught up.
+const IDLE_PERIOD: Duration = Duration::from_millis(200);
 /// How often the command prints the number of keys written.
 const REPORT_PERIOD: Duration = Duration::from_secs(30);
 
@@ -56,6 +60,7 @@ static FLAGS: &[Flag] = &[
     Flag::text("dest-prefix", "prefix that replaces --prefix at the destination"),
     Flag::bool("no-dest-prefix", "strip --prefix from the keys at the destination"),
     Flag::text("resume-key", "destination key that stores the position to resume from"),
+    Flag::bool("once", "exit when the destination has the current state of the source"),
     destination::CERT,
     destination::KEY,
     destination::CACERT,
@@ -69,6 +74,9 @@ Copies the keys of a cluster to another cluster, then replicates every change.
 
 The command runs until interrupted, and prints the number of keys written every 30 seconds. Leases
 are not mirrored. Limits are mirrored only with --prefix=__quoin/limits/.
+
+With --once, the command exits when it has copied the source's current state, and prints the
+revision of that state. Keys that only the destination has are kept.
 
 With --resume-key, rerunning the command resumes where it stopped, provided that the source has not
 compacted that revision; --rev then applies only to the first run. A source key with the same name
@@ -116,7 +124,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         _ => Position::Copy { revision: 0, key: Bytes::new() },
     });
     tokio::select! {
-        finished = mirror.run(position) => finished,
+        finished = mirror.run(position, flags.bool("once")) => finished,
         failed = report => failed,
     }
 }
@@ -186,12 +194,22 @@ impl Mirror {
         }
     }
 
-    async fn run(&mut self, position: Position) -> Result<(), Exit> {
+    async fn run(&mut self, position: Position, is_once: bool) -> Result<(), Exit> {
+        let until = if is_once {
+            Some(newest(&self.source, prefix_range(&self.prefix).0, 0).await.map_err(rpc_error)?)
+        } else {
+            None
+        };
         let from = match position {
             Position::Copy { revision, key } => self.copy(revision, key).await?,
             Position::Watch { revision } => revision,
         };
-        self.follow(from).await
+        let reached = self.follow(from, until).await?;
+        let written = confirm::keys(self.written.load(Ordering::Relaxed));
+        output::print(&format!(
+            "{written} written; mirrored up to revision {reached}
+"
+        ))
     }
 
     /// Copies the keys at `revision` (0 for the latest), starting at the key `from`. Returns the
@@ -236,7 +254,8 @@ impl Mirror {
     }
 
     /// Watches the source from `start_revision` and applies each change to the destination.
-    async fn follow(&mut self, start_revision: i64) -> Result<(), Exit> {
+    /// Returns the revision of the destination's state once that is at least `until`.
+    async fn follow(&mut self, start_revision: i64, until: Option<i64>) -> Result<i64, Exit> {
         let (key, range_end) = prefix_range(&self.prefix);
         // Progress notifications advance the position of an idle prefix, so that compaction does
         // not overtake it.
@@ -250,7 +269,18 @@ impl Mirror {
         };
         let mut watch = self.source.0.watcher().watch(request).await;
         let mut next = start_revision;
-        while let Some(update) = watch.next().await {
+        while until.is_none_or(|until| next <= until) {
+            let Ok(update) = timeout(IDLE_PERIOD, watch.next()).await else {
+                if let Some(until) = until
+                    && self.is_unchanged(next - 1, until).await?
+                {
+                    next = until + 1;
+                    self.write(Vec::new(), Position::Watch { revision: next }).await?;
+                }
+                continue;
+            };
+            let update =
+                update.ok_or_else(|| Exit::failure("the watch on the source was closed"))?;
             if let Some(error) = update.error {
                 return Err(self.source_error(error));
             }
@@ -282,7 +312,20 @@ impl Mirror {
                 self.write(batch, Position::Watch { revision: next }).await?;
             }
         }
-        Err(Exit::failure("the watch on the source was closed"))
+        Ok(next - 1)
+    }
+
+    /// Returns whether the mirrored keys are the same at two revisions. A requested progress
+    /// notification would be cheaper, but older etcd versions send it before the events.
+    async fn is_unchanged(&self, from: i64, until: i64) -> Result<bool, Exit> {
+        let scan = |revision| Scan::of_prefix(&self.source, &self.prefix, revision);
+        let mut differences = Differences::new(scan(from), scan(until));
+        while let Some(difference) = differences.next().await? {
+            if difference.old.or(difference.new).is_some_and(|pair| !self.is_skipped(&pair.key)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Writes a batch in one transaction. With `--resume-key`, also records `next` as the position.
