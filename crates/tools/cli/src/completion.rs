@@ -1,8 +1,11 @@
 //! Generates shell completion scripts for command names, flag names and files.
 //!
-//! The scripts are static: they embed the whole command tree and never invoke the program.
+//! The scripts embed the whole command tree. In every script, `called` holds the command path
+//! matched so far, with a space before each word.
 //!
-//! In every script, `called` holds the command path matched so far, with a space before each word.
+//! See `values` for programs that also complete their arguments.
+
+mod values;
 
 use std::fmt::Write as _;
 
@@ -13,6 +16,9 @@ use crate::{output, usage};
 
 /// The argument synopsis of the `completion` command.
 pub const SHELLS: &str = "[bash|zsh|fish|powershell]";
+
+/// The name of the hidden command with which a program completes its arguments.
+pub const VALUES_COMMAND: &str = "__complete";
 
 /// Prints the completion script for the shell named in `arguments`. `path` is the command path of
 /// the `completion` command, starting at the root.
@@ -25,11 +31,14 @@ pub fn run<A>(path: &[&'static Command<A>], arguments: &[Argument]) -> Result<()
     let [shell] = arguments else {
         return Err(usage_error(format!("accepts 1 arg(s), received {}", arguments.len())));
     };
-    let Some(script) = script(root.name, shell, &rows(root)) else {
+    let Some(mut script) = script(root.name, shell, &rows(root)) else {
         let names: Vec<&str> = path.iter().map(|command| command.name).collect();
         let (other, names) = (String::from_utf8_lossy(shell), names.join(" "));
         return Err(usage_error(format!("invalid argument {other:?} for {names:?}")));
     };
+    if root.subcommands.iter().any(|command| command.name == VALUES_COMMAND) {
+        script += &values::script(root.name, shell);
+    }
     output::print(&script)
 }
 
@@ -74,7 +83,7 @@ pub fn rows<A>(root: &'static Command<A>) -> Vec<CompletionEntry<'static>> {
     let mut paths = vec![vec![root]];
     while let Some(path) = paths.pop() {
         let command = path.last().expect("a command path starts with the root command");
-        let subcommands = || command.subcommands.iter();
+        let subcommands = || command.visible_subcommands();
         rows.push(CompletionEntry {
             called: path[1..].iter().map(|command| format!(" {}", command.name)).collect(),
             subcommands: subcommands().map(|sub| (sub.name, sub.short)).collect(),
@@ -100,7 +109,7 @@ fn bash(program: &str, rows: &[CompletionEntry<'_>]) -> String {
     format!(
         "_{program}() {{
   local called='' words='' word
-  for word in \"${{COMP_WORDS[@]:1:COMP_CWORD-1}}\"; do
+  for word in \"${{COMP_WORDS[@]:1:$((COMP_CWORD-1))}}\"; do
     case \"$called $word\" in
     {commands}) called=\"$called $word\" ;;
     esac

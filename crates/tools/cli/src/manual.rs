@@ -50,7 +50,7 @@ impl ManPage {
             let (command, above) =
                 path.split_last().expect("a command path starts with the root command");
             // `paths` is a stack, so push in reverse to keep the declared order.
-            let below = command.subcommands.iter().rev();
+            let below = command.visible_subcommands().rev();
             paths.extend(below.map(|sub| [&path[..], &[sub]].concat()));
             if command.subcommands.is_empty() {
                 let names: Vec<&str> = path.iter().map(|command| command.name).collect();

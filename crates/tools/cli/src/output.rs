@@ -47,6 +47,13 @@ pub fn display_key(key: &[u8]) -> Vec<u8> {
     if std::io::stdout().is_terminal() { one_line(key).into_bytes() } else { key.to_vec() }
 }
 
+/// Returns whether stdout is a terminal that a person reads. `TERM` is checked because tools also
+/// run programs in pseudo-terminals.
+pub fn is_screen() -> bool {
+    let term = std::env::var("TERM").unwrap_or_default();
+    std::io::stdout().is_terminal() && !matches!(term.as_str(), "" | "dumb")
+}
+
 /// Clears the terminal. The escape sequence stays buffered until the next output is flushed.
 pub fn clear_screen() -> Result<(), Exit> {
     Ok(std::io::stdout().write_all(CLEAR)?)

@@ -69,6 +69,12 @@ impl<A> Command<A> {
             external: None,
         }
     }
+
+    /// Returns the subcommands that help, man pages and completion list. A name that starts with
+    /// `__` is for programs only.
+    pub fn visible_subcommands(&self) -> impl DoubleEndedIterator<Item = &'static Self> + use<A> {
+        self.subcommands.iter().filter(|sub| !sub.name.starts_with("__"))
+    }
 }
 
 /// The result of subcommand lookup.
@@ -168,6 +174,14 @@ fn unknown<A>(root: &'static Command<A>, word: &[u8]) -> String {
 fn is_similar(name: &str, word: &[u8]) -> bool {
     let word = String::from_utf8_lossy(word).to_lowercase();
     name.starts_with(&word) || distance(name, &word) <= 2
+}
+
+/// Returns the name that `word` most likely misspells, ignoring case.
+pub fn closest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let word = word.to_lowercase();
+    let distances = names.map(|name| (distance(&name.to_lowercase(), &word), name));
+    let near = distances.filter(|(edits, name)| *edits <= (name.len() / 3).max(2));
+    near.min_by_key(|(edits, _)| *edits).map(|(_, name)| name)
 }
 
 /// Returns the Levenshtein distance between two strings.

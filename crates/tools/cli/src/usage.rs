@@ -62,7 +62,7 @@ fn add(text: &mut String, more: &str) {
 
 fn add_commands<A>(text: &mut String, command: &Command<A>) {
     const MIN_NAME_WIDTH: usize = 11;
-    let mut listed: Vec<&Command<A>> = command.subcommands.iter().collect();
+    let mut listed: Vec<&Command<A>> = command.visible_subcommands().collect();
     listed.sort_by_key(|sub| sub.name);
     let external = command.external.map_or(&[][..], |external| external.commands);
     let names = listed.iter().map(|sub| sub.name).chain(external.iter().map(|&(name, _)| name));
