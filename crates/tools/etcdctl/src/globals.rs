@@ -1,7 +1,7 @@
 //! The global flags and their environment variables, and the clients that they configure.
 //!
 //! A flag `--some-name` can also be set as `ETCDCTL_SOME_NAME`. Setting both is an error, because
-//! one value would be ignored.
+//! one value would be ignored. A named context supplies the flags that neither sets.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use quoin_gocompat::quote;
 use quoin_log::{fatal, warn};
 
 use crate::action::{CtlAction, CtlInvocation};
+use crate::context;
 use crate::errors::connect_error;
 use crate::log;
 use crate::printer::{CtlFormat, Printer, Style};
@@ -29,6 +30,7 @@ pub(crate) const ASK_VARIABLE: &str = "ETCDCTL_ASK";
 
 pub(crate) static FLAGS: &[Flag] = &[
     Flag::list("endpoints", "127.0.0.1:2379", "comma-separated server endpoints"),
+    Flag::text("context", "named context to connect with, or none (see etcdctl context)"),
     Flag::bool("debug", "print the values of the global flags before running the command"),
     Flag::text("write-out", "output format: simple, fields, json, protobuf or table")
         .letter('w')
@@ -83,24 +85,35 @@ pub(crate) struct Globals {
     pub(crate) endpoints: Vec<String>,
     pub(crate) printer: Printer,
     pub(crate) options: Options,
-    /// All flags of the command, including values from the environment.
+    /// All flags of the command, including values from the environment and the context.
     pub(crate) flags: FlagValues,
 }
 
 impl Globals {
-    /// Merges the environment variables into the flags and validates the result.
+    /// Merges the environment variables and the context into the flags, and validates the result.
     pub(crate) async fn read(invocation: &CtlInvocation) -> Result<Self, Exit> {
-        let mut flags = invocation.flags.clone();
-        let inherited = inherited(invocation);
-        let is_watch = invocation.path.last().is_some_and(|last| last.action == CtlAction::Watch);
-        let own =
-            |name: &str| name == ASK_VARIABLE || (is_watch && WATCH_VARIABLES.contains(&name));
-        // `fill_from_env` warns about any other unknown `ETCDCTL_` variable, as a likely typo.
-        let environment = std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(own));
-        fill_from_env(&mut flags, &inherited, environment)?;
+        let given = flags_with_environment(invocation)?;
+        let mut flags = given.clone();
+        let context = context::apply(&mut flags, FLAGS)?;
         if flags.bool("debug") {
-            show(&flags, &inherited);
+            show(&flags, &given, &inherited(invocation), context.as_deref());
         }
+        Self::of(flags).await
+    }
+
+    /// Like `read`, but fails instead of prompting for a password.
+    pub(crate) async fn read_without_prompt(invocation: &CtlInvocation) -> Result<Self, Exit> {
+        let mut flags = flags_with_environment(invocation)?;
+        context::apply(&mut flags, FLAGS)?;
+        let user = flags.text("user");
+        let has_secret = ["password", "auth-jwt-token"].iter().any(|it| !flags.text(it).is_empty());
+        if !user.is_empty() && !user.contains(':') && !has_secret {
+            return Err(Exit::silent());
+        }
+        Self::of(flags).await
+    }
+
+    async fn of(flags: FlagValues) -> Result<Self, Exit> {
         let endpoints = endpoints(&flags).await?;
         for name in ["cert", "key", "cacert"] {
             if flags.is_set(name) && flags.text(name).is_empty() {
@@ -246,6 +259,20 @@ impl Globals {
     }
 }
 
+/// Returns the command's flags, with the values of their environment variables.
+pub(crate) fn flags_with_environment(invocation: &CtlInvocation) -> Result<FlagValues, Exit> {
+    let mut flags = invocation.flags.clone();
+    let is_watch = invocation.path.last().is_some_and(|last| last.action == CtlAction::Watch);
+    let own = |name: &str| {
+        [ASK_VARIABLE, context::FILE_VARIABLE].contains(&name)
+            || (is_watch && WATCH_VARIABLES.contains(&name))
+    };
+    // `fill_from_env` warns about any other unknown `ETCDCTL_` variable, as a likely typo.
+    let environment = std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(own));
+    fill_from_env(&mut flags, &inherited(invocation), environment)?;
+    Ok(flags)
+}
+
 /// Returns the flags that the command inherits from its parents. Only these have environment
 /// variables.
 fn inherited(invocation: &CtlInvocation) -> Vec<&'static Flag> {
@@ -300,9 +327,16 @@ fn fill_from_env(
     Ok(())
 }
 
-fn show(flags: &FlagValues, inherited: &[&'static Flag]) {
+/// Prints the flags for `--debug`. Secrets come from `given`, which lacks those of the context.
+fn show(flags: &FlagValues, given: &FlagValues, inherited: &[&Flag], context: Option<&str>) {
     for flag in inherited {
-        output::eprint(&format!("{}={}\n", variable_of(flag), flags.value(flag.name)));
+        let value = match (flag.name, context) {
+            ("context", None) => continue,
+            ("context", Some(name)) => name.to_owned(),
+            ("password" | "auth-jwt-token", _) => given.text(flag.name),
+            _ => flags.value(flag.name).to_string(),
+        };
+        output::eprint(&format!("{}={value}\n", variable_of(flag)));
     }
 }
 

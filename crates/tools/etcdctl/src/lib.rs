@@ -5,13 +5,14 @@
 //!
 //! With `ETCDCTL_API=2`, and for v2-only commands, it delegates to the `v2` module.
 //!
-//! `globals` builds a client from the global flags, `command` sends the requests, and `printer`
-//! formats the responses. See `quoin-cli` for command-line parsing, and `quoin-client` for
-//! connections and retries.
+//! `globals` builds a client from the global flags and the `context`, `command` sends the requests,
+//! and `printer` formats the responses. See `quoin-cli` for command-line parsing, and
+//! `quoin-client` for connections and retries.
 
 mod action;
 mod api;
 mod command;
+mod context;
 mod errors;
 mod globals;
 mod hint;

@@ -29,6 +29,7 @@ mod watch;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 
+use crate::context;
 use command_line::V2Invocation;
 use table::{ROOT, Verb};
 
@@ -47,6 +48,8 @@ pub(crate) fn shared_flags() -> &'static [Flag] {
 /// Returns the message and exit code of the v2 tool if the listing fails.
 pub(crate) fn ls(servers: &Servers, directory: Argument, is_recursive: bool) -> Result<(), Exit> {
     let mut arguments = servers.flags();
+    // `servers` already includes the settings of the context.
+    arguments.push(format!("--context={}", context::NO_CONTEXT).into_bytes());
     arguments.push(b"ls".to_vec());
     arguments.extend(is_recursive.then(|| b"--recursive".to_vec()));
     // The directory name may start with a dash.
@@ -59,9 +62,12 @@ pub(crate) fn ls(servers: &Servers, directory: Argument, is_recursive: bool) -> 
 /// # Errors
 /// Returns the message and exit code of the v2 tool if the command fails.
 pub(crate) fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
-    let Some(invocation) = command_line::read(&ROOT, arguments)? else {
+    let Some(mut invocation) = command_line::read(&ROOT, arguments)? else {
         return Ok(());
     };
+    if invocation.verb != Verb::Backup {
+        context::apply(&mut invocation.globals, ROOT.shared_flags)?;
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(dispatch(&invocation));
     // An interrupted password prompt leaves a thread blocked on stdin, so do not wait for it.

@@ -74,6 +74,7 @@ static GLOBALS: &[Flag] = &[
     Flag::text("key", "v3 alias of --key-file"),
     Flag::text("user", "v3 alias of --username"),
     Flag::text("password", "password for authentication"),
+    Flag::text("context", "named context to connect with, or none"),
     Flag::duration("command-timeout", "5s", "v3 alias of --total-timeout"),
     Flag::duration("dial-timeout", "30s", "timeout for one connection attempt"),
     Flag::text("discovery-srv-name", "service name suffix for SRV discovery"),
