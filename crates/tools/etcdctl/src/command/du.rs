@@ -5,6 +5,8 @@
 //!
 //! The sizes are logical. They exclude on-disk overhead such as the WAL and indexes.
 
+mod ranking;
+
 use bytes::Bytes;
 use quoin_api::mvccpb::KeyValue;
 use quoin_api::quoinpb::{UsageEntry, UsageRequest};
@@ -15,26 +17,31 @@ use quoin_cli::progress::{self, Measure};
 use quoin_client::{Client, Code};
 use quoin_gocompat::size;
 
-use super::list::{PathSplitter, directory, directory_and_separator, parse_depth};
+use super::list::{PathSplitter, directory, directory_and_separator, is_pretty, parse_depth};
 use super::scan::{ClusterStore, PAGE_KEYS_MAX, Scan};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 use crate::printer::json::{JsonObjectBuilder, base64};
 use crate::printer::rows::{Rows, StreamedRow, format_key};
+use ranking::{ENTRIES_MAX, Ranking};
 
 static FLAGS: &[Flag] = &[
     Flag::text("separator", "separator between the path segments of a key").with_default("/"),
     Flag::int("depth", "number of directory levels to report (0 means 1)"),
     Flag::bool("human-readable", "print sizes with units"),
     Flag::int("rev", "revision to read at (0 means the latest)"),
+    Flag::text("sort", "order of the entries: size, history, keys or name"),
+    Flag::int("limit", "show only this many entries, by default the largest (0 means all)"),
+    Flag::bool("pretty", "print a table of the largest entries (the default on a terminal)"),
 ];
 
 const HELP: &str = "\
 Shows the key count and size of each entry of a directory.
 
-Each line has four tab-separated columns: the bytes of keys and values, the bytes of uncompacted
-history, the number of keys, and the entry. The last line is the total.
+On a terminal, it prints a table of the 20 largest entries. Otherwise it prints all entries by name,
+in four tab-separated columns: the bytes of keys and values, the bytes of uncompacted history, the
+number of keys, and the entry. The last line is the total.
 
 A quoin member computes the sizes without reading values. With etcd, through a gRPC proxy, or with
 --rev, the command reads all values and shows the history size as '-'.
@@ -88,6 +95,18 @@ impl DirectoryUsage {
         self.history_bytes = Some(history_bytes.saturating_add(entry.history_bytes));
     }
 
+    fn merge(&mut self, other: &Self) {
+        self.keys = self.keys.saturating_add(other.keys);
+        self.key_bytes = self.key_bytes.saturating_add(other.key_bytes);
+        self.value_bytes = self.value_bytes.saturating_add(other.value_bytes);
+        let before = self.history_bytes.unwrap_or(0);
+        self.history_bytes = other.history_bytes.map(|bytes| before.saturating_add(bytes));
+    }
+
+    fn live_bytes(&self) -> u64 {
+        self.key_bytes.saturating_add(self.value_bytes)
+    }
+
     fn fields(&self) -> JsonObjectBuilder {
         JsonObjectBuilder::new()
             .with("key", &base64(&self.path))
@@ -101,7 +120,7 @@ impl DirectoryUsage {
 impl StreamedRow for DirectoryUsage {
     fn line(&self, hex: bool) -> Vec<u8> {
         let text = |bytes: u64| if self.is_human { size(bytes) } else { bytes.to_string() };
-        let live = text(self.key_bytes.saturating_add(self.value_bytes));
+        let live = text(self.live_bytes());
         let history = self.history_bytes.map_or_else(|| "-".to_owned(), text);
         let counts = format!("{live}\t{history}\t{}\t", self.keys);
         [counts.as_bytes(), &format_key(&self.path, hex), b"\n"].concat()
@@ -119,27 +138,46 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let is_human = flags.bool("human-readable");
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("entries", globals.printer)?;
+    let is_table = is_pretty(flags) && !rows.is_json;
+    let mut ranking = Ranking::of(flags, is_table)?;
     // etcd does not implement the `DirectoryUsage` RPC, so do not log that failure as a warning.
     let client = globals.silent_client().await?;
     let prefix = directory(&given, &separator);
     let paths = PathSplitter { prefix_len: prefix.len(), separator, depth };
     let mut count = UsageCounter::new(&client, &prefix, paths, flags.int("rev"), is_human);
-    let _progress = rows.progress("counting", Measure::Keys);
+    let progress = rows.progress("counting", Measure::Keys);
     let mut has_started = false;
     while let Some(usages) = count.next().await? {
         output::with(|output| {
             if !has_started {
                 rows.begin(output, count.revision)?;
             }
-            rows.write(output, &usages)
+            match &mut ranking {
+                Some(ranking) => ranking.add(usages),
+                None => rows.write(output, &usages)?,
+            }
+            Ok(())
         })?;
         has_started = true;
+    }
+    drop(progress);
+    let mut rest = JsonObjectBuilder::new().with("total", &count.total.json());
+    if let Some(ranking) = &mut ranking {
+        ranking.trim();
+        if is_table {
+            return output::print(&ranking.table(&count.total, globals.printer.style.hex));
+        }
+        if ranking.omitted > 0 && ranking.kept.len() == ENTRIES_MAX {
+            output::eprint(&format!("Warning: only the first {ENTRIES_MAX} entries are shown\n"));
+        }
+        output::with(|output| rows.write(output, &ranking.kept))?;
+        rest = rest.number("omitted", ranking.omitted);
     }
     output::with(|output| {
         if !rows.is_json {
             return rows.write(output, &[count.total]);
         }
-        rows.end(output, JsonObjectBuilder::new().with("total", &count.total.json()))
+        rows.end(output, rest)
     })
 }
 

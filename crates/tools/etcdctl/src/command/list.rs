@@ -4,6 +4,7 @@
 //! directories below the requested depth, so its cost depends on the size of the output, not of the
 //! store.
 
+mod branches;
 mod path;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::json::{JsonObjectBuilder, base64};
 use crate::printer::rows::{Rows, StreamedRow, format_key};
+use branches::{BranchOptions, BranchWalk};
 
 pub(super) use path::{Entry, PathSplitter, directory, glob_matches};
 
@@ -41,6 +43,8 @@ static LS_FLAGS: &[Flag] = &[
 static TREE_FLAGS: &[Flag] = &[
     SEPARATOR,
     Flag::int("depth", "number of levels to show (0 means the maximum, 64)"),
+    Flag::bool("pretty", "draw branches and key counts, and fold (the default on a terminal)"),
+    Flag::int("fold", "entries to show of each directory (0 means all); implies --pretty"),
     LIMIT,
     REV,
 ];
@@ -66,6 +70,9 @@ const TREE_HELP: &str = "\
 Shows keys as a tree of directories.
 
 A directory is a key prefix up to and including a separator. Keys below --depth are not read.
+
+On a terminal, it draws branches and counts the keys of each directory. It shows the first 100
+entries of the top directory and the first 10 of the others, and folds the rest into one line.
 
 $ tree --depth=2 /registry
 /registry/
@@ -98,6 +105,10 @@ pub(crate) const TREE: CtlCommand = CtlCommand {
 /// The maximum depth of `tree`. It bounds the output for keys with many separators, since each
 /// level adds an indented line.
 const TREE_DEPTH_MAX: usize = 64;
+/// The default number of entries that `tree --pretty` shows of the top directory.
+const TOP_FOLD: usize = 100;
+/// The default number of entries that `tree --pretty` shows of every other directory.
+const FOLD: usize = 10;
 /// The key limit of the first page. It is small because all keys but one may be in the same
 /// directory, and would be read needlessly.
 pub(super) const FIRST_PAGE_KEYS: i64 = 4;
@@ -117,7 +128,8 @@ pub(super) async fn ls(invocation: &CtlInvocation) -> Result<LsOutcome, Exit> {
         0 => 1,
         depth => depth,
     };
-    run(invocation, depth, ListLayout::Paths).await
+    let (given, separator) = directory_and_separator(invocation)?;
+    run(&Globals::read(invocation).await?, given, separator, depth, ListLayout::Paths).await
 }
 
 pub(super) async fn tree(invocation: &CtlInvocation) -> Result<(), Exit> {
@@ -125,7 +137,38 @@ pub(super) async fn tree(invocation: &CtlInvocation) -> Result<(), Exit> {
         0 => TREE_DEPTH_MAX,
         depth => depth.min(TREE_DEPTH_MAX),
     };
-    run(invocation, depth, ListLayout::Tree).await.map(drop)
+    let (given, separator) = directory_and_separator(invocation)?;
+    let flags = &invocation.flags;
+    let (top_fold, fold) = match usize::try_from(flags.int("fold")) {
+        Err(_) => return Err(Exit::bad_arguments("`--fold` must not be negative")),
+        Ok(_) if !flags.is_set("fold") => (TOP_FOLD, FOLD),
+        Ok(0) => (usize::MAX, usize::MAX),
+        Ok(fold) => (fold, fold),
+    };
+    let globals = Globals::read(invocation).await?;
+    let is_wanted = is_pretty(flags) || (flags.is_set("fold") && !flags.is_set("pretty"));
+    if !is_wanted || Rows::new("entries", globals.printer)?.is_json {
+        return run(&globals, given, separator, depth, ListLayout::Tree).await.map(drop);
+    }
+    let (revision, hex) = (flags.int("rev"), globals.printer.style.hex);
+    let options = BranchOptions { separator, depth, top_fold, fold, revision, hex };
+    let client = globals.client().await?;
+    let (mut walk, top) = BranchWalk::start(&client, &given, options).await?;
+    output::print(&top)?;
+    for _ in 0..parse_limit(flags) {
+        let Some(line) = walk.next().await? else { break };
+        output::print(&line)?;
+    }
+    Ok(())
+}
+
+/// Returns the value of `--pretty`, which defaults to whether stdout is a screen.
+pub(super) fn is_pretty(flags: &FlagValues) -> bool {
+    if flags.is_set("pretty") { flags.bool("pretty") } else { output::is_screen() }
+}
+
+fn parse_limit(flags: &FlagValues) -> usize {
+    usize::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX)
 }
 
 /// Parses `--depth`.
@@ -150,22 +193,21 @@ pub(super) fn directory_and_separator(
 }
 
 async fn run(
-    invocation: &CtlInvocation,
+    globals: &Globals,
+    given: Argument,
+    separator: Vec<u8>,
     depth: usize,
     form: ListLayout,
 ) -> Result<LsOutcome, Exit> {
-    let (given, separator) = directory_and_separator(invocation)?;
-    let flags = &invocation.flags;
-    let limit = usize::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0);
+    let flags = &globals.flags;
     let pattern = match form {
         ListLayout::Paths if flags.is_set("name") => Some(flags.text("name").into_bytes()),
         ListLayout::Paths | ListLayout::Tree => None,
     };
-    let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("entries", globals.printer)?;
     let client = globals.client().await?;
     let mut listing = Listing::new(&client, &given, separator, depth, flags.int("rev"));
-    let (mut left, mut more) = (limit.unwrap_or(usize::MAX), false);
+    let (mut left, mut more) = (parse_limit(flags), false);
     let mut before = Bytes::new();
     let mut page = listing.next().await?;
     let is_empty = page.is_empty();
@@ -266,6 +308,15 @@ impl<'a, S: ClusterStore> Listing<'a, S> {
         let mut scan = Scan::of_prefix(store, &prefix, revision);
         scan.page_keys = FIRST_PAGE_KEYS;
         Self { scan, paths: PathSplitter { prefix_len: prefix.len(), separator, depth }, exact_key }
+    }
+
+    /// Lists the entries that start with `text`, in the directory that its last separator ends.
+    pub(super) fn of_names_starting_with(store: &'a S, text: &str, separator: &str) -> Self {
+        let prefix_len = text.rfind(separator).map_or(0, |start| start + separator.len());
+        let mut scan = Scan::of_prefix(store, text.as_bytes(), 0);
+        scan.page_keys = FIRST_PAGE_KEYS;
+        let paths = PathSplitter { prefix_len, separator: separator.into(), depth: 1 };
+        Self { scan, paths, exact_key: None }
     }
 
     pub(super) fn revision(&self) -> i64 {

@@ -6,11 +6,11 @@
 //!
 //! See `watched` for `top --watched`.
 
+mod keyboard;
 mod watched;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +31,7 @@ use super::metric;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
+use crate::printer::CtlFormat;
 use crate::printer::json::{JsonObjectBuilder, base64};
 use crate::printer::rows::{Rows, StreamedRow};
 
@@ -48,7 +49,7 @@ Shows the directories with the most writes, and their sizes.
 
 The command samples writes for --interval and groups them by directory, along with each directory's
 key count and estimated size. For Kubernetes objects, it also names the manager that wrote most
-often. On a terminal, the list refreshes until the command is interrupted.
+often. On a terminal, the list refreshes until you press q.
 
 $ top --once /registry
 ";
@@ -78,15 +79,38 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let limit = usize::try_from(flags.int("limit")).unwrap_or(0).max(1);
     let interval = Duration::from_nanos(u64::try_from(flags.int("interval")).unwrap_or(0));
     let depth = parse_depth(flags)?.max(1);
-    let is_once = flags.bool("once") || !is_screen();
+    let is_once = flags.bool("once") || !output::is_screen();
     let globals = Globals::read(invocation).await?;
     let prefix = directory(&given, &separator);
     if flags.bool("watched") {
         return watched::run(&globals, prefix.into(), limit).await;
     }
-    let client = globals.client().await?;
+    let paths = PathSplitter { prefix_len: prefix.len(), separator, depth };
+    let has_keyboard = !is_once && keyboard::is_available();
+    let options = TopOptions { given, paths, limit, interval, is_once, has_keyboard };
+    let work = refresh(&globals, options);
+    if has_keyboard { keyboard::until_quit(work).await } else { work.await }
+}
 
-    let mut listing = Listing::new(&client, &given, separator.clone(), depth, 0);
+struct TopOptions {
+    /// The directory argument.
+    given: Vec<u8>,
+    paths: PathSplitter,
+    limit: usize,
+    interval: Duration,
+    is_once: bool,
+    has_keyboard: bool,
+}
+
+/// Samples and prints the writes, once or until an error.
+async fn refresh(globals: &Globals, options: TopOptions) -> Result<(), Exit> {
+    let TopOptions { given, paths, limit, interval, is_once, has_keyboard } = options;
+    let keys = if has_keyboard { "  (press q to quit)" } else { "" };
+    if has_keyboard && globals.printer.format == CtlFormat::Simple {
+        output::print(&format!("sampling writes{keys}\n"))?;
+    }
+    let client = globals.client().await?;
+    let mut listing = Listing::new(&client, &given, paths.separator.clone(), paths.depth, 0);
     let mut known = BTreeMap::new();
     loop {
         let page = listing.next().await?;
@@ -99,10 +123,9 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             known.insert(entry.path, usage);
         }
     }
-    let (key, range_end) = prefix_range(&prefix);
+    let (key, range_end) = prefix_range(&directory(&given, &paths.separator));
     let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut watch = client.watcher().watch(request).await;
-    let paths = PathSplitter { prefix_len: prefix.len(), separator, depth };
     let mut revision = listing.revision();
     loop {
         let started = Instant::now();
@@ -116,7 +139,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
             line.usage = DirectorySize::measure(&client, &line.entry).await?;
             known.insert(line.entry.path.clone(), line.usage);
         }
-        let watchers = watchers(&globals).await;
+        let watchers = watchers(globals).await;
         let mut rows = Rows::new("directories", globals.printer)?;
         output::with(|output| {
             if !rows.is_json {
@@ -126,7 +149,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
                 let total = sample.total(seconds);
                 let watchers =
                     watchers.map_or(String::new(), |count| format!(", {count} watchers"));
-                writeln!(output, "{total}{watchers}")?;
+                writeln!(output, "{total}{watchers}{keys}")?;
                 writeln!(output, "WRITES/S   BYTES/S       KEYS       SIZE  DIRECTORY")?;
             }
             rows.begin(output, sample.revision)?;
@@ -147,13 +170,6 @@ async fn watchers(globals: &Globals) -> Option<u64> {
         all += metric::fetch_value(endpoint, globals.tls(), WATCHERS).await? as u64;
     }
     Some(all)
-}
-
-/// Returns whether stdout is a terminal that supports redrawing. `TERM` is checked because tools
-/// also run programs in pseudo-terminals.
-fn is_screen() -> bool {
-    let term = std::env::var("TERM").unwrap_or_default();
-    io::stdout().is_terminal() && !matches!(term.as_str(), "" | "dumb")
 }
 
 /// The key count and estimated size of a directory.
