@@ -1,6 +1,7 @@
 //! Runs the tools on a pseudo-terminal. A program that drives them there gets the same bytes as
-//! with etcd, and only an interactive user gets progress and hints.
+//! with etcd, and only an interactive user gets progress, hints, tables and completion.
 
+use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -67,4 +68,91 @@ fn progress_is_shown_only_on_an_interactive_terminal() {
         assert!(shown.contains("compacting "), "{shown:?}");
         assert!(shown.contains(&format!("\x1b[2K{error}Hint: ")), "not erased: {shown:?}");
     });
+}
+
+/// Runs a shell line on a pseudo-terminal in the cluster's directory. For each step, waits for the
+/// first text and then types the second. Returns the whole output.
+fn converse(cluster: &Cluster, line: &str, steps: &[(&str, &str)]) -> String {
+    let program = subject_etcdctl();
+    let path = format!("{}:/usr/bin:/bin", program.parent().expect("a directory").display());
+    let mut script = Command::new("/usr/bin/timeout");
+    script.args(["60", "script", "--quiet", "--command", line, "/dev/null"]).env_clear();
+    script.envs([("TERM", "xterm"), ("PATH", &path), ("URL", &cluster.endpoints()[0])]);
+    script.env("HOME", cluster.dir()).current_dir(cluster.dir());
+    let child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    let mut child = child.expect("`script` is installed");
+    let mut input = child.stdin.take().expect("a pipe");
+    let mut output = child.stdout.take().expect("a pipe");
+    let mut shown = Vec::new();
+    for (awaited, typed) in steps {
+        while !shown.ends_with(awaited.as_bytes()) {
+            let mut byte = [0];
+            let read = output.read_exact(&mut byte);
+            assert!(read.is_ok(), "no {awaited:?} in {:?}", String::from_utf8_lossy(&shown));
+            shown.extend(byte);
+        }
+        input.write_all(typed.as_bytes()).expect("the terminal is open");
+    }
+    output.read_to_end(&mut shown).expect("the terminal is open");
+    child.wait().expect("the child exits");
+    String::from_utf8_lossy(&shown).replace("\r\n", "\n")
+}
+
+#[test]
+fn du_and_tree_are_formatted_only_for_a_person() {
+    let cluster = Cluster::start(&subject_etcd(), 1, "terminal-tables");
+    let url = &cluster.endpoints()[0];
+    let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
+    for (key, value) in [("/a/1", "x"), ("/b/1", "x"), ("/b/2", "x"), ("/b/3", "x")] {
+        ctl.ok(&["put", key, value]);
+    }
+    let shown = |line, environment| screen(&subject_etcdctl(), url, line, environment);
+    assert!(shown("du /", PERSON).starts_with("    SIZE  HISTORY"));
+    assert!(shown("tree /", PERSON).contains("\u{2514}\u{2500}\u{2500} b/  (3 keys)"));
+    for (line, environment) in [("du / | cat", PERSON), ("du /", PROGRAMS[0])] {
+        assert!(shown(line, environment).starts_with("5\t0\t1\t/a/\r\n15\t0\t3\t/b/"), "{line}");
+    }
+    assert!(shown("tree / | cat", PERSON).starts_with("/\r\n  a/\r\n    1\r\n"));
+    assert_eq!(ctl.ok(&["du", "/", "--limit=1"]), "15\t0\t3\t/b/\n20\t0\t4\t/\n");
+    assert!(ctl.ok(&["tree", "/b", "--fold=1"]).ends_with(" ... 2 more keys\n"));
+}
+
+#[test]
+fn top_restores_the_terminal() {
+    let cluster = Cluster::start(&subject_etcd(), 1, "terminal-top");
+    let line = "stty -g; etcdctl --endpoints=$URL top --interval=50ms; echo \" code $?\"; stty -g";
+    for (key, code) in [("q", " code 0\n"), ("\x03", " code 130\n")] {
+        let shown = converse(&cluster, line, &[("DIRECTORY", key)]);
+        assert!(shown.contains(code), "{shown}");
+        assert_eq!(shown.lines().next(), shown.lines().last());
+    }
+}
+
+#[test]
+fn bash_completes_names_from_the_cluster() {
+    let cluster = Cluster::start(&subject_etcd(), 1, "terminal-completion");
+    let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
+    let special = "/app/db:1/a $(touch ran) `touch ran`;'\"!*";
+    ctl.ok(&["put", special, "special-value"]);
+    ctl.ok(&["put", "/app/db:1/b\x1b[2J", "x"]);
+    ctl.ok(&["user", "add", "alice", "--no-password"]);
+    ctl.ok(&["role", "add", "reader"]);
+    let setup = "source <(etcdctl completion bash); etcdctl context add local --endpoints=$URL\n";
+    let name = &cluster.members[0].name;
+    let steps = [
+        ("ready> ", setup),
+        ("context use local", ""),
+        ("ready> ", "etcdctl --endpoints=$URL ge\t/a\t\t\t\n"),
+        ("special-value", ""),
+        ("ready> ", "etcdctl --context l\tuser grant-role a\tr\t\n"),
+        ("Role reader is granted to user alice", ""),
+        ("ready> ", "etcdctl --context=l\tmove-leader \t--help\n"),
+        ("Usage:", ""),
+        // Without a password, completion offers nothing and does not prompt.
+        ("ready> ", "etcdctl --context=local --user=bob get /a\t --help; exit\n"),
+    ];
+    let shown = converse(&cluster, "PS1='ready> ' bash --norc -i", &steps);
+    assert!(shown.contains(&format!("--context=local move-leader {name} --help")), "{shown}");
+    assert!(!shown.contains("Password:") && !shown.contains("\x1b[2J"), "{shown}");
+    assert!(!cluster.dir().join("ran").exists());
 }

@@ -36,6 +36,7 @@ fn unique_prefix_selects_a_command() {
     check("ge a", "get", "a");
     check("p a b", "put", "a b");
     check("member l", "member list", "");
+    check("member re m1", "member remove", "m1");
     check("ver", "version", "");
     assert!(find_words("e health").is_err());
 }
@@ -97,6 +98,7 @@ Available Commands:
   list        Lists the members of the cluster
   promote     Promotes a learner to a voting member
   remove      Removes a member from the cluster
+  replace     Replaces a lost or moved member (not in etcd)
   update      Updates a member's peer URLs
 
 Flags:
@@ -130,4 +132,13 @@ fn flag_lines_show_shorthands_and_defaults() {
     for end in ["(default 5s)", "(default [127.0.0.1:2379])", "(default \"simple\")"] {
         assert!(text.lines().any(|line| line.ends_with(end)), "{end}");
     }
+}
+
+#[test]
+fn completion_command_is_hidden() {
+    check("__complete -- x", "__complete", "-- x");
+    assert!(!help(&path("")).contains("__complete"));
+    assert!(!manual::ManPage::of_commands(&ROOT, "").finish().contains("__complete"));
+    assert!(completion::rows(&ROOT).iter().all(|row| !row.called.contains("__complete")));
+    assert!(!find_words("__complet").unwrap_err().contains("Did you mean"));
 }
