@@ -50,6 +50,11 @@ pub(crate) struct BatchId {
 }
 
 impl TimelineId {
+    /// Returns the ID of the cluster that was backed up.
+    pub fn cluster(self) -> u64 {
+        self.cluster
+    }
+
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let mut fields = name.splitn(3, '-');
         let mut hex = || u64::from_str_radix(fields.next()?, 16).ok();

@@ -70,7 +70,10 @@ impl Scratch {
     }
 
     /// Fails if writing `bytes` more would leave less than the reserved free space.
-    pub(crate) fn check_space(&self, bytes: u64) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// Also fails if the free space cannot be determined.
+    pub fn check_space(&self, bytes: u64) -> Result<(), Error> {
         let path = &self.path;
         let disk = rustix::fs::statvfs(path).map_err(|error| failed(path, &error.into()))?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
