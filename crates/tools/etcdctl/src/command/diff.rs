@@ -7,6 +7,7 @@
 use std::cmp::Ordering;
 use std::vec::IntoIter;
 
+use quoin_api::keys::prefix_range;
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -14,6 +15,7 @@ use quoin_cli::output;
 use quoin_cli::progress::Measure;
 
 use super::du::next_page_keys;
+use super::history::{AT, MemberClocks, Moment};
 use super::scan::{ClusterStore, Scan};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::{Globals, destination};
@@ -23,6 +25,8 @@ use crate::printer::rows::{Rows, StreamedRow, format_key};
 static FLAGS: &[Flag] = &[
     Flag::int("rev", "revision to compare from"),
     Flag::int("to", "revision to compare to (0 means the latest)"),
+    AT,
+    Flag::text("until", "time to use instead of --to, in the same form as --at"),
     Flag::text("dest", "endpoint of another cluster to compare with"),
     destination::CERT,
     destination::KEY,
@@ -33,7 +37,7 @@ static FLAGS: &[Flag] = &[
 ];
 
 const HELP: &str = "\
-Shows the keys under a prefix that changed between two revisions.
+Shows the keys under a prefix that changed between two revisions or times.
 
 '+' marks an added key, '~' a rewritten key and '-' a deleted key. Use `history` to see the values
 that one key has had.
@@ -48,7 +52,7 @@ this cluster and --to a revision of the other; both are optional.
 ";
 
 pub(crate) const COMMAND: CtlCommand = CtlCommand {
-    arguments: "(--rev=<revision> | --dest=<endpoint>) [options] [prefix]",
+    arguments: "(--rev=<revision> | --at=<time> | --dest=<endpoint>) [options] [prefix]",
     short: "Shows which keys differ between two revisions or clusters",
     long: HELP,
     group: group::INSPECTION,
@@ -64,23 +68,38 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         [..] => return Err(Exit::bad_arguments("diff command takes one argument as prefix")),
     };
     let flags = &invocation.flags;
-    let (from, to) = (flags.int("rev"), flags.int("to"));
+    let (mut from, mut to) = (flags.int("rev"), flags.int("to"));
+    let (at, until) = (Moment::read(flags, "at", "rev")?, Moment::read(flags, "until", "to")?);
     let endpoint = flags.text("dest");
-    if from <= 0 && endpoint.is_empty() {
+    if from <= 0 && at.is_none() && endpoint.is_empty() {
         return Err(Exit::bad_arguments(
-            "diff command needs `--rev` (an earlier revision) or `--dest` (another cluster)",
+            "diff command needs `--rev` (an earlier revision), `--at` (a time) or `--dest` \
+             (another cluster)",
         ));
     }
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("changes", globals.printer)?;
     let client = globals.client().await?;
-    let old = Scan::of_prefix(&client, prefix, from);
-    let other;
-    let mut differences = if endpoint.is_empty() {
-        Differences::new(old, Scan::of_prefix(&client, prefix, to))
+    let (other, other_endpoints) = if endpoint.is_empty() {
+        (client.clone(), globals.endpoints.clone())
     } else {
-        other = globals.destination(endpoint, globals.command_timeout()).await?;
-        Differences::of_values(old, Scan::of_prefix(&other, prefix, to))
+        let other = globals.destination(endpoint.clone(), globals.command_timeout()).await?;
+        (other, vec![endpoint.clone()])
+    };
+    let (key, _) = prefix_range(prefix);
+    if let Some(at) = at {
+        let clocks = MemberClocks::new(&client, &globals.endpoints);
+        from = clocks.revision_at(at, &key, ["at", "rev"]).await?;
+    }
+    if let Some(until) = until {
+        let clocks = MemberClocks::new(&other, &other_endpoints);
+        to = clocks.revision_at(until, &key, ["until", "to"]).await?;
+    }
+    let (old, new) = (Scan::of_prefix(&client, prefix, from), Scan::of_prefix(&other, prefix, to));
+    let mut differences = if endpoint.is_empty() {
+        Differences::new(old, new)
+    } else {
+        Differences::of_values(old, new)
     };
     let _progress = rows.progress("comparing", Measure::Time);
     let mut next = differences.next().await?;
@@ -101,7 +120,7 @@ pub(super) struct Difference {
 }
 
 impl Difference {
-    fn key(&self) -> &[u8] {
+    pub(super) fn key(&self) -> &[u8] {
         self.old.as_ref().or(self.new.as_ref()).map_or(&[], |pair| &pair.key)
     }
 
@@ -144,11 +163,7 @@ impl<'a, S: ClusterStore> Differences<'a, S> {
 
     /// Compares values instead of `mod_revision`, for states of two different clusters.
     fn of_values(old: Scan<'a, S>, new: Scan<'a, S>) -> Self {
-        let [old, new] = [old, new].map(|mut scan| {
-            scan.page_keys = 1;
-            KeyCursor { has_values: true, ..KeyCursor::new(scan) }
-        });
-        Self { old, new }
+        Self { old: KeyCursor::with_values(old), new: KeyCursor::with_values(new) }
     }
 
     /// Returns the revision of the new state. Valid after the first read.
@@ -165,8 +180,8 @@ impl<'a, S: ClusterStore> Differences<'a, S> {
                 (None, Some(_)) => Ordering::Greater,
                 (Some(old), Some(new)) => old.key.cmp(&new.key),
             };
-            let old = if order.is_le() { self.old.head.take() } else { None };
-            let new = if order.is_ge() { self.new.head.take() } else { None };
+            let old = if order.is_le() { self.old.take() } else { None };
+            let new = if order.is_ge() { self.new.take() } else { None };
             let is_same = match old.as_ref().zip(new.as_ref()) {
                 Some((old, new)) if self.old.has_values => old.value == new.value,
                 Some((old, new)) => old.mod_revision == new.mod_revision,
@@ -180,7 +195,7 @@ impl<'a, S: ClusterStore> Differences<'a, S> {
 }
 
 /// A peekable cursor over the keys of a paginated scan.
-struct KeyCursor<'a, S> {
+pub(super) struct KeyCursor<'a, S> {
     scan: Scan<'a, S>,
     page: IntoIter<KeyValue>,
     head: Option<KeyValue>,
@@ -192,7 +207,18 @@ impl<'a, S: ClusterStore> KeyCursor<'a, S> {
         Self { scan, page: Vec::new().into_iter(), head: None, has_values: false }
     }
 
-    async fn peek(&mut self) -> Result<Option<&KeyValue>, Exit> {
+    /// Creates a cursor that also reads values. It starts with one key, as their sizes are unknown.
+    pub(super) fn with_values(mut scan: Scan<'a, S>) -> Self {
+        scan.page_keys = 1;
+        Self { has_values: true, ..Self::new(scan) }
+    }
+
+    /// Consumes the pair that [`Self::peek`] returned.
+    pub(super) fn take(&mut self) -> Option<KeyValue> {
+        self.head.take()
+    }
+
+    pub(super) async fn peek(&mut self) -> Result<Option<&KeyValue>, Exit> {
         if self.head.is_none() {
             if self.page.len() == 0 {
                 let page = self.scan.page(!self.has_values).await?;

@@ -153,7 +153,7 @@ impl ClusterStore for FakeStore {
         });
         let revision = self.revision() + 1;
         let mut responses = Vec::new();
-        for op in request.success.iter().filter(|_| succeeded) {
+        for op in if succeeded { &request.success } else { &request.failure } {
             match op.request.as_ref().unwrap() {
                 Request::RequestPut(PutRequest { key, value, lease, .. }) => {
                     self.change(revision, key, Some(value.clone()), *lease);

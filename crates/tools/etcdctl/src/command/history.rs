@@ -1,24 +1,41 @@
-//! `history`: lists the uncompacted changes of a key, newest first.
+//! `history`: lists the uncompacted changes of a key or a prefix, newest first.
 //!
 //! Each previous value is found by reading the key at `mod_revision - 1`. A deleted key has no
 //! `mod_revision` to follow, so the revisions of deletions come from a watch.
 
+mod moment;
+mod prefix;
+mod times;
+
+use std::io::IsTerminal;
+
 use bytes::Bytes;
+use quoin_api::keys::prefix_range;
 use quoin_api::mvccpb::KeyValue;
+use quoin_api::mvccpb::event::EventType;
+use quoin_api::quoinpb::RevisionTime;
 use quoin_cli::exit::Exit;
-use quoin_cli::flags::Flag;
+use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
-use quoin_gocompat::{hex_escape, quote};
+use quoin_gocompat::{hex_escape, one_line, quote};
 
 use super::scan::{ClusterStore, is_compacted, newest, read_error, read_one};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::globals::Globals;
 use crate::printer::json::{self, JsonObjectBuilder};
 use crate::printer::rows::{Rows, StreamedRow};
+use prefix::PrefixPager;
+
+pub(super) use moment::{Moment, format_ms};
+pub(super) use times::{AT, MemberClocks};
 
 static FLAGS: &[Flag] = &[
     Flag::int("limit", "maximum number of changes to show (0 means no limit)"),
     Flag::int("rev", "newest revision to show (0 means the latest)"),
+    AT,
+    Flag::bool("prefix", "show the changes of all keys with the given prefix"),
+    Flag::bool("diff", "show the changed lines of each value"),
+    Flag::bool("times", "show the time of each change (the default on a terminal)"),
 ];
 
 const HELP: &str = "\
@@ -26,6 +43,9 @@ Shows the changes of a key, newest first, with their revision, version, size and
 
 The list goes back as far as the last compaction. Long values are truncated; use -w json or
 `get --rev` to see them in full.
+
+Times are in UTC. A time followed by (+45s) means that the change was made up to 45 seconds later.
+etcd keeps no times.
 ";
 
 pub(crate) const COMMAND: CtlCommand = CtlCommand {
@@ -40,6 +60,9 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 
 /// The maximum number of value bytes to print per line.
 const SHOWN_BYTES: usize = 60;
+/// The times of up to this many changes, or of this many bytes of values, are requested at once.
+const BATCH_CHANGES: usize = 256;
+const BATCH_BYTES: usize = 4 << 20;
 
 pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let [key] = invocation.arguments.as_slice() else {
@@ -47,51 +70,178 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     };
     let flags = &invocation.flags;
     let limit = u64::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0);
+    let at = Moment::read(flags, "at", "rev")?;
     let globals = Globals::read(invocation).await?;
-    let mut rows = Rows::new("changes", globals.printer)?;
+    let rows = Rows::new("changes", globals.printer)?;
     // Do not log failed attempts: the walk normally stops at a compaction error.
     let client = globals.silent_client().await?;
-    let mut history =
-        HistoryPager::new(&client, Bytes::copy_from_slice(key), flags.int("rev")).await?;
+    let is_prefix = flags.bool("prefix");
+    let first = if is_prefix { prefix_range(key).0 } else { Bytes::copy_from_slice(key) };
+    let clocks = MemberClocks::new(&client, &globals.endpoints);
+    let revision = match at {
+        Some(at) => clocks.revision_at(at, &first, ["at", "rev"]).await?,
+        None => flags.int("rev"),
+    };
+    let mut history = HistoryPager::new(&client, first, revision).await?;
+    let mut prefix = is_prefix.then(|| PrefixPager::new(&client, key, history.next));
     output::with(|output| rows.begin(output, history.next))?;
+    let mut printer = ChangePrinter::new(rows, clocks, flags);
     for shown in 0..limit.unwrap_or(u64::MAX) {
-        let Some(change) = history.next().await? else {
+        let next = match &mut prefix {
+            Some(prefix) => prefix.next().await?.map(|(kind, pair)| KeyVersion::new(kind, pair)),
+            None => history.next().await?,
+        };
+        let Some(mut change) = next else {
             if shown == 0 {
+                let what = if is_prefix { "a key with the prefix " } else { "" };
                 let key = quote(key);
-                output::eprint(&format!("{key} never existed, or its history is compacted\n"));
+                let line = format!("{what}{key} never existed, or its history is compacted\n");
+                output::eprint(&line);
             }
             break;
         };
-        output::with(|output| rows.write(output, &[change]))?;
+        change.shows_key = is_prefix;
+        if flags.bool("diff") {
+            change.previous = Some(change.read_previous(&client).await?);
+        }
+        printer.push(change).await?;
     }
-    output::with(|output| rows.end(output, JsonObjectBuilder::new()))
+    printer.flush().await?;
+    output::with(|output| printer.rows.end(output, JsonObjectBuilder::new()))
 }
 
-/// A put or a delete of the key.
+/// Prints changes, in batches if it must request their times.
+struct ChangePrinter {
+    rows: Rows,
+    /// `None` if times are not shown.
+    clocks: Option<MemberClocks>,
+    /// Whether it is an error if the members report no times.
+    needs_times: bool,
+    batch: Vec<KeyVersion>,
+    batch_bytes: usize,
+}
+
+impl ChangePrinter {
+    fn new(rows: Rows, clocks: MemberClocks, flags: &FlagValues) -> Self {
+        let needs_times = flags.bool("times");
+        let is_default = !flags.is_set("times") && !rows.is_json && std::io::stdout().is_terminal();
+        let clocks = (needs_times || is_default).then_some(clocks);
+        Self { rows, clocks, needs_times, batch: Vec::new(), batch_bytes: 0 }
+    }
+
+    async fn push(&mut self, change: KeyVersion) -> Result<(), Exit> {
+        self.batch_bytes +=
+            change.pair.value.len() + change.previous_value().map_or(0, <[u8]>::len);
+        self.batch.push(change);
+        let is_full = self.batch.len() == BATCH_CHANGES || self.batch_bytes >= BATCH_BYTES;
+        if is_full || self.clocks.is_none() {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), Exit> {
+        let mut batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+        if let Some(clocks) = self.clocks.as_mut().filter(|_| !batch.is_empty()) {
+            let revisions: Vec<i64> = batch.iter().map(|it| it.pair.mod_revision).collect();
+            match clocks.times_of(&revisions).await {
+                Ok(times) => batch.iter_mut().zip(times).for_each(|(it, at)| it.time = Some(at)),
+                Err(error) if self.needs_times => return Err(error),
+                Err(_) => self.clocks = None,
+            }
+        }
+        output::with(|output| self.rows.write(output, &batch))
+    }
+}
+
+/// A put or a delete of a key.
 #[derive(Debug, PartialEq)]
 struct KeyVersion {
     /// For a deletion, only `key` and `mod_revision` are set.
     pair: KeyValue,
     is_deletion: bool,
+    shows_key: bool,
+    time: Option<RevisionTime>,
+    /// Set only for `--diff`.
+    previous: Option<PreviousValue>,
+}
+
+/// The state of a key before a change.
+#[derive(Debug, PartialEq)]
+enum PreviousValue {
+    Absent,
+    Compacted,
+    Pair(KeyValue),
+}
+
+impl KeyVersion {
+    fn new(kind: EventType, pair: KeyValue) -> Self {
+        let is_deletion = kind == EventType::Delete;
+        Self { pair, is_deletion, shows_key: false, time: None, previous: None }
+    }
+
+    async fn read_previous(&self, store: &impl ClusterStore) -> Result<PreviousValue, Exit> {
+        if !self.is_deletion && self.pair.version == 1 {
+            return Ok(PreviousValue::Absent);
+        }
+        let revision = self.pair.mod_revision - 1;
+        match read_one(store, self.pair.key.clone(), revision, false).await {
+            Ok(pair) => Ok(pair.map_or(PreviousValue::Absent, PreviousValue::Pair)),
+            Err(error) if is_compacted(&error) => Ok(PreviousValue::Compacted),
+            Err(error) => Err(read_error(error, revision)),
+        }
+    }
+
+    fn previous_pair(&self) -> Option<&KeyValue> {
+        match &self.previous {
+            Some(PreviousValue::Pair(pair)) => Some(pair),
+            Some(PreviousValue::Absent | PreviousValue::Compacted) | None => None,
+        }
+    }
+
+    fn previous_value(&self) -> Option<&[u8]> {
+        self.previous_pair().map(|pair| &pair.value[..])
+    }
 }
 
 impl StreamedRow for KeyVersion {
     fn line(&self, hex: bool) -> Vec<u8> {
-        let KeyValue { mod_revision, version, value, .. } = &self.pair;
-        if self.is_deletion {
-            return format!("revision {mod_revision}: deleted\n").into_bytes();
+        let KeyValue { key, mod_revision, version, value, .. } = &self.pair;
+        let mut line = self.time.map(|time| times::format_time(time) + " ").unwrap_or_default();
+        line += &format!("revision {mod_revision}: ");
+        if self.shows_key {
+            line += &format!("{}: ", if hex { hex_escape(key) } else { one_line(key) });
         }
-        let cut = &value[..value.len().min(SHOWN_BYTES)];
-        let text = if hex { hex_escape(cut) } else { quote(cut) };
-        let dots = if cut.len() < value.len() { "..." } else { "" };
-        let size = value.len();
-        format!("revision {mod_revision}: version {version}, {size} bytes, {text}{dots}\n")
-            .into_bytes()
+        line += &match self.is_deletion {
+            true => "deleted".to_owned(),
+            false => format!("version {version}, {} bytes", value.len()),
+        };
+        if let Some(previous) = &self.previous {
+            let is_compacted = *previous == PreviousValue::Compacted;
+            line += if is_compacted { " (the previous value is compacted)\n" } else { "\n" };
+            let new = (!self.is_deletion).then_some(&value[..]);
+            return (line + &quoin_kubernetes::difference(self.previous_value(), new)).into_bytes();
+        }
+        if !self.is_deletion {
+            let cut = &value[..value.len().min(SHOWN_BYTES)];
+            let text = if hex { hex_escape(cut) } else { quote(cut) };
+            let dots = if cut.len() < value.len() { "..." } else { "" };
+            line += &format!(", {text}{dots}");
+        }
+        (line + "\n").into_bytes()
     }
 
     fn json(&self) -> String {
         let name = if self.is_deletion { "DELETE" } else { "PUT" };
-        JsonObjectBuilder::new().text("type", name).with("kv", &json::pair(&self.pair)).end()
+        let time = self.time.unwrap_or_default();
+        JsonObjectBuilder::new()
+            .text("type", name)
+            .with("kv", &json::pair(&self.pair))
+            .with_some("prev_kv", self.previous_pair().map(json::pair))
+            .number("earliest_unix_ms", time.earliest_unix_ms)
+            .number("latest_unix_ms", time.latest_unix_ms)
+            .end()
     }
 }
 
@@ -120,7 +270,7 @@ impl<'a, S: ClusterStore> HistoryPager<'a, S> {
             return Ok(None);
         }
         let change = match read_one(self.store, self.key.clone(), self.next, false).await {
-            Ok(Some(pair)) => Some(KeyVersion { pair, is_deletion: false }),
+            Ok(Some(pair)) => Some(KeyVersion::new(EventType::Put, pair)),
             Ok(None) => self.deletion().await?,
             Err(error) if is_compacted(&error) => None,
             Err(error) => return Err(read_error(error, self.next)),
@@ -142,7 +292,7 @@ impl<'a, S: ClusterStore> HistoryPager<'a, S> {
         let last = deletions.filter(|&revision| revision <= self.next).max();
         Ok(last.map(|mod_revision| {
             let pair = KeyValue { key: self.key.clone(), mod_revision, ..KeyValue::default() };
-            KeyVersion { pair, is_deletion: true }
+            KeyVersion::new(EventType::Delete, pair)
         }))
     }
 }
@@ -183,6 +333,25 @@ mod tests {
         assert_eq!(lines(&store, 0).await, expected, "the history stops at the compaction");
         let gone = HistoryPager::new(&store, "k".into(), 2).await;
         assert!(gone.is_err(), "a compacted start revision is an error");
+    }
+
+    #[tokio::test]
+    async fn diff_compares_with_the_previous_value() {
+        let store = FakeStore::default();
+        for value in ["one", "two", "three"] {
+            store.put("k", value);
+        }
+        store.delete("k");
+        store.compact(3);
+        let mut history = HistoryPager::new(&store, "k".into(), 0).await.unwrap();
+        let mut lines = Vec::new();
+        while let Some(mut change) = history.next().await.unwrap() {
+            change.previous = Some(change.read_previous(&store).await.unwrap());
+            lines.extend(change.line(false));
+        }
+        let expected = "revision 5: deleted\n- three\nrevision 4: version 3, 5 bytes\n- two\n\
+            + three\nrevision 3: version 2, 3 bytes (the previous value is compacted)\n+ two\n";
+        assert_eq!(String::from_utf8(lines).unwrap(), expected);
     }
 
     #[tokio::test]

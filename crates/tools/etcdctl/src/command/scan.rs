@@ -5,38 +5,31 @@
 //! - Each page starts after the last key of the previous one, so a scan always makes progress, even
 //!   against a misbehaving server.
 
-use std::time::Duration;
+mod replay;
 
 use bytes::Bytes;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
-use quoin_api::etcdserverpb::watch_create_request::FilterType;
 use quoin_api::etcdserverpb::{
     LeaseTimeToLiveRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
-    WatchCreateRequest,
 };
 use quoin_api::keys::prefix_range;
 use quoin_api::mvccpb::KeyValue;
-use quoin_api::mvccpb::event::EventType;
 use quoin_cli::exit::Exit;
-use quoin_client::{Client, Error, WatchUpdate, prefix_end};
-use tokio::time::timeout;
+use quoin_client::{Client, Error, prefix_end};
 
 use super::key::ZERO;
 use crate::errors::rpc_error;
+
+pub(super) use replay::{EventReplay, ReplayEnd};
 
 /// The maximum number of keys per page. Keys rarely exceed 200 bytes, so a keys-only page stays
 /// well under a megabyte.
 pub(super) const PAGE_KEYS_MAX: i64 = 1000;
 
-/// The timeout for replaying a key's history to find its deletions.
-const DELETIONS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for a watch response before requesting a progress notification.
-const PROGRESS_PERIOD: Duration = Duration::from_millis(50);
-/// The number of consecutive progress notifications that show a watch to be synced. One is not
-/// enough: etcd 3.4 responds immediately, but syncs watchers only every 100 ms.
-const PROGRESS_COUNT: usize = 5;
+/// The number of compactions that may interrupt the search for a key's deletions.
+const COMPACTIONS_MAX: usize = 100;
 
 /// The cluster operations that scanning commands use. Tests substitute an in-memory store.
 pub(super) trait ClusterStore {
@@ -59,65 +52,22 @@ impl ClusterStore for Client {
     }
 
     async fn deletions(&self, key: Bytes, until: i64) -> Result<Vec<i64>, Error> {
-        let found = timeout(DELETIONS_TIMEOUT, deletions(self, key, until)).await;
-        found.unwrap_or(Err(Error::Deadline { unreachable: None }))
+        let (range_end, revisions) = (Bytes::new(), 1..=until);
+        let mut replay = EventReplay { key, range_end, revisions, deletions_only: true };
+        for _ in 0..COMPACTIONS_MAX {
+            let mut found = Vec::new();
+            let end = replay.run(self, |_, pair| found.push(pair.mod_revision)).await?;
+            match end {
+                ReplayEnd::Complete => return Ok(found),
+                ReplayEnd::Compacted(first) => replay.revisions = first..=until,
+            }
+        }
+        Err(Error::Server(EtcdError::Compacted))
     }
 
     async fn has_lease(&self, id: i64) -> Result<bool, Error> {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         Ok(self.lease_time_to_live(request).await?.ttl >= 0)
-    }
-}
-
-/// Collects the deletions of `key` up to `until`, by watching from the oldest uncompacted revision.
-async fn deletions(client: &Client, key: Bytes, until: i64) -> Result<Vec<i64>, Error> {
-    let watcher = client.watcher();
-    // Before 3.6, etcd reports progress while a watcher is still unsynced. Only the events show
-    // that it is still reading the history, so they must not be filtered.
-    let version = client.any_status().await.map(|status| status.version).unwrap_or_default();
-    let is_old =
-        version.is_empty() || ["3.3.", "3.4.", "3.5."].iter().any(|it| version.starts_with(it));
-    let filters = if is_old { Vec::new() } else { vec![FilterType::Noput.into()] };
-    let mut start_revision = 1;
-    'watch: loop {
-        let request = WatchCreateRequest {
-            key: key.clone(),
-            start_revision,
-            filters: filters.clone(),
-            ..WatchCreateRequest::default()
-        };
-        let mut watch = watcher.watch(request).await;
-        let mut found = Vec::new();
-        let mut progress = 0;
-        loop {
-            let Ok(update) = timeout(PROGRESS_PERIOD, watch.next()).await else {
-                // A server sends a progress notification only once the watch has caught up.
-                watcher.request_progress().await;
-                continue;
-            };
-            let Some(WatchUpdate { response, error }) = update else {
-                return Err(Error::Deadline { unreachable: None });
-            };
-            if response.compact_revision > start_revision {
-                start_revision = response.compact_revision;
-                continue 'watch;
-            }
-            if let Some(error) = error {
-                return Err(error);
-            }
-            let deleted = response.events.iter().filter(|it| it.r#type() == EventType::Delete);
-            found.extend(deleted.flat_map(|event| &event.kv).map(|pair| pair.mod_revision));
-            let last = response.events.last().and_then(|event| event.kv.as_ref());
-            if last.is_some_and(|pair| pair.mod_revision >= until) {
-                return Ok(found);
-            }
-            let is_progress = response.events.is_empty() && !response.created;
-            let is_synced = response.header.is_some_and(|header| header.revision >= until);
-            progress = if is_progress && is_synced { progress + 1 } else { 0 };
-            if progress == PROGRESS_COUNT {
-                return Ok(found);
-            }
-        }
     }
 }
 

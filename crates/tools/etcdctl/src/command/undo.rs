@@ -6,61 +6,67 @@
 //!   overwritten.
 //! - A deleted key whose lease has expired is restored only with `--restore-expired`.
 //!
-//! The diff is not kept in memory. It is computed twice at the same two revisions, once to show and
-//! once to apply. Keys that already match are skipped, so rerunning the command resumes it.
+//! This module computes the steps from the cluster's history. `rollback` previews and confirms
+//! them, and `rewrite` applies them; `restore` shares both.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+mod leases;
+mod rewrite;
+mod rollback;
+mod step;
+mod summary;
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use quoin_api::keys::prefix_range;
-use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
-use quoin_cli::output;
-use quoin_cli::progress::{self, Measure};
 
 use super::diff::{Difference, Differences};
 use super::du::next_page_keys;
-use super::key::mod_revision_equals;
-use super::scan::{ClusterStore, Scan, read_all, read_error};
+use super::history::{AT, MemberClocks, Moment};
+use super::scan::{ClusterStore, newest, read_all, read_error};
 use super::throttle::Throttled;
-use super::{confirm, limit};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
-use crate::errors::rpc_error;
 use crate::globals::Globals;
-use crate::printer::json::JsonObjectBuilder;
 use crate::printer::rows::Rows;
+
+pub(super) use leases::LeaseChooser;
+pub(super) use rollback::{RestoredRange, Rollback, flag};
+pub(super) use step::{Step, StepSource};
 
 static FLAGS: &[Flag] = &[
     Flag::int("rev", "revision to restore"),
+    AT,
     Flag::bool("prefix", "restore all keys with the given prefix"),
-    Flag::bool("dry-run", "show what would change without changing it"),
-    Flag::bool("yes", "do not ask for confirmation"),
-    Flag::bool("restore-expired", "restore keys whose lease has expired, without a lease"),
-    Flag::int("max-txn-ops", "maximum number of keys per transaction").with_default("128"),
+    flag::DRY_RUN,
+    flag::YES,
+    flag::RESTORE_EXPIRED,
+    flag::KEEP_NEW,
+    flag::UNCHANGED_SINCE,
+    flag::MAX_TXN_OPS,
 ];
 
 const HELP: &str = "\
-Restores a key, or all keys with a prefix, to their state at an earlier revision.
+Restores a key, or all keys with a prefix, to their state at an earlier revision or time. If that
+revision is compacted, use `restore`.
 
 The command first shows the changes: '+' marks a key to recreate, '~' a key to revert and '-' a key
-to delete. It then asks for confirmation; without a terminal, --yes is required.
+to delete. It then asks for confirmation; without a terminal, --yes is required. A terminal gets
+a summary of a large change, unless --dry-run is set.
 
 If a key is modified after the changes are shown, the command stops with an error instead of
 overwriting it. Each transaction writes up to --max-txn-ops keys and 1 MiB. If the command fails
-partway, run it again to continue.
+partway, run it again to continue, with the --rev that it printed for --at.
 
 A key that had a lease keeps its current lease, or otherwise gets the old one back. A deleted key
 whose lease has expired or was revoked stays deleted, unless --restore-expired is set.
 
 $ undo --prefix --rev=5 /config/
+$ undo --prefix --at=10m /config/
 ";
 
 pub(crate) const COMMAND: CtlCommand = CtlCommand {
-    arguments: "--rev=<revision> [options] <key>",
+    arguments: "(--rev=<revision> | --at=<time>) [options] <key>",
     short: "Restores keys to their state at an earlier revision",
     long: HELP,
     group: group::INSPECTION,
@@ -69,9 +75,6 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
     ..CtlCommand::new("undo", CtlAction::Undo)
 };
 
-/// The maximum size of a transaction, well below the 1.5 MiB that servers accept. A larger value
-/// gets its own transaction.
-const BATCH_BYTES: usize = 1 << 20;
 /// The number of values in the first read. It is small because their sizes are still unknown.
 const FIRST_KEYS: usize = 8;
 
@@ -80,124 +83,41 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("undo command needs one argument as key"));
     };
     let flags = &invocation.flags;
-    let revision = flags.int("rev");
-    if revision <= 0 {
-        return Err(Exit::bad_arguments("undo command needs `--rev`, the revision to restore"));
-    }
-    let ops_max = usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1);
-    let (dry_run, confirmed) = (flags.bool("dry-run"), flags.bool("yes"));
-    let globals = Globals::read(invocation).await?;
-    let mut rows = Rows::new("changes", globals.printer)?;
-    let client = Throttled(globals.client().await?);
-    let range = Range { key: Bytes::copy_from_slice(key), is_prefix: flags.bool("prefix") };
-    let leases =
-        LeaseChooser { restores_expired: flags.bool("restore-expired"), ..LeaseChooser::default() };
-    let mut undo = Undo { store: &client, range, revision, seen: 0, ops_max, leases: &leases };
-
-    let comparing = rows.progress("comparing", Measure::Time);
-    let mut steps = undo.steps();
-    let mut total = 0;
-    let mut next = steps.next().await?;
-    undo.seen = steps.differences.revision();
-    output::with(|output| rows.begin(output, undo.seen))?;
-    while let Some(step) = next {
-        total += 1;
-        output::with(|output| rows.write(output, &[step.difference()]))?;
-        next = steps.next().await?;
-    }
-    drop(comparing);
-    if steps.expired > 0 {
-        output::eprint(&format!(
-            "Warning: skipped {} whose lease has expired or was revoked. Use `--restore-expired` \
-             to restore such keys without a lease.\n",
-            confirm::keys(steps.expired)
+    let at = Moment::read(flags, "at", "rev")?;
+    let mut revision = flags.int("rev");
+    if revision <= 0 && at.is_none() {
+        return Err(Exit::bad_arguments(
+            "undo command needs `--rev`, the revision to restore, or `--at`, a time",
         ));
     }
-    let mut restored = 0;
-    if total > 0 && !dry_run {
-        let what = confirm::keys(total);
-        if !confirmed && !confirm::is_possible() {
-            let message = "nothing was changed: pass `--yes` to confirm without a terminal";
-            return Err(Exit::bad_arguments(message));
-        }
-        if !confirmed
-            && !confirm::confirm(&format!("Restore {what} to revision {revision}?")).await?
-        {
-            return Err(Exit::failure("nothing was changed"));
-        }
-        let _progress = rows.progress("restoring", Measure::KeysOf(total));
-        let applied = undo.apply(total).await;
-        let (first, end) = prefix_range(key);
-        if undo.range.is_prefix && limit::may_contain_limits(&first, &end) {
-            limit::warn_if_deleted(&client.0, undo.seen, 0).await;
-        }
-        restored = applied?;
+    Rollback::check_flags(flags)?;
+    let globals = Globals::read(invocation).await?;
+    let rows = Rows::new("changes", globals.printer)?;
+    let client = &Throttled(globals.client().await?);
+    let range = RestoredRange { key: Bytes::copy_from_slice(key), is_prefix: flags.bool("prefix") };
+    let (first, _) = range.bounds();
+    let mut rerun = String::new();
+    if let Some(at) = at {
+        let clocks = MemberClocks::new(&client.0, &globals.endpoints);
+        revision = clocks.revision_at(at, &first, ["at", "rev"]).await?;
+        rerun = format!(" with --rev={revision} instead of --at");
     }
-    output::with(|output| {
-        if !rows.is_json && !dry_run {
-            writeln!(output, "{} restored", confirm::keys(restored))?;
-        }
-        rows.end(output, JsonObjectBuilder::new().number("restored", restored))
-    })
-}
-
-/// The key or prefix to restore.
-#[derive(Clone, Debug)]
-struct Range {
-    key: Bytes,
-    is_prefix: bool,
-}
-
-impl Range {
-    fn scan<'a, S: ClusterStore>(&self, store: &'a S, revision: i64) -> Scan<'a, S> {
-        if self.is_prefix {
-            return Scan::of_prefix(store, &self.key, revision);
-        }
-        Scan::new(store, self.key.clone(), Bytes::new(), revision)
-    }
-}
-
-/// Chooses the leases of restored keys.
-#[derive(Debug, Default)]
-struct LeaseChooser {
-    restores_expired: bool,
-    /// Caches the liveness of each lease, so that the applied changes match the ones shown.
-    is_live: RefCell<BTreeMap<i64, bool>>,
-}
-
-impl LeaseChooser {
-    /// Returns the lease to restore a key with, given its `old` lease and its lease `now` (`None`
-    /// if the key is deleted). Returns `None` if the key must stay deleted.
-    async fn choose(
-        &self,
-        store: &impl ClusterStore,
-        old: i64,
-        now: Option<i64>,
-    ) -> Result<Option<i64>, Exit> {
-        match (old, now) {
-            (0, _) => return Ok(Some(0)),
-            // The owner of the key renews this lease, and relies on the key expiring with it.
-            (_, Some(now)) if now != 0 => return Ok(Some(now)),
-            _ => {}
-        }
-        let known = self.is_live.borrow().get(&old).copied();
-        let is_live = match known {
-            Some(is_live) => is_live,
-            None => store.has_lease(old).await.map_err(rpc_error)?,
-        };
-        self.is_live.borrow_mut().insert(old, is_live);
-        // A lock or registration restored without a lease would never be released.
-        Ok(if is_live { Some(old) } else { (now.is_some() || self.restores_expired).then_some(0) })
-    }
+    let seen = newest(client, first, revision).await.map_err(|it| read_error(it, revision))?;
+    let leases = &LeaseChooser::new(flags.bool("restore-expired"), false);
+    let undo =
+        Undo { store: client, leases, range, revision, seen, ops_max: Rollback::ops_max(flags) };
+    let (flags, range, target) = (&globals.flags, &undo.range, format!("revision {revision}"));
+    let rollback = Rollback { client, flags, range, seen, target, rerun, announces_resume: false };
+    rollback.run(rows, || undo.steps()).await
 }
 
 struct Undo<'a, S> {
     store: &'a S,
     leases: &'a LeaseChooser,
-    range: Range,
+    range: RestoredRange,
     /// The revision to restore.
     revision: i64,
-    /// The revision that the shown diff was computed at. Zero (the latest) until the first read.
+    /// The revision that the shown diff was computed at.
     seen: i64,
     ops_max: usize,
 }
@@ -211,104 +131,13 @@ impl<'a, S: ClusterStore> Undo<'a, S> {
         let keys_max = (self.ops_max / 2).max(1);
         let (ready, keys) = (VecDeque::new(), FIRST_KEYS.min(keys_max));
         let Self { store, leases, revision, .. } = *self;
-        Steps { store, leases, revision, differences, ready, keys, keys_max, expired: 0 }
-    }
-
-    /// Applies all changes in batches and returns the number of keys restored.
-    async fn apply(&self, total: u64) -> Result<u64, Exit> {
-        let mut steps = self.steps();
-        let mut done = 0;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(step) = steps.next().await? {
-            let size = step.size();
-            if batch.len() == self.ops_max || (!batch.is_empty() && bytes + size > BATCH_BYTES) {
-                done += self.write(std::mem::take(&mut batch), done, total).await?;
-                bytes = 0;
-            }
-            bytes += size;
-            batch.push(step);
-        }
-        if !batch.is_empty() {
-            done += self.write(batch, done, total).await?;
-        }
-        Ok(done)
-    }
-
-    /// Writes a batch atomically and returns its key count. `done` and `total` are for error
-    /// messages.
-    async fn write(&self, batch: Vec<Step>, done: u64, total: u64) -> Result<u64, Exit> {
-        let count = batch.len() as u64;
-        let compare = batch.iter().map(Step::guard).collect();
-        let success = batch.into_iter().map(Step::request).collect();
-        let txn = TxnRequest { compare, success, failure: Vec::new() };
-        let response = self.store.txn(txn).await.map_err(|error| {
-            output::eprint(&format!(
-                "At least {done} of {total} keys are restored; run the command again to see what \
-                 is left.\n"
-            ));
-            rpc_error(error)
-        })?;
-        if !response.succeeded {
-            return Err(Exit::failure(format!(
-                "keys have changed since revision {}, and no newer change was overwritten: \
-                 {done} of {total} keys are restored; run the command again to see what is left",
-                self.seen
-            )));
-        }
-        progress::advance(count);
-        Ok(count)
-    }
-}
-
-/// The change needed to restore one key.
-#[derive(Debug)]
-struct Step {
-    key: Bytes,
-    /// The key's `mod_revision` when the diff was computed, or 0 if it did not exist.
-    mod_revision: i64,
-    /// The pair to restore, or `None` if the key did not exist and must be deleted.
-    old: Option<KeyValue>,
-}
-
-impl Step {
-    fn size(&self) -> usize {
-        // The key appears in both the comparison and the request.
-        self.key.len() * 2 + self.old.as_ref().map_or(0, |pair| pair.value.len())
-    }
-
-    fn guard(&self) -> Compare {
-        mod_revision_equals(&self.key, self.mod_revision)
-    }
-
-    fn request(self) -> RequestOp {
-        let key = self.key;
-        let request = match self.old {
-            Some(KeyValue { value, lease, .. }) => {
-                Request::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() })
-            }
-            None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
-        };
-        RequestOp { request: Some(request) }
-    }
-
-    /// Returns the diff line for this step, from the current state to the restored state.
-    fn difference(&self) -> Difference {
-        let pair = KeyValue {
-            key: self.key.clone(),
-            mod_revision: self.mod_revision,
-            ..KeyValue::default()
-        };
-        let old = (self.mod_revision > 0).then_some(pair);
-        let new = self.old.clone().map(|pair| KeyValue { value: Bytes::new(), ..pair });
-        Difference { old, new }
+        Steps { store, leases, revision, differences, ready, keys, keys_max }
     }
 }
 
 struct Steps<'a, S> {
     store: &'a S,
     leases: &'a LeaseChooser,
-    /// The number of keys that stay deleted because their lease has expired.
-    expired: u64,
     revision: i64,
     differences: Differences<'a, S>,
     /// Prefetched steps. Values are read in batches, because one request per value would dominate
@@ -319,7 +148,7 @@ struct Steps<'a, S> {
     keys_max: usize,
 }
 
-impl<S: ClusterStore> Steps<'_, S> {
+impl<S: ClusterStore> StepSource for Steps<'_, S> {
     async fn next(&mut self) -> Result<Option<Step>, Exit> {
         loop {
             if let Some(step) = self.ready.pop_front() {
@@ -337,7 +166,9 @@ impl<S: ClusterStore> Steps<'_, S> {
             self.ready = self.read(differences).await?;
         }
     }
+}
 
+impl<S: ClusterStore> Steps<'_, S> {
     /// Reads the old and current values of `differences`, and returns the steps that restore them.
     async fn read(&mut self, differences: Vec<Difference>) -> Result<VecDeque<Step>, Exit> {
         let revisions = [self.revision, self.differences.revision()];
@@ -352,10 +183,8 @@ impl<S: ClusterStore> Steps<'_, S> {
         let mut pairs = pairs.into_iter();
         let mut steps = VecDeque::new();
         for Difference { old, new } in differences {
-            let mod_revision = new.as_ref().map_or(0, |pair| pair.mod_revision);
             if old.is_none() {
-                let key = new.map(|pair| pair.key).unwrap_or_default();
-                steps.push_back(Step { key, mod_revision, old: None });
+                steps.extend(new.map(Step::delete));
                 continue;
             }
             let (old, now) = (pairs.next().flatten(), pairs.next().flatten());
@@ -364,19 +193,7 @@ impl<S: ClusterStore> Steps<'_, S> {
                     "the server did not return a key that existed at the earlier revision",
                 )
             };
-            let mut old = old.ok_or_else(lost)?;
-            let lease = now.as_ref().map(|pair| pair.lease);
-            let Some(lease) = self.leases.choose(self.store, old.lease, lease).await? else {
-                self.expired += 1;
-                continue;
-            };
-            old.lease = lease;
-            // Skip keys that were rewritten with the same value and lease, such as by an earlier
-            // `undo`.
-            if now.is_some_and(|now| now.lease == old.lease && now.value == old.value) {
-                continue;
-            }
-            steps.push_back(Step { key: old.key.clone(), mod_revision, old: Some(old) });
+            steps.extend(Step::put(self.store, self.leases, old.ok_or_else(lost)?, now).await?);
         }
         Ok(steps)
     }
@@ -387,8 +204,18 @@ mod tests {
     use super::*;
     use crate::command::fake::FakeStore;
 
+    impl Undo<'_, FakeStore> {
+        async fn apply(&self, total: u64) -> Result<u64, Exit> {
+            let Self { store, seen, ops_max, .. } = *self;
+            let rerun = String::new();
+            let rewrite =
+                rewrite::Rewrite { store, seen, ops_max, keeps_new: false, newer: None, rerun };
+            Ok(rewrite.apply(self.steps(), total).await?.restored)
+        }
+    }
+
     fn undo<'a>(store: &'a FakeStore, prefix: &'static str, revision: i64) -> Undo<'a, FakeStore> {
-        let range = Range { key: prefix.into(), is_prefix: true };
+        let range = RestoredRange { key: prefix.into(), is_prefix: true };
         let leases = Box::leak(Box::default());
         Undo { store, leases, range, revision, seen: store.revision(), ops_max: 128 }
     }
@@ -398,7 +225,9 @@ mod tests {
         let mut steps = undo.steps();
         let mut lines = Vec::new();
         while let Some(step) = steps.next().await.unwrap() {
-            lines.extend(step.difference().line(false));
+            if !step.is_expired {
+                lines.extend(step.difference().line(false));
+            }
         }
         String::from_utf8(lines).unwrap()
     }
@@ -431,7 +260,7 @@ mod tests {
         store.put("ab", "old");
         store.put("a", "new");
         store.put("ab", "new");
-        let range = Range { key: "a".into(), is_prefix: false };
+        let range = RestoredRange { key: "a".into(), is_prefix: false };
         let undo = Undo { range, ..undo(&store, "", 3) };
         assert_eq!(undo.apply(1).await, Ok(1));
         assert_eq!(store.values(store.revision())["a".as_bytes()], "old");
@@ -506,13 +335,23 @@ mod tests {
                 Some(lease) => store.put_with_lease("k", "new", lease),
                 None => store.delete("k"),
             }
-            let leases = &LeaseChooser { restores_expired, ..LeaseChooser::default() };
+            let leases = &LeaseChooser::new(restores_expired, false);
             Undo { leases, ..undo(&store, "k", 2) }.apply(1).await.unwrap();
             let pair = store.at(store.revision()).into_values().next();
             let expected = expected.map(|lease| (lease, "old".into()));
             assert_eq!(pair.map(|pair| (pair.lease, pair.value)), expected, "{old} {now:?}");
             assert_eq!(lines(&Undo { leases, ..undo(&store, "k", 2) }).await, "");
         }
+    }
+
+    /// A live lease with the same ID as one of another cluster is unrelated to it.
+    #[tokio::test]
+    async fn foreign_lease_counts_as_expired() {
+        let store = FakeStore::default();
+        store.leases.replace(vec![7]);
+        assert_eq!(LeaseChooser::new(false, false).choose(&store, 7, None).await, Ok(Some(7)));
+        assert_eq!(LeaseChooser::new(false, true).choose(&store, 7, None).await, Ok(None));
+        assert_eq!(LeaseChooser::new(true, true).choose(&store, 7, None).await, Ok(Some(0)));
     }
 
     /// A key restored without its expired lease must not appear in the next diff.

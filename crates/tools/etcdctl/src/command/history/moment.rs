@@ -1,0 +1,165 @@
+//! Parses and formats the times that `--at` takes.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use quoin_cli::exit::Exit;
+use quoin_cli::flags::FlagValues;
+use quoin_gocompat::{GoDuration, quote};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+const NANOS_PER_MS: i128 = 1_000_000;
+const DAY_SECONDS: u64 = 24 * 60 * 60;
+
+/// A time in the past.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::command) enum Moment {
+    /// `age` before `parsed`, so that a password prompt or a slow endpoint does not move the time.
+    Ago {
+        age: Duration,
+        parsed: Instant,
+    },
+    UnixMs(u64),
+}
+
+impl Moment {
+    /// Parses the flag `name`, if it is set. Fails if its alternative `revision_flag` is also set.
+    pub(in crate::command) fn read(
+        flags: &FlagValues,
+        name: &str,
+        revision_flag: &str,
+    ) -> Result<Option<Self>, Exit> {
+        if !flags.is_set(name) {
+            return Ok(None);
+        }
+        if flags.is_set(revision_flag) {
+            let message = format!("`--{name}` and `--{revision_flag}` cannot both be set");
+            return Err(Exit::bad_arguments(message));
+        }
+        let moment = Self::parse(&flags.text(name)).map_err(|reason| {
+            Exit::bad_arguments(format!("--{name}: {reason}; `--{revision_flag}` takes a revision"))
+        });
+        moment.map(Some)
+    }
+
+    /// Parses a duration such as `10m`, or an RFC 3339 time that is not in the future.
+    pub(in crate::command) fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        if let Some(age) = parse_age(text.strip_suffix("ago").unwrap_or(text).trim_end()) {
+            if age.as_millis() >= now_unix_ms().into() {
+                return Err(format!("{} reaches back before 1970", quote(text)));
+            }
+            return Ok(Self::Ago { age, parsed: Instant::now() });
+        }
+        let rfc_3339 = text.to_ascii_uppercase().replacen(' ', "T", 1);
+        let parse = |suffix| OffsetDateTime::parse(&format!("{rfc_3339}{suffix}"), &Rfc3339);
+        let Ok(time) = parse("") else {
+            return Err(match ["Z", ":00Z"].into_iter().find(|suffix| parse(suffix).is_ok()) {
+                Some(suffix) => format!(
+                    "{} has no time zone: write {rfc_3339}{suffix} for UTC, or an offset such as \
+                     +01:00 instead of the Z",
+                    quote(text)
+                ),
+                None => format!(
+                    "{} is neither a duration such as 10m nor a time such as 2026-03-01T14:30:00Z",
+                    quote(text)
+                ),
+            });
+        };
+        match u64::try_from(time.unix_timestamp_nanos() / NANOS_PER_MS) {
+            Ok(0) | Err(_) => Err(format!("{} is too far in the past", quote(text))),
+            Ok(unix_ms) if unix_ms > now_unix_ms() => Err(format!(
+                "{} is in the future: this machine's time is {}",
+                quote(text),
+                format_ms(now_unix_ms())
+            )),
+            Ok(unix_ms) => Ok(Self::UnixMs(unix_ms)),
+        }
+    }
+
+    /// Returns the milliseconds that have passed since this time, by this machine's clock.
+    pub(in crate::command) fn age_ms(self) -> u64 {
+        match self {
+            Self::Ago { age, parsed } => (age + parsed.elapsed()).as_millis() as u64,
+            Self::UnixMs(unix_ms) => now_unix_ms().saturating_sub(unix_ms),
+        }
+    }
+
+    /// Returns the milliseconds since the Unix epoch, by this machine's clock.
+    pub(in crate::command) fn unix_ms(self) -> u64 {
+        match self {
+            Self::Ago { .. } => now_unix_ms().saturating_sub(self.age_ms()),
+            Self::UnixMs(unix_ms) => unix_ms,
+        }
+    }
+}
+
+/// Parses an unsigned Go duration with a unit, which may start with a number of days.
+fn parse_age(text: &str) -> Option<Duration> {
+    if !text.starts_with(|it: char| it.is_ascii_digit()) || text == "0" {
+        return None;
+    }
+    let (days, rest) = text.split_once('d').unwrap_or(("0", text));
+    let days = Duration::from_secs(u64::from(days.parse::<u32>().ok()?) * DAY_SECONDS);
+    if rest.starts_with(['-', '+']) {
+        return None;
+    }
+    let rest = if rest.is_empty() { Duration::ZERO } else { GoDuration::parse(rest).ok()?.std() };
+    Some(days + rest)
+}
+
+fn now_unix_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+/// Formats a time as RFC 3339 in UTC, with milliseconds.
+pub(in crate::command) fn format_ms(unix_ms: u64) -> String {
+    format!("{}.{:03}Z", format_seconds(unix_ms).trim_end_matches('Z'), unix_ms % 1000)
+}
+
+/// Formats a time as RFC 3339 in UTC, rounded down to a second.
+pub(super) fn format_seconds(unix_ms: u64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp((unix_ms / 1000).cast_signed());
+    time.ok().and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| unix_ms.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_count_back() {
+        for (text, seconds) in
+            [("10m", 600), (" 90s ago\r", 90), ("1.5h", 5400), ("2d", 172_800), ("1d1s", 86_401)]
+        {
+            let Ok(Moment::Ago { age, .. }) = Moment::parse(text) else { panic!("{text}") };
+            assert_eq!(age, Duration::from_secs(seconds), "{text}");
+        }
+    }
+
+    #[test]
+    fn times_are_read_in_their_zone() {
+        for text in
+            ["2023-11-14T22:13:20.5Z", "2023-11-14 23:13:20.5+01:00", "2023-11-14t22:13:20.5z"]
+        {
+            assert_eq!(Moment::parse(text), Ok(Moment::UnixMs(1_700_000_000_500)), "{text}");
+        }
+        assert_eq!(format_ms(1_700_000_000_050), "2023-11-14T22:13:20.050Z");
+    }
+
+    #[test]
+    fn ambiguous_and_impossible_times_are_rejected() {
+        for (text, expected) in [
+            ("2023-11-14T22:13:20", "write 2023-11-14T22:13:20Z for UTC"),
+            ("2023-11-14 22:13", "write 2023-11-14T22:13:00Z for UTC"),
+            ("9999-01-01T00:00:00Z", "in the future"),
+            ("1970-01-01T00:00:00Z", "too far in the past"),
+            ("4000000000d", "before 1970"),
+        ] {
+            assert!(Moment::parse(text).unwrap_err().contains(expected), "{text}");
+        }
+        for text in ["", "0", "10", "-10m", "10M", "1d-1h", "14:30", "2023-11-14", "ago"] {
+            assert!(Moment::parse(text).unwrap_err().contains("is neither"), "{text}");
+        }
+    }
+}
