@@ -2,17 +2,20 @@
 //!
 //! The page (`page/`, entry point `main.js`) is an ordinary client of the JSON gateway and of
 //! `/metrics`, so the cluster enforces all permissions. A member only serves the static files
-//! ([`handle`]) and decodes the Kubernetes values that the page sends (`decode`). [`RemoteConsole`]
-//! serves the same page locally for a remote cluster.
+//! ([`handle`]) and computes on data that the page sends (`decode`, `diagnose`, `validate`).
+//! [`RemoteConsole`] serves the same page locally for a remote cluster.
 //!
 //! Invariants:
 //! - No path under `/console/` reads the store, so none requires authentication.
 //! - The content security policy forbids other hosts, inline code and HTML built from strings.
 
 mod decode;
+mod diagnose;
 mod files;
 mod message;
 mod remote;
+mod validate;
+mod worker;
 
 use bytes::Bytes;
 use http::header::{ALLOW, HeaderValue, LOCATION};
@@ -29,7 +32,7 @@ pub use remote::{ConsoleEndpoint, RemoteConsole};
 /// Settings that the server passes to the page.
 #[derive(Debug, Default, Serialize)]
 pub struct ConsoleSettings {
-    /// Whether the page offers to change keys and to revoke leases.
+    /// Whether the page offers to change keys, leases, users, roles and limits.
     pub writable: bool,
     /// The endpoints to choose from; empty if a member serves the page.
     pub endpoints: Vec<String>,
@@ -56,12 +59,18 @@ where
         response.headers_mut().insert(LOCATION, HeaderValue::from_static("console/"));
         return response;
     };
+    let result = |content_type, result: Result<Bytes, Status>| match result {
+        Ok(text) => respond(content_type, text),
+        Err(status) => error_response(&status),
+    };
     match (name, head.method) {
-        ("decode", Method::POST) => match decode::handle(body).await {
-            Ok(yaml) => respond(TEXT, yaml),
-            Err(status) => error_response(&status),
+        ("decode", Method::POST) => result(TEXT, decode::DECODER.run(body).await),
+        ("diagnose", Method::POST) => result(JSON, diagnose::DIAGNOSER.run(body).await),
+        ("validate", Method::POST) => match head.uri.query() {
+            Some("format=yaml") => result(TEXT, validate::YAML_VALIDATOR.run(body).await),
+            _ => error_response(&Status::unimplemented("the query must be format=yaml")),
         },
-        ("decode", _) => wrong_method("POST"),
+        ("decode" | "diagnose" | "validate", _) => wrong_method("POST"),
         ("settings", Method::GET | Method::HEAD) => {
             respond(JSON, serde_json::to_vec(settings).expect("settings serialize to JSON"))
         }

@@ -5,6 +5,8 @@
 //! needs.
 
 mod guard;
+mod login;
+mod transcode;
 mod upstream;
 
 use std::convert::Infallible;
@@ -117,8 +119,36 @@ impl RemoteConsole {
         let upstream = upstream.ok_or_else(|| Status::not_found("there is no such endpoint"))?;
         match (request.method(), path) {
             (&Method::GET, "/metrics") => upstream.metrics().await,
+            (&Method::GET, "/metrics/recent") => upstream.json_page(path).await,
+            (&Method::GET, _) if is_v2_key(path) => {
+                upstream
+                    .json_page(request.uri().path_and_query().map_or(path, |it| it.as_str()))
+                    .await
+            }
             (&Method::POST, _) => upstream.call(request, self.settings.writable).await,
             _ => Err(Status::not_found("Not Found")),
+        }
+    }
+}
+
+/// Returns whether `path` is in the v2 key space, and stays there when a server normalizes it.
+fn is_v2_key(path: &str) -> bool {
+    let decoded = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/");
+    (path == "/v2/keys" || path.starts_with("/v2/keys/"))
+        && !decoded.split('/').any(|segment| segment == "..")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_v2_keys_are_forwarded() {
+        for path in ["/v2/keys", "/v2/keys/", "/v2/keys/a..b/c"] {
+            assert!(is_v2_key(path), "{path}");
+        }
+        for path in ["/v2/members", "/v2/keysx", "/v2/keys/../members", "/v2/keys/%2E.%2fmembers"] {
+            assert!(!is_v2_key(path), "{path}");
         }
     }
 }

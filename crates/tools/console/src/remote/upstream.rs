@@ -11,22 +11,22 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use http::header::{AUTHORIZATION, DATE};
 use http::uri::PathAndQuery;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::{Frame, Incoming};
-use quoin_client::v2::fetch_page;
+use quoin_client::v2::{Page, fetch_page};
 use quoin_client::{Client, Error, ForwardedCall, Options, Tls};
-use quoin_json_gateway::{
-    GatewayMethod, PREFIX_BYTES, RequestReader, ResponseWriter, Streaming, stream_error_json,
-};
-use tokio::sync::OnceCell;
+use quoin_json_gateway::{GatewayMethod, Streaming, stream_error_json};
+use serde_json::Value;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::login::Login;
+use super::transcode::{from_json, to_json};
 use crate::message::{JSON, TEXT, read_body, respond};
 
 /// Calls that never modify data, regardless of the request.
-const READS: [&str; 11] = [
+const READS: [&str; 17] = [
     "/v3/auth/authenticate",
     "/v3/auth/role/get",
     "/v3/auth/role/list",
@@ -37,10 +37,33 @@ const READS: [&str; 11] = [
     "/v3/lease/leases",
     "/v3/lease/timetolive",
     "/v3/maintenance/status",
+    "/v3/quoin/authenticate",
+    "/v3/quoin/browse",
+    "/v3/quoin/member-states",
+    "/v3/quoin/revision-at",
+    "/v3/quoin/revision-times",
+    "/v3/quoin/search",
     "/v3/watch",
 ];
 /// Calls that need `--writable`.
-const WRITES: [&str; 2] = ["/v3/kv/txn", "/v3/lease/revoke"];
+const WRITES: [&str; 12] = [
+    "/v3/auth/role/add",
+    "/v3/auth/role/delete",
+    "/v3/auth/role/grant",
+    "/v3/auth/role/revoke",
+    "/v3/auth/user/add",
+    "/v3/auth/user/changepw",
+    "/v3/auth/user/delete",
+    "/v3/auth/user/grant",
+    "/v3/auth/user/revoke",
+    "/v3/kv/deleterange",
+    "/v3/kv/txn",
+    "/v3/lease/revoke",
+];
+/// Calls that carry a password, and so need no token.
+const LOGINS: [&str; 2] = ["/v3/auth/authenticate", "/v3/quoin/authenticate"];
+/// Calls that are tried without a token if there is no quorum to issue one. etcd 3.4 serves them.
+const STATUS_CALLS: [&str; 2] = ["/v3/cluster/member/list", "/v3/maintenance/status"];
 
 /// Maximum request size. Fits a base64-encoded value of 10 MiB, etcd's recommended maximum.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
@@ -61,8 +84,7 @@ pub struct ConsoleEndpoint {
 /// The connection to one member.
 pub(super) struct Upstream {
     client: Client,
-    /// Set on first use, so an unreachable member does not prevent `etcdctl console` from starting.
-    authenticated: OnceCell<()>,
+    login: Login,
     metrics_url: String,
     tls: Tls,
     timeout: Duration,
@@ -70,14 +92,14 @@ pub(super) struct Upstream {
 
 impl Upstream {
     pub(super) fn connect(endpoint: &ConsoleEndpoint, options: &Options) -> Result<Self, Error> {
-        let client = Client::connect(Options {
+        let client = Client::connect_for_status(Options {
             endpoints: vec![endpoint.address.clone()],
             max_recv_bytes: options.max_recv_bytes.or(Some(RESPONSE_BYTES_MAX)),
             ..options.clone()
         })?;
         Ok(Self {
             client,
-            authenticated: OnceCell::new(),
+            login: Login::new(options.credentials.clone()),
             metrics_url: endpoint.metrics_url.clone(),
             tls: options.tls.clone().unwrap_or_default(),
             timeout: options.command_timeout.unwrap_or(Duration::MAX),
@@ -87,14 +109,27 @@ impl Upstream {
     /// Fetches the member's metrics. Keeps the member's `Date` header, which the page uses to
     /// compute ages.
     pub(super) async fn metrics(&self) -> Result<Response<Body>, Status> {
-        let page =
-            self.with_timeout(fetch_page(&self.metrics_url, &self.tls, self.timeout)).await?;
-        let page = page.map_err(|error| Status::unavailable(error.to_string()))?;
+        let page = self.fetch(&self.metrics_url).await?;
         let mut response = respond(TEXT, page.body);
         if let Ok(date) = page.date.parse() {
             response.headers_mut().insert(DATE, date);
         }
         Ok(response)
+    }
+
+    /// Fetches a JSON document from the member's HTTP API, without a user.
+    pub(super) async fn json_page(&self, target: &str) -> Result<Response<Body>, Status> {
+        let origin = self.metrics_url.strip_suffix("/metrics").unwrap_or(&self.metrics_url);
+        let page = self.fetch(&format!("{origin}{target}")).await?;
+        let status = status_of(&page.body);
+        let mut response = respond(JSON, page.body);
+        *response.status_mut() = status;
+        Ok(response)
+    }
+
+    async fn fetch(&self, url: &str) -> Result<Page, Status> {
+        let page = self.with_timeout(fetch_page(url, &self.tls, self.timeout)).await?;
+        page.map_err(|error| Status::unavailable(error.to_string()))
     }
 
     /// Handles a JSON gateway request by forwarding it as an RPC.
@@ -104,7 +139,8 @@ impl Upstream {
         writable: bool,
     ) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
-        let method = admit(head.uri.path(), writable)?;
+        let path = head.uri.path();
+        let method = admit(path, writable)?;
         let message = from_json(method, &read_body(body, REQUEST_BYTES_MAX).await?)?;
         let token = head.headers.get(AUTHORIZATION).map(|token| token.as_bytes().try_into());
         let call = ForwardedCall {
@@ -112,14 +148,14 @@ impl Upstream {
             token: token.transpose().map_err(|_| Status::unauthenticated("malformed token"))?,
             deadline: None,
             requires_leader: method.streaming() != Streaming::Unary,
-            is_read: READS.contains(&head.uri.path()),
+            is_read: READS.contains(&path),
         };
-        match call.token {
-            Some(_) => self.with_timeout(self.forward(method, &call, message)).await?,
-            None => {
-                self.with_timeout(self.forward_with_cli_credentials(method, call, message)).await?
-            }
+        if call.token.is_some() || LOGINS.contains(&path) {
+            return self.with_timeout(self.forward(method, &call, message)).await?;
         }
+        let is_status = STATUS_CALLS.contains(&path);
+        self.with_timeout(self.forward_with_cli_credentials(method, call, message, is_status))
+            .await?
     }
 
     /// Forwards a call with the command line's credentials. Retries once with a new token if the
@@ -129,22 +165,19 @@ impl Upstream {
         method: &'static GatewayMethod,
         mut call: ForwardedCall,
         message: Bytes,
+        is_status: bool,
     ) -> Result<Response<Body>, Status> {
-        self.authenticated.get_or_try_init(|| self.authenticate()).await?;
-        call.token = self.client.token();
+        call.token = match self.login.token(&self.client).await {
+            Err(status) if is_status && status.code() == Code::Unavailable => None,
+            token => token?,
+        };
         match self.forward(method, &call, message.clone()).await {
             Err(status) if self.client.needs_token(&status.clone().into()) => {
-                self.authenticate().await?;
-                call.token = self.client.token();
+                call.token = self.login.renew(&self.client).await?;
                 self.forward(method, &call, message).await
             }
             response => response,
         }
-    }
-
-    async fn authenticate(&self) -> Result<(), Status> {
-        let done = self.client.authenticate().await;
-        done.map_err(|error| Status::new(error.code().unwrap_or(Code::Unknown), error.to_string()))
     }
 
     async fn forward(
@@ -174,6 +207,22 @@ impl Upstream {
     }
 }
 
+/// Infers a response's HTTP status from its body, since [`fetch_page`] does not return it.
+fn status_of(body: &[u8]) -> StatusCode {
+    const V2_KEY_NOT_FOUND: u64 = 100;
+    const V2_UNAUTHORIZED: u64 = 110;
+    // A member responds with plain text to a path that it does not serve.
+    let Ok(Value::Object(fields)) = serde_json::from_slice(body) else {
+        return StatusCode::NOT_FOUND;
+    };
+    match fields.get("errorCode").and_then(Value::as_u64) {
+        Some(V2_KEY_NOT_FOUND) => StatusCode::NOT_FOUND,
+        Some(V2_UNAUTHORIZED) => StatusCode::UNAUTHORIZED,
+        None if !fields.contains_key("message") => StatusCode::OK,
+        _ => StatusCode::BAD_REQUEST,
+    }
+}
+
 /// Returns the RPC for `path`, or an error if the console does not allow it.
 fn admit(path: &str, writable: bool) -> Result<&'static GatewayMethod, Status> {
     let is_write = WRITES.contains(&path);
@@ -183,25 +232,6 @@ fn admit(path: &str, writable: bool) -> Result<&'static GatewayMethod, Status> {
     }
     let method = GatewayMethod::at(path.as_bytes()).filter(|_| is_write || READS.contains(&path));
     method.ok_or_else(|| Status::permission_denied("the console does not forward this call"))
-}
-
-fn from_json(method: &'static GatewayMethod, json: &[u8]) -> Result<Bytes, Status> {
-    let mut reader = RequestReader::new(method);
-    reader.push(json);
-    match reader.next_request() {
-        Ok(Some(message)) => Ok(Bytes::from(message).slice(PREFIX_BYTES..)),
-        Ok(None) => Err(Status::invalid_argument("the request is not a complete JSON object")),
-        Err(error) => Err(Status::invalid_argument(error.to_string())),
-    }
-}
-
-fn to_json(method: &GatewayMethod, message: &[u8]) -> Result<Bytes, Status> {
-    let length = u32::try_from(message.len()).expect("a gRPC message length fits in 32 bits");
-    let (mut writer, mut json) = (ResponseWriter::new(method), Vec::new());
-    for part in [&[0], length.to_be_bytes().as_slice(), message] {
-        writer.write(part, &mut json).map_err(|error| Status::internal(error.to_string()))?;
-    }
-    Ok(json.into())
 }
 
 #[cfg(test)]
@@ -217,10 +247,26 @@ mod tests {
         };
         let reads = admitted(false);
         let expected = "Authenticate RoleGet RoleList UserGet UserList MemberList Range \
-                        LeaseLeases LeaseTimeToLive Status Watch";
+                        LeaseLeases LeaseTimeToLive Status AuthenticateLocally Browse \
+                        MemberStates RevisionAt RevisionTimes Search Watch";
         assert_eq!(reads.join(" "), expected);
         let mut writes = admitted(true);
         writes.retain(|name| !reads.contains(name));
-        assert_eq!(writes, ["Txn", "LeaseRevoke"]);
+        let expected = "RoleAdd RoleDelete RoleGrantPermission RoleRevokePermission UserAdd \
+                        UserChangePassword UserDelete UserGrantRole UserRevokeRole DeleteRange \
+                        Txn LeaseRevoke";
+        assert_eq!(writes.join(" "), expected);
+    }
+
+    #[test]
+    fn status_is_inferred_from_the_body() {
+        for (body, status) in [
+            (r#"{"action":"get","node":{}}"#, 200),
+            (r#"{"errorCode":100,"message":"Key not found"}"#, 404),
+            (r#"{"errorCode":110,"message":"The request requires user authentication"}"#, 401),
+            ("404 page not found", 404),
+        ] {
+            assert_eq!(status_of(body.as_bytes()), status, "{body}");
+        }
     }
 }

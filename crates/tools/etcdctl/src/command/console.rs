@@ -14,7 +14,7 @@ use crate::globals::Globals;
 static FLAGS: &[Flag] = &[
     Flag::text("listen", "address to listen on (port 0 picks a free port)")
         .with_default("127.0.0.1:0"),
-    Flag::bool("writable", "allow changing keys and revoking leases"),
+    Flag::bool("writable", "allow changing keys, leases, users, roles and limits"),
 ];
 
 pub(crate) const COMMAND: CtlCommand = CtlCommand {
@@ -32,7 +32,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     }
     let globals = Globals::read(invocation).await?;
     // Connect first, so that a wrong password or certificate file fails as in any other command.
-    globals.client().await?;
+    // The console must also start without a quorum, which is when it is needed most.
+    globals.any_status_client().await?;
     let endpoint = |address: &String| ConsoleEndpoint {
         address: address.clone(),
         label: without_user(address),
