@@ -1,4 +1,4 @@
-// Every request of the page: the JSON gateway, /metrics and the console's own two paths.
+// Every request of the page: the JSON gateway, /metrics and the console's own paths.
 //
 // In the gateway's JSON, bytes are base64, 64-bit numbers are strings, and a field that has its
 // default value is missing.
@@ -6,17 +6,44 @@
 import { toArray } from "./bytes.js";
 
 const TIMEOUT_MS = 15_000;
+/** The timeout of requests that may hang in an outage, when the page must go on without them. */
+export const SHORT_TIMEOUT_MS = 5000;
 /** The largest response, and the largest message of a watch. */
 const RESPONSE_BYTES_MAX = 48 << 20;
 /** Calls that one view makes at once. A browser has six connections, and polling needs some. */
 const PARALLEL_CALLS = 3;
 const NEEDS_SIGN_IN = /user name is empty|invalid auth token|revision of auth store is old/;
+/** Calls that go through the leader. Without one, they would only time out. */
+const NEEDS_LEADER = /^(auth\/|kv\/(txn|deleterange)|lease\/(revoke|timetolive))/;
+const NO_LEADER = "This needs a quorum, and the member has no leader. See the overview.";
 
 /** The gRPC codes that the page acts on. */
-export const Code = { PERMISSION_DENIED: 7, RESOURCE_EXHAUSTED: 8, OUT_OF_RANGE: 11 };
+export const Code = {
+  INVALID_ARGUMENT: 3,
+  DEADLINE_EXCEEDED: 4,
+  NOT_FOUND: 5,
+  PERMISSION_DENIED: 7,
+  RESOURCE_EXHAUSTED: 8,
+  OUT_OF_RANGE: 11,
+  UNIMPLEMENTED: 12,
+  UNAVAILABLE: 14,
+};
 
-/** The crate's `Settings`, once `loadSettings` has finished. */
-export const settings = {};
+/**
+ * The crate's `ConsoleSettings`, once `loadSettings` has finished.
+ * @type {{ writable: boolean, endpoints: string[], user: string }}
+ */
+export const settings = { writable: false, endpoints: [], user: "" };
+
+/** Whether the latest poll found the member without a leader. The monitor sets it. */
+export const member = { isLeaderless: false };
+
+/** Returns whether a request failed because the server lacks the route, as etcd does quoin's. */
+export const isUnsupported = (error) => error.code === Code.UNIMPLEMENTED || error.status === 404;
+
+/** Returns whether a request failed for lack of a quorum or of a connection. */
+export const isUnavailable = ({ code }) =>
+  code === Code.UNAVAILABLE || code === Code.DEADLINE_EXCEEDED;
 
 /** Fires "needed" when the cluster wants to know who is calling. */
 export const signIns = new EventTarget();
@@ -30,8 +57,21 @@ export const userName = () => sessionStorage.user ?? settings.user;
 /** The token lasts as long as the tab. The password is not kept. */
 export async function signIn(name, password) {
   signOut();
-  const { token } = await call("auth/authenticate", { name, password });
+  const { token } = await authenticate({ name, password });
   Object.assign(sessionStorage, { token, user: name });
+}
+
+/** Without a quorum, a quoin member checks the password itself. */
+async function authenticate(request) {
+  try {
+    return await call("auth/authenticate", request, { timeoutMs: SHORT_TIMEOUT_MS });
+  } catch (error) {
+    if (!isUnavailable(error)) throw error;
+  }
+  return call("quoin/authenticate", request).catch((error) => {
+    if (!isUnsupported(error)) throw error;
+    throw new Error("This server needs a quorum to sign you in. Run etcdctl diagnose.");
+  });
 }
 
 export function signOut() {
@@ -39,8 +79,19 @@ export function signOut() {
   delete sessionStorage.user;
 }
 
-export async function call(path, request = {}) {
-  return JSON.parse(await text(await send(`../v3/${path}`, JSON.stringify(request))));
+/**
+ * @param {string} path The route below `/v3/`.
+ * @param {object} [request]
+ * @param {{ timeoutMs?: number, endpoint?: number }} [options] `endpoint` indexes the settings'.
+ * @returns {Promise<any>}
+ */
+export async function call(path, request = {}, { timeoutMs = TIMEOUT_MS, endpoint } = {}) {
+  if (member.isLeaderless && NEEDS_LEADER.test(path)) {
+    throw failed({ code: Code.UNAVAILABLE, message: NO_LEADER });
+  }
+  const signal = AbortSignal.timeout(timeoutMs);
+  const response = await send(`../v3/${path}`, JSON.stringify(request), signal, endpoint);
+  return JSON.parse(await text(response));
 }
 
 /** Makes one call for each request, a few at a time. Returns the responses in order. */
@@ -89,25 +140,46 @@ export async function* watch(request, signal) {
 
 /** Returns the page of metrics, and the member's own time in seconds. */
 export async function metrics() {
-  const response = await send("../metrics");
+  const response = await send("../metrics", undefined, AbortSignal.timeout(SHORT_TIMEOUT_MS));
   const time = (Date.parse(response.headers.get("date")) || Date.now()) / 1000;
   return { page: await text(response), time };
 }
 
+/** Returns the member's readings of the last ten minutes. */
+export const recentMetrics = async () => JSON.parse(await text(await send("../metrics/recent")));
+
 export const decodeKubernetes = async (value) => text(await send("decode", toArray(value)));
 
-async function send(url, body, signal = AbortSignal.timeout(TIMEOUT_MS)) {
-  const { token, secret, endpoint } = sessionStorage;
+/** Returns the findings for what the page has observed; see `src/diagnose.rs`. */
+export async function diagnose(observation) {
+  return JSON.parse(await text(await send("diagnose", JSON.stringify(observation))));
+}
+
+/**
+ * Sends a GET, or a POST if there is a body. A failure has a gRPC `code` or an HTTP `status`.
+ * @param {string} url Relative to `/console/`.
+ * @param {any} [body]
+ * @param {AbortSignal} [signal]
+ * @param {number} [other] The index of an endpoint other than the selected one.
+ */
+export async function send(url, body, signal = AbortSignal.timeout(TIMEOUT_MS), other) {
+  const { token, secret } = sessionStorage;
+  const endpoint = other?.toString() ?? sessionStorage.endpoint;
   const all = { authorization: token, "x-console-secret": secret, "x-console-endpoint": endpoint };
   const headers = Object.entries(all).filter(([, value]) => value);
-  const options = { method: body ? "POST" : "GET", headers, body, signal, cache: "no-store" };
-  const response = await fetch(url, options).catch((cause) => {
-    throw new Error("The server does not respond.", { cause });
+  const method = body === undefined ? "GET" : "POST";
+  const options = { method, headers, body, signal, cache: "no-store" };
+  const response = await fetch(url, options).catch(() => {
+    throw failed({ code: Code.UNAVAILABLE, message: "The server does not respond." });
   });
   if (response.ok) return response;
   const error = failed(parseStatus((await text(response)) || `HTTP ${response.status}`));
+  error.status = response.status;
+  // `etcdctl console` fails to log in if its user's password has changed.
+  const isRejected = /authentication failed/.test(error.message) && !url.endsWith("authenticate");
   // A late response to a request from before the last sign-in must not ask for another one.
-  if (NEEDS_SIGN_IN.test(error.message) && token === sessionStorage.token) {
+  const isCurrent = token === sessionStorage.token && other === undefined;
+  if ((NEEDS_SIGN_IN.test(error.message) || isRejected) && isCurrent) {
     signIns.dispatchEvent(new Event("needed"));
   }
   throw error;
@@ -129,7 +201,8 @@ function failed({ code, message }) {
   return Object.assign(new Error(message), { code });
 }
 
-async function text(response) {
+/** Returns the body of a response, which must not exceed `RESPONSE_BYTES_MAX`. */
+export async function text(response) {
   let whole = "";
   for await (const chunk of chunks(response)) whole = bounded(whole + chunk);
   return whole;

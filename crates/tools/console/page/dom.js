@@ -8,6 +8,9 @@ import { label } from "./bytes.js";
 /** Longer keys get no link: browsers limit the length of a URL. */
 const LINKED_KEY_BYTES_MAX = 2048;
 
+/** Buttons whose text starts like this get the class `danger`. */
+const DESTRUCTIVE = /^(Delete|Discard|Remove|Revoke)\b/;
+
 /** `h("a.big", { href, onclick }, "text", child)`; the attributes may be left out. */
 export function h(selector, ...rest) {
   return build("http://www.w3.org/1999/xhtml", selector, rest);
@@ -63,9 +66,27 @@ export async function load(element, make) {
   fill(element, content);
 }
 
-export const failure = (error) => h("p.notice.bad", { role: "alert" }, error.message);
+export const failure = (error) => h("p.notice.bad", { role: "alert" }, explain(error.message));
+
+/** Rewords the server's errors that are about the user or the cluster, not about the request. */
+function explain(message) {
+  if (message === "etcdserver: permission denied") {
+    return "Your roles do not allow this (permission denied).";
+  }
+  if (message === "etcdserver: no leader") {
+    return "The member cannot do this until it has a leader. See the overview.";
+  }
+  if (message.startsWith("etcdserver: request timed out")) {
+    return "The request timed out. If it was a change, it may still have been made.";
+  }
+  return message.replace(/^etcdserver: (.)/, (_, first) => first.toUpperCase());
+}
+
+const tone = (text) => (DESTRUCTIVE.test(text) ? ".danger" : "");
+
 export const empty = (...text) => h("p.empty", text);
-export const button = (text, onclick) => h("button", { type: "button", onclick }, text);
+export const button = (text, onclick) =>
+  h(`button${tone(text)}`, { type: "button", onclick }, text);
 export const field = (name, control) => h("label", name, control);
 export const card = (title, ...body) => h("section.card", h("h2", title), body);
 
@@ -105,6 +126,15 @@ export function table(name, headings, rows) {
   return scrolling(name, h("table", { "aria-label": name }, head, h("tbody", rows)));
 }
 
+/** A table whose rows are lists of cells. At phone width, each row becomes a labeled block. */
+export function records(name, headings, rows) {
+  const cell = (content, at) => h("td", { "data-label": headings[at] }, h("div", content));
+  const labeled = rows.map((cells) => h("tr", cells.map(cell)));
+  const element = table(name, headings, labeled);
+  element.classList.add("records");
+  return element;
+}
+
 /** An area that can be scrolled with the keyboard. */
 export function scrolling(name, content) {
   return h("div.scrolling", { tabindex: 0, role: "group", "aria-label": name }, content);
@@ -130,7 +160,7 @@ export const keyLink = (key) => h("a.mono", { href: keyAddress(key) }, label(key
 /** Opens a modal form. It closes when `action` succeeds, and shows the error if that fails. */
 export function dialog({ title, body, verb, action }) {
   const problem = h("div");
-  const submit = h("button.primary", verb);
+  const submit = h(`button.primary${tone(verb)}`, verb);
   const run = async () => {
     if (problem.ariaBusy) return;
     await load(problem, async () => {

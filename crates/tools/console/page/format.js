@@ -18,6 +18,24 @@ export const size = orDash((bytes) => {
   return `${ROUNDED.format(bytes / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 });
 
+export const bandwidth = orDash((bytes) => `${size(bytes)}/s`);
+
+/** Returns a size without rounding, in the largest unit that `parseSize` can read it back from. */
+export function exactSize(bytes) {
+  const units = ["TB", "TiB", "GB", "GiB", "MB", "MiB", "kB", "KiB"];
+  const unit = units.find((each) => bytes % parseSize(`1${each}`) === 0);
+  return unit ? `${bytes / parseSize(`1${unit}`)}${unit}` : String(bytes);
+}
+
+/** Reads `512`, `16 kB`, `1.5GiB` or `100Mi`, as etcdctl does. Returns NaN for anything else. */
+export function parseSize(text) {
+  const [, number, letter, binary] = text.match(/^(\d+(?:\.\d+)?) *(?:([kmgtp])(i)?)?b?$/i) ?? [];
+  // In Kubernetes, a bare `m` means milli.
+  if (!number || text.endsWith("m") || (!letter && number.includes("."))) return NaN;
+  const power = letter ? "kmgtp".indexOf(letter.toLowerCase()) + 1 : 0;
+  return Math.round(number * (binary ? 1024 : 1000) ** power);
+}
+
 export const duration = orDash((exact) => {
   const seconds = Math.max(0, Math.round(exact));
   const [minutes, hours, days] = [60, 3600, 86400].map((unit) => Math.floor(seconds / unit));

@@ -1,20 +1,59 @@
-// The cluster at a glance, as the polled member sees it: size, load, members, witness and backups.
+// The cluster at a glance: findings, size, load, members, witness and backups.
 
 import { visible } from "../bytes.js";
 import { chart } from "../chart.js";
-import { badge, card, empty, facts, h, patch, row, table } from "../dom.js";
+import { badge, card, empty, facts, h, patch } from "../dom.js";
+import { findingsCard, readFindings } from "../findings.js";
 import * as format from "../format.js";
-import { isConnected, state, subscribe } from "../monitor.js";
+import { fromStatuses, membersCard, readStates } from "../members.js";
+import { health, state, subscribe } from "../monitor.js";
 
 /** Ages beyond which a backup is marked, as `etcdctl diagnose` has them. */
 const BACKUP_AGES_MAX_S = { shipped: 15 * 60, snapshot: 48 * 3600, verified: 48 * 3600 };
 
+/** The pause between diagnoses while the health stays the same. Each uploads the metrics. */
+const DIAGNOSIS_INTERVAL_MS = 10_000;
+
 const metric = (name) => state.metrics?.value(name) ?? NaN;
 
 export function show(root, { signal }) {
-  const charts = () => h("div.charts", ["Requests", "Puts", "Mean log sync"].map(chart));
-  patch(root, empty("Loading…"));
-  subscribe(() => patch(root, tiles(), charts(), members(), witness(), backups()), signal);
+  // Separate containers keep one section's refresh from moving the others' nodes.
+  const [urgent, figures, rest, calm] = Array.from({ length: 4 }, () => h("div.stack"));
+  let states;
+  let diagnosis;
+  let isReading = false;
+  patch(figures, empty("Loading…"));
+  root.append(urgent, figures, rest, calm);
+  subscribe(() => {
+    draw();
+    // Hung peers can delay the states, so they do not hold up the poll.
+    if (!isReading) read();
+  }, signal);
+
+  async function read() {
+    isReading = true;
+    states = await readStates();
+    draw();
+    const leaders = states.members.map(({ leader, error }) => [leader, !error]);
+    const situation = JSON.stringify([health(), leaders]);
+    const isDue = !diagnosis?.findings || Date.now() - diagnosis.time > DIAGNOSIS_INTERVAL_MS;
+    if (isDue || situation !== diagnosis.situation) {
+      diagnosis = { situation, time: Date.now(), findings: await readFindings(states) };
+      draw();
+    }
+    isReading = false;
+  }
+
+  function draw() {
+    const isUrgent = diagnosis?.findings?.some(({ severity }) => severity !== "advice");
+    const findings = diagnosis && findingsCard(diagnosis.findings);
+    const members = membersCard(states ?? fromStatuses());
+    const charts = h("div.charts", ["Requests", "Puts", "Log sync"].map(chart));
+    patch(urgent, isUrgent && [findings, members]);
+    patch(figures, tiles(), charts);
+    patch(rest, !isUrgent && [members, findings]);
+    patch(calm, witness(), backups(states?.members ?? []));
+  }
 }
 
 function tiles() {
@@ -39,36 +78,6 @@ function tiles() {
   );
 }
 
-function members() {
-  if (!state.members.length) return card("Members", empty(state.error?.message));
-  const urls = (list = []) => list.map((url) => h("div.mono", visible(url)));
-  const sorted = state.members.toSorted((a, b) => (a.name ?? "").localeCompare(b.name ?? ""));
-  const rows = sorted.map((member) =>
-    row(
-      h("strong", visible(member.name ?? "–")),
-      role(member),
-      connection(member),
-      h("span.mono", format.id(member.ID)),
-      urls(member.clientURLs),
-      urls(member.peerURLs),
-    ),
-  );
-  const headings = ["Name", "Role", "Connection", "ID", "Client URLs", "Peer URLs"];
-  return card("Members", table("Members", headings, rows));
-}
-
-function role({ ID, isLearner }) {
-  if (ID === state.status?.leader) return badge("Leader", "accent");
-  return badge(isLearner ? "Learner" : "Voter");
-}
-
-function connection(member) {
-  if (member.ID === state.status?.header.member_id) return badge("This member", "good");
-  if (!member.name) return badge("Not started", "warn");
-  if (isConnected(member) === undefined) return badge("Unknown");
-  return isConnected(member) ? badge("Connected", "good") : badge("Unreachable", "bad");
-}
-
 /** @returns {Element | false} The witness's card, or nothing if the cluster has no witness. */
 function witness() {
   if (metric("quoin_witness_configured") !== 1) return false;
@@ -87,15 +96,16 @@ function witnessState() {
   return metric("quoin_witness_needed") ? badge("Unusable", "bad") : badge("Not used");
 }
 
-function backups() {
+function backups(members) {
   if (!state.metrics) return card("Backups", empty("The member's metrics cannot be read."));
   const failures = metric("quoin_backup_failures_total");
   if (isNaN(failures)) {
     const flag = h("code", "--backup-to");
-    return card(
-      "Backups",
-      empty("This member makes no backups. In quoin, ", flag, " starts them."),
-    );
+    const others = members.filter((each) => each.has_backup).map(({ member }) => member.name);
+    const hint = others.length
+      ? `These members do: ${visible(others.join(", "))}.`
+      : ["In quoin, ", flag, " starts them."];
+    return card("Backups", empty("This member makes no backups. ", hint));
   }
   const age = (event) => {
     const time = metric(`quoin_backup_last_${event}_timestamp_seconds`);

@@ -171,6 +171,12 @@ impl Upstream {
             Err(status) if is_status && status.code() == Code::Unavailable => None,
             token => token?,
         };
+        // A token that was issued without a quorum cannot watch, and a stream reports that too late
+        // for a retry.
+        let is_local = call.token.as_ref().is_some_and(|it| it.as_bytes().starts_with(b"local."));
+        if is_local && method.streaming() != Streaming::Unary {
+            call.token = self.login.renew(&self.client).await?;
+        }
         match self.forward(method, &call, message.clone()).await {
             Err(status) if self.client.needs_token(&status.clone().into()) => {
                 call.token = self.login.renew(&self.client).await?;

@@ -1,0 +1,68 @@
+// The findings of `etcdctl diagnose` for what the page has observed, with their next steps.
+
+import * as api from "./api.js";
+import { visible } from "./bytes.js";
+import { badge, card, empty, h } from "./dom.js";
+import { state } from "./monitor.js";
+
+/**
+ * @typedef {{ command: string, note: string }} Step
+ * @typedef {{ severity: keyof SEVERITIES, what: string, why: string[], fix: Step[] }} Finding
+ */
+
+const SEVERITIES = {
+  critical: ["Critical", "bad"],
+  warning: ["Warning", "warn"],
+  advice: ["Advice", "plain"],
+};
+
+const SCOPE = " also checks certificates, clocks, values, and the other members' disks.";
+
+/**
+ * @param {import("./members.js").States} states
+ * @returns {Promise<Finding[] | undefined>} Undefined if too little is known for a diagnosis.
+ */
+export async function readFindings({ members, alarms }) {
+  const { status, metrics, earlierMetrics } = state;
+  // Only the metrics tell whether a member that was not queried is running.
+  const isKnown = members.every((each) => each.raft_term || each.error) || metrics?.hasMember;
+  if (!status || !members.length || !isKnown) return undefined;
+  const observation = {
+    time: metrics?.time ?? Date.now() / 1000,
+    polled_member: status.header.member_id,
+    metrics: metrics?.samplesText(),
+    earlier_metrics: earlierMetrics?.samplesText(),
+    members,
+    alarms,
+  };
+  return api.diagnose(observation).catch(() => undefined);
+}
+
+/** @param {Finding[] | undefined} findings */
+export function findingsCard(findings) {
+  const command = h("code", "etcdctl diagnose");
+  if (!findings) {
+    return card("Findings", empty("The page cannot check the cluster. Run ", command, "."));
+  }
+  const list = findings.length
+    ? h("ol.findings", findings.map(item))
+    : empty("No problems were found.");
+  return card("Findings", list, h("div.footer", command, SCOPE));
+}
+
+/** @param {Finding} finding */
+function item({ severity, what, why, fix }) {
+  const [name, tone] = SEVERITIES[severity];
+  const reasons = why.map((text) => h("p.reason", visible(text)));
+  return h(
+    "li",
+    h("h3", badge(name, tone), " ", visible(what)),
+    reasons,
+    fix.length > 0 && h("ol.steps", { "aria-label": "Next steps" }, fix.map(step)),
+  );
+}
+
+/** @param {Step} step */
+function step({ command, note }) {
+  return h("li", command && [h("code", visible(command)), " "], visible(note));
+}
