@@ -4,11 +4,16 @@
 // that it has started when `signal` aborts.
 
 import * as api from "./api.js";
+import { visible } from "./bytes.js";
 import { badge, failure, field, fill, form, h, load, patch, svg } from "./dom.js";
+import { identify, identity } from "./identity.js";
+import { v2Keys } from "./keys/v2.js";
+import { parseAlarm } from "./members.js";
 import * as monitor from "./monitor.js";
 import * as access from "./views/access.js";
 import * as keys from "./views/keys.js";
 import * as leases from "./views/leases.js";
+import * as limits from "./views/limits.js";
 import * as metrics from "./views/metrics.js";
 import * as overview from "./views/overview.js";
 import * as watch from "./views/watch.js";
@@ -16,11 +21,22 @@ import * as watch from "./views/watch.js";
 const PAGES = [
   ["overview", "Overview", overview, "M2 2h5v7H2zM10 2h4v3h-4zM2 12h5v2H2zM10 8h4v6h-4z"],
   ["keys", "Keys", keys, "M2 3h8M4 3v10h3M4 8h3M10 8h4M10 13h4"],
+  ["v2", "v2 keys", { show: v2Keys }, "M2 3h4l2 2h6v8H2z"],
   ["watch", "Watch", watch, "M1 8q7-10 14 0Q8 18 1 8M8 6a2 2 0 1 0 .01 0"],
   ["leases", "Leases", leases, "M8 3a6 6 0 1 0 .01 0M8 6v3l2 1M6 1h4"],
   ["access", "Users and roles", access, "M8 2a3 3 0 1 0 .01 0M2 15c1-6 11-6 12 0"],
+  ["limits", "Limits", limits, "M2 13a7 7 0 1 1 12 0zM8 10l3-4"],
   ["metrics", "Metrics", metrics, "M2 2v12h12M5 10l3-4 2 2 4-5"],
 ].map(([name, title, view, icon]) => ({ href: `#/${name}`, title, view, icon }));
+
+/** Pages that only the root role can use. */
+const ROOT_PAGES = ["#/limits"];
+
+const NO_LEADER = "This member has no leader. It cannot write, and its data may be stale.";
+const ALARMS = {
+  NOSPACE: "The database has reached its quota, so the cluster rejects writes (alarm NOSPACE).",
+  CORRUPT: "The members' data differs (alarm CORRUPT).",
+};
 
 const find = (selector) => document.querySelector(selector);
 
@@ -43,6 +59,12 @@ async function start() {
   api.signIns.addEventListener("needed", showSignIn, { signal });
   monitor.subscribe(showHealth, signal);
   monitor.repeat(monitor.poll, monitor.POLL_MS, signal);
+  monitor.backfill();
+  leaveDeadEndpoint();
+  document.addEventListener("visibilitychange", () => document.hidden || monitor.backfill(), {
+    signal,
+  });
+  identify().then(hideForbiddenPages);
   const navigate = () => {
     route();
     // This is how a screen reader learns that the page has changed.
@@ -94,6 +116,29 @@ function setUpSession() {
   };
 }
 
+/** Switches to an endpoint that responds if the first does not, unless the user has chosen one. */
+async function leaveDeadEndpoint() {
+  const [first, ...others] = api.settings.endpoints.keys();
+  if (sessionStorage.endpoint || !others.length) return;
+  const probe = async (endpoint) => {
+    const signal = AbortSignal.timeout(api.SHORT_TIMEOUT_MS);
+    await api.text(await api.send("../metrics", undefined, signal, endpoint));
+    return endpoint;
+  };
+  const found = await probe(first)
+    .catch(() => Promise.any(others.map(probe)))
+    .catch(() => first);
+  if (found === first) return;
+  sessionStorage.endpoint = found;
+  location.reload();
+}
+
+function hideForbiddenPages() {
+  for (const each of find("nav").children) {
+    each.hidden = identity.isRestricted && ROOT_PAGES.includes(each.hash);
+  }
+}
+
 function link({ href, title, icon }) {
   const drawing = svg(
     "svg",
@@ -104,10 +149,11 @@ function link({ href, title, icon }) {
 }
 
 function route() {
-  const [href, query] = location.hash.split("?");
+  const [href, query] = location.hash.replace(/^#\/?/, "#/").split("?");
   const page = PAGES.find((each) => each.href === href) ?? PAGES[0];
   for (const each of find("nav").children)
     each.ariaCurrent = each.hash === page.href ? "page" : null;
+  if (monitor.state.status) showHealth();
   const root = replaceView(page.title);
   page.view.show(root, { signal: currentView.signal, params: new URLSearchParams(query) });
 }
@@ -123,13 +169,19 @@ function replaceView(title) {
 
 function showHealth() {
   const { error, status } = monitor.state;
+  const { isLeaderless } = api.member;
   // Some versions give the status to root alone. For other users that is no fault.
-  const isFault = error && error.code !== api.Code.PERMISSION_DENIED;
-  const problems = [...(isFault ? [error.message] : []), ...(status?.errors ?? [])];
+  const isFault = error && error.code !== api.Code.PERMISSION_DENIED && !isLeaderless;
+  const alarms = (status?.errors ?? []).flatMap(parseAlarm).map(({ alarm }) => alarm);
+  const texts = [...new Set(alarms)].map((name) => ALARMS[name] ?? `Alarm ${visible(name)}.`);
+  const isElsewhere = !find("nav").firstChild.ariaCurrent;
+  const steps = () => isElsewhere && [" ", h("a", { href: PAGES[0].href }, "See the next steps.")];
+  const notices = [isLeaderless && NO_LEADER, ...texts].filter(Boolean);
   patch(find("#health"), badge(...monitor.health()));
   patch(
     find("#problem"),
-    problems.map((text) => h("p.notice.bad", text)),
+    isFault && h("p.notice.bad", error.message),
+    notices.map((text) => h("p.notice.bad", text, steps())),
   );
 }
 
@@ -140,13 +192,23 @@ function showSignIn() {
   const name = h("input", { autocomplete: "username", required: "" });
   const password = h("input", { type: "password", autocomplete: "current-password" });
   const problem = h("div");
+  const outage = h("div");
+  // The session's polls have ended, but the metrics need no user.
+  const noteOutage = ({ page }) => {
+    api.member.isLeaderless = /^etcd_server_has_leader 0$/m.test(page);
+    fill(outage, api.member.isLeaderless && h("p.notice", NO_LEADER));
+  };
+  const checkLeader = () => api.metrics().then(noteOutage, () => fill(outage));
+  checkLeader();
   const signIn = async () => {
+    await checkLeader();
     await api.signIn(name.value, password.value);
     location.reload();
   };
   const content = form(
     () => load(problem, signIn),
     h("h2", "This cluster requires a user"),
+    outage,
     !isSecureContext && h("p.notice", "Without TLS, the password is sent unencrypted."),
     field("User", name),
     field("Password", password),
