@@ -4,16 +4,20 @@
 mod about;
 mod backup;
 mod backup_from;
+mod backup_keys;
 mod backup_to;
 mod bbolt;
+mod cluster_init;
 mod defrag;
 mod export;
 mod hashkv;
 mod migrate;
+mod recover;
 mod restore;
 mod restore_from;
 mod salvage;
 mod status;
+mod tls;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -48,6 +52,9 @@ pub(crate) static ROOT: UtlCommand = UtlCommand {
         export::COMMAND,
         restore_from::COMMAND,
         salvage::COMMAND,
+        recover::COMMAND,
+        cluster_init::COMMAND,
+        tls::COMMAND,
         HELP,
         about::MANUAL,
     ],
@@ -74,19 +81,26 @@ pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         UtlAction::Group => output::print(&usage::help(&invocation.path)),
         UtlAction::Backup if invocation.flags.is_set("to") => backup_to::run(invocation),
         UtlAction::Backup => backup::run(invocation),
+        UtlAction::BackupKeys => backup_keys::run(invocation),
         UtlAction::BackupList => backup_from::list(invocation),
         UtlAction::BackupVerify => backup_from::verify(invocation),
         UtlAction::BboltCheck => bbolt::run(invocation),
         UtlAction::CheckV2Store => backup::check::run(invocation),
+        UtlAction::ClusterInit => cluster_init::run(invocation),
         UtlAction::Defrag => defrag::run(invocation),
         UtlAction::Export => export::run(invocation),
         UtlAction::HashKv => hashkv::run(invocation),
         UtlAction::Help => program::help(&ROOT, &invocation.arguments),
         UtlAction::Migrate => migrate::run(invocation),
+        UtlAction::Recover => recover::run(invocation),
         UtlAction::Restore => restore_from::run(invocation),
         UtlAction::Salvage => salvage::run(invocation),
         UtlAction::SnapshotRestore => restore::run(invocation),
         UtlAction::SnapshotStatus => status::run(invocation),
+        UtlAction::TlsCa => tls::ca::run(invocation),
+        UtlAction::TlsIssue => tls::issue::run(invocation),
+        UtlAction::TlsRenew => tls::renew::run(invocation),
+        UtlAction::TlsShow => tls::show::run(invocation),
         UtlAction::Version => about::version(),
         UtlAction::Completion => completion::run(&invocation.path, &invocation.arguments),
         UtlAction::Manual => about::manual(&ROOT),

@@ -12,7 +12,9 @@ mod command;
 mod created;
 mod database;
 mod files;
+mod new_files;
 mod new_member;
+mod pki;
 mod printer;
 mod version;
 
