@@ -2,8 +2,8 @@
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
-use quoin_gocompat::{Base, parse_uint};
 
+use super::member::name::resolve;
 use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::{connect_error, rpc_error};
@@ -11,7 +11,7 @@ use crate::globals::Globals;
 use crate::printer::cluster::MoveLeaderOutput;
 
 pub(crate) const COMMAND: CtlCommand = CtlCommand {
-    arguments: "<transferee-member-id>",
+    arguments: "<memberName|memberID>",
     short: "Transfers leadership to another member",
     long: "Transfers leadership to another member. --endpoints must include the current leader.",
     group: group::CLUSTER,
@@ -20,7 +20,6 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 
 pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let target = single_argument(&invocation.arguments, "move-leader command needs 1 argument")?;
-    let to = parse_uint(&target, Base::Sixteen).map_err(Exit::bad_arguments)?;
     let globals = Globals::read(invocation).await?;
     for endpoint in &globals.endpoints {
         let client = globals.client_of(vec![endpoint.clone()], "etcd-client").await;
@@ -28,6 +27,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         let status = client.status(endpoint).await.map_err(rpc_error)?;
         let from = status.header.map_or(0, |header| header.member_id);
         if from == status.leader {
+            let to = resolve(&client, &target, |error| Exit::bad_arguments(error)).await?;
             let response = client.move_leader(to).await.map_err(rpc_error)?;
             let transfer = MoveLeaderOutput { from, to, response };
             return output::with(|output| globals.printer.print(output, &transfer));
