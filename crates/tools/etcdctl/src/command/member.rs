@@ -1,13 +1,17 @@
 //! `member add`, `remove`, `update`, `list` and `promote`: manage cluster membership.
 
+pub(super) mod name;
+mod replace;
+
 use quoin_api::etcdserverpb::{Member, MemberAddRequest, MemberUpdateRequest};
 use quoin_api::replica::is_replica_id;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
-use quoin_gocompat::{Base, Url, parse_uint, quote};
+use quoin_gocompat::{NumberError, Url, quote};
 
 use super::get::is_serializable;
+use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
@@ -17,6 +21,8 @@ use crate::printer::member::{MemberChangeOutput, MemberChangeResult};
 static FLAGS: &[Flag] =
     &[Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)")
         .with_default("l")];
+
+const NO_MEMBER: &str = "member ID is not provided";
 
 const HELP: &str = "\
 Lists the members of the cluster.
@@ -41,12 +47,12 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
             ..CtlCommand::new("add", CtlAction::MemberAdd)
         },
         CtlCommand {
-            arguments: "<memberID>",
+            arguments: "<memberName|memberID>",
             short: "Removes a member from the cluster",
             ..CtlCommand::new("remove", CtlAction::MemberRemove)
         },
         CtlCommand {
-            arguments: "<memberID> [options]",
+            arguments: "<memberName|memberID> [options]",
             short: "Updates a member's peer URLs",
             flags: &[Flag::text("peer-urls", "comma-separated new peer URLs")],
             ..CtlCommand::new("update", CtlAction::MemberUpdate)
@@ -58,10 +64,11 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
             ..CtlCommand::new("list", CtlAction::MemberList)
         },
         CtlCommand {
-            arguments: "<memberID>",
+            arguments: "<memberName|memberID>",
             short: "Promotes a learner to a voting member",
             ..CtlCommand::new("promote", CtlAction::MemberPromote)
         },
+        replace::COMMAND,
     ],
     ..CtlCommand::new("member", CtlAction::Group)
 };
@@ -139,39 +146,40 @@ fn settings(name: &str, urls: &str, new: u64, members: &[Member]) -> String {
 }
 
 pub(super) async fn remove(invocation: &CtlInvocation) -> Result<(), Exit> {
-    let id = member_id(&invocation.arguments)?;
+    let member = single_argument(&invocation.arguments, NO_MEMBER)?;
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.member_remove(id).await.map_err(rpc_error)?;
+    let client = globals.client().await?;
+    let id = name::resolve(&client, &member, bad_id).await?;
+    let response = client.member_remove(id).await.map_err(rpc_error)?;
     let changed = MemberChangeResult { id, change: MemberChangeOutput::Removed(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 
 pub(super) async fn update(invocation: &CtlInvocation) -> Result<(), Exit> {
-    let id = member_id(&invocation.arguments)?;
+    let member = single_argument(&invocation.arguments, NO_MEMBER)?;
     let urls = peer_urls(invocation)?;
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
-    let request = MemberUpdateRequest { id, peer_ur_ls: checked(&urls)? };
+    let peer_ur_ls = checked(&urls)?;
+    let id = name::resolve(&client, &member, bad_id).await?;
+    let request = MemberUpdateRequest { id, peer_ur_ls };
     let response = client.member_update(request).await.map_err(rpc_error)?;
     let changed = MemberChangeResult { id, change: MemberChangeOutput::Updated(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 
 pub(super) async fn promote(invocation: &CtlInvocation) -> Result<(), Exit> {
-    let id = member_id(&invocation.arguments)?;
+    let member = single_argument(&invocation.arguments, NO_MEMBER)?;
     let globals = Globals::read(invocation).await?;
-    let response = globals.client().await?.member_promote(id).await.map_err(rpc_error)?;
+    let client = globals.client().await?;
+    let id = name::resolve(&client, &member, bad_id).await?;
+    let response = client.member_promote(id).await.map_err(rpc_error)?;
     let changed = MemberChangeResult { id, change: MemberChangeOutput::Promoted(response) };
     output::with(|output| globals.printer.print(output, &changed))
 }
 
-fn member_id(arguments: &[Argument]) -> Result<u64, Exit> {
-    let [id] = arguments else {
-        return Err(Exit::bad_arguments("member ID is not provided"));
-    };
-    parse_uint(&String::from_utf8_lossy(id), Base::Sixteen).map_err(|error| {
-        Exit::bad_arguments(format!("bad member ID arg ({error}), expecting ID in Hex"))
-    })
+fn bad_id(error: &NumberError) -> Exit {
+    Exit::bad_arguments(format!("bad member ID arg ({error}), expecting ID in Hex"))
 }
 
 fn peer_urls(invocation: &CtlInvocation) -> Result<String, Exit> {
@@ -187,4 +195,8 @@ fn peer_urls(invocation: &CtlInvocation) -> Result<String, Exit> {
 fn checked(urls: &str) -> Result<Vec<String>, Exit> {
     Url::parse_list(urls).map_err(Exit::failure)?;
     Ok(urls.split(',').map(str::to_owned).collect())
+}
+
+pub(super) async fn replace(invocation: &CtlInvocation) -> Result<(), Exit> {
+    replace::run(invocation).await
 }

@@ -1,0 +1,301 @@
+//! `member replace`: removes a member, adds an empty one as a learner, and promotes it.
+//!
+//! The removal comes first, because the server rejects an addition while too many voters are down,
+//! and because the replacement may have the same peer URLs. `plan` decides where a run starts.
+
+mod plan;
+
+use std::time::Duration;
+
+use quoin_api::error::Error as EtcdError;
+use quoin_api::etcdserverpb::{Member, MemberAddRequest};
+use quoin_cli::exit::Exit;
+use quoin_cli::flags::Flag;
+use quoin_cli::output;
+use quoin_client::{Client, Code, Error};
+use quoin_diagnose::{ScrapedMetrics, shell_quote};
+use quoin_gocompat::{Base, parse_uint};
+use tokio::time::{Instant, sleep, timeout};
+
+use self::plan::{FinalRole, ReplaceRequest, ReplaceStep, Roster, has_urls, next_step};
+use super::name::title;
+use super::{checked, settings};
+use crate::action::{CtlAction, CtlCommand, CtlInvocation};
+use crate::command::status::{QuorumState, Survey, scrape, survey};
+use crate::command::user::single_argument;
+use crate::errors::{connect_error, rpc_error};
+use crate::globals::Globals;
+use crate::printer::CtlFormat;
+
+const HELP: &str = "\
+Replaces a lost or moved member with an empty one of the same name.
+
+The command checks that the quorum survives, removes the member, adds a learner and prints its
+settings. Start the member with those and an empty data directory. The command waits until it has
+caught up, and promotes it. Only the settings go to standard output.
+
+After an interruption, run the command again to continue. A member that is running is replaced only
+with --force-id, and then no member with another ID is removed.
+
+$ member replace m3 --peer-urls=https://10.0.0.4:2380
+";
+
+pub(super) const COMMAND: CtlCommand = CtlCommand {
+    arguments: "<memberName> [options]",
+    short: "Replaces a lost or moved member (not in etcd)",
+    long: HELP,
+    flags: &[
+        Flag::text("peer-urls", "peer URLs of the replacement (default: those of the old member)"),
+        Flag::text("force-id", "the old member's ID, to replace it even if it is running"),
+        Flag::bool("learner", "replace a learner, and do not promote the replacement"),
+        Flag::bool("read-replica", "replace a read replica"),
+        Flag::bool("no-wait", "exit after printing the settings; run again to promote"),
+        Flag::duration("wait-timeout", "30m0s", "time for the replacement to start and catch up"),
+    ],
+    exact_match_only: true,
+    ..CtlCommand::new("replace", CtlAction::MemberReplace)
+};
+
+/// How long a change is retried. Members count as healthy five seconds after they connect.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+const NO_QUORUM: &str = "the cluster has no quorum, so its members cannot change. `etcdctl \
+    diagnose` shows how to bring it back";
+
+pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
+    let mut request = read_request(invocation)?;
+    let mut globals = Globals::read(invocation).await?;
+    if globals.printer.format != CtlFormat::Simple {
+        return Err(Exit::bad_feature("member replace supports only the simple output format"));
+    }
+    let survey = survey(&globals).await?;
+    globals.endpoints = remaining_endpoints(&survey, &request.argument)?;
+    let client = globals.silent_client_of(globals.endpoints.clone(), globals.command_timeout());
+    let client = client.await.map_err(connect_error)?;
+    let roster = roster(&globals, &client, &survey).await?;
+    let new = match next_step(&request, &roster)? {
+        ReplaceStep::Remove(old) => {
+            request.argument.clone_from(&old.name);
+            request.force_id = Some(old.id);
+            if request.peer_urls.is_empty() {
+                request.peer_urls.clone_from(&old.peer_ur_ls);
+            }
+            report(&format!(
+                "If this is interrupted, continue with:\n  {}",
+                command_line(&request)
+            ));
+            remove(&client, old.id).await?;
+            report(&format!("Removed {} ({:x})", title(old), old.id));
+            add(&client, &request).await?
+        }
+        ReplaceStep::Add => add(&client, &request).await?,
+        ReplaceStep::Finish(new) => {
+            let urls = new.peer_ur_ls.join(",");
+            report(&format!("Removed nothing: {:x} at {urls} is the replacement", new.id));
+            new.clone()
+        }
+    };
+    if new.name.is_empty() {
+        let members = list(&client).await?;
+        report(&format!("Start {} with an empty data directory and:", request.argument));
+        let urls = new.peer_ur_ls.join(",");
+        output::print(settings(&request.argument, &urls, new.id, &members).trim_start())?;
+    }
+    if invocation.flags.bool("no-wait") {
+        if FinalRole::of(&new) != request.role {
+            report("Run this command without --no-wait to promote it");
+        }
+        return Ok(());
+    }
+    let limit = Duration::from_nanos(invocation.flags.int("wait-timeout").max(0).unsigned_abs());
+    let finished = timeout(limit, finish(&globals, &client, new.id, request.role)).await;
+    finished.map_err(|_| {
+        let again = command_line(&request);
+        Exit::failure(format!("the replacement is not ready yet; continue with:\n  {again}"))
+    })?
+}
+
+fn read_request(invocation: &CtlInvocation) -> Result<ReplaceRequest, Exit> {
+    let argument = single_argument(&invocation.arguments, "member replace needs one member name")?;
+    if argument.is_empty() {
+        return Err(Exit::bad_arguments("the member name is empty"));
+    }
+    let flags = &invocation.flags;
+    let urls = flags.is_set("peer-urls").then(|| checked(&flags.text("peer-urls")));
+    let force_id = flags.is_set("force-id").then(|| {
+        let id = parse_uint(&flags.text("force-id"), Base::Sixteen);
+        id.map_err(|_| Exit::bad_arguments("--force-id needs a hexadecimal member ID"))
+    });
+    let role = match (flags.bool("read-replica"), flags.bool("learner")) {
+        (true, _) => FinalRole::Replica,
+        (false, true) => FinalRole::Learner,
+        (false, false) => FinalRole::Voter,
+    };
+    let (peer_urls, force_id) = (urls.transpose()?.unwrap_or_default(), force_id.transpose()?);
+    Ok(ReplaceRequest { argument, peer_urls, role, force_id })
+}
+
+/// Returns the command that continues `request`.
+fn command_line(request: &ReplaceRequest) -> String {
+    let mut line = format!("etcdctl member replace {}", shell_quote(request.argument.as_bytes()));
+    if !request.peer_urls.is_empty() {
+        line += &format!(" --peer-urls={}", shell_quote(request.peer_urls.join(",").as_bytes()));
+    }
+    line.extend(request.force_id.map(|id| format!(" --force-id={id:x}")));
+    line + match request.role {
+        FinalRole::Voter => "",
+        FinalRole::Learner => " --learner",
+        FinalRole::Replica => " --read-replica",
+    }
+}
+
+/// Returns endpoints of voters that outlast the replacement of `argument`. Fails if the cluster
+/// cannot change its members.
+fn remaining_endpoints(survey: &Survey, argument: &str) -> Result<Vec<String>, Exit> {
+    if let Some(foreign) = survey.foreign_endpoints.first() {
+        return Err(Exit::failure(format!(
+            "{foreign} belongs to another cluster; fix --endpoints"
+        )));
+    }
+    if matches!(survey.quorum(), QuorumState::Lost | QuorumState::NoLeader) {
+        return Err(Exit::failure(NO_QUORUM));
+    }
+    let id = parse_uint(argument, Base::Sixteen).ok();
+    let led = survey.voters().filter(|it| it.responds() && it.state.leader != 0);
+    let (named, others): (Vec<_>, Vec<_>) =
+        led.partition(|it| it.listed.name == argument || Some(it.listed.id) == id);
+    // With no other voter, `plan` rejects a removal.
+    let voters = if others.is_empty() { named } else { others };
+    let given: Vec<String> = voters.iter().flat_map(|it| it.endpoints.clone()).collect();
+    let advertised = voters.iter().flat_map(|it| it.listed.client_ur_ls.clone());
+    Ok(if given.is_empty() { advertised.collect() } else { given })
+}
+
+/// Combines the current member list with the evidence of which members are running.
+async fn roster(globals: &Globals, client: &Client, survey: &Survey) -> Result<Roster, Exit> {
+    let list = client.member_list(true).await.map_err(|error| match is_transient(&error) {
+        true => Exit::failure(format!("{error}; the cluster may have lost its quorum")),
+        false => rpc_error(error),
+    })?;
+    let surveyed = |id| survey.members.iter().any(|it| it.listed.id == id);
+    if list.header.is_some_and(|it| it.cluster_id != survey.cluster_id)
+        || !list.members.iter().all(|it| surveyed(it.id))
+    {
+        return Err(Exit::failure("the member list changed during the check; try again"));
+    }
+    let metrics = any_metrics(globals).await;
+    let ids = list.members.iter().map(|member| member.id);
+    Ok(Roster {
+        up: ids.filter(|id| is_up(survey, &metrics, *id)).collect(),
+        has_autopilot: metrics.value("quoin_autopilot_size") > Some(0.0),
+        members: list.members,
+    })
+}
+
+async fn any_metrics(globals: &Globals) -> ScrapedMetrics {
+    for endpoint in &globals.endpoints {
+        let metrics = scrape(endpoint, globals.tls()).await;
+        if !metrics.is_empty() {
+            return metrics;
+        }
+    }
+    ScrapedMetrics::default()
+}
+
+/// Returns whether a member runs. This host may be unable to reach one that its peers can.
+fn is_up(survey: &Survey, metrics: &ScrapedMetrics, id: u64) -> bool {
+    survey.members.iter().any(|it| it.listed.id == id && it.responds())
+        || metrics.is_connected_to(id) == Some(true)
+}
+
+async fn list(client: &Client) -> Result<Vec<Member>, Exit> {
+    Ok(retry(async || client.member_list(true).await).await?.members)
+}
+
+async fn remove(client: &Client, id: u64) -> Result<(), Exit> {
+    retry(async || match client.member_remove(id).await {
+        // An attempt that timed out may have succeeded.
+        Ok(_) | Err(Error::Server(EtcdError::MemberNotFound)) => Ok(()),
+        Err(error) => Err(error),
+    })
+    .await
+}
+
+async fn add(client: &Client, request: &ReplaceRequest) -> Result<Member, Exit> {
+    let attempt = async || {
+        let peer_ur_ls = request.peer_urls.clone();
+        let added = match request.role {
+            FinalRole::Replica => client.member_add_replica(peer_ur_ls).await,
+            FinalRole::Voter | FinalRole::Learner => {
+                client.member_add(MemberAddRequest { peer_ur_ls, is_learner: true }).await
+            }
+        };
+        match added {
+            Ok(response) => Ok(response.member.unwrap_or_default()),
+            // An attempt that timed out may have succeeded.
+            Err(error) => {
+                let mut members = client.member_list(true).await?.members.into_iter();
+                let is_added = |it: &Member| it.is_learner && has_urls(it, &request.peer_urls);
+                members.find(|it| it.name.is_empty() && is_added(it)).ok_or(error)
+            }
+        }
+    };
+    let new = retry(attempt).await?;
+    report(&format!("Added the replacement as learner {:x}", new.id));
+    Ok(new)
+}
+
+/// Waits until member `id` is running in `role`, and promotes it if necessary. The caller bounds
+/// the wait.
+async fn finish(globals: &Globals, client: &Client, id: u64, role: FinalRole) -> Result<(), Exit> {
+    report("Waiting for it to start and catch up");
+    loop {
+        // A member that lags behind may not list the replacement yet, but `list` is linearizable.
+        let Some(new) = list(client).await?.into_iter().find(|it| it.id == id) else {
+            return Err(Exit::failure(format!("the replacement {id:x} has been removed")));
+        };
+        // The leader would also promote a learner that caught up and then stopped.
+        if !new.name.is_empty()
+            && let Ok(survey) = survey(globals).await
+            && is_up(&survey, &any_metrics(globals).await, id)
+            && (role != FinalRole::Voter || !new.is_learner || promote(client, id).await?)
+        {
+            let role = if role == FinalRole::Voter { "a voter" } else { "running" };
+            report(&format!("{} is replaced and is {role}", title(&new)));
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Tries to promote a learner. Returns false if the caller should check again.
+async fn promote(client: &Client, id: u64) -> Result<bool, Exit> {
+    match client.member_promote(id).await {
+        Ok(_) => Ok(true),
+        Err(Error::Server(EtcdError::LearnerNotReady | EtcdError::MemberNotLearner)) => Ok(false),
+        Err(error) if is_transient(&error) => Ok(false),
+        Err(error) => Err(rpc_error(error)),
+    }
+}
+
+async fn retry<T>(attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Exit> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(error) if is_transient(&error) && Instant::now() < deadline => {}
+            result => return result.map_err(rpc_error),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn is_transient(error: &Error) -> bool {
+    matches!(error, Error::Server(EtcdError::ProposalDropped))
+        || matches!(error.code(), Some(Code::Unavailable | Code::DeadlineExceeded))
+}
+
+/// Prints progress to stderr, so that stdout has only the settings.
+fn report(line: &str) {
+    output::eprint(&format!("{line}\n"));
+}

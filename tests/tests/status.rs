@@ -1,0 +1,115 @@
+//! Tests `etcdctl status`, member names as arguments, and `etcdctl member replace`.
+
+use std::path::Path;
+
+use quoin_tests::cluster::Cluster;
+use quoin_tests::ctl::{Etcdctl, Outcome};
+use quoin_tests::programs;
+use quoin_tests::server::wait_until;
+use serde_json::Value;
+
+fn ctl(cluster: &Cluster, position: usize) -> Etcdctl {
+    Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints()[position..=position])
+}
+
+fn status(ctl: &Etcdctl) -> Value {
+    let outcome = ctl.run(&["status", "-w", "json"]);
+    let report: Value = serde_json::from_str(&outcome.stdout)
+        .unwrap_or_else(|error| panic!("{error}: {outcome:?}"));
+    assert_eq!(outcome.code, i32::from(report["healthy"] != true), "{outcome:?}");
+    report
+}
+
+fn member(report: &Value, name: &str) -> Value {
+    let members = report["members"].as_array().expect("a list of members");
+    let found = members.iter().find(|member| member["name"] == name);
+    found.unwrap_or_else(|| panic!("no {name} in {report}")).clone()
+}
+
+#[track_caller]
+fn assert_fails(outcome: &Outcome, expected: &str) {
+    assert!(outcome.code != 0 && outcome.stderr.contains(expected), "{outcome:?}");
+}
+
+/// Replaces a killed `m3`, and repeats the command after each step.
+fn replace_lost_member(program: &Path, label: &str) {
+    let mut cluster = Cluster::start(program, 3, label);
+    let ctl = ctl(&cluster, 0);
+    ctl.ok(&["put", "key", "value"]);
+    wait_until("the cluster is healthy", || status(&ctl)["healthy"] == true);
+    let report = status(&ctl);
+    let old = member(&report, "m3");
+    assert_eq!(report["failure_tolerance"], 1, "{report}");
+    assert_eq!(old["quoin_version"].is_null(), programs::is_upstream(program), "{report}");
+    assert!(old["lag"].is_u64() && old["db_size"].is_u64(), "{report}");
+    assert_fails(&ctl.run(&["member", "replace", "m3"]), "m3 is running");
+
+    cluster.kill(2);
+    std::fs::remove_dir_all(&cluster.members[2].data_dir).expect("the directory exists");
+    wait_until("a survivor leads", || ctl.run(&["put", "key", "value"]).code == 0);
+    let table = ctl.run(&["status"]);
+    assert!(table.code == 1 && table.stdout.contains("\nDown:     m3: "), "{table:?}");
+    assert_fails(&ctl.run(&["member", "replace", "m33"]), "the members are m1, m2, m3");
+    let settings = ctl.ok(&["member", "replace", "m3", "--no-wait"]);
+    assert!(settings.starts_with("ETCD_NAME=\"m3\"\n"), "{settings}");
+    let new = member(&status(&ctl), "");
+    assert_eq!((&new["role"], &new["peer_urls"]), (&"learner".into(), &old["peer_urls"]));
+    let timed_out = ctl.run(&["member", "replace", "m3", "--wait-timeout=1ms"]);
+    assert_fails(&timed_out, "not ready yet");
+    assert_eq!(timed_out.stdout, settings);
+
+    cluster.members[2].settings.push(("initial-cluster-state", "existing".to_owned()));
+    cluster.spawn(2);
+    wait_until("the learner has a name", || ctl.ok(&["member", "list"]).contains(" m3, "));
+    ctl.ok(&["member", "replace", "m3", "--wait-timeout=60s"]);
+    let force = format!("--force-id={}", old["id"].as_str().expect("an ID"));
+    ctl.ok(&["member", "replace", "m3", &force]);
+    let report = status(&ctl);
+    let replaced = member(&report, "m3");
+    assert_eq!((&replaced["id"], &replaced["role"]), (&new["id"], &"follower".into()));
+    assert_eq!(report["failure_tolerance"], 1, "{report}");
+}
+
+#[test]
+fn replaces_a_lost_quoin_member() {
+    replace_lost_member(&programs::subject_etcd(), "status-replace");
+}
+
+#[test]
+fn replaces_a_lost_etcd_member() {
+    replace_lost_member(&programs::reference_etcd(), "status-replace-etcd");
+}
+
+#[test]
+fn names_select_members_and_a_password_works_without_a_quorum() {
+    let settings = [("bcrypt-cost", "4")];
+    let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "status-auth", &settings);
+    let all = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    all.ok(&["move-leader", "m1"]);
+    assert_eq!(member(&status(&all), "m1")["role"], "leader");
+    let urls = format!("--peer-urls={}", cluster.members[1].peer_url);
+    let id = member(&status(&all), "m2")["id"].as_str().expect("an ID").to_owned();
+    assert!(all.ok(&["member", "update", "m2", &urls]).contains(&id));
+    assert_fails(&all.run(&["member", "promote", "m2"]), "can only promote a learner");
+    assert_fails(&all.run(&["member", "remove", "m4"]), "bad member ID arg");
+    all.ok(&["user", "add", "root:secret"]);
+    all.ok(&["user", "grant-role", "root", "root"]);
+    all.ok(&["auth", "enable"]);
+
+    cluster.kill(1);
+    cluster.kill(2);
+    let root = ctl(&cluster, 0).env("ETCDCTL_USER", "root:secret");
+    wait_until("the quorum is lost", || root.run(&["status"]).stdout.contains("LOST, 1 of 3"));
+    assert_eq!(member(&status(&root), "m1")["reachable"], true);
+    assert_fails(&root.run(&["member", "replace", "m3"]), "no quorum");
+    let report = root.run(&["diagnose"]).stdout;
+    for expected in [
+        "m1 has the newest data of the members that respond: its log ends at term",
+        "could not be asked",
+        "etcdutl recover --data-dir DIR   # on m1",
+    ] {
+        assert!(report.contains(expected), "{report}");
+    }
+    let mistyped = ctl(&cluster, 0).env("ETCDCTL_USER", "root:wrong").run(&["status"]);
+    assert_eq!((mistyped.code, mistyped.stdout.as_str()), (2, ""), "{mistyped:?}");
+}
