@@ -1,5 +1,7 @@
 //! Runs `etcdctl undo` on 10,000 keys while another client writes them. Writes made after the
 //! displayed diff must survive, and a later run restores the remaining keys.
+//!
+//! Also tests times in `undo`, `diff` and `history`.
 
 use std::collections::BTreeMap;
 use std::panic::{catch_unwind, resume_unwind};
@@ -8,14 +10,17 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::load::runtime;
 use quoin_tests::programs;
+use quoin_tests::restores::wait;
 use quoin_tests::rng::Rng;
 use quoin_tests::rpc::{self, Kv};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 const KEYS: u64 = 10_000;
 /// Keys written per transaction.
@@ -117,6 +122,77 @@ fn undo_never_overwrites_a_newer_change() {
     assert_eq!(now.len() as u64, KEYS);
     assert!(now.values().all(|value| value == "old"), "QUOIN_SEED={seed}");
     println!("{kept} newer changes kept");
+}
+
+fn run(ctl: &Etcdctl, line: &str) -> Outcome {
+    ctl.run(&Vec::from_iter(line.split(' ')))
+}
+
+/// Returns a time for which the member reports `revision`, which must be its latest.
+fn time_of(ctl: &Etcdctl, revision: i64) -> String {
+    let mut time = String::new();
+    wait("the member has noted the revision", || {
+        time = OffsetDateTime::now_utc().format(&Rfc3339).expect("the year has four digits");
+        run(ctl, &format!("diff --at={time}")).stderr.contains(&format!("--rev={revision},"))
+    });
+    // Times have a resolution of one millisecond.
+    std::thread::sleep(Duration::from_millis(2));
+    time
+}
+
+#[test]
+fn times_select_revisions() {
+    let cluster = Cluster::start(&programs::subject_etcd(), 1, "undo-at");
+    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    ctl.ok(&["put", "a/1", "good"]);
+    let good = time_of(&ctl, 2);
+    ctl.ok(&["put", "a/1", "bad"]);
+    let bad = time_of(&ctl, 3);
+    ctl.ok(&["put", "a/2", "bad"]);
+    assert_eq!(run(&ctl, &format!("diff --at={good} --until={bad} a/")).stdout, "~ a/1\n");
+    let history = run(&ctl, &format!("history --at={good} a/1")).stdout;
+    assert_eq!(history, "revision 2: version 1, 4 bytes, \"good\"\n");
+    let json = ctl.ok(&["history", "--times", "--limit=1", "-wjson", "a/1"]);
+    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    let bad_ms = OffsetDateTime::parse(&bad, &Rfc3339).unwrap().unix_timestamp_nanos() / 1_000_000;
+    assert!(i128::from(json["changes"][0]["latest_unix_ms"].as_u64().unwrap()) <= bad_ms, "{json}");
+    let undone = run(&ctl, &format!("undo --prefix --at={good} --yes a/"));
+    assert_eq!(undone.stdout, "~ a/1\n- a/2\n2 keys restored\n", "{undone:?}");
+    time_of(&ctl, 5);
+    assert!(run(&ctl, "diff --at=0s").stderr.starts_with("--at is --rev=5,"));
+    ctl.ok(&["compaction", "5"]);
+    for (flags, expected) in [
+        (format!("--at={good}").as_str(), "etcdctl restore --from"),
+        ("--at=1h", "no times as far back"),
+        ("--at=9999-01-01T00:00:00Z", "in the future"),
+        ("--at=5", "`--rev` takes a revision"),
+        ("--at=1s --rev=5", "cannot both be set"),
+        ("--rev=5 --unchanged-since=2", "are compacted"),
+    ] {
+        let outcome = run(&ctl, &format!("undo --prefix --yes {flags} a/"));
+        assert!(outcome.code != 0 && outcome.stderr.contains(expected), "{flags}: {outcome:?}");
+    }
+}
+
+/// The history is longer than the first window that `history --prefix` replays.
+#[test]
+fn history_of_a_prefix_lists_every_change_since_the_compaction() {
+    let cluster = Cluster::start(&programs::subject_etcd(), 1, "history-prefix");
+    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
+    runtime().block_on(async {
+        let mut kv = rpc::kv(rpc::channel(&cluster.endpoints()[0], Duration::from_secs(30)));
+        for revision in 2..=1100 {
+            let key = if revision % 2 == 0 { key(revision % 3) } else { "l".to_owned() };
+            kv.put(put(key, String::new())).await.unwrap();
+        }
+    });
+    ctl.ok(&["del", &key(0)]);
+    ctl.ok(&["compaction", "50"]);
+    let lines = ctl.ok(&["history", "--prefix", "k/"]);
+    assert!(lines.starts_with("revision 1101: k/00000: deleted\n"), "{lines:.200}");
+    let revisions = lines.lines().skip(1).map(|line| line.split([' ', ':']).nth(1).unwrap());
+    let expected = (50..=1100).rev().step_by(2).map(|revision| revision.to_string());
+    assert_eq!(Vec::from_iter(revisions), Vec::from_iter(expected));
 }
 
 /// Returns the revision at which `undo` computed its diff. The output starts with it, even if the
