@@ -140,7 +140,7 @@ impl MemberStates {
         }
         let started_at = Instant::now();
         let members: Vec<Member> = self.member.view().membership().members().cloned().collect();
-        // Sample the local state within the round, so that its indexes are comparable to the peers'.
+        // Sample the local state within the round, so that all indexes are comparable.
         let states = join_all(members.iter().map(|member| self.state_of(member))).await;
         let states: Vec<_> = members.into_iter().zip(states).collect();
         let completed_at = Instant::now();

@@ -64,8 +64,8 @@ impl Services {
     /// against local state only, so it grants access to nothing but the member's status, its member
     /// list, the members' states and the witness's status.
     ///
-    /// `MemberStates` accepts the password with a leader too, because it must also work on a learner
-    /// and on a member that has not yet noticed the loss of its quorum.
+    /// `MemberStates` accepts the password with a leader too, because it must also work on a
+    /// learner and on a member that has not yet noticed the loss of its quorum.
     pub(super) async fn with_password(
         &self,
         rpc: Rpc,
