@@ -23,6 +23,9 @@ class Folder {
   next = "";
   keys = undefined;
   error = undefined;
+  retry = undefined;
+  /** The last row of a flat list. */
+  more = undefined;
   /** The latest request. The responses to earlier ones are dropped. */
   loading = undefined;
 
@@ -191,7 +194,9 @@ export class Tree {
   #lastRow(folder) {
     const { entries, next, error, loading } = folder;
     if (loading) return (next || !entries.length) && { text: "Loading…" };
-    if (error) return { text: `Retry: ${error.message}`, action: folder.retry, isError: true };
+    // The view reports an error of the top level in full.
+    const text = folder === this.#root ? "Retry" : `Retry: ${error?.message}`;
+    if (error) return { text, action: folder.retry, isError: true };
     const kept = entries.length < FOLDER_ENTRIES_MAX ? entries : [];
     return next && { text: "Load more", action: () => this.#load(folder, next, kept) };
   }

@@ -138,7 +138,7 @@ async function confirmDelete(prefix, onDeleted) {
     }
     const deleted = Number(txn.responses[0].response_delete_range.deleted ?? 0);
     if (!deleted) return onDeleted(empty("The keys had already been deleted."));
-    const report = `Deleted ${format.plural(deleted, "key")}. Until the next compaction, undo with:`;
+    const report = `Deleted ${format.plural(deleted, "key")}. To undo before a compaction, use:`;
     const before = BigInt(txn.header.revision) - 1n;
     onDeleted(useCommand(report, `undo --prefix --rev=${before} ${operand(prefix)}`, prefix));
   };
