@@ -1,0 +1,223 @@
+//! Tests `etcdutl cluster init`, `etcdutl tls` and `etcdutl recover` on running members.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use quoin_tests::ctl::{Etcdctl, Outcome};
+use quoin_tests::ports::free_port;
+use quoin_tests::programs;
+use quoin_tests::server::{Launch, START_TIMEOUT, Server, wait_until};
+use quoin_tests::temp_dir::TempDir;
+
+/// The output of `cluster init`, in the directory `prod`.
+struct Site {
+    dir: TempDir,
+    /// The client and peer port of each member.
+    ports: Vec<[u16; 2]>,
+}
+
+impl Site {
+    fn init(hosts: &[&str]) -> Self {
+        let ports = hosts.iter().map(|_| [free_port(), free_port()]).collect();
+        let site = Self { dir: TempDir::new("cluster-init"), ports };
+        let mut line = "cluster init @prod".to_owned();
+        for (index, (host, [client, peer])) in hosts.iter().zip(&site.ports).enumerate() {
+            line.push_str(&format!(" --member m{index}={host}:{client}:{peer}"));
+        }
+        assert!(site.ok(&line).contains("etcd --config-file etcd.yaml"));
+        site
+    }
+
+    /// Splits a command line into arguments, and expands `@` to the site's directory.
+    fn expand(&self, line: &str) -> Vec<String> {
+        let root = format!("{}/", self.dir.path().display());
+        line.split(' ').map(|word| word.replace('@', &root)).collect()
+    }
+
+    fn run(&self, program: &Etcdctl, line: &str) -> Outcome {
+        program.run(&self.expand(line).iter().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    fn utl(&self, line: &str) -> Outcome {
+        self.run(&Etcdctl::bare(&programs::subject_etcdutl()), line)
+    }
+
+    fn ok(&self, line: &str) -> String {
+        let outcome = self.utl(line);
+        assert_eq!(outcome.code, 0, "{line}: {outcome:?}");
+        outcome.stdout
+    }
+
+    fn fails(&self, line: &str, reason: &str) {
+        let outcome = self.utl(line);
+        assert!(outcome.code != 0 && outcome.stderr.contains(reason), "{line}: {outcome:?}");
+    }
+
+    /// Returns an etcdctl that uses the generated context.
+    fn root(&self) -> Etcdctl {
+        let contexts = self.dir.join("prod/client/contexts.yaml").display().to_string();
+        Etcdctl::bare(&programs::subject_etcdctl()).env("ETCDCTL_CONTEXT_FILE", &contexts)
+    }
+
+    /// Runs etcdctl against member 0 without a password. `pair` names a certificate and its key.
+    fn with_certificate(&self, pair: &str, command: &str) -> Outcome {
+        let endpoint = format!("https://127.0.0.1:{}", self.ports[0][0]);
+        let tls = format!("--cacert=@prod/ca/ca.crt --cert=@{pair}.crt --key=@{pair}.key");
+        let ctl = Etcdctl::new(&programs::subject_etcdctl(), &[endpoint]);
+        self.run(&ctl, &format!("{tls} {command}"))
+    }
+
+    fn spawn(&self, index: usize) -> Server {
+        let name = format!("m{index}");
+        let launch =
+            Launch::new(&programs::subject_etcd(), &self.dir.join("prod").join(&name), &name);
+        Server::spawn(&launch.args(&["--config-file", "etcd.yaml"]))
+    }
+
+    fn start(&self, count: usize) -> Vec<Server> {
+        let mut members: Vec<Server> = (0..count).map(|index| self.spawn(index)).collect();
+        for member in &mut members {
+            member.wait_ready(START_TIMEOUT).expect("the member starts");
+        }
+        members
+    }
+
+    /// Requests `/version` with OpenSSL, and returns everything that it prints, including the
+    /// server's certificate.
+    fn request(&self, port: u16, pair: &str) -> String {
+        let request = self.dir.join("request");
+        fs::write(&request, "GET /version HTTP/1.0\r\n\r\n").expect("the request is written");
+        let line = format!(
+            "s_client -ign_eof -connect 127.0.0.1:{port} -cert @{pair}.crt -key @{pair}.key"
+        );
+        let input = fs::File::open(&request).expect("the request exists");
+        let output = Command::new("openssl").args(self.expand(&line)).stdin(input).output();
+        String::from_utf8_lossy(&output.expect("openssl is installed").stdout).into_owned()
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.dir.join(path)).expect("the file exists")
+    }
+}
+
+/// Returns the contents of every file below `dir`.
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(dir).expect("the directory exists") {
+        let path = entry.expect("the directory is readable").path();
+        if path.is_dir() {
+            files.append(&mut contents(&path));
+        } else {
+            files.insert(path.clone(), fs::read(&path).expect("the file is readable"));
+        }
+    }
+    files
+}
+
+#[test]
+fn a_cluster_starts_secured_and_picks_up_renewed_certificates() {
+    let site = Site::init(&["127.0.0.1", "localhost", "127.0.0.2"]);
+    let mut members = site.start(3);
+    site.root().ok(&["put", "key", "value"]);
+
+    // Neither a client's nor a member's certificate is a user, unless it was issued for one.
+    for pair in ["prod/client/client", "prod/m1/server"] {
+        let outcome = site.with_certificate(pair, "get key");
+        assert!(outcome.stderr.contains("permission denied"), "{pair}: {outcome:?}");
+    }
+    site.ok("tls issue client ops --ca @prod/ca --user root --output-dir @ops");
+    assert_eq!(site.with_certificate("ops/client", "get key").stdout, "key\nvalue\n");
+
+    let [client_port, peer_port] = site.ports[0];
+    assert!(site.request(peer_port, "prod/m1/peer").contains("etcdserver"));
+    assert!(!site.request(peer_port, "ops/client").contains("etcdserver"));
+
+    let old = site.read("prod/m0/server.crt");
+    assert_eq!(site.ok("tls renew --ca @prod/ca @prod --days 700").lines().count(), 7);
+    let (server, peer) = (site.read("prod/m0/server.crt"), site.read("prod/m0/peer.crt"));
+    assert_ne!(server, old);
+    assert!(site.request(client_port, "prod/client/client").contains(&server));
+    assert!(site.request(peer_port, "prod/m1/peer").contains(&peer));
+    assert!(!members[0].log_text().contains("failed to reload"));
+
+    // A restart makes the peers connect again, with the renewed certificates.
+    members[2].kill();
+    members[2] = site.spawn(2);
+    members[2].wait_ready(START_TIMEOUT).unwrap();
+    assert_eq!(site.root().ok(&["get", "key"]), "key\nvalue\n");
+}
+
+#[test]
+fn one_member_recovers_from_a_lost_quorum() {
+    let site = Site::init(&["127.0.0.1"; 3]);
+    let mut members = site.start(3);
+    site.ok("tls issue client ops --ca @prod/ca --user root --output-dir @ops");
+    let ctl = |command| site.with_certificate("ops/client", command).stdout;
+    assert_eq!(ctl("put key value"), "OK\n");
+    members[1..].iter_mut().for_each(Server::kill);
+    site.fails("recover --data-dir @prod/m0/data --yes", "stop the member first");
+    members[0].kill();
+
+    let data = site.dir.join("prod/m0/data");
+    let before = contents(&data);
+    let preview = site.ok("recover --data-dir @prod/m0/data --dry-run");
+    assert!(preview.contains("Revision:    2\n"), "{preview}");
+    assert_eq!(preview.matches("Remove:").count(), 2, "{preview}");
+    site.fails("recover --data-dir @prod/m0/data", "pass --yes");
+    site.fails("recover --data-dir @prod/m0 --yes", "is not a data directory");
+    site.fails("recover --data-dir @prod/m0/data --wal-dir @none --yes", "no WAL");
+    let foreign = "recover --data-dir @prod/m0/data --wal-dir @prod/m1/data/member/wal --yes";
+    site.fails(foreign, "check --data-dir and --wal-dir");
+    assert!(contents(&data) == before, "the directory was modified");
+
+    assert!(site.ok("recover --data-dir @prod/m0/data --yes").contains("Recovered."));
+    assert!(site.ok("recover --data-dir @prod/m0/data --yes").contains("Nothing to do"));
+    let _recovered = site.start(1);
+    assert_eq!(ctl("member list").lines().count(), 1);
+    assert_eq!(ctl("put other value"), "OK\n");
+
+    // An old member that reaches the recovered one learns of its removal, and exits.
+    let mut old = site.spawn(1);
+    wait_until("the old member exits", || old.try_exit().is_some());
+    assert!(old.log_text().contains("removed"), "{}", old.log_tail());
+    assert_eq!(ctl("get key"), "key\nvalue\n");
+}
+
+#[test]
+fn files_are_private_and_a_rejected_command_changes_none() {
+    let site = Site::init(&["[fd00::1]", "etcd.example.com"]);
+    site.ok("tls ca @other --days 100");
+    site.ok("tls issue member m9 --ca @other --host 10.0.0.9 --days 30 --output-dir @m9");
+    let before = contents(site.dir.path());
+    for path in before.keys() {
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{path:?}");
+        let is_ca_key = path.to_string_lossy().ends_with("ca.key");
+        assert!(
+            !is_ca_key || ["ca", "other"].iter().any(|it| path.parent().unwrap().ends_with(it))
+        );
+    }
+    for (line, reason) in [
+        ("cluster init @prod --member a=10.0.0.1", "is not empty"),
+        ("cluster init @next --member a=10.0.0.1 --member b=10.0.0.1", "a also uses"),
+        ("cluster init @next --member a=10.0.0.1 --ca-days 30", "at least --days"),
+        ("tls ca @prod/ca", "ca.crt already exists"),
+        ("tls issue client c --ca @other --days 1 --output-dir @prod/m0", "ca.crt already exists"),
+        ("tls renew --ca @prod/ca @prod/m0 @m9", "not signed by a CA in"),
+        ("tls renew --ca @other @m9 --days 101", "would outlive the CA"),
+        ("tls renew --ca @other @m9/peer.key", "no PEM certificate"),
+    ] {
+        site.fails(line, reason);
+    }
+    assert!(contents(site.dir.path()) == before, "a file was modified");
+
+    let peer = site.dir.join("m9/peer.crt");
+    fs::set_permissions(&peer, fs::Permissions::from_mode(0o640)).unwrap();
+    site.ok("tls renew --ca @other @other/peer-ca.crt --days 500");
+    site.ok("tls renew --ca @other @m9/peer.crt --days 400");
+    assert_eq!(peer.metadata().unwrap().permissions().mode() & 0o777, 0o640);
+    let shown = site.ok("tls show @m9/peer.crt");
+    assert!(shown.contains("hosts    10.0.0.9\n") && shown.contains("in 399 days"), "{shown}");
+}
