@@ -217,6 +217,21 @@ impl Config {
         !self.discovery_endpoints.is_empty()
     }
 
+    /// Returns true if the initial members come from DNS or from a v3 discovery service.
+    pub(super) fn uses_discovery(&self) -> bool {
+        !self.discovery_srv.is_empty() || self.uses_v3_discovery()
+    }
+
+    /// Adjusts the defaults that depend on other keys of a configuration file.
+    pub(super) fn apply_file_defaults(&mut self) {
+        if self.uses_discovery() && self.initial_cluster == Self::default().initial_cluster {
+            self.initial_cluster.clear();
+        }
+        if self.self_signed_cert_validity == 0 {
+            self.self_signed_cert_validity = 1;
+        }
+    }
+
     /// Fills in derived defaults and returns the records to log.
     ///
     /// - An advertised URL left at its default uses `default_host` if the listener binds `0.0.0.0`.

@@ -10,7 +10,7 @@ use quoin_log::{LogRecord, record};
 
 use super::flags::{PartialConfig, names};
 
-const PREFIX: &str = "ETCD_";
+pub(super) const PREFIX: &str = "ETCD_";
 
 /// An error in the environment that prevents startup.
 pub(super) enum EnvError {
@@ -29,6 +29,16 @@ pub(super) fn variable(flag: &str) -> String {
 pub(super) fn lookup<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
     let found = env.iter().find(|(key, _)| key == name);
     found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+}
+
+impl PartialConfig {
+    /// Returns the path of the configuration file, or an empty string if there is none.
+    pub(super) fn config_path(&self, env: &[(String, String)]) -> String {
+        match self.config_file.as_str() {
+            "" => lookup(env, &variable("config-file")).unwrap_or_default().to_owned(),
+            path => path.to_owned(),
+        }
+    }
 }
 
 /// Sets every flag that is not on the command line from its environment variable. Appends log

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quoin_gocompat::yaml::YamlNode;
+use quoin_gocompat::yaml::{YamlFile, YamlNode};
 use quoin_log::{LogRecord, record};
 
 use super::legacy;
@@ -25,13 +25,17 @@ pub(super) enum FileError {
     Plain(String),
 }
 
+/// Parses the bytes of a file.
+pub(super) fn parse(bytes: &[u8]) -> Result<YamlFile, FileError> {
+    quoin_gocompat::yaml::read(bytes)
+        .map_err(|reason| FileError::Logged(format!("error converting YAML to JSON: {reason}")))
+}
+
 /// Loads the file into `config`. Returns the records to log and the file's top-level keys.
 pub(super) fn load(
     config: &mut Config,
-    bytes: &[u8],
+    file: YamlFile,
 ) -> Result<(Vec<LogRecord>, Vec<String>), FileError> {
-    let file = quoin_gocompat::yaml::read(bytes)
-        .map_err(|reason| FileError::Logged(format!("error converting YAML to JSON: {reason}")))?;
     let entries = match file.root {
         YamlNode::Null => BTreeMap::new(),
         YamlNode::Map(entries) => entries,
@@ -87,7 +91,7 @@ pub(super) fn load(
 }
 
 /// The nested mappings that contain settings, with their Go type names for error messages.
-const BLOCKS: [(&str, &str); 7] = [
+pub(super) const BLOCKS: [(&str, &str); 7] = [
     ("client-transport-security", "embed.securityConfig"),
     ("peer-transport-security", "embed.securityConfig"),
     ("socket-options", "transport.SocketOpts"),
@@ -97,7 +101,7 @@ const BLOCKS: [(&str, &str); 7] = [
     ("discovery-config.client.auth", "clientv3.AuthConfig"),
 ];
 
-fn block(path: &str) -> Option<&'static str> {
+pub(super) fn block(path: &str) -> Option<&'static str> {
     BLOCKS.iter().find(|(name, _)| *name == path).map(|(_, go_type)| *go_type)
 }
 
@@ -178,6 +182,6 @@ fn go_field(path: &str, is_indirect: bool) -> String {
 
 /// Case-folds a key as Go's JSON decoder does, including the two non-ASCII letters that fold to `s`
 /// and `k`.
-fn fold(key: &str) -> String {
+pub(super) fn fold(key: &str) -> String {
     key.replace('\u{17f}', "s").replace('\u{212a}', "k").to_ascii_lowercase()
 }

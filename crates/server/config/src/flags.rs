@@ -37,6 +37,7 @@ const DEPRECATED: [(&str, &str); 1] =
 enum FlagCategory {
     Setting(&'static SettingRow),
     Legacy(&'static LegacyFlag),
+    CheckConfig,
     ConfigFile,
     DiscoveryFallback,
     V2Deprecation,
@@ -53,6 +54,7 @@ impl FlagCategory {
             return Some(Self::Legacy(legacy));
         }
         match name {
+            "check-config" => Some(Self::CheckConfig),
             "config-file" => Some(Self::ConfigFile),
             "discovery-fallback" => Some(Self::DiscoveryFallback),
             "v2-deprecation" => Some(Self::V2Deprecation),
@@ -65,13 +67,14 @@ impl FlagCategory {
         match self {
             Self::Setting(row) => row.is_bool,
             Self::Legacy(legacy) => legacy.is_bool(),
-            Self::Version | Self::Ignored => true,
+            Self::CheckConfig | Self::Version | Self::Ignored => true,
             Self::ConfigFile | Self::DiscoveryFallback | Self::V2Deprecation => false,
         }
     }
 }
 
-/// Returns the name of every flag, sorted.
+/// Returns the name of every flag that has an environment variable, sorted. `--check-config` has
+/// none, because a leftover variable would make a service exit successfully instead of starting.
 pub(super) fn names() -> BTreeSet<&'static str> {
     let settings = ROWS.iter().map(|row| row.flag).filter(|flag| !flag.is_empty());
     let others = ["config-file", "discovery-fallback", "v2-deprecation", "version"];
@@ -84,6 +87,7 @@ pub(super) struct PartialConfig {
     /// The flags that were set explicitly.
     pub(super) given: BTreeSet<&'static str>,
     pub(super) config_file: String,
+    pub(super) check_config: bool,
     pub(super) version: bool,
     pub(super) fallback_is_proxy: bool,
     /// Warnings about the legacy flags that were used.
@@ -105,6 +109,7 @@ impl PartialConfig {
             config: Config::default(),
             given: BTreeSet::new(),
             config_file: String::new(),
+            check_config: false,
             version: false,
             fallback_is_proxy: false,
             renamed: Vec::new(),
@@ -122,34 +127,61 @@ impl PartialConfig {
             if argument == "-" || !argument.starts_with('-') {
                 return Ok(Some(argument.clone()));
             }
-            let (name, value) = split_flag(argument).map_err(ScanError::Malformed)?;
-            let Some(found) = FlagCategory::find(name) else {
-                if name == "help" || name == "h" {
-                    return Err(ScanError::Help);
-                }
-                let text = format!("flag provided but not defined: -{name}");
-                return Err(ScanError::Malformed(text));
-            };
-            let value = match value {
-                Some(value) => value,
-                None if found.is_bool() => "true",
-                None => rest.next().ok_or_else(|| {
-                    ScanError::Malformed(format!("flag needs an argument: -{name}"))
-                })?,
-            };
-            self.assign(name, value).map_err(|reason| {
-                let value = quote(value);
-                ScanError::Malformed(if found.is_bool() {
-                    format!("invalid boolean value {value} for -{name}: {reason}")
-                } else {
-                    format!("invalid value {value} for flag -{name}: {reason}")
-                })
-            })?;
+            self.scan_flag(argument, &mut rest)?;
         }
         Ok(None)
     }
 
-    /// Sets a flag to the value `text`. `name` must be one of [`names`].
+    /// Parses the flag `argument`, and takes its value from `rest` if it needs one.
+    pub(super) fn scan_flag<'a>(
+        &mut self,
+        argument: &'a str,
+        rest: &mut impl Iterator<Item = &'a String>,
+    ) -> Result<(), ScanError> {
+        let (name, value) = split_flag(argument).map_err(ScanError::Malformed)?;
+        let Some(found) = FlagCategory::find(name) else {
+            if name == "help" || name == "h" {
+                return Err(ScanError::Help);
+            }
+            let text = format!("flag provided but not defined: -{name}");
+            return Err(ScanError::Malformed(text));
+        };
+        let value = match value {
+            Some(value) => value,
+            None if found.is_bool() => "true",
+            None => rest
+                .next()
+                .ok_or_else(|| ScanError::Malformed(format!("flag needs an argument: -{name}")))?,
+        };
+        self.assign(name, value).map_err(|reason| {
+            let value = quote(value);
+            ScanError::Malformed(if found.is_bool() {
+                format!("invalid boolean value {value} for -{name}: {reason}")
+            } else {
+                format!("invalid value {value} for flag -{name}: {reason}")
+            })
+        })
+    }
+
+    /// Clears the defaults that other flags make meaningless. Fails if the v2 proxy is requested.
+    pub(super) fn apply_flag_defaults(&mut self) -> Result<(), String> {
+        let Self { config, given, .. } = self;
+        if given.contains("listen-client-urls") && !given.contains("advertise-client-urls") {
+            config.advertise_client_urls.clear();
+        }
+        let by_discovery = config.uses_discovery() || !config.discovery_srv_name.is_empty();
+        if by_discovery && !given.contains("initial-cluster") {
+            config.initial_cluster.clear();
+        }
+        if self.fallback_is_proxy {
+            let reason = "v2 proxy is deprecated, and --discovery-fallback can't be configured as \
+                          \"proxy\"";
+            return Err(reason.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Sets a flag to the value `text`. `name` must be a known flag.
     pub(super) fn assign(&mut self, name: &str, text: &str) -> Result<(), String> {
         let invalid = || "invalid value".to_owned();
         match FlagCategory::find(name).ok_or_else(|| format!("no such flag -{name}"))? {
@@ -166,6 +198,9 @@ impl PartialConfig {
                     legacy.set(&mut self.config, text)?
                 };
                 self.renamed.push(note);
+            }
+            FlagCategory::CheckConfig => {
+                self.check_config = parse_bool(text).map_err(|error| error.flag_text())?;
             }
             FlagCategory::ConfigFile => text.clone_into(&mut self.config_file),
             FlagCategory::DiscoveryFallback => {

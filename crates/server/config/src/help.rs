@@ -23,6 +23,9 @@ pub const USAGE: &str = "Usage:
     variables. Durations in the file are in nanoseconds (600000000000 for 10m), except
     heartbeat-interval and election-timeout, which are always in milliseconds.
 
+  etcd --check-config [--config-file <path> | flags]
+    Reports the problems of a configuration and the files that it names, and starts nothing.
+
   etcd gateway start [flags]
     Starts a TCP proxy that forwards client connections to the members of a cluster.
 
@@ -87,6 +90,8 @@ pub(super) fn flags() -> String {
     }
     text.push_str(
         "\nOthers:\n  \
+           --check-config 'false'\n    \
+           Check the configuration and exit. Has no environment variable. quoin only.\n  \
            --config-file ''\n    \
            Path to a configuration file. If set, other flags and variables are ignored.\n  \
            --discovery-fallback 'exit'\n    \

@@ -97,6 +97,17 @@ pub(super) fn find(name: &str) -> Option<&'static LegacyFlag> {
     TABLE.iter().find(|legacy| legacy.name == name)
 }
 
+/// Returns what to use instead of `name`, or `None` if it is not a legacy flag.
+pub(super) fn advice(name: &str) -> Option<String> {
+    let instead = match find(name)?.action {
+        Renamed(target) => format!("; use {target}"),
+        Gate(feature) => format!("; use the feature gate {}", feature.name()),
+        Debug => "; use log-level".to_owned(),
+        Ignored { .. } | IgnoredIf(_) => " and has no effect".to_owned(),
+    };
+    Some(format!("{name} is obsolete{instead}"))
+}
+
 /// Returns the names of all legacy flags.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     TABLE.iter().map(|legacy| legacy.name)

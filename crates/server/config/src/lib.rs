@@ -12,6 +12,7 @@
 //! The caller provides arguments, file contents and DNS resolution, and performs any checks that
 //! need the data directory.
 
+mod check;
 mod cluster;
 mod env;
 mod file;
@@ -30,6 +31,7 @@ mod validate;
 mod value;
 pub mod version;
 
+pub use check::{ConfigCheck, ConfigProblem, ProblemSeverity};
 pub use cluster::{AutoCompaction, InitialCluster};
 pub use gates::{Feature, FeatureGates};
 pub use help::{FlagDescription, USAGE, flag_descriptions};
@@ -66,6 +68,8 @@ pub struct ParsedConfig {
     pub log: LogSettings,
     /// The log records produced during parsing.
     pub notes: ConfigLogRecords,
+    /// The unknown keys and variables that are probably meant to locate the member's data.
+    pub data_typos: Vec<ConfigProblem>,
 }
 
 /// The exit code and output for a process that exits instead of starting the server.
@@ -121,11 +125,7 @@ impl Config {
         if draft.version {
             return Err(EarlyExit::new(0, &version::text(), ""));
         }
-        let variable = env::lookup(env, &env::variable("config-file"));
-        let path = match draft.config_file.as_str() {
-            "" => variable.unwrap_or_default().to_owned(),
-            path => path.to_owned(),
-        };
+        let path = draft.config_path(env);
         if path.is_empty() {
             return from_flags(draft, args, env, notes);
         }
@@ -134,30 +134,24 @@ impl Config {
             FileError::Logged(format!("{failed} {path}: {}", system_error(&error)))
         });
         let mut config = Self::default();
-        let loaded = read.and_then(|bytes| file::load(&mut config, &bytes));
-        let keys = match loaded {
-            Ok((unknown, keys)) => {
-                notes.early.extend(unknown);
-                keys
-            }
+        let loaded = read.and_then(|bytes| {
+            let file = file::parse(&bytes)?;
+            let root = file.root.clone();
+            let (unknown, keys) = file::load(&mut config, file)?;
+            notes.early.extend(unknown);
+            Ok((keys, check::typos::in_file(&config, &path, &root, &bytes)))
+        });
+        let (keys, data_typos) = match loaded {
+            Ok(loaded) => loaded,
             Err(FileError::Plain(text)) => return Err(EarlyExit::new(1, "", &text)),
             Err(FileError::Logged(reason)) => {
                 return Err(invalid_config(args, notes, None, &reason));
             }
         };
-        if config.uses_discovery() && config.initial_cluster == Self::default().initial_cluster {
-            config.initial_cluster.clear();
-        }
-        if config.self_signed_cert_validity == 0 {
-            config.self_signed_cert_validity = 1;
-        }
+        config.apply_file_defaults();
         let is_given = |name: &str| keys.iter().any(|key| key == name);
-        let source = ConfigSource { is_given: &is_given, path: Some(path) };
-        finish(config, args, notes, &source)
-    }
-
-    fn uses_discovery(&self) -> bool {
-        !self.discovery_srv.is_empty() || !self.discovery_endpoints.is_empty()
+        let source = ConfigSource { is_given: &is_given, path: Some(path), data_typos };
+        finish(config, args, notes, source)
     }
 }
 
@@ -166,6 +160,7 @@ struct ConfigSource<'a> {
     is_given: &'a dyn Fn(&str) -> bool,
     /// The path of the configuration file, if one was used.
     path: Option<String>,
+    data_typos: Vec<ConfigProblem>,
 }
 
 fn from_flags(
@@ -182,23 +177,16 @@ fn from_flags(
             return Err(Box::new(EarlyExit { notes, ..*EarlyExit::new(1, "", "") }));
         }
     }
-    let PartialConfig { mut config, given, fallback_is_proxy, renamed, .. } = draft;
+    let completed = draft.apply_flag_defaults();
+    let PartialConfig { mut config, given, renamed, .. } = draft;
     notes.early.extend(renamed);
     raise_peer_timeouts(&mut config, &mut notes.early);
-    if given.contains("listen-client-urls") && !given.contains("advertise-client-urls") {
-        config.advertise_client_urls.clear();
-    }
-    let by_discovery = config.uses_discovery() || !config.discovery_srv_name.is_empty();
-    if by_discovery && !given.contains("initial-cluster") {
-        config.initial_cluster.clear();
-    }
-    if fallback_is_proxy {
-        let reason = "v2 proxy is deprecated, and --discovery-fallback can't be configured as \
-                      \"proxy\"";
-        return Err(invalid_config(args, notes, None, reason));
+    if let Err(reason) = completed {
+        return Err(invalid_config(args, notes, None, &reason));
     }
     let is_given = |name: &str| given.contains(name);
-    finish(config, args, notes, &ConfigSource { is_given: &is_given, path: None })
+    let data_typos = check::typos::in_environment(&config, env);
+    finish(config, args, notes, ConfigSource { is_given: &is_given, path: None, data_typos })
 }
 
 /// Validates the configuration and adds the remaining log records.
@@ -206,7 +194,7 @@ fn finish(
     mut config: Config,
     args: &[String],
     mut notes: ConfigLogRecords,
-    source: &ConfigSource<'_>,
+    source: ConfigSource<'_>,
 ) -> Result<ParsedConfig, Box<EarlyExit>> {
     config.v2_is_explicit = config.enable_v2 && (source.is_given)("enable-v2");
     let log = match config.log_settings() {
@@ -229,7 +217,7 @@ fn finish(
         return Err(invalid_config(args, notes, log, &reason));
     }
     notes.configured.push(running(args));
-    Ok(ParsedConfig { config, log, notes })
+    Ok(ParsedConfig { config, log, notes, data_typos: source.data_typos })
 }
 
 /// Builds the exit (code 1) for an invalid configuration.

@@ -396,6 +396,10 @@ settings! {
         "auth-token-ttl" auth_token_ttl: usize = 300,
             "Time, in seconds, after its last use at which a 'simple' authentication \
              token expires.";
+        "initial-root-password-file" initial_root_password_file: String = String::new(),
+            "Path to a file with the password of user root. A member that bootstraps a new \
+             cluster creates that user and enables authentication before it serves clients. \
+             Used only on the first start. quoin only.";
     }
     "Profiling and Monitoring" {
         "enable-pprof" enable_pprof: bool = false,

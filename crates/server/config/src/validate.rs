@@ -35,6 +35,39 @@ const MAX_SAMPLING_PER_MILLION: isize = 1_000_000;
 pub(super) const UNSET_ADVERTISE_CLIENT_URLS: &str =
     "--advertise-client-urls is required when --listen-client-urls is set explicitly";
 
+/// A check that is independent of the others. It appends its warnings to the list.
+type RuleCheck = fn(&Config, &mut Vec<LogRecord>) -> Result<(), String>;
+
+/// One validation step. Startup stops at the first that fails, and `--check-config` runs all.
+pub(super) struct ValidationRule {
+    /// The flags that the rule examines, which locate its error in the configuration file.
+    pub(super) flags: &'static [&'static str],
+    pub(super) check: RuleCheck,
+}
+
+const fn rule(flags: &'static [&'static str], check: RuleCheck) -> ValidationRule {
+    ValidationRule { flags, check }
+}
+
+pub(super) const RULES: &[ValidationRule] = &[
+    rule(&["listen-peer-urls"], |it, _| bindable(&it.listen_peer_urls)),
+    rule(&["listen-client-urls"], |it, _| bindable(&it.listen_client_urls)),
+    rule(&["listen-client-http-urls"], |it, _| bindable(&it.listen_client_http_urls)),
+    rule(&["listen-client-http-urls"], Config::validate_http_urls),
+    rule(&["listen-metrics-urls"], |it, _| bindable(&it.listen_metrics_urls)),
+    rule(&["initial-advertise-peer-urls"], |it, _| it.validate_advertised_peer_urls()),
+    rule(&["advertise-client-urls"], |it, _| it.validate_advertised_client_urls()),
+    rule(&["discovery-srv", "discovery-endpoints"], |it, _| it.validate_bootstrap()),
+    rule(&["autopilot-size"], |it, _| it.validate_autopilot()),
+    rule(&["election-timeout", "heartbeat-interval"], |it, _| it.validate_timing()),
+    rule(&["listen-client-urls"], |it, _| it.validate_client_urls()),
+    rule(&["auto-compaction-mode"], |it, _| it.validate_compaction_mode()),
+    rule(&["enable-console"], |it, _| it.validate_console()),
+    rule(&["distributed-tracing-sampling-rate", "feature-gates"], Config::validate_features),
+    rule(&["name"], Config::validate_name),
+    rule(&["tls-min-version", "tls-max-version"], |it, _| it.validate_tls()),
+];
+
 impl Config {
     /// Parses and returns the logging settings.
     ///
@@ -121,25 +154,35 @@ impl Config {
             let message = "deprecated logger is set; use zap instead";
             notes.push(record!(Warn, message, "logger" => &self.logger));
         }
-        self.validate_urls(notes)?;
-        self.validate_bootstrap()?;
-        self.validate_autopilot()?;
-        self.validate_timing()?;
+        RULES.iter().try_for_each(|rule| (rule.check)(self, notes))
+    }
+
+    fn validate_client_urls(&self) -> Result<(), String> {
         if self.advertise_client_urls.is_empty() {
             return Err(UNSET_ADVERTISE_CLIENT_URLS.to_owned());
         }
+        Ok(())
+    }
+
+    fn validate_compaction_mode(&self) -> Result<(), String> {
         match self.auto_compaction_mode.as_str() {
-            "revision" | "periodic" => {}
-            "" => return Err("undefined auto-compaction-mode".to_owned()),
-            mode => return Err(format!("unknown auto-compaction-mode {}", quote(mode))),
+            "revision" | "periodic" => Ok(()),
+            "" => Err("undefined auto-compaction-mode".to_owned()),
+            mode => Err(format!("unknown auto-compaction-mode {}", quote(mode))),
         }
+    }
+
+    fn validate_console(&self) -> Result<(), String> {
         if self.enable_console && !self.enable_grpc_gateway {
             return Err("--enable-console requires --enable-grpc-gateway=true".to_owned());
         }
         if self.console_writable && !self.enable_console {
             return Err("--console-writable requires --enable-console".to_owned());
         }
-        self.validate_features(notes)?;
+        Ok(())
+    }
+
+    fn validate_name(&self, notes: &mut Vec<LogRecord>) -> Result<(), String> {
         if self.name == "default" {
             notes.push(record!(
                 Warn,
@@ -148,12 +191,10 @@ impl Config {
                 "name" => &self.name,
             ));
         }
-        self.validate_tls()
+        Ok(())
     }
 
-    fn validate_urls(&self, notes: &mut Vec<LogRecord>) -> Result<(), String> {
-        let clients = self.listen_client_urls.iter().chain(&self.listen_client_http_urls);
-        self.listen_peer_urls.iter().chain(clients).try_for_each(Url::check_bindable)?;
+    fn validate_http_urls(&self, notes: &mut Vec<LogRecord>) -> Result<(), String> {
         let http = &self.listen_client_http_urls;
         let is_taken = |url: &&Url| {
             self.listen_client_urls.iter().any(|other| other.address() == url.address())
@@ -171,12 +212,17 @@ impl Config {
                  production."
             ));
         }
-        self.listen_metrics_urls.iter().try_for_each(Url::check_bindable)?;
-        let reachable = |urls: &[Url]| urls.iter().try_for_each(Url::check_reachable);
+        Ok(())
+    }
+
+    fn validate_advertised_peer_urls(&self) -> Result<(), String> {
         reachable(&self.initial_advertise_peer_urls).map_err(|reason| {
             let urls = quote(url_strings(&self.initial_advertise_peer_urls).join(","));
             format!("--initial-advertise-peer-urls {urls} must be \"host:port\" ({reason})")
-        })?;
+        })
+    }
+
+    fn validate_advertised_client_urls(&self) -> Result<(), String> {
         reachable(&self.advertise_client_urls).map_err(|reason| {
             let urls = quote(url_strings(&self.advertise_client_urls).join(","));
             format!(
@@ -300,6 +346,14 @@ impl Config {
         }
         Ok(())
     }
+}
+
+fn bindable(urls: &[Url]) -> Result<(), String> {
+    urls.iter().try_for_each(Url::check_bindable)
+}
+
+fn reachable(urls: &[Url]) -> Result<(), String> {
+    urls.iter().try_for_each(Url::check_reachable)
 }
 
 /// Converts URLs to strings.

@@ -171,6 +171,11 @@ const EFFECTS: &[(&str, &str, &str)] = &[
         "tests/tests/settings.rs",
         "initial_election_tick_advance_can_be_disabled",
     ),
+    (
+        "initial-root-password-file",
+        "tests/tests/initial_root.rs",
+        "racing_members_enable_authentication_once",
+    ),
     ("listen-client-http-urls", "tests/tests/gateway.rs", "http_can_use_separate_listeners"),
     ("listen-client-urls", "tests/tests/faults.rs", "port_conflict_error_names_the_address"),
     ("listen-metrics-urls", "tests/tests/metrics.rs", "metrics_listeners_serve_metrics_and_health"),

@@ -1,0 +1,79 @@
+//! Finds the setting that an unknown key, flag or variable was probably meant to be.
+
+use crate::file::BLOCKS;
+use crate::flags;
+use crate::settings::ROWS;
+
+/// The longest name that is compared, which bounds the cost of [`distance`].
+const NAME_CHARS_MAX: usize = 100;
+
+/// Returns the file key, as a dotted path, that is closest to the unknown key at `path`.
+pub(super) fn closest_key(path: &str) -> Option<&'static str> {
+    let rows = || ROWS.iter().filter(|row| !row.key.is_empty());
+    let others = BLOCKS.iter().map(|(name, _)| *name).chain(["v2-deprecation"]);
+    let keys = rows().map(|row| row.key).chain(others).map(|key| (key, key));
+    // A flag's name, or a key at the wrong depth.
+    let by_flag = || closest(last_segment(path), rows().map(|row| (row.flag, row.key)));
+    closest(path, keys).or_else(by_flag)
+}
+
+/// Returns the flag that is closest to an unknown flag or variable.
+pub(super) fn closest_flag(name: &str) -> Option<&'static str> {
+    closest(name, flags::names().into_iter().chain(["check-config"]).map(|flag| (flag, flag)))
+}
+
+/// Returns whether `name` is `flag` with at most one typing mistake. This is stricter than a
+/// suggestion, because it can prevent a start: `ETCD_SSL_DIR` is two edits from `ETCD_WAL_DIR`.
+pub(super) fn is_typo_of(name: &str, flag: &str) -> bool {
+    distance(&letters(last_segment(name)), &letters(flag)) <= 1
+}
+
+fn last_segment(path: &str) -> &str {
+    let parent = BLOCKS.iter().rev().find_map(|(name, _)| {
+        let (start, rest) = path.split_at_checked(name.len())?;
+        rest.strip_prefix('.').filter(|_| start.eq_ignore_ascii_case(name))
+    });
+    parent.unwrap_or(path)
+}
+
+/// Compares `name` with the first element of each pair, and returns the second of the closest.
+fn closest(
+    name: &str,
+    candidates: impl Iterator<Item = (&'static str, &'static str)>,
+) -> Option<&'static str> {
+    let name = letters(name);
+    let edits_max = (name.len() / 4).min(3);
+    let scored = candidates.map(|(spelling, result)| (distance(&name, &letters(spelling)), result));
+    let close = scored.filter(|(edits, _)| *edits <= edits_max.max(1) && name.len() > 2);
+    close.min_by_key(|(edits, _)| *edits).map(|(_, result)| result)
+}
+
+/// Reduces a name to what distinguishes it: no case, separators, `etcd` prefix or synonyms of
+/// "dir".
+fn letters(name: &str) -> Vec<char> {
+    let kept = name.chars().filter(|c| c.is_alphanumeric()).take(NAME_CHARS_MAX);
+    let text = kept.collect::<String>().to_lowercase();
+    let text = text.strip_prefix("etcd").unwrap_or(&text);
+    match ["directory", "folder", "path"].iter().find_map(|word| text.strip_suffix(word)) {
+        Some(stem) => stem.chars().chain("dir".chars()).collect(),
+        None => text.chars().collect(),
+    }
+}
+
+/// Returns the number of insertions, deletions, substitutions and swaps of adjacent letters that
+/// turn one name into the other (the optimal string alignment distance).
+fn distance(from: &[char], to: &[char]) -> usize {
+    let mut rows = vec![(0..=to.len()).collect::<Vec<usize>>()];
+    for (i, a) in from.iter().enumerate() {
+        let mut row = vec![i + 1];
+        for (j, b) in to.iter().enumerate() {
+            let mut best = (rows[i][j] + usize::from(a != b)).min(rows[i][j + 1].min(row[j]) + 1);
+            if i > 0 && j > 0 && *a == to[j - 1] && from[i - 1] == *b {
+                best = best.min(rows[i - 1][j - 1] + 1);
+            }
+            row.push(best);
+        }
+        rows.push(row);
+    }
+    rows[from.len()][to.len()]
+}
