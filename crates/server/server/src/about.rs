@@ -16,7 +16,8 @@ const PROGRAM: &str = "etcd";
 const RELEASE: &str = concat!("quoin ", env!("CARGO_PKG_VERSION"));
 
 /// The flags that are not in the settings table.
-const EXTRA_FLAGS: [Flag; 3] = [
+const EXTRA_FLAGS: [Flag; 4] = [
+    Flag::bool("check-config", "check the configuration and exit"),
     Flag::text("config-file", "path of the configuration file"),
     Flag::bool("version", "print the version and exit"),
     Flag::bool("help", "print all flags and exit"),

@@ -5,16 +5,18 @@
 //! and serve. Shutdown drains client requests, transfers leadership, and stops the threads.
 
 mod autopilot;
-mod bootstrap;
+pub(crate) mod bootstrap;
 mod client_port;
-mod data_dir;
+pub(crate) mod data_dir;
 mod discovery;
 mod election;
 mod error;
 mod etcd_db;
-mod listeners;
+pub(crate) mod initial_root;
+pub(crate) mod listeners;
 mod rebuild;
 mod recovery;
+mod revision_times;
 mod running;
 mod serving;
 mod shutdown;
@@ -29,8 +31,6 @@ use std::time::Duration;
 use quoin_audit::AuditLog;
 use quoin_auth::Authenticator;
 use quoin_config::Config;
-use quoin_node::recover::Rebuild;
-use quoin_node::{DataDir, RecoverError, wal};
 use quoin_vfs::{FileSystem, OsFs};
 
 pub use self::error::BootError;
@@ -49,19 +49,17 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
     data_dir::check_contents(&config.data_dir)
         .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
+    if initial_root::needs_password(&config) && !data_dir::holds_member(&config)? {
+        initial_root::read_password(&config).map_err(BootError::Bootstrap)?;
+    }
     let backup = backup::PreparedBackup::new(&config)?;
     let listeners = bind(&config)?;
     let audit_log = audit_log(&config).map_err(BootError::Bootstrap)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let fs: Arc<dyn FileSystem> = Arc::new(OsFs);
-    let dir = DataDir::new(Path::new(&config.data_dir))
-        .with_wal(&data_dir::follow_links(config.wal_path()));
+    let dir = data_dir::of(&config);
     autopilot::set_aside(&config, fs.as_ref(), &dir)?;
-    let has_log = wal::Wal::exists(fs.as_ref(), &dir.wal()).map_err(RecoverError::from)?;
-    // A member that is being rebuilt may briefly have no WAL, but it must not bootstrap as a new
-    // member.
-    let rebuild = Rebuild::read(fs.as_ref(), &dir).map_err(RecoverError::from)?;
-    let has_run = has_log || rebuild.is_some();
+    let has_run = data_dir::holds_member(&config)?;
     if !config.discovery_srv.is_empty() {
         config.initial_cluster = bootstrap::cluster_from_srv(&config, has_run, &runtime)?;
     }
@@ -86,7 +84,7 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
 }
 
 /// Checks the syntax of `--witness`, if it is set.
-fn check_witness(url: &str) -> Result<(), String> {
+pub(crate) fn check_witness(url: &str) -> Result<(), String> {
     if url.is_empty() {
         return Ok(());
     }
@@ -104,7 +102,7 @@ fn audit_log(config: &Config) -> Result<Option<AuditLog>, String> {
 }
 
 /// Builds the authenticator from the token and bcrypt settings, and loads its signing keys.
-fn authenticator(config: &Config) -> Result<Authenticator, String> {
+pub(crate) fn authenticator(config: &Config) -> Result<Authenticator, String> {
     Authenticator::new(quoin_auth::AuthSettings {
         tokens: &config.auth_token,
         token_ttl: Duration::from_secs(config.auth_token_ttl as u64),

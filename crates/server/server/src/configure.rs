@@ -4,20 +4,19 @@
 //! See `quoin-config` for the settings and their validation.
 
 use std::io::{self, Write as _};
-use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
-use quoin_config::{self as config, Config, EarlyExit, ParsedConfig, Url};
-use quoin_gocompat::{read_file, system_error};
+use quoin_config::{self as config, Config, ConfigCheck, EarlyExit, ParsedConfig};
+use quoin_gocompat::read_file;
 use quoin_log::{self as log, LineFormat, Logger};
+
+use crate::boot::data_dir;
+use crate::check;
+use crate::network::default_host;
 
 /// The maximum size of a configuration file. etcd's sample file is 4 KiB.
 const MAX_FILE_BYTES: u64 = 16 << 20;
-/// How long a new member waits for peer host names to resolve, and its retry interval, as in etcd.
-const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
-const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Loads the configuration, installs the logger, and fills in host-dependent defaults. Call this
 /// before spawning any thread.
@@ -30,8 +29,20 @@ pub fn load() -> Result<Config, ExitCode> {
     let env: Vec<(String, String)> =
         std::env::vars_os().map(|(key, value)| (text(key), text(value))).collect();
 
+    if let Some(started) = ConfigCheck::if_requested(&args, &env, read_bounded) {
+        return Err(check::run(started));
+    }
     let parsed = Config::parse(&args, &env, read_bounded).map_err(|exit| report(&exit))?;
-    let ParsedConfig { mut config, log, notes } = parsed;
+    let ParsedConfig { mut config, log, notes, data_typos } = parsed;
+    let settled = config.apply_derived_defaults(default_host());
+    // This precedes the logger, which may create a file. Startup reports an unreadable directory.
+    if !data_typos.is_empty() && data_dir::holds_member(&config).is_ok_and(|holds| !holds) {
+        for typo in &data_typos {
+            log::fatal!("refusing to start an empty member; a setting that locates its data looks \
+                         misspelled", "error" => typo.to_string(), "data-dir" => &config.data_dir);
+        }
+        return Err(ExitCode::FAILURE);
+    }
     // As in etcd, lines logged before the logger is configured are JSON, except in the legacy
     // capnslog format.
     let is_capnslog = log.format == LineFormat::Capnslog;
@@ -45,9 +56,13 @@ pub fn load() -> Result<Config, ExitCode> {
     if is_capnslog {
         notes.early.iter().for_each(log::write);
     }
-    let settled = config.apply_derived_defaults(default_host());
     for note in notes.configured.iter().chain(&settled) {
         log::write(note);
+    }
+    for mut typo in data_typos {
+        typo.severity = config::ProblemSeverity::Warning;
+        log::warn!("a setting that locates data looks misspelled, and is ignored",
+            "error" => typo.to_string(), "data-dir" => &config.data_dir);
     }
     let ignored = config.without_effect();
     if !ignored.is_empty() {
@@ -83,54 +98,4 @@ fn report(exit: &EarlyExit) -> ExitCode {
         Err(reason) => log::early().write(&config::failed(reason)),
     }
     ExitCode::from(exit.code)
-}
-
-/// Returns a [`resolve_host`] that retries, because a pod's DNS record appears after the pod has
-/// started. All names share one deadline.
-pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> {
-    let mut deadline = None;
-    move |url| loop {
-        let error = match resolve_host(url) {
-            Ok(address) => return Ok(address),
-            Err(error) => error,
-        };
-        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RESOLVE_TIME_MAX) {
-            return Err(error);
-        }
-        log::warn!("failed to resolve URL Host", "url" => url.to_string(),
-            "host" => url.address(), "retry-interval" => RESOLVE_RETRY_DELAY, "error" => error);
-        std::thread::sleep(RESOLVE_RETRY_DELAY);
-    }
-}
-
-/// Resolves a URL's host and port to `address:port`. Like Go, it prefers IPv4.
-///
-/// # Errors
-/// Returns the resolver's error message if the lookup fails.
-pub(crate) fn resolve_host(url: &Url) -> Result<String, String> {
-    let port = url.port().unwrap_or(0);
-    let resolved = (url.host(), port).to_socket_addrs();
-    let addresses = resolved.map_err(|error| system_error(&error))?;
-    let first = addresses.min_by_key(SocketAddr::is_ipv6).map(|address| address.to_string());
-    first.ok_or_else(|| format!("lookup {}: no such host", url.host()))
-}
-
-/// Returns this machine's source address on the default route. Connecting a UDP socket selects the
-/// address without sending a packet.
-///
-/// # Errors
-/// Returns etcd's error message if there is no default route.
-fn default_host() -> Result<String, String> {
-    // The remote addresses are reserved for documentation, so they always take the default route.
-    let routes = [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")];
-    for (local, remote) in routes {
-        let socket = UdpSocket::bind(local).and_then(|socket| {
-            socket.connect(remote)?;
-            socket.local_addr()
-        });
-        if let Ok(address) = socket {
-            return Ok(address.ip().to_string());
-        }
-    }
-    Err("could not find default route".to_owned())
 }

@@ -1,6 +1,7 @@
 //! The `etcd` process: configuration, startup, background tasks and shutdown.
 //!
 //! - [`configure`] loads the configuration, and [`boot`] starts and stops the member.
+//! - `check` examines a configuration without starting a member.
 //! - [`signals`] handles Unix signals, and `notify` reports to systemd.
 //! - `compactor` schedules automatic compactions.
 //! - [`subcommand`] dispatches the commands that do not run a member, and `about` generates the man
@@ -11,8 +12,10 @@
 mod about;
 mod backup;
 pub mod boot;
+mod check;
 mod compactor;
 pub mod configure;
+mod network;
 mod notify;
 mod program;
 pub mod signals;

@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use super::error::BootError;
 use super::listeners::PeerListeners;
 use super::{discovery, srv};
-use crate::configure::{resolve_host, retrying_resolver};
+use crate::network::{resolve_host, retrying_resolver};
 
 /// Resolves the initial cluster from the DNS SRV records of the `--discovery-srv` domain.
 pub(super) fn cluster_from_srv(
@@ -71,11 +71,7 @@ pub(super) fn bootstrap(
         let metadata = metadata.map_err(BootError::Bootstrap)?;
         return Ok(Bootstrap { metadata, members: Vec::new() });
     }
-    if config.read_replica {
-        let reason = "a read replica cannot bootstrap a cluster; run 'etcdctl member add \
-                      --read-replica' and use the settings that it prints";
-        return Err(BootError::Bootstrap(reason.to_owned()));
-    }
+    check_not_replica(config).map_err(BootError::Bootstrap)?;
     let initial_members = config.check_bootstrap(retrying_resolver()).map_err(|reason| {
         for hint in config.bootstrap_hints() {
             log::write(&hint);
@@ -103,6 +99,16 @@ pub(super) fn bootstrap(
     let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
     let metadata = WalMetadata { node: NodeId(id), cluster: cluster_id(&ids) };
     Ok(Bootstrap { metadata, members })
+}
+
+/// Checks that a member that is about to bootstrap a cluster is not a read replica.
+pub(crate) fn check_not_replica(config: &Config) -> Result<(), String> {
+    if config.read_replica {
+        let reason = "a read replica cannot bootstrap a cluster; run 'etcdctl member add \
+                      --read-replica' and use the settings that it prints";
+        return Err(reason.to_owned());
+    }
+    Ok(())
 }
 
 /// Validates the cluster returned by the discovery service and returns its members.

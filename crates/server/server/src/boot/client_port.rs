@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::error::BootError;
+use super::initial_root;
 use super::listeners::client_urls;
 use super::running::RunningMember;
 use quoin_frontend::clock::request_timeout;
@@ -94,6 +95,7 @@ impl RunningMember {
                 BootError::Bootstrap(reason)
             })?;
         }
+        initial_root::enable_auth(member, config).await?;
         services.limiter.load_rules();
         log_ready(config);
         port.router.gate().open();

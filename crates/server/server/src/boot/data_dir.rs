@@ -8,9 +8,13 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use quoin_config::Config;
 use quoin_gocompat::system_error;
 use quoin_log as log;
-use quoin_node::DataDir;
+use quoin_node::recover::Rebuild;
+use quoin_node::wal::Wal;
+use quoin_node::{DataDir, RecoverError};
+use quoin_vfs::OsFs;
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx};
 
 /// The mode of data directories: accessible only to their owner.
@@ -23,10 +27,24 @@ const PROXY: &str = "proxy";
 const MEMBER: &str = "member";
 
 /// The data directory cannot be used for a member. The reason has already been logged.
-pub(super) struct InvalidDataDir;
+pub(crate) struct InvalidDataDir;
+
+/// Returns the directories that `config` selects.
+pub(super) fn of(config: &Config) -> DataDir {
+    DataDir::new(Path::new(&config.data_dir)).with_wal(&follow_links(config.wal_path()))
+}
+
+/// Returns whether a member has run in the directories that `config` selects. Changes nothing.
+pub(crate) fn holds_member(config: &Config) -> Result<bool, RecoverError> {
+    let dir = of(config);
+    let has_log = Wal::exists(&OsFs, &dir.wal())?;
+    // A member that is being rebuilt may briefly have no WAL, but it must not bootstrap as a new
+    // member.
+    Ok(Rebuild::read(&OsFs, &dir)?.is_some() || has_log)
+}
 
 /// Checks the top-level entries of the data directory. A missing directory counts as empty.
-pub(super) fn check_contents(dir: &str) -> Result<(), InvalidDataDir> {
+pub(crate) fn check_contents(dir: &str) -> Result<(), InvalidDataDir> {
     let names = match list(Path::new(dir)) {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -64,7 +82,7 @@ pub(super) fn check_contents(dir: &str) -> Result<(), InvalidDataDir> {
 ///
 /// Recovery renames the WAL directory, and renaming a link instead would move the WAL to another
 /// disk.
-pub(super) fn follow_links(mut path: PathBuf) -> PathBuf {
+fn follow_links(mut path: PathBuf) -> PathBuf {
     const LINKS_MAX: usize = 8;
     for _ in 0..LINKS_MAX {
         path = path.components().collect();

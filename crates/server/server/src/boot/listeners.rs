@@ -66,18 +66,26 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     if !has_descriptors() {
         return Err(BootError::Logged);
     }
-    let urls = &config.listen_metrics_urls;
-    if settings.is_none() && urls.iter().any(Url::is_tls) {
-        return Err(BootError::Tls(METRICS_WITHOUT_TLS.to_owned()));
-    }
+    check_metrics_tls(config, settings.as_ref()).map_err(BootError::Tls)?;
     let mut metrics = Vec::new();
-    for url in urls {
+    for url in &config.listen_metrics_urls {
         let only = std::slice::from_ref(url);
         let (protocols, traffic) = (AlpnProtocols::Http1, ListenerTraffic::Http);
         let listeners = listen(settings.as_ref(), only, protocols, traffic, reuse_port)?;
         metrics.extend(listeners.into_iter().map(|listener| (url.to_string(), listener)));
     }
     Ok(Listeners { client, peer, metrics })
+}
+
+/// Checks that HTTPS metrics URLs have a certificate. `settings` are those of the client port.
+pub(crate) fn check_metrics_tls(
+    config: &Config,
+    settings: Option<&TlsOptions>,
+) -> Result<(), String> {
+    if settings.is_none() && config.listen_metrics_urls.iter().any(Url::is_tls) {
+        return Err(METRICS_WITHOUT_TLS.to_owned());
+    }
+    Ok(())
 }
 
 /// Returns the two groups of client URLs, each with the traffic that it serves.

@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 
 use super::error::BootError;
 use super::listeners::PeerListeners;
-use super::{autopilot, bootstrap, data_dir, rebuild};
+use super::{autopilot, bootstrap, data_dir, initial_root, rebuild};
 use quoin_frontend::clock::{now_ms, request_timeout_ticks, ticks_of};
 
 /// The largest `--max-request-bytes` that etcd recommends.
@@ -80,6 +80,7 @@ pub(super) fn recover_member(
     let others = if config.force_new_cluster { OtherMembers::Removed } else { OtherMembers::Kept };
     let wal_options = wal::WalOptions::default();
     let mut db = EtcdDb::lock(fs, dir)?;
+    initial_root::update_marker(config, initialized)?;
     let recover = || recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
     let is_forced = rebuild::is_forced(config, fs.as_ref(), dir);
     let recovered = match recover() {
@@ -92,6 +93,9 @@ pub(super) fn recover_member(
         }
         other => other?,
     };
+    if recovered.imported.is_some() {
+        initial_root::remove_marker(config)?;
+    }
     // A full disk must not prevent startup. The next refresh retries the update.
     if let Err(error) = db.recovered() {
         log::warn!("failed to update member/snap", "error" => error.to_string());

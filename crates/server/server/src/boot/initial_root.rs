@@ -1,0 +1,269 @@
+//! `--initial-root-password-file`: enables authentication on a new cluster before this member
+//! serves clients.
+//!
+//! The member proposes the requests that an operator would send: add user root, add role root,
+//! grant the role, and enable authentication. Repeating one fails or changes nothing, so members
+//! may race, and any of them can complete the work of one that crashed. The first password wins.
+//!
+//! Invariants:
+//! - Only a member with a marker file acts. The marker is durable before the WAL of a bootstrapping
+//!   member exists, and is removed before that member serves. Members that join, or that start
+//!   from restored data or from etcd's, never have one.
+//! - The member acts only if the auth store is untouched, or holds nothing but the steps above. The
+//!   auth revision counts the steps, and a prefix of the salt distinguishes this root user from one
+//!   that a client added.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use quoin_api::etcdserverpb::{
+    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    InternalRaftRequest,
+};
+use quoin_config::{ClusterState, Config};
+use quoin_gocompat::{read_file, system_error};
+use quoin_log as log;
+use quoin_runtime::NodeHandle;
+use quoin_store::{Auth, Password};
+use quoin_vfs::{FileSystem, OsFs};
+
+use super::error::BootError;
+
+/// The name of the marker in the member directory. The file is empty.
+const MARKER: &str = "initial-auth-pending";
+const ROOT: &str = "root";
+/// The first 6 of the salt's 16 bytes, and the same bytes in bcrypt's base64.
+const SALT_PREFIX: [u8; 6] = [0x92, 0x99, 0x2f, 0xb6, 0xaa, 0xaf];
+const SALT_PREFIX_TEXT: &[u8] = b"initroot";
+/// The length of `$2a$10$`, which precedes the salt in a hash.
+const SALT_OFFSET: usize = 7;
+/// bcrypt ignores everything after this many bytes.
+const PASSWORD_BYTES_MAX: usize = 72;
+const FILE_BYTES_MAX: u64 = 4096;
+const ATTEMPTS_MAX: usize = 300;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// What the auth store needs, in the order of its revisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SetupStage {
+    AddUser,
+    AddRole,
+    GrantRole,
+    Enable,
+    Enabled,
+    /// A client has changed the auth store, and authentication is disabled.
+    Foreign,
+}
+
+/// Returns whether a first start with `config` bootstraps a cluster, and so needs the password. An
+/// autopilot member learns only later whether it does.
+pub(crate) fn needs_password(config: &Config) -> bool {
+    !config.initial_root_password_file.is_empty()
+        && config.initial_cluster_state == ClusterState::New
+        && config.autopilot_size == 0
+}
+
+/// Reads the password. Errors do not include the file's content.
+pub(crate) fn read_password(config: &Config) -> Result<String, String> {
+    let path = &config.initial_root_password_file;
+    let bytes = read_file(path, FILE_BYTES_MAX).map_err(|error| system_error(&error));
+    let password = bytes.and_then(|bytes| parse_password(&bytes).map_err(str::to_owned));
+    password.map_err(|reason| format!("cannot use --initial-root-password-file {path}: {reason}"))
+}
+
+fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
+    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or("the file is not UTF-8 text")?;
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text);
+    if text.trim().is_empty() {
+        Err("the password is empty")
+    } else if text.contains(['\r', '\n']) {
+        Err("line 2 is unexpected; the file must have one line, the password")
+    } else if text.len() > PASSWORD_BYTES_MAX {
+        Err("the password is longer than 72 bytes")
+    } else {
+        Ok(text.to_owned())
+    }
+}
+
+/// Creates or removes the marker. Call this with the data directory locked, before the WAL is
+/// created. `has_run` tells whether the member already has one.
+pub(super) fn update_marker(config: &Config, has_run: bool) -> io::Result<()> {
+    let is_set = !config.initial_root_password_file.is_empty();
+    if is_set && has_run {
+        return Ok(());
+    }
+    // Autopilot adds members so quickly that they could serve before the founder has finished.
+    if is_set && (needs_password(config) || config.autopilot_size > 0) {
+        std::fs::File::create(marker(config))?.sync_all()?;
+        return OsFs.sync_dir(&config.member_dir());
+    }
+    remove_marker(config)
+}
+
+/// Removes the marker, if there is one.
+pub(super) fn remove_marker(config: &Config) -> io::Result<()> {
+    if !marker(config).try_exists()? {
+        return Ok(());
+    }
+    OsFs.remove(&marker(config))?;
+    OsFs.sync_dir(&config.member_dir())
+}
+
+fn marker(config: &Config) -> PathBuf {
+    config.member_dir().join(MARKER)
+}
+
+/// Enables authentication if this member has the marker. Call this before admitting clients.
+pub(super) async fn enable_auth(member: &NodeHandle, config: &Config) -> Result<(), BootError> {
+    if !marker(config).try_exists()? {
+        return Ok(());
+    }
+    let mut failure = String::new();
+    for _ in 0..ATTEMPTS_MAX {
+        let proposed = match member.linearize().await {
+            Ok(()) => match next_request(member, config).await.map_err(BootError::Bootstrap)? {
+                Some(request) => member.propose(request).await.and_then(|it| it.reply().map(drop)),
+                None => return Ok(remove_marker(config)?),
+            },
+            Err(error) => Err(error),
+        };
+        // An error usually means that another member was faster. The next read shows that.
+        if let Err(error) = proposed {
+            failure = error.to_string();
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+    Err(BootError::Bootstrap(format!(
+        "cannot enable authentication for --initial-root-password-file ({failure}); start the \
+         member again, or remove the setting and run 'etcdctl auth enable'"
+    )))
+}
+
+/// Returns the next request to propose. If there is none, logs the outcome.
+async fn next_request(
+    member: &NodeHandle,
+    config: &Config,
+) -> Result<Option<InternalRaftRequest>, String> {
+    let view = member.view();
+    let hash = initial_hash(view.auth());
+    let mut stage = stage(view.auth().is_enabled(), view.auth().revision(), hash.is_some());
+    // An autopilot member also has the marker when it joins a cluster that is already in use.
+    let is_in_use = view.revision() > 1 || view.v2().has_content();
+    if stage == SetupStage::AddUser && config.autopilot_size > 0 && is_in_use {
+        stage = SetupStage::Foreign;
+    }
+    let (name, mut request) = (ROOT.to_owned(), InternalRaftRequest::default());
+    match stage {
+        SetupStage::AddUser => {
+            // etcd 3.4 ignores a hashed password, and would let root log in without one.
+            let version = view.membership().version();
+            if version.is_some_and(|it| it.major == 3 && (1..5).contains(&it.minor)) {
+                let reason = "--initial-root-password-file needs etcd 3.5 or later on all members";
+                return Err(reason.to_owned());
+            }
+            let (password, cost) = (read_password(config)?, config.bcrypt_cost);
+            let hashed = tokio::task::spawn_blocking(move || hash_password(&password, cost)).await;
+            let hashed_password = STANDARD.encode(hashed.map_err(|error| error.to_string())??);
+            request.auth_user_add =
+                Some(AuthUserAddRequest { name, hashed_password, ..Default::default() });
+        }
+        SetupStage::AddRole => request.auth_role_add = Some(AuthRoleAddRequest { name }),
+        SetupStage::GrantRole => {
+            let role = ROOT.to_owned();
+            request.auth_user_grant_role = Some(AuthUserGrantRoleRequest { user: name, role });
+        }
+        SetupStage::Enable => request.auth_enable = Some(AuthEnableRequest {}),
+        SetupStage::Enabled => {
+            log_enabled(config, hash).await;
+            return Ok(None);
+        }
+        SetupStage::Foreign => {
+            log::warn!(
+                "ignoring the initial root password; the cluster is already in use, and \
+                        authentication is disabled"
+            );
+            return Ok(None);
+        }
+    }
+    Ok(Some(request))
+}
+
+/// Enabling authentication leaves the revision at 4, and disabling it raises the revision.
+fn stage(is_enabled: bool, revision: u64, has_initial_root: bool) -> SetupStage {
+    match (revision, has_initial_root) {
+        _ if is_enabled => SetupStage::Enabled,
+        (1, _) => SetupStage::AddUser,
+        (2, true) => SetupStage::AddRole,
+        (3, true) => SetupStage::GrantRole,
+        (4, true) => SetupStage::Enable,
+        _ => SetupStage::Foreign,
+    }
+}
+
+/// Returns root's password hash if [`hash_password`] made it, on any member.
+fn initial_hash(auth: &Auth) -> Option<String> {
+    let Password::Hash(hash) = auth.password(ROOT)? else { return None };
+    let is_initial = hash.get(SALT_OFFSET..)?.starts_with(SALT_PREFIX_TEXT);
+    is_initial.then(|| String::from_utf8_lossy(&hash).into_owned())
+}
+
+fn hash_password(password: &str, cost: usize) -> Result<String, String> {
+    let mut salt = [0; 16];
+    aws_lc_rs::rand::fill(&mut salt).map_err(|_| "cannot generate a random salt")?;
+    salt[..SALT_PREFIX.len()].copy_from_slice(&SALT_PREFIX);
+    // As for other passwords, an invalid cost means the default.
+    let cost = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost)).unwrap_or(10);
+    let parts = bcrypt::hash_with_salt(password, cost, salt).map_err(|error| error.to_string())?;
+    Ok(parts.format_for_version(bcrypt::Version::TwoA))
+}
+
+/// Logs the success, and warns if the password of another member won.
+async fn log_enabled(config: &Config, hash: Option<String>) {
+    let path = &config.initial_root_password_file;
+    log::info!("authentication is enabled; the initial root password file is no longer needed",
+        "path" => path);
+    let (Some(hash), Ok(password)) = (hash, read_password(config)) else { return };
+    let is_same = tokio::task::spawn_blocking(move || bcrypt::verify(password, &hash)).await;
+    if matches!(is_same, Ok(Ok(false))) {
+        log::warn!("root has the initial password of another member, not the one in this file",
+            "path" => path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_loses_only_a_byte_order_mark_and_one_line_ending() {
+        for text in [" p w ", " p w \n", " p w \r\n", "\u{feff} p w \r\n"] {
+            assert_eq!(parse_password(text.as_bytes()).as_deref(), Ok(" p w "), "{text:?}");
+        }
+        let invalid: [&[u8]; 7] =
+            [b"", b"\n", b"\xef\xbb\xbf\r\n", b"pw\n\n", b"a\nb", b"p\0w\0", &[b'x'; 73]];
+        for bytes in invalid {
+            assert!(parse_password(bytes).is_err(), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn hashes_are_valid_salted_and_recognizable() {
+        let hash = hash_password("pw", 4).unwrap();
+        assert!(hash.as_bytes()[SALT_OFFSET..].starts_with(SALT_PREFIX_TEXT), "{hash}");
+        assert!(bcrypt::verify("pw", &hash).unwrap());
+        assert_ne!(hash, hash_password("pw", 4).unwrap());
+    }
+
+    #[test]
+    fn a_store_that_a_client_changed_is_left_alone() {
+        assert_eq!(stage(false, 2, false), SetupStage::Foreign);
+        assert_eq!(stage(false, 4, true), SetupStage::Enable);
+        // Authentication was enabled and then disabled.
+        assert_eq!(stage(false, 5, true), SetupStage::Foreign);
+    }
+}

@@ -1,0 +1,105 @@
+//! `etcd --check-config`: reports the problems of a configuration and of the files that it names.
+//!
+//! `quoin-config` checks the keys and values. This module runs the steps of startup that only read,
+//! and collects their errors and logged warnings.
+//!
+//! Invariant: the check writes no file, opens no listener and contacts no server, except for DNS.
+
+mod capture;
+mod certificates;
+mod paths;
+mod urls;
+
+use std::process::ExitCode;
+
+use quoin_cli::output;
+use quoin_config::ProblemSeverity::{Error, Warning};
+use quoin_config::{ClusterState, Config, ConfigCheck};
+
+use self::capture::Report;
+use crate::backup::PreparedBackup;
+use crate::boot::{self, data_dir, initial_root};
+use crate::network::default_host;
+
+/// Completes the check and prints its result.
+pub(crate) fn run(mut check: ConfigCheck) -> ExitCode {
+    let config = check.config.take();
+    let mut report = Report::new(check);
+    let summary = config.map(|config| examine(config, &mut report));
+    let problems = report.into_problems();
+    let errors = problems.iter().filter(|problem| problem.severity == Error).count();
+    let mut lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    lines.extend(summary);
+    let count = |number: usize, noun: &str| match number {
+        1 => format!("1 {noun}"),
+        _ => format!("{number} {noun}s"),
+    };
+    let warnings = count(problems.len() - errors, "warning");
+    lines.push(format!("{}, {warnings}\n", count(errors, "error")));
+    match output::print(&lines.join("\n")) {
+        Ok(()) if errors == 0 => ExitCode::SUCCESS,
+        Ok(()) => ExitCode::FAILURE,
+        Err(exit) => exit.report(),
+    }
+}
+
+/// Runs all checks, and returns a line that says what a start would do.
+fn examine(mut config: Config, report: &mut Report) -> String {
+    paths::hide_inline_secrets(&mut config, report);
+    let has_default_dir = config.data_dir.is_empty();
+    let host = if urls::needs_default_host(&config) { default_host() } else { Ok(String::new()) };
+    config.apply_derived_defaults(host);
+    if has_default_dir {
+        let dir = &config.data_dir;
+        let message = format!("data-dir is not set, so the data is in ./{dir}");
+        report.add(Warning, &["data-dir"], message);
+    }
+    paths::check_directories(&config, report);
+    // The check of the directories has reported an unreadable one.
+    let has_run = data_dir::holds_member(&config).unwrap_or(false);
+    paths::check_files(&config, report);
+    urls::check(&config, has_run, report);
+    certificates::check(&config, report);
+    check_services(&config, report);
+    check_auth(&config, has_run, report);
+    if config.force_new_cluster {
+        let message = "force-new-cluster removes all other members at every start; use it once";
+        report.add(Warning, &["force-new-cluster"], message.to_owned());
+    }
+    let plan = match config.initial_cluster_state {
+        _ if has_run => "holds a member, which restarts",
+        _ if config.autopilot_size > 0 => "holds no member; autopilot founds or joins a cluster",
+        ClusterState::New => "holds no member; a start bootstraps a new cluster",
+        ClusterState::Existing => "holds no member; a start joins an existing cluster",
+    };
+    format!("data directory {} {plan}", config.data_dir)
+}
+
+fn check_services(config: &Config, report: &mut Report) {
+    report.step(&["witness"], boot::check_witness(&config.witness));
+    report.step(&["auto-compaction-retention"], config.auto_compaction());
+    if !config.audit_log.is_empty() {
+        report.step(&["audit-log-rotation-config-json"], config.audit_log_rotation());
+    }
+    let backup = PreparedBackup::new(config).map_err(|error| error.to_string());
+    report.step(&["backup-to", "backup-key-file"], backup);
+}
+
+fn check_auth(config: &Config, has_run: bool, report: &mut Report) {
+    const FLAG: &str = "initial-root-password-file";
+    report.step(&["auth-token", "bcrypt-cost"], boot::authenticator(config));
+    if config.initial_root_password_file.is_empty() || has_run {
+        return;
+    }
+    if initial_root::needs_password(config) {
+        report.step(&[FLAG], initial_root::read_password(config));
+    } else if config.autopilot_size > 0
+        && let Err(reason) = initial_root::read_password(config)
+    {
+        report.add(Warning, &[FLAG], format!("{reason}; this member cannot found the cluster"));
+    }
+    if config.v2_is_explicit {
+        let message = "with enable-v2 set explicitly, the root password does not protect v2 keys";
+        report.add(Warning, &["enable-v2"], message.to_owned());
+    }
+}

@@ -1,0 +1,87 @@
+//! Turns the results and log records of startup steps into problems.
+
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quoin_config::{ConfigCheck, ConfigProblem, ProblemSeverity};
+use quoin_gocompat::yaml::YamlNode;
+use quoin_log::{self as log, Level, LineFormat, LogClock, Logger};
+
+/// A warning that every member with the default token type logs.
+const DEFAULT_TOKEN_WARNING: &str = "simple token is not cryptographically signed";
+
+/// The problems found so far.
+pub(super) struct Report {
+    check: ConfigCheck,
+    logged: LogBuffer,
+    /// The files that have been reported as unusable. Later errors about them are repetitions.
+    pub(super) bad_files: Vec<String>,
+}
+
+impl Report {
+    /// Installs a global logger that keeps warnings and errors for [`Self::step`].
+    pub(super) fn new(check: ConfigCheck) -> Self {
+        let logged = LogBuffer::default();
+        let sinks: Vec<Box<dyn Write + Send>> = vec![Box::new(logged.clone())];
+        log::install(Logger::new(Level::Warn, LineFormat::Json, LogClock::system(), sinks));
+        Self { check, logged, bad_files: Vec::new() }
+    }
+
+    /// Adds a problem of one of the settings in `flags`.
+    pub(super) fn add(&mut self, severity: ProblemSeverity, flags: &[&str], message: String) {
+        if !self.bad_files.iter().any(|path| message.contains(&format!(" {path}: "))) {
+            self.check.report(severity, flags, message);
+        }
+    }
+
+    /// Adds the error of a startup step, and everything logged since the previous step.
+    pub(super) fn step<T>(&mut self, flags: &[&str], result: Result<T, String>) -> Option<T> {
+        for line in self.logged.take().split(|byte| *byte == b'\n') {
+            if let Some((severity, message)) = parse_record(line) {
+                self.add(severity, flags, message);
+            }
+        }
+        result.map_err(|reason| self.add(ProblemSeverity::Error, flags, reason)).ok()
+    }
+
+    pub(super) fn into_problems(self) -> Vec<ConfigProblem> {
+        self.check.into_problems()
+    }
+}
+
+/// Formats a JSON log line as `message (field=value, ...)`.
+fn parse_record(line: &[u8]) -> Option<(ProblemSeverity, String)> {
+    let YamlNode::Map(mut fields) = YamlNode::from_json(line).ok()? else { return None };
+    let text = |node: YamlNode| match node {
+        YamlNode::Text(text) => text,
+        other => other.to_json(),
+    };
+    let message = fields.remove("msg").map(text).filter(|it| it != DEFAULT_TOKEN_WARNING)?;
+    let is_warning = fields.remove("level").map(text)? == "warn";
+    let severity = if is_warning { ProblemSeverity::Warning } else { ProblemSeverity::Error };
+    fields.retain(|name, _| !["ts", "caller", "logger", "stacktrace"].contains(&name.as_str()));
+    if fields.is_empty() {
+        return Some((severity, message));
+    }
+    let fields = fields.into_iter().map(|(name, value)| format!("{name}={}", text(value)));
+    Some((severity, format!("{message} ({})", fields.collect::<Vec<_>>().join(", "))))
+}
+
+#[derive(Clone, Default)]
+struct LogBuffer(Arc<Mutex<Vec<u8>>>);
+
+impl LogBuffer {
+    fn take(&self) -> Vec<u8> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Write for LogBuffer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,132 @@
+//! Checks that the configured files can be read and the directories can be written, without
+//! changing any.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use quoin_config::Config;
+use quoin_config::ProblemSeverity::Error;
+use quoin_gocompat::{read_file, system_error};
+use quoin_log::LogOutput;
+use rustix::fs::{Access, access};
+
+use super::capture::Report;
+use crate::boot::data_dir;
+
+/// The size limit of certificate files at startup.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The start of PEM data, plain and in base64.
+const PEM_STARTS: [&str; 2] = ["-----BEGIN", "LS0tLS1CRUdJTi"];
+/// Replaces a path that is really a key.
+const HIDDEN: &str = "(hidden)";
+
+/// Returns the settings that name files which every start may read.
+fn input_files(config: &mut Config) -> [(&'static str, &mut String); 14] {
+    [
+        ("cert-file", &mut config.cert_file),
+        ("key-file", &mut config.key_file),
+        ("trusted-ca-file", &mut config.trusted_ca_file),
+        ("client-crl-file", &mut config.client_crl_file),
+        ("peer-cert-file", &mut config.peer_cert_file),
+        ("peer-key-file", &mut config.peer_key_file),
+        ("peer-client-cert-file", &mut config.peer_client_cert_file),
+        ("peer-client-key-file", &mut config.peer_client_key_file),
+        ("peer-trusted-ca-file", &mut config.peer_trusted_ca_file),
+        ("peer-crl-file", &mut config.peer_crl_file),
+        ("discovery-cert", &mut config.discovery_cert),
+        ("discovery-key", &mut config.discovery_key),
+        ("discovery-cacert", &mut config.discovery_cacert),
+        ("backup-key-file", &mut config.backup_key_file),
+    ]
+}
+
+/// Reports and replaces each path that is a file's content, which later messages would print.
+pub(super) fn hide_inline_secrets(config: &mut Config, report: &mut Report) {
+    for (flag, path) in input_files(config) {
+        let is_backup_key = path.len() == 64 && path.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_content = path.trim_end().contains('\n')
+            || PEM_STARTS.iter().any(|start| path.contains(start))
+            || is_backup_key && !Path::new(path).exists();
+        if is_content {
+            report.add(Error, &[flag], format!("{flag} must be a file's path, not its content"));
+            HIDDEN.clone_into(path);
+            report.bad_files.push(HIDDEN.to_owned());
+        }
+    }
+}
+
+/// Reports every unreadable file. Startup stops at the first.
+pub(super) fn check_files(config: &Config, report: &mut Report) {
+    let mut bad_files = Vec::new();
+    for (flag, path) in input_files(&mut config.clone()) {
+        if !path.is_empty()
+            && let Err(error) = read_file(&*path, FILE_BYTES_MAX)
+        {
+            report.add(Error, &[flag], format!("cannot read {path}: {}", system_error(&error)));
+            bad_files.push(path.clone());
+        }
+    }
+    report.bad_files.extend(bad_files);
+}
+
+/// Checks the data directory and the other places to which a member writes.
+pub(super) fn check_directories(config: &Config, report: &mut Report) {
+    let has_data_dir = report.step(&["data-dir"], can_create_in(&config.member_dir())).is_some();
+    if has_data_dir && report.step(&["wal-dir"], can_create_in(&config.wal_path())).is_some() {
+        // This logs its findings, which the next step collects.
+        data_dir::check_contents(&config.data_dir).ok();
+        let found = data_dir::holds_member(config).map_err(|error| error.to_string());
+        report.step(&["data-dir", "wal-dir"], found);
+    } else if !config.wal_dir.is_empty() {
+        report.step(&["wal-dir"], can_create_in(&config.wal_path()));
+    }
+    if !config.backup_scratch_dir.is_empty() {
+        report.step(&["backup-scratch-dir"], can_create_in(Path::new(&config.backup_scratch_dir)));
+    }
+    if let Some(dir) = config.backup_to.strip_prefix("file://").filter(|it| it.starts_with('/')) {
+        report.step(&["backup-to"], can_create_in(Path::new(dir)));
+    }
+    if !config.audit_log.is_empty() {
+        report.step(&["audit-log"], can_append(Path::new(&config.audit_log), true));
+    }
+    for output in config.log_settings().map(|settings| settings.outputs).unwrap_or_default() {
+        if let LogOutput::File(path) = output {
+            let text = path.to_string_lossy();
+            let path = Path::new(text.strip_prefix("file://").unwrap_or(&text));
+            report.step(&["log-outputs"], can_append(path, config.enable_log_rotation));
+        }
+    }
+}
+
+/// Checks that `dir` is a writable directory, or that its closest existing ancestor is.
+fn can_create_in(dir: &Path) -> Result<(), String> {
+    let mut ancestors = dir.ancestors().map(or_current);
+    let existing = ancestors.find(|path| path.symlink_metadata().is_ok()).unwrap_or(dir);
+    match fs::metadata(existing) {
+        Ok(found) if !found.is_dir() => Err(format!("{} is not a directory", existing.display())),
+        Ok(_) => is_permitted(existing, Access::WRITE_OK | Access::EXEC_OK),
+        Err(error) => Err(format!("cannot use {}: {}", existing.display(), system_error(&error))),
+    }
+}
+
+/// Checks that `file` can be written. `creates_dir` tells whether startup creates its directory.
+fn can_append(file: &Path, creates_dir: bool) -> Result<(), String> {
+    let dir = or_current(file.parent().unwrap_or(file));
+    match fs::metadata(file) {
+        Ok(found) if found.is_dir() => Err(format!("{} is a directory", file.display())),
+        Ok(_) => is_permitted(file, Access::WRITE_OK),
+        Err(_) if creates_dir || dir.exists() => can_create_in(dir),
+        Err(_) => Err(format!("the directory of {} does not exist", file.display())),
+    }
+}
+
+fn is_permitted(path: &Path, wanted: Access) -> Result<(), String> {
+    access(path, wanted).map_err(|error| {
+        format!("cannot write to {}: {}", path.display(), system_error(&io::Error::from(error)))
+    })
+}
+
+fn or_current(path: &Path) -> &Path {
+    if path.as_os_str().is_empty() { Path::new(".") } else { path }
+}

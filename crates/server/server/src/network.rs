@@ -1,0 +1,62 @@
+//! Resolves host names, and finds this machine's address.
+
+use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::time::{Duration, Instant};
+
+use quoin_config::Url;
+use quoin_gocompat::system_error;
+use quoin_log as log;
+
+/// How long a new member waits for peer host names to resolve, and its retry interval, as in etcd.
+const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
+const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns a [`resolve_host`] that retries, because a pod's DNS record appears after the pod has
+/// started. All names share one deadline.
+pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> {
+    let mut deadline = None;
+    move |url| loop {
+        let error = match resolve_host(url) {
+            Ok(address) => return Ok(address),
+            Err(error) => error,
+        };
+        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RESOLVE_TIME_MAX) {
+            return Err(error);
+        }
+        log::warn!("failed to resolve URL Host", "url" => url.to_string(),
+            "host" => url.address(), "retry-interval" => RESOLVE_RETRY_DELAY, "error" => error);
+        std::thread::sleep(RESOLVE_RETRY_DELAY);
+    }
+}
+
+/// Resolves a URL's host and port to `address:port`. Like Go, it prefers IPv4.
+///
+/// # Errors
+/// Returns the resolver's error message if the lookup fails.
+pub(crate) fn resolve_host(url: &Url) -> Result<String, String> {
+    let port = url.port().unwrap_or(0);
+    let resolved = (url.host(), port).to_socket_addrs();
+    let addresses = resolved.map_err(|error| system_error(&error))?;
+    let first = addresses.min_by_key(SocketAddr::is_ipv6).map(|address| address.to_string());
+    first.ok_or_else(|| format!("lookup {}: no such host", url.host()))
+}
+
+/// Returns this machine's source address on the default route. Connecting a UDP socket selects the
+/// address without sending a packet.
+///
+/// # Errors
+/// Returns etcd's error message if there is no default route.
+pub(crate) fn default_host() -> Result<String, String> {
+    // The remote addresses are reserved for documentation, so they always take the default route.
+    let routes = [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")];
+    for (local, remote) in routes {
+        let socket = UdpSocket::bind(local).and_then(|socket| {
+            socket.connect(remote)?;
+            socket.local_addr()
+        });
+        if let Ok(address) = socket {
+            return Ok(address.ip().to_string());
+        }
+    }
+    Err("could not find default route".to_owned())
+}
