@@ -23,13 +23,29 @@ pub(crate) const EMPTY_STREAM: &str = "";
 /// The proxy serves `MemberList` itself, and does not implement the others.
 const NOT_PROXIED: [&str; 5] =
     ["Cluster/MemberList", "KV/RangeStream", "Health/", "Inspect/", "Witness/"];
-const CONSOLE_METHODS: [&str; 13] = [
+const CONSOLE_METHODS: [&str; 29] = [
     "Auth/Authenticate",
+    "Auth/RoleAdd",
+    "Auth/RoleDelete",
     "Auth/RoleGet",
+    "Auth/RoleGrantPermission",
     "Auth/RoleList",
+    "Auth/RoleRevokePermission",
+    "Auth/UserAdd",
+    "Auth/UserChangePassword",
+    "Auth/UserDelete",
     "Auth/UserGet",
+    "Auth/UserGrantRole",
     "Auth/UserList",
+    "Auth/UserRevokeRole",
     "Cluster/MemberList",
+    "Inspect/AuthenticateLocally",
+    "Inspect/Browse",
+    "Inspect/MemberStates",
+    "Inspect/RevisionAt",
+    "Inspect/RevisionTimes",
+    "Inspect/Search",
+    "KV/DeleteRange",
     "KV/Range",
     "KV/Txn",
     "Lease/LeaseLeases",

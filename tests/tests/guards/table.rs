@@ -4,7 +4,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value};
-use quoin_api::quoinpb::UsageRequest;
 use quoin_api::rpc::Rpc;
 use quoin_tests::fields::methods;
 use serde_json::Value as Json;
@@ -52,13 +51,9 @@ impl Row {
     /// Encodes a JSON request from the table as protobuf.
     pub(crate) fn encode(&self, json: &str) -> Vec<u8> {
         let json: Json = serde_json::from_str(json).expect("JSON");
-        match (&self.descriptor, json["separator"].as_str()) {
-            (Some(method), _) => message(&method.input(), &json).encode_to_vec(),
-            (None, Some(separator)) => {
-                let separator = STANDARD.decode(separator).expect("base64").into();
-                UsageRequest { separator, ..UsageRequest::default() }.encode_to_vec()
-            }
-            (None, None) => {
+        match &self.descriptor {
+            Some(method) => message(&method.input(), &json).encode_to_vec(),
+            None => {
                 assert_eq!(self.json, "{}", "{} has no descriptor", self.name);
                 Vec::new()
             }
