@@ -250,6 +250,7 @@ async fn add(client: &Client, request: &ReplaceRequest) -> Result<Member, Exit> 
 /// the wait.
 async fn finish(globals: &Globals, client: &Client, id: u64, role: FinalRole) -> Result<(), Exit> {
     report("Waiting for it to start and catch up");
+    let mut reported = None;
     loop {
         // A member that lags behind may not list the replacement yet, but `list` is linearizable.
         let Some(new) = list(client).await?.into_iter().find(|it| it.id == id) else {
@@ -259,22 +260,45 @@ async fn finish(globals: &Globals, client: &Client, id: u64, role: FinalRole) ->
         if !new.name.is_empty()
             && let Ok(survey) = survey(globals).await
             && is_up(&survey, &any_metrics(globals).await, id)
-            && (role != FinalRole::Voter || !new.is_learner || promote(client, id).await?)
         {
-            let role = if role == FinalRole::Voter { "a voter" } else { "running" };
-            report(&format!("{} is replaced and is {role}", title(&new)));
-            return Ok(());
+            let mut obstacle = None;
+            if role == FinalRole::Voter && new.is_learner {
+                let leader = leader_client(globals, &survey).await;
+                obstacle = promote(leader.as_ref().unwrap_or(client), id).await?;
+            }
+            let Some(error) = &obstacle else {
+                let role = if role == FinalRole::Voter { "a voter" } else { "running" };
+                report(&format!("{} is replaced and is {role}", title(&new)));
+                return Ok(());
+            };
+            if obstacle != reported {
+                report(&format!("Not promoted yet: {error}"));
+            }
+            reported = obstacle;
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Tries to promote a learner. Returns false if the caller should check again.
-async fn promote(client: &Client, id: u64) -> Result<bool, Exit> {
+/// Returns a client of the leader, if this host can reach it. With authentication enabled, an etcd
+/// 3.4 follower cannot forward a promotion.
+async fn leader_client(globals: &Globals, survey: &Survey) -> Option<Client> {
+    let leader = survey.voters().find(|it| Some(it.listed.id) == survey.leader())?;
+    let addresses = leader.endpoints.iter().chain(&leader.listed.client_ur_ls).cloned();
+    let client = globals.silent_client_of(addresses.collect(), globals.command_timeout());
+    let client = client.await.ok()?;
+    let status = client.any_status().await.ok()?;
+    (status.header?.member_id == leader.listed.id).then_some(client)
+}
+
+/// Tries to promote a learner. Returns the error if the caller should check again.
+async fn promote(client: &Client, id: u64) -> Result<Option<Error>, Exit> {
     match client.member_promote(id).await {
-        Ok(_) => Ok(true),
-        Err(Error::Server(EtcdError::LearnerNotReady | EtcdError::MemberNotLearner)) => Ok(false),
-        Err(error) if is_transient(&error) => Ok(false),
+        Ok(_) => Ok(None),
+        Err(error @ Error::Server(EtcdError::LearnerNotReady | EtcdError::MemberNotLearner)) => {
+            Ok(Some(error))
+        }
+        Err(error) if is_transient(&error) => Ok(Some(error)),
         Err(error) => Err(rpc_error(error)),
     }
 }
