@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_client::{Error, Validity};
+use quoin_client::{Client, Error, Options, Validity};
 use quoin_diagnose::{CertificateValidity, Diagnosis};
 
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -85,6 +85,17 @@ fn seconds(time: SystemTime) -> f64 {
 fn certificate(holder: String, validity: Validity) -> CertificateValidity {
     let (begins, ends) = (seconds(validity.begins) as u64, seconds(validity.ends) as u64);
     CertificateValidity { holder, begins, ends }
+}
+
+/// Creates a client that does not log in, because a learner issues no tokens. `MemberStates`
+/// carries the password instead.
+pub(super) fn learner_client(
+    globals: &Globals,
+    endpoint: &str,
+    limit: Duration,
+) -> Result<Client, Error> {
+    let (endpoints, command_timeout) = (vec![endpoint.to_owned()], Some(limit));
+    Client::connect(Options { endpoints, command_timeout, ..globals.options.clone() })
 }
 
 /// Describes an RPC failure, without gRPC's wrapper text.

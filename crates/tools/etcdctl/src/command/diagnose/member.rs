@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use quoin_api::etcdserverpb::{RangeRequest, StatusResponse};
+use quoin_api::error::Error as EtcdError;
+use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader, StatusResponse};
 use quoin_api::quoinpb::{MemberState, MemberStatesRequest};
 use quoin_client::{Client, Code, Error, certificate_of};
 use quoin_diagnose::{ClockOffset, ObservedMember, ObservedStatus, ScrapedMetrics};
@@ -11,7 +12,8 @@ use time::format_description::well_known::Rfc2822;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, failure_reason, seconds, without_user,
+    PROBE_TIMEOUT, RPC_TIMEOUT, SAMPLE_WINDOW, certificate, failure_reason, learner_client,
+    seconds, without_user,
 };
 use crate::command::metric;
 use crate::globals::Globals;
@@ -62,14 +64,9 @@ async fn probe(globals: &Globals, target: &ProbeTarget, member: &mut ObservedMem
     }
     let Some(endpoint) = reached else { return };
     member.takes_connections = true;
-    let client = globals.status_client(endpoint, Some(RPC_TIMEOUT), None).await;
-    let result = match &client {
-        Ok(client) => client.status(endpoint).await,
-        Err(error) => Err(error.clone()),
-    };
-    let (client, status) = match (client, result) {
-        (Ok(client), Ok(status)) => (client, status),
-        (_, Err(error)) | (Err(error), _) => {
+    let (client, status) = match connect(globals, endpoint).await {
+        Ok(connected) => connected,
+        Err(error) => {
             member.failure = failure_reason(error);
             return;
         }
@@ -111,6 +108,38 @@ async fn probe(globals: &Globals, target: &ProbeTarget, member: &mut ObservedMem
     member.clock = member.clock.into_iter().chain(clock).reduce(ClockOffset::and);
     let status = client.status(endpoint).await.unwrap_or(status);
     member.status = Some(status_of(&status, &state, &member.metrics));
+}
+
+/// Returns a client of the member at `endpoint`, and the member's status.
+async fn connect(globals: &Globals, endpoint: &str) -> Result<(Client, StatusResponse), Error> {
+    let client = match globals.status_client(endpoint, Some(RPC_TIMEOUT), None).await {
+        Err(Error::Server(EtcdError::NotSupportedForLearner)) => {
+            // The rejected login shows that the learner runs, even if it reports no state.
+            let client = learner_client(globals, endpoint, RPC_TIMEOUT)?;
+            let state = local_state(&client, endpoint).await.unwrap_or_default();
+            return Ok((client, learner_status(state)));
+        }
+        client => client?,
+    };
+    let status = client.status(endpoint).await?;
+    Ok((client, status))
+}
+
+fn learner_status(state: MemberState) -> StatusResponse {
+    let member_id = state.member.map_or(0, |member| member.id);
+    let revision = state.revision;
+    StatusResponse {
+        header: Some(ResponseHeader { member_id, revision, ..ResponseHeader::default() }),
+        version: state.version,
+        leader: state.leader,
+        raft_index: state.commit_index,
+        raft_applied_index: state.applied_index,
+        db_size: state.db_size,
+        db_size_in_use: state.db_size_in_use,
+        db_size_quota: state.db_size_quota,
+        is_learner: true,
+        ..StatusResponse::default()
+    }
 }
 
 /// Returns the member's own state, which includes the end of its log. etcd does not report it.

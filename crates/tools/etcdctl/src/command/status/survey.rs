@@ -14,12 +14,12 @@ use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::{Member, ResponseHeader};
 use quoin_api::quoinpb::{MemberState, MemberStatesRequest, WitnessStatusResponse};
 use quoin_cli::exit::Exit;
-use quoin_client::{Client, Error, Options};
+use quoin_client::{Client, Error};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::probe::{self, MemberProbe};
-use crate::command::diagnose::{failure_reason, without_user};
+use crate::command::diagnose::{failure_reason, learner_client, without_user};
 use crate::globals::Globals;
 
 /// The timeout of each request, unless `--command-timeout` is set.
@@ -81,7 +81,10 @@ pub(crate) async fn survey(globals: &Globals) -> Result<Survey, Exit> {
         contacts.into_iter().partition(|it| it.header.cluster_id == cluster_id);
     // A partitioned member may have a stale list.
     let Some(relay) = own.iter().max_by_key(|it| (it.header.raft_term, it.header.revision)) else {
-        return Err(Exit::bad_connection(format!("no endpoint responds\n{}", failures.join("\n"))));
+        return Err(Exit::bad_connection(format!(
+            "no endpoint returned a status\n{}",
+            failures.join("\n")
+        )));
     };
     let members = relay.members.iter().map(|listed| {
         let given = own.iter().filter(|it| it.header.member_id == listed.id);
@@ -171,10 +174,8 @@ async fn contact_all(globals: &Globals, limit: Duration) -> (Vec<Contact>, Vec<S
 async fn contact(globals: &Globals, endpoint: &str, limit: Duration) -> Result<Contact, String> {
     probe::check_connection(endpoint, globals.tls().as_ref()).await?;
     let client = match globals.status_client(endpoint, Some(limit), None).await {
-        // A learner issues no tokens, but `MemberStates` carries the password.
         Err(Error::Server(EtcdError::NotSupportedForLearner)) => {
-            let (endpoints, command_timeout) = (vec![endpoint.to_owned()], Some(limit));
-            Client::connect(Options { endpoints, command_timeout, ..globals.options.clone() })
+            learner_client(globals, endpoint, limit)
         }
         client => client,
     };
