@@ -8,8 +8,10 @@ mod auth;
 mod check;
 mod child;
 mod compaction;
+mod complete;
 mod confirm;
 mod console;
+mod context;
 mod defrag;
 pub(crate) mod del;
 mod diagnose;
@@ -18,11 +20,13 @@ mod downgrade;
 mod du;
 mod edit;
 mod endpoint;
+mod export;
 #[cfg(test)]
 mod fake;
 mod find;
 pub(crate) mod get;
 mod history;
+mod import;
 mod key;
 mod lease;
 mod limit;
@@ -35,9 +39,11 @@ mod move_leader;
 mod offline;
 mod options;
 pub(crate) mod put;
+mod restore;
 mod role;
 mod scan;
 mod snapshot;
+mod status;
 mod throttle;
 mod top;
 mod transaction;
@@ -92,7 +98,11 @@ pub(crate) static ROOT: CtlCommand = CtlCommand {
         history::COMMAND,
         diff::COMMAND,
         undo::COMMAND,
+        restore::COMMAND,
+        export::COMMAND,
+        import::COMMAND,
         edit::COMMAND,
+        status::COMMAND,
         top::COMMAND,
         diagnose::COMMAND,
         console::COMMAND,
@@ -114,7 +124,9 @@ pub(crate) static ROOT: CtlCommand = CtlCommand {
         user::COMMAND,
         role::COMMAND,
         check::COMMAND,
+        context::COMMAND,
         COMPLETION,
+        complete::COMMAND,
         downgrade::COMMAND,
         options::COMMAND,
         HELP,
@@ -161,6 +173,12 @@ pub(crate) fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         CtlAction::History => block_on(history::run(invocation)),
         CtlAction::Diff => block_on(diff::run(invocation)),
         CtlAction::Undo => block_on(undo::run(invocation)),
+        CtlAction::Complete => block_on(complete::run(invocation)),
+        CtlAction::Context => block_on(context::run(invocation)),
+        CtlAction::Export => block_on(export::run(invocation)),
+        CtlAction::Import => block_on(import::run(invocation)),
+        CtlAction::Restore => block_on(restore::run(invocation)),
+        CtlAction::Status => block_on(status::run(invocation)),
         CtlAction::Edit => block_on(edit::run(invocation)),
         CtlAction::Top => block_on(top::run(invocation)),
         CtlAction::Diagnose => block_on(diagnose::run(invocation)),
@@ -170,6 +188,7 @@ pub(crate) fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         CtlAction::MemberUpdate => block_on(member::update(invocation)),
         CtlAction::MemberList => block_on(member::list(invocation)),
         CtlAction::MemberPromote => block_on(member::promote(invocation)),
+        CtlAction::MemberReplace => block_on(member::replace(invocation)),
         CtlAction::WitnessSet => block_on(witness::set(invocation)),
         CtlAction::WitnessRemove => block_on(witness::remove(invocation)),
         CtlAction::WitnessStatus => block_on(witness::status(invocation)),
@@ -238,6 +257,10 @@ fn manual() -> Result<(), Exit> {
          ETCDCTL_ENDPOINTS. Setting both a flag and its variable is an error.",
     );
     page.item("ETCDCTL_API=2", "Selects the v2 API, which has its own set of commands.");
+    page.item(
+        "ETCDCTL_CONTEXT_FILE",
+        "The file of named contexts. The default is $XDG_CONFIG_HOME/etcd/contexts.yaml.",
+    );
     page.heading("SEE ALSO");
     page.paragraphs("etcd(1), etcdutl(1)");
     output::print(&page.finish())

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use quoin_backup::Shipper;
 use quoin_cli::process::Signal;
-use quoin_cluster::{LeaseRouter, PeerVersions};
+use quoin_cluster::{LeaseRouter, MemberStates, PeerVersions};
 use quoin_config::Config;
-use quoin_grpc::Services;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::quota::Quota;
 use quoin_grpc::watch::WatchShard;
+use quoin_grpc::{RevisionSampler, Services};
 use quoin_log as log;
 use quoin_peer as peer;
 use quoin_telemetry::trace::Tracing;
@@ -23,6 +23,7 @@ use super::client_port::ClientPort;
 use super::election;
 use super::error::BootError;
 use super::listeners::{Listeners, PeerListeners};
+use super::revision_times;
 use super::running::RunningMember;
 use crate::notify::ServiceManager;
 use quoin_api_v2::V2Service;
@@ -35,6 +36,8 @@ impl RunningMember {
     /// Serves until a shutdown signal arrives or this member is removed, then shuts down.
     pub(super) async fn serve(self, listeners: Listeners) -> Result<Option<i32>, BootError> {
         let (stop_peers, peers_stopped) = watch::channel(false);
+        let member_states = self.member_states();
+        self.peers.serve_states(Arc::clone(&member_states));
         self.serve_peers(listeners.peer, &peers_stopped)?;
         let first_election = election::advance_ticks(
             Arc::clone(&self.member),
@@ -51,9 +54,12 @@ impl RunningMember {
         quota.log_config();
         let mut tasks = self.start_tasks(&peer_versions, &quota)?;
         let (stop, stopped) = watch::channel(false);
-        let services = self.services(quota, stopped);
+        let (times, sampling) = revision_times::open(&self.member, &self.dir, self.has_imported);
+        tasks.push(quoin_critical_task::spawn(sampling));
+        let services = self.services(quota, times, member_states, stopped);
         tasks.push(quoin_critical_task::spawn(Arc::clone(&services.limiter).run()));
         let exporter = self.exporter(&services);
+        tasks.push(quoin_critical_task::spawn(exporter.clone().record_recent()));
         let metrics = MetricsServer::start(listeners.metrics, &exporter)?;
         let v2 = Arc::new(V2Service::new(
             Arc::clone(&peer_versions),
@@ -113,8 +119,20 @@ impl RunningMember {
         Ok(())
     }
 
+    fn member_states(&self) -> Arc<MemberStates> {
+        let (member, dialer) = (Arc::clone(&self.member), self.transport.dialer().clone());
+        let backup = self.backup.as_ref().map(crate::backup::progress);
+        Arc::new(MemberStates::new(member, dialer, self.config.quota_bytes(), backup))
+    }
+
     /// Builds the dependencies of the gRPC handlers.
-    fn services(&self, quota: Arc<Quota>, stopped: watch::Receiver<bool>) -> Services {
+    fn services(
+        &self,
+        quota: Arc<Quota>,
+        times: Arc<RevisionSampler>,
+        member_states: Arc<MemberStates>,
+        stopped: watch::Receiver<bool>,
+    ) -> Services {
         let (member, config) = (Arc::clone(&self.member), Arc::clone(&self.config));
         let transport = Arc::clone(&self.transport);
         let leases = LeaseRouter::new(Arc::clone(&member), transport, request_timeout(&config));
@@ -128,7 +146,9 @@ impl RunningMember {
             auth,
             leases,
             changes,
+            member_states,
             watch,
+            times,
             quota,
             limiter,
             response_budget,
@@ -149,6 +169,7 @@ impl RunningMember {
             checks_host: true,
             db: Arc::clone(&self.db.status),
             backup: self.backup.as_ref().map(Shipper::metrics),
+            recent: Arc::default(),
         }
     }
 }
