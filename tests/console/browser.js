@@ -94,6 +94,14 @@ function driver(page) {
         );
       }
     },
+    /** Checks that neither the page nor a table of records scrolls sideways on a phone. */
+    async checkPhoneWidth() {
+      const viewport = page.viewportSize();
+      await page.setViewportSize({ width: 375, height: 700 });
+      const overflow = (all) => all.filter((it) => it.scrollWidth > it.clientWidth).length;
+      assert.equal(await page.locator("html, .records").evaluateAll(overflow), 0);
+      await page.setViewportSize(viewport);
+    },
     async screenshot(name, colorScheme) {
       if (!SCREENSHOTS) return;
       await page.emulateMedia({ colorScheme });

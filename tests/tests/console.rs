@@ -3,6 +3,7 @@
 //! The browser flows are the scripts in `tests/console`. `QUOIN_SCREENSHOTS=DIR` keeps their
 //! screenshots.
 
+use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -17,6 +18,7 @@ use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{install, load, programs, rpc};
 
 const ENABLED: (&str, &str) = ("enable-console", "true");
+const WRITABLE: (&str, &str) = ("console-writable", "true");
 /// A longer election timeout, because a starting browser saturates all cores and could otherwise
 /// trigger an election.
 const PATIENT: (&str, &str) = ("election-timeout", "2000");
@@ -31,11 +33,16 @@ fn flow(script: &str, link: &str, gateway: &str) -> Command {
     node
 }
 
-fn reading_flow(cluster: &mut Cluster, link: &str) -> Command {
+/// Returns the command for a flow that kills the second and the third member.
+fn outage_flow(script: &str, cluster: &mut Cluster, link: &str) -> Command {
     let pids = [1, 2].map(|position| cluster.server(position).pid().as_raw_nonzero().to_string());
-    let mut node = flow("read.js", link, &cluster.endpoints()[0]);
+    let mut node = flow(script, link, &cluster.endpoints()[0]);
     node.env("PIDS", pids.join(","));
     node
+}
+
+fn screenshot_dir(cluster: &Cluster) -> OsString {
+    std::env::var_os("QUOIN_SCREENSHOTS").unwrap_or(cluster.dir().into())
 }
 
 #[track_caller]
@@ -140,8 +147,39 @@ fn member_console_shows_the_cluster() {
     let settings = [ENABLED, PATIENT];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "console", &settings);
     let link = format!("{}/console", cluster.endpoints()[0]);
-    let screenshots = std::env::var_os("QUOIN_SCREENSHOTS").unwrap_or(cluster.dir().into());
-    pass(reading_flow(&mut cluster, &link).env("SCREENSHOTS", screenshots));
+    let screenshots = screenshot_dir(&cluster);
+    pass(outage_flow("read.js", &mut cluster, &link).env("SCREENSHOTS", screenshots));
+}
+
+#[test]
+fn keys_are_browsed_and_edited() {
+    let settings = [ENABLED, WRITABLE, ("enable-v2", "true")];
+    let cluster = Cluster::start_with(&programs::subject_etcd(), 1, "console-keys", &settings);
+    let url = &cluster.endpoints()[0];
+    let mut keys = flow("keys.js", &format!("{url}/console/"), url);
+    pass(keys.env("SCREENSHOTS", screenshot_dir(&cluster)));
+
+    let tool = Tool::start(cluster.dir(), &["--endpoints", url]);
+    tool.check("/v2/keys/?recursive=true", &[], 200, "/old/a b?");
+    tool.check("/v2/keys/missing", &[], 404, "Key not found");
+    tool.check("/v2/members", &[], 404, "Not Found");
+    tool.check("/metrics/recent", &[], 200, "now_unix_ms");
+    tool.check("/console/validate?format=yaml", &["-d", "a: b: c"], 400, "line 1");
+}
+
+#[test]
+fn operators_edit_access_and_sign_in_without_a_quorum() {
+    let settings = [ENABLED, WRITABLE, PATIENT, ("bcrypt-cost", "4")];
+    let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "console-admin", &settings);
+    let [url, dead] = [0, 1].map(|position| cluster.endpoints().remove(position));
+    pass(&mut outage_flow("admin.js", &mut cluster, &format!("{url}/console/")));
+
+    // The first endpoint is down, so the page must move on to the second.
+    let endpoints = format!("--endpoints={dead},{url}");
+    let tool = Tool::start(cluster.dir(), &[&endpoints, "--user=root:secret"]);
+    pass(flow("outage.js", &tool.link, &url).env("SCREENSHOTS", screenshot_dir(&cluster)));
+    let range = r#"{"key":"L2FwcC9jb2xvcg==","serializable":true}"#;
+    tool.check("/v3/kv/range", &["-H", "x-console-endpoint: 1", "-d", range], 200, "Ymx1ZQ==");
 }
 
 #[test]
@@ -152,7 +190,7 @@ fn etcdctl_console_shows_an_upstream_cluster() {
     let etcd = programs::reference_etcd();
     let mut cluster = Cluster::start_with(&etcd, 3, "console-etcd", &settings);
     let tool = Tool::start(cluster.dir(), &["--endpoints", &cluster.endpoints().join(",")]);
-    pass(&mut reading_flow(&mut cluster, &tool.link));
+    pass(&mut outage_flow("read.js", &mut cluster, &tool.link));
     // The flow has left only the first member alive.
     tool.check("/metrics", &["-H", "x-console-endpoint: 0"], 200, "etcd_server_has_leader 0");
     tool.check("/metrics", &["-H", "x-console-endpoint: 1"], 503, "");
@@ -192,6 +230,8 @@ fn etcdctl_console_uses_credentials_only_for_its_own_reads() {
     tool.check("/metrics", &["-H", "Origin: http://other.test"], 403, "other sites");
     let delete = r#"{"success":[{"request_delete_range":{"key":"YQ=="}}]}"#;
     tool.check("/v3/kv/txn", &["-d", delete], 403, "--writable");
+    tool.check("/v3/kv/deleterange", &RANGE, 403, "--writable");
+    tool.check("/v3/auth/user/delete", &["-d", r#"{"name":"root"}"#], 403, "--writable");
     for path in ["/v3/kv/put", "/v3/kv/%74xn", "/v3beta/kv/put", "/v3/auth/disable", "/v2/keys/a"] {
         tool.check(path, &RANGE, 403, "does not forward");
     }
