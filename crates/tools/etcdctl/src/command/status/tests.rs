@@ -77,7 +77,7 @@ fn long_and_hostile_texts_stay_within_80_columns() {
     let text = report::text(&survey, 0);
     let columns = |line: &str| line.chars().count() + line.matches('\u{6f22}').count();
     assert!(text.lines().all(|line| columns(line) <= 80), "{text}");
-    assert!(text.contains("etcd-0") && text.contains(".east") && !text.contains('\x1b'), "{text}");
+    assert!(text.contains("\netcd..east ") && !text.contains('\x1b'), "{text}");
 }
 
 #[test]
