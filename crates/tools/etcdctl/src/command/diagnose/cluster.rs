@@ -97,12 +97,16 @@ async fn fetch_member_lists(globals: &Globals) -> Vec<EndpointMemberList> {
     for (index, endpoint) in globals.endpoints.iter().take(MEMBERS_MAX).enumerate() {
         let (globals, endpoint) = (globals.clone(), endpoint.clone());
         asked.spawn(async move {
-            let ask = async {
+            let ask = || async {
                 let client =
                     globals.status_client(&endpoint, Some(MEMBER_LIST_TIMEOUT), None).await;
                 client.ok()?.member_list(false).await.ok()
             };
-            let list = timeout(MEMBER_LIST_TIMEOUT, ask).await.ok().flatten();
+            let mut list = timeout(MEMBER_LIST_TIMEOUT, ask()).await.ok().flatten();
+            // Right after a quorum is lost, a login hangs until the member notices the loss.
+            if list.is_none() && globals.options.credentials.is_some() {
+                list = timeout(MEMBER_LIST_TIMEOUT, ask()).await.ok().flatten();
+            }
             (index, EndpointMemberList { endpoint, list })
         });
     }
