@@ -119,6 +119,16 @@ fn autopilot_with_quoin() {
     check_ours("docs/guides/autopilot.md");
 }
 
+#[test]
+fn day_two_with_quoin() {
+    check_ours("docs/guides/day-two.md");
+}
+
+#[test]
+fn undo_with_quoin() {
+    check_ours("docs/guides/undo.md");
+}
+
 /// This page uses quoin-only commands, so the official `etcdctl` cannot run it.
 #[test]
 fn etcdctl_page_with_quoin() {

@@ -408,7 +408,7 @@ settings! {
             "Serve the web console at /console/ on the client URLs. Requires \
              --enable-grpc-gateway. quoin only.";
         "console-writable" console_writable: bool = false,
-            "Show the controls for editing keys and revoking leases in the web console. \
+            "Show the web console's controls for changing keys, leases, users, roles and limits. \
              Permissions are always determined by the user's roles. Requires \
              --enable-console. quoin only.";
         "metrics" metrics: String = text("basic"),

@@ -1,7 +1,7 @@
 //! The `quoinpb.Inspect` service, a quoin extension used by `etcdctl` and the console.
 //!
-//! RPCs that scan run on a worker thread and share the concurrency limit of large reads. No state is
-//! kept between pages, so a stalled client does not pin a view.
+//! RPCs that scan run on a worker thread and share the concurrency limit of large reads. No state
+//! is kept between pages, so a stalled client does not pin a view.
 
 pub(super) mod browse;
 pub(super) mod members;
