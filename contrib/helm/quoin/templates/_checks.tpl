@@ -1,0 +1,132 @@
+{{/* Rejects values that contradict each other or endanger the data. */}}
+{{- define "quoin.checkValues" -}}
+{{- $values := .Values -}}
+{{- range $side, $tls := $values.tls -}}
+  {{- if ne (eq $tls.source "existingSecret") (not (empty $tls.existingSecret)) -}}
+    {{- fail (printf "tls.%s: set both existingSecret and source=existingSecret, or neither"
+      $side) -}}
+  {{- end -}}
+{{- end -}}
+{{- if and $values.tls.client.requireCertificate (eq $values.tls.client.source "none") -}}
+  {{- fail "tls.client.requireCertificate needs a tls.client.source" -}}
+{{- end -}}
+{{- if and $values.tls.client.issuerRef (ne $values.tls.client.source "certManager") -}}
+  {{- fail "tls.client.issuerRef needs tls.client.source=certManager" -}}
+{{- end -}}
+{{- if and $values.auth.rootPassword $values.auth.existingSecret -}}
+  {{- fail "set only one of auth.rootPassword and auth.existingSecret" -}}
+{{- end -}}
+{{- if and $values.witness.deploy $values.witness.url -}}
+  {{- fail "set only one of witness.deploy and witness.url" -}}
+{{- end -}}
+{{- with $values.backup -}}
+  {{- $isOnClaim := and .existingClaim (hasPrefix "file:///mnt/backup/" (print .to "/")) -}}
+  {{- if and (hasPrefix "file:" .to) (not $isOnClaim) -}}
+    {{- fail "a file backup needs backup.existingClaim and a URL below file:///mnt/backup" -}}
+  {{- end -}}
+{{- end -}}
+{{- with $values.restore -}}
+  {{- if and .from .snapshot -}}
+    {{- fail "set only one of restore.from and restore.snapshot" -}}
+  {{- end -}}
+  {{- if and (or .from .snapshot) (eq $values.clusterState "new") -}}
+    {{- fail "clusterState=new could found an empty cluster instead of the restored one" -}}
+  {{- end -}}
+  {{- $hasPassword := or $values.auth.rootPassword $values.auth.existingSecret -}}
+  {{- if and (or .from .snapshot) $values.auth.enabled (not $hasPassword) -}}
+    {{- fail (print "a restore keeps the users of the backup; give its root password in "
+      "auth.existingSecret or auth.rootPassword, or set auth.enabled=false if it has none") -}}
+  {{- end -}}
+{{- end -}}
+{{- /* Every pod gets these settings, so --force-new-cluster would split the cluster. */ -}}
+{{- $flags := $values.extraArgs -}}
+{{- range $values.extraEnv -}}
+  {{- $flags = append $flags (.name | lower | replace "_" "-" | replace "etcd-" "--") -}}
+{{- end -}}
+{{- $reserved := print "^--(name|data-dir|wal-dir|config-file|force-new-cluster|read-replica|"
+  "initial-cluster.*|autopilot-(size|peers))(=|$)" -}}
+{{- range $flags -}}
+  {{- if regexMatch $reserved . -}}
+    {{- fail (print "extraArgs and extraEnv must not set " .) -}}
+  {{- end -}}
+{{- end -}}
+{{- $isScaling := ne (include "quoin.voters" . | int) (int $values.replicaCount) -}}
+{{- if and $isScaling .Release.IsInstall (ne $values.clusterState "existing") -}}
+  {{- fail "a new cluster needs as many pods (replicaCount) as voters" -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Rejects upgrades that a running cluster cannot follow. Takes root, previous (the data of the
+ConfigMap) and live (the StatefulSet).
+*/}}
+{{- define "quoin.checkUpgrade" -}}
+{{- $values := .root.Values -}}
+{{- $source := $values.tls.peer.source -}}
+{{- $mayKeepCa := and (eq $source "existingSecret") (ne .previous.peerTls "none") -}}
+{{- if and (ne $source .previous.peerTls) (not $mayKeepCa) -}}
+  {{- fail "tls.peer.source cannot change, because old and new pods could not connect" -}}
+{{- end -}}
+{{- if ne $values.clusterDomain .previous.clusterDomain -}}
+  {{- fail "clusterDomain cannot change, because old and new pods could not connect" -}}
+{{- end -}}
+{{- if and $values.auth.enabled (eq .previous.auth "false") (not $values.auth.existingSecret) -}}
+  {{- fail (print "auth.enabled affects only a new cluster; run `etcdctl auth enable`, then name "
+    "the Secret with the root password in auth.existingSecret") -}}
+{{- end -}}
+{{- if ne (int $values.replicaCount) (int .live.spec.replicas) -}}
+  {{- include "quoin.checkScaling" . -}}
+{{- else if lt (int .previous.voters) (int .live.spec.replicas) -}}
+  {{- /* The surplus pods are spares, which are not ready and would block the rollout. */ -}}
+  {{- $isResized := ne (include "quoin.voters" .root) .previous.voters -}}
+  {{- if and $isResized (not (include "quoin.outdatedPods" .)) -}}
+    {{- fail (print "first complete the scaling with replicaCount=" .previous.voters) -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Autopilot resizes only when all voters have restarted with the new size. Pods that are added
+earlier stay unready and block that rollout. Pods that are deleted earlier cost the quorum.
+*/}}
+{{- define "quoin.checkScaling" -}}
+{{- $count := int .root.Values.replicaCount -}}
+{{- $liveCount := int .live.spec.replicas -}}
+{{- /* A StatefulSet that was scaled to zero has no member to protect. */ -}}
+{{- if $liveCount -}}
+  {{- $voters := include "quoin.voters" .root | int -}}
+  {{- if or (ne $count (int .previous.voters)) (ne $count $voters) -}}
+    {{- fail (printf "scale in two steps: upgrade with voters=%d and replicaCount=%d, %s"
+      $count $liveCount "then change replicaCount") -}}
+  {{- end -}}
+  {{- if include "quoin.outdatedPods" . -}}
+    {{- fail "not all pods have restarted with the new number of voters; try again later" -}}
+  {{- end -}}
+{{- end -}}
+{{- range $ordinal := until (ternary $liveCount 0 (lt $count $liveCount)) -}}
+  {{- $name := printf "%s-%d" (include "quoin.name" $.root) $ordinal -}}
+  {{- $isReady := false -}}
+  {{- range dig "status" "conditions" list (lookup "v1" "Pod" $.root.Release.Namespace $name) -}}
+    {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) -}}
+  {{- end -}}
+  {{- if and $isReady (ge $ordinal $count) -}}
+    {{- fail (print $name " is still a voter; try again later") -}}
+  {{- else if and (not $isReady) (lt $ordinal $count) -}}
+    {{- fail (print $name " is not a ready voter; if it stays a learner, run "
+      "`etcdctl member promote " $name "`") -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Lists the member pods that are missing, or lack the recorded number of voters. */}}
+{{- define "quoin.outdatedPods" -}}
+{{- $flag := print "--autopilot-size=" .previous.voters -}}
+{{- range $ordinal := until (int .live.spec.replicas) -}}
+  {{- $name := printf "%s-%d" (include "quoin.name" $.root) $ordinal -}}
+  {{- $args := list -}}
+  {{- range dig "spec" "containers" list (lookup "v1" "Pod" $.root.Release.Namespace $name) -}}
+    {{- $args = concat $args (.args | default list) -}}
+  {{- end -}}
+  {{- if not (has $flag $args) }}{{ print $name " " }}{{ end -}}
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,18 @@
+{{- if and .Values.auth.enabled (not .Values.auth.existingSecret) }}
+{{- $name := print (include "quoin.name" .) "-auth" }}
+{{- $stored := dig "data" "password" "" (lookup "v1" "Secret" .Release.Namespace $name) | b64dec }}
+{{- $password := .Values.auth.rootPassword | default $stored | default (randAlphaNum 32) }}
+{{- if and $stored (ne $password $stored) }}
+{{- fail (print "auth.rootPassword differs from the Secret " $name ", and Helm cannot change the "
+  "password; run `etcdctl user passwd root` and update that Secret first") }}
+{{- end }}
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "quoin.metadata" (list . "-auth") | nindent 2 }}
+  annotations:
+    # The volumes outlive the release, and need this password.
+    helm.sh/resource-policy: keep
+data:
+  password: {{ b64enc $password | quote }}
+{{- end }}

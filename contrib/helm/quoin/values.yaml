@@ -1,0 +1,141 @@
+# docs/guides/helm.md explains the procedures. values.schema.json rejects unknown keys.
+
+image:
+  # Required, for example registry.example.com/quoin.
+  repository: ""
+  # The default is the chart's appVersion.
+  tag: ""
+  # sha256:..., which takes precedence over the tag.
+  digest: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# The prefix of all object names. The default is RELEASE-quoin. Never change it after the install.
+fullnameOverride: ""
+clusterDomain: cluster.local
+
+# The number of member pods.
+replicaCount: 3
+# The number of voters, or 0 for replicaCount. To scale, change this first and replicaCount second.
+voters: 0
+# Whether pods with empty volumes may found a cluster: new allows it, and existing forbids it.
+# auto allows it from an install on new volumes until the first upgrade of a running cluster.
+clusterState: auto
+
+persistence:
+  size: 8Gi
+  # Empty selects the default class.
+  storageClass: ""
+
+auth:
+  # Enables authentication when the cluster is founded.
+  enabled: true
+  # The first password of root. Empty generates one.
+  rootPassword: ""
+  # A Secret that holds the password instead.
+  existingSecret: ""
+  existingSecretKey: password
+
+# A source is none, generated (by Helm), certManager or existingSecret. An existing Secret has the
+# keys tls.crt, tls.key and ca.crt.
+tls:
+  peer:
+    # With none, any pod that reaches the peer port can join the cluster and read all data.
+    source: generated
+    existingSecret: ""
+  client:
+    source: none
+    existingSecret: ""
+    # For certManager: an issuer that fills in ca.crt. Empty creates a CA for this release.
+    issuerRef: {}
+    # Further DNS names of the server certificate.
+    extraNames: []
+    # Requires clients to present a certificate from the same CA.
+    requireCertificate: false
+
+backup:
+  # s3://bucket/path, or file:///mnt/backup/path with existingClaim. Empty disables backups.
+  to: ""
+  # A ReadWriteMany claim, mounted at /mnt/backup.
+  existingClaim: ""
+  # A Secret with the encryption keys under backup.key.
+  keySecret: ""
+  snapshotInterval: 6h
+  retention: 168h
+
+# Only `helm install` restores. Set either from or snapshot.
+restore:
+  # A continuous backup: s3://bucket/path, or file:///mnt/restore/path with existingClaim.
+  from: ""
+  # latest, a revision or an RFC 3339 time.
+  at: latest
+  timeline: ""
+  # A Secret with the encryption keys under backup.key.
+  keySecret: ""
+  # A snapshot of quoin or etcd: /mnt/restore/file, with existingClaim.
+  snapshot: ""
+  # A claim, mounted read-only at /mnt/restore.
+  existingClaim: ""
+
+readReplicas:
+  count: 0
+
+# A witness lets half of an even number of voters continue. Set either deploy or url.
+witness:
+  # Runs a witness pod on a node that has no member.
+  deploy: false
+  # s3://bucket/path, or the URL of another witness.
+  url: ""
+  size: 1Gi
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+podDisruptionBudget:
+  enabled: true
+
+monitoring:
+  # These two need the Prometheus operator. The alerts cover all clusters, so enable them once.
+  serviceMonitor: false
+  alerts: false
+  # A ConfigMap for Grafana's dashboard sidecar.
+  dashboard: false
+  # Labels by which Prometheus selects the ServiceMonitor and the alerts.
+  labels: {}
+
+# Further server flags, as --name=value.
+extraArgs: []
+# These also apply to the restore job. Use them for the AWS_* variables.
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+
+resources:
+  requests: {cpu: 100m, memory: 256Mi}
+# An existing service account, for example one with access to S3.
+serviceAccountName: ""
+# On OpenShift, set the three IDs to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 1001
+  runAsGroup: 1001
+  fsGroup: 1001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+podLabels: {}
+podAnnotations: {}
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+affinity: {}
+# Whether to spread over nodes and zones strictly (DoNotSchedule) or if possible (ScheduleAnyway).
+topologySpread:
+  nodes: ScheduleAnyway
+  zones: ScheduleAnyway
+# How long a restarted pod must be ready before a rolling upgrade stops the next one.
+minReadySeconds: 10
