@@ -1,26 +1,264 @@
-//! Runs a released Kubernetes API server and controller manager against a three-member TLS cluster,
-//! and kills each member once while they store and watch their state.
+//! Runs a released Kubernetes control plane on three members that kubeadm configures, and kills
+//! each member once while the API server and the controllers store and watch their state.
+//!
+//! kubeadm writes the certificates and the static pod manifests. The test acts as the kubelet: it
+//! runs each manifest's command and environment unchanged, and sends its probes. Each node has its
+//! own network namespace and its own `/etc`, because kubeadm uses fixed ports and paths.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quoin_tests::certificates::CertificateAuthority;
-use quoin_tests::cluster::Cluster;
-use quoin_tests::ctl::Etcdctl;
+use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::install::{from_conda_forge, succeed};
-use quoin_tests::ports::free_port;
+use quoin_tests::links::{address, isolated};
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
-use quoin_tests::server::{Launch, START_TIMEOUT, Server};
+use quoin_tests::server::{Launch, Server};
+use quoin_tests::temp_dir::TempDir;
+use serde_json::{Value, json};
 
 /// Timeout for any Kubernetes operation, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Contents of the API server's static token file: one admin user.
-const USERS: &str = "secret,admin,1,system:masters\n";
+const NODES: usize = 3;
+/// The version in `tests/kubernetes/packages.txt`. Without it, kubeadm looks up the latest release.
+const VERSION: &str = "v1.34.3";
+/// The image that `docs/guides/kubeadm.md` configures. kubeadm appends `/etcd` to the repository.
+const IMAGE_REPOSITORY: &str = "registry.example.com/quoin";
+const IMAGE_TAG: &str = "v3.7.1-quoin.1.0.0";
 
-/// Returns the directory of the Kubernetes binaries pinned in `tests/kubernetes/packages.txt`.
-fn programs() -> PathBuf {
-    from_conda_forge("kubernetes")
+/// The directories of the programs pinned in `tests/kubernetes` and `tests/kubeadm`.
+struct Programs {
+    kubernetes: PathBuf,
+    kubeadm: PathBuf,
+}
+
+/// A control plane node.
+struct Node<'a> {
+    name: String,
+    /// Holds the node's `etc`, its data directory and its logs.
+    dir: PathBuf,
+    programs: &'a Programs,
+}
+
+impl<'a> Node<'a> {
+    /// Creates the node's network namespace on the bridge, and writes its kubeadm configuration.
+    fn new(programs: &'a Programs, parent: &Path, position: usize) -> Self {
+        let name = node_name(position);
+        ip(&format!("netns add {name}"));
+        ip(&format!("link add {name} type veth peer name eth0 netns {name}"));
+        ip(&format!("link set {name} master nodes up"));
+        ip(&format!("-netns {name} address add {}/24 dev eth0", address(position)));
+        ip(&format!("-netns {name} link set eth0 up"));
+        ip(&format!("-netns {name} link set lo up"));
+        let dir = parent.join(&name);
+        std::fs::create_dir_all(dir.join("etc/kubernetes/pki/etcd")).expect("a new directory");
+        std::fs::write(dir.join("etc/kubeadm.yaml"), kubeadm_config(&dir, position))
+            .expect("the directory is writable");
+        Self { name, dir, programs }
+    }
+
+    /// Returns the path under which the test sees `/etc/kubernetes/<name>` of this node.
+    fn file(&self, name: &str) -> String {
+        self.dir.join("etc/kubernetes").join(name).display().to_string()
+    }
+
+    /// Returns a command that runs `program` on this node.
+    fn launch(&self, program: &Path, log: &str) -> Launch {
+        Launch::new(Path::new("nsenter"), &self.dir, log)
+            .args(&[&format!("--net=/run/netns/{}", self.name), "unshare", "--mount", "sh", "-c"])
+            .args(&[r#"mount --bind "$0/etc" /etc && exec "$@""#, &self.dir.display().to_string()])
+            .args(&[&program.display().to_string()])
+    }
+
+    fn run(&self, program: &Path, args: &[&str]) -> Outcome {
+        let launch = self.launch(program, "command").args(args);
+        let args: Vec<&str> = launch.args.iter().map(String::as_str).collect();
+        Etcdctl::bare(&launch.program).run(&args)
+    }
+
+    fn init_phase(&self, group: &str, phase: &str) {
+        let args = ["init", "phase", group, phase, "--config=/etc/kubeadm.yaml"];
+        let outcome = self.run(&self.programs.kubeadm.join("kubeadm"), &args);
+        assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
+    }
+
+    fn kubectl(&self) -> Etcdctl {
+        Etcdctl::bare(&self.programs.kubernetes.join("kubectl"))
+            .env("KUBECONFIG", &self.file("super-admin.conf"))
+            .env("HOME", &self.dir.display().to_string())
+    }
+
+    /// Returns the only container of a static pod.
+    fn container(&self, pod: &str) -> Value {
+        let manifest = format!("--filename={}", self.file(&format!("manifests/{pod}.yaml")));
+        // An empty local patch converts the YAML to JSON.
+        let args = ["patch", "--local", &manifest, "--type=merge", "--patch={}", "--output=json"];
+        let manifest: Value = serde_json::from_str(&self.kubectl().ok(&args)).expect("JSON");
+        manifest["spec"]["containers"][0].clone()
+    }
+
+    /// Starts a container's command with its environment.
+    fn start(&self, container: &Value) -> Server {
+        let command: Vec<&str> = list(&container["command"]).map(text).collect();
+        let program = match command[0] {
+            "etcd" => subject_etcd(),
+            other => self.programs.kubernetes.join(other),
+        };
+        let mut launch = self.launch(&program, command[0]).args(&command[1..]);
+        for variable in list(&container["env"]) {
+            launch = launch.env(text(&variable["name"]), text(&variable["value"]));
+        }
+        Server::spawn(&launch)
+    }
+
+    /// Waits until each of a container's three probes succeeds.
+    fn wait_for_probes(&self, container: &Value) {
+        for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
+            let get = &container[probe]["httpGet"];
+            let port = list(&container["ports"]).find(|port| port["name"] == get["port"]);
+            let port = &port.expect("the probe names a port")["containerPort"];
+            let [scheme, host, path] = ["scheme", "host", "path"].map(|field| text(&get[field]));
+            let url = format!("{scheme}://{host}:{port}{path}");
+            let timeout = container[probe]["timeoutSeconds"].to_string();
+            wait(&format!("{probe} of {}", self.name), || {
+                self.run(Path::new("curl"), &["--fail", "--max-time", &timeout, &url]).code == 0
+            });
+        }
+    }
+}
+
+#[test]
+fn kubernetes_works_while_each_member_is_killed_once() {
+    // Install first, because the namespace has no route out.
+    let programs = Programs {
+        kubernetes: from_conda_forge("kubernetes"),
+        kubeadm: from_conda_forge("kubeadm"),
+    };
+    isolated(|| {
+        let dir = TempDir::new("kubernetes");
+        kill_each_member(&configure_nodes(&programs, dir.path()));
+    });
+}
+
+fn kill_each_member(nodes: &[Node<'_>]) {
+    let etcds: Vec<Value> = nodes.iter().map(|node| node.container("etcd")).collect();
+    assert_eq!(etcds[0]["image"], format!("{IMAGE_REPOSITORY}/etcd:{IMAGE_TAG}"));
+    let mut members: Vec<Server> = (0..NODES).map(|at| nodes[at].start(&etcds[at])).collect();
+    (0..NODES).for_each(|at| nodes[at].wait_for_probes(&etcds[at]));
+    let (first, kubectl) = (&nodes[0], nodes[0].kubectl());
+    let _api = first.start(&first.container("kube-apiserver"));
+    wait("ready", || kubectl.run(&["get", "--raw", "/readyz"]).code == 0);
+    let _controllers = first.start(&first.container("kube-controller-manager"));
+    let pods = || kubectl.run(&["get", "pods", "--output=name"]).stdout.lines().count();
+
+    kubectl.ok(&["config", "set-context", "--current", "--namespace=shop"]);
+    kubectl.ok(&["create", "namespace", "shop"]);
+    kubectl.ok(&["create", "deployment", "web", "--image=none", "--replicas=5"]);
+    wait("5 pods", || pods() == 5);
+    for (position, node) in nodes.iter().enumerate() {
+        members[position].kill();
+        let name = format!("map-{position}");
+        // An in-flight request may report failure even though it was applied.
+        wait("a write without one member", || {
+            let made = kubectl.run(&["create", "configmap", &name, "--from-literal=a=b"]);
+            made.code == 0 || made.stderr.contains("already exists")
+        });
+        members[position] = node.start(&etcds[position]);
+        node.wait_for_probes(&etcds[position]);
+    }
+    // The controllers see this change through watches that have failed over between members.
+    wait("scaled", || kubectl.run(&["scale", "deployment", "web", "--replicas=2"]).code == 0);
+    wait("2 pods", || pods() == 2);
+    let maps = kubectl.ok(&["get", "configmaps", "--output=name"]);
+    (0..NODES).for_each(|at| assert!(maps.contains(&format!("configmap/map-{at}\n")), "{maps}"));
+
+    kubectl.ok(&["delete", "namespace", "shop", "--timeout=90s"]);
+    let etcdctl = Etcdctl::new(&subject_etcdctl(), &client_urls())
+        .env("ETCDCTL_CACERT", &first.file("pki/etcd/ca.crt"))
+        .env("ETCDCTL_CERT", &first.file("pki/etcd/healthcheck-client.crt"))
+        .env("ETCDCTL_KEY", &first.file("pki/etcd/healthcheck-client.key"));
+    let keys = etcdctl.ok(&["get", "/registry/", "--prefix", "--keys-only"]);
+    assert!(keys.contains("/registry/namespaces/default\n"), "{keys}");
+    assert!(!keys.contains("/shop/") && !keys.contains("/shop\n"), "{keys}");
+}
+
+/// Creates the nodes, and runs kubeadm on each. Only the first gets Kubernetes' own components.
+fn configure_nodes<'a>(programs: &'a Programs, dir: &Path) -> Vec<Node<'a>> {
+    // `ip netns` keeps its names in `/run`. This mount is private to the test.
+    succeed(Command::new("mount").args(["--no-mtab", "--types", "tmpfs", "none", "/run"]));
+    ip("link add nodes type bridge");
+    ip(&format!("address add {}/24 dev nodes", address(NODES)));
+    ip("link set nodes up");
+    let nodes: Vec<Node<'_>> = (0..NODES).map(|at| Node::new(programs, dir, at)).collect();
+    let first = &nodes[0];
+    first.init_phase("certs", "all");
+    first.init_phase("kubeconfig", "super-admin");
+    first.init_phase("kubeconfig", "controller-manager");
+    first.init_phase("control-plane", "all");
+    for node in &nodes[1..] {
+        for name in ["pki/etcd/ca.crt", "pki/etcd/ca.key"] {
+            std::fs::copy(first.file(name), node.file(name)).expect("kubeadm wrote the CA");
+        }
+        node.init_phase("certs", "etcd-server");
+        node.init_phase("certs", "etcd-peer");
+    }
+    for node in &nodes {
+        node.init_phase("etcd", "local");
+    }
+    nodes
+}
+
+/// Returns the kubeadm configuration of the node at `position`, whose files are in `dir`.
+fn kubeadm_config(dir: &Path, position: usize) -> String {
+    let peers = (0..NODES).map(|at| format!("{}=https://{}:2380", node_name(at), address(at)));
+    let peers = peers.collect::<Vec<String>>().join(",");
+    // Naming a socket keeps kubeadm from searching for the host's container runtime.
+    let socket = format!("unix://{}", dir.join("cri.sock").display());
+    let init = json!({
+        "apiVersion": "kubeadm.k8s.io/v1beta4",
+        "kind": "InitConfiguration",
+        "localAPIEndpoint": {"advertiseAddress": address(position)},
+        "nodeRegistration": {"name": node_name(position), "criSocket": socket},
+    });
+    let cluster = json!({
+        "apiVersion": "kubeadm.k8s.io/v1beta4",
+        "kind": "ClusterConfiguration",
+        "kubernetesVersion": VERSION,
+        "etcd": {"local": {
+            "imageRepository": IMAGE_REPOSITORY,
+            "imageTag": IMAGE_TAG,
+            "dataDir": dir.join("data"),
+            "extraArgs": [{"name": "initial-cluster", "value": peers}],
+        }},
+        // By default an API server uses only its node's member, and fails with it.
+        "apiServer": {"extraArgs": [{"name": "etcd-servers", "value": client_urls().join(",")}]},
+        // The controller manager creates this directory, by default under `/usr`.
+        "controllerManager": {
+            "extraArgs": [{"name": "flex-volume-plugin-dir", "value": dir.join("plugins")}],
+        },
+    });
+    format!("---\n{init}\n---\n{cluster}\n")
+}
+
+fn node_name(position: usize) -> String {
+    format!("node{}", position + 1)
+}
+
+fn client_urls() -> Vec<String> {
+    (0..NODES).map(|position| format!("https://{}:2379", address(position))).collect()
+}
+
+fn ip(arguments: &str) {
+    succeed(Command::new("ip").args(arguments.split(' ')));
+}
+
+/// Returns the items of a list, which a manifest omits if it is empty.
+fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().expect("the manifest has a string here")
 }
 
 /// Polls `done` until it returns true, and panics after `PATIENCE`.
@@ -31,119 +269,4 @@ fn wait(what: &str, mut done: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "timed out after {PATIENCE:?}: {what}");
         std::thread::sleep(Duration::from_millis(200));
     }
-}
-
-/// Starts three members that serve clients over TLS and require client certificates.
-fn secure_cluster() -> (Cluster, CertificateAuthority) {
-    let mut cluster = Cluster::prepare(&subject_etcd(), 3, "kubernetes");
-    let authority = CertificateAuthority::new(&cluster.dir().join("ca"));
-    authority.sign("server", "DNS:localhost,IP:127.0.0.1");
-    authority.sign("client", "DNS:localhost");
-    for member in &mut cluster.members {
-        member.client_url = member.client_url.replace("http:", "https:");
-        let [certificate, key, ca] =
-            ["server.pem", "server.key", "ca.pem"].map(|file| authority.path(file));
-        let security = format!(
-            "{{cert-file: {certificate}, key-file: {key}, trusted-ca-file: {ca}, \
-             client-cert-auth: true}}"
-        );
-        member.settings.push(("client-transport-security", security));
-    }
-    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
-    (cluster, authority)
-}
-
-/// Starts the API server, and returns it with a `kubectl` configured to use it.
-fn api_server(
-    programs: &Path,
-    cluster: &Cluster,
-    authority: &CertificateAuthority,
-) -> (Server, Etcdctl) {
-    let (dir, port) = (cluster.dir(), free_port());
-    let path = |name: &str| dir.join(name).display().to_string();
-    let key = ["genrsa", "-out", "tokens.key", "2048"];
-    succeed(Command::new("openssl").args(key).current_dir(dir));
-    std::fs::write(dir.join("users.csv"), USERS).expect("the directory is writable");
-    let flags = [
-        format!("--etcd-servers={}", cluster.endpoints().join(",")),
-        format!("--etcd-cafile={}", authority.path("ca.pem")),
-        format!("--etcd-certfile={}", authority.path("client.pem")),
-        format!("--etcd-keyfile={}", authority.path("client.key")),
-        format!("--secure-port={port}"),
-        "--bind-address=127.0.0.1".to_owned(),
-        format!("--cert-dir={}", path("api")),
-        format!("--service-account-key-file={}", path("tokens.key")),
-        format!("--service-account-signing-key-file={}", path("tokens.key")),
-        "--service-account-issuer=https://localhost".to_owned(),
-        "--service-cluster-ip-range=10.0.0.0/24".to_owned(),
-        "--endpoint-reconciler-type=none".to_owned(),
-        "--authorization-mode=RBAC".to_owned(),
-        format!("--token-auth-file={}", path("users.csv")),
-    ];
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let launch = Launch::new(&programs.join("kube-apiserver"), dir, "api").args(&flags);
-    let server = Server::spawn(&launch);
-    let settings = format!(
-        "apiVersion: v1\nkind: Config\ncurrent-context: it\n\
-         clusters: [{{name: it, cluster: {{server: 'https://127.0.0.1:{port}', \
-         insecure-skip-tls-verify: true}}}}]\nusers: [{{name: it, user: {{token: secret}}}}]\n\
-         contexts: [{{name: it, context: {{cluster: it, user: it, namespace: shop}}}}]\n"
-    );
-    std::fs::write(dir.join("kubeconfig"), settings).expect("the directory is writable");
-    let kubectl = Etcdctl::bare(&programs.join("kubectl"));
-    let kubectl = kubectl.env("KUBECONFIG", &path("kubeconfig")).env("HOME", &path("home"));
-    wait("ready", || kubectl.run(&["get", "--raw", "/readyz"]).code == 0);
-    (server, kubectl)
-}
-
-fn controllers(programs: &Path, dir: &Path) -> Server {
-    let path = |name: &str| dir.join(name).display().to_string();
-    let flags = [
-        format!("--kubeconfig={}", path("kubeconfig")),
-        format!("--service-account-private-key-file={}", path("tokens.key")),
-        format!("--secure-port={}", free_port()),
-        "--bind-address=127.0.0.1".to_owned(),
-        format!("--cert-dir={}", path("controllers")),
-    ];
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let program = programs.join("kube-controller-manager");
-    Server::spawn(&Launch::new(&program, dir, "controllers").args(&flags))
-}
-
-#[test]
-fn kubernetes_works_while_each_member_is_killed_once() {
-    let programs = programs();
-    let (mut cluster, authority) = secure_cluster();
-    let (_api, kubectl) = api_server(&programs, &cluster, &authority);
-    let _controllers = controllers(&programs, cluster.dir());
-    let pods = || kubectl.run(&["get", "pods", "--output=name"]).stdout.lines().count();
-
-    kubectl.ok(&["create", "namespace", "shop"]);
-    kubectl.ok(&["create", "deployment", "web", "--image=none", "--replicas=5"]);
-    wait("5 pods", || pods() == 5);
-    for position in 0..3 {
-        cluster.kill(position);
-        let name = format!("map-{position}");
-        // An in-flight request may report failure even though it was applied.
-        wait("a write without one member", || {
-            let made = kubectl.run(&["create", "configmap", &name, "--from-literal=a=b"]);
-            made.code == 0 || made.stderr.contains("already exists")
-        });
-        cluster.spawn(position);
-        cluster.wait_ready(position, START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
-    }
-    // The controllers see this change through watches that have failed over between members.
-    wait("scaled", || kubectl.run(&["scale", "deployment", "web", "--replicas=2"]).code == 0);
-    wait("2 pods", || pods() == 2);
-    let maps = kubectl.ok(&["get", "configmaps", "--output=name"]);
-    (0..3).for_each(|at| assert!(maps.contains(&format!("configmap/map-{at}\n")), "{maps}"));
-
-    kubectl.ok(&["delete", "namespace", "shop", "--timeout=90s"]);
-    let etcdctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
-    let etcdctl = etcdctl.env("ETCDCTL_CACERT", &authority.path("ca.pem"));
-    let etcdctl = etcdctl.env("ETCDCTL_CERT", &authority.path("client.pem"));
-    let etcdctl = etcdctl.env("ETCDCTL_KEY", &authority.path("client.key"));
-    let keys = etcdctl.ok(&["get", "/registry/", "--prefix", "--keys-only"]);
-    assert!(keys.contains("/registry/namespaces/default\n"), "{keys}");
-    assert!(!keys.contains("/shop/") && !keys.contains("/shop\n"), "{keys}");
 }
