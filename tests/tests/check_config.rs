@@ -118,6 +118,78 @@ fn directories_urls_and_the_password_file_are_checked_in_one_run() {
     assert!(text.contains("data directory data holds no member"), "{text}");
 }
 
+/// Asserts that `member` refuses to start with the file `config`, for the reason `advice`.
+#[track_caller]
+fn assert_refused(dir: &Path, member: &Member, config: &str, advice: &str) {
+    let launch = member.launch(&programs::subject_etcd(), dir);
+    fs::write(dir.join("a.yaml"), config).expect("the directory is writable");
+    let mut refused = Server::spawn(&launch);
+    assert_eq!(refused.wait_exit(START_TIMEOUT).and_then(|status| status.code()), Some(1));
+    let log = refused.log_text();
+    assert!(log.contains("refusing to start an empty member") && log.contains(advice), "{log}");
+}
+
+#[test]
+fn separate_wal_does_not_hide_a_typo() {
+    let (dir, etcd) = (TempDir::new("check-wal"), programs::subject_etcd());
+    let mut member = Member::single_member(dir.path(), "a");
+    member.data_dir = dir.join("data");
+    member.settings.push(("wal-dir", "log".to_owned()));
+    drop(Server::start(&member.launch(&etcd, dir.path())).unwrap());
+    let misspelled = member.yaml().replace("data-dir:", "datadir:");
+    assert_refused(dir.path(), &member, &misspelled, "datadir");
+    assert_refused(dir.path(), &member, &member.yaml().replace("wal-dir:", "waldir:"), "waldir");
+    assert!(!dir.join("a.etcd").exists() && !dir.join("data/member/wal").exists());
+    let text = assert_check(dir.path(), &misspelled, &["c:2: error:", "c: warning: data-dir"]);
+    assert!(text.contains("holds no member, but wal-dir"), "{text}");
+
+    fs::rename(&member.data_dir, dir.join("a.etcd")).unwrap();
+    let launch = member.launch(&etcd, dir.path());
+    fs::write(dir.join("a.yaml"), &misspelled).unwrap();
+    assert!(Server::start(&launch).unwrap().log_text().contains("restarting local member"));
+}
+
+#[test]
+fn ignored_data_dir_fails_only_a_first_start() {
+    let (dir, etcd) = (TempDir::new("check-lost"), programs::subject_etcd());
+    let member = Member::single_member(dir.path(), "a");
+    let rest = member.yaml().replace("data-dir:", "#");
+    let cases = [
+        ("etcd:\n  data-dir: d\n", "is in a block"),
+        ("---\ndata-dir: d\n", "is not in the first YAML document"),
+        ("data-dir: d\ndata-dir:\n", "is set again without a value"),
+    ];
+    for (lines, advice) in cases {
+        assert_refused(dir.path(), &member, &format!("{rest}{lines}"), advice);
+        assert!(!member.data_dir.exists());
+    }
+    let launch = member.launch(&etcd, dir.path());
+    drop(Server::start(&launch).unwrap());
+    for (lines, advice) in cases {
+        fs::write(dir.join("a.yaml"), format!("{rest}{lines}")).unwrap();
+        assert!(Server::start(&launch).unwrap().log_text().contains(advice));
+    }
+}
+
+#[test]
+fn ignored_request_to_join_is_reported_on_a_first_start() {
+    let (dir, etcd) = (TempDir::new("check-join"), programs::subject_etcd());
+    let mut member = Member::single_member(dir.path(), "a");
+    member.env.push(("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned()));
+    let launch = member.launch(&etcd, dir.path());
+    let advice = "ETCD_INITIAL_CLUSTER_STATE=existing is ignored";
+    for is_first in [true, false] {
+        let mut check = Command::new(&etcd);
+        check.arg("--check-config").args(&launch.args).env_clear().envs(member.env.clone());
+        let output = check.output().unwrap();
+        assert!(output.status.success());
+        assert_eq!(String::from_utf8_lossy(&output.stdout).contains(advice), is_first);
+        let log = Server::start(&launch).unwrap().log_text();
+        assert_eq!(log.contains(advice), is_first, "{log}");
+        assert_eq!(log.contains("replaces these initial cluster settings"), is_first, "{log}");
+    }
+}
+
 #[test]
 fn misspelled_data_dir_fails_only_a_first_start() {
     let (dir, etcd) = (TempDir::new("check-typo"), programs::subject_etcd());

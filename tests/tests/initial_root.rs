@@ -1,6 +1,7 @@
 //! Tests `--initial-root-password-file`.
 
 use std::fs;
+use std::process::Command;
 use std::time::Instant;
 
 use quoin_tests::cluster::{Cluster, Member};
@@ -112,6 +113,20 @@ fn existing_data_and_joining_members_stay_without_authentication() {
     set_password(&mut second, "pw");
     let _second = start(&second, &dir);
     assert_eq!(ctl(&first).ok(&["user", "list"]), "");
+}
+
+#[test]
+fn explicit_v2_api_is_reported_as_unprotected() {
+    let dir = TempDir::new("initial-root-v2");
+    let mut member = Member::single_member(dir.path(), "a");
+    set_password(&mut member, "pw");
+    let warning = "the root password does not protect v2 keys";
+    assert!(!start(&member, &dir).log_text().contains(warning));
+    member.settings.push(("enable-v2", "true".to_owned()));
+    assert!(start(&member, &dir).log_text().contains(warning));
+    let mut check = Command::new(subject_etcd());
+    let output = check.args(["--check-config", "--config-file"]).arg(dir.join("a.yaml")).output();
+    assert!(String::from_utf8_lossy(&output.unwrap().stdout).contains(warning));
 }
 
 #[test]

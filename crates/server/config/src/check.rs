@@ -6,6 +6,7 @@
 //! Invariant: a configuration that [`Config::parse`] rejects has at least one error here.
 
 mod arguments;
+mod assignments;
 mod keys;
 mod outline;
 mod problem;
@@ -24,6 +25,7 @@ use quoin_gocompat::system_error;
 pub use self::problem::{ConfigProblem, ProblemSeverity};
 use self::problem::{Findings, Place};
 use crate::flags::PartialConfig;
+use crate::ignored::IgnoredClusterSettings;
 use crate::settings::{Config, row};
 use crate::validate::RULES;
 
@@ -42,6 +44,8 @@ pub struct ConfigCheck {
     /// The configuration, with the default in place of each value that cannot be read. `None` if
     /// the file cannot be read at all.
     pub config: Option<Config>,
+    /// The flags and variables for a first start that the file replaces.
+    pub ignored: IgnoredClusterSettings,
     /// The place of problems that belong to no single setting.
     source: Place,
     /// The place at which each flag's setting is given.
@@ -67,9 +71,11 @@ impl ConfigCheck {
         }
         let path = draft.config_path(env);
         let source = Place::named(if path.is_empty() { "command line" } else { &path });
+        let mut ignored = IgnoredClusterSettings::default();
         let config = if path.is_empty() {
             Some(arguments::complete(draft, env, &mut found))
         } else {
+            ignored = IgnoredClusterSettings::find(&draft, env);
             arguments::report_ignored(&draft, env, &mut found);
             match read_file(Path::new(&path)) {
                 Ok(bytes) => keys::load(&path, &bytes, &mut found),
@@ -81,7 +87,7 @@ impl ConfigCheck {
             }
         };
         let Findings { places, rejected, problems } = found;
-        let mut check = Self { config: None, source, places, rejected, problems };
+        let mut check = Self { config: None, ignored, source, places, rejected, problems };
         check.config = config.map(|config| check.validate(config));
         Some(check)
     }

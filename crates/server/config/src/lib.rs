@@ -19,6 +19,7 @@ mod file;
 mod flags;
 mod gates;
 mod help;
+mod ignored;
 mod legacy;
 mod rotation;
 mod settings;
@@ -35,6 +36,7 @@ pub use check::{ConfigCheck, ConfigProblem, ProblemSeverity};
 pub use cluster::{AutoCompaction, InitialCluster};
 pub use gates::{Feature, FeatureGates};
 pub use help::{FlagDescription, USAGE, flag_descriptions};
+pub use ignored::IgnoredClusterSettings;
 pub use quoin_gocompat::{Scheme, Url};
 pub use settings::Config;
 pub use validate::url_strings;
@@ -68,8 +70,10 @@ pub struct ParsedConfig {
     pub log: LogSettings,
     /// The log records produced during parsing.
     pub notes: ConfigLogRecords,
-    /// The unknown keys and variables that are probably meant to locate the member's data.
+    /// The ignored keys and variables that are probably meant to locate the member's data.
     pub data_typos: Vec<ConfigProblem>,
+    /// The flags and variables for a first start that the configuration file replaces.
+    pub ignored: IgnoredClusterSettings,
 }
 
 /// The exit code and output for a process that exits instead of starting the server.
@@ -151,7 +155,8 @@ impl Config {
         config.apply_file_defaults();
         let is_given = |name: &str| keys.iter().any(|key| key == name);
         let source = ConfigSource { is_given: &is_given, path: Some(path), data_typos };
-        finish(config, args, notes, source)
+        let ignored = IgnoredClusterSettings::find(&draft, env);
+        Ok(ParsedConfig { ignored, ..finish(config, args, notes, source)? })
     }
 }
 
@@ -217,7 +222,8 @@ fn finish(
         return Err(invalid_config(args, notes, log, &reason));
     }
     notes.configured.push(running(args));
-    Ok(ParsedConfig { config, log, notes, data_typos: source.data_typos })
+    let ignored = IgnoredClusterSettings::default();
+    Ok(ParsedConfig { config, log, notes, data_typos: source.data_typos, ignored })
 }
 
 /// Builds the exit (code 1) for an invalid configuration.

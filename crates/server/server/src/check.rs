@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 use quoin_cli::output;
 use quoin_config::ProblemSeverity::{Error, Warning};
-use quoin_config::{ClusterState, Config, ConfigCheck};
+use quoin_config::{ClusterState, Config, ConfigCheck, IgnoredClusterSettings};
 
 use self::capture::Report;
 use crate::backup::PreparedBackup;
@@ -24,8 +24,9 @@ use crate::network::default_host;
 /// Completes the check and prints its result.
 pub(crate) fn run(mut check: ConfigCheck) -> ExitCode {
     let config = check.config.take();
+    let ignored = check.ignored.clone();
     let mut report = Report::new(check);
-    let summary = config.map(|config| examine(config, &mut report));
+    let summary = config.map(|config| examine(config, &ignored, &mut report));
     let problems = report.into_problems();
     let errors = problems.iter().filter(|problem| problem.severity == Error).count();
     let mut lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
@@ -44,7 +45,7 @@ pub(crate) fn run(mut check: ConfigCheck) -> ExitCode {
 }
 
 /// Runs all checks, and returns a line that says what a start would do.
-fn examine(mut config: Config, report: &mut Report) -> String {
+fn examine(mut config: Config, ignored: &IgnoredClusterSettings, report: &mut Report) -> String {
     paths::hide_inline_secrets(&mut config, report);
     let has_default_dir = config.data_dir.is_empty();
     let host = if urls::needs_default_host(&config) { default_host() } else { Ok(String::new()) };
@@ -66,7 +67,12 @@ fn examine(mut config: Config, report: &mut Report) -> String {
         let message = "force-new-cluster removes all other members at every start; use it once";
         report.add(Warning, &["force-new-cluster"], message.to_owned());
     }
+    if let Some(message) = ignored.join_conflict(&config).filter(|_| !has_run) {
+        report.add(Warning, &["initial-cluster-state"], message);
+    }
+    let lacks_store = has_run && !data_dir::holds_member_and_store(&config).unwrap_or(true);
     let plan = match config.initial_cluster_state {
+        _ if lacks_store => "holds no member, but wal-dir holds the WAL of one",
         _ if has_run => "holds a member, which restarts",
         _ if config.autopilot_size > 0 => "holds no member; autopilot founds or joins a cluster",
         ClusterState::New => "holds no member; a start bootstraps a new cluster",
@@ -88,6 +94,9 @@ fn check_services(config: &Config, report: &mut Report) {
 fn check_auth(config: &Config, has_run: bool, report: &mut Report) {
     const FLAG: &str = "initial-root-password-file";
     report.step(&["auth-token", "bcrypt-cost"], boot::authenticator(config));
+    if let Some(message) = initial_root::v2_warning(config) {
+        report.add(Warning, &["enable-v2"], message.to_owned());
+    }
     if config.initial_root_password_file.is_empty() || has_run {
         return;
     }
@@ -97,9 +106,5 @@ fn check_auth(config: &Config, has_run: bool, report: &mut Report) {
         && let Err(reason) = initial_root::read_password(config)
     {
         report.add(Warning, &[FLAG], format!("{reason}; this member cannot found the cluster"));
-    }
-    if config.v2_is_explicit {
-        let message = "with enable-v2 set explicitly, the root password does not protect v2 keys";
-        report.add(Warning, &["enable-v2"], message.to_owned());
     }
 }

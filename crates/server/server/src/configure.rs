@@ -7,11 +7,13 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
-use quoin_config::{self as config, Config, ConfigCheck, EarlyExit, ParsedConfig};
+use quoin_config::{
+    self as config, Config, ConfigCheck, EarlyExit, IgnoredClusterSettings, ParsedConfig,
+};
 use quoin_gocompat::read_file;
 use quoin_log::{self as log, LineFormat, Logger};
 
-use crate::boot::data_dir;
+use crate::boot::{data_dir, initial_root};
 use crate::check;
 use crate::network::default_host;
 
@@ -33,10 +35,10 @@ pub fn load() -> Result<Config, ExitCode> {
         return Err(check::run(started));
     }
     let parsed = Config::parse(&args, &env, read_bounded).map_err(|exit| report(&exit))?;
-    let ParsedConfig { mut config, log, notes, data_typos } = parsed;
+    let ParsedConfig { mut config, log, notes, data_typos, ignored } = parsed;
     let settled = config.apply_derived_defaults(default_host());
     // This precedes the logger, which may create a file. Startup reports an unreadable directory.
-    if !data_typos.is_empty() && data_dir::holds_member(&config).is_ok_and(|holds| !holds) {
+    if !data_typos.is_empty() && matches!(data_dir::holds_member_and_store(&config), Ok(false)) {
         for typo in &data_typos {
             log::fatal!("refusing to start an empty member; a setting that locates its data looks \
                          misspelled", "error" => typo.to_string(), "data-dir" => &config.data_dir);
@@ -64,6 +66,10 @@ pub fn load() -> Result<Config, ExitCode> {
         log::warn!("a setting that locates data looks misspelled, and is ignored",
             "error" => typo.to_string(), "data-dir" => &config.data_dir);
     }
+    warn_on_first_start(&config, &ignored);
+    if let Some(message) = initial_root::v2_warning(&config) {
+        log::warn!(message);
+    }
     let ignored = config.without_effect();
     if !ignored.is_empty() {
         log::warn!("some settings are accepted but have no effect", "settings" => ignored);
@@ -74,6 +80,18 @@ pub fn load() -> Result<Config, ExitCode> {
         log::info!("Skipping defragmentation", "bootstrap-defrag-threshold-bytes" => threshold);
     }
     Ok(config)
+}
+
+/// Warns about the ignored settings that matter only to a member without data.
+fn warn_on_first_start(config: &Config, ignored: &IgnoredClusterSettings) {
+    if ignored.names.is_empty() || !matches!(data_dir::holds_member(config), Ok(false)) {
+        return;
+    }
+    log::warn!("the configuration file replaces these initial cluster settings",
+        "settings" => ignored.names.clone());
+    if let Some(advice) = ignored.join_conflict(config) {
+        log::warn!("bootstrapping a new cluster instead of joining one", "reason" => advice);
+    }
 }
 
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {

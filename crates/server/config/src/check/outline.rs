@@ -15,8 +15,8 @@ const BOM: char = '\u{feff}';
 const DEPTH_MAX: usize = 4;
 /// The nesting depth and the number of events at which reading stops. The loader rejects a file
 /// before it reaches either.
-const NESTING_MAX: usize = 128;
-const EVENTS_MAX: usize = 1_000_000;
+pub(super) const NESTING_MAX: usize = 128;
+pub(super) const EVENTS_MAX: usize = 1_000_000;
 
 /// The positions in a file. Lines are counted from 1.
 #[derive(Debug, Default)]
@@ -171,7 +171,7 @@ fn invisible_cause(text: &str, error_line: usize) -> Option<String> {
 }
 
 /// Decodes UTF-8 or UTF-16 with replacement characters, and ends the last line for the scanner.
-fn decode(bytes: &[u8]) -> String {
+pub(super) fn decode(bytes: &[u8]) -> String {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
         String::from_utf16_lossy(&units)

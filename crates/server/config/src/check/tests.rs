@@ -173,3 +173,31 @@ fn variables_of_other_programs_are_not_typos() {
     assert_eq!(typos(&["--data-dir=x"], &["ETCD_DATADIR=x"], ""), [""; 0]);
     assert_eq!(typos(&[], &["ETCD_DATADIR=x", "etcd_wal_dir=x", "ETCD_NAEM=x"], "").len(), 3);
 }
+
+#[test]
+fn values_that_the_loader_never_sees_are_found() {
+    let in_file = |text: &str| typos(&["--config-file=c"], &[], text);
+    let cases = [
+        ("etcd:\n  data-dir: d", "c:2: error: \"data-dir\" is in a block"),
+        ("a:\n  members:\n  - x: [y]\n    walDir: w", "c:4: error: \"walDir\" is in a block"),
+        ("name: a\n---\ndata-dir: d", "c:3: error: \"data-dir\" is not in the first"),
+        ("---\n---\nname: a\nb: c\n\"", "c:3: error: \"name\" is not in the first"),
+        ("data-dir: d\ndata-dir:", "c:1: error: \"data-dir\" is set again"),
+        ("wal-dir: w\nwal-dir: ''", "c:1: error: \"wal-dir\" is set again"),
+    ];
+    for (text, expected) in cases {
+        let found = in_file(text);
+        assert!(found.len() == 1 && found[0].starts_with(expected), "{text}: {found:?}");
+        assert!(check_file(text).iter().any(|line| line.contains(" error: ")), "{text}");
+    }
+    let harmless = [
+        "name: default\ndata-dir:\nwal-dir: ~",
+        "data-dir:\ndata-dir: d\n---\ndata-dir: e",
+        "base: &base\n  data-dir: d\n<<: *base",
+        "metadata:\n  name: a\nkeys: [data-dir, d]",
+        "name: a\n---\n[!a, b]",
+    ];
+    for text in harmless {
+        assert_eq!(in_file(text), [""; 0], "{text}");
+    }
+}

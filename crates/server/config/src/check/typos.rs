@@ -1,19 +1,24 @@
-//! Finds unknown keys and variables that are probably meant to locate the member's data.
+//! Finds ignored keys and variables that are probably meant to locate the member's data.
 //!
 //! Startup ignores unknown names, as etcd does. A member with a misspelled `data-dir` would
 //! therefore start empty in the default directory, so the server refuses such a first start.
+//! The same applies to a key in an unknown block, in a later document or before an empty duplicate.
 //!
 //! A name counts only if it has a value and the setting that it resembles is unset. A script may
 //! well pass its own `ETCD_DATADIR` to `--data-dir`.
 
+use std::collections::BTreeSet;
+
 use quoin_gocompat::quote;
 use quoin_gocompat::yaml::YamlNode;
 
+use super::assignments::Assignment;
 use super::outline::Outline;
 use super::problem::{ConfigProblem, Place};
 use super::spelling::is_typo_of;
 use super::values::FileEntry;
 use crate::env::{PREFIX, variable};
+use crate::file::fold;
 use crate::settings::Config;
 
 /// Returns the typos in the file at `path`, whose content is `bytes` and parses to `root`.
@@ -33,7 +38,36 @@ pub(crate) fn in_file(
         let message = format!("unknown key {}; did you mean \"{meant}\"?", quote(&entry.written));
         Some(Place::in_file(path, line).error(message))
     };
-    FileEntry::all(root).into_iter().filter_map(typo).collect()
+    let mut typos: Vec<_> = FileEntry::all(root).into_iter().filter_map(typo).collect();
+    let reported: BTreeSet<_> = typos.iter().filter_map(|typo| typo.line).collect();
+    let is_named = FileEntry::all(root).iter().any(|entry| {
+        entry.path == "name" && matches!(entry.value, YamlNode::Text(name) if !name.is_empty())
+    });
+    let others = Assignment::all(bytes).into_iter().filter(|it| !reported.contains(&it.line));
+    typos.extend(others.filter_map(|assignment| {
+        let message = why_lost(config, &assignment, is_named)?;
+        Some(Place::in_file(path, Some(assignment.line)).error(message))
+    }));
+    typos
+}
+
+/// Explains why `assignment` has no effect, if it would locate the data. `is_named` tells whether
+/// the file sets `name`, possibly to its default.
+fn why_lost(config: &Config, assignment: &Assignment, is_named: bool) -> Option<String> {
+    let meant = meant_flag(config, &assignment.key)?;
+    // Blocks that belong to other programs often have a `name`.
+    if meant == "name" && (is_named || assignment.is_nested) {
+        return None;
+    }
+    let key = quote(&assignment.key);
+    if !assignment.is_in_first_document {
+        Some(format!("{key} is not in the first YAML document; remove the separator above it"))
+    } else if assignment.is_nested {
+        Some(format!("{key} is in a block; did you mean \"{meant}\", without indentation?"))
+    } else {
+        let message = format!("{key} is set again without a value; keep only one");
+        (fold(&assignment.key) == meant).then_some(message)
+    }
 }
 
 /// Returns the typos among the environment variables.

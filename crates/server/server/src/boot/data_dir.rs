@@ -43,6 +43,14 @@ pub(crate) fn holds_member(config: &Config) -> Result<bool, RecoverError> {
     Ok(Rebuild::read(&OsFs, &dir)?.is_some() || has_log)
 }
 
+/// Returns whether a member has run with exactly these directories. A WAL in a separate `wal-dir`
+/// does not show that, because it may belong to another data directory.
+pub(crate) fn holds_member_and_store(config: &Config) -> Result<bool, RecoverError> {
+    let dir = of(config);
+    let has_store = dir.store().exists() || dir.snap().join("db").exists();
+    Ok(holds_member(config)? && (config.wal_dir.is_empty() || has_store))
+}
+
 /// Checks the top-level entries of the data directory. A missing directory counts as empty.
 pub(crate) fn check_contents(dir: &str) -> Result<(), InvalidDataDir> {
     let names = match list(Path::new(dir)) {

@@ -66,6 +66,13 @@ pub(crate) fn needs_password(config: &Config) -> bool {
         && config.autopilot_size == 0
 }
 
+/// Returns a warning if the v2 API accepts anonymous writes despite the root password.
+pub(crate) fn v2_warning(config: &Config) -> Option<&'static str> {
+    let message = "with enable-v2 set explicitly, the root password does not protect v2 keys; \
+                   remove enable-v2, or enable v2 authentication and restrict the guest role";
+    (config.v2_is_explicit && !config.initial_root_password_file.is_empty()).then_some(message)
+}
+
 /// Reads the password. Errors do not include the file's content.
 pub(crate) fn read_password(config: &Config) -> Result<String, String> {
     let path = &config.initial_root_password_file;
