@@ -31,6 +31,18 @@ fn assert_fails(outcome: &Outcome, expected: &str) {
     assert!(outcome.code != 0 && outcome.stderr.contains(expected), "{outcome:?}");
 }
 
+/// Checks that a wrong name, member ID or cluster ID fails and changes no member.
+fn assert_mistakes_fail(ctl: &Etcdctl, urls: &str) {
+    let members = ctl.ok(&["member", "list"]);
+    let replace = |flags: &[&str]| ctl.run(&[&["member", "replace", "--no-wait"], flags].concat());
+    for flags in [&["m33"][..], &["m33", urls], &["m3", "--force-id=1234"]] {
+        assert_fails(&replace(flags), "use the command that it printed");
+    }
+    let foreign = replace(&["s3", urls, "--force-id=1234", "--cluster-id=abc"]);
+    assert_fails(&foreign, "not abc; nothing was changed");
+    assert_eq!(ctl.ok(&["member", "list"]), members);
+}
+
 /// Replaces a killed `m3`, and repeats the command after each step.
 fn replace_lost_member(program: &Path, label: &str) {
     let mut cluster = Cluster::start(program, 3, label);
@@ -43,6 +55,7 @@ fn replace_lost_member(program: &Path, label: &str) {
     assert_eq!(old["quoin_version"].is_null(), programs::is_upstream(program), "{report}");
     assert!(old["lag"].is_u64() && old["db_size"].is_u64(), "{report}");
     assert_fails(&ctl.run(&["member", "replace", "m3"]), "m3 is running");
+    assert_mistakes_fail(&ctl, "--peer-urls=http://127.0.0.1:1");
 
     cluster.kill(2);
     std::fs::remove_dir_all(&cluster.members[2].data_dir).expect("the directory exists");
@@ -50,20 +63,31 @@ fn replace_lost_member(program: &Path, label: &str) {
     let table = ctl.run(&["status"]);
     assert!(table.code == 1 && table.stdout.contains("\nDown:     m3: "), "{table:?}");
     assert_fails(&ctl.run(&["member", "replace", "m33"]), "the members are m1, m2, m3");
-    let settings = ctl.ok(&["member", "replace", "m3", "--no-wait"]);
+    let started = ctl.run(&["member", "replace", "m3", "--no-wait"]);
+    assert_eq!(started.code, 0, "{started:?}");
+    assert!(started.stderr.contains("\ninitial-cluster-state: \"existing\"\n"), "{started:?}");
+    let (_, printed) = started.stderr.split_once(" member replace ").expect("a command");
+    let printed = printed.lines().next().expect("a line").split(' ');
+    let again: Vec<&str> = ["member", "replace"].into_iter().chain(printed).collect();
+    let resume = |flag: &str| ctl.run(&[&again[..], &[flag]].concat());
+    let settings = started.stdout.as_str();
+    assert!(settings.lines().all(|line| line.starts_with("ETCD_")), "{settings}");
     assert!(settings.starts_with("ETCD_NAME=\"m3\"\n"), "{settings}");
     let new = member(&status(&ctl), "");
     assert_eq!((&new["role"], &new["peer_urls"]), (&"learner".into(), &old["peer_urls"]));
-    let timed_out = ctl.run(&["member", "replace", "m3", "--wait-timeout=1ms"]);
+    assert_mistakes_fail(&ctl, &format!("--peer-urls={}", cluster.members[2].peer_url));
+    let timed_out = resume("--wait-timeout=1ms");
     assert_fails(&timed_out, "not ready yet");
     assert_eq!(timed_out.stdout, settings);
 
     cluster.members[2].settings.push(("initial-cluster-state", "existing".to_owned()));
     cluster.spawn(2);
     wait_until("the learner has a name", || ctl.ok(&["member", "list"]).contains(" m3, "));
-    ctl.ok(&["member", "replace", "m3", "--wait-timeout=60s"]);
-    let force = format!("--force-id={}", old["id"].as_str().expect("an ID"));
-    ctl.ok(&["member", "replace", "m3", &force]);
+    for expected in ["m3 is replaced and is a voter", "Nothing changed: m3"] {
+        let outcome = resume("--wait-timeout=60s");
+        let last = outcome.stderr.lines().last().unwrap_or_default();
+        assert!(outcome.code == 0 && last.starts_with(expected), "{outcome:?}");
+    }
     let report = status(&ctl);
     let replaced = member(&report, "m3");
     assert_eq!((&replaced["id"], &replaced["role"]), (&new["id"], &"follower".into()));

@@ -3,6 +3,7 @@
 //! The removal comes first, because the server rejects an addition while too many voters are down,
 //! and because the replacement may have the same peer URLs. `plan` decides where a run starts.
 
+mod advice;
 mod plan;
 
 use std::time::Duration;
@@ -13,10 +14,11 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::{Client, Code, Error};
-use quoin_diagnose::{ScrapedMetrics, shell_quote};
+use quoin_diagnose::ScrapedMetrics;
 use quoin_gocompat::{Base, parse_uint};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::advice::{command_line, config_keys};
 use self::plan::{FinalRole, ReplaceRequest, ReplaceStep, Roster, has_urls, next_step};
 use super::name::title;
 use super::{checked, settings};
@@ -34,8 +36,10 @@ The command checks that the quorum survives, removes the member, adds a learner 
 settings. Start the member with those and an empty data directory. The command waits until it has
 caught up, and promotes it. Only the settings go to standard output.
 
-After an interruption, run the command again to continue. A member that is running is replaced only
-with --force-id, and then no member with another ID is removed.
+A member with --config-file ignores variables, so set the printed keys in its file instead.
+
+After an interruption, continue with the command that was printed. A member that is running is
+replaced only with --force-id, and then no member with another ID is removed.
 
 $ member replace m3 --peer-urls=https://10.0.0.4:2380
 ";
@@ -47,9 +51,10 @@ pub(super) const COMMAND: CtlCommand = CtlCommand {
     flags: &[
         Flag::text("peer-urls", "peer URLs of the replacement (default: those of the old member)"),
         Flag::text("force-id", "the old member's ID, to replace it even if it is running"),
+        Flag::text("cluster-id", "fail in any other cluster; with --force-id, continue a run"),
         Flag::bool("learner", "replace a learner, and do not promote the replacement"),
         Flag::bool("read-replica", "replace a read replica"),
-        Flag::bool("no-wait", "exit after printing the settings; run again to promote"),
+        Flag::bool("no-wait", "exit after printing the settings, without promoting"),
         Flag::duration("wait-timeout", "30m0s", "time for the replacement to start and catch up"),
     ],
     exact_match_only: true,
@@ -70,21 +75,23 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         return Err(Exit::bad_feature("member replace supports only the simple output format"));
     }
     let survey = survey(&globals).await?;
+    check_cluster(&request, survey.cluster_id)?;
     globals.endpoints = remaining_endpoints(&survey, &request.argument)?;
     let client = globals.silent_client_of(globals.endpoints.clone(), globals.command_timeout());
     let client = client.await.map_err(connect_error)?;
     let roster = roster(&globals, &client, &survey).await?;
-    let new = match next_step(&request, &roster)? {
+    let step = next_step(&request, &roster)?;
+    let has_changed = !matches!(step, ReplaceStep::Finish(_));
+    let new = match step {
         ReplaceStep::Remove(old) => {
             request.argument.clone_from(&old.name);
             request.force_id = Some(old.id);
+            request.cluster_id = Some(survey.cluster_id);
             if request.peer_urls.is_empty() {
                 request.peer_urls.clone_from(&old.peer_ur_ls);
             }
-            report(&format!(
-                "If this is interrupted, continue with:\n  {}",
-                command_line(&request)
-            ));
+            let again = command_line(&request, &invocation.flags);
+            report(&format!("If this is interrupted, continue with:\n  {again}"));
             remove(&client, old.id).await?;
             report(&format!("Removed {} ({:x})", title(old), old.id));
             add(&client, &request).await?
@@ -100,20 +107,29 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         let members = list(&client).await?;
         report(&format!("Start {} with an empty data directory and:", request.argument));
         let urls = new.peer_ur_ls.join(",");
-        output::print(settings(&request.argument, &urls, new.id, &members).trim_start())?;
+        let variables = settings(&request.argument, &urls, new.id, &members);
+        output::print(variables.trim_start())?;
+        report(&config_keys(&variables));
     }
+    let again = command_line(&request, &invocation.flags);
     if invocation.flags.bool("no-wait") {
         if FinalRole::of(&new) != request.role {
-            report("Run this command without --no-wait to promote it");
+            report(&format!("To promote it, run:\n  {again}"));
         }
         return Ok(());
     }
     let limit = Duration::from_nanos(invocation.flags.int("wait-timeout").max(0).unsigned_abs());
     let finished = timeout(limit, finish(&globals, &client, new.id, request.role)).await;
     finished.map_err(|_| {
-        let again = command_line(&request);
         Exit::failure(format!("the replacement is not ready yet; continue with:\n  {again}"))
-    })?
+    })??;
+    let role = if request.role == FinalRole::Voter { "a voter" } else { "running" };
+    let name = if new.name.is_empty() { request.argument } else { title(&new) };
+    report(&match has_changed || FinalRole::of(&new) != request.role {
+        true => format!("{name} is replaced and is {role}"),
+        false => format!("Nothing changed: {name} ({:x}) is {role}; keep its data", new.id),
+    });
+    Ok(())
 }
 
 fn read_request(invocation: &CtlInvocation) -> Result<ReplaceRequest, Exit> {
@@ -123,30 +139,27 @@ fn read_request(invocation: &CtlInvocation) -> Result<ReplaceRequest, Exit> {
     }
     let flags = &invocation.flags;
     let urls = flags.is_set("peer-urls").then(|| checked(&flags.text("peer-urls")));
-    let force_id = flags.is_set("force-id").then(|| {
-        let id = parse_uint(&flags.text("force-id"), Base::Sixteen);
-        id.map_err(|_| Exit::bad_arguments("--force-id needs a hexadecimal member ID"))
-    });
+    let id = |name: &str| {
+        let id = flags.is_set(name).then(|| parse_uint(&flags.text(name), Base::Sixteen));
+        id.transpose().map_err(|_| Exit::bad_arguments(format!("--{name} needs a hexadecimal ID")))
+    };
     let role = match (flags.bool("read-replica"), flags.bool("learner")) {
         (true, _) => FinalRole::Replica,
         (false, true) => FinalRole::Learner,
         (false, false) => FinalRole::Voter,
     };
-    let (peer_urls, force_id) = (urls.transpose()?.unwrap_or_default(), force_id.transpose()?);
-    Ok(ReplaceRequest { argument, peer_urls, role, force_id })
+    let peer_urls = urls.transpose()?.unwrap_or_default();
+    let (force_id, cluster_id) = (id("force-id")?, id("cluster-id")?);
+    Ok(ReplaceRequest { argument, peer_urls, role, force_id, cluster_id })
 }
 
-/// Returns the command that continues `request`.
-fn command_line(request: &ReplaceRequest) -> String {
-    let mut line = format!("etcdctl member replace {}", shell_quote(request.argument.as_bytes()));
-    if !request.peer_urls.is_empty() {
-        line += &format!(" --peer-urls={}", shell_quote(request.peer_urls.join(",").as_bytes()));
-    }
-    line.extend(request.force_id.map(|id| format!(" --force-id={id:x}")));
-    line + match request.role {
-        FinalRole::Voter => "",
-        FinalRole::Learner => " --learner",
-        FinalRole::Replica => " --read-replica",
+fn check_cluster(request: &ReplaceRequest, actual: u64) -> Result<(), Exit> {
+    match request.cluster_id {
+        Some(expected) if expected != actual => Err(Exit::failure(format!(
+            "the endpoints belong to cluster {actual:x}, not {expected:x}; nothing was changed. \
+             Select the cluster with --context or --endpoints"
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -266,11 +279,7 @@ async fn finish(globals: &Globals, client: &Client, id: u64, role: FinalRole) ->
                 let leader = leader_client(globals, &survey).await;
                 obstacle = promote(leader.as_ref().unwrap_or(client), id).await?;
             }
-            let Some(error) = &obstacle else {
-                let role = if role == FinalRole::Voter { "a voter" } else { "running" };
-                report(&format!("{} is replaced and is {role}", title(&new)));
-                return Ok(());
-            };
+            let Some(error) = &obstacle else { return Ok(()) };
             if obstacle != reported {
                 report(&format!("Not promoted yet: {error}"));
             }

@@ -6,6 +6,8 @@
 //! - A member that is up is removed only if `--force-id` has its ID. So is a learner, because it
 //!   may be the replacement from an earlier run.
 //! - With `--force-id`, no other ID is removed, so a repeated command spares the replacement.
+//! - Without a removal, nothing is added, adopted or promoted unless the request is the command
+//!   that an earlier run printed. A mistyped name or ID looks the same as a removed member.
 //! - A voter is removed only if the remaining voters can then add a learner.
 
 use quoin_api::etcdserverpb::Member;
@@ -17,6 +19,8 @@ use crate::command::member::name::{find, title, unknown};
 
 /// An unknown argument with at least this many hexadecimal digits is an ID rather than a name.
 const ID_DIGITS_MIN: usize = 12;
+
+const CONTINUE: &str = "To continue an earlier run, use the command that it printed";
 
 /// The role in which a member ends up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +48,15 @@ pub(super) struct ReplaceRequest {
     pub(super) peer_urls: Vec<String>,
     pub(super) role: FinalRole,
     pub(super) force_id: Option<u64>,
+    /// The caller of `next_step` has compared this with the cluster's ID.
+    pub(super) cluster_id: Option<u64>,
+}
+
+impl ReplaceRequest {
+    /// Returns whether this has all the flags of the command that a run prints before its removal.
+    fn is_continuation(&self) -> bool {
+        self.cluster_id.is_some() && self.force_id.is_some() && !self.peer_urls.is_empty()
+    }
 }
 
 /// The facts about a cluster with a quorum that the decision needs.
@@ -102,18 +115,18 @@ fn step_for<'a>(
     let is_up = roster.up.contains(&member.id);
     let force = format!("--force-id={:x}", member.id);
     if request.force_id != Some(member.id) {
-        let is_in_place = request.peer_urls.is_empty() || has_urls(member, &request.peer_urls);
-        let awaits_promotion = role != request.role && !roster.has_autopilot;
-        if is_up && is_in_place && (awaits_promotion || request.force_id.is_some()) {
+        if is_up && request.is_continuation() && has_urls(member, &request.peer_urls) {
             return Ok(ReplaceStep::Finish(member));
         }
         if is_up {
-            return Err(format!("{name} is running; to replace it anyway, pass {force}"));
+            return Err(format!(
+                "{name} is running; to replace it anyway, pass {force}. {CONTINUE}"
+            ));
         }
         if role == FinalRole::Learner || request.force_id.is_some() {
             return Err(format!(
-                "{name} is down, but may be the replacement from an earlier run. Start it and run \
-                 this command again, or pass {force} to replace it"
+                "{name} is down, but may be the replacement from an earlier run. Start it and use \
+                 the command that the run printed, or pass {force} to replace it"
             ));
         }
         check_unforced(member, roster).map_err(|why| format!("{why}, or pass {force}"))?;
@@ -123,7 +136,7 @@ fn step_for<'a>(
     Ok(ReplaceStep::Remove(member))
 }
 
-/// Continues a run that has removed the old member, unless the name looks like a mistake.
+/// Continues a run that has removed the old member. Any other unknown name is a mistake.
 fn step_after_removal<'a>(
     request: &ReplaceRequest,
     roster: &'a Roster,
@@ -133,27 +146,19 @@ fn step_after_removal<'a>(
     if argument.len() >= ID_DIGITS_MIN && parse_uint::<u64>(argument, Base::Sixteen).is_ok() {
         return Err(format!("{unknown}. To continue a replacement, use the member's name"));
     }
+    if !request.is_continuation() {
+        return Err(format!("{unknown}. {CONTINUE}"));
+    }
     let pending = roster.members.iter().filter(|it| {
         it.name.is_empty()
             && it.is_learner
             && is_replica_id(it.id) == (request.role == FinalRole::Replica)
-            && (request.peer_urls.is_empty() || has_urls(it, &request.peer_urls))
+            && has_urls(it, &request.peer_urls)
     });
     if let [replacement] = pending.collect::<Vec<&Member>>()[..] {
         return Ok(ReplaceStep::Finish(replacement));
     }
-    if request.peer_urls.is_empty() {
-        return Err(format!("{unknown}. If an earlier run removed it, pass --peer-urls"));
-    }
     check_urls_are_free(request, roster, 0)?;
-    let down = roster.members.iter().find(|it| !roster.up.contains(&it.id));
-    if let Some(down) = down.filter(|_| request.force_id.is_none()) {
-        return Err(format!(
-            "{unknown}. Did you mean {}, which is down? If an earlier run removed the member, use \
-             the command that it printed",
-            title(down)
-        ));
-    }
     Ok(ReplaceStep::Add)
 }
 
@@ -220,7 +225,7 @@ mod tests {
     use crate::command::status::tests::cluster;
 
     /// Plans `line` for `cluster(roles)`, and asserts that the outcome contains `expected`. After
-    /// the name, `@HOST` sets the peer URL and `!ID` forces.
+    /// the name, `@HOST` sets the peer URL, `!ID` forces and `#` passes the cluster ID.
     #[track_caller]
     fn check(roles: &str, line: &str, expected: &str) {
         let surveyed = cluster(roles).members;
@@ -239,6 +244,7 @@ mod tests {
                 None => FinalRole::Voter,
             },
             force_id: option("!").and_then(|id| id.parse().ok()),
+            cluster_id: option("#").map(|_| 1),
         };
         let outcome = match next_step(&request, &roster) {
             Ok(ReplaceStep::Remove(old)) => format!("<remove {}>", title(old)),
@@ -252,22 +258,31 @@ mod tests {
     #[test]
     fn repeated_command_continues_at_each_step_and_spares_the_replacement() {
         check("vvV", "m3 @m3", "<remove m3>");
-        check("vv", "m3 @m3", "<add>");
-        check("vv", "m3", "If an earlier run removed it, pass --peer-urls");
-        check("vvN", "m3 @m3", "<finish 3>");
-        check("vvN", "m3", "<finish 3>");
-        check("vvl", "m3", "<finish m3>");
+        check("vvV", "m3 @m3 !3 #", "<remove m3>");
+        check("vv", "m3 @m3 !9 #", "<add>");
+        check("vvN", "m3 @m3 !9 #", "<finish 3>");
+        check("vvl", "m3 @m3 !9 #", "<finish m3>");
+        check("vvv", "m3 @m3 !9 #", "<finish m3>");
         check("vvL", "m3", "may be the replacement");
         check("vvv", "m3", "m3 is running; to replace it anyway, pass --force-id=3");
+    }
+
+    #[test]
+    fn only_the_printed_command_continues_a_run() {
+        for flags in ["", "@m3", "!9", "@m3 !9", "@m3 #", "!9 #"] {
+            for roles in ["vv", "vvN", "vvl", "vvv"] {
+                check(roles, &format!("m3 {flags}"), CONTINUE);
+            }
+        }
     }
 
     #[test]
     fn force_removes_only_the_given_id() {
         check("vvv", "m3 !3", "<remove m3>");
         check("vvL", "m3 !3 --learner", "<remove m3>");
-        check("vvv", "m3 !9", "<finish m3>");
+        check("vvv", "m3 !9", "is running");
         check("vvV", "m3 !9", "may be the replacement");
-        check("vvv", "m3 !9 @other", "is running");
+        check("vvv", "m3 !9 @other #", "is running");
         check("vvv", "m3 !2", "--force-id is the ID of m2");
     }
 
@@ -285,8 +300,8 @@ mod tests {
     #[test]
     fn mistakes_are_caught_before_the_removal() {
         check("vvV", "m3 @m1", "a URL of member m1");
-        check("vvV", "m33 @new", "Did you mean m3");
-        check("vvvV", "m5 @m5 !9", "<add>");
+        check("vvV", "m33 @new", "the members are m1, m2, m3");
+        check("vvvV", "m5 @m5 !9 #", "<add>");
         check("vvN", "8211f1d0f64f3269", "use the member's name");
         check("vvN", "3", "has no name of its own");
         check("vvvVN", "m4", "Promote or remove learner 5");
