@@ -3,6 +3,7 @@
 //! - `cargo xtask ci`: runs all checks that a change must pass.
 //! - `cargo xtask tidy`: checks project conventions that the compiler and clippy do not cover.
 //! - `cargo xtask codegen [--check]`: generates code from the `.proto` files.
+//! - `cargo xtask dist ...`: builds the tarballs, packages and images of a release.
 //! - `cargo xtask bench ...`: runs a release build of the load generator.
 //! - `cargo xtask sim ...`: runs a release build of the simulator.
 //! - `cargo xtask fuzz TARGET ...`: runs one or all fuzz targets.
@@ -11,6 +12,7 @@
 mod ci;
 mod codegen;
 mod command;
+mod dist;
 mod fuzz;
 mod tidy;
 
@@ -23,6 +25,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   ci [ARGS]          run all checks, stop at the first failure; ARGS go to cargo test
   tidy               check project conventions in all files of the working tree
   codegen [--check]  regenerate code, or only check that it is up to date
+  dist [OPTIONS]     build a release in target/dist-release; --help lists the options
   bench [ARGS]       build quoin-bench for release and run it with ARGS
   sim [ARGS]         build quoin-sim for release and run it with ARGS
   fuzz TARGET [ARGS] build a fuzz target and run it; ARGS go to libFuzzer
@@ -38,6 +41,7 @@ fn main() -> ExitCode {
         ["tidy"] => tidy::run(),
         ["codegen"] => codegen::run(false),
         ["codegen", "--check"] => codegen::run(true),
+        ["dist", rest @ ..] => dist::run(rest),
         ["bench", rest @ ..] => release("quoin-bench", rest),
         ["sim", rest @ ..] => release("quoin-sim", rest),
         ["fuzz", "all", rest @ ..] if !rest.is_empty() => fuzz::run_all(rest),
