@@ -1,0 +1,84 @@
+# Builds and tests a release from a tag, and attaches it to a draft release.
+# docs/internals/releasing.md describes the steps and the settings.
+name: release
+
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+*"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+env:
+  RUSTUP_TOOLCHAIN: 1.95.0
+  ZIG_VERSION: 0.15.2
+  ZIGBUILD_VERSION: 0.24.1
+
+jobs:
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+
+      - name: Install the tools
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes debian-archive-keyring jq qemu-user-static skopeo
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal \
+            --target x86_64-unknown-linux-musl,aarch64-unknown-linux-musl
+          python3 -m venv "$RUNNER_TEMP/tools"
+          "$RUNNER_TEMP/tools/bin/pip" install \
+            "ziglang==$ZIG_VERSION" "cargo-zigbuild==$ZIGBUILD_VERSION"
+          echo "$RUNNER_TEMP/tools/bin" >> "$GITHUB_PATH"
+          echo "$RUNNER_TEMP"/tools/lib/python3*/site-packages/ziglang >> "$GITHUB_PATH"
+
+      - name: Compare the tag with the workspace version
+        run: |
+          version=$(cargo metadata --no-deps --format-version=1 |
+            jq -r '.packages[] | select(.name == "quoin-server") | .version')
+          if [[ $GITHUB_REF_NAME != "v$version" ]]; then
+            echo "the tag is $GITHUB_REF_NAME, but the workspace version is $version" >&2
+            exit 1
+          fi
+
+      - run: cargo xtask dist
+
+      - run: sudo .ci/check-release target/dist-release
+
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: target/dist-release/
+          compression-level: 0
+          if-no-files-found: error
+
+  draft:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+
+      - name: Create a draft release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          sha256sum --check SHA256SUMS
+          flags=(--draft --verify-tag --title "quoin $GITHUB_REF_NAME")
+          if [[ $GITHUB_REF_NAME == *-* ]]; then
+            flags+=(--prerelease)
+          fi
+          gh release create "$GITHUB_REF_NAME" "${flags[@]}" \
+            --notes "CHANGELOG.md lists the changes and the upgrade steps." ./*
