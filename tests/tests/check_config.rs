@@ -140,7 +140,7 @@ fn separate_wal_does_not_hide_a_typo() {
     assert_refused(dir.path(), &member, &misspelled, "datadir");
     assert_refused(dir.path(), &member, &member.yaml().replace("wal-dir:", "waldir:"), "waldir");
     assert!(!dir.join("a.etcd").exists() && !dir.join("data/member/wal").exists());
-    let text = assert_check(dir.path(), &misspelled, &["c:2: error:", "c: warning: data-dir"]);
+    let text = assert_check(dir.path(), &misspelled, &["c:2: error: ", "c: warning: data-dir"]);
     assert!(text.contains("holds no member, but wal-dir"), "{text}");
 
     fs::rename(&member.data_dir, dir.join("a.etcd")).unwrap();
