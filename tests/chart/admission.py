@@ -1,0 +1,138 @@
+"""Lints and installs the chart, and submits its pods to the restricted pod security level."""
+
+import contextlib
+import json
+import sys
+from pathlib import Path
+
+from control_plane import APPS, CHART, CHECKOUT, CORE, NAMESPACE, ControlPlane, Object, wait
+
+CUSTOM_KINDS = {
+    "cert-manager.io": ["Issuer", "Certificate"],
+    "monitoring.coreos.com": ["ServiceMonitor", "PrometheusRule"],
+}
+EVERYTHING: Object = {
+    "replicaCount": 2,
+    "auth": {"existingSecret": "root"},
+    "tls": {"peer": {"source": "certManager"},
+            "client": {"source": "certManager", "requireCertificate": True}},
+    "backup": {"to": "file:///mnt/backup/a", "existingClaim": "backups", "keySecret": "key"},
+    "restore": {"from": "file:///mnt/restore/a", "existingClaim": "backups", "keySecret": "key",
+                "at": 1000000123},
+    "readReplicas": {"count": 1},
+    "witness": {"deploy": True},
+    "monitoring": {"serviceMonitor": True, "alerts": True, "dashboard": True},
+    "podLabels": {"team": "a"},
+    "extraEnv": [{"name": "AWS_REGION", "value": "none"}],
+}
+INVALID: list[tuple[str, Object]] = [
+    ("replicas", {"replicas": 3}),
+    ("as many pods", {"voters": 5}),
+    ("backup.existingClaim", {"backup": {"to": "file:///tmp/backup"}}),
+    ("--force-new-cluster", {"extraArgs": ["--force-new-cluster"]}),
+    ("--initial-cluster-token", {"extraEnv": [{"name": "ETCD_INITIAL_CLUSTER_TOKEN"}]}),
+    ("keeps the users", {"restore": {"snapshot": "/mnt/restore/a.db"}}),
+]
+INVALID_UPGRADES: list[tuple[str, Object]] = [
+    ("cannot change the password", {"auth": {"rootPassword": "another"}}),
+    ("tls.peer.source cannot change", {"tls": {"peer": {"source": "none"}}}),
+    ("two steps", {"replicaCount": 1}),
+    ("two steps", {"replicaCount": 5}),
+]
+
+
+def define_custom_kinds(plane: ControlPlane) -> None:
+    """The definitions accept any fields, so the operators' own schemas are not checked."""
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    version = {"name": "v1", "served": True, "storage": True, "schema": schema}
+    for group, kinds in CUSTOM_KINDS.items():
+        for kind in kinds:
+            plural = f"{kind.lower()}s"
+            plane.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {
+                "metadata": {"name": f"{plural}.{group}"},
+                "spec": {"group": group, "scope": "Namespaced", "versions": [version],
+                         "names": {"kind": kind, "plural": plural}},
+            })
+            path = f"/apis/{group}/v1/{plural}"
+            wait(kind, lambda path=path: plane.request("GET", path)[0] == 200)
+
+
+def submit_pod(plane: ControlPlane, workload: Object) -> tuple[int, bytes]:
+    """Creates the pod as the workload's controller would, but does not store it."""
+    pod = json.loads(json.dumps(workload["spec"]["template"]))
+    pod["metadata"]["name"] = workload["metadata"]["name"]
+    for claim in workload["spec"].get("volumeClaimTemplates", []):
+        name = claim["metadata"]["name"]
+        pod["spec"]["volumes"].append({"name": name, "persistentVolumeClaim": {"claimName": name}})
+    return plane.request("POST", f"{CORE}/pods?dryRun=All&fieldValidation=Strict", pod)
+
+
+def check_pods(plane: ControlPlane, package: Path) -> None:
+    # Without a node, the restore job never completes.
+    plane.helm_rejects("pre-install", "install", "hook", package, "--timeout=1s", values=EVERYTHING)
+    plane.helm("install", "all", package, "--no-hooks", values=EVERYTHING)
+    job = plane.get(f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs/hook-quoin-restore")
+    assert "--at=1000000123" in job["spec"]["template"]["spec"]["containers"][0]["args"], job
+    workloads = [*plane.get(f"{APPS}/statefulsets")["items"], job]
+    assert len(workloads) == 5, [workload["metadata"]["name"] for workload in workloads]
+    for workload in workloads:
+        status, response = submit_pod(plane, workload)
+        assert status == 201, response
+    del job["spec"]["template"]["spec"]["containers"][0]["securityContext"]
+    status, response = submit_pod(plane, job)
+    assert status == 403 and b"violates PodSecurity" in response, response
+
+    assert plane.get(f"{CORE}/configmaps/all-quoin")["data"]["clusterState"] == "existing"
+    plane.helm("uninstall", "hook")
+    plane.helm_rejects("may hold newer data", "install", "hook", package, values=EVERYTHING)
+    assert "data-hook-quoin-0" in plane.helm("install", "hook", package, values={})
+    assert plane.get(f"{CORE}/configmaps/hook-quoin")["data"]["clusterState"] == "existing"
+
+
+def check_monitoring(plane: ControlPlane) -> None:
+    source = CHECKOUT / "contrib/monitoring"
+    dashboard = plane.get(f"{CORE}/configmaps/all-quoin-dashboard")["data"]["quoin.json"]
+    assert dashboard == (source / "dashboard.json").read_text()
+    rules = plane.get("/apis/monitoring.coreos.com/v1/prometheusrules")["items"][0]["spec"]
+    count = sum(len(group["rules"]) for group in rules["groups"])
+    assert count == (source / "alerts.yml").read_text().count("- alert:"), rules
+
+
+def check_upgrades(plane: ControlPlane, package: Path) -> None:
+    def secrets() -> list[Object]:
+        names = ["auth", "peer-ca", "peer-tls"]
+        return [plane.get(f"{CORE}/secrets/quoin-{name}")["data"] for name in names]
+
+    def state_after_upgrade() -> str:
+        plane.helm("upgrade", "quoin", package, values={})
+        return plane.get(f"{CORE}/configmaps/quoin")["data"]["clusterState"]
+
+    before = secrets()
+    assert state_after_upgrade() == "new", "pods that never ran must still found a cluster"
+    status = {"status": {"replicas": 3, "readyReplicas": 3}}
+    plane.call("PATCH", f"{APPS}/statefulsets/quoin/status", status)
+    assert state_after_upgrade() == "existing"
+    assert secrets() == before
+    assert plane.get(f"{APPS}/statefulsets/quoin")["metadata"]["generation"] == 1
+    for reason, values in INVALID_UPGRADES:
+        plane.helm_rejects(reason, "upgrade", "quoin", package, values=values)
+
+
+def main(directory: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        plane = ControlPlane(directory, stack)
+        define_custom_kinds(plane)
+        for values in [{}, EVERYTHING]:
+            plane.helm("lint", "--strict", CHART, values=values)
+        for reason, values in INVALID:
+            plane.helm_rejects(reason, "template", CHART, values=values)
+        plane.helm("package", CHART, "--destination", directory)
+        [package] = directory.glob("quoin-*.tgz")
+        plane.helm("install", "quoin", package, values={})
+        check_pods(plane, package)
+        check_monitoring(plane)
+        check_upgrades(plane, package)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

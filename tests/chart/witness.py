@@ -1,0 +1,78 @@
+"""Runs two members with a witness, a read replica and client certificates. Then restores their
+snapshot, with the peer certificate as an existing Secret."""
+
+import contextlib
+import shutil
+import ssl
+import sys
+from pathlib import Path
+
+from control_plane import CORE, Object, wait
+from release import Release
+from sandbox import isolate
+from writer import Writer
+
+VALUES: Object = {
+    "replicaCount": 2,
+    "witness": {"deploy": True},
+    "readReplicas": {"count": 1},
+    "tls": {"client": {"source": "generated", "requireCertificate": True}},
+}
+
+
+def connect(release: Release, directory: Path) -> Writer:
+    tls = ssl.create_default_context(cadata=release.secret("quoin-client-tls", "ca.crt"))
+    pair = [release.secret("quoin-client-tls", key) for key in ["tls.crt", "tls.key"]]
+    (directory / "client.pem").write_text("".join(pair))
+    tls.load_cert_chain(directory / "client.pem")
+    password = release.secret("quoin-auth", "password")
+    release.ctl_flags = [f"--user=root:{password}", "--cert=/etc/quoin/server/tls.crt",
+                         "--key=/etc/quoin/server/tls.key"]
+    return Writer(release.hosts, tls, password)
+
+
+def lose_a_member(release: Release, writer: Writer) -> None:
+    wait("the witness", lambda: all(
+        "quoin_witness_ready 1" in release.metrics(host) for host in release.hosts()))
+    release.kubelet.delays_s["quoin-0"] = 3600
+    release.plane.call("DELETE", f"{CORE}/pods/quoin-0")
+    wait("quoin-0 down", lambda: any(
+        it["metadata"]["name"] == "quoin-0" and "podIP" not in it["status"]
+        and "nodeName" in it["spec"] for it in release.pods()))
+    writer.check(wait("a member", release.hosts))
+    release.kubelet.delays_s.clear()
+    release.plane.call("DELETE", f"{CORE}/pods/quoin-0")
+    release.check("one of two members down", 2, writer)
+
+
+def restore_snapshot(release: Release, writer: Writer) -> None:
+    writer.pause()
+    code, output = release.etcdctl("quoin-1", "snapshot", "save", "/var/lib/etcd/a.db")
+    assert code == 0, output
+    release.create_claim("snapshots")
+    copy = release.kubelet.claim_directory("snapshots") / "a.db"
+    shutil.copyfile(release.kubelet.claim_directory("data-quoin-1") / "a.db", copy)
+    release.uninstall()
+    release.delete_claims()
+    writer.resume()
+    peer = {"source": "existingSecret", "existingSecret": "quoin-peer-tls"}
+    release.install(restore={"snapshot": "/mnt/restore/a.db", "existingClaim": "snapshots"},
+                    auth={"existingSecret": "quoin-auth"}, tls=VALUES["tls"] | {"peer": peer},
+                    replicaCount=3, witness={}, readReplicas={})
+    release.check("restore a snapshot", 3, writer)
+
+
+def main(directory: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        release = Release(directory, stack, VALUES)
+        release.install()
+        writer = connect(release, directory)
+        release.check("install", 2, writer)
+        writer.check(wait("the replica", lambda: release.hosts("quoin-replica")))
+        lose_a_member(release, writer)
+        restore_snapshot(release, writer)
+
+
+if __name__ == "__main__":
+    isolate()
+    main(Path(sys.argv[1]))

@@ -1,0 +1,9 @@
+//! Checks the Helm chart against a real Kubernetes API server, without running its pods.
+
+#[path = "chart/script.rs"]
+mod script;
+
+#[test]
+fn chart_passes_lint_and_the_restricted_pod_security_level() {
+    script::run("admission");
+}
