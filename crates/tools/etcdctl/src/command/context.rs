@@ -152,7 +152,7 @@ fn list(is_json: bool) -> Result<(), Exit> {
 fn show(flags: &FlagValues, name: Option<String>) -> Result<(), Exit> {
     let name = match name {
         Some(name) => name,
-        None => context::name_in_effect(flags)?
+        None => context::name_in_effect(flags, globals::FLAGS)?
             .ok_or_else(|| Exit::failure("no context is in effect; see `etcdctl context list`"))?,
     };
     let file = ContextFile::load()?;

@@ -40,14 +40,16 @@ pub(crate) fn apply(
     flags: &mut FlagValues,
     known: &'static [Flag],
 ) -> Result<Option<String>, Exit> {
-    let Some(context) = choose(flags, &variable, ContextFile::load)? else { return Ok(None) };
+    let Some(context) = choose(flags, known, &variable, ContextFile::load_required)? else {
+        return Ok(None);
+    };
     fill(flags, known, &variable, &context)?;
     Ok(Some(context.name))
 }
 
 /// Returns the name of the context that a command with `flags` would use.
-pub(crate) fn name_in_effect(flags: &FlagValues) -> Result<Option<String>, Exit> {
-    Ok(choose(flags, &variable, ContextFile::load)?.map(|context| context.name))
+pub(crate) fn name_in_effect(flags: &FlagValues, known: &[Flag]) -> Result<Option<String>, Exit> {
+    Ok(choose(flags, known, &variable, ContextFile::load)?.map(|context| context.name))
 }
 
 /// A setting that the user gave.
@@ -74,9 +76,15 @@ impl GivenSetting {
         Some(Self { flag, text: typed.or(exported)?, variable })
     }
 
-    fn endpoints(flags: &FlagValues, variables: Variables<'_>) -> Vec<Self> {
+    /// Returns the settings that locate a cluster for the API whose flags are `known`. Any other
+    /// setting would displace the context's endpoints and leave the default ones.
+    fn endpoints(flags: &FlagValues, known: &[Flag], variables: Variables<'_>) -> Vec<Self> {
         let find = |&(flag, name): &(_, _)| Self::find(flags, variables, flag, name);
-        ENDPOINT_VARIABLES.iter().filter_map(find).collect()
+        let is_read = |given: &Self| {
+            known.iter().any(|flag| flag.name == given.flag)
+                && (given.flag == "endpoints" || !given.text.is_empty())
+        };
+        ENDPOINT_VARIABLES.iter().filter_map(find).filter(is_read).collect()
     }
 
     /// Returns whether this setting names only servers of `context`.
@@ -89,10 +97,11 @@ impl GivenSetting {
 
 pub(super) fn choose(
     flags: &FlagValues,
+    known: &[Flag],
     variables: Variables<'_>,
     load: impl FnOnce() -> Result<ContextFile, Exit>,
 ) -> Result<Option<Context>, Exit> {
-    let endpoints = GivenSetting::endpoints(flags, variables);
+    let endpoints = GivenSetting::endpoints(flags, known, variables);
     let Some(name) = GivenSetting::find(flags, variables, "context", NAME_VARIABLE) else {
         // With endpoints, do not even read the file: an error in it must not break a script.
         return if endpoints.is_empty() { load()?.current() } else { Ok(None) };
@@ -120,7 +129,7 @@ pub(super) fn fill(
     variables: Variables<'_>,
     context: &Context,
 ) -> Result<(), Exit> {
-    let has_endpoints = !GivenSetting::endpoints(flags, variables).is_empty();
+    let has_endpoints = !GivenSetting::endpoints(flags, known, variables).is_empty();
     let is_v2 = known.iter().any(|flag| flag.name == "username");
     let v2_user = GivenSetting::find(flags, variables, "username", "ETCDCTL_USERNAME");
     let user = v2_user.filter(|_| is_v2).map(|given| given.text);

@@ -55,6 +55,12 @@ impl ContextFile {
         Self::read_if_present(path)
     }
 
+    /// Like `load`, but a file that the user named must exist. Otherwise a typo in its path would
+    /// send commands to the default endpoint.
+    pub(super) fn load_required() -> Result<Self, Exit> {
+        path_variable(FILE_VARIABLE).map_or_else(Self::load, Self::read)
+    }
+
     fn read_if_present(path: PathBuf) -> Result<Self, Exit> {
         match fs::symlink_metadata(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {

@@ -140,7 +140,7 @@ fn connection(line: &str, variables: &[(&str, &str)]) -> Result<String, Exit> {
     let variable = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| it.1.to_owned());
     let mut file = ContextFile::default();
     file.list = sample();
-    if let Some(context) = select::choose(&flags, &variable, || Ok(file))? {
+    if let Some(context) = select::choose(&flags, FLAGS, &variable, || Ok(file))? {
         select::fill(&mut flags, FLAGS, &variable, &context)?;
     }
     Ok(format!("{} {}/{}", flags.value("endpoints"), flags.text("user"), flags.text("password")))
@@ -154,7 +154,9 @@ fn credentials_reach_other_endpoints_only_with_the_flag() {
         ("--endpoints=x:1", &[], "[x:1] /"),
         ("--endpoints=https://a:1", &[], "[https://a:1] /"),
         ("--discovery-srv=x", &[], "[127.0.0.1:2379] /"),
-        ("", &[("ETCDCTL_PEERS", "x:1")], "[127.0.0.1:2379] /"),
+        ("", &[("ETCDCTL_PEERS", "x:1")], "[https://a:1,https://b:1] 007/secret"),
+        ("--context=dev", &[("ETCDCTL_ENDPOINT", "c:1")], "[c:1] /"),
+        ("--context=dev --discovery-srv=", &[], "[c:1] /"),
         ("--context=none", &[], "[127.0.0.1:2379] /"),
         ("--context=DEV", &[], "[c:1] /"),
         ("--context=prod --endpoints=x:1", &[], "[x:1] 007/secret"),
