@@ -134,6 +134,9 @@ fn one_shot_mirror_copies_then_catches_up() {
     assert_eq!(once(), "2 keys written; mirrored up to revision 14\n");
     assert_eq!(pair.diff(), "");
     assert_eq!(once(), "0 keys written; mirrored up to revision 14\n");
+    for flag in ["--rev=3", "--prefix=\u{fffd}"] {
+        assert_eq!(pair.source.run(&["make-mirror", "--once", &to, flag]).code, 128, "{flag}");
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use quoin_cli::flags::Flag;
 use quoin_cli::output;
 
 use super::du::next_page_keys;
+use super::key::prefix_flag;
 use super::scan::Scan;
 use super::throttle::Throttled;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -43,8 +44,9 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments(message));
     }
     let flags = &invocation.flags;
+    let prefix = prefix_flag(flags, "prefix")?;
     let client = Throttled(Globals::read(invocation).await?.client().await?);
-    let mut scan = Scan::of_prefix(&client, flags.text("prefix").as_bytes(), flags.int("rev"));
+    let mut scan = Scan::of_prefix(&client, &prefix, flags.int("rev"));
     scan.page_keys = FIRST_KEYS;
     let mut page = scan.page(false).await?;
     output::print(&format::header(scan.revision()))?;

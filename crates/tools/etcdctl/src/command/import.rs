@@ -22,7 +22,7 @@ use quoin_limits::RULES_PREFIX;
 
 use self::reader::{ImportReader, ImportedKey};
 use super::confirm;
-use super::key::mod_revision_equals;
+use super::key::{mod_revision_equals, prefix_flag};
 use super::scan::{ClusterStore, newest, read_all, read_error};
 use super::throttle::Throttled;
 use super::user::single_argument;
@@ -83,8 +83,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         store: &client,
         name: &name,
         file,
-        prefix: flags.text("prefix").into(),
-        new_prefix: flags.text(new_prefix).into(),
+        prefix: prefix_flag(flags, "prefix")?,
+        new_prefix: prefix_flag(flags, new_prefix)?,
         overwrites,
         takes_leased: flags.bool("leased"),
         ops_max: usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1),

@@ -54,6 +54,16 @@ impl KeySelection {
     }
 }
 
+/// Returns the key prefix in the flag `name`. Flags hold text, so a prefix that is not UTF-8 would
+/// silently select other keys.
+pub(super) fn prefix_flag(flags: &FlagValues, name: &str) -> Result<Bytes, Exit> {
+    let prefix = flags.text(name);
+    if prefix.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(Exit::bad_arguments(format!("`--{name}` must be UTF-8; use a shorter prefix")));
+    }
+    Ok(prefix.into())
+}
+
 /// Returns a comparison that succeeds if `key` has this `mod_revision`. With 0, it succeeds if the
 /// key does not exist.
 pub(super) fn mod_revision_equals(key: &Bytes, mod_revision: i64) -> Compare {

@@ -32,7 +32,7 @@ use tokio::time::{interval, timeout};
 
 use super::confirm;
 use super::diff::Differences;
-use super::key::{ZERO, mod_revision_equals};
+use super::key::{ZERO, mod_revision_equals, prefix_flag};
 use super::scan::{ClusterStore as _, Scan, is_compacted, newest, read_one};
 use super::throttle::Throttled;
 use super::user::single_argument;
@@ -96,8 +96,12 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let destination =
         single_argument(&invocation.arguments, "make-mirror takes one destination argument")?;
     let flags = &invocation.flags;
-    let text = |name: &str| Bytes::from(flags.text(name));
-    let (prefix, given) = (text("prefix"), text("dest-prefix"));
+    let (prefix, given) = (prefix_flag(flags, "prefix")?, prefix_flag(flags, "dest-prefix")?);
+    if flags.bool("once") && flags.is_set("rev") {
+        let message = "`--rev` skips the initial copy, so it cannot be set with `--once`; \
+                       `export --rev` reads an earlier state";
+        return Err(Exit::bad_arguments(message));
+    }
     let new_prefix = match (given.is_empty(), flags.bool("no-dest-prefix")) {
         (false, true) => {
             let message = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, \
@@ -114,7 +118,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let written = Arc::default();
     let report = report(Arc::clone(&written));
     let mut mirror = Mirror { source, target, prefix, new_prefix, ops_max, written, resume: None };
-    let saved = match text("resume-key") {
+    let saved = match Bytes::from(flags.text("resume-key")) {
         key if key.is_empty() => None,
         key => mirror.load_position(key).await?,
     };

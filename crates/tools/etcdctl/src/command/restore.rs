@@ -83,7 +83,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let rows = Rows::new("changes", globals.printer)?;
     let client = Throttled(globals.client().await?);
-    let range = RestoredRange { key: flags.text("prefix").into(), is_prefix: true };
+    let range = RestoredRange { key: super::key::prefix_flag(flags, "prefix")?, is_prefix: true };
     // Fail before a long download if the cluster is unreachable or denies access.
     current_header(&client, &range).await?;
 

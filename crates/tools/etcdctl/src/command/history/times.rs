@@ -3,6 +3,7 @@
 //! Each member has its own times, with gaps for its downtime. So all endpoints are asked at once,
 //! and the most exact response is used.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -78,6 +79,10 @@ impl MemberClocks {
         let next_step = format!("use `--{revision_flag}`; `etcdctl history` shows revisions");
         if responses.is_empty() {
             return Err(explain(errors, &next_step));
+        }
+        let clusters = responses.iter().map(|it| it.header.unwrap_or_default().cluster_id);
+        if clusters.collect::<BTreeSet<u64>>().len() > 1 {
+            return Err(Exit::failure("the endpoints belong to different clusters"));
         }
         let RevisionAtResponse { unix_ms, revision, .. } = choose(responses, moment.age_ms())
             .map_err(|reason| Exit::failure(format!("{reason}, or {next_step}")))?;
