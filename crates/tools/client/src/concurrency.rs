@@ -8,22 +8,30 @@
 //! This module runs on the client and does not use the server's Lock and Election services.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quoin_api::mvccpb::event::EventType;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
+use crate::kv::revision;
 use crate::{Client, Error, Watch, prefix_end};
 
 /// A lease that is kept alive until this value is dropped.
+///
+/// After a drop, the lease and its keys remain until the TTL expires. [`Self::end`] revokes it.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
     lease: i64,
     renewals: JoinHandle<()>,
+    /// Carries no values, and closes when `renewals` exits, even by a panic.
+    renewing: watch::Receiver<()>,
 }
 
 /// An acquired lock or leadership: the session's key is the oldest under the name.
@@ -35,14 +43,35 @@ pub struct Owned {
     pub revision: i64,
 }
 
+impl Client {
+    /// Grants a lease and keeps it alive. `ttl` is rounded up to seconds, and the server may raise
+    /// it to its minimum.
+    ///
+    /// Unlike one from [`Session::begin`], this session continues while the cluster elects a
+    /// leader. It is lost if the lease is revoked, or if no renewal succeeds within the TTL.
+    pub async fn session(&self, ttl: Duration) -> Result<Session, Error> {
+        if ttl.is_zero() {
+            return Err(Error::invalid_argument("the TTL of a session must not be zero"));
+        }
+        // The server rejects a TTL that is too large.
+        let ttl_s = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
+        Session::begin(&self.waiting_for_leader(), ttl_s).await
+    }
+}
+
 impl Session {
     /// Grants a lease with a TTL of `ttl` seconds and starts keeping it alive.
     pub async fn begin(client: &Client, ttl: i64) -> Result<Self, Error> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
-        let lease = client.lease_grant(request).await?.id;
-        let mut keep_alive = client.lease_keep_alive(lease);
-        let renewals = tokio::spawn(async move { while keep_alive.next().await.is_some() {} });
-        Ok(Self { client: client.clone(), lease, renewals })
+        let sent = Instant::now();
+        let granted = client.lease_grant(request).await?;
+        let mut keep_alive = client.keep_granted_alive(&granted, sent);
+        let (running, renewing) = watch::channel(());
+        let renewals = tokio::spawn(async move {
+            while keep_alive.next().await.is_some() {}
+            drop(running);
+        });
+        Ok(Self { client: client.clone(), lease: granted.id, renewals, renewing })
     }
 
     /// Returns the ID of the lease.
@@ -50,10 +79,14 @@ impl Session {
         self.lease
     }
 
-    /// Waits until the lease can no longer be kept alive.
+    /// Waits until the lease can no longer be kept alive. A revocation is noticed at the next
+    /// renewal, within a third of the TTL. Cancel safe, and returns at once if called again.
     pub async fn lost(&mut self) {
-        // A panic in the keep-alive task also means that the lease is lost.
-        (&mut self.renewals).await.ok();
+        self.renewals_stopped().await;
+    }
+
+    pub(crate) async fn renewals_stopped(&self) {
+        self.renewing.clone().changed().await.ok();
     }
 
     /// Revokes the lease, which deletes the session's keys.
@@ -63,6 +96,9 @@ impl Session {
 
     /// Acquires the lock or leadership `name`: puts the session's key with `value`, then waits
     /// until it is the oldest key under `name`.
+    ///
+    /// If this fails or is canceled, the key remains until the session ends. [`Client::lock`] and
+    /// [`Client::election`] remove it.
     pub async fn own(&self, name: &[u8], value: Bytes) -> Result<Owned, Error> {
         let prefix = prefix(name);
         let key = Bytes::from([&prefix, format!("{:x}", self.lease).as_bytes()].concat());
@@ -79,13 +115,7 @@ impl Session {
             let before = client.range(before).await?;
             let Some(pair) = before.kvs.into_iter().next() else { break };
             has_waited = true;
-            let request = pb::WatchCreateRequest {
-                key: pair.key,
-                start_revision: revision(before.header).saturating_add(1),
-                filters: vec![pb::watch_create_request::FilterType::Noput.into()],
-                ..pb::WatchCreateRequest::default()
-            };
-            first_event(client, request).await?;
+            deletion(client, pair.key, revision(before.header)).await?;
         }
         let own = pb::RangeRequest { key, ..pb::RangeRequest::default() };
         let found = client.range(own).await?;
@@ -102,6 +132,17 @@ impl Drop for Session {
     fn drop(&mut self) {
         self.renewals.abort();
     }
+}
+
+/// Waits until `key` is deleted after the revision `after`, or that revision is compacted.
+pub(crate) async fn deletion(client: &Client, key: Bytes, after: i64) -> Result<(), Error> {
+    let request = pb::WatchCreateRequest {
+        key,
+        start_revision: after.saturating_add(1),
+        filters: vec![pb::watch_create_request::FilterType::Noput.into()],
+        ..pb::WatchCreateRequest::default()
+    };
+    first_event(client, request).await
 }
 
 /// Waits for the first event of a watch. Also returns if the start revision was compacted.
@@ -196,17 +237,13 @@ impl Leaders {
     }
 }
 
-fn revision(header: Option<pb::ResponseHeader>) -> i64 {
-    header.map_or(0, |header| header.revision)
-}
-
 /// Returns `<name>/`, the prefix of every participant's key.
-fn prefix(name: &[u8]) -> Bytes {
+pub(crate) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
 /// Builds a request for the key with the lowest create revision under `prefix`.
-fn oldest(prefix: &Bytes) -> pb::RangeRequest {
+pub(crate) fn oldest(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),

@@ -57,6 +57,16 @@ impl Error {
         }
     }
 
+    /// Returns whether the requested revision was compacted.
+    pub fn is_compacted(&self) -> bool {
+        *self == Self::Server(EtcdError::Compacted)
+    }
+
+    /// Returns whether the lease of a lock or candidate was lost.
+    pub fn is_session_expired(&self) -> bool {
+        *self == Self::Server(EtcdError::SessionExpired)
+    }
+
     /// Formats the error as grpc-go does (`rpc error: code = ... desc = ...`), for logs.
     pub fn wire_text(&self) -> String {
         let (code, message) = match self {
@@ -82,6 +92,11 @@ impl Error {
 }
 
 impl Error {
+    /// Returns the error for an argument that the client rejects without sending a request.
+    pub(crate) fn invalid_argument(message: &str) -> Self {
+        Self::Status { code: Code::InvalidArgument, message: message.to_owned() }
+    }
+
     /// Parses the format of `wire_text`. Servers use that format in string fields that have no
     /// separate status code.
     pub(crate) fn from_wire_text(text: &str) -> Option<Self> {

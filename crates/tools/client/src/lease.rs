@@ -23,6 +23,8 @@ const KEEP_ALIVE: &str = Rpc::LeaseKeepAlive.path();
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// The timeout for the first renewal if no dial timeout is set.
 const FIRST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The minimum time that a session waits for a renewal before it tries another member.
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Grants a lease.
@@ -87,7 +89,21 @@ impl Client {
             dial_timeout => dial_timeout.saturating_add(Duration::from_secs(1)).min(NO_TIMEOUT),
         };
         let now = Instant::now();
-        KeepAlive { client: self.clone(), id, stream: None, next: now, deadline: now + first }
+        let (client, deadline) = (self.clone(), now + first);
+        KeepAlive { client, id, stream: None, next: now, deadline, attempt_timeout: NO_TIMEOUT }
+    }
+
+    /// Like [`Self::lease_keep_alive`], for a lease whose grant was sent at `sent`.
+    pub(crate) fn keep_granted_alive(
+        &self,
+        granted: &pb::LeaseGrantResponse,
+        sent: Instant,
+    ) -> KeepAlive {
+        let mut keep_alive = self.lease_keep_alive(granted.id);
+        if self.waits_for_leader {
+            keep_alive.schedule(sent, granted.ttl);
+        }
+        keep_alive
     }
 
     /// Sends one renewal and waits for the response. Opens a stream if `stream` is `None`.
@@ -132,6 +148,8 @@ pub struct KeepAlive {
     next: Instant,
     /// The time at which the lease is considered lost unless a renewal has succeeded.
     deadline: Instant,
+    /// How long to wait for one member's response.
+    attempt_timeout: Duration,
 }
 
 impl std::fmt::Debug for KeepAlive {
@@ -148,20 +166,21 @@ impl KeepAlive {
     pub async fn next(&mut self) -> Option<pb::LeaseKeepAliveResponse> {
         sleep_until(self.next).await;
         loop {
+            let sent = Instant::now();
             let renewal = self.client.renew(&mut self.stream, self.id, true);
-            match timeout_at(self.deadline, renewal).await {
+            match timeout_at(self.deadline.min(sent + self.attempt_timeout), renewal).await {
+                // The server responds with a TTL of 0 for an unknown lease.
+                Ok(Ok(response)) if response.ttl <= 0 => return None,
                 Ok(Ok(response)) => {
-                    // The server responds with a TTL of 0 for an unknown lease.
-                    let seconds = u64::try_from(response.ttl).ok().filter(|&ttl| ttl > 0)?;
-                    let live = Duration::from_secs(seconds).min(NO_TIMEOUT);
-                    let now = Instant::now();
-                    (self.next, self.deadline) = (now + live / 3, now + live);
+                    self.schedule(sent, response.ttl);
                     return Some(response);
                 }
-                Ok(Err(StreamFailure::Permanent(Error::Server(EtcdError::NoLeader)))) | Err(_) => {
+                Ok(Err(StreamFailure::Permanent(Error::Server(EtcdError::NoLeader)))) | Err(_)
+                    if !self.client.waits_for_leader =>
+                {
                     return None;
                 }
-                Ok(Err(StreamFailure::Transient | StreamFailure::Permanent(_))) => {
+                Ok(Err(StreamFailure::Transient | StreamFailure::Permanent(_))) | Err(_) => {
                     self.stream = None
                 }
             }
@@ -171,5 +190,19 @@ impl KeepAlive {
             }
             sleep(RECONNECT_DELAY).await;
         }
+    }
+
+    /// Sets the next renewal and the deadline after the server acknowledged a request that was sent
+    /// at `sent`.
+    fn schedule(&mut self, sent: Instant, ttl_s: i64) {
+        let live = Duration::from_secs(u64::try_from(ttl_s).unwrap_or(0)).min(NO_TIMEOUT);
+        let start = if self.client.waits_for_leader {
+            self.attempt_timeout = (live / 4).max(MIN_ATTEMPT_TIMEOUT);
+            // The server starts the TTL after `sent`, so the deadline precedes the expiry.
+            sent
+        } else {
+            Instant::now()
+        };
+        (self.next, self.deadline) = (start + live / 3, start + live);
     }
 }

@@ -1,6 +1,33 @@
 //! An async etcd client with load balancing and retries. It covers the KV, watch, lease, cluster,
 //! maintenance and auth APIs, plus locks and elections.
 //!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use quoin_client::{Client, Op};
+//!
+//! # async fn example() -> Result<(), quoin_client::Error> {
+//! let client = Client::connect_to(["127.0.0.1:2379"])?;
+//! let kv = client.kv();
+//! kv.put("greeting", "hello").await?;
+//! assert_eq!(kv.get("greeting").await?.map(|pair| pair.value), Some("hello".into()));
+//!
+//! let lock = client.lock("locks/greeting", Duration::from_secs(10)).await?;
+//! let outcome = kv.txn().when(lock.fence()).then(Op::delete("greeting")).commit().await?;
+//! assert!(outcome.succeeded, "the lock was lost");
+//! lock.unlock().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | task | start at |
+//! |---|---|
+//! | connect | [`Client::connect_to`], or [`Client::connect`] for TLS and credentials |
+//! | read and write | [`Kv`], [`Kv::scan`], [`Kv::txn`] |
+//! | follow changes | [`Kv::watch`], [`Kv::watch_prefix`] |
+//! | coordinate | [`Client::session`], [`Client::lock`], [`Client::election`] |
+//! | send any RPC | the methods of [`Client`] that take the messages of [`quoin_api`] |
+//!
 //! A [`Client`] keeps one HTTP/2 connection per endpoint and balances requests round-robin over the
 //! ready connections. An RPC waits for a ready connection, so an unreachable cluster always
 //! surfaces as [`Error::Deadline`].
@@ -18,27 +45,38 @@ mod auth;
 mod authenticate;
 mod call;
 mod certificate;
+mod changes;
 mod concurrency;
 mod connection;
 mod credentials;
 mod discovery;
+mod election;
 mod endpoint;
 mod error;
 mod forward;
 mod inspect;
+mod kv;
 mod lease;
+mod lock;
 mod maintenance;
 mod options;
 mod pool;
+mod scan;
 mod snapshot;
 mod stream;
 mod tls;
+mod transaction;
 pub mod v2;
 mod watch;
 mod witness;
 
 #[cfg(test)]
 mod tests;
+
+/// Compiles the examples of the guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../../../docs/guides/rust.md")]
+struct Guide;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,16 +90,23 @@ use pool::Pool;
 
 pub use auth::AuthRequest;
 pub use certificate::{Validity, certificate_of, certificate_of_file};
+pub use changes::{Change, Changes};
 pub use concurrency::{Leaders, Owned, Session};
 pub use credentials::Credentials;
 pub use discovery::{Discovered, Target, discover, discover_records, look_up_service};
+pub use election::{Election, ElectionObserver, Leadership};
 pub use error::Error;
 pub use forward::{ForwardedCall, Responses};
+pub use kv::Kv;
 pub use lease::KeepAlive;
+pub use lock::LockGuard;
 pub use quoin_api::keys::prefix_end;
+pub use quoin_api::mvccpb::KeyValue;
+pub use scan::{Scan, ScanOptions};
 pub use snapshot::Snapshot;
 pub use tls::Tls;
 pub use tonic::Code;
+pub use transaction::{Condition, Op, Transaction, TxnOutcome};
 pub use watch::{Watch, WatchUpdate, Watcher};
 
 pub use options::{Addresses, FailedAttempt, Observer, Options};
@@ -73,6 +118,9 @@ pub const API_VERSION: &str = "3.7";
 /// anyway. Long enough to detect a server that speaks another protocol.
 const PREFACE_WAIT: Duration = Duration::from_millis(250);
 
+/// The keepalive interval of [`Client::connect_to`], and the shortest that [`Options`] allows.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
+
 /// A client of one cluster. Clones share the connections, which close when the last clone is
 /// dropped.
 #[derive(Clone, Debug)]
@@ -80,9 +128,19 @@ pub struct Client {
     options: Arc<Options>,
     pool: Arc<Pool>,
     token: Arc<Token>,
+    /// Whether watches and lease renewals try other members if theirs has no leader. Otherwise they
+    /// fail, as `etcdctl` requires.
+    waits_for_leader: bool,
 }
 
 impl Client {
+    /// Like [`Self::connect`], with default options and keepalive pings, so that watches leave a
+    /// member that stops responding. See [`Options::endpoints`] for the syntax.
+    pub fn connect_to(endpoints: impl IntoIterator<Item: AsRef<str>>) -> Result<Self, Error> {
+        let endpoints = endpoints.into_iter().map(|text| text.as_ref().to_owned()).collect();
+        Self::connect(Options { endpoints, keepalive_time: KEEPALIVE_TIME, ..Options::default() })
+    }
+
     /// Starts connecting to all endpoints in the background and returns immediately.
     ///
     /// Fails only if the options are invalid. Must be called within a tokio runtime.
@@ -100,7 +158,17 @@ impl Client {
     fn dial(options: Options, preface_wait: Option<Duration>) -> Result<Self, Error> {
         options.check()?;
         let pool = Arc::new(Pool::open(&options.endpoints, &options, preface_wait)?);
-        Ok(Self { options: Arc::new(options), pool, token: Arc::default() })
+        Ok(Self {
+            options: Arc::new(options),
+            pool,
+            token: Arc::default(),
+            waits_for_leader: false,
+        })
+    }
+
+    /// Returns a client whose watches and sessions continue through leader elections.
+    fn waiting_for_leader(&self) -> Self {
+        Self { waits_for_leader: true, ..self.clone() }
     }
 
     /// Returns a client that shares these connections but does not report failed attempts.

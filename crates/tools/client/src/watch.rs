@@ -16,18 +16,20 @@ mod table;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::rpc::Rpc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::Client;
 use crate::connection::EndpointConnection;
 use crate::stream::{InboundResponses, REQUEST_QUEUE_CAPACITY, StreamFailure};
+use crate::{Client, Error};
 
 use table::{PendingUpdate, WatchTable};
 
@@ -111,6 +113,10 @@ impl Watch {
     pub async fn next(&mut self) -> Option<WatchUpdate> {
         self.updates.recv().await
     }
+
+    pub(crate) fn poll_update(&mut self, cx: &mut Context<'_>) -> Poll<Option<WatchUpdate>> {
+        self.updates.poll_recv(cx)
+    }
 }
 
 impl Drop for Watch {
@@ -153,6 +159,9 @@ impl Task {
                 Some(WatchStreamExit::Broken(StreamFailure::Transient)) => {
                     sleep(RECONNECT_DELAY).await
                 }
+                Some(WatchStreamExit::Broken(StreamFailure::Permanent(Error::Server(
+                    EtcdError::NoLeader,
+                )))) if self.client.waits_for_leader => sleep(RECONNECT_DELAY).await,
                 Some(WatchStreamExit::Broken(StreamFailure::Permanent(error))) => {
                     let last = self.table.cancel_all(&error);
                     self.deliver(last).await;
