@@ -151,10 +151,13 @@ async function signInWithoutQuorum(ui) {
   await signIn(ui, "admin", "changed");
   await see("only while the cluster has a quorum");
   await go("Overview");
-  await see("lost its quorum", ".findings");
+  await see("lost its quorum", ".findings > li:first-child");
   await see(/m1.*No leader.*0 entries.*B.*quoin \d/, "tr");
   await see(/m2.*Unreachable/, "tr");
   await ui.checkPhoneWidth();
+  await ui.page.evaluate(() => (location.hash = "#/keys?key=/app/color"));
+  await see("blue", "pre");
+  assert.equal(await ui.find("button", /^(New key|Edit|Delete)$/).count(), 0);
 }
 
 const editing = [addUserAndRole, noLockout, limits, restrictedUser, revokeAndDelete];

@@ -311,6 +311,24 @@ async function deletedKeys({ page, find, see, click, audit }) {
   await click("Live");
 }
 
+async function summaryOfMatches({ find, see, click }) {
+  const remove = find("button", "Delete prefix");
+  await find("textbox", "Prefix").fill("/gone/");
+  await click("Summary");
+  await see(/^\/gone\/.*Live keys3/, ".heading");
+  await remove.waitFor();
+  await click("Deleted");
+  await remove.waitFor({ state: "hidden" });
+  await click("Live");
+  await remove.waitFor();
+  await find("searchbox").fill("raced");
+  await remove.waitFor({ state: "hidden" });
+  await find("searchbox").fill("");
+  await find("textbox", "Prefix").fill("");
+  await click("Reload");
+  await see("All keys", "h2");
+}
+
 async function prefixExportAndDelete(ui) {
   const { find, see, click } = ui;
   const { header } = await cluster.put(Buffer.from("/gone/\xff", "latin1"), Buffer.from([0xfe]));
@@ -332,7 +350,8 @@ async function prefixExportAndDelete(ui) {
     await click("Delete");
   };
   await click("Delete prefix");
-  await see("Delete 4 keys?", "dialog");
+  await see("Delete 4 live keys?", "dialog");
+  await see("/gone/expired", "dialog li");
   await confirm("/gone");
   await see("Type /gone/ to confirm.", "[role=alert]");
   const { revision } = (await cluster.put("/gone/later", "unseen")).header;
@@ -340,7 +359,7 @@ async function prefixExportAndDelete(ui) {
   await see("Nothing was deleted", "dialog");
   await click("Cancel");
   await click("Delete prefix");
-  await see("Delete 5 keys?", "dialog");
+  await see("Delete 5 live keys?", "dialog");
   await confirm("/gone/");
   await see(`etcdctl undo --prefix --rev=${revision} /gone/`);
   await see("2,011 keys");
@@ -396,7 +415,7 @@ async function v2Keys({ page, find, see }) {
 seed().then(() =>
   run([
     ...[treeByKeyboard, treeOutlivesTheView, stoppedSearch, values, history, hostileKeysAndValues],
-    ...[invalidEdits, unsavedEdits, deletedKeys, prefixExportAndDelete, phone, withoutInspect],
-    ...[watch, leases, v2Keys],
+    ...[invalidEdits, unsavedEdits, deletedKeys, summaryOfMatches, prefixExportAndDelete, phone],
+    ...[withoutInspect, watch, leases, v2Keys],
   ]),
 );

@@ -8,4 +8,12 @@ async function nextSteps({ see, screenshot }) {
   await screenshot("outage", "light");
 }
 
-run([nextSteps]);
+/** The first endpoint is down. */
+async function liveEndpointIsOffered({ find, see, click }) {
+  await find("combobox", /^Endpoint/).selectOption({ index: 0 });
+  await see("No connection", "#health");
+  await click(/^Show /);
+  await see("No leader", "#health");
+}
+
+run([nextSteps, liveEndpointIsOffered]);

@@ -137,6 +137,59 @@ async function changes(ui) {
   assert.equal(await cluster.get("/app/colour"), undefined);
 }
 
+/** A password change revokes the token while an edit is open. */
+async function signInOverAnEdit(ui) {
+  const { page, find, see, click, press } = ui;
+  const root = { name: "root", password: "root-password" };
+  const saveAfterRevocation = async (draft) => {
+    await find("textbox", "Value").fill(draft);
+    await cluster.call("auth/user/changepw", root);
+    cluster.headers = {};
+    cluster.headers.authorization = (await cluster.call("auth/authenticate", root)).token;
+    await see("sign in again", "#problem");
+    await click("Save");
+    await find("dialog", "Sign in").waitFor();
+  };
+  const enterPassword = async (password) => {
+    await page.getByLabel("Password").fill(password);
+    await press("Enter");
+  };
+  const signInAndSave = async () => {
+    await enterPassword(root.password);
+    await see("submit it again", "dialog");
+    await page.locator("#problem .notice").waitFor({ state: "detached" });
+    await click("Save");
+  };
+  await page.evaluate(() => (location.hash = "#/keys?key=/private/key"));
+  await see("hush", "pre");
+  await click("Edit");
+  await saveAfterRevocation("draft");
+  await enterPassword("wrong");
+  await see("authentication failed", "dialog");
+  await click("Cancel");
+  await click("Save");
+  await signInAndSave();
+  await see("draft", "pre");
+
+  // The edit still compares the revision from before the sign-in.
+  await click("Edit");
+  await saveAfterRevocation("ours");
+  await cluster.put("/private/key", "theirs");
+  await signInAndSave();
+  await see("has changed since you opened it", "dialog");
+  assert.equal((await cluster.get("/private/key")).value, "theirs");
+}
+
+/** Continues with the open edit. */
+async function timedOutChange({ page, see, click }) {
+  const json = { code: 4, message: "no response within --command-timeout" };
+  await page.route("**/kv/txn", (route) => route.fulfill({ status: 504, json }), { times: 1 });
+  await click("Save");
+  await see("The request timed out. The change may still have been made.", "dialog");
+  await click("Cancel");
+  await click("Discard");
+}
+
 async function usersAndRoles({ see, go, audit }) {
   await go("Users and roles");
   await see("alice<b>reader", "tr");
@@ -155,4 +208,5 @@ async function theAuditCanFail({ page, audit }) {
 }
 
 const restricted = [restrictedUser, restrictedKeys, restrictedWatchAndLeases];
-seed().then(() => run([...restricted, changes, usersAndRoles, revokedToken, theAuditCanFail]));
+const editing = [changes, signInOverAnEdit, timedOutChange];
+seed().then(() => run([...restricted, ...editing, usersAndRoles, revokedToken, theAuditCanFail]));

@@ -15,6 +15,8 @@ const PARALLEL_CALLS = 3;
 const NEEDS_SIGN_IN = /user name is empty|invalid auth token|revision of auth store is old/;
 /** Calls that go through the leader. Without one, they would only time out. */
 const NEEDS_LEADER = /^(auth\/|kv\/(txn|deleterange)|lease\/(revoke|timetolive))/;
+/** Calls that change the cluster. Without a response, their outcome is unknown. */
+const CHANGES = /\/v3\/(kv\/txn|lease\/revoke|auth\/\w+\/(add|delete|grant|revoke|changepw))$/;
 const NO_LEADER = "This needs a quorum, and the member has no leader. See the overview.";
 
 /** The gRPC codes that the page acts on. */
@@ -28,6 +30,9 @@ export const Code = {
   UNIMPLEMENTED: 12,
   UNAVAILABLE: 14,
 };
+
+const TIMED_OUT = { code: Code.DEADLINE_EXCEEDED, message: "The request timed out." };
+const NO_RESPONSE = { code: Code.UNAVAILABLE, message: "The server does not respond." };
 
 /**
  * The crate's `ConsoleSettings`, once `loadSettings` has finished.
@@ -54,9 +59,8 @@ export async function loadSettings() {
 
 export const userName = () => sessionStorage.user ?? settings.user;
 
-/** The token lasts as long as the tab. The password is not kept. */
+/** The token lasts as long as the tab. The password is not kept. A failure changes nothing. */
 export async function signIn(name, password) {
-  signOut();
   const { token } = await authenticate({ name, password });
   Object.assign(sessionStorage, { token, user: name });
 }
@@ -156,32 +160,38 @@ export async function diagnose(observation) {
 }
 
 /**
- * Sends a GET, or a POST if there is a body. A failure has a gRPC `code` or an HTTP `status`.
+ * Sends a GET, or a POST if there is a body. A failure has a gRPC `code` or an HTTP `status`,
+ * and may have the marks `isChange` and `needsSignIn`.
  * @param {string} url Relative to `/console/`.
  * @param {any} [body]
  * @param {AbortSignal} [signal]
  * @param {number} [other] The index of an endpoint other than the selected one.
  */
 export async function send(url, body, signal = AbortSignal.timeout(TIMEOUT_MS), other) {
-  const { token, secret } = sessionStorage;
+  const { secret } = sessionStorage;
+  const isLogin = url.endsWith("authenticate");
+  const isChange = CHANGES.test(url);
+  // etcd rejects a login that carries an expired token.
+  const token = isLogin ? undefined : sessionStorage.token;
   const endpoint = other?.toString() ?? sessionStorage.endpoint;
   const all = { authorization: token, "x-console-secret": secret, "x-console-endpoint": endpoint };
   const headers = Object.entries(all).filter(([, value]) => value);
   const method = body === undefined ? "GET" : "POST";
   const options = { method, headers, body, signal, cache: "no-store" };
-  const response = await fetch(url, options).catch(() => {
-    throw failed({ code: Code.UNAVAILABLE, message: "The server does not respond." });
+  const response = await fetch(url, options).catch((cause) => {
+    throw Object.assign(failed(cause.name === "TimeoutError" ? TIMED_OUT : NO_RESPONSE), {
+      isChange,
+    });
   });
   if (response.ok) return response;
   const error = failed(parseStatus((await text(response)) || `HTTP ${response.status}`));
-  error.status = response.status;
+  Object.assign(error, { status: response.status, isChange });
   // `etcdctl console` fails to log in if its user's password has changed.
-  const isRejected = /authentication failed/.test(error.message) && !url.endsWith("authenticate");
+  const isRejected = /authentication failed/.test(error.message);
+  error.needsSignIn = !isLogin && (NEEDS_SIGN_IN.test(error.message) || isRejected);
   // A late response to a request from before the last sign-in must not ask for another one.
   const isCurrent = token === sessionStorage.token && other === undefined;
-  if ((NEEDS_SIGN_IN.test(error.message) || isRejected) && isCurrent) {
-    signIns.dispatchEvent(new Event("needed"));
-  }
+  if (error.needsSignIn && isCurrent) signIns.dispatchEvent(new Event("needed"));
   throw error;
 }
 
@@ -204,7 +214,11 @@ function failed({ code, message }) {
 /** Returns the body of a response, which must not exceed `RESPONSE_BYTES_MAX`. */
 export async function text(response) {
   let whole = "";
-  for await (const chunk of chunks(response)) whole = bounded(whole + chunk);
+  try {
+    for await (const chunk of chunks(response)) whole = bounded(whole + chunk);
+  } catch (error) {
+    throw error.name === "TimeoutError" ? failed(TIMED_OUT) : error;
+  }
   return whole;
 }
 

@@ -3,6 +3,7 @@
 // Strings only ever become text nodes or attribute values. The content security policy makes the
 // browser refuse `innerHTML`, so this is the only way to put data on the page.
 
+import { Code, member } from "./api.js";
 import { label } from "./bytes.js";
 
 /** Longer keys get no link: browsers limit the length of a URL. */
@@ -66,20 +67,25 @@ export async function load(element, make) {
   fill(element, content);
 }
 
-export const failure = (error) => h("p.notice.bad", { role: "alert" }, explain(error.message));
+export const failure = (error) =>
+  h(`p.notice.bad${error.needsSignIn ? ".signed-out" : ""}`, { role: "alert" }, explain(error));
 
-/** Rewords the server's errors that are about the user or the cluster, not about the request. */
-function explain(message) {
+/** Rewords the errors that are about the user or the cluster, not about the request. */
+export function explain({ message, code, isChange, needsSignIn }) {
+  if (needsSignIn) return "The cluster rejected the request, because you must sign in again.";
   if (message === "etcdserver: permission denied") {
     return "Your roles do not allow this (permission denied).";
   }
-  if (message === "etcdserver: no leader") {
+  const isTimeout =
+    code === Code.DEADLINE_EXCEEDED || message.startsWith("etcdserver: request timed out");
+  if (message === "etcdserver: no leader" || (isTimeout && !isChange && member.isLeaderless)) {
     return "The member cannot do this until it has a leader. See the overview.";
   }
-  if (message.startsWith("etcdserver: request timed out")) {
-    return "The request timed out. If it was a change, it may still have been made.";
-  }
-  return message.replace(/^etcdserver: (.)/, (_, first) => first.toUpperCase());
+  const text = isTimeout
+    ? "The request timed out."
+    : message.replace(/^etcdserver: (.)/, (_, first) => first.toUpperCase());
+  if (!isChange || !(isTimeout || code === Code.UNAVAILABLE)) return text;
+  return `${text.replace(/\.$/, "")}. The change may still have been made.`;
 }
 
 const tone = (text) => (DESTRUCTIVE.test(text) ? ".danger" : "");
@@ -89,6 +95,17 @@ export const button = (text, onclick) =>
   h(`button${tone(text)}`, { type: "button", onclick }, text);
 export const field = (name, control) => h("label", name, control);
 export const card = (title, ...body) => h("section.card", h("h2", title), body);
+
+/** A button that leads to a change. It is hidden while the member cannot write. */
+export function changeButton(text, onclick) {
+  const element = button(text, onclick);
+  element.classList.add("change");
+  return element;
+}
+
+/** Splits a command so that lines break between its words, and not at the hyphens of a flag. */
+export const words = (command) =>
+  command.split(/( +)/).map((part) => (part.trim() ? h("span.word", part) : part));
 
 /** The tone is "good", "warn", "bad", "accent" or "plain". */
 export const badge = (text, tone = "plain") => h(`span.badge.${tone}`, text);

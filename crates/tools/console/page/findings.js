@@ -2,12 +2,13 @@
 
 import * as api from "./api.js";
 import { visible } from "./bytes.js";
-import { badge, card, empty, h } from "./dom.js";
+import { badge, card, empty, h, words } from "./dom.js";
 import { state } from "./monitor.js";
 
 /**
  * @typedef {{ command: string, note: string }} Step
- * @typedef {{ severity: keyof SEVERITIES, what: string, why: string[], fix: Step[] }} Finding
+ * @typedef {{ kind: string, severity: keyof SEVERITIES, what: string, why: string[],
+ *   fix: Step[] }} Finding
  */
 
 const SEVERITIES = {
@@ -16,6 +17,7 @@ const SEVERITIES = {
   advice: ["Advice", "plain"],
 };
 
+const NO_BACKUPS = "No continuous backup was found, so schedule snapshots. The other checks pass.";
 const SCOPE = " also checks certificates, clocks, values, and the other members' disks.";
 
 /**
@@ -38,15 +40,21 @@ export async function readFindings({ members, alarms }) {
   return api.diagnose(observation).catch(() => undefined);
 }
 
-/** @param {Finding[] | undefined} findings */
-export function findingsCard(findings) {
+/**
+ * @param {Finding[] | undefined} findings
+ * @param {boolean} hasBackups Whether a member is known to make continuous backups.
+ */
+export function findingsCard(findings, hasBackups) {
   const command = h("code", "etcdctl diagnose");
   if (!findings) {
     return card("Findings", empty("The page cannot check the cluster. Run ", command, "."));
   }
+  // A diagnosis lists causes before effects, but a lost quorum must be visible without scrolling.
+  const rank = (/** @type {Finding} */ { kind }) => (kind === "quorum-lost" ? 0 : 1);
+  const sorted = [...findings].sort((a, b) => rank(a) - rank(b));
   const list = findings.length
-    ? h("ol.findings", findings.map(item))
-    : empty("No problems were found.");
+    ? h("ol.findings", sorted.map(item))
+    : empty(hasBackups ? "No problems were found." : NO_BACKUPS);
   return card("Findings", list, h("div.footer", command, SCOPE));
 }
 
@@ -64,5 +72,5 @@ function item({ severity, what, why, fix }) {
 
 /** @param {Step} step */
 function step({ command, note }) {
-  return h("li", command && [h("code", visible(command)), " "], visible(note));
+  return h("li", command && [h("code", words(visible(command))), " "], visible(note));
 }

@@ -5,7 +5,7 @@
 
 import * as api from "./api.js";
 import { diff } from "./diff.js";
-import { button, empty, field, fill, h, load, scrolling } from "./dom.js";
+import { button, changeButton, empty, field, fill, h, load, scrolling } from "./dom.js";
 import { restoreKey } from "./edit.js";
 import { plural } from "./format.js";
 import { formatsOf, render } from "./value.js";
@@ -40,7 +40,7 @@ export async function historyView(newest, mayChange, onChange) {
 
   from.selectedIndex = 1;
   compare();
-  const restore = button("Restore “From”", () => restoreKey(newest, from.value, onChange));
+  const restore = changeButton("Restore “From”", () => restoreKey(newest, from.value, onChange));
   const toolbar = h("div.toolbar", field("From", from), field("To", to));
   mayChange.then((isAllowed) => isAllowed && toolbar.append(restore));
   return [toolbar, body, footer];

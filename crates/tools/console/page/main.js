@@ -5,8 +5,22 @@
 
 import * as api from "./api.js";
 import { visible } from "./bytes.js";
-import { badge, failure, field, fill, form, h, load, patch, svg } from "./dom.js";
+import {
+  badge,
+  button,
+  dialog,
+  explain,
+  failure,
+  field,
+  fill,
+  form,
+  h,
+  load,
+  patch,
+  svg,
+} from "./dom.js";
 import { identify, identity } from "./identity.js";
+import { forgetPermissions } from "./keys/source.js";
 import { v2Keys } from "./keys/v2.js";
 import { parseAlarm } from "./members.js";
 import * as monitor from "./monitor.js";
@@ -43,6 +57,9 @@ const find = (selector) => document.querySelector(selector);
 /** Aborted when the cluster asks for a sign-in, which ends polling and navigation. */
 const session = new AbortController();
 let currentView = new AbortController();
+/** While the shown member is down: an endpoint that responds, or null if none does. */
+let liveEndpoint;
+let isProbing = false;
 
 start().catch((error) => fill(find("#view"), failure(error)));
 
@@ -56,8 +73,9 @@ async function start() {
   fill(find("nav"), PAGES.map(link));
 
   const { signal } = session;
-  api.signIns.addEventListener("needed", showSignIn, { signal });
+  api.signIns.addEventListener("needed", askForSignIn, { signal });
   monitor.subscribe(showHealth, signal);
+  monitor.subscribe(findLiveEndpoint, signal);
   monitor.repeat(monitor.poll, monitor.POLL_MS, signal);
   monitor.backfill();
   leaveDeadEndpoint();
@@ -103,10 +121,7 @@ function setUpSession() {
   const select = fill(find("#endpoint"), options);
   select.parentElement.hidden = !endpoints.length;
   select.value = sessionStorage.endpoint ?? 0;
-  select.onchange = () => {
-    sessionStorage.endpoint = select.value;
-    location.reload();
-  };
+  select.onchange = () => switchTo(select.value);
 
   const signOut = fill(find("#sign-out"), `Sign out ${api.userName()}`);
   signOut.hidden = !sessionStorage.token;
@@ -120,16 +135,35 @@ function setUpSession() {
 async function leaveDeadEndpoint() {
   const [first, ...others] = api.settings.endpoints.keys();
   if (sessionStorage.endpoint || !others.length) return;
-  const probe = async (endpoint) => {
-    const signal = AbortSignal.timeout(api.SHORT_TIMEOUT_MS);
-    await api.text(await api.send("../metrics", undefined, signal, endpoint));
-    return endpoint;
-  };
   const found = await probe(first)
     .catch(() => Promise.any(others.map(probe)))
     .catch(() => first);
-  if (found === first) return;
-  sessionStorage.endpoint = found;
+  if (found !== first && !find("dialog")) switchTo(found);
+}
+
+/** A member that dies later is left only on request, because a reload ends watches and edits. */
+async function findLiveEndpoint() {
+  if (!monitor.isDown()) liveEndpoint = undefined;
+  const others = [...api.settings.endpoints.keys()].filter((it) => it !== shownEndpoint());
+  if (!monitor.isDown() || !others.length || isProbing) return;
+  isProbing = true;
+  // Keeping an endpoint that still responds keeps the button from changing under the pointer.
+  const any = () => Promise.any(others.map(probe)).catch(() => null);
+  liveEndpoint = await (Number.isInteger(liveEndpoint) ? probe(liveEndpoint).catch(any) : any());
+  isProbing = false;
+  showHealth();
+}
+
+const shownEndpoint = () => Number(sessionStorage.endpoint ?? 0);
+
+async function probe(endpoint) {
+  const signal = AbortSignal.timeout(api.SHORT_TIMEOUT_MS);
+  await api.text(await api.send("../metrics", undefined, signal, endpoint));
+  return endpoint;
+}
+
+function switchTo(endpoint) {
+  sessionStorage.endpoint = endpoint;
   location.reload();
 }
 
@@ -177,20 +211,80 @@ function showHealth() {
   const isElsewhere = !find("nav").firstChild.ariaCurrent;
   const steps = () => isElsewhere && [" ", h("a", { href: PAGES[0].href }, "See the next steps.")];
   const notices = [isLeaderless && NO_LEADER, ...texts].filter(Boolean);
+  document.body.classList.toggle("cannot-write", isLeaderless || monitor.isDown());
   patch(find("#health"), badge(...monitor.health()));
   patch(
     find("#problem"),
-    isFault && h("p.notice.bad", error.message),
+    monitor.isDown() ? downNotice(error) : isFault && h("p.notice.bad", explain(error)),
     notices.map((text) => h("p.notice.bad", text, steps())),
   );
+}
+
+function downNotice(error) {
+  if (!api.isUnavailable(error)) return h("p.notice.bad", explain(error));
+  const { endpoints } = api.settings;
+  if (!endpoints.length) {
+    return h(
+      "p.notice.bad",
+      "This member does not respond. Open the console of another member, or run etcdctl diagnose.",
+    );
+  }
+  // An error without an HTTP status did not come from the tool.
+  if (!error.status && error.code === api.Code.UNAVAILABLE) {
+    return h(
+      "p.notice.bad",
+      "etcdctl console does not respond. Start it again, and open its link.",
+    );
+  }
+  const text = `${endpoints[shownEndpoint()]} does not respond. `;
+  const offer = Number.isInteger(liveEndpoint)
+    ? button(`Show ${endpoints[liveEndpoint]}`, () => switchTo(liveEndpoint))
+    : liveEndpoint === null && "Neither do the other endpoints. Run etcdctl diagnose.";
+  // Unlike a timeout, a failed connection has a cause, such as a rejected certificate.
+  const cause = error.code !== api.Code.DEADLINE_EXCEEDED && h("span.cause", explain(error));
+  return h("p.notice.bad", text, offer, cause);
+}
+
+/** An open dialog may hold unsaved text, so the page stays, and asks when it is submitted. */
+function askForSignIn() {
+  if (!find("dialog")) showSignIn();
+  else if (find("dialog [aria-busy]") && !find('dialog[aria-label="Sign in"]')) renewSignIn();
+}
+
+/** Signs in on top of the open dialog. The user stays the same, so the page needs no reload. */
+function renewSignIn() {
+  const { name, password, fields } = credentialFields();
+  name.value = api.userName();
+  name.readOnly = name.value !== "";
+  const action = async () => {
+    await api.signIn(name.value, password.value);
+    forgetPermissions();
+    setUpSession();
+    identify().then(hideForbiddenPages);
+    const text = "You are signed in. The change has not been made yet, so submit it again.";
+    find("dialog .signed-out")?.replaceWith(h("p.notice", { role: "status" }, text));
+  };
+  const reason = h("p", "The cluster asks for your password. What you have entered is kept.");
+  dialog({ title: "Sign in", body: [reason, fields], verb: "Sign in", action });
+  if (name.readOnly) password.focus();
+}
+
+function credentialFields() {
+  const name = h("input", { autocomplete: "username", required: "" });
+  const password = h("input", { type: "password", autocomplete: "current-password" });
+  const fields = [
+    !isSecureContext && h("p.notice", "Without TLS, the password is sent unencrypted."),
+    field("User", name),
+    field("Password", password),
+  ];
+  return { name, password, fields };
 }
 
 function showSignIn() {
   session.abort();
   api.signOut();
   for (const selector of ["nav", "#health", "#problem", "#sign-out"]) find(selector).hidden = true;
-  const name = h("input", { autocomplete: "username", required: "" });
-  const password = h("input", { type: "password", autocomplete: "current-password" });
+  const { name, password, fields } = credentialFields();
   const problem = h("div");
   const outage = h("div");
   // The session's polls have ended, but the metrics need no user.
@@ -209,9 +303,7 @@ function showSignIn() {
     () => load(problem, signIn),
     h("h2", "This cluster requires a user"),
     outage,
-    !isSecureContext && h("p.notice", "Without TLS, the password is sent unencrypted."),
-    field("User", name),
-    field("Password", password),
+    fields,
     problem,
     h("button.primary", "Sign in"),
   );

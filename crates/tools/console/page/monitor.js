@@ -119,6 +119,9 @@ function sample(time, intervalMs, now, before) {
   return { time, intervalMs, values };
 }
 
+/** Whether the latest poll got neither the status nor the metrics. */
+export const isDown = () => hasPolled && !state.status && !state.metrics;
+
 /** Whether the polled member is connected to a member; undefined if that is not known. */
 export function isConnected(member) {
   const { status, metrics } = state;

@@ -22,7 +22,7 @@ export function valueView(value) {
     const { lines, isCut } = await render(value, format);
     const hasFields = format === "JSON" || format === "Kubernetes";
     const code = h(
-      "pre.numbered",
+      format === "Hex" ? "pre.hex" : "pre.numbered",
       lines.map((line) => h("div", hasFields ? colour(line) : line)),
     );
     const note = h("p.notice", "Only the beginning is shown. Download the value to see all of it.");

@@ -7,7 +7,7 @@
 
 import * as api from "../api.js";
 import { label } from "../bytes.js";
-import { badge, button, dialog, facts, h } from "../dom.js";
+import { badge, changeButton, dialog, facts, h } from "../dom.js";
 import { put } from "../edit.js";
 import * as format from "../format.js";
 import { valueView } from "../value.js";
@@ -34,7 +34,7 @@ export async function deletedView(key, onChange) {
   const actions = h("div.actions", badge("Deleted", "bad"));
   source.permissions().then((granted) => {
     if (!granted.mayChange(source.rangeOfKey(key))) return;
-    actions.append(button("Restore", () => restore(last, onChange)));
+    actions.append(changeButton("Restore", () => restore(last, onChange)));
   });
   const about = facts({
     Size: format.size(last.value.length),

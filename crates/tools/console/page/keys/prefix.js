@@ -6,7 +6,7 @@
 
 import * as api from "../api.js";
 import { label, toText } from "../bytes.js";
-import { button, dialog, empty, facts, field, fill, h, load } from "../dom.js";
+import { button, changeButton, dialog, empty, facts, field, fill, h, load, words } from "../dom.js";
 import * as format from "../format.js";
 import { saveFile } from "../value.js";
 import * as source from "./source.js";
@@ -20,6 +20,8 @@ const PAGE_KEYS_MAX = 4096;
 const PAGE_BYTES = 1 << 20;
 /** The guard of a delete makes every member read all the keys while it applies the transaction. */
 const DELETE_KEYS_MAX = 100_000;
+/** The confirmation of a delete names this many keys. */
+const NAMED_KEYS_MAX = 5;
 /** A prefix that is harder to type is confirmed with its number of keys. */
 const TYPEABLE = /^[!-~]{1,60}$/;
 
@@ -33,7 +35,10 @@ export function prefixView({ path, keys, bytes, isEstimate }, onChange, signal) 
   const actions = h("div.actions");
   const about = h("div");
   const size = `${isEstimate ? "about " : ""}${format.size(bytes)}`;
-  fill(about, facts({ Keys: format.count(keys), ...(bytes !== undefined && { Values: size }) }));
+  fill(
+    about,
+    facts({ "Live keys": format.count(keys), ...(bytes !== undefined && { Values: size }) }),
+  );
 
   const download = () =>
     body.ariaBusy ||
@@ -50,7 +55,9 @@ export function prefixView({ path, keys, bytes, isEstimate }, onChange, signal) 
     fill(
       actions,
       granted.mayRead(range) && button("Export", download),
-      path && granted.mayChange(range) && button("Delete prefix", remove),
+      path &&
+        granted.mayChange(range) &&
+        h("span.delete-prefix", changeButton("Delete prefix", remove)),
     );
     if (granted.isRestricted && !path) fill(body, grantsView(granted));
   });
@@ -120,7 +127,8 @@ function exportLine({ key, value = "", lease }) {
 async function confirmDelete(prefix, onDeleted) {
   const range = source.encodeRange(source.rangeOfPrefix(prefix));
   // The count is linearizable, so a lagging member cannot understate it.
-  const { count = "0", header } = await api.call("kv/range", { ...range, count_only: true });
+  const request = { ...range, keys_only: true, limit: NAMED_KEYS_MAX };
+  const { count = "0", kvs = [], header } = await api.call("kv/range", request);
   if (count === "0") return empty("No key has this prefix.");
   if (Number(count) > DELETE_KEYS_MAX) {
     const reason = `The console deletes up to ${format.count(DELETE_KEYS_MAX)} keys at once. Use:`;
@@ -142,10 +150,13 @@ async function confirmDelete(prefix, onDeleted) {
     const before = BigInt(txn.header.revision) - 1n;
     onDeleted(useCommand(report, `undo --prefix --rev=${before} ${operand(prefix)}`, prefix));
   };
+  const names = kvs.map((/** @type {{ key: string }} */ { key }) => h("li.mono", label(atob(key))));
+  const others = Number(count) - names.length;
   dialog({
-    title: `Delete ${format.plural(Number(count), "key")}?`,
+    title: `Delete ${format.plural(Number(count), "live key")}?`,
     body: [
-      h("p", "Every key that starts with ", h("code", label(prefix)), " is deleted."),
+      h("p", "Every live key that starts with ", h("code", label(prefix)), " is deleted:"),
+      h("ul.names", names, others > 0 && h("li", `and ${format.count(others)} more`)),
       field(`Type ${expected} to confirm`, typed),
     ],
     verb: "Delete",
@@ -163,7 +174,7 @@ function useCommand(text, command, prefix) {
   if (prefix.includes("\0")) {
     return h("p.notice", `${text} a client library. A command line cannot contain this prefix.`);
   }
-  return [h("p", { role: "status" }, text), h("code.command", `etcdctl ${command}`)];
+  return [h("p", { role: "status" }, text), h("code.command", words(`etcdctl ${command}`))];
 }
 
 /** @param {string} bytes */

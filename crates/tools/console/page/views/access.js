@@ -6,7 +6,7 @@ import * as roles from "../access/roles.js";
 import * as users from "../access/users.js";
 import * as api from "../api.js";
 import { visible } from "../bytes.js";
-import { badge, button, card, empty, fill, form, h, load, records } from "../dom.js";
+import { badge, button, card, changeButton, empty, fill, form, h, load, records } from "../dom.js";
 import { identity } from "../identity.js";
 
 const ROWS_MAX = 100;
@@ -24,8 +24,8 @@ export function show(root, { signal }) {
       "div.actions.wrapping",
       search,
       h("button", "Find"),
-      canEdit && button("Add user", () => users.addUser(changed)),
-      canEdit && button("Add role", () => roles.addRole(changed)),
+      canEdit && changeButton("Add user", () => users.addUser(changed)),
+      canEdit && changeButton("Add role", () => roles.addRole(changed)),
     ),
   );
   toolbar.hidden = true;
@@ -121,9 +121,9 @@ function userRow(name, { roles: granted = [] }, allRoles, onChange) {
   const others = [...new Set([...allRoles, "root"])].filter((role) => !granted.includes(role));
   const actions = h(
     "div.actions.wrapping",
-    others.length > 0 && button("Grant role", () => users.grantRole(name, others, onChange)),
-    button("Change password", () => users.changePassword(name, onChange)),
-    !users.isProtected(name) && button("Delete", () => users.deleteUser(name, onChange)),
+    others.length > 0 && changeButton("Grant role", () => users.grantRole(name, others, onChange)),
+    changeButton("Change password", () => users.changePassword(name, onChange)),
+    !users.isProtected(name) && changeButton("Delete", () => users.deleteUser(name, onChange)),
   );
   return [...cells, actions];
 }
@@ -142,14 +142,14 @@ function roleRow(name, { perm = [] }, onChange) {
   if (!onChange) return cells;
   const actions = h(
     "div.actions.wrapping",
-    button("Grant permission", () => roles.grantPermission(name, onChange)),
-    button("Delete", () => roles.deleteRole(name, onChange)),
+    changeButton("Grant permission", () => roles.grantPermission(name, onChange)),
+    changeButton("Delete", () => roles.deleteRole(name, onChange)),
   );
   return [...cells, actions];
 }
 
 function small(text, onclick) {
-  const element = button(text, onclick);
+  const element = changeButton(text, onclick);
   element.classList.add("small");
   return element;
 }

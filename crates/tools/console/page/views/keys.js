@@ -5,7 +5,19 @@
 
 import * as api from "../api.js";
 import { fromText, label } from "../bytes.js";
-import { button, choices, empty, facts, failure, fill, form, h, keyAddress, load } from "../dom.js";
+import {
+  button,
+  changeButton,
+  choices,
+  empty,
+  facts,
+  failure,
+  fill,
+  form,
+  h,
+  keyAddress,
+  load,
+} from "../dom.js";
 import { createKey, deleteKey, editKey, isEditable } from "../edit.js";
 import * as format from "../format.js";
 import { historyView } from "../history.js";
@@ -63,7 +75,7 @@ class KeysPage {
       this.#isDeleted = kind === "Deleted";
       if (this.#visit) this.#update();
     });
-    const summary = button("Summary", () => this.#showSummary());
+    const summary = button("Summary", () => this.#summarize());
     const controls = [
       h("div.toolbar", this.#text, kinds),
       form(
@@ -98,7 +110,7 @@ class KeysPage {
     const granted = await source.permissions();
     const writable = granted.write.flatMap((range) => granted.readableParts(range));
     const create = () => createKey(granted, this.#onChange);
-    fill(this.#create, writable.length > 0 && button("New key", create));
+    fill(this.#create, writable.length > 0 && changeButton("New key", create));
   }
 
   async #reload() {
@@ -123,6 +135,8 @@ class KeysPage {
     const signal = this.#restartListing();
     const [prefix, text] = [this.#prefix, this.#text].map(({ value }) => fromText(value));
     const isSearch = text !== "" || this.#isDeleted;
+    // This hides "Delete prefix", which would also delete keys that are not among the matches.
+    this.#element.classList.toggle("searching", isSearch);
     const shown = isSearch ? this.#matches : this.#tree;
     if (this.#list.firstChild !== shown.element) fill(this.#list, shown.element);
     if (prefix !== this.#tree.root.path) this.#tree.reset(prefix);
@@ -190,8 +204,26 @@ class KeysPage {
 
   #showPrefix(folder) {
     this.#setKey(undefined);
+    load(this.#detail, async () => this.#prefixView(folder));
+  }
+
+  #prefixView(folder) {
     const deleted = () => this.#update((path) => folder.path.startsWith(path));
-    load(this.#detail, async () => prefixView(folder, deleted, this.#visit));
+    return prefixView(folder, deleted, this.#visit);
+  }
+
+  /** Summarizes the prefix as typed. The tree may show another one, or have no count yet. */
+  #summarize() {
+    const path = fromText(this.#prefix.value);
+    this.#setKey(undefined);
+    load(this.#detail, async () => {
+      const { keys } = await source.listFolder(path, "", false);
+      return this.#prefixView({ path, keys });
+    });
+    if (path !== this.#tree.root.path) {
+      fill(this.#detail);
+      this.#update();
+    }
   }
 
   #showSummary() {
@@ -239,8 +271,8 @@ async function keyView(key, onChange) {
   const tabs = choices("View", Object.keys(views), (name) => load(body, views[name]));
   mayChange.then((isAllowed) => {
     if (!isAllowed) return;
-    if (isEditable(found)) tabs.before(button("Edit", () => editKey(found, onChange)));
-    tabs.after(button("Delete", () => deleteKey(found, onChange)));
+    if (isEditable(found)) tabs.before(changeButton("Edit", () => editKey(found, onChange)));
+    tabs.after(changeButton("Delete", () => deleteKey(found, onChange)));
   });
   const about = facts({
     Size: format.size(found.value.length),

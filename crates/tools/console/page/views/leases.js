@@ -4,7 +4,19 @@
 // two refreshes the countdown runs on the browser's clock.
 
 import * as api from "../api.js";
-import { button, dialog, failure, fill, h, keyLink, load, patch, row, table } from "../dom.js";
+import {
+  button,
+  changeButton,
+  dialog,
+  failure,
+  fill,
+  h,
+  keyLink,
+  load,
+  patch,
+  row,
+  table,
+} from "../dom.js";
 import * as format from "../format.js";
 import * as source from "../keys/source.js";
 import { repeat } from "../monitor.js";
@@ -27,13 +39,10 @@ export function show(root, { signal, params }) {
   const value = params.get("id") ?? "";
   const search = h("input", { type: "search", "aria-label": name, placeholder: name, value });
   search.oninput = () => turnTo(0);
-  const toolbar = h(
-    "div.toolbar",
-    search,
-    button("Reload", reload),
-    button("Previous", () => turnTo(page - 1)),
-    button("Next", () => turnTo(page + 1)),
-  );
+  const previous = button("Previous", () => turnTo(page - 1));
+  const next = button("Next", () => turnTo(page + 1));
+  previous.disabled = next.disabled = true;
+  const toolbar = h("div.toolbar", search, button("Reload", reload), previous, next);
   const headings = ["ID", "Remaining", "Granted", "Keys"];
   const list = table("Leases", api.settings.writable ? [...headings, "Action"] : headings, []);
   const rows = list.querySelector("tbody");
@@ -62,6 +71,8 @@ export function show(root, { signal, params }) {
     const found = mayList ? (query ? ids.filter(matches) : ids) : parseId(query);
     const pages = Math.ceil(found.length / PAGE_LEASES) || 1;
     page = Math.max(0, Math.min(wanted, pages - 1));
+    previous.disabled = page === 0;
+    next.disabled = page === pages - 1;
     const onPage = found.slice(page * PAGE_LEASES, (page + 1) * PAGE_LEASES);
     showRows(onPage);
     try {
@@ -105,7 +116,7 @@ function leaseRow(ID, onChange) {
   const granted = h("span");
   const keys = h("div");
   const action = h("span");
-  const revoke = button("Revoke", () => revokeLease(ID, onChange));
+  const revoke = changeButton("Revoke", () => revokeLease(ID, onChange));
   if (api.settings.writable) mayRevoke(ID).then((isAllowed) => fill(action, isAllowed && revoke));
   const ontoggle = ({ target }) => target.open && load(keys, () => attachedKeys(ID));
   const element = row(

@@ -5,7 +5,19 @@
 
 import * as api from "../api.js";
 import { fromText, label, prefixRange, toText } from "../bytes.js";
-import { badge, button, card, dialog, empty, field, fill, h, load, records } from "../dom.js";
+import {
+  badge,
+  button,
+  card,
+  changeButton,
+  dialog,
+  empty,
+  field,
+  fill,
+  h,
+  load,
+  records,
+} from "../dom.js";
 import * as format from "../format.js";
 import { Metrics } from "../prometheus.js";
 
@@ -57,14 +69,14 @@ async function content(onChange, onReload) {
   const rows = kvs.map(parse).map((/** @type {Limit} */ limit) => {
     const actions = h(
       "div.actions",
-      limit.amounts && button("Edit", () => edit(limit, onChange)),
-      button("Remove", () => remove(limit, onChange)),
+      limit.amounts && changeButton("Edit", () => edit(limit, onChange)),
+      changeButton("Remove", () => remove(limit, onChange)),
     );
     return [...cells(limit, metrics), ...(writable ? [actions] : [])];
   });
   const headings = ["Applies to", ...RESOURCES.map(({ title }) => title), "Rejected"];
   const table = records("Limits", writable ? [...headings, "Actions"] : headings, rows);
-  const add = writable && button("Add limit", () => edit(undefined, onChange));
+  const add = writable && changeButton("Add limit", () => edit(undefined, onChange));
   const none = empty("There are none. A limit keeps one user or prefix from filling the cluster.");
   return [
     h("div.actions", button("Reload", onReload), add),

@@ -6,7 +6,7 @@ import { badge, card, empty, facts, h, patch } from "../dom.js";
 import { findingsCard, readFindings } from "../findings.js";
 import * as format from "../format.js";
 import { fromStatuses, membersCard, readStates } from "../members.js";
-import { health, state, subscribe } from "../monitor.js";
+import { health, isDown, state, subscribe } from "../monitor.js";
 
 /** Ages beyond which a backup is marked, as `etcdctl diagnose` has them. */
 const BACKUP_AGES_MAX_S = { shipped: 15 * 60, snapshot: 48 * 3600, verified: 48 * 3600 };
@@ -45,8 +45,10 @@ export function show(root, { signal }) {
   }
 
   function draw() {
+    // The next reading can take several timeouts, and the last one describes a live member.
+    if (isDown()) [states, diagnosis] = [{ members: [], alarms: [] }, { time: 0 }];
     const isUrgent = diagnosis?.findings?.some(({ severity }) => severity !== "advice");
-    const findings = diagnosis && findingsCard(diagnosis.findings);
+    const findings = diagnosis && findingsCard(diagnosis.findings, hasBackups(states));
     const members = membersCard(states ?? fromStatuses());
     const charts = h("div.charts", ["Requests", "Puts", "Log sync"].map(chart));
     patch(urgent, isUrgent && [findings, members]);
@@ -96,11 +98,15 @@ function witnessState() {
   return metric("quoin_witness_needed") ? badge("Unusable", "bad") : badge("Not used");
 }
 
+function hasBackups({ members }) {
+  return !isNaN(metric("quoin_backup_failures_total")) || members.some((it) => it.has_backup);
+}
+
 function backups(members) {
   if (!state.metrics) return card("Backups", empty("The member's metrics cannot be read."));
   const failures = metric("quoin_backup_failures_total");
   if (isNaN(failures)) {
-    const flag = h("code", "--backup-to");
+    const flag = h("code.word", "--backup-to");
     const others = members.filter((each) => each.has_backup).map(({ member }) => member.name);
     const hint = others.length
       ? `These members do: ${visible(others.join(", "))}.`
