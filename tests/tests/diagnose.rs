@@ -92,7 +92,10 @@ impl Writers {
                     let put = PutRequest { key: key.into(), ..PutRequest::default() };
                     tokio::spawn(async move {
                         while !stopped.load(Ordering::Relaxed) {
-                            kv.put(put.clone()).await.expect("a put");
+                            // A disk may hang for longer than the request timeout.
+                            if let Err(status) = kv.put(put.clone()).await {
+                                assert_eq!(status.message(), "etcdserver: request timed out");
+                            }
                         }
                     })
                 });
