@@ -31,20 +31,24 @@ fn validate(body: &[u8]) -> Result<String, String> {
 fn check_syntax(text: &str) -> Result<(), String> {
     let (mut input, mut parser) = (text.as_bytes(), Parser::new());
     parser.set_input_string(&mut input);
-    let (mut anchors, mut depth) = (BTreeSet::new(), 0);
+    let (mut anchors, mut open) = (BTreeSet::new(), Vec::<OpenCollection>::new());
     // The input is finite, so the parser reaches its end or fails.
     loop {
         let event = parser.parse().map_err(|error| describe(&error, text))?;
         let line = event.start_mark.line + 1;
+        if let Some(key) = open.last_mut().and_then(|parent| parent.duplicate(&event.data)) {
+            return Err(format!("line {line}: duplicate key '{key}'"));
+        }
+        let is_mapping = matches!(event.data, EventData::MappingStart { .. });
         match event.data {
             EventData::StreamEnd => return Ok(()),
             EventData::DocumentEnd { .. } => anchors.clear(),
             EventData::Scalar { anchor, .. } => anchors.extend(anchor),
             EventData::SequenceStart { anchor, .. } | EventData::MappingStart { anchor, .. } => {
                 anchors.extend(anchor);
-                depth += 1;
+                open.push(OpenCollection { is_mapping, ..OpenCollection::default() });
             }
-            EventData::SequenceEnd | EventData::MappingEnd => depth -= 1,
+            EventData::SequenceEnd | EventData::MappingEnd => drop(open.pop()),
             EventData::Alias { anchor } if !anchors.contains(&anchor) => {
                 return Err(format!("line {line}: unknown anchor '{anchor}'"));
             }
@@ -52,9 +56,28 @@ fn check_syntax(text: &str) -> Result<(), String> {
             | EventData::StreamStart { .. }
             | EventData::DocumentStart { .. } => {}
         }
-        if depth > DEPTH_MAX {
+        if open.len() > DEPTH_MAX {
             return Err(format!("line {line}: more than {DEPTH_MAX} levels of nesting"));
         }
+    }
+}
+
+/// A sequence or mapping whose end has not been read.
+#[derive(Default)]
+struct OpenCollection {
+    is_mapping: bool,
+    /// Whether the last child was a key.
+    awaits_value: bool,
+    keys: BTreeSet<String>,
+}
+
+impl OpenCollection {
+    /// Records the start of a child, and returns it if it repeats a key of this mapping.
+    fn duplicate<'a>(&mut self, child: &'a EventData) -> Option<&'a str> {
+        self.awaits_value = !self.awaits_value;
+        let EventData::Scalar { value, .. } = child else { return None };
+        let is_key = self.is_mapping && self.awaits_value && value != "<<";
+        (is_key && !self.keys.insert(value.clone())).then_some(value)
     }
 }
 
@@ -80,6 +103,7 @@ mod tests {
     fn errors_name_their_line_in_any_document() {
         for (text, start) in [
             ("a: 1\nb: c: d\n", "line 2: mapping values"),
+            ("a: {a: a, b: a}\nb: [a, a, a]\na: 2", "line 3: duplicate key 'a'"),
             ("a: 1\n---\nb: [1,\n", "line 3: "),
             ("a: &x 1\n---\nb: *x", "line 3: unknown anchor 'x'"),
             (&"[".repeat(TEXT_BYTES_MAX), "line 1: more than 100 levels"),
