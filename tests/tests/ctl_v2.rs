@@ -396,12 +396,13 @@ fn words(line: &str) -> Vec<String> {
     words.map(|word| if word == "''" { String::new() } else { word.replace('~', " ") }).collect()
 }
 
-const V3_FLAGS: [&str; 10] = [
+const V3_FLAGS: [&str; 11] = [
     "--cacert ",
     "--cert ",
     "--key ",
     "--user ",
     "--password ",
+    "--context ",
     "--command-timeout ",
     "--dial-timeout ",
     "--discovery-srv-name ",
