@@ -56,7 +56,7 @@ fn jwt(token: &str) {
 
 fn user_of(authenticator: &Authenticator, token: &str) -> Option<RequestUser> {
     thread_local! { static STORE: Store = Store::new(); }
-    STORE.with(|store| authenticator.user_of(token, store.auth()).ok())
+    STORE.with(|store| authenticator.user_of(token, store.auth()).ok().map(|(user, _)| user))
 }
 
 fn authenticator(tokens: &str) -> Authenticator {
