@@ -112,6 +112,9 @@ pub(super) fn choose(
     if name.text.eq_ignore_ascii_case(NO_CONTEXT) {
         return Ok(None);
     }
+    if endpoints.iter().any(|given| given.text.is_empty()) {
+        return Err(Exit::bad_arguments("empty string is passed to --endpoints option"));
+    }
     let context = load()?.named(&name.text)?;
     let others: Vec<_> = endpoints.iter().filter(|given| !given.is_within(&context)).collect();
     if let Some(variable) = others.iter().find_map(|given| given.variable) {

@@ -174,6 +174,7 @@ fn credentials_reach_other_endpoints_only_with_the_flag() {
 fn ambiguous_selections_are_errors() {
     let text = |line, variables| connection(line, variables).unwrap_err().text().to_owned();
     assert!(text("--context=prod", &[("ETCDCTL_ENDPOINTS", "x:1")]).contains("unset it"));
+    assert!(text("--context=prod --endpoints=", &[]).contains("empty string"));
     assert!(text("--context=", &[]).contains("empty string"));
     assert!(text("--context=prdo", &[]).contains("did you mean \"prod\"?"));
 }

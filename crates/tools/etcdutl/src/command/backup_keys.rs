@@ -22,7 +22,7 @@ use std::path::Path;
 use prost::Message;
 use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader};
 use quoin_api::keys::prefix_range;
-use quoin_backup::{RestorePlan, RestoreTarget, Scratch, TimelineId, Timestamp};
+use quoin_backup::{Point, RestorePlan, RestoreTarget, Scratch, TimelineId, Timestamp};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
@@ -134,6 +134,14 @@ impl KeySource {
         let plan = RestorePlan::new(repository, &backup.timelines, target).map_err(explain)?;
         let store = quoin_backup::restore(repository, &plan, scratch).map_err(explain)?;
         let (revision, timeline) = (store.revision(), Some(plan.timeline.id));
+        // With `--timeline`, the latest state of that timeline need not be the backup's latest.
+        if matches!(target, RestoreTarget::Latest) && invocation.flags.is_set("timeline") {
+            let restored = Point { index: store.applied().0, revision, ..Point::default() };
+            let all = [backup.timelines.as_slice(), &backup.others].concat();
+            for omission in quoin_backup::omissions(repository, &all, plan.timeline, restored) {
+                output::eprint(&format!("{omission}\n"));
+            }
+        }
         Ok(Self { store, revision, timeline, complete: plan.complete })
     }
 

@@ -29,6 +29,8 @@ pub(in crate::command) const AT: Flag =
 /// `1 / GAP_AGE_DIVISOR` of that time's age if that is longer.
 const GAP_MAX_MS: u64 = 5000;
 const GAP_AGE_DIVISOR: u64 = 500;
+/// A healthy member confirms its revision every second, so its gaps are shorter than this.
+const GAP_NORMAL_MS: u64 = 2000;
 /// After a usable response, each further endpoint gets this long to send a more exact one.
 const GRACE: Duration = Duration::from_millis(500);
 /// A member subtracts a relative time when the request arrives, so a slower request is repeated.
@@ -84,9 +86,9 @@ impl MemberClocks {
         if clusters.collect::<BTreeSet<u64>>().len() > 1 {
             return Err(Exit::failure("the endpoints belong to different clusters"));
         }
-        let RevisionAtResponse { unix_ms, revision, .. } = choose(responses, moment.age_ms())
+        let chosen = choose(responses, moment.age_ms())
             .map_err(|reason| Exit::failure(format!("{reason}, or {next_step}")))?;
-        let time = format_ms(unix_ms);
+        let (revision, time) = (chosen.revision, format_ms(chosen.unix_ms));
         match retry(|| newest(&self.client, key.clone(), revision)).await {
             Ok(_) => {}
             Err(error) if is_compacted(&error) => {
@@ -98,7 +100,8 @@ impl MemberClocks {
             Err(error) => return Err(rpc_error(error)),
         }
         output::eprint(&format!(
-            "--{time_flag} is --{revision_flag}={revision}, the state at {time}\n"
+            "--{time_flag} is --{revision_flag}={revision}, the state at {time}{}\n",
+            gap_warning(&chosen).unwrap_or_default()
         ));
         Ok(revision)
     }
@@ -158,6 +161,13 @@ async fn ask_revision(
 fn explain(errors: Vec<Error>, next_step: &str) -> Exit {
     let other = errors.into_iter().find(|error| error.code() != Some(Code::Unimplemented));
     other.map_or_else(|| Exit::failure(format!("{UNSUPPORTED}: {next_step}")), rpc_error)
+}
+
+/// Returns a clause that names the writes that `response` may lack, if its gap is unusually long.
+fn gap_warning(response: &RevisionAtResponse) -> Option<String> {
+    gap_ms(response).filter(|gap| *gap > GAP_NORMAL_MS)?;
+    let complete = format_ms(response.complete_unix_ms);
+    Some(format!(", but it may lack writes since {complete}; other --endpoints may be more exact"))
 }
 
 /// Returns the length of the period before the requested time whose writes may be missing.
@@ -236,6 +246,8 @@ mod tests {
 
     #[test]
     fn allowed_gap_grows_with_age() {
+        assert_eq!(gap_warning(&response(5, 2000)), None);
+        assert!(gap_warning(&response(5, 2001)).unwrap().contains("may lack writes since"));
         assert!(choose(vec![response(5, 5000)], 0).is_ok());
         let error = choose(vec![response(5, 5001)], 60_000).unwrap_err();
         assert!(error.contains("revision 5 at 2023-11-14T22:13:14.999Z"), "{error}");
