@@ -23,16 +23,12 @@ use quoin_limits::RULES_PREFIX;
 use self::reader::{ImportReader, ImportedKey};
 use super::confirm;
 use super::key::{mod_revision_equals, prefix_flag};
-use super::scan::{ClusterStore, newest, read_all, read_error};
+use super::scan::{BATCH_BYTES, ClusterStore, newest, read_all, read_error};
 use super::throttle::Throttled;
 use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
 use crate::errors::rpc_error;
 use crate::globals::Globals;
-
-/// The maximum size of a transaction, well below the 1.5 MiB that servers accept. A larger value
-/// gets its own transaction.
-const BATCH_BYTES: usize = 1 << 20;
 
 static FLAGS: &[Flag] = &[
     Flag::text("prefix", "import only the keys with this prefix"),

@@ -33,7 +33,7 @@ use tokio::time::{interval, timeout};
 use super::confirm;
 use super::diff::Differences;
 use super::key::{ZERO, mod_revision_equals, prefix_flag};
-use super::scan::{ClusterStore as _, Scan, is_compacted, newest, read_one};
+use super::scan::{BATCH_BYTES, ClusterStore as _, Scan, is_compacted, newest, read_one};
 use super::throttle::Throttled;
 use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -44,9 +44,6 @@ use position::Position;
 
 /// The number of keys per page of the initial copy.
 const PAGE_KEYS: i64 = 1000;
-/// The maximum key and value bytes per transaction of the initial copy. Servers accept at least 1.5
-/// MiB.
-const BATCH_BYTES: usize = 1 << 20;
 /// How long the watch must be idle before `--once` checks whether it has caught up.
 const IDLE_PERIOD: Duration = Duration::from_millis(200);
 /// How often the command prints the number of keys written.
@@ -210,10 +207,7 @@ impl Mirror {
         };
         let reached = self.follow(from, until).await?;
         let written = confirm::keys(self.written.load(Ordering::Relaxed));
-        output::print(&format!(
-            "{written} written; mirrored up to revision {reached}
-"
-        ))
+        output::print(&format!("{written} written; mirrored up to revision {reached}\n"))
     }
 
     /// Copies the keys at `revision` (0 for the latest), starting at the key `from`. Returns the

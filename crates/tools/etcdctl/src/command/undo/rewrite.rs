@@ -14,12 +14,9 @@ use quoin_cli::{output, progress};
 use quoin_client::Client;
 
 use super::step::{Step, StepSource};
-use crate::command::scan::{ClusterStore, EventReplay, ReplayEnd};
+use crate::command::scan::{BATCH_BYTES, ClusterStore, EventReplay, ReplayEnd};
 use crate::errors::rpc_error;
 
-/// The maximum size of a transaction, well below the 1.5 MiB that servers accept. A larger value
-/// gets its own transaction.
-const BATCH_BYTES: usize = 1 << 20;
 /// The maximum number of deleted keys that `--unchanged-since` tracks, in about 150 MB.
 const DELETIONS_MAX: usize = 10_000_000;
 
