@@ -125,7 +125,7 @@ impl MemberStates {
         }
     }
 
-    /// Returns each member with its state, from a round that completed after this call began.
+    /// Returns each member with its state, from a round that completed after this call started.
     pub async fn all(&self) -> Vec<(Member, MemberState)> {
         let called_at = Instant::now();
         let mut last_round = self.last_round.lock().await;

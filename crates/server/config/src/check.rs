@@ -96,7 +96,7 @@ impl ConfigCheck {
     /// first setting whose value or flag the message mentions, or else at the first that is given.
     ///
     /// The problem is dropped if one of `flags` has an invalid value, because it would describe the
-    /// default that stands in for that value.
+    /// default that replaces that value.
     pub fn report(&mut self, severity: ProblemSeverity, flags: &[&str], message: String) {
         if flags.iter().any(|flag| self.rejected.contains(flag)) {
             return;

@@ -44,7 +44,7 @@ pub(crate) fn run(mut check: ConfigCheck) -> ExitCode {
     }
 }
 
-/// Runs all checks, and returns a line that says what a start would do.
+/// Runs all checks, and returns a line that describes the effect of a start.
 fn examine(mut config: Config, ignored: &IgnoredClusterSettings, report: &mut Report) -> String {
     paths::hide_inline_secrets(&mut config, report);
     let has_default_dir = config.data_dir.is_empty();

@@ -70,7 +70,7 @@ pub struct WatchedRange {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrowseRequest {
-    /// The directory, or empty for the top level. A directory ends with `/`. A `/` directly after the
+    /// The directory, with a trailing `/`, or empty for the top level. A `/` directly after the
     /// prefix belongs to the name, so the top level lists `/registry/` rather than `/`.
     #[prost(bytes = "bytes", tag = "1")]
     pub prefix: ::prost::bytes::Bytes,

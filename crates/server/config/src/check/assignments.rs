@@ -21,7 +21,7 @@ pub(super) struct Assignment {
     pub(super) is_in_first_document: bool,
 }
 
-/// What the next node is to the mapping or list that contains it.
+/// The role of the next node in the mapping or list that contains it.
 enum NextNode {
     Item,
     Key,

@@ -170,7 +170,7 @@ fn invisible_cause(text: &str, error_line: usize) -> Option<String> {
     })
 }
 
-/// Decodes UTF-8 or UTF-16 with replacement characters, and ends the last line for the scanner.
+/// Decodes UTF-8 or UTF-16 with replacement characters, and adds a final newline for the scanner.
 pub(super) fn decode(bytes: &[u8]) -> String {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect();

@@ -8,7 +8,7 @@ use quoin_gocompat::escape_controls;
 /// How serious a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProblemSeverity {
-    /// The member does not start, or does not do what the configuration says.
+    /// The member does not start, or does not behave as configured.
     Error,
     /// The member works, but the operator should review the setting.
     Warning,

@@ -51,7 +51,7 @@ pub(crate) fn in_file(
     typos
 }
 
-/// Explains why `assignment` has no effect, if it would locate the data. `is_named` tells whether
+/// Explains why `assignment` has no effect, if it would locate the data. `is_named` is true if
 /// the file sets `name`, possibly to its default.
 fn why_lost(config: &Config, assignment: &Assignment, is_named: bool) -> Option<String> {
     let meant = meant_flag(config, &assignment.key)?;

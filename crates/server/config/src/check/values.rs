@@ -88,7 +88,7 @@ impl<'a> FileEntry<'a> {
         ))
     }
 
-    /// Replaces Go's message about a wrong type with one that says what to write.
+    /// Replaces Go's message about a wrong type with one that names the expected form.
     fn explain(&self, reason: &str) -> String {
         let (path, found) = (&self.path, describe(self.value));
         if block(path).is_some() {

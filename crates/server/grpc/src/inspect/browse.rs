@@ -69,7 +69,7 @@ fn browse_page(view: &View, request: &BrowseRequest) -> BrowseResponse {
         let name_start = prefix.len() + 1;
         let slash = key.get(name_start..).and_then(|name| memchr::memchr(b'/', name));
         let path = Bytes::copy_from_slice(slash.map_or(&key[..], |at| &key[..=name_start + at]));
-        // A directory ends with a slash, so its end is never unbounded.
+        // A directory has a trailing slash, so its range always has an upper bound.
         from = if slash.is_some() { prefix_end(&path) } else { [&key[..], b"\0"].concat().into() };
         ranges.push((path, from.clone(), slash.is_some()));
     }

@@ -114,7 +114,7 @@ impl Responder for TaskResponder {
     }
 }
 
-/// Runs a request through all stages on behalf of another RPC, which may go on to watch or write.
+/// Runs a request through all stages on behalf of another RPC, which may then watch or write.
 pub(crate) async fn execute(
     services: &Arc<Services>,
     request: Request,

@@ -46,7 +46,7 @@ const FILE_BYTES_MAX: u64 = 4096;
 const ATTEMPTS_MAX: usize = 300;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// What the auth store needs, in the order of its revisions.
+/// The next setup step, in the order of the auth revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SetupStage {
     AddUser,
@@ -98,7 +98,7 @@ fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
 }
 
 /// Creates or removes the marker. Call this with the data directory locked, before the WAL is
-/// created. `has_run` tells whether the member already has one.
+/// created. `has_run` is true if the member already has one.
 pub(super) fn update_marker(config: &Config, has_run: bool) -> io::Result<()> {
     let is_set = !config.initial_root_password_file.is_empty();
     if is_set && has_run {

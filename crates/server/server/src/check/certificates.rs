@@ -16,7 +16,7 @@ use crate::boot::listeners::check_metrics_tls;
 /// A certificate that expires within this many days is reported, as by `etcdctl diagnose`.
 const EXPIRY_WARNING_DAYS: u64 = 14;
 const DAY_S: u64 = 24 * 60 * 60;
-/// Stands in for the files that auto TLS would write. No file has this path.
+/// A placeholder for the files that auto TLS would write. No file has this path.
 const GENERATED: &str = "/dev/null/generated";
 
 const CLIENT_FLAGS: [&str; 8] = [

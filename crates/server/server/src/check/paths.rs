@@ -110,7 +110,7 @@ fn can_create_in(dir: &Path) -> Result<(), String> {
     }
 }
 
-/// Checks that `file` can be written. `creates_dir` tells whether startup creates its directory.
+/// Checks that `file` can be written. `creates_dir` is true if startup creates its directory.
 fn can_append(file: &Path, creates_dir: bool) -> Result<(), String> {
     let dir = or_current(file.parent().unwrap_or(file));
     match fs::metadata(file) {
