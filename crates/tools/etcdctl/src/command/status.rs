@@ -35,8 +35,8 @@ otherwise.
 
 $ status
 NAME  ROLE      LAG    SIZE  VERSION      BACKUP
-m1    leader      0  2.4 MB  quoin 0.1.0  4s ago
-m2    follower    0  2.4 MB  quoin 0.1.0  -
+m1    leader      0  2.4 MB  quoin 1.0.0  4s ago
+m2    follower    0  2.4 MB  quoin 1.0.0  -
 m3    follower    2  2.5 MB  etcd 3.7.1   -
 
 Quorum:   ok, 3 of 3 voters up, tolerates 1 failure
