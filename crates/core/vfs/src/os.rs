@@ -1,4 +1,6 @@
 //! The real file system.
+//!
+//! Every sync goes through the standard library, which uses `F_FULLFSYNC` on macOS.
 
 use std::fs;
 use std::io;
@@ -71,7 +73,7 @@ impl FileSystem for OsFs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        // Linux syncs a directory through a read-only descriptor.
+        // A directory is synced through a read-only descriptor.
         fs::File::open(dir)?.sync_all()
     }
 
@@ -109,13 +111,8 @@ impl File for OsFile {
         self.file.write_all_at(data, offset)
     }
 
-    #[cfg(target_os = "linux")]
     fn start_writeback(&self, offset: u64, len: u64) {
-        use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-        // Linux starts writing the dirty pages in the range, and evicts only those that are clean.
-        if let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) {
-            posix_fadvise(&self.file, offset, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
-        }
+        quoin_platform::release_pages(&self.file, offset, len);
     }
 
     fn sync_data(&self) -> io::Result<()> {

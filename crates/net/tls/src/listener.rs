@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use rustix::net::{AddressFamily, sockopt};
 use tokio::net::{TcpListener, UnixListener};
 
 use crate::socket::Socket;
@@ -129,8 +129,7 @@ impl BoundSocket {
 
 fn listen(address: SocketAddr, shares_port: bool) -> Result<BoundSocket, Errno> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
+    let socket = quoin_platform::tcp_socket(family)?;
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
@@ -187,10 +186,18 @@ impl SocketListener {
     /// exhausted.
     pub async fn accept(&self) -> io::Result<Socket> {
         match self {
-            Self::Tcp(listener) => Ok(Socket::Tcp(listener.accept().await?.0)),
+            Self::Tcp(listener) => Ok(Socket::Tcp(listener.accept().await.map_err(aborted)?.0)),
             Self::Unix(listener, _) => Ok(Socket::Unix(listener.accept().await?.0)),
         }
     }
+}
+
+/// Reports a connection without a peer address as aborted. macOS returns one if the client resets
+/// it in the accept queue, and callers take `InvalidInput` to mean that the listener is broken.
+fn aborted(error: io::Error) -> io::Error {
+    let lacks_address =
+        error.kind() == io::ErrorKind::InvalidInput && error.raw_os_error().is_none();
+    if lacks_address { io::ErrorKind::ConnectionAborted.into() } else { error }
 }
 
 /// Guard for a Unix socket's file, which is removed when the last listener is dropped.

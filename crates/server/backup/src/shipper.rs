@@ -79,7 +79,7 @@ impl Shipper {
             shared.update(|state| state.is_flushed = Some(is_flushed));
         })?;
         spawn("backup-snapshot", |shared| {
-            rustix::process::setpriority_process(None, SNAPSHOT_NICE).ok();
+            quoin_platform::set_thread_nice(SNAPSHOT_NICE);
             let mut snapshots = snapshots::Snapshots::new(Arc::clone(shared));
             let task = "take, verify or prune snapshots";
             shared.repeat(task, SNAPSHOT_BACKOFF_MAX, || {

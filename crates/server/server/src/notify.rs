@@ -13,7 +13,6 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
@@ -124,7 +123,7 @@ impl ServiceManager {
 
 fn address(name: &OsStr) -> io::Result<SocketAddr> {
     match name.as_bytes() {
-        [b'@', abstract_name @ ..] => SocketAddr::from_abstract_name(abstract_name),
+        [b'@', abstract_name @ ..] => quoin_platform::abstract_socket_address(abstract_name),
         _ => SocketAddr::from_pathname(name),
     }
 }

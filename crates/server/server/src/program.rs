@@ -1,7 +1,5 @@
 //! The entry point of `etcd`, which runs a cluster member or one of the subcommands.
 
-use std::fs;
-use std::path::Path;
 use std::process::ExitCode;
 
 use quoin_cli::process;
@@ -14,7 +12,7 @@ use crate::{configure, signals, subcommand};
 pub fn main() -> ExitCode {
     process::exit_on_signals();
     process::raise_file_limit();
-    restore_name();
+    quoin_platform::restore_process_name();
     if let Err(error) = signals::install_handlers() {
         log::warn!("failed to install signal handlers", "error" => error.to_string());
     }
@@ -51,15 +49,4 @@ fn exit_with_signal(signal: i32) -> ExitCode {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }
     ExitCode::SUCCESS
-}
-
-/// Restores the process name after a rebuild re-executes `/proc/self/exe`. Linux then names the
-/// process `exe`, but `pgrep` and monitors look for the original name.
-fn restore_name() {
-    const NAME: &str = "/proc/self/comm";
-    if fs::read(NAME).is_ok_and(|name| name == b"exe\n") {
-        let program = std::env::args_os().next().unwrap_or_default();
-        let name = Path::new(&program).file_name().unwrap_or_default();
-        fs::write(NAME, name.as_encoded_bytes()).ok();
-    }
 }

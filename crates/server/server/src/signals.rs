@@ -1,13 +1,12 @@
 //! Matches etcd's handling of Unix signals: most are ignored, and SIGQUIT exits with code 2.
 //!
 //! The Go runtime ignores many signals that would terminate other programs, and a supervisor, log
-//! rotation or terminal may send them. The tables below were observed on etcd 3.7.1 on Linux.
+//! rotation or terminal may send them. The ignored signals were observed on etcd 3.7.1 on Linux.
 //!
 //! `boot` handles graceful shutdown on SIGTERM and SIGINT. SIGHUP and fault signals keep their
 //! default action.
 
 use std::io;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -16,16 +15,9 @@ use signal_hook::consts::{
 };
 use signal_hook::flag;
 
-/// SIGPWR, which `signal_hook` does not define.
-const SIGPWR: i32 = 30;
-
 /// The standard signals that are ignored.
-const IGNORED: [i32; 10] =
-    [SIGALRM, SIGIO, SIGPIPE, SIGPROF, SIGPWR, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ];
-
-/// The real-time signals that are ignored. Signal 34 terminates Go programs, and the lower ones
-/// belong to the C library.
-const IGNORED_REAL_TIME: RangeInclusive<i32> = 35..=64;
+const IGNORED: [i32; 9] =
+    [SIGALRM, SIGIO, SIGPIPE, SIGPROF, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ];
 
 /// The exit code of a Go program after SIGQUIT.
 const QUIT_CODE: i32 = 2;
@@ -37,7 +29,7 @@ const QUIT_CODE: i32 = 2;
 pub fn install_handlers() -> io::Result<()> {
     // Use a no-op handler instead of `SIG_IGN`, which child processes would inherit.
     let unread = Arc::new(AtomicBool::new(false));
-    for signal in IGNORED.into_iter().chain(IGNORED_REAL_TIME) {
+    for signal in IGNORED.into_iter().chain(quoin_platform::extra_ignored_signals()) {
         flag::register(signal, Arc::clone(&unread))?;
     }
     flag::register_conditional_shutdown(SIGQUIT, QUIT_CODE, Arc::new(AtomicBool::new(true)))?;

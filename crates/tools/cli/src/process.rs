@@ -8,7 +8,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
@@ -77,11 +76,10 @@ pub fn exit_on_signals() {
     }
 }
 
-/// Raises the soft limit of open files to the hard limit, if the system allows it.
+/// Raises the soft limit of open files as far as the system allows.
 ///
 /// Child processes inherit the limit, and those that use `select` break above 1,024. Commands that
 /// run a user's program therefore do not call this.
 pub fn raise_file_limit() {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
+    quoin_platform::raise_file_limit();
 }

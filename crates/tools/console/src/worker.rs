@@ -38,7 +38,8 @@ impl BoundedWorker {
         body_bytes_max: usize,
         compute: fn(&[u8]) -> Result<String, String>,
     ) -> Self {
-        let (requests, thread) = (Semaphore::const_new(REQUESTS_MAX), Semaphore::const_new(1));
+        let requests = Semaphore::const_new(REQUESTS_MAX);
+        let thread = Semaphore::const_new(1);
         Self { body_bytes_max, compute, requests, thread }
     }
 

@@ -1,10 +1,8 @@
 //! File locks that exclude both quoin and etcd.
 //!
-//! etcd locks its database with `flock`, and its WAL segments with open file description (OFD)
-//! locks, falling back to `flock` where those are unsupported. On a local file system the two kinds
-//! do not conflict, so a regular file gets both. NFS grants them only on a file that is open for
-//! writing. The kernel releases both when the last descriptor closes, so a killed process leaves no
-//! stale lock.
+//! A regular file gets every kind of lock that etcd uses. NFS grants them only on a file that is
+//! open for writing. The kernel releases them when the last descriptor closes, so a killed process
+//! leaves no stale lock.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -24,8 +22,7 @@ impl OsLock {
         options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
         let file = match options.open(path) {
             Ok(file) => {
-                file.try_lock()?;
-                lock_description(&file)?;
+                quoin_platform::try_lock(&file)?;
                 file
             }
             // Directories cannot be opened for writing, and tools also run on read-only mounts.
@@ -62,53 +59,19 @@ fn is_not_writable(error: &io::Error) -> bool {
     matches!(error.kind(), IsADirectory | PermissionDenied | ReadOnlyFilesystem)
 }
 
-/// Takes an OFD write lock on the whole file.
-#[cfg(target_os = "linux")]
-fn lock_description(file: &fs::File) -> io::Result<()> {
-    use nix::errno::Errno;
-    use nix::fcntl::{FcntlArg, fcntl};
-    use nix::libc;
-
-    let whole_file = libc::flock {
-        l_type: libc::F_WRLCK as libc::c_short,
-        l_whence: libc::SEEK_SET as libc::c_short,
-        l_start: 0,
-        l_len: 0,
-        l_pid: 0,
-    };
-    match fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file)) {
-        // EINVAL means that the kernel has no OFD locks, in which case etcd uses `flock`.
-        Ok(_) | Err(Errno::EINVAL) => Ok(()),
-        Err(Errno::EAGAIN | Errno::EACCES) => Err(ErrorKind::WouldBlock.into()),
-        Err(errno) => Err(errno.into()),
-    }
-}
-
-/// Does nothing, because etcd uses only `flock` on other systems.
-#[cfg(not(target_os = "linux"))]
-fn lock_description(_: &fs::File) -> io::Result<()> {
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::tests::Scratch;
 
     #[test]
-    #[cfg(target_os = "linux")]
-    fn lock_conflicts_with_flock_and_ofd_locks() {
+    fn locks_on_files_and_directories_exclude_this_process() {
         let scratch = Scratch::new("kinds");
-        let path = scratch.0.join("file");
-        drop(OsLock::acquire(&path).unwrap());
-        let flock = |file: &fs::File| file.try_lock().map_err(io::Error::from);
-        for take in [flock, lock_description] {
-            let other = fs::OpenOptions::new().write(true).open(&path).unwrap();
-            let lock = OsLock::acquire(&path).unwrap();
-            assert_eq!(take(&other).unwrap_err().kind(), ErrorKind::WouldBlock);
+        for path in [&scratch.0.join("file"), &scratch.0] {
+            let lock = OsLock::acquire(path).unwrap();
+            assert_eq!(OsLock::acquire(path).unwrap_err().kind(), ErrorKind::WouldBlock);
             drop(lock);
-            take(&other).unwrap();
-            assert_eq!(OsLock::acquire(&path).unwrap_err().kind(), ErrorKind::WouldBlock);
+            OsLock::acquire(path).unwrap();
         }
     }
 

@@ -11,9 +11,6 @@ use crate::profile::format::{Profile, ProfileBuilder, SourceLine};
 pub const SECONDS_MAX: u64 = 600;
 /// Samples per second of CPU time, as in Go.
 const FREQUENCY: i32 = 100;
-/// Libraries whose stacks are not unwound: the profiling signal may arrive while they hold a lock
-/// that the unwinder needs.
-const BLOCKLIST: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
 
 /// Held while a CPU profile runs, so that only one runs at a time.
 static PROFILING: Mutex<()> = Mutex::new(());
@@ -25,7 +22,9 @@ static PROFILING: Mutex<()> = Mutex::new(());
 pub(crate) fn take(seconds: u64) -> Result<Profile, String> {
     let _profiling = PROFILING.try_lock().map_err(|_| "cpu profiling already in use".to_owned())?;
     let duration = Duration::from_secs(seconds.min(SECONDS_MAX));
-    let builder = ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(&BLOCKLIST);
+    // The profiling signal may arrive while these libraries hold a lock that the unwinder needs.
+    let blocklist = quoin_platform::UNWIND_UNSAFE_LIBRARIES;
+    let builder = ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(blocklist);
     let guard = builder.build().map_err(|error| error.to_string())?;
     std::thread::sleep(duration);
     let report = guard.report().build().map_err(|error| error.to_string())?;

@@ -159,14 +159,7 @@ fn sync_and_evict(file: &File, sizes: &Receiver<u64>) -> io::Result<()> {
     let mut synced = 0;
     for size in sizes {
         file.sync_data()?;
-        #[cfg(target_os = "linux")]
-        rustix::fs::fadvise(
-            file,
-            synced,
-            (size - synced).try_into().ok(),
-            rustix::fs::Advice::DontNeed,
-        )
-        .ok();
+        quoin_platform::release_pages(file, synced, size - synced);
         synced = size;
     }
     Ok(())

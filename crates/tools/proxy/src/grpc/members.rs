@@ -21,7 +21,6 @@ use crate::grpc::upstream::UpstreamClient;
 
 /// Delay before retrying a lost registration or watch, as in etcd.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const HOST_NAME: &str = "/proc/sys/kernel/hostname";
 
 /// An endpoint record in the format of etcd's client resolver.
 #[derive(Debug, Deserialize, Serialize)]
@@ -53,8 +52,7 @@ pub(crate) struct ProxyMembers {
 
 impl ProxyMembers {
     pub(crate) fn new(address: String) -> Self {
-        let host = std::fs::read_to_string(HOST_NAME).unwrap_or_default().trim().to_owned();
-        Self { address, host, registered: Arc::default() }
+        Self { address, host: quoin_platform::host_name(), registered: Arc::default() }
     }
 
     /// Returns the proxies as a member list, or `None` if the cluster's members are advertised.

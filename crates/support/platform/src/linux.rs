@@ -1,0 +1,118 @@
+//! The Linux implementation. The crate root documents each function.
+
+use std::fs::{self, File};
+use std::io;
+use std::ops::RangeInclusive;
+use std::os::fd::OwnedFd;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{FcntlArg, PosixFadviseAdvice, fcntl, posix_fadvise};
+use nix::libc;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketFlags, SocketType};
+use rustix::process::Rlimit;
+
+pub(crate) const UNWIND_UNSAFE_LIBRARIES: &[&str] = &["libc", "libgcc", "pthread", "vdso"];
+
+/// The real-time signals that Go ignores. Signal 34 terminates Go programs, and the lower ones
+/// belong to the C library.
+const IGNORED_REAL_TIME: RangeInclusive<i32> = 35..=64;
+
+/// etcd locks its database with `flock`, and its WAL segments with open file description (OFD)
+/// locks. On a local file system the two kinds do not conflict, so this takes both.
+pub(crate) fn try_lock(file: &File) -> io::Result<()> {
+    file.try_lock()?;
+    lock_description(file)
+}
+
+/// Takes an OFD write lock on the whole file.
+fn lock_description(file: &File) -> io::Result<()> {
+    let whole_file = libc::flock {
+        l_type: libc::F_WRLCK as libc::c_short,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    };
+    match fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file)) {
+        // EINVAL means that the kernel has no OFD locks, in which case etcd uses `flock`.
+        Ok(_) | Err(nix::Error::EINVAL) => Ok(()),
+        Err(nix::Error::EAGAIN | nix::Error::EACCES) => Err(io::ErrorKind::WouldBlock.into()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+pub(crate) fn release_pages(file: &File, offset: u64, len: u64) {
+    if let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) {
+        posix_fadvise(file, offset, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
+    }
+}
+
+/// Detects a bind mount too, which may be on the same device as its parent.
+pub(crate) fn is_mount_root(dir: &Path) -> bool {
+    let found = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty());
+    found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+pub(crate) fn tcp_socket(family: AddressFamily) -> Result<OwnedFd, Errno> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    rustix::net::socket_with(family, SocketType::STREAM, flags, None)
+}
+
+pub(crate) fn abstract_socket_address(name: &[u8]) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(name)
+}
+
+pub(crate) fn host_name() -> String {
+    fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+}
+
+pub(crate) fn file_limit_max(limit: &Rlimit) -> Option<u64> {
+    limit.maximum
+}
+
+/// Linux deviates from POSIX here: the nice value belongs to the thread.
+pub(crate) fn set_thread_nice(nice: i32) {
+    rustix::process::setpriority_process(None, nice).ok();
+}
+
+pub(crate) fn extra_ignored_signals() -> Vec<i32> {
+    [libc::SIGPWR].into_iter().chain(IGNORED_REAL_TIME).collect()
+}
+
+pub(crate) fn own_executable() -> io::Result<PathBuf> {
+    Ok("/proc/self/exe".into())
+}
+
+/// Linux names a process after the path that it executed, which is `exe` for [`own_executable`].
+pub(crate) fn restore_process_name() {
+    const NAME: &str = "/proc/self/comm";
+    if fs::read(NAME).is_ok_and(|name| name == b"exe\n") {
+        let program = std::env::args_os().next().unwrap_or_default();
+        let name = Path::new(&program).file_name().unwrap_or_default();
+        fs::write(NAME, name.as_encoded_bytes()).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_conflicts_with_flock_and_ofd_locks() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let open = || File::options().write(true).open(file.path()).unwrap();
+        let flock = |file: &File| file.try_lock().map_err(io::Error::from);
+        for take in [flock, lock_description] {
+            let (ours, other) = (open(), open());
+            try_lock(&ours).unwrap();
+            assert_eq!(take(&other).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+            drop(ours);
+            take(&other).unwrap();
+            assert_eq!(try_lock(&open()).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        }
+    }
+}
