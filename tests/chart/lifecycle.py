@@ -40,19 +40,13 @@ def grow(release: Release, writer: Writer, step: str) -> None:
 
 
 def shrink(release: Release, writer: Writer) -> None:
-    # The last pod of the rollout starts so slowly that autopilot may remove it as a surplus voter.
+    # The last pod of the rollout starts slowly, and must still stay a voter.
     release.kubelet.delays_s["quoin-0"] = 10
     release.upgrade(voters=3)
     release.plane.helm_rejects("not all pods have restarted", "upgrade", "quoin", CHART,
                                values=release.values | {"replicaCount": 3})
-    release.wait_for_rollout()
-    voters = wait("three voters", lambda: len(names := release.voters()) == 3 and names)
+    release.check("5 to 3, voters", 3, writer)
     release.kubelet.delays_s.clear()
-    if "quoin-0" not in voters:
-        release.plane.helm_rejects("member promote quoin-0", "upgrade", "quoin", CHART,
-                                   values=release.values | {"replicaCount": 3})
-        wait("promote", lambda: release.etcdctl("quoin-1", "member", "promote", "quoin-0")[0] == 0)
-    release.check(f"5 to 3, voters (first {voters})", 3, writer)
     release.plane.helm_rejects("first complete the scaling", "upgrade", "quoin", CHART,
                                values=release.values | {"voters": 5})
     release.upgrade(replicaCount=3)

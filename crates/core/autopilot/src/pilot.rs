@@ -25,8 +25,8 @@ pub struct Pilot {
     outranked_ms: Option<u64>,
     /// The last time that the leader sent a probe that lists this member.
     probed_ms: u64,
-    /// The members that are known to run autopilot.
-    automatic: BTreeSet<u64>,
+    /// The last reported size of each member that is known to run autopilot.
+    sizes: BTreeMap<u64, usize>,
     /// The time since which this member has been reported as removed.
     disowned_ms: Option<u64>,
     /// The number of recent leadership transfers by this member, and the time of the last one.
@@ -59,7 +59,7 @@ impl Pilot {
             health,
             outranked_ms: None,
             probed_ms: 0,
-            automatic: BTreeSet::new(),
+            sizes: BTreeMap::new(),
             disowned_ms: None,
             transfers: None,
         }
@@ -151,9 +151,9 @@ impl Pilot {
     }
 
     fn note_settings(&mut self, other: &Profile, state: &MemberState) {
-        self.automatic.retain(|id| *id != other.id && state.seat(*id).is_some());
+        self.sizes.retain(|id, _| *id != other.id && state.seat(*id).is_some());
         if other.size > 0 {
-            self.automatic.insert(other.id);
+            self.sizes.insert(other.id, other.size);
         }
     }
 
@@ -201,7 +201,7 @@ impl Pilot {
             members: self.health.observe(own, state, probes, connected, now_ms),
             applicants: verified(probes).filter(wants_in).map(|it| &it.profile).collect(),
             routes: &step.routes,
-            automatic: &self.automatic,
+            sizes: &self.sizes,
         };
         match situation.membership_change() {
             Ok(decision) => step.decision = decision,

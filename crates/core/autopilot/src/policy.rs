@@ -11,9 +11,12 @@
 //!
 //! A dead voter is removed before its replacement is promoted, so the quorum never grows while a
 //! voter is down.
+//!
+//! Silence counts as death only after the grace period. Until then the member may be restarting, so
+//! it is not removed for its silence, and the size that it last reported still counts.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::PilotSettings;
@@ -73,8 +76,8 @@ pub(crate) struct Situation<'a> {
     pub(crate) applicants: Vec<&'a Profile>,
     /// The URLs at which the members respond, including the leader.
     pub(crate) routes: &'a BTreeMap<u64, Vec<String>>,
-    /// The members that are known to run autopilot.
-    pub(crate) automatic: &'a BTreeSet<u64>,
+    /// The last reported size of each member that is known to run autopilot.
+    pub(crate) sizes: &'a BTreeMap<u64, usize>,
 }
 
 impl<'a> Situation<'a> {
@@ -182,11 +185,10 @@ impl<'a> Situation<'a> {
         let mut responding = self.members.iter().filter_map(|member| member.profile);
         // etcd crashes on a second learner, and a member that is down may be etcd.
         let may_be_etcd = |member: &&Standing| {
-            member.condition == Condition::Silent
-                && member.for_ms < self.settings.grace_ms
+            self.may_be_restarting(member)
                 && member.seat.role != SeatRole::Replica
                 && member.seat.is_started
-                && !self.automatic.contains(&member.seat.id)
+                && !self.sizes.contains_key(&member.seat.id)
         };
         if self.members.len() >= MEMBERS_MAX {
             Some(format!("the cluster has {MEMBERS_MAX} members"))
@@ -214,17 +216,14 @@ impl<'a> Situation<'a> {
             SeatRole::Replica => !member.seat.is_started || self.members.len() >= MEMBERS_MAX,
         };
         let mut unwanted = self.members.iter().filter(is_unwanted);
-        let dead = unwanted.find(|it| it.has_been(Condition::Silent, self.settings.grace_ms));
+        let dead = unwanted.find(|it| self.is_dead(it));
         Ok(dead.map(|it| decide(Action::Remove, it.seat, "it has been down for the grace period")))
     }
 
     /// Returns the next step toward the expected number of live voters.
     fn resize(&self) -> Result<Option<Decision>, String> {
         let (voters, size) = (self.voters().count(), self.own.size);
-        let disagrees = |voter: &&Standing| voter.profile.is_some_and(|it| it.size != size);
-        if let Some(voter) = self.voters().find(disagrees) {
-            return Err(format!("{} has another --autopilot-size", voter.seat.title()));
-        }
+        self.check_sizes()?;
         if voters > size {
             return self.shrink().map(Some);
         }
@@ -233,8 +232,7 @@ impl<'a> Situation<'a> {
         let best = spares.iter().max_by_key(|it| rank(it));
         let silent = self.voters().filter(|voter| voter.condition == Condition::Silent);
         let silent = silent.max_by_key(|voter| voter.for_ms);
-        let is_dead = |voter: &&Standing| voter.for_ms >= self.settings.grace_ms;
-        if let Some(dead) = silent.filter(is_dead).filter(|_| best.is_some()) {
+        if let Some(dead) = silent.filter(|voter| self.is_dead(voter) && best.is_some()) {
             let reason = "it has been down for the grace period, and a spare can replace it";
             return Ok(Some(decide(Action::Remove, dead.seat, reason)));
         }
@@ -259,14 +257,35 @@ impl<'a> Situation<'a> {
         }
     }
 
-    /// Removes a voter that is down, or else the least preferred one if all are stable.
+    /// Checks that the voters agree on the size. A dead voter has no say, and one that may be
+    /// restarting delays only a change toward a size that it has not reported.
+    fn check_sizes(&self) -> Result<(), String> {
+        let size = self.own.size;
+        let disagrees = |voter: &&Standing| voter.profile.is_some_and(|it| it.size != size);
+        if let Some(voter) = self.voters().find(disagrees) {
+            return Err(format!("{} has another --autopilot-size", voter.seat.title()));
+        }
+        let may_disagree = |voter: &&Standing| {
+            self.may_be_restarting(voter) && self.sizes.get(&voter.seat.id) != Some(&size)
+        };
+        match self.voters().find(may_disagree) {
+            Some(voter) if self.voters().count() != size => Err(format!(
+                "{} is down and may have another --autopilot-size; it counts until the grace \
+                 period ends",
+                voter.seat.title()
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Removes a dead voter, or else the least preferred one. The latter needs all to be stable,
+    /// because a silent voter's priority is unknown, and the remaining ones must form a quorum.
     fn shrink(&self) -> Result<Decision, String> {
         let (voters, size) = (self.voters().count(), self.own.size);
         let reason = format!("the cluster has {voters} voters and needs {size}");
-        let is_down = |it: &&Standing| it.has_been(Condition::Silent, self.settings.stable_ms());
         let all_stable = self.voters().all(|voter| self.is_stable(voter));
         let least = self.voters().min_by_key(|voter| rank(voter)).filter(|_| all_stable);
-        let decision = match self.voters().find(is_down).or(least) {
+        let decision = match self.voters().find(|voter| self.is_dead(voter)).or(least) {
             Some(voter) if voter.seat.id == self.own.id => self.hand_over(&reason),
             voter => voter.map(|voter| decide(Action::Remove, voter.seat, &reason)),
         };
@@ -290,6 +309,14 @@ impl<'a> Situation<'a> {
 
     fn is_stable(&self, member: &Standing) -> bool {
         member.has_been(Condition::Healthy, self.settings.stable_ms())
+    }
+
+    fn is_dead(&self, member: &Standing) -> bool {
+        member.has_been(Condition::Silent, self.settings.grace_ms)
+    }
+
+    fn may_be_restarting(&self, member: &Standing) -> bool {
+        member.condition == Condition::Silent && !self.is_dead(member)
     }
 }
 

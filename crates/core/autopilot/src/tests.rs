@@ -20,11 +20,18 @@ fn profile(id: u64, size: usize) -> Profile {
     Profile { id, name: format!("n{id}"), peer_urls: vec![url(id)], size, ..Profile::default() }
 }
 
-/// Runs the leader of `members` for `duration_ms` and returns its last step as text. Each letter is
-/// a member, with IDs from 1: `v` voter, `p` voter with a priority, `l` learner, `r` replica, `e`
-/// etcd voter. An upper-case member is down, and `W` has come back blank. `+` is a new node, and
-/// `=` one with the name of member 2.
+/// Runs a new leader of `members` for `duration_ms` and returns its last step as text.
 fn lead(members: &str, size: usize, duration_ms: u64) -> String {
+    let mut pilot = Pilot::new(profile(1, size), settings(&[]));
+    lead_round(&mut pilot, members, size, 0);
+    lead_round(&mut pilot, members, size, duration_ms)
+}
+
+/// Runs one round of the leader of `members` and returns its step as text. Each letter is a member,
+/// with IDs from 1: `v` voter, `p` voter with a priority, `o` voter with another size, `l` learner,
+/// `r` replica, `e` etcd voter. An upper-case member is down, and `W` has come back blank. `+` is a
+/// new node, and `=` one with the name of member 2.
+fn lead_round(pilot: &mut Pilot, members: &str, size: usize, now_ms: u64) -> String {
     let seat = |(id, letter): (u64, char)| {
         let role = match letter.to_ascii_lowercase() {
             'l' => SeatRole::Learner,
@@ -51,6 +58,7 @@ fn lead(members: &str, size: usize, duration_ms: u64) -> String {
             '+' => report(Profile { name: "new".to_owned(), ..profile }, blank),
             '=' => report(Profile { name: "n2".to_owned(), ..profile }, blank),
             'W' => report(Profile { id: 99, ..profile }, blank),
+            'o' => report(Profile { size: size + 2, ..profile }, NodeState::Member(state.clone())),
             'v' | 'p' | 'l' | 'r' => report(profile, NodeState::Member(state.clone())),
             _ => Err("refused".to_owned()),
         };
@@ -59,9 +67,7 @@ fn lead(members: &str, size: usize, duration_ms: u64) -> String {
     let probes: Vec<Probe> = members.clone().skip(1).map(probe).collect();
     let connected: BTreeSet<u64> =
         members.filter(|it| it.1.is_lowercase()).map(|it| it.0).collect();
-    let mut pilot = Pilot::new(profile(1, size), settings(&[]));
-    pilot.round(&state, &connected, &probes, 0);
-    let step = pilot.round(&state, &connected, &probes, duration_ms);
+    let step = pilot.round(&state, &connected, &probes, now_ms);
     step.decision.map(|it| it.to_string()).or(step.waiting).unwrap_or_default()
 }
 
@@ -88,8 +94,13 @@ fn leader_takes_one_safe_step() {
         ("vvVr+", 3, GRACE_MS, "add new"),
         ("vvv=", 3, stable, "n2 cannot be added, because a running member has its name"),
         ("vvvvv", 3, stable, "remove n5 (5): the cluster has 5 voters and needs 3"),
-        ("vVvvv", 3, stable, "remove n2"),
-        ("vVvvv", 3, soon, "the cluster has 5 voters and needs 3, but not all"),
+        ("vvvvv", 3, soon, "the cluster has 5 voters and needs 3, but not all"),
+        ("vVvvv", 3, GRACE_MS - 1, "n2 is down and may have another --autopilot-size"),
+        ("vVvvv", 3, GRACE_MS, "remove n2"),
+        ("vvvVV", 3, GRACE_MS, "remove n4"),
+        ("vvVVV", 3, GRACE_MS, "too few voters are healthy"),
+        ("vvVl", 5, stable, "n3 is down and may have another --autopilot-size"),
+        ("vvVl", 5, GRACE_MS, "remove n3"),
         ("vpp", 1, stable, "transfer leadership to n2"),
         ("vvel", 5, stable, "n3 does not respond as an autopilot"),
         ("vvp", 0, soon, ""),
@@ -99,6 +110,79 @@ fn leader_takes_one_safe_step() {
         let is_expected = found.starts_with(expected) && found.is_empty() == expected.is_empty();
         assert!(is_expected, "{members} of size {size} after {duration_ms} ms: {found:?}");
     }
+}
+
+/// Runs one leader through `rounds`: the time, the members, and the start of the expected step.
+fn follow(size: usize, rounds: &[(u64, &str, &str)]) {
+    let mut pilot = Pilot::new(profile(1, size), settings(&[]));
+    for (now_ms, members, expected) in rounds {
+        let found = lead_round(&mut pilot, members, size, *now_ms);
+        assert!(found.starts_with(expected), "{members} at {now_ms} ms: {found:?}");
+    }
+}
+
+#[test]
+fn shrink_waits_for_the_last_voter_of_a_rolling_restart() {
+    let unknown = "n2 is down and may have another --autopilot-size";
+    follow(
+        3,
+        &[
+            (0, "vovvv", "n2 has another --autopilot-size"),
+            (1000, "vVvvv", unknown),
+            (GRACE_MS, "vVvvv", unknown),
+            (GRACE_MS + 500, "vvvvv", "the cluster has 5 voters and needs 3, but not all"),
+            (GRACE_MS + 5500, "vvvvv", "remove n5"),
+            (GRACE_MS + 6000, "vvvv", "remove n4"),
+        ],
+    );
+}
+
+#[test]
+fn shrink_keeps_a_restarting_voter_that_has_the_new_size() {
+    let waiting = "the cluster has 5 voters and needs 3, but not all";
+    follow(
+        3,
+        &[
+            (0, "vvvvp", waiting),
+            (1000, "vvvvP", waiting),
+            (GRACE_MS, "vvvvP", waiting),
+            (GRACE_MS + 500, "vvvvp", waiting),
+            (GRACE_MS + 5500, "vvvvp", "remove n4"),
+        ],
+    );
+}
+
+#[test]
+fn shrink_removes_a_dead_voter_and_not_a_restarting_one() {
+    let waiting = "the cluster has 5 voters and needs 3, but not all";
+    follow(
+        3,
+        &[
+            (0, "vvvvv", waiting),
+            (1000, "vvvVv", waiting),
+            (GRACE_MS - 9000, "vVvVv", waiting),
+            (GRACE_MS + 1000, "vVvVv", "remove n4"),
+        ],
+    );
+}
+
+#[test]
+fn growth_waits_for_a_silent_voter_that_had_another_size() {
+    let unknown = "n3 is down and may have another --autopilot-size";
+    follow(
+        5,
+        &[
+            (0, "vvoll", "n3 has another --autopilot-size"),
+            (5000, "vvVll", unknown),
+            (GRACE_MS, "vvVll", unknown),
+            (GRACE_MS + 500, "vvvll", "promote n4"),
+        ],
+    );
+}
+
+#[test]
+fn silent_voter_with_the_same_size_does_not_delay_a_promotion() {
+    follow(5, &[(0, "vvvvl", "the cluster has 4 of 5 voters"), (5000, "vvvVl", "promote n5")]);
 }
 
 /// Runs ten rounds of blank nodes with IDs from 1, and returns their last steps. Each node is given

@@ -8,15 +8,16 @@
 //! - `rounds`: probes, and the steps that the policy returns.
 //! - `faults`: the faults.
 //!
-//! A run checks that only one cluster is ever founded, that members agree on the log, and that no
-//! replica is promoted. After the faults, the cluster must reach its size and keep its leader.
-//! After the loss of a majority, it must wait and name a remedy.
+//! A run checks that only one cluster is ever founded, that members agree on the log, that no
+//! replica is promoted, and that a silent member with a disk stays for the grace period. After the
+//! faults, the cluster must reach its size and keep its leader. After the loss of a majority, it
+//! must wait and name a remedy.
 
 mod faults;
 mod machine;
 mod rounds;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quoin_autopilot::SeatRole;
 use quoin_raft::{Body, Entry, Message, NodeId, Role};
@@ -47,6 +48,8 @@ pub enum AutopilotBug {
     LoneDeposal,
     /// Every follower appears to have a higher priority than the leader.
     PriorityCycle,
+    /// The leader takes a member for dead after five election timeouts.
+    EarlyRemoval,
 }
 
 /// The counts of a successful run.
@@ -87,6 +90,8 @@ struct World {
     committed: Vec<Entry>,
     /// The reasons for waiting that nodes have given.
     waiting: BTreeSet<String>,
+    /// The last round in which a member responded, by the IDs of the prober and the member.
+    responded_ms: BTreeMap<(u64, u64), u64>,
     counts: AutopilotCounts,
 }
 
@@ -110,6 +115,7 @@ pub fn run(seed: u64, bug: Option<AutopilotBug>) -> Result<AutopilotCounts, crat
         cluster: None,
         committed: Vec::new(),
         waiting: BTreeSet::new(),
+        responded_ms: BTreeMap::new(),
         counts: AutopilotCounts::default(),
     };
     world.start_machines();

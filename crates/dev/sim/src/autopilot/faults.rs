@@ -4,7 +4,7 @@ use quoin_api::replica::{is_replica_id, replica_id};
 use quoin_raft::{EntryKind, NodeId};
 
 use super::machine::Machine;
-use super::{AutopilotBug, World};
+use super::{AutopilotBug, ELECTION_MS, GRACE_MS, World};
 
 const MACHINES_MAX: usize = 9;
 
@@ -24,12 +24,14 @@ impl World {
     /// Adds a blank machine. Its DNS cache lacks all later machines until it is refreshed.
     fn add_machine(&mut self, is_replica: bool) {
         let (host, id) = (self.next_serial(), self.rng.seed() | 1);
+        let is_planted = self.bug == Some(AutopilotBug::EarlyRemoval);
         let mut machine = Machine {
             name: format!("m{host}"),
             host,
             side: false,
             priority: *self.rng.pick(&[0, 0, 0, 1, 2]),
             size: self.size,
+            grace_ms: if is_planted { 5 * ELECTION_MS } else { GRACE_MS },
             dns: self.hosts(),
             id: if is_replica { replica_id(id) } else { id },
             may_found: true,

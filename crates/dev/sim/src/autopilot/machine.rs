@@ -12,7 +12,7 @@ use quoin_raft::{
     Restored, Term,
 };
 
-use super::{ELECTION_MS, GRACE_MS, TICK_MS};
+use super::{ELECTION_MS, TICK_MS};
 use crate::check::{CheckResult, ensure};
 
 /// The URL that stands for all machines in DNS.
@@ -34,6 +34,7 @@ pub(super) struct Machine {
     pub(super) side: bool,
     pub(super) priority: u32,
     pub(super) size: usize,
+    pub(super) grace_ms: u64,
     /// The hosts in its cached DNS response.
     pub(super) dns: Vec<u64>,
     pub(super) id: u64,
@@ -123,7 +124,7 @@ impl Machine {
             is_replica: is_replica_id(self.id),
         };
         let peers = vec![DNS_URL.to_owned()];
-        let settings = PilotSettings { peers, grace_ms: GRACE_MS, election_ms: ELECTION_MS };
+        let settings = PilotSettings { peers, grace_ms: self.grace_ms, election_ms: ELECTION_MS };
         self.round = None;
         let Some(Disk { hard_state, entries, .. }) = self.disk.clone() else {
             self.process =

@@ -10,7 +10,7 @@ use quoin_autopilot::{
 use quoin_raft::NodeId;
 
 use super::machine::{Change, DNS_URL, Disk, Process, Round, encode};
-use super::{AutopilotBug, ELECTION_MS, World};
+use super::{AutopilotBug, ELECTION_MS, GRACE_MS, World};
 use crate::check::{CheckResult, ensure};
 use crate::trace::hash_of;
 
@@ -41,11 +41,20 @@ impl World {
                     .routes
                     .extend(step.routes.into_iter().map(|(id, urls)| (id, urls[0].clone())));
                 self.waiting.extend(step.waiting);
+                self.note_responses(at, &probes);
                 self.publish(at);
                 if step.is_removed {
                     self.rejoin(at);
                 }
                 step.decision.map_or(Ok(()), |decision| self.carry_out(at, decision, &state))
+            }
+        }
+    }
+
+    fn note_responses(&mut self, at: usize, probes: &[Probe]) {
+        for report in probes.iter().flat_map(|probe| &probe.result) {
+            if matches!(&report.state, NodeState::Member(state) if !state.is_caller_removed) {
+                self.responded_ms.insert((self.machines[at].id, report.profile.id), self.now_ms);
             }
         }
     }
@@ -145,6 +154,9 @@ impl World {
             "a replica is promoted".to_owned()
         })?;
         let (state, own) = (self.machines[at].state(), self.machines[at].id);
+        if action == Action::Remove {
+            self.check_removal(own, id, basis)?;
+        }
         let ids = |state: &MemberState| state.seats.iter().map(|it| it.id).collect::<Vec<_>>();
         let is_current =
             state.leader == own && state.term == basis.term && ids(&state) == ids(basis);
@@ -163,6 +175,17 @@ impl World {
             self.changes.push(Change::Decided(id, action));
         }
         Ok(())
+    }
+
+    /// Checks that a started member that still has its disk has either responded in this round, or
+    /// not for the grace period.
+    fn check_removal(&self, leader: u64, id: u64, basis: &MemberState) -> CheckResult {
+        let is_started = basis.seats.iter().any(|seat| seat.id == id && seat.is_started);
+        let has_disk = self.machines.iter().any(|it| it.id == id && it.disk.is_some());
+        let silent_ms = self.responded_ms.get(&(leader, id)).map_or(0, |at_ms| self.now_ms - at_ms);
+        ensure(!is_started || !has_disk || !(1..GRACE_MS).contains(&silent_ms), || {
+            format!("{id:x} is removed before the grace period, after {silent_ms} ms of silence")
+        })
     }
 
     pub(super) fn renew_id(&mut self, at: usize) {
