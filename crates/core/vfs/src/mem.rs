@@ -59,6 +59,7 @@ struct MemFsState {
     stopped: bool,
     /// Countdown of file syncs until an injected failure.
     failing_sync: Option<u64>,
+    is_volatile: bool,
 }
 
 impl MemFs {
@@ -66,6 +67,15 @@ impl MemFs {
     #[must_use]
     pub fn new() -> Self {
         Self::with_root(MemDirectory::default())
+    }
+
+    /// Creates an empty file system that keeps only the current content of each file. It needs half
+    /// the memory, but cannot simulate a power loss.
+    #[must_use]
+    pub fn volatile() -> Self {
+        let fs = Self::new();
+        fs.state().is_volatile = true;
+        fs
     }
 
     fn with_root(root: MemDirectory) -> Self {
@@ -77,6 +87,7 @@ impl MemFs {
             stop_after: None,
             stopped: false,
             failing_sync: None,
+            is_volatile: false,
         };
         Self { state: Arc::new(Mutex::new(state)) }
     }
@@ -184,7 +195,7 @@ impl MemFsState {
         if let Some(node) = existing {
             return Ok(Arc::clone(node.file()?));
         }
-        let content = Arc::new(Mutex::new(FileContent::default()));
+        let content = Arc::new(Mutex::new(FileContent::new(self.is_volatile)));
         let change = self.next_change();
         lock(&parent).insert(change, name, Inode::File(Arc::clone(&content)));
         Ok(content)

@@ -77,7 +77,12 @@ pub fn clients_with(
     retry_timeout: Option<Duration>,
 ) -> Result<S3Clients, Error> {
     // The HTTP client uses the process-wide crypto provider, which may already be installed.
-    rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
+    if !quoin_critical_task::is_embedded() {
+        rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
+    } else if rustls::crypto::CryptoProvider::get_default().is_none() {
+        let reason = "to use S3, the application must install a default rustls CryptoProvider";
+        return Err(Error::Settings(reason.to_owned()));
+    }
     check_variables(&builder).map_err(Error::Settings)?;
     let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
     let retry = match retry_timeout {

@@ -101,7 +101,7 @@ impl Repository {
 
     /// Creates an unencrypted repository on top of any object store.
     pub(crate) fn with_store(store: impl ObjectStore) -> Result<Self, Error> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = quoin_critical_task::runtime();
         Ok(Self {
             store: Box::new(store),
             without_checksum: None,

@@ -17,7 +17,6 @@ mod snapshots;
 mod tests;
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use quoin_log as log;
@@ -63,7 +62,7 @@ impl Shipper {
         let shared = Arc::new(ShipperContext::new(repository, source, settings, clock, fs));
         let spawn = |name: &str, body: fn(&Arc<ShipperContext>)| {
             let shared = Arc::clone(&shared);
-            let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || body(&shared));
+            let spawned = quoin_critical_task::spawn_thread(name, move || body(&shared));
             spawned.map(drop).map_err(Error::local)
         };
         spawn("backup-marks", |shared| {
@@ -102,5 +101,11 @@ impl Shipper {
         if state.is_flushed != Some(true) {
             log::warn!("stopped before the end of the log was backed up");
         }
+    }
+}
+
+impl Drop for Shipper {
+    fn drop(&mut self) {
+        self.shared.update(|state| state.is_stopping = true);
     }
 }

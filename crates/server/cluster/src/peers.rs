@@ -2,6 +2,7 @@
 //!
 //! See `peer` for the wire protocol and `node` for message handling.
 
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -49,12 +50,14 @@ pub struct Peers {
     /// Set once the transport exists. No message is sent before the consensus thread first runs.
     transport: Mutex<Option<Arc<Transport>>>,
     /// Serves forwarded learner promotions. Set together with `transport`.
-    changes: OnceLock<MemberChanges>,
+    changes: Mutex<Option<MemberChanges>>,
     /// Serves probes. Set together with `transport`.
     autopilot: OnceLock<Arc<Autopilot>>,
     /// Serves requests for this member's state.
     states: OnceLock<Arc<MemberStates>>,
     snapshot_rate: SendRate,
+    /// A random number that identifies this run of the member.
+    run_id: u64,
     runtime: Handle,
     snapshots: Arc<SnapshotReceiver>,
     unknown_senders: UnknownSenders,
@@ -79,7 +82,7 @@ impl Peers {
         let removed = Arc::new(Notify::new());
         let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&fs), dir.store()));
         let unknown_senders = UnknownSenders::new(seed_urls, dialer, runtime.clone());
-        let (transport, changes) = (Mutex::new(None), OnceLock::new());
+        let (transport, changes) = (Mutex::new(None), Mutex::new(None));
         Self {
             member,
             fs,
@@ -89,6 +92,7 @@ impl Peers {
             autopilot: OnceLock::new(),
             states: OnceLock::new(),
             snapshot_rate,
+            run_id: RandomState::new().build_hasher().finish(),
             runtime,
             snapshots,
             unknown_senders,
@@ -99,10 +103,18 @@ impl Peers {
     /// Attaches the transport and registers the current members as its peers. `changes` serves the
     /// learner promotions that peers forward, and `autopilot` their probes.
     pub fn connect(&self, transport: Arc<Transport>, changes: MemberChanges, autopilot: Autopilot) {
-        self.changes.get_or_init(|| changes);
+        *self.changes.lock().unwrap_or_else(PoisonError::into_inner) = Some(changes);
         self.autopilot.get_or_init(|| Arc::new(autopilot));
         *self.transport.lock().unwrap_or_else(PoisonError::into_inner) = Some(transport);
         self.members_changed();
+    }
+
+    /// Stops and detaches the transport. It refers to this adapter, so neither is freed before.
+    pub fn disconnect(&self) {
+        let changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let transport = self.transport.lock().unwrap_or_else(PoisonError::into_inner).take();
+        transport.inspect(|transport| transport.stop());
+        drop(changes);
     }
 
     /// Reports this member's state from `states` to the peers that ask for it.
@@ -115,6 +127,10 @@ impl Peers {
         if let (Some(autopilot), Some(transport)) = (self.autopilot.get(), self.transport()) {
             autopilot.run(&transport, &*self).await;
         }
+    }
+
+    fn changes(&self) -> Option<MemberChanges> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn transport(&self) -> Option<Arc<Transport>> {
@@ -153,13 +169,13 @@ impl PeerNetwork for Peers {
     }
 
     fn ask_witness(&self, request: WitnessRequest) {
-        if let Some(changes) = self.changes.get() {
+        if let Some(changes) = self.changes() {
             changes.witness().ask(request);
         }
     }
 
     fn retire_witness(&self, witness: Witness) {
-        if let Some(changes) = self.changes.get() {
+        if let Some(changes) = self.changes() {
             changes.witness().retire(witness);
         }
     }
@@ -167,8 +183,8 @@ impl PeerNetwork for Peers {
     fn send_snapshot(&self, message: Message, checkpoint: Checkpoint) {
         let Some(transport) = self.transport() else { return };
         let (member, runtime) = (Arc::clone(&self.member), self.runtime.clone());
-        let rate = self.snapshot_rate;
-        OutgoingSnapshot { member, transport, runtime, rate, message }.start(checkpoint);
+        let (rate, run_id) = (self.snapshot_rate, self.run_id);
+        OutgoingSnapshot { member, transport, runtime, rate, run_id, message }.start(checkpoint);
     }
 
     fn leader_link(&self, leader: NodeId) -> LeaderLink {
@@ -320,7 +336,7 @@ impl Inbound for Peers {
     }
 
     fn request(&self, request: Request<Incoming>) -> BoxFuture<Option<Response<String>>> {
-        let (changes, member) = (self.changes.get().cloned(), Arc::clone(&self.member));
+        let (changes, member) = (self.changes(), Arc::clone(&self.member));
         let (pilot, states) = (self.autopilot.get().cloned(), self.states.get().cloned());
         Box::pin(async move {
             match request.uri().path() {

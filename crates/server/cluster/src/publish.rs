@@ -74,8 +74,9 @@ pub async fn attributes(
 /// then it knows neither its peers nor the cluster version, and could publish an entry that crashes
 /// a peer.
 async fn wait_until_added(member: &NodeHandle) {
+    let started = Instant::now();
     while member.peek().membership().member(member.id).is_none() {
-        tokio::time::sleep(DECISION_POLL).await;
+        pause(started, DECISION_POLL).await;
     }
 }
 
@@ -129,9 +130,10 @@ async fn propose_attributes(
 /// ready. A new cluster briefly has none. The wait is bounded, so the member also serves if no
 /// version is decided.
 pub async fn wait_for_cluster_version(member: &NodeHandle) {
+    let started = Instant::now();
     let decided = async {
         while member.view().membership().version().is_none() {
-            tokio::time::sleep(DECISION_POLL).await;
+            pause(started, DECISION_POLL).await;
         }
     };
     tokio::time::timeout(DECISION_WAIT_MAX, decided).await.ok();
@@ -142,7 +144,8 @@ pub async fn wait_for_cluster_version(member: &NodeHandle) {
 pub async fn cluster_version(peer_versions: Arc<PeerVersions>) {
     let member = &peer_versions.member;
     let mut was_leader = false;
-    let (mut next_poll, mut next_log) = (Instant::now(), Instant::now());
+    let started = Instant::now();
+    let (mut next_poll, mut next_log) = (started, started);
     loop {
         let is_leader = member.is_leader();
         // A new leader polls immediately, because a new cluster has no version until it does.
@@ -159,8 +162,14 @@ pub async fn cluster_version(peer_versions: Arc<PeerVersions>) {
             next_poll = Instant::now() + poll_interval(&peer_versions);
         }
         was_leader &= is_leader;
-        tokio::time::sleep(LEADER_POLL).await;
+        pause(started, LEADER_POLL).await;
     }
+}
+
+/// Sleeps between two polls. The interval grows with the time since `started`, up to `longest`, so
+/// that a single member starts without delay and a long wait costs little.
+async fn pause(started: Instant, longest: Duration) {
+    tokio::time::sleep((started.elapsed() / 16).clamp(Duration::from_micros(1), longest)).await;
 }
 
 fn poll_interval(peer_versions: &PeerVersions) -> Duration {

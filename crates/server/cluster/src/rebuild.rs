@@ -16,7 +16,7 @@ use quoin_node::raft::NodeId;
 use quoin_node::recover::rebuild::clear_alarm_marker;
 use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
-use quoin_runtime::{Input, restart_for_rebuild};
+use quoin_runtime::{Halted, Input, restart_for_rebuild};
 use quoin_store::Member as StoredMember;
 use tokio::time::{Instant, sleep};
 
@@ -125,7 +125,8 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
                 member.input(Input::TransferLeader(NodeId(target))).ok();
             }
             Some(_) if can_rebuild && healthy.len() > voters.len() / 2 => {
-                restart_for_rebuild(fs.as_ref(), dir, &reason);
+                let Halted = restart_for_rebuild(fs.as_ref(), dir, &reason);
+                return;
             }
             Some(_) | None if has_logged => {}
             Some(_) | None if !can_rebuild => {

@@ -3,14 +3,13 @@
 //! The form is negotiated for each transfer, because a member can be upgraded or downgraded at any
 //! time. A quoin gets a state transfer (`store::transfer`), and any other member a database.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
-use std::sync::{Arc, LazyLock};
-use std::thread;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quoin_api::error::Error;
+use quoin_critical_task::spawn_thread;
 use quoin_log as log;
 use quoin_metrics::Direction;
 use quoin_node::raft::{Message, NodeId};
@@ -33,15 +32,14 @@ const REPORT_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// during the installation.
 const RENEWAL_BYTES: u64 = RETAINED_BYTES_MAX as u64 / 3;
 
-/// Distinguishes this process from all others that could send a snapshot in the same term.
-static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());
-
 /// One snapshot to send.
 pub(crate) struct OutgoingSnapshot {
     pub(crate) member: Arc<NodeHandle>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) runtime: Handle,
     pub(crate) rate: SendRate,
+    /// Distinguishes this run of the member from all others that could send in the same term.
+    pub(crate) run_id: u64,
     pub(crate) message: Message,
 }
 
@@ -57,14 +55,13 @@ impl OutgoingSnapshot {
                 SnapshotOffer::Unavailable => return report_snapshot(&runtime, member, to, false),
             };
             // Use a new thread, because a pool thread could not regain its priority.
-            let spawned =
-                thread::Builder::new().name("snapshot-send".to_owned()).spawn(move || {
-                    yield_to_requests();
-                    match offer {
-                        Some(offer) => self.send_transfer(&checkpoint, offer),
-                        None => self.send_database(&checkpoint),
-                    }
-                });
+            let spawned = spawn_thread("snapshot-send", move || {
+                yield_to_requests();
+                match offer {
+                    Some(offer) => self.send_transfer(&checkpoint, offer),
+                    None => self.send_database(&checkpoint),
+                }
+            });
             if let Err(error) = spawned {
                 log_failure(&error);
                 report_snapshot(&runtime, member, to, false);
@@ -94,7 +91,7 @@ impl OutgoingSnapshot {
     }
 
     fn send_transfer(self, checkpoint: &Checkpoint, offer: TransferOffer) {
-        let origin = TransferOrigin { process: *PROCESS, term: self.message.term.0 };
+        let origin = TransferOrigin { process: self.run_id, term: self.message.term.0 };
         let mut stream = checkpoint.transfer(origin, offer, TRANSFER_BATCH_BYTES);
         let (member, started) = (Arc::clone(&self.member), Instant::now());
         let peer = format!("{:x}", self.to());

@@ -205,7 +205,7 @@ impl Config {
     }
 
     /// Returns an `--initial-cluster` value that contains only this member, under `name`.
-    fn single_member_cluster(&self, name: &str) -> String {
+    pub fn single_member_cluster(&self, name: &str) -> String {
         let urls = self.initial_advertise_peer_urls.iter();
         let pairs: Vec<String> = urls.map(|url| format!("{name}={url}")).collect();
         pairs.join(",")

@@ -14,6 +14,5 @@ pub mod db_status;
 pub mod exporter;
 mod gateway;
 pub mod http;
-pub mod memory;
 pub mod serve;
 pub mod tls;

@@ -79,8 +79,8 @@ impl NetworkThreads {
     pub fn stop(self) {
         self.stop.send_replace(true);
         for handle in self.threads {
-            // A panic on one of these threads aborts the process, so the join cannot fail.
-            handle.join().expect("a network thread does not unwind");
+            // `AbortOnPanic` has already reported any panic.
+            handle.join().ok();
         }
     }
 }
@@ -92,12 +92,16 @@ fn spawn<F>(
 where
     F: Future<Output = ()>,
 {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let name = format!("network-{number}");
-    thread::Builder::new().name(name).spawn(move || {
+    let runtime = quoin_critical_task::runtime()?;
+    quoin_critical_task::spawn_thread(&format!("network-{number}"), move || {
         // Abort on panic, because the connections assigned to this thread would otherwise hang.
         let _abort = AbortOnPanic;
-        runtime.block_on(body());
+        runtime.block_on(async {
+            tokio::select! {
+                () = body() => {}
+                () = quoin_critical_task::closed() => {}
+            }
+        });
     })
 }
 

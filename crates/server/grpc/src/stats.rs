@@ -190,7 +190,7 @@ fn level(config: &Config, took: Duration) -> Option<Level> {
     let is_slow = took > config.warning_unary_request_duration.std();
     let warns = is_slow && SAMPLER.with_borrow_mut(|sampler| sampler.should_log(Instant::now()));
     let level = if warns { Level::Warn } else { Level::Debug };
-    log::logger().enabled(level).then_some(level)
+    log::enabled(level).then_some(level)
 }
 
 fn number(count: usize) -> i64 {

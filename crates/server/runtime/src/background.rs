@@ -14,7 +14,7 @@ use quoin_vfs::Reclaimer;
 
 /// Base write rate of a background job: 96 MB/s. The rate is multiplied by the backlog factor.
 const BACKGROUND_BYTES_PER_US: u64 = 96;
-/// The nice value of background threads. On Linux it applies per thread.
+/// The nice value of background threads.
 const BACKGROUND_NICE: i32 = 10;
 
 /// The WAL counts as busy for this long after a sync.
@@ -106,7 +106,9 @@ pub(crate) fn reclaim(schedule: &Weak<BackgroundSchedule>) {
         while reclaimer.step() {
             pace();
         }
-        thread::sleep(RECLAIM_POLL);
+        if !quoin_critical_task::sleep(RECLAIM_POLL) {
+            return;
+        }
     }
 }
 
@@ -135,7 +137,7 @@ impl BackgroundThrottle {
         let factor = self.backlog_factor.load(Ordering::Relaxed).max(1);
         let bytes_per_us = BACKGROUND_BYTES_PER_US.saturating_mul(factor);
         let time = Duration::from_micros(bytes as u64 / bytes_per_us);
-        thread::sleep(self.next.saturating_duration_since(now));
+        quoin_critical_task::sleep(self.next.saturating_duration_since(now));
         self.next = self.next.max(now) + time;
         self.resumed = Instant::now();
     }
@@ -143,7 +145,7 @@ impl BackgroundThrottle {
 
 /// Lowers the calling thread's priority below that of request threads. Best effort.
 pub fn yield_to_requests() {
-    rustix::process::setpriority_process(None, BACKGROUND_NICE).ok();
+    quoin_platform::set_thread_nice(BACKGROUND_NICE);
 }
 
 #[cfg(test)]

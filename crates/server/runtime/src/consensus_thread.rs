@@ -7,14 +7,13 @@
 //! Each loop iteration drains both sources, ticks if a tick is due, and then runs turns until the
 //! node is idle. A turn is one pass that takes Raft's `Ready` and applies committed entries.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use quoin_critical_task::AbortOnPanic;
+use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_log as log;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
@@ -30,9 +29,10 @@ use quoin_vfs::FileSystem;
 use crate::admission::AdmissionController;
 use crate::background::{self, BackgroundThrottle, yield_to_requests};
 use crate::corruption::{self, restart_for_rebuild};
+use crate::halt::{Halted, halt};
 use crate::hashes::{CompactionHashes, store_bytes};
 use crate::inputs::{Input, QueuedInput};
-use crate::log_thread::{LogThread, SlowSyncs, exit_fatal};
+use crate::log_thread::{LogThread, SlowSyncs};
 use crate::member::NodeHandle;
 use crate::member_log_lines::KnownMembers;
 use crate::node_metrics::{record_storage, record_turn};
@@ -101,9 +101,9 @@ pub struct NodeThreads {
 impl NodeThreads {
     /// Waits for both threads to exit. Send [`QueuedInput::Stop`] first.
     pub fn join(self) {
-        // A panic on either thread has already aborted the process.
-        self.consensus.join().expect("the consensus thread does not unwind");
-        self.log.join().expect("the log thread does not unwind");
+        // `AbortOnPanic` has already reported any panic.
+        self.consensus.join().ok();
+        self.log.join().ok();
     }
 }
 
@@ -160,6 +160,7 @@ pub fn start(
         turn_started_at: Instant::now(),
         last_leader_tick: None,
         compacted_at: None,
+        is_embedded: quoin_critical_task::is_embedded(),
         is_replaying: true,
         backlog_factor: Arc::default(),
     };
@@ -182,9 +183,8 @@ fn start_maintenance(deps: &Dependencies) -> std::io::Result<()> {
 
 /// Spawns a thread whose panic aborts the process, because its state may be half applied.
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle<()>> {
-    let abort = AbortOnPanic;
-    thread::Builder::new().name(name.to_owned()).spawn(move || {
-        let _abort = abort;
+    spawn_thread(name, move || {
+        let _abort = AbortOnPanic;
         body();
     })
 }
@@ -209,6 +209,7 @@ struct ConsensusThread {
     last_leader_tick: Option<Instant>,
     /// The time at which the compaction that is still in progress was applied.
     compacted_at: Option<Instant>,
+    is_embedded: bool,
     /// True during startup replay, whose entries the previous process already counted and reported.
     is_replaying: bool,
     /// The last log index at startup.
@@ -246,7 +247,9 @@ impl ConsensusThread {
             if is_stopped {
                 stop_by.get_or_insert_with(|| Instant::now() + STOP_CHECKPOINT_WAIT);
             }
-            if stop_by.is_some_and(|by| self.node.prepare_stop() || Instant::now() >= by) {
+            if self.must_halt()
+                || stop_by.is_some_and(|by| self.node.prepare_stop() || Instant::now() >= by)
+            {
                 return self.stop();
             }
             if !has_requests {
@@ -299,7 +302,15 @@ impl ConsensusThread {
         if matches!(&input, Input::Snapshot(..)) {
             self.deps.member.metrics.consensus.snapshot_apply_in_progress.set(1);
         }
-        let Ok(()) = driver::handle_input(self, input);
+        if !self.must_halt() {
+            // An error has closed the scope, which `must_halt` reports from now on.
+            driver::handle_input(self, input).ok();
+        }
+    }
+
+    /// Returns whether this member is embedded and must not process anything more.
+    fn must_halt(&self) -> bool {
+        self.is_embedded && quoin_critical_task::is_closed()
     }
 
     fn tick(&mut self, next_tick: &mut Instant) {
@@ -341,15 +352,11 @@ impl ConsensusThread {
     fn finish_rebuild(&self) {
         self.deps.member.corruption.set_rebuilt();
         let (fs, dir) = (Arc::clone(&self.deps.fs), self.deps.data_dir.clone());
-        let spawned =
-            thread::Builder::new().name("rebuilt".to_owned()).spawn(move || match rebuild::finish(
-                fs.as_ref(),
-                &dir,
-            ) {
-                Ok(()) => log::info!("rebuilt this member from its peers"),
-                Err(error) => log::warn!("failed to remove the corrupt files",
+        let spawned = spawn_thread("rebuilt", move || match rebuild::finish(fs.as_ref(), &dir) {
+            Ok(()) => log::info!("rebuilt this member from its peers"),
+            Err(error) => log::warn!("failed to remove the corrupt files",
                     "error" => error.to_string()),
-            });
+        });
         if let Err(error) = spawned {
             log::warn!("failed to remove the corrupt files", "error" => error.to_string());
         }
@@ -425,7 +432,7 @@ impl ConsensusThread {
         let factor = Arc::clone(&self.backlog_factor);
         let (data_dir, member) = (self.deps.data_dir.clone(), &self.deps.member);
         let metadata = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
-        let spawned = thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
+        let spawned = spawn_thread("checkpoint", move || {
             // If this thread died without reporting, no further checkpoint would start and writes
             // would stall.
             let _abort = AbortOnPanic;
@@ -452,15 +459,14 @@ impl ConsensusThread {
             drop(inputs.send(Input::Checkpointed(written).into()));
         });
         if let Err(error) = spawned {
-            exit_fatal("failed to start a thread", &error.to_string());
+            let Halted = halt("failed to start a thread", &error.to_string());
         }
     }
 }
 
 impl Environment for ConsensusThread {
     type Clients = RuntimeWaiters;
-    /// Failures terminate the process instead of returning.
-    type StopReason = Infallible;
+    type StopReason = Halted;
 
     fn node(&mut self) -> &mut Node<RuntimeWaiters> {
         &mut self.node
@@ -475,9 +481,9 @@ impl Environment for ConsensusThread {
         self.deps.network.leader_link(leader)
     }
 
-    fn begin_turn(&mut self) -> Result<(), Infallible> {
+    fn begin_turn(&mut self) -> Result<(), Halted> {
         self.turn_started_at = Instant::now();
-        Ok(())
+        if self.must_halt() { Err(Halted) } else { Ok(()) }
     }
 
     fn end_turn(&mut self, counts: TurnCounts, events: &[NodeEvent]) {
@@ -497,12 +503,12 @@ impl Environment for ConsensusThread {
         notices.iter().for_each(|notice| log::write(&notice_record(id, notice)));
     }
 
-    fn send(&mut self, messages: Vec<Message>) -> Result<(), Infallible> {
+    fn send(&mut self, messages: Vec<Message>) -> Result<(), Halted> {
         self.deps.network.send(messages);
         Ok(())
     }
 
-    fn write_log(&mut self, work: LogWork) -> Result<(), Infallible> {
+    fn write_log(&mut self, work: LogWork) -> Result<(), Halted> {
         if let (Some(meta), Some(_)) = (&work.snapshot, &work.adopt) {
             log_installed(meta);
             let view = self.node.store().view();
@@ -511,17 +517,16 @@ impl Environment for ConsensusThread {
             // The entries that the snapshot skips may have deleted users.
             (self.deps.auth_changes)(AuthChange::Replaced);
         }
-        // The log thread can exit first only by terminating the process.
-        self.log.send(work).expect("the log thread outlives the consensus thread");
-        Ok(())
+        // The log thread exits first only after it has halted the member.
+        self.log.send(work).map_err(|_| Halted)
     }
 
-    fn publish_v2(&mut self, changes: V2Changes) -> Result<(), Infallible> {
+    fn publish_v2(&mut self, changes: V2Changes) -> Result<(), Halted> {
         (self.deps.v2_changes)(changes);
         Ok(())
     }
 
-    fn publish(&mut self, published: PublishedView) -> Result<(), Infallible> {
+    fn publish(&mut self, published: PublishedView) -> Result<(), Halted> {
         let PublishedView { pre_compaction_views: passed, view, members_changed } = published;
         self.note_compaction(&view);
         self.known.update(&view, members_changed).iter().for_each(log::write);
@@ -533,7 +538,7 @@ impl Environment for ConsensusThread {
         self.deps.member.publish_status(status);
     }
 
-    fn handle(&mut self, event: NodeEvent) -> Result<(), Infallible> {
+    fn handle(&mut self, event: NodeEvent) -> Result<(), Halted> {
         match event {
             NodeEvent::Leader(leader) => {
                 let (id, term) = (self.node.options().id, self.node.raft().term());
@@ -571,7 +576,7 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
-    fn complete(&mut self, answers: Vec<Completion<RuntimeWaiters>>) -> Result<(), Infallible> {
+    fn complete(&mut self, answers: Vec<Completion<RuntimeWaiters>>) -> Result<(), Halted> {
         // Batch the responses so that each network thread is woken only once.
         let mut responses = ResponseBatch::default();
         for answer in answers {
@@ -593,7 +598,7 @@ impl Environment for ConsensusThread {
         log::warn!("failed to process Raft message", "error" => error.to_string());
     }
 
-    fn fail(&mut self, fatal: NodeFatal) -> Infallible {
+    fn fail(&mut self, fatal: NodeFatal) -> Halted {
         // The member cannot continue, so it restarts to be rebuilt if the others can form a quorum
         // without it. With two voters they never can.
         let has_others = self.node.raft().conf().voters.len() > 2;
@@ -602,14 +607,14 @@ impl Environment for ConsensusThread {
             (NodeFatal::Apply(_), Some(corruption)) if has_others => {
                 restart_for_rebuild(fs, dir, &corruption)
             }
-            (NodeFatal::Apply(reason), _) => exit_fatal("failed to apply an entry", &reason),
+            (NodeFatal::Apply(reason), _) => halt("failed to apply an entry", &reason),
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other
             // log may be the corrupt one, and this member may hold the last copy of a committed
             // entry.
             (NodeFatal::Log(error @ StepError::LogLost { .. }), _) if has_others => {
                 restart_for_rebuild(fs, dir, &error.to_string())
             }
-            (NodeFatal::Log(error), _) => exit_fatal(
+            (NodeFatal::Log(error), _) => halt(
                 "this member's log conflicts with the entries that it acknowledged",
                 &error.to_string(),
             ),

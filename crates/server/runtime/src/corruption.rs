@@ -8,13 +8,11 @@
 //! See `quoin_cluster::rebuild` for that decision and `quoin_node::recover::rebuild` for the
 //! rebuild.
 
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
+use quoin_critical_task::{sleep, spawn_thread};
 use quoin_log as log;
 use quoin_node::DataDir;
 use quoin_node::recover::rebuild;
@@ -23,7 +21,7 @@ use quoin_store::{Checkpoint, CheckpointError};
 use quoin_vfs::FileSystem;
 
 use crate::background::{BackgroundSchedule, yield_to_requests};
-use crate::log_thread::exit_fatal;
+use crate::halt::{Halted, halt, restart_member};
 
 /// The read rate of a scrub, in bytes per second.
 const SCRUB_BYTES_PER_S: u64 = 16 << 20;
@@ -84,24 +82,13 @@ impl CorruptionState {
 
 /// Writes the corruption marker and re-executes the program. The process ID is unchanged, so a
 /// supervisor sees only a pause.
-pub fn restart_for_rebuild(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> ! {
+pub fn restart_for_rebuild(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Halted {
     log::error!("found corruption; restarting to rebuild this member from its peers",
         "error" => reason.to_owned());
     if let Err(error) = rebuild::mark_corrupt(fs, dir, reason) {
-        exit_fatal("failed to write the corruption marker", &error.to_string());
+        return halt("failed to write the corruption marker", &error.to_string());
     }
-    restart_process()
-}
-
-/// Replaces this process with a new run of the same program and arguments.
-pub fn restart_process() -> ! {
-    let mut arguments = std::env::args_os();
-    let mut program = Command::new("/proc/self/exe");
-    if let Some(name) = arguments.next() {
-        program.arg0(name);
-    }
-    let error = program.args(arguments).exec();
-    exit_fatal("failed to restart the process", &error.to_string())
+    restart_member(&format!("rebuild it from its peers; its data is corrupt: {reason}"))
 }
 
 /// Spawns a thread that slowly reads all stored data shortly after startup and then every `period`,
@@ -113,12 +100,10 @@ pub(crate) fn scrub(
     corruption: CorruptionState,
     schedule: Arc<BackgroundSchedule>,
 ) -> std::io::Result<()> {
-    let scrubber = thread::Builder::new().name("scrub".to_owned());
     let run = move || {
         yield_to_requests();
         let mut pause = period.min(FIRST_SCRUB_DELAY);
-        loop {
-            thread::sleep(pause);
+        while sleep(pause) {
             pause = period;
             let started_at = Instant::now();
             match scrub_once(fs.as_ref(), &dir, &schedule) {
@@ -133,7 +118,7 @@ pub(crate) fn scrub(
             }
         }
     };
-    scrubber.spawn(run).map(drop)
+    spawn_thread("scrub", run).map(drop)
 }
 
 /// Why a scrub did not find everything intact.
@@ -167,7 +152,7 @@ fn scrub_once(
             if unpaced >= SCRUB_STEP_BYTES {
                 let at_rate = std::mem::take(&mut unpaced) * 1_000_000 / SCRUB_BYTES_PER_S;
                 let pause = schedule.pause_after(started.elapsed(), Instant::now());
-                thread::sleep(pause.max(Duration::from_micros(at_rate)));
+                sleep(pause.max(Duration::from_micros(at_rate)));
                 started = Instant::now();
             }
         };
@@ -188,7 +173,7 @@ fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
     };
     let Err(first) = read() else { return Ok(()) };
     // Retry: the read may have raced with an append or with the removal of a segment.
-    thread::sleep(RECHECK_DELAY);
+    sleep(RECHECK_DELAY);
     match read() {
         Ok(_) => Ok(()),
         Err(second) if second == first => Err(second),

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, SyncSender, TrySendError};
 use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::Instant;
 
+use quoin_critical_task::spawn_thread;
 use quoin_gocompat::size;
 use quoin_log::{self as log, record};
 use quoin_store::{CompactionHash, HashKv, View};
@@ -110,7 +110,7 @@ impl CompactionHashes {
                     hashes.in_flight.fetch_sub(1, Ordering::Release);
                 }
             };
-            if let Err(error) = thread::Builder::new().name("hash".to_owned()).spawn(body) {
+            if let Err(error) = spawn_thread("hash", body) {
                 log::warn!("failed to start a thread", "error" => error.to_string());
             }
             sender

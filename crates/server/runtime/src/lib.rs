@@ -14,7 +14,7 @@
 //! - Log work is written in the order of the turns that produced it. Messages that depend on it are
 //!   sent only after a sync that covers it.
 //! - The log thread never blocks on the consensus thread, so the two cannot deadlock.
-//! - A failed WAL write or sync terminates the process before it sends anything more.
+//! - A failed WAL write or sync halts the member (`halt`) before it sends anything more.
 //!
 //! In reading order:
 //! - [`NodeHandle`] (propose, confirm reads, load the view) and `proposal` (encoding and metrics)
@@ -31,6 +31,7 @@ pub mod audit;
 mod background;
 mod consensus_thread;
 mod corruption;
+mod halt;
 mod hash_requests;
 mod hashes;
 mod inputs;
@@ -48,7 +49,8 @@ mod view_notifier;
 
 pub use background::{BackgroundSchedule, yield_to_requests};
 pub use consensus_thread::{Dependencies, NodeThreads, start};
-pub use corruption::{CorruptionState, restart_for_rebuild, restart_process};
+pub use corruption::{CorruptionState, restart_for_rebuild};
+pub use halt::{Halted, restart_member};
 pub use hashes::{CompactionHashes, store_bytes};
 pub use inputs::{INPUTS_MAX, Input, PeerQueuePermit, QueuedInput};
 pub use member::{NodeHandle, QueueStats, RequestLimits};

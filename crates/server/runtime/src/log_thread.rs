@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
-use std::thread;
 use std::time::{Duration, Instant};
 
+use quoin_critical_task::spawn_thread;
 use quoin_log as log;
 use quoin_metrics::Metrics;
 use quoin_node::LogWork;
@@ -14,6 +14,7 @@ use quoin_node::wal::{ReleasedSegments, Spare, Wal};
 use quoin_vfs::FileSystem;
 
 use crate::background::{BackgroundSchedule, yield_to_requests};
+use crate::halt::{Halted, halt};
 use crate::inputs::{Input, QueuedInput};
 use crate::peer_network::PeerNetwork;
 
@@ -54,7 +55,8 @@ impl LogThread {
             }
             let sealed = self.wal.sealed_index();
             if let Err(error) = self.write(&batch) {
-                exit_fatal("failed to save the Raft log", &error);
+                let Halted = halt("failed to save the Raft log", &error);
+                return;
             }
             if self.wal.sealed_index() != sealed {
                 // Without this hint, the next checkpoint only starts later.
@@ -123,8 +125,7 @@ impl LogThread {
         }
         let Some(job) = self.wal.spare_job() else { return };
         let sender = self.spare.0.clone();
-        let name = "log-segment".to_owned();
-        let spawned = thread::Builder::new().name(name).spawn(move || {
+        let spawned = spawn_thread("log-segment", move || {
             let spare = job.run().inspect_err(|error| {
                 log::warn!("failed to prepare a log segment", "error" => error.to_string());
             });
@@ -147,7 +148,7 @@ fn free_in_background(released: ReleasedSegments) {
         drop(released);
     };
     // If spawning fails, the closure is dropped and the segments are freed on this thread.
-    drop(thread::Builder::new().name("log-release".to_owned()).spawn(free));
+    drop(spawn_thread("log-release", free));
 }
 
 /// Warns when WAL syncs are slow enough to put this member's leadership at risk.
@@ -166,11 +167,4 @@ impl SlowSyncs {
                 "election-timeout" => self.election_timeout);
         }
     }
-}
-
-/// Logs a fatal error and exits. A member whose log or state may contradict what it has
-/// acknowledged must not send anything more.
-pub(super) fn exit_fatal(message: &str, reason: &str) -> ! {
-    log::fatal!(message.to_owned(), "error" => reason.to_owned());
-    std::process::exit(1);
 }

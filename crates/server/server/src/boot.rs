@@ -12,6 +12,7 @@ mod discovery;
 mod election;
 mod error;
 mod etcd_db;
+mod host;
 pub(crate) mod initial_root;
 pub(crate) mod listeners;
 mod rebuild;
@@ -22,6 +23,7 @@ mod serving;
 mod shutdown;
 mod sockets;
 mod srv;
+mod stop_source;
 mod tasks;
 
 use std::path::Path;
@@ -30,13 +32,14 @@ use std::time::Duration;
 
 use quoin_audit::AuditLog;
 use quoin_auth::Authenticator;
-use quoin_config::Config;
-use quoin_vfs::{FileSystem, OsFs};
+use quoin_config::{Config, url_strings};
 
 pub use self::error::BootError;
+pub use self::host::{Progress, Storage};
 use self::listeners::bind;
 use self::recovery::recover_member;
 use self::running::RunningMember;
+pub use self::stop_source::StopReason;
 use crate::backup;
 
 /// Runs a member until it receives a shutdown signal or is removed from the cluster. Returns the
@@ -44,28 +47,55 @@ use crate::backup;
 ///
 /// # Errors
 /// Fails if the member cannot start. A failure after startup terminates the process.
-pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
+pub fn run(config: Config) -> Result<Option<i32>, BootError> {
+    run_with(config, &Storage::Persistent, &drop).map(|reason| match reason {
+        StopReason::Signal(signal) => Some(signal),
+        StopReason::Requested | StopReason::Removed => None,
+    })
+}
+
+/// Runs a member until it is stopped or removed, and calls `report` at each step of startup.
+///
+/// On a thread of a [`quoin_critical_task::Scope`], the member is embedded: it handles no signals,
+/// and a failure after startup closes the scope. The caller must close the scope afterward.
+///
+/// # Errors
+/// Fails if the member cannot start.
+pub fn run_with(
+    mut config: Config,
+    storage: &Storage,
+    report: &dyn Fn(Progress),
+) -> Result<StopReason, BootError> {
     check_witness(&config.witness).map_err(BootError::Bootstrap)?;
     let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
-    data_dir::check_contents(&config.data_dir)
-        .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
-    if initial_root::needs_password(&config) && !data_dir::holds_member(&config)? {
+    if storage.is_on_disk() {
+        data_dir::check_contents(&config.data_dir)
+            .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
+    }
+    let (fs, dir) = (storage.fs(), data_dir::of(&config));
+    if initial_root::needs_password(&config) && !data_dir::holds_member_in(fs.as_ref(), &dir)? {
         initial_root::read_password(&config).map_err(BootError::Bootstrap)?;
     }
     let backup = backup::PreparedBackup::new(&config)?;
     let listeners = bind(&config)?;
+    // etcd advertises port 0 as it is.
+    if quoin_critical_task::is_embedded() {
+        listeners.resolve_ports(&mut config);
+    }
+    report(Progress::Listening {
+        client_urls: url_strings(&config.advertise_client_urls),
+        peer_urls: url_strings(&config.initial_advertise_peer_urls),
+    });
     let audit_log = audit_log(&config).map_err(BootError::Bootstrap)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let fs: Arc<dyn FileSystem> = Arc::new(OsFs);
-    let dir = data_dir::of(&config);
+    let runtime = quoin_critical_task::runtime()?;
     autopilot::set_aside(&config, fs.as_ref(), &dir)?;
-    let has_run = data_dir::holds_member(&config)?;
+    let has_run = data_dir::holds_member_in(fs.as_ref(), &dir)?;
     if !config.discovery_srv.is_empty() {
         config.initial_cluster = bootstrap::cluster_from_srv(&config, has_run, &runtime)?;
     }
     let config = Arc::new(config);
     let (mut recovered, db) =
-        recover_member(&config, has_run, &fs, &dir, &listeners.peer, &runtime)?;
+        recover_member(&config, has_run, storage, &dir, &listeners.peer, &runtime)?;
     if backup.is_some() {
         // WAL segments buffer entries while the backup repository is unavailable. With only one
         // retained segment, any rotation could leave a gap in the backup.
@@ -74,13 +104,13 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     let dialer = &listeners.peer.tls.dialer;
     let mut running = RunningMember::start(&config, auth, recovered, db, dialer, runtime.handle())?;
     running.backup = backup.map(|backup| backup.start(&running.member)).transpose()?;
-    let signal = runtime.block_on(running.serve(listeners))?;
-    if signal.is_none() {
+    let reason = runtime.block_on(running.serve(listeners, report))?;
+    if reason == StopReason::Removed {
         // Flush the audit log, because a restart runs no destructors.
         drop(audit_log);
         autopilot::rejoin(&config, fs.as_ref(), &dir)?;
     }
-    Ok(signal)
+    Ok(reason)
 }
 
 /// Checks the syntax of `--witness`, if it is set.

@@ -7,7 +7,8 @@
 //! - [`subcommand`] dispatches the commands that do not run a member, and `about` generates the man
 //!   page and shell completions.
 //!
-//! See `quoin-frontend` for the client port, and `quoin-grpc` for the RPC handlers.
+//! See `quoin-frontend` for the client port, `quoin-grpc` for the RPC handlers, and `quoin-embed`
+//! to run a member inside an application.
 
 mod about;
 mod backup;
@@ -15,6 +16,7 @@ pub mod boot;
 mod check;
 mod compactor;
 pub mod configure;
+mod memory;
 mod network;
 mod notify;
 mod program;

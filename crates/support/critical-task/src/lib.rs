@@ -6,20 +6,30 @@
 //!
 //! Tasks that serve a single connection or request do not need this, because their client sees the
 //! failure.
+//!
+//! An embedded server runs in a [`Scope`]. A panic closes the scope and spares the process.
+
+mod scope;
 
 use std::thread;
 
 use tokio::task::JoinHandle;
 
-/// A guard that aborts the process if it is dropped during a panic.
+pub use scope::{
+    Scope, closed, is_closed, is_embedded, runtime, sleep, spawn_thread, stop_requested,
+};
+
+/// A guard that aborts the process, or fails the thread's scope, if it is dropped during a panic.
 #[derive(Debug)]
 pub struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
-        if thread::panicking() {
-            std::process::abort();
+        if !thread::panicking() {
+            return;
         }
+        let Some(scope) = Scope::current() else { std::process::abort() };
+        scope.fail(format!("thread {} panicked", thread::current().name().unwrap_or("unnamed")));
     }
 }
 

@@ -35,7 +35,8 @@ pub use logger::{LogOutput, LogSettings, Logger};
 pub use record::{CallSite, Level, LogRecord, LogValue};
 pub use rotated::{RotatedFile, Rotation};
 
-use std::sync::OnceLock;
+use std::cell::RefCell;
+use std::sync::{Arc, OnceLock};
 
 /// The global logger, installed once the configuration is parsed.
 static CONFIGURED: OnceLock<Logger> = OnceLock::new();
@@ -48,9 +49,32 @@ pub fn install(logger: Logger) -> bool {
     CONFIGURED.set(logger).is_ok()
 }
 
-/// Returns the global logger.
-pub fn logger() -> &'static Logger {
-    CONFIGURED.get().unwrap_or_else(early)
+thread_local! {
+    /// Replaces the global logger on the threads of an embedded server.
+    static OF_THREAD: RefCell<Option<Arc<Logger>>> = const { RefCell::new(None) };
+}
+
+/// Makes the calling thread use `logger`, or the global logger if it is `None`.
+pub fn set_thread_logger(logger: Option<Arc<Logger>>) {
+    OF_THREAD.set(logger);
+}
+
+/// Calls `action` with the calling thread's logger.
+fn with_logger<T>(action: impl FnOnce(&Logger) -> T) -> T {
+    match OF_THREAD.try_with(|own| own.borrow().clone()) {
+        Ok(Some(own)) => action(&own),
+        Ok(None) | Err(_) => action(CONFIGURED.get().unwrap_or_else(early)),
+    }
+}
+
+/// Returns whether the calling thread's logger writes records at `level`.
+pub fn enabled(level: Level) -> bool {
+    with_logger(|logger| logger.enabled(level))
+}
+
+/// Sets the minimum level of the calling thread's logger.
+pub fn set_level(level: Level) {
+    with_logger(|logger| logger.set_level(level));
 }
 
 /// Returns the logger used before the configuration is known.
@@ -58,9 +82,9 @@ pub fn early() -> &'static Logger {
     EARLY.get_or_init(Logger::early)
 }
 
-/// Writes a record to the global logger.
+/// Writes a record to the calling thread's logger.
 pub fn write(record: &LogRecord) {
-    logger().write(record);
+    with_logger(|logger| logger.write(record));
 }
 
 /// Creates a [`LogRecord`] from a level, a message and `"key" => value` fields.
@@ -82,7 +106,7 @@ macro_rules! record {
 #[macro_export]
 macro_rules! debug {
     ($($record:tt)*) => {
-        if $crate::logger().enabled($crate::Level::Debug) {
+        if $crate::enabled($crate::Level::Debug) {
             $crate::write(&$crate::record!(Debug, $($record)*));
         }
     };
@@ -92,7 +116,7 @@ macro_rules! debug {
 #[macro_export]
 macro_rules! info {
     ($($record:tt)*) => {
-        if $crate::logger().enabled($crate::Level::Info) {
+        if $crate::enabled($crate::Level::Info) {
             $crate::write(&$crate::record!(Info, $($record)*));
         }
     };
@@ -102,7 +126,7 @@ macro_rules! info {
 #[macro_export]
 macro_rules! warn {
     ($($record:tt)*) => {
-        if $crate::logger().enabled($crate::Level::Warn) {
+        if $crate::enabled($crate::Level::Warn) {
             $crate::write(&$crate::record!(Warn, $($record)*));
         }
     };
@@ -112,7 +136,7 @@ macro_rules! warn {
 #[macro_export]
 macro_rules! error {
     ($($record:tt)*) => {
-        if $crate::logger().enabled($crate::Level::Error) {
+        if $crate::enabled($crate::Level::Error) {
             $crate::write(&$crate::record!(Error, $($record)*));
         }
     };

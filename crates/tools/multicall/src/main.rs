@@ -10,6 +10,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
+use quoin_allocator as _;
+
 type Main = fn() -> ExitCode;
 
 const PROGRAMS: [(&str, Main); 3] =

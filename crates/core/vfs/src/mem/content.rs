@@ -34,6 +34,8 @@ pub(super) struct FileContent {
     versions: BTreeMap<usize, Vec<BlockVersion>>,
     /// The lengths that the file has had since the last sync, oldest first.
     lengths: Vec<usize>,
+    /// Whether only `current` is kept, so that a crash loses everything.
+    is_volatile: bool,
 }
 
 #[derive(Debug)]
@@ -44,6 +46,10 @@ struct BlockVersion {
 }
 
 impl FileContent {
+    pub(super) fn new(is_volatile: bool) -> Self {
+        Self { is_volatile, ..Self::default() }
+    }
+
     pub(super) fn len(&self) -> u64 {
         self.current.len() as u64
     }
@@ -71,6 +77,10 @@ impl FileContent {
             self.lengths.push(end);
         }
         self.current[start..end].copy_from_slice(data);
+        if self.is_volatile {
+            self.lengths.clear();
+            return Ok(());
+        }
         // A disk writes whole sectors, so record the whole block even for a partial write.
         for block in start / BLOCK..=(end - 1) / BLOCK {
             let version = BlockVersion { lengths: self.lengths.len(), bytes: self.block(block) };
@@ -92,7 +102,7 @@ impl FileContent {
         // Otherwise copy only the written blocks, which keeps frequent syncs of a long file fast.
         if self.lengths.iter().any(|len| *len < self.synced.len()) {
             self.synced.clone_from(&self.current);
-        } else {
+        } else if !self.is_volatile {
             self.synced.resize(self.current.len(), 0);
             for block in self.versions.keys() {
                 let start = (block * BLOCK).min(self.current.len());

@@ -43,11 +43,11 @@ impl MetricsServer {
         if listeners.is_empty() {
             return Ok(None);
         }
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = quoin_critical_task::runtime()?;
         let (stop, stopped) = watch::channel(false);
         let exporter = Arc::new(exporter.clone());
         let body = move || runtime.block_on(serve_all(listeners, exporter, stopped));
-        let thread = std::thread::Builder::new().name("metrics".to_owned()).spawn(body)?;
+        let thread = quoin_critical_task::spawn_thread("metrics", body)?;
         Ok(Some(Self { thread, stop }))
     }
 

@@ -61,7 +61,7 @@ where
     // Log first, because the new level may suppress this line.
     log::warn!("changing the log level", "log-level" => level.name(),
         "remote" => caller.remote.map(|remote| remote.to_string()).unwrap_or_default());
-    log::logger().set_level(level);
+    log::set_level(level);
     text(StatusCode::NO_CONTENT, "")
 }
 

@@ -16,9 +16,11 @@ const CONCURRENT_PROFILES_MAX: usize = 4;
 
 static PROFILES: Semaphore = Semaphore::const_new(CONCURRENT_PROFILES_MAX);
 
-/// Returns whether the profiling endpoints are enabled.
+/// Returns whether the profiling endpoints are enabled. An embedded server has none, because the
+/// CPU profiler installs a signal handler.
 pub(super) fn is_enabled(config: &Config) -> bool {
-    config.enable_pprof || config.log_level.eq_ignore_ascii_case("debug")
+    (config.enable_pprof || config.log_level.eq_ignore_ascii_case("debug"))
+        && !quoin_critical_task::is_embedded()
 }
 
 /// Serves the profiling endpoint `name`.

@@ -8,13 +8,14 @@ use quoin_node::DataDir;
 use quoin_node::recover::Bootstrap;
 use quoin_node::recover::autopilot::{is_marked_removed, mark_removed, set_aside_if_removed};
 use quoin_peer::serve_starting;
-use quoin_runtime::restart_process;
+use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
 use super::data_dir::rebuild_blocker;
 use super::error::BootError;
 use super::listeners::PeerListeners;
+use super::stop_source::unless_stopped;
 
 /// Waits until this blank node has founded a cluster or has been added to one.
 pub(super) fn find_cluster(
@@ -28,7 +29,7 @@ pub(super) fn find_cluster(
     runtime.block_on(async {
         let serving = serve_starting(peer_listeners.open()?, Some(rounds.handler()));
         tokio::select! {
-            bootstrap = rounds.run(&peer_listeners.tls.dialer) => Ok(bootstrap?),
+            bootstrap = unless_stopped(rounds.run(&peer_listeners.tls.dialer)) => Ok(bootstrap??),
             never = serving => match never {},
         }
     })
@@ -46,7 +47,8 @@ pub(super) fn rejoin(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> Res
         )));
     }
     mark_removed(fs, dir)?;
-    restart_process()
+    let Halted = restart_member("rejoin the cluster, which has removed it");
+    Ok(())
 }
 
 /// Completes [`rejoin`] at startup.

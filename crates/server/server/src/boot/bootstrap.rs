@@ -16,6 +16,7 @@ use tokio::runtime::Runtime;
 
 use super::error::BootError;
 use super::listeners::PeerListeners;
+use super::stop_source::unless_stopped;
 use super::{discovery, srv};
 use crate::network::{resolve_host, retrying_resolver};
 
@@ -148,7 +149,7 @@ pub(super) async fn while_serving_peers<T>(
 ) -> io::Result<T> {
     let listeners = peer_listeners.open()?;
     tokio::select! {
-        response = request => Ok(response),
+        response = unless_stopped(request) => response,
         never = peer::serve_starting(listeners, None) => match never {},
     }
 }

@@ -95,7 +95,7 @@ impl RunningMember {
                 BootError::Bootstrap(reason)
             })?;
         }
-        initial_root::enable_auth(member, config).await?;
+        initial_root::enable_auth(self.fs.as_ref(), member, config).await?;
         services.limiter.load_rules();
         log_ready(config);
         port.router.gate().open();

@@ -14,8 +14,8 @@ use quoin_log as log;
 use quoin_node::recover::Rebuild;
 use quoin_node::wal::Wal;
 use quoin_node::{DataDir, RecoverError};
-use quoin_vfs::OsFs;
-use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx};
+use quoin_vfs::{FileSystem, OsFs};
+use rustix::fs::{Access, access};
 
 /// The mode of data directories: accessible only to their owner.
 const PRIVATE_DIR: u32 = 0o700;
@@ -36,11 +36,14 @@ pub(super) fn of(config: &Config) -> DataDir {
 
 /// Returns whether a member has run in the directories that `config` selects. Changes nothing.
 pub(crate) fn holds_member(config: &Config) -> Result<bool, RecoverError> {
-    let dir = of(config);
-    let has_log = Wal::exists(&OsFs, &dir.wal())?;
+    holds_member_in(&OsFs, &of(config))
+}
+
+pub(super) fn holds_member_in(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
+    let has_log = Wal::exists(fs, &dir.wal())?;
     // A member that is being rebuilt may briefly have no WAL, but it must not bootstrap as a new
     // member.
-    Ok(Rebuild::read(&OsFs, &dir)?.is_some() || has_log)
+    Ok(Rebuild::read(fs, dir)?.is_some() || has_log)
 }
 
 /// Returns whether a member has run with exactly these directories. A WAL in a separate `wal-dir`
@@ -108,7 +111,7 @@ pub(super) fn rebuild_blocker(dir: &DataDir) -> Option<String> {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let reason = if path.is_symlink() {
             "is a symbolic link"
-        } else if is_mount_point(&path) {
+        } else if quoin_platform::is_mount_point(&path) {
             "is a mount point"
         } else if access(parent.unwrap_or(Path::new(".")), Access::WRITE_OK).is_err() {
             "is in a directory that is not writable"
@@ -117,14 +120,6 @@ pub(super) fn rebuild_blocker(dir: &DataDir) -> Option<String> {
         };
         Some(format!("{} {reason}, so it cannot be moved aside", path.display()))
     })
-}
-
-/// Returns whether `dir` is a mount point, which cannot be renamed.
-fn is_mount_point(dir: &Path) -> bool {
-    let found = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty());
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
-        || device(dir) != device(&dir.join(".."))
 }
 
 /// Returns the sorted entry names of a directory.

@@ -7,10 +7,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quoin_critical_task::AbortOnPanic;
+use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_log as log;
 use quoin_node::DataDir;
 use quoin_node::etcd_db::{
@@ -76,8 +76,7 @@ impl DbRefresher {
             worker.mark(reason);
         }
         let (running, stopped) = mpsc::channel();
-        let thread = thread::Builder::new().name("snap-db".to_owned());
-        let thread = thread.spawn(move || worker.run(checkpoint, &stopped))?;
+        let thread = spawn_thread("snap-db", move || worker.run(checkpoint, &stopped))?;
         Ok(Self { status, running, thread })
     }
 
@@ -94,7 +93,7 @@ impl DbRefresher {
             let is_current = self.thread.join().is_ok_and(|worker| worker.finish(deadline));
             sender.send(is_current).ok();
         };
-        drop(thread::Builder::new().name("snap-db-stop".to_owned()).spawn(finish));
+        drop(spawn_thread("snap-db-stop", finish));
         if finished.recv_timeout(limit) != Ok(true) {
             log::warn!(
                 "member/snap/db lacks the latest writes; use etcdutl export to return to etcd"

@@ -28,7 +28,7 @@ use quoin_gocompat::{read_file, system_error};
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
 use quoin_store::{Auth, Password};
-use quoin_vfs::{FileSystem, OsFs};
+use quoin_vfs::FileSystem;
 
 use super::error::BootError;
 
@@ -99,26 +99,26 @@ fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
 
 /// Creates or removes the marker. Call this with the data directory locked, before the WAL is
 /// created. `has_run` is true if the member already has one.
-pub(super) fn update_marker(config: &Config, has_run: bool) -> io::Result<()> {
+pub(super) fn update_marker(fs: &dyn FileSystem, config: &Config, has_run: bool) -> io::Result<()> {
     let is_set = !config.initial_root_password_file.is_empty();
     if is_set && has_run {
         return Ok(());
     }
     // Autopilot adds members so quickly that they could serve before the founder has finished.
     if is_set && (needs_password(config) || config.autopilot_size > 0) {
-        std::fs::File::create(marker(config))?.sync_all()?;
-        return OsFs.sync_dir(&config.member_dir());
+        fs.create(&marker(config))?.sync_all()?;
+        return fs.sync_dir(&config.member_dir());
     }
-    remove_marker(config)
+    remove_marker(fs, config)
 }
 
 /// Removes the marker, if there is one.
-pub(super) fn remove_marker(config: &Config) -> io::Result<()> {
-    if !marker(config).try_exists()? {
+pub(super) fn remove_marker(fs: &dyn FileSystem, config: &Config) -> io::Result<()> {
+    if !fs.exists(&marker(config))? {
         return Ok(());
     }
-    OsFs.remove(&marker(config))?;
-    OsFs.sync_dir(&config.member_dir())
+    fs.remove(&marker(config))?;
+    fs.sync_dir(&config.member_dir())
 }
 
 fn marker(config: &Config) -> PathBuf {
@@ -126,8 +126,12 @@ fn marker(config: &Config) -> PathBuf {
 }
 
 /// Enables authentication if this member has the marker. Call this before admitting clients.
-pub(super) async fn enable_auth(member: &NodeHandle, config: &Config) -> Result<(), BootError> {
-    if !marker(config).try_exists()? {
+pub(super) async fn enable_auth(
+    fs: &dyn FileSystem,
+    member: &NodeHandle,
+    config: &Config,
+) -> Result<(), BootError> {
+    if !fs.exists(&marker(config))? {
         return Ok(());
     }
     let mut failure = String::new();
@@ -135,7 +139,7 @@ pub(super) async fn enable_auth(member: &NodeHandle, config: &Config) -> Result<
         let proposed = match member.linearize().await {
             Ok(()) => match next_request(member, config).await.map_err(BootError::Bootstrap)? {
                 Some(request) => member.propose(request).await.and_then(|it| it.reply().map(drop)),
-                None => return Ok(remove_marker(config)?),
+                None => return Ok(remove_marker(fs, config)?),
             },
             Err(error) => Err(error),
         };

@@ -25,6 +25,53 @@ pub(super) struct Listeners {
     pub(super) metrics: Vec<(String, ClientListener)>,
 }
 
+impl Listeners {
+    /// Replaces port 0 with the bound port, in the listen URLs and wherever they are advertised.
+    pub(super) fn resolve_ports(&self, config: &mut Config) {
+        let peers = self.peer.sockets.iter().map(|(socket, _)| socket);
+        let bound: Vec<_> = config.listen_peer_urls.iter().cloned().zip(peers).collect();
+        let resolve =
+            |pair: &str| match pair.split_once('=').map(|(name, url)| (name, Url::parse(url))) {
+                Some((name, Ok(url))) if name == config.name => {
+                    format!("{name}={}", with_bound_port(&url, &bound))
+                }
+                Some(_) | None => pair.to_owned(),
+            };
+        config.initial_cluster =
+            config.initial_cluster.split(',').map(resolve).collect::<Vec<_>>().join(",");
+        for url in config.listen_peer_urls.iter_mut().chain(&mut config.initial_advertise_peer_urls)
+        {
+            *url = with_bound_port(url, &bound);
+        }
+        let clients = self.client.iter().map(|listener| &listener.socket);
+        let bound: Vec<_> = distinct(&config.listen_client_urls).cloned().zip(clients).collect();
+        for url in config.listen_client_urls.iter_mut().chain(&mut config.advertise_client_urls) {
+            *url = with_bound_port(url, &bound);
+        }
+    }
+}
+
+/// Returns `url` with the port of the socket that was bound for its address, if it has port 0.
+fn with_bound_port(url: &Url, bound: &[(Url, &BoundSocket)]) -> Url {
+    let is_free_port = !url.is_unix() && url.port() == Some(0);
+    let socket = bound.iter().find(|(listen, _)| is_free_port && has_same_address(listen, url));
+    let (Some((_, socket)), host_port) = (socket, url.host_port()) else { return url.clone() };
+    match (host_port.rsplit_once(':'), socket.address().rsplit_once(':')) {
+        (Some((host, _)), Some((_, port))) => url.with_authority(format!("{host}:{port}")),
+        _ => url.clone(),
+    }
+}
+
+fn has_same_address(a: &Url, b: &Url) -> bool {
+    a.is_unix() == b.is_unix() && a.address() == b.address()
+}
+
+/// Returns the first URL of each address.
+fn distinct(urls: &[Url]) -> impl Iterator<Item = &Url> {
+    let is_first = |at: usize, url: &Url| !urls[..at].iter().any(|it| has_same_address(it, url));
+    urls.iter().enumerate().filter(move |(at, url)| is_first(*at, url)).map(|(_, url)| url)
+}
+
 /// The sockets that accept peer connections.
 pub(super) struct PeerListeners {
     /// Each socket, with whether it uses TLS.
@@ -114,9 +161,8 @@ fn listen(
     reuse_port: bool,
 ) -> Result<Vec<ClientListener>, BootError> {
     let tls = tls::acceptor(settings, urls, protocols).map_err(BootError::Tls)?;
-    let is_same = |a: &Url, b: &Url| a.is_unix() == b.is_unix() && a.address() == b.address();
     let bind = |url: &Url| {
-        let has = |is_tls| urls.iter().any(|it| is_same(it, url) && it.is_tls() == is_tls);
+        let has = |is_tls| urls.iter().any(|it| has_same_address(it, url) && it.is_tls() == is_tls);
         let (tls, takes_plain) = (tls.clone().filter(|_| has(true)), has(false));
         bind_one(url, reuse_port).map(|socket| ClientListener {
             socket,
@@ -126,7 +172,5 @@ fn listen(
         })
     };
     // URLs with the same address share one socket, which can then serve both plaintext and TLS.
-    let is_first = |at: usize, url: &Url| !urls[..at].iter().any(|it| is_same(it, url));
-    let first = urls.iter().enumerate().filter(|(at, url)| is_first(*at, url));
-    first.map(|(_, url)| bind(url)).collect()
+    distinct(urls).map(bind).collect()
 }

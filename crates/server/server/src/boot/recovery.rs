@@ -1,7 +1,6 @@
 //! Bootstraps a new member or recovers an existing one from its data directory.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_cluster::autopilot::stored_bootstrap;
@@ -10,13 +9,14 @@ use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
 use quoin_log as log;
 use quoin_node::etcd_db::EtcdDb;
+use quoin_node::raft::NodeId;
 use quoin_node::recover::{OtherMembers, Recovered, recover_with};
-use quoin_node::{DataDir, NodeOptions, wal};
+use quoin_node::{DataDir, NodeOptions};
 use quoin_runtime::RuntimeWaiters;
-use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
 use super::error::BootError;
+use super::host::Storage;
 use super::listeners::PeerListeners;
 use super::{autopilot, bootstrap, data_dir, initial_root, rebuild};
 use quoin_frontend::clock::{now_ms, request_timeout_ticks, ticks_of};
@@ -34,7 +34,7 @@ const LEASE_CHECKPOINT: Duration = Duration::from_secs(10);
 pub(super) fn recover_member(
     config: &Config,
     initialized: bool,
-    fs: &Arc<dyn FileSystem>,
+    storage: &Storage,
     dir: &DataDir,
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
@@ -45,7 +45,11 @@ pub(super) fn recover_member(
     }
     log::write(&config.starting_record(initialized));
     warn_about_settings(config);
-    let prepared = data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap);
+    let fs = &storage.fs();
+    let prepared = match storage.is_on_disk() {
+        true => data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap),
+        false => fs.create_dir_all(&config.member_dir()).map_err(BootError::System),
+    };
     let bootstrap = prepared
         .and_then(|()| match stored_bootstrap(fs.as_ref(), dir)? {
             Some(stored) => Ok(stored),
@@ -55,9 +59,40 @@ pub(super) fn recover_member(
             None => bootstrap::bootstrap(config, initialized, peer_listeners, runtime),
         })
         .map_err(|error| bootstrap_failed(config, error))?;
+    let options = node_options(config, bootstrap.metadata.node);
+    let others = if config.force_new_cluster { OtherMembers::Removed } else { OtherMembers::Kept };
+    let wal_options = storage.wal_options();
+    let mut db = EtcdDb::lock(fs, dir)?;
+    initial_root::update_marker(fs.as_ref(), config, initialized)?;
+    let recover = || recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
+    let is_forced = rebuild::is_forced(config, fs.as_ref(), dir);
+    let recovered = match recover() {
+        Err(error) if error.is_corruption() && is_forced => {
+            return Err(rebuild::unrepaired(config, error));
+        }
+        Err(error) if error.is_corruption() => {
+            rebuild::prepare(config, error, fs.as_ref(), dir, peer_listeners, runtime)?;
+            recover()?
+        }
+        other => other?,
+    };
+    if recovered.imported.is_some() {
+        initial_root::remove_marker(fs.as_ref(), config)?;
+    }
+    // A full disk must not prevent startup. The next refresh retries the update.
+    if let Err(error) = db.recovered() {
+        log::warn!("failed to update member/snap", "error" => error.to_string());
+    }
+    log_recovery(&recovered);
+    rebuild::log_kept(fs.as_ref(), dir);
+    log_member(&recovered, initialized);
+    Ok((recovered, db))
+}
+
+fn node_options(config: &Config, id: NodeId) -> NodeOptions {
     let ticks = u32::try_from(config.election_ticks()).unwrap_or(u32::MAX);
-    let options = NodeOptions {
-        id: bootstrap.metadata.node,
+    NodeOptions {
+        id,
         election_ticks: ticks,
         heartbeat_ticks: 1,
         lease_checkpoint_ticks: ticks_of(config, LEASE_CHECKPOINT),
@@ -76,34 +111,7 @@ pub(super) fn recover_member(
         pre_vote: config.pre_vote,
         seed: now_ms(),
         start_ms: now_ms(),
-    };
-    let others = if config.force_new_cluster { OtherMembers::Removed } else { OtherMembers::Kept };
-    let wal_options = wal::WalOptions::default();
-    let mut db = EtcdDb::lock(fs, dir)?;
-    initial_root::update_marker(config, initialized)?;
-    let recover = || recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
-    let is_forced = rebuild::is_forced(config, fs.as_ref(), dir);
-    let recovered = match recover() {
-        Err(error) if error.is_corruption() && is_forced => {
-            return Err(rebuild::unrepaired(config, error));
-        }
-        Err(error) if error.is_corruption() => {
-            rebuild::prepare(config, error, fs.as_ref(), dir, peer_listeners, runtime)?;
-            recover()?
-        }
-        other => other?,
-    };
-    if recovered.imported.is_some() {
-        initial_root::remove_marker(config)?;
     }
-    // A full disk must not prevent startup. The next refresh retries the update.
-    if let Err(error) = db.recovered() {
-        log::warn!("failed to update member/snap", "error" => error.to_string());
-    }
-    log_recovery(&recovered);
-    rebuild::log_kept(fs.as_ref(), dir);
-    log_member(&recovered, initialized);
-    Ok((recovered, db))
 }
 
 /// Logs the imports, repairs and cleanups that recovery performed.

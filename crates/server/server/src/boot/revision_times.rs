@@ -10,7 +10,7 @@ use quoin_log as log;
 use quoin_node::DataDir;
 use quoin_revision_times::{RevisionTimeline, TimesFile};
 use quoin_runtime::NodeHandle;
-use quoin_vfs::OsFs;
+use quoin_vfs::FileSystem;
 use tokio::time::sleep;
 
 const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
@@ -23,10 +23,11 @@ const RETRY_SAMPLES: u32 = 600;
 /// before an import are discarded, because etcd may have served another history since.
 pub(super) fn open(
     member: &Arc<NodeHandle>,
+    fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
     has_imported: bool,
 ) -> (Arc<RevisionSampler>, impl Future<Output = ()> + Send + use<>) {
-    let file = TimesFile::new(Arc::new(OsFs), &dir.store(), member.cluster_id, member.id);
+    let file = TimesFile::new(Arc::clone(fs), &dir.store(), member.cluster_id, member.id);
     let loaded = if has_imported { Ok(RevisionTimeline::default()) } else { file.load() };
     let timeline = loaded.unwrap_or_else(|error| {
         log::warn!("failed to read the times of revisions", "error" => error.to_string());

@@ -20,6 +20,7 @@ use quoin_runtime::{
     Dependencies, INPUTS_MAX, NodeHandle, NodeThreads, PeerNetwork, QueuedInput, RequestLimits,
     RuntimeWaiters,
 };
+use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
 
 use super::error::BootError;
@@ -50,7 +51,20 @@ pub(super) struct RunningMember {
     pub(super) can_rebuild: bool,
     /// Whether this startup imported an etcd database.
     pub(super) has_imported: bool,
+    pub(super) fs: Arc<dyn FileSystem>,
     pub(super) dir: DataDir,
+    pub(super) _disconnect: Disconnect,
+}
+
+/// Stops the peer transport when the member is dropped, however far it has started.
+pub(super) struct Disconnect(Arc<Peers>, SyncSender<QueuedInput>);
+
+impl Drop for Disconnect {
+    fn drop(&mut self) {
+        self.0.disconnect();
+        // An idle consensus thread would notice a closed scope only at its next tick.
+        self.1.try_send(QueuedInput::Wake).ok();
+    }
 }
 
 impl RunningMember {
@@ -68,7 +82,7 @@ impl RunningMember {
         let recovered_commit = node.raft().commit().0;
         let can_rebuild = rebuild::is_possible(db.dir());
         let (fs, dir, view) = (Arc::clone(db.fs()), db.dir().clone(), node.store().view());
-        let peers = Peers::new(
+        let peers = Arc::new(Peers::new(
             Arc::clone(&member),
             Arc::clone(&fs),
             dir.clone(),
@@ -76,30 +90,20 @@ impl RunningMember {
             dialer.clone(),
             SendRate::new(config.snapshot_send_rate_bytes),
             runtime.clone(),
-        );
-        let peers = Arc::new(peers);
-        let witness = WitnessClient::new(Arc::clone(&member), dialer.clone(), runtime.clone());
+        ));
         let transport = transport(config, &member, &peers, dialer, runtime)?;
-        let changes = MemberChanges::new(
-            Arc::clone(&member),
-            Arc::clone(&transport),
-            witness,
-            config,
-            request_timeout(config),
-        );
-        let autopilot = Autopilot::new(Arc::clone(&member), config, &transport);
-        peers.connect(Arc::clone(&transport), changes.clone(), autopilot);
+        let changes = connect(config, &member, &peers, &transport, runtime);
+        let _disconnect = Disconnect(Arc::clone(&peers), inputs.clone());
         log_start(&member);
         let watchers = Arc::new(V2Watchers::new(node.store().v2()));
-        let inbox = Arc::clone(&watchers);
-        let changed = Arc::clone(&auth);
+        let (inbox, changed) = (Arc::clone(&watchers), Arc::clone(&auth));
         let parts = Dependencies {
             v2_changes: Box::new(move |changes| inbox.push(changes)),
             auth_changes: Box::new(move |change| changed.on_change(change)),
             member: Arc::clone(&member),
             network: Arc::clone(&peers) as Arc<dyn PeerNetwork>,
             inputs: inputs.clone(),
-            fs,
+            fs: Arc::clone(&fs),
             data_dir: dir.clone(),
             scrub_period: Some(config.scrub_interval.std()).filter(|period| !period.is_zero()),
             hashes: Arc::clone(&member.hashes),
@@ -123,9 +127,33 @@ impl RunningMember {
             recovered_commit,
             can_rebuild,
             has_imported: imported.is_some(),
+            fs,
             dir,
+            _disconnect,
         })
     }
+}
+
+/// Attaches the transport, the membership changes and the autopilot to `peers`.
+fn connect(
+    config: &Arc<Config>,
+    member: &Arc<NodeHandle>,
+    peers: &Peers,
+    transport: &Arc<Transport>,
+    runtime: &Handle,
+) -> MemberChanges {
+    let witness =
+        WitnessClient::new(Arc::clone(member), transport.dialer().clone(), runtime.clone());
+    let changes = MemberChanges::new(
+        Arc::clone(member),
+        Arc::clone(transport),
+        witness,
+        config,
+        request_timeout(config),
+    );
+    let autopilot = Autopilot::new(Arc::clone(member), config, transport);
+    peers.connect(Arc::clone(transport), changes.clone(), autopilot);
+    changes
 }
 
 fn new_member(

@@ -1,11 +1,10 @@
-//! Serves peers and clients until a signal arrives or the member is removed.
+//! Serves peers and clients until the member is stopped or removed.
 
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
 use quoin_backup::Shipper;
-use quoin_cli::process::Signal;
 use quoin_cluster::{LeaseRouter, MemberStates, PeerVersions};
 use quoin_config::Config;
 use quoin_grpc::limits::Limiter;
@@ -15,16 +14,17 @@ use quoin_grpc::{RevisionSampler, Services};
 use quoin_log as log;
 use quoin_peer as peer;
 use quoin_telemetry::trace::Tracing;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::client_port::ClientPort;
 use super::election;
 use super::error::BootError;
+use super::host::Progress;
 use super::listeners::{Listeners, PeerListeners};
 use super::revision_times;
 use super::running::RunningMember;
+use super::stop_source::{StopReason, StopSource};
 use crate::notify::ServiceManager;
 use quoin_api_v2::V2Service;
 use quoin_frontend::clock::request_timeout;
@@ -33,8 +33,12 @@ use quoin_frontend::http::MetricsServer;
 use quoin_frontend::serve::Router;
 
 impl RunningMember {
-    /// Serves until a shutdown signal arrives or this member is removed, then shuts down.
-    pub(super) async fn serve(self, listeners: Listeners) -> Result<Option<i32>, BootError> {
+    /// Serves until this member is stopped or removed, then shuts down.
+    pub(super) async fn serve(
+        self,
+        listeners: Listeners,
+        report: &dyn Fn(Progress),
+    ) -> Result<StopReason, BootError> {
         let (stop_peers, peers_stopped) = watch::channel(false);
         let member_states = self.member_states();
         self.peers.serve_states(Arc::clone(&member_states));
@@ -45,31 +49,26 @@ impl RunningMember {
             Arc::clone(&self.config),
         );
         tokio::spawn(first_election);
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let _intercepted = [Signal::Terminate, Signal::Interrupt].map(Signal::intercept);
+        let mut stop_source = StopSource::new()?;
         let peer_versions =
             Arc::new(PeerVersions::new(Arc::clone(&self.member), self.transport.dialer().clone()));
         let quota = Arc::new(Quota::new(self.config.quota_bytes()));
         quota.log_config();
         let mut tasks = self.start_tasks(&peer_versions, &quota)?;
         let (stop, stopped) = watch::channel(false);
-        let (times, sampling) = revision_times::open(&self.member, &self.dir, self.has_imported);
+        let (times, sampling) =
+            revision_times::open(&self.member, &self.fs, &self.dir, self.has_imported);
         tasks.push(quoin_critical_task::spawn(sampling));
         let services = self.services(quota, times, member_states, stopped);
         tasks.push(quoin_critical_task::spawn(Arc::clone(&services.limiter).run()));
         let exporter = self.exporter(&services);
         tasks.push(quoin_critical_task::spawn(exporter.clone().record_recent()));
         let metrics = MetricsServer::start(listeners.metrics, &exporter)?;
-        let v2 = Arc::new(V2Service::new(
-            Arc::clone(&peer_versions),
-            Arc::clone(&self.config),
-            Arc::clone(&self.watchers),
-            Arc::clone(&self.transport),
-            self.changes.clone(),
-            Arc::clone(&services.response_budget),
-        ));
-        let manager = ServiceManager::from_env();
+        let v2 = self.v2_service(&peer_versions, &services);
+        let manager = match stop_source {
+            StopSource::Signals { .. } => ServiceManager::from_env(),
+            StopSource::Application => ServiceManager::default(),
+        };
         // The watchdog task is not aborted with the others, because shutdown can be slow too.
         tokio::spawn(manager.clone().run_watchdog(Arc::clone(&self.member)));
         let tracing = tracing(&self.config)?;
@@ -84,15 +83,15 @@ impl RunningMember {
                         started?;
                         is_ready = true;
                         manager.ready();
+                        report(Progress::Ready);
                     }
-                    _ = terminate.recv() => break Some((SignalKind::terminate(), "terminated")),
-                    _ = interrupt.recv() => break Some((SignalKind::interrupt(), "interrupt")),
-                    () = self.peers.removed.notified() => break None,
+                    reason = stop_source.wait() => break reason,
+                    () = self.peers.removed.notified() => break StopReason::Removed,
                 }
             }
         };
-        if let Some((_, name)) = stopped_by {
-            log::info!("received signal; shutting down", "signal" => name);
+        if quoin_critical_task::is_closed() {
+            return Ok(stopped_by);
         }
         manager.stopping();
         tasks.iter().for_each(JoinHandle::abort);
@@ -101,7 +100,7 @@ impl RunningMember {
             // Block on another thread, because the collector connection runs on this event loop.
             tokio::task::spawn_blocking(move || tracing.shut_down()).await.ok();
         }
-        Ok(stopped_by.map(|(kind, _)| kind.as_raw_value()))
+        Ok(stopped_by)
     }
 
     /// Spawns the tasks that serve peer connections until `stopped` becomes true.
@@ -154,6 +153,17 @@ impl RunningMember {
             response_budget,
             stopped,
         }
+    }
+
+    fn v2_service(&self, peer_versions: &Arc<PeerVersions>, services: &Services) -> Arc<V2Service> {
+        Arc::new(V2Service::new(
+            Arc::clone(peer_versions),
+            Arc::clone(&self.config),
+            Arc::clone(&self.watchers),
+            Arc::clone(&self.transport),
+            self.changes.clone(),
+            Arc::clone(&services.response_budget),
+        ))
     }
 
     fn exporter(&self, services: &Services) -> Exporter {

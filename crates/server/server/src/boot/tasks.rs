@@ -13,10 +13,9 @@ use tokio::task::JoinHandle;
 
 use super::error::BootError;
 use super::running::RunningMember;
-use crate::compactor;
+use crate::{compactor, memory};
 use quoin_api_v2 as v2;
 use quoin_frontend::clock::request_timeout;
-use quoin_frontend::memory;
 
 impl RunningMember {
     /// Spawns the background tasks, which run until they are aborted.
@@ -37,8 +36,10 @@ impl RunningMember {
                 Arc::clone(quota),
                 auto_disarm,
             )),
-            quoin_critical_task::spawn(memory::purge_periodically()),
         ]);
+        if !quoin_critical_task::is_embedded() {
+            tasks.push(quoin_critical_task::spawn(memory::purge_periodically()));
+        }
         Ok(tasks)
     }
 

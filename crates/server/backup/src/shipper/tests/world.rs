@@ -84,7 +84,7 @@ struct World<'a> {
 
 /// Runs the simulation for one seed and returns the first invariant violation.
 pub(super) fn run(seed: u64, totals: &mut Totals) -> Result<(), String> {
-    quoin_log::logger().set_level(quoin_log::Level::Error);
+    quoin_log::set_level(quoin_log::Level::Error);
     let (mut rng, scratch) = (Rng::with_seed(seed), TempDir::new().unwrap());
     // Enable only a few fault types per run, so that some runs exercise each type in depth.
     let is_enabled = |&(_, percent): &(Action, u8)| rng.u8(..100) < percent;

@@ -1,4 +1,4 @@
-//! Installs the global allocator, and makes it return unused memory to the operating system.
+//! Makes the allocator of the `etcd` process return unused memory to the operating system.
 //!
 //! The allocator purges memory one second after it is freed, but only checks when a thread frees a
 //! whole page. A member that goes idle after heavy load frees no pages, so it would keep its peak
@@ -7,17 +7,13 @@
 use std::hint::black_box;
 use std::time::Duration;
 
-// Declared in an optimized crate, because every allocation calls the functions generated here.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// The interval between purge triggers, equal to the allocator's purge delay.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An allocation of this size gets its own page, which is freed along with it.
 const PAGE_BYTES: usize = 4 << 20;
 
 /// Periodically allocates and frees a page to trigger the allocator's purge. Never returns.
-pub async fn purge_periodically() {
+pub(crate) async fn purge_periodically() {
     let mut ticker = tokio::time::interval(INTERVAL);
     loop {
         ticker.tick().await;

@@ -1,0 +1,45 @@
+//! Stops a member that must not continue.
+//!
+//! The `etcd` process exits or re-executes itself. An embedded server closes its scope instead, and
+//! the functions return [`Halted`].
+
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+use quoin_critical_task::Scope;
+use quoin_log as log;
+
+/// The scope of an embedded member is closed. The caller must return without sending anything.
+#[derive(Debug)]
+#[must_use]
+pub struct Halted;
+
+/// Logs a fatal error and stops the member. A member whose log or state may contradict what it has
+/// acknowledged must not send anything more.
+pub(crate) fn halt(message: &str, reason: &str) -> Halted {
+    let scope = Scope::current();
+    // Close the scope first, because the log output may block.
+    scope.iter().for_each(|scope| scope.fail(format!("{message}: {reason}")));
+    log::fatal!(message.to_owned(), "error" => reason.to_owned());
+    if scope.is_none() {
+        std::process::exit(1);
+    }
+    Halted
+}
+
+/// Replaces this process with a new run of the same program and arguments. An embedded server fails
+/// with an error that asks the application to start it again for `purpose`.
+pub fn restart_member(purpose: &str) -> Halted {
+    if let Some(scope) = Scope::current() {
+        scope.fail(format!("start the server again to {purpose}"));
+        return Halted;
+    }
+    let error = quoin_platform::own_executable().map(|path| {
+        let (mut program, mut arguments) = (Command::new(path), std::env::args_os());
+        if let Some(name) = arguments.next() {
+            program.arg0(name);
+        }
+        program.args(arguments).exec()
+    });
+    halt("failed to restart the process", &error.unwrap_or_else(|error| error).to_string())
+}
