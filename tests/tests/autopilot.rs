@@ -167,6 +167,31 @@ fn cluster_follows_random_operations() {
     });
 }
 
+/// The order of a `StatefulSet`: the most wanted voter restarts last, and slowly.
+#[test]
+fn rolling_shrink_keeps_a_voter_that_restarts_slowly() {
+    isolated(|| {
+        let mut fleet = Fleet::new(5, "http");
+        fleet.grow_to(5);
+        fleet.machines.iter_mut().for_each(|it| it.flags.push("--autopilot-grace=10m".to_owned()));
+        fleet.update_dns();
+        fleet.restart_all();
+        fleet.settle("the start");
+        for at in (1..5).rev() {
+            fleet.machines[at].flags.push("--autopilot-size=3".to_owned());
+            fleet.restart(at);
+            fleet.settle("a restart");
+        }
+        fleet.machines[0].server = None;
+        // Longer than an election and the time after which a member is stable.
+        std::thread::sleep(Duration::from_secs(4));
+        fleet.size = 3;
+        fleet.restart(0);
+        fleet.settle("the shrink");
+        assert_eq!((0..5).filter(|at| fleet.is_voter(*at)).collect::<Vec<_>>(), [0, 1, 2]);
+    });
+}
+
 #[test]
 fn dns_name_finds_all_members_over_tls() {
     isolated(|| {
