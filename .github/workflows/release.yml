@@ -54,13 +54,76 @@ jobs:
 
       - uses: actions/upload-artifact@v4
         with:
-          name: release
+          name: linux
           path: target/dist-release/
           compression-level: 0
           if-no-files-found: error
 
+  macos:
+    strategy:
+      matrix:
+        include:
+          - { architecture: arm64, runner: macos-15 }
+          - { architecture: amd64, runner: macos-15-intel }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    env:
+      MACOSX_DEPLOYMENT_TARGET: "11.0"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+
+      - run: cargo test --locked --package quoin-platform
+
+      - name: Build
+        run: |
+          QUOIN_GIT_SHA=$(git rev-parse --short=12 HEAD) \
+            cargo build --locked --profile dist --package quoin-multicall
+
+      - name: Put, restart and get
+        run: |
+          target/dist/quoin link
+          .ci/smoke-restart target/dist
+
+      - uses: actions/upload-artifact@v4
+        with:
+          name: macos-${{ matrix.architecture }}
+          path: target/dist/quoin
+          if-no-files-found: error
+
+  package:
+    needs: [build, macos]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+
+      - uses: actions/download-artifact@v4
+        with:
+          path: artifacts
+
+      - name: Add the macOS tarballs
+        run: |
+          for architecture in amd64 arm64; do
+            .ci/package-macos "$architecture" "artifacts/macos-$architecture/quoin" artifacts/linux
+          done
+
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: artifacts/linux/
+          compression-level: 0
+          if-no-files-found: error
+
   draft:
-    needs: build
+    needs: package
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
