@@ -64,8 +64,8 @@ impl Builder {
         Self { location: Location::Directory(dir.into()), flags: BTreeMap::new() }
     }
 
-    /// Sets a flag of `etcd`, such as `max-txn-ops`, replacing any earlier value. The leading dashes
-    /// are optional. Starting the server validates the flag.
+    /// Sets a flag of `etcd`, such as `max-txn-ops`, replacing any earlier value. The leading
+    /// dashes are optional. Starting the server validates the flag.
     ///
     /// The advertised URLs default to the listen URLs, in which port 0 selects a free port.
     pub fn set(mut self, flag: &str, value: impl Display) -> Self {

@@ -15,9 +15,9 @@
 //! The server leaves its host alone:
 //! - It installs no allocator, signal handler, panic hook, logger or TLS provider, changes no
 //!   resource limit, and ignores the `ETCD_*` variables and systemd's.
-//! - It never exits or restarts the process. After a disk error or a panic it stops serving at once,
-//!   and [`Server::stopped`] and [`Server::stop`] return the reason. With `panic = "abort"`, a panic
-//!   still aborts.
+//! - It never exits or restarts the process. After a disk error or a panic it stops serving at
+//!   once, and [`Server::stopped`] and [`Server::stop`] return the reason. With `panic = "abort"`,
+//!   a panic still aborts.
 //! - Stopping it releases its threads, sockets, files and memory.
 
 mod builder;

@@ -1,4 +1,4 @@
-//! Embedded servers leak nothing and change no process-wide state. The test is alone in its process.
+//! Embedded servers leak nothing and change no process-wide state. The test has its own process.
 //!
 //! `QUOIN_EMBED_STARTS=1000` runs more starts, and `--nocapture` prints the startup times.
 #![cfg(target_os = "linux")]
