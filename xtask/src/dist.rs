@@ -17,6 +17,7 @@ mod release;
 mod rootfs;
 mod sbom;
 mod tools;
+mod training;
 
 use std::fs;
 use std::path::Path;

@@ -37,7 +37,11 @@ impl Architecture {
 
     /// Returns the emulator that runs this architecture's programs, if this machine needs one.
     pub(super) fn emulator(self) -> Option<String> {
-        (self.cpu() != std::env::consts::ARCH).then(|| format!("qemu-{}-static", self.cpu()))
+        (!self.is_native()).then(|| format!("qemu-{}-static", self.cpu()))
+    }
+
+    pub(super) fn is_native(self) -> bool {
+        self.cpu() == std::env::consts::ARCH
     }
 
     fn cpu(self) -> &'static str {

@@ -1,7 +1,7 @@
 //! The command line of `cargo xtask dist`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{self, PathBuf};
+use std::path::{self, Path, PathBuf};
 
 use super::architecture::Architecture;
 
@@ -13,6 +13,8 @@ Replaces target/dist-release with a new release. The first three options can be 
   --prebuilt ARCH=FILE        package this static multicall binary; implies --arch ARCH
   --format tarball|deb|image  write this format (default: all)
   --profile NAME              the Cargo profile (default: dist)
+  --pgo train|none|FILE       the execution profile that optimizes this machine's architecture:
+                              a new one (default), none, or that of an earlier release
   --debian-mirror URL         the source of the images' CA certificates and shell
                               (default: http://deb.debian.org/debian)";
 
@@ -22,6 +24,7 @@ pub(super) struct Options {
     pub(super) architectures: Vec<Architecture>,
     pub(super) prebuilt: BTreeMap<Architecture, PathBuf>,
     pub(super) profile: String,
+    pub(super) pgo: Pgo,
     pub(super) debian_mirror: String,
     /// Empty means all.
     formats: Vec<Format>,
@@ -34,12 +37,21 @@ pub(super) enum Format {
     Image,
 }
 
+/// The source of the profile for profile-guided optimization.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Pgo {
+    Train,
+    None,
+    File(PathBuf),
+}
+
 impl Options {
     pub(super) fn parse(args: &[&str]) -> Result<Self, String> {
         let mut options = Self {
             architectures: Architecture::ALL.to_vec(),
             prebuilt: BTreeMap::new(),
             profile: "dist".to_owned(),
+            pgo: Pgo::Train,
             debian_mirror: "http://deb.debian.org/debian".to_owned(),
             formats: Vec::new(),
         };
@@ -61,6 +73,16 @@ impl Options {
                 }
                 "--format" => options.formats.push(Format::parse(value()?)?),
                 "--profile" => options.profile = value()?.to_owned(),
+                "--pgo" => {
+                    options.pgo = match value()? {
+                        "train" => Pgo::Train,
+                        "none" => Pgo::None,
+                        file if Path::new(file).is_file() => Pgo::File(file.into()),
+                        other => {
+                            return Err(format!("--pgo: {other:?} is not train, none or a file"));
+                        }
+                    };
+                }
                 "--debian-mirror" => options.debian_mirror = value()?.to_owned(),
                 _ => return Err(format!("unknown option {arg:?}\n{USAGE}")),
             }
@@ -111,6 +133,7 @@ mod tests {
             ("--arch=s390x", "unknown architecture"),
             ("--prebuilt=quoin", "--prebuilt needs ARCH=FILE"),
             ("--format=rpm", "unknown format"),
+            ("--pgo=off", "--pgo: \"off\" is not"),
             ("all", "unknown option"),
         ] {
             assert!(Options::parse(&[arg]).unwrap_err().starts_with(wanted), "{arg}");

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::architecture::Architecture;
-use super::options::Options;
+use super::options::{Options, Pgo};
 use super::release::{PROGRAMS, Release, VERSION};
-use super::{files, tools};
+use super::{files, tools, training};
 use crate::command::{capture, root, succeed};
 
 pub(super) fn stage(
@@ -18,7 +18,7 @@ pub(super) fn stage(
 ) -> Result<(), String> {
     let binary = match options.prebuilt.get(&architecture) {
         Some(binary) => binary.clone(),
-        None => compile(release, &options.profile, architecture)?,
+        None => optimize(release, options, architecture)?,
     };
     let invalid = |reason| format!("{}: {reason}", binary.display());
     check_elf(&fs::read(&binary).map_err(files::at(&binary))?, architecture).map_err(invalid)?;
@@ -30,17 +30,39 @@ pub(super) fn stage(
     check_versions(release, architecture).map_err(invalid)
 }
 
+/// Compiles the binary, with an execution profile if this machine can record one. The profile is
+/// part of the release, because the binary cannot be reproduced without it.
+fn optimize(
+    release: &Release,
+    options: &Options,
+    architecture: Architecture,
+) -> Result<PathBuf, String> {
+    let compile = |flags: &[&str]| compile(release, &options.profile, architecture, flags);
+    let recorded = release.output().join(format!("{}.profdata", Release::stem(architecture)));
+    match &options.pgo {
+        Pgo::Train if architecture.is_native() => {
+            training::record(release, &compile(&training::INSTRUMENTATION)?, &recorded)?;
+        }
+        Pgo::File(file) if architecture.is_native() => files::copy(file, &recorded, 0o644)?,
+        Pgo::Train | Pgo::File(_) | Pgo::None => return compile(&[]),
+    }
+    compile(&[&format!("-Cprofile-use={}", recorded.display())])
+}
+
 fn compile(
     release: &Release,
     profile: &str,
     architecture: Architecture,
+    extra_flags: &[&str],
 ) -> Result<PathBuf, String> {
     let target = architecture.target();
     let mut build = Command::new("cargo-zigbuild");
     build.args(["zigbuild", "--locked", "--package=quoin-multicall"]).current_dir(root());
     build.args(["--profile", profile, "--target", &target]);
     build.env("QUOIN_GIT_SHA", &release.commit);
-    build.env("CARGO_ENCODED_RUSTFLAGS", rust_flags(&release.target).join("\x1f"));
+    let mut flags = rust_flags(&release.target);
+    flags.extend(extra_flags.iter().map(|&flag| flag.to_owned()));
+    build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     succeed(&mut build)?;
     let directory = if profile == "dev" { "debug" } else { profile };
     let linked = release.target.join(&target).join(directory).join("quoin");

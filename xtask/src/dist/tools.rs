@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::options::{Format, Options};
+use super::options::{Format, Options, Pgo};
 use crate::command::{capture, root};
 
 pub(super) fn require(options: &Options) -> Result<(), String> {
@@ -31,12 +31,16 @@ pub(super) fn require(options: &Options) -> Result<(), String> {
         need(&emulator, "--version", "apt install qemu-user-static");
     }
     let compiled = options.architectures.iter().filter(|one| !options.prebuilt.contains_key(one));
+    let is_trained = options.pgo == Pgo::Train && compiled.clone().any(|one| one.is_native());
     let targets: Vec<String> = compiled.map(|one| one.target()).collect();
     if !targets.is_empty() {
         need("cargo-zigbuild", "--version", "pip install cargo-zigbuild");
         if capture(objcopy()?.arg("--version")).is_err() {
             missing.push("rust-objcopy: install Rust with rustup".to_owned());
         }
+    }
+    if is_trained && capture(profdata()?.args(["merge", "--help"])).is_err() {
+        missing.push("llvm-profdata: rustup component add llvm-tools".to_owned());
     }
     for target in targets {
         if !rust_sysroot()?.join("lib/rustlib").join(&target).is_dir() {
@@ -55,11 +59,19 @@ pub(super) fn rust_sysroot() -> Result<PathBuf, String> {
 
 /// Returns the `objcopy` of the Rust toolchain, which handles every architecture.
 pub(super) fn objcopy() -> Result<Command, String> {
+    llvm_tool("rust-objcopy")
+}
+
+pub(super) fn profdata() -> Result<Command, String> {
+    llvm_tool("llvm-profdata")
+}
+
+fn llvm_tool(name: &str) -> Result<Command, String> {
     let bin = PathBuf::from(rustc("--print=target-libdir")?).with_file_name("bin");
-    let mut objcopy = Command::new(bin.join("rust-objcopy"));
+    let mut tool = Command::new(bin.join(name));
     // It does not find the toolchain's LLVM library by itself.
-    objcopy.env("LD_LIBRARY_PATH", rust_sysroot()?.join("lib"));
-    Ok(objcopy)
+    tool.env("LD_LIBRARY_PATH", rust_sysroot()?.join("lib"));
+    Ok(tool)
 }
 
 pub(super) fn rust_version() -> Result<String, String> {

@@ -27,6 +27,7 @@ const NETWORKED: &[&str] = &[
     "console",
     "critical-task",
     "ctl",
+    "embed",
     "frontend",
     "grpc",
     "multicall",
