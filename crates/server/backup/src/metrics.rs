@@ -22,6 +22,11 @@ pub struct BackupMetrics {
 }
 
 impl BackupMetrics {
+    /// Returns the Unix time in milliseconds up to which all acknowledged writes are backed up.
+    pub fn shipped_ms(&self) -> u64 {
+        self.shipped_ms.load(Ordering::Relaxed)
+    }
+
     /// Appends the metrics to a Prometheus page.
     pub fn write(&self, page: &mut MetricsPage) {
         let count = |value: &AtomicU64| value.load(Ordering::Relaxed);

@@ -56,13 +56,8 @@ impl PreparedBackup {
 
 /// Returns a reader of the time up to which the backup is complete.
 pub(crate) fn progress(shipper: &Shipper) -> BackupProgress {
-    const SHIPPED: &str = "quoin_backup_last_shipped_timestamp_seconds ";
     let metrics = shipper.metrics();
-    Box::new(move || {
-        let page = metrics.page();
-        let seconds = page.lines().find_map(|line| line.strip_prefix(SHIPPED)?.parse().ok());
-        seconds.map_or(0, |seconds: f64| (seconds * 1000.0).round() as u64)
-    })
+    Box::new(move || metrics.shipped_ms())
 }
 
 struct LocalBackupSource {
