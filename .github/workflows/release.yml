@@ -31,7 +31,7 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install --yes debian-archive-keyring jq qemu-user-static skopeo
-          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal \
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools \
             --target x86_64-unknown-linux-musl,aarch64-unknown-linux-musl
           python3 -m venv "$RUNNER_TEMP/tools"
           "$RUNNER_TEMP/tools/bin/pip" install \
