@@ -5,10 +5,12 @@ use std::time::Duration;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_client::{
-    Change, Changes, Client, Code, Condition, Error, Kv, LockGuard, Op, Scan, ScanOptions,
+    Change, Changes, Client, Code, Condition, Credentials, Error, Kv, LockGuard, Op, Options, Scan,
+    ScanOptions,
 };
 use quoin_tests::cluster::Cluster;
 use quoin_tests::programs;
+use quoin_tests::temp_dir::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -285,5 +287,37 @@ async fn watches_and_locks_continue_when_members_are_killed() -> Result<(), Erro
     holder.unlock().await?;
     let next = soon(waiter).await.unwrap()?;
     assert!(holds(&kv, next.fence()).await);
+    Ok(())
+}
+
+/// Every reopened stream logs in first, and that login times out during the outage.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiters_with_a_password_outlast_the_command_timeout() -> Result<(), Error> {
+    const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
+    let dir = TempDir::new("library-password");
+    let file = dir.path().join("password");
+    std::fs::write(&file, "secret").unwrap();
+    let settings = [("initial-root-password-file", file.to_str().unwrap()), ("bcrypt-cost", "4")];
+    let mut cluster = Cluster::start_with(&programs::subject_etcd(), 1, "library", &settings);
+    let client = Client::connect(Options {
+        endpoints: cluster.endpoints(),
+        credentials: Some(Credentials::Password { user: "root".into(), password: "secret".into() }),
+        command_timeout: Some(COMMAND_TIMEOUT),
+        ..Options::default()
+    })?;
+    let kv = client.kv();
+    let mut changes = kv.watch_prefix("w/").await?;
+    let holder = client.lock("lock", LONG_TTL).await?;
+    let waiter = spawn_lock(&client, LONG_TTL);
+    wait_for_keys(&kv, "lock/", 2).await;
+
+    cluster.kill(0);
+    sleep(2 * COMMAND_TIMEOUT).await;
+    cluster.spawn(0);
+    write_once(&kv, 0).await;
+    assert_eq!(next_change(&mut changes).await.key(), b"w/0/a");
+    assert!(!waiter.is_finished());
+    holder.unlock().await?;
+    assert!(holds(&kv, soon(waiter).await.unwrap()?.fence()).await);
     Ok(())
 }

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::call::backoff;
 use crate::kv::revision;
 use crate::{Client, Error, Watch, prefix_end};
 
@@ -112,13 +113,13 @@ impl Session {
                 sort_order: SortOrder::Descend.into(),
                 ..oldest(&prefix)
             };
-            let before = client.range(before).await?;
+            let before = range_through_outages(client, before).await?;
             let Some(pair) = before.kvs.into_iter().next() else { break };
             has_waited = true;
             deletion(client, pair.key, revision(before.header)).await?;
         }
         let own = pb::RangeRequest { key, ..pb::RangeRequest::default() };
-        let found = client.range(own).await?;
+        let found = range_through_outages(client, own).await?;
         // The lease may have expired during the wait.
         if found.kvs.is_empty() {
             return Err(Error::Server(EtcdError::SessionExpired));
@@ -131,6 +132,19 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         self.renewals.abort();
+    }
+}
+
+/// Reads between two watches. Like them, it waits for as long as the cluster is unavailable.
+async fn range_through_outages(
+    client: &Client,
+    request: pb::RangeRequest,
+) -> Result<pb::RangeResponse, Error> {
+    loop {
+        match client.range(request.clone()).await {
+            Err(error) if error.is_outage() => backoff().await,
+            result => return result,
+        }
     }
 }
 
@@ -168,13 +182,15 @@ pub struct Leaders {
     /// The watch on the current leader's key, or `None` if no leader is known.
     watch: Option<Watch>,
     waiting: VecDeque<pb::RangeResponse>,
+    /// Whether a read has succeeded. Until then, an outage may be a wrong endpoint.
+    has_read: bool,
 }
 
 impl Client {
     /// Returns an observer of the election `name`.
     pub fn leaders(&self, name: &[u8]) -> Leaders {
         let (client, prefix) = (self.clone(), prefix(name));
-        Leaders { client, prefix, watch: None, waiting: VecDeque::new() }
+        Leaders { client, prefix, watch: None, waiting: VecDeque::new(), has_read: false }
     }
 }
 
@@ -204,7 +220,11 @@ impl Leaders {
 
     /// Reads the current leader and watches its key. If there is no leader, waits for a candidate.
     async fn find_leader(&mut self) -> Result<(), Error> {
-        let found = self.client.range(oldest(&self.prefix)).await?;
+        let found = match self.has_read {
+            true => range_through_outages(&self.client, oldest(&self.prefix)).await?,
+            false => self.client.range(oldest(&self.prefix)).await?,
+        };
+        self.has_read = true;
         let start_revision = revision(found.header).saturating_add(1);
         let Some(pair) = found.kvs.first() else {
             let request = pb::WatchCreateRequest {

@@ -67,6 +67,11 @@ impl Error {
         *self == Self::Server(EtcdError::SessionExpired)
     }
 
+    /// Returns whether the cluster was unreachable, had no leader or did not respond in time.
+    pub(crate) fn is_outage(&self) -> bool {
+        matches!(self.code(), Some(Code::Unavailable | Code::DeadlineExceeded))
+    }
+
     /// Formats the error as grpc-go does (`rpc error: code = ... desc = ...`), for logs.
     pub fn wire_text(&self) -> String {
         let (code, message) = match self {

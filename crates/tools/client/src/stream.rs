@@ -45,7 +45,7 @@ impl Client {
         let client = self.clone();
         let opened = async move {
             // Renew the token first, because an invalid token may have closed the previous stream.
-            client.renew_token(client.deadline()).await.map_err(Error::into_status)?;
+            client.renew_token(client.deadline()).await.map_err(login_status)?;
             let mut request = client.with_metadata(poll_fn(move |cx| requests.poll_recv(cx)));
             if requires_leader {
                 request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
@@ -57,6 +57,15 @@ impl Client {
         };
         Box::pin(opened.try_flatten_stream())
     }
+}
+
+/// Converts a failed login to the stream's status. A stream has no deadline, so a login that timed
+/// out must not fail it permanently.
+fn login_status(error: Error) -> Status {
+    if error.is_outage() && error != Error::Server(EtcdError::NoLeader) {
+        return Status::unavailable(format!("cannot log in: {error}"));
+    }
+    error.into_status()
 }
 
 /// The reason that a stream closed or failed.
