@@ -50,6 +50,12 @@ pub fn try_lock(file: &File) -> io::Result<()> {
     system::try_lock(file)
 }
 
+/// Releases the locks on `file`. Closing it is not enough while another thread starts a child
+/// process, because the child shares the open file until it executes its program.
+pub fn unlock(file: &File) {
+    system::unlock(file);
+}
+
 /// Starts writing the dirty pages in a range of `file`, and evicts the clean ones from the page
 /// cache. This is a hint that makes nothing durable, and macOS ignores it.
 pub fn release_pages(file: &File, offset: u64, len: u64) {

@@ -28,16 +28,24 @@ pub(crate) fn try_lock(file: &File) -> io::Result<()> {
     lock_description(file)
 }
 
-/// Takes an OFD write lock on the whole file.
-fn lock_description(file: &File) -> io::Result<()> {
-    let whole_file = libc::flock {
-        l_type: libc::F_WRLCK as libc::c_short,
+pub(crate) fn unlock(file: &File) {
+    fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file(libc::F_UNLCK))).ok();
+    file.unlock().ok();
+}
+
+fn whole_file(kind: libc::c_int) -> libc::flock {
+    libc::flock {
+        l_type: kind as libc::c_short,
         l_whence: libc::SEEK_SET as libc::c_short,
         l_start: 0,
         l_len: 0,
         l_pid: 0,
-    };
-    match fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file)) {
+    }
+}
+
+/// Takes an OFD write lock on the whole file.
+fn lock_description(file: &File) -> io::Result<()> {
+    match fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file(libc::F_WRLCK))) {
         // EINVAL means that the kernel has no OFD locks, in which case etcd uses `flock`.
         Ok(_) | Err(nix::Error::EINVAL) => Ok(()),
         Err(nix::Error::EAGAIN | nix::Error::EACCES) => Err(io::ErrorKind::WouldBlock.into()),

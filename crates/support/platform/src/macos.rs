@@ -20,6 +20,10 @@ pub(crate) fn try_lock(file: &File) -> io::Result<()> {
     Ok(file.try_lock()?)
 }
 
+pub(crate) fn unlock(file: &File) {
+    file.unlock().ok();
+}
+
 pub(crate) fn release_pages(_: &File, _: u64, _: u64) {}
 
 /// macOS has no bind mounts, so the caller's comparison of devices finds every mount point.

@@ -12,7 +12,7 @@ use std::path::Path;
 use super::FILE_MODE;
 use crate::Lock;
 
-/// An exclusive file lock, released when the file is closed.
+/// An exclusive file lock, released when it is dropped.
 #[derive(Debug)]
 pub(super) struct OsLock(fs::File);
 
@@ -47,6 +47,12 @@ impl OsLock {
     }
 }
 
+impl Drop for OsLock {
+    fn drop(&mut self) {
+        quoin_platform::unlock(&self.0);
+    }
+}
+
 impl Lock for OsLock {
     fn invalidate_if_unlinked(&self, head: &[u8]) -> io::Result<()> {
         // A remaining link may be a hard-linked backup, which must stay intact.
@@ -71,6 +77,16 @@ mod tests {
             let lock = OsLock::acquire(path).unwrap();
             assert_eq!(OsLock::acquire(path).unwrap_err().kind(), ErrorKind::WouldBlock);
             drop(lock);
+            OsLock::acquire(path).unwrap();
+        }
+    }
+
+    /// A child process has such a copy between `fork` and `exec`.
+    #[test]
+    fn copy_of_the_descriptor_does_not_keep_the_lock() {
+        let scratch = Scratch::new("inherited");
+        for path in [&scratch.0.join("file"), &scratch.0] {
+            let _copy = OsLock::acquire(path).unwrap().0.try_clone().unwrap();
             OsLock::acquire(path).unwrap();
         }
     }
