@@ -122,7 +122,7 @@ impl Repository {
         }
         let object = self.keys.seal(name, payload)?;
         let bytes = object.len() as u64;
-        self.block_on(self.upload(name, object.into()))?;
+        self.block_on(async { Ok(self.upload(name, object.into()).await?) })?;
         Ok(bytes)
     }
 
@@ -146,7 +146,7 @@ impl Repository {
 
     /// Checks for an object with a direct read, which is stronger evidence than a listing.
     pub(crate) fn exists(&self, name: &str) -> Result<bool, Error> {
-        match self.block_on(self.store.get(&name.into())) {
+        match self.block_on(async { Ok(self.store.get(&name.into()).await) })? {
             Ok(_) => Ok(true),
             Err(object_store::Error::NotFound { .. }) => Ok(false),
             Err(error) => Err(error.into()),
@@ -167,9 +167,9 @@ impl Repository {
         // caller works would time out.
         let groups = std::iter::from_fn(move || {
             let downloads = names.by_ref().take(READ_AHEAD).map(|name| async move {
-                (self.download(&name, READ_AHEAD_OBJECT_BYTES_MAX).await, name)
+                (unless_closed(self.download(&name, READ_AHEAD_OBJECT_BYTES_MAX)).await, name)
             });
-            let group = self.block_on(futures_util::future::join_all(downloads));
+            let group = self.runtime().block_on(futures_util::future::join_all(downloads));
             (!group.is_empty()).then_some(group)
         });
         groups.flatten().map(|(object, name)| match object {
@@ -193,7 +193,9 @@ impl Repository {
 
     /// Lists the timeline IDs, oldest first.
     pub(crate) fn timelines(&self) -> Result<Vec<TimelineId>, Error> {
-        let listed = self.block_on(self.store.list_with_delimiter(None))?.common_prefixes;
+        let listed = self
+            .block_on(async { Ok(self.store.list_with_delimiter(None).await?) })?
+            .common_prefixes;
         let mut ids: Vec<TimelineId> =
             listed.iter().filter_map(|path| TimelineId::parse(path.filename()?)).collect();
         ids.sort_unstable();
@@ -248,8 +250,21 @@ impl Repository {
         }
     }
 
-    fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        self.runtime.as_ref().expect("the repository is not being dropped").block_on(future)
+    fn block_on<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.runtime().block_on(unless_closed(request))
+    }
+
+    fn runtime(&self) -> &Runtime {
+        self.runtime.as_ref().expect("the repository is not being dropped")
+    }
+}
+
+/// Cancels a request when an embedded server stops, because the store may not respond for minutes.
+async fn unless_closed<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    tokio::select! {
+        biased;
+        () = quoin_critical_task::closed() => Err(Error::Local("the server has stopped".to_owned())),
+        result = request => result,
     }
 }
 

@@ -118,7 +118,9 @@ impl Builder {
             let reason = match (flag.as_str(), &self.location) {
                 (flag, _) if flag.is_empty() || flag.contains('=') => "it is not a flag name",
                 ("wal-dir", Location::Memory | Location::Temporary) => "it needs a data directory",
-                ("backup-to", Location::Memory) => "backups need storage on disk",
+                ("auto-tls" | "backup-to" | "peer-auto-tls", Location::Memory) => {
+                    "it needs storage on disk"
+                }
                 _ => match UNAVAILABLE.iter().find(|(name, _)| name == flag) {
                     Some((_, reason)) => reason,
                     None => continue,

@@ -6,6 +6,8 @@
 
 use std::alloc::System;
 use std::fs;
+use std::net::TcpListener;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use quoin_client::Client;
@@ -71,6 +73,27 @@ fn cycle(builder: &Builder, stays_connected: bool) -> Duration {
     took
 }
 
+/// Stops a member while a write and a read wait for the quorum that it has lost.
+fn stop_with_requests_in_flight() {
+    let sockets = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port is free"));
+    let urls = sockets.map(|it| format!("http://{}", it.local_addr().expect("it is bound")));
+    let [server, other] = [0, 1].map(|number| {
+        let builder = Builder::in_memory().set("name", format!("m{number}"));
+        let builder = builder.set("initial-cluster", format!("m0={},m1={}", urls[0], urls[1]));
+        builder.set("listen-peer-urls", &urls[number]).spawn().expect("the server starts")
+    });
+    server.wait_until_ready(Duration::from_secs(60)).expect("the members form a cluster");
+    drop(other);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("descriptors are available").block_on(async {
+        let kv = Client::connect_to([server.endpoint()]).expect("the endpoint is valid").kv();
+        let mut requests = pin!(async { tokio::join!(kv.put("key", "value"), kv.get("key")) });
+        let waited = tokio::time::timeout(Duration::from_millis(200), &mut requests).await;
+        assert!(waited.is_err(), "the requests must wait for a quorum: {waited:?}");
+        server.stop().expect("the server stops");
+    });
+}
+
 #[test]
 fn starts_and_stops_leave_the_process_unchanged() {
     let starts = std::env::var("QUOIN_EMBED_STARTS").map_or(40, |text| text.parse().unwrap());
@@ -95,6 +118,11 @@ fn starts_and_stops_leave_the_process_unchanged() {
         println!("{name}: first {first:?}, median {median:?}, p99 {p99:?}, heap +{grown} bytes");
         println!("{name}: {resident:?} before, {:?} after", status(&["RssAnon"]));
     }
+    stop_with_requests_in_flight();
+    let (heap, descriptors) = (heap_bytes(threads), entries("/proc/self/fd"));
+    stop_with_requests_in_flight();
+    assert!(heap_bytes(threads) < heap + HEAP_SLACK_BYTES);
+    assert_eq!(entries("/proc/self/fd"), descriptors);
     assert_eq!(global_state(), state);
     assert!(rustls::crypto::CryptoProvider::get_default().is_none());
 }

@@ -65,6 +65,7 @@ fn invalid_settings_name_the_flag() {
         ("data-dir", "x", "with_data_dir"),
         ("wal-dir", "x", "needs a data directory"),
         ("backup-to", "file:///x", "storage on disk"),
+        ("auto-tls", "true", "storage on disk"),
         ("audit-log", "x", "process-wide"),
         ("audit-log=x", "", "not a flag name"),
         ("help", "true", "not a setting"),
@@ -135,10 +136,19 @@ fn waiting_members_can_be_stopped() {
     let peers = format!("{own},{absent},{third}");
     let fixed = Builder::with_data_dir(dir.path().join("fixed")).set("initial-cluster", cluster);
     let piloted = Builder::with_data_dir(dir.path().join("piloted")).set("autopilot-size", 3);
-    for builder in [fixed, piloted.set("autopilot-peers", peers)] {
+    for builder in [fixed, piloted.set("autopilot-peers", peers).set("initial-cluster-token", "t")]
+    {
         let server =
             builder.set("log-level", "fatal").set("listen-peer-urls", &own).spawn().unwrap();
         assert!(server.wait_until_ready(Duration::from_millis(200)).is_err());
         assert_eq!(server.stop(), Ok(()));
     }
+}
+
+#[tokio::test]
+async fn advertised_host_name_gets_the_free_port() {
+    let server = Builder::in_memory().set("advertise-client-urls", "http://localhost:0");
+    let server = server.start().unwrap();
+    assert!(server.endpoint().starts_with("http://localhost:"));
+    assert_eq!(value(&server, "key").await, None);
 }

@@ -189,6 +189,15 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<Jo
     })
 }
 
+/// Fails the queued requests if the consensus thread panics. They would keep the member alive.
+struct CloseRequests(Arc<NodeHandle>);
+
+impl Drop for CloseRequests {
+    fn drop(&mut self) {
+        self.0.requests.close();
+    }
+}
+
 /// The state of the consensus thread. Owns the node and serves as its `Environment`.
 struct ConsensusThread {
     node: Node<RuntimeWaiters>,
@@ -220,6 +229,7 @@ struct ConsensusThread {
 
 impl ConsensusThread {
     fn run(mut self) {
+        let _close = CloseRequests(Arc::clone(&self.deps.member));
         // A single voter need not wait for the election timeout.
         if self.node.raft().conf().voters.len() == 1 {
             self.node.campaign();

@@ -132,8 +132,27 @@ impl QueuedResponse {
 /// The responses queued for one network thread.
 #[derive(Debug, Default)]
 pub struct ResponseQueue {
-    waiting: Mutex<Vec<QueuedResponse>>,
+    state: Mutex<QueueState>,
     filled: Notify,
+}
+
+#[derive(Debug, Default)]
+struct QueueState {
+    waiting: Vec<QueuedResponse>,
+    is_closed: bool,
+}
+
+/// Closes a queue when its thread stops draining it. A queued waiter refers to its queue, so
+/// neither would ever be freed.
+struct CloseOnDrop(Arc<ResponseQueue>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        let closed = QueueState { waiting: Vec::new(), is_closed: true };
+        // Dropping a waiter calls it, so do that outside the lock.
+        let undelivered = std::mem::replace(&mut *self.0.state(), closed);
+        drop(undelivered);
+    }
 }
 
 impl ResponseQueue {
@@ -145,32 +164,41 @@ impl ResponseQueue {
         queue
     }
 
-    /// Delivers queued responses as they arrive. Never returns.
-    pub async fn run(self: Arc<Self>) {
-        loop {
-            self.filled.notified().await;
-            // Run the callbacks outside the lock, so that they never block the consensus thread. A
-            // push after this finds the queue empty and stores a new notification.
-            let waiting = std::mem::take(&mut *self.waiting());
-            waiting.into_iter().for_each(QueuedResponse::deliver);
+    /// Delivers queued responses as they arrive. Never completes. Once the future is dropped, the
+    /// queue drops its waiters.
+    pub fn run(self: Arc<Self>) -> impl Future<Output = ()> {
+        let queue = CloseOnDrop(self);
+        async move {
+            let queue = queue;
+            loop {
+                queue.0.filled.notified().await;
+                // Run the callbacks outside the lock, so that they never block the consensus
+                // thread. A push after this finds the queue empty and stores a new notification.
+                let waiting = std::mem::take(&mut queue.0.state().waiting);
+                waiting.into_iter().for_each(QueuedResponse::deliver);
+            }
         }
     }
 
-    fn waiting(&self) -> std::sync::MutexGuard<'_, Vec<QueuedResponse>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> std::sync::MutexGuard<'_, QueueState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends responses and wakes the thread if the queue was empty. A nonempty queue already has
     /// a wakeup pending.
     fn push(&self, mut responses: Vec<QueuedResponse>) {
-        let mut waiting = self.waiting();
-        let is_woken = !waiting.is_empty();
-        if is_woken {
-            waiting.append(&mut responses);
-        } else {
-            *waiting = responses;
+        let mut state = self.state();
+        if state.is_closed {
+            // Locals are dropped before parameters, so the waiters run outside the lock.
+            return;
         }
-        drop(waiting);
+        let is_woken = !state.waiting.is_empty();
+        if is_woken {
+            state.waiting.append(&mut responses);
+        } else {
+            state.waiting = responses;
+        }
+        drop(state);
         if !is_woken {
             self.filled.notify_one();
         }
@@ -315,7 +343,7 @@ mod tests {
         QUEUE.set(None);
         turn.send(move |tickets| sender.send(tickets.len()).unwrap());
         assert!(receiver.try_iter().eq([1]));
-        queue.waiting().drain(..).for_each(QueuedResponse::deliver);
+        queue.state().waiting.drain(..).for_each(QueuedResponse::deliver);
         assert!(receiver.try_iter().eq([2]));
     }
 

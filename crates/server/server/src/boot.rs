@@ -102,7 +102,8 @@ pub fn run_with(
         recovered.wal.keep_segments(config.max_wals.max(2));
     }
     let dialer = &listeners.peer.tls.dialer;
-    let mut running = RunningMember::start(&config, auth, recovered, db, dialer, runtime.handle())?;
+    let mut running =
+        RunningMember::start(&config, auth, recovered, db, storage, dialer, runtime.handle())?;
     running.backup = backup.map(|backup| backup.start(&running.member)).transpose()?;
     let reason = runtime.block_on(running.serve(listeners, report))?;
     if reason == StopReason::Removed {

@@ -38,7 +38,7 @@ pub enum BootError {
     #[error(transparent)]
     Backup(#[from] quoin_backup::Error),
     /// The failure has already been logged in full.
-    #[error("see the log")]
+    #[error("the reason is in the server's log")]
     Logged,
     /// The operating system failed to create a directory, thread, socket or signal handler.
     #[error("{0}")]

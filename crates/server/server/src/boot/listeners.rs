@@ -51,10 +51,11 @@ impl Listeners {
     }
 }
 
-/// Returns `url` with the port of the socket that was bound for its address, if it has port 0.
+/// Replaces port 0 in `url` with the free port that was bound for its address, or else the first.
 fn with_bound_port(url: &Url, bound: &[(Url, &BoundSocket)]) -> Url {
-    let is_free_port = !url.is_unix() && url.port() == Some(0);
-    let socket = bound.iter().find(|(listen, _)| is_free_port && has_same_address(listen, url));
+    let is_free_port = |url: &Url| !url.is_unix() && url.port() == Some(0);
+    let mut free = bound.iter().filter(|(listen, _)| is_free_port(url) && is_free_port(listen));
+    let socket = free.clone().find(|(listen, _)| has_same_address(listen, url)).or(free.next());
     let (Some((_, socket)), host_port) = (socket, url.host_port()) else { return url.clone() };
     match (host_port.rsplit_once(':'), socket.address().rsplit_once(':')) {
         (Some((host, _)), Some((_, port))) => url.with_authority(format!("{host}:{port}")),

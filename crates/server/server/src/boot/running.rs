@@ -25,6 +25,7 @@ use tokio::runtime::Handle;
 
 use super::error::BootError;
 use super::etcd_db::DbRefresher;
+use super::host::Storage;
 use super::rebuild;
 use quoin_api_v2::V2Watchers;
 use quoin_frontend::clock::{now_ms, request_timeout};
@@ -73,6 +74,7 @@ impl RunningMember {
         auth: Arc<Authenticator>,
         recovered: Recovered<RuntimeWaiters>,
         db: EtcdDb,
+        storage: &Storage,
         dialer: &Dialer,
         runtime: &Handle,
     ) -> Result<Self, BootError> {
@@ -80,7 +82,7 @@ impl RunningMember {
         let member = Arc::new(new_member(config, &recovered, inputs.clone()));
         let Recovered { node, wal, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
-        let can_rebuild = rebuild::is_possible(db.dir());
+        let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
         let (fs, dir, view) = (Arc::clone(db.fs()), db.dir().clone(), node.store().view());
         let peers = Arc::new(Peers::new(
             Arc::clone(&member),
