@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -32,12 +33,21 @@ INVALID: list[tuple[str, Object]] = [
     ("--force-new-cluster", {"extraArgs": ["--force-new-cluster"]}),
     ("--initial-cluster-token", {"extraEnv": [{"name": "ETCD_INITIAL_CLUSTER_TOKEN"}]}),
     ("keeps the users", {"restore": {"snapshot": "/mnt/restore/a.db"}}),
+    ("restore has no source", {"restore": {"existingClaim": "backups"}}),
+    ("restore has no source", {"restore": {"at": 5}}),
+    ("do not apply to a snapshot", {"restore": {"snapshot": "/mnt/restore/a.db", "at": 5}}),
 ]
 INVALID_UPGRADES: list[tuple[str, Object]] = [
     ("cannot change the password", {"auth": {"rootPassword": "another"}}),
     ("tls.peer.source cannot change", {"tls": {"peer": {"source": "none"}}}),
     ("two steps", {"replicaCount": 1}),
     ("two steps", {"replicaCount": 5}),
+    ("set fullnameOverride=quoin,", {"fullnameOverride": "other"}),
+]
+EVICTIONS: list[tuple[int, Object]] = [
+    (0, {"replicaCount": 1}),
+    (0, {"replicaCount": 2}),
+    (1, {"replicaCount": 2, "witness": {"url": "s3://bucket/witness"}}),
 ]
 
 
@@ -57,14 +67,27 @@ def define_custom_kinds(plane: ControlPlane) -> None:
             wait(kind, lambda path=path: plane.request("GET", path)[0] == 200)
 
 
-def submit_pod(plane: ControlPlane, workload: Object) -> tuple[int, bytes]:
-    """Creates the pod as the workload's controller would, but does not store it."""
+def pod_of(workload: Object) -> Object:
+    """Returns the pod that the workload's controller would create."""
     pod = json.loads(json.dumps(workload["spec"]["template"]))
     pod["metadata"]["name"] = workload["metadata"]["name"]
     for claim in workload["spec"].get("volumeClaimTemplates", []):
         name = claim["metadata"]["name"]
         pod["spec"]["volumes"].append({"name": name, "persistentVolumeClaim": {"claimName": name}})
-    return plane.request("POST", f"{CORE}/pods?dryRun=All&fieldValidation=Strict", pod)
+    return pod
+
+
+def submit_pod(plane: ControlPlane, workload: Object) -> tuple[int, bytes]:
+    """Submits the workload's pod for admission, but does not store it."""
+    return plane.request("POST", f"{CORE}/pods?dryRun=All&fieldValidation=Strict", pod_of(workload))
+
+
+def add_ready_pod(plane: ControlPlane, statefulset: str, ordinal: int) -> None:
+    pod, name = pod_of(plane.get(f"{APPS}/statefulsets/{statefulset}")), f"{statefulset}-{ordinal}"
+    pod["metadata"]["name"] = name
+    plane.create(f"{CORE}/pods", pod)
+    status = {"conditions": [{"type": "Ready", "status": "True"}]}
+    plane.call("PATCH", f"{CORE}/pods/{name}/status", {"status": status})
 
 
 def check_pods(plane: ControlPlane, package: Path) -> None:
@@ -85,7 +108,9 @@ def check_pods(plane: ControlPlane, package: Path) -> None:
     assert plane.get(f"{CORE}/configmaps/all-quoin")["data"]["clusterState"] == "existing"
     plane.helm("uninstall", "hook")
     plane.helm_rejects("may hold newer data", "install", "hook", package, values=EVERYTHING)
-    assert "data-hook-quoin-0" in plane.helm("install", "hook", package, values={})
+    plane.helm_rejects("hook-quoin-auth is missing", "install", "hook", package, values={})
+    values = {"auth": {"rootPassword": "old"}}
+    assert "data-hook-quoin-0" in plane.helm("install", "hook", package, values=values)
     assert plane.get(f"{CORE}/configmaps/hook-quoin")["data"]["clusterState"] == "existing"
 
 
@@ -118,6 +143,64 @@ def check_upgrades(plane: ControlPlane, package: Path) -> None:
         plane.helm_rejects(reason, "upgrade", "quoin", package, values=values)
 
 
+def check_rollback(plane: ControlPlane, package: Path) -> None:
+    """The first revision may found a cluster, so its notes must name the step that forbids it."""
+    step = "upgrade quoin CHART --reuse-values"
+    plane.helm("rollback", "quoin", "1")
+    assert step in plane.helm("get", "notes", "quoin")
+    assert step not in plane.helm("upgrade", "quoin", package, "--reuse-values")
+    assert plane.get(f"{CORE}/configmaps/quoin")["data"]["clusterState"] == "existing"
+
+
+def check_lost_password(plane: ControlPlane, package: Path) -> None:
+    plane.call("DELETE", f"{CORE}/secrets/quoin-auth")
+    plane.helm_rejects("quoin-auth is missing", "upgrade", "quoin", package, values={})
+
+
+def check_unready_pods(plane: ControlPlane, package: Path) -> None:
+    """The override, which applies once, also supplies the lost password."""
+    for ordinal in [1, 2]:
+        add_ready_pod(plane, "quoin", ordinal)
+    code, error = plane.try_helm("upgrade", "quoin", package, values={})
+    assert code != 0 and "not ready: quoin-0;" in error, error
+    [override] = re.findall(r"repairRevision=\d+", error)
+    plane.helm("upgrade", "quoin", package, "--set", override, "--set=auth.rootPassword=old",
+               values={})
+    plane.helm_rejects("not ready", "upgrade", "quoin", package, "--reuse-values", values={})
+
+
+def check_witness(plane: ControlPlane, package: Path) -> None:
+    witness = plane.get(f"{APPS}/statefulsets/all-quoin-witness")
+    assert witness["spec"]["updateStrategy"] == {"type": "OnDelete"}
+    for ordinal in [0, 1]:
+        add_ready_pod(plane, "all-quoin", ordinal)
+    upgrade = ["upgrade", "all", package]
+    plane.helm_rejects("not ready: all-quoin-witness-0;", *upgrade, values=EVERYTHING)
+    add_ready_pod(plane, "all-quoin-witness", 0)
+    assert "delete pod all-quoin-witness-0" in plane.helm(*upgrade, values=EVERYTHING)
+
+
+def check_disruption_budgets(plane: ControlPlane) -> None:
+    for name in ["quoin", "all-quoin"]:
+        budget = plane.get(f"/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets/{name}")
+        assert budget["spec"]["maxUnavailable"] == 1, budget
+    for count, values in EVICTIONS:
+        assert f"maxUnavailable: {count}\n" in plane.helm("template", CHART, values=values), values
+
+
+def check_pinned_variables(plane: ControlPlane) -> None:
+    """Kubernetes prefers `env` to `envFrom`. A variable must not be set together with its flag."""
+    common = {"ETCD_FORCE_NEW_CLUSTER": "false", "ETCD_CONFIG_FILE": "", "ETCD_WAL_DIR": ""}
+    roles = {"all-quoin": common | {"ETCD_READ_REPLICA": "false"}, "all-quoin-replica": common}
+    for name, pinned in roles.items():
+        [container] = pod_of(plane.get(f"{APPS}/statefulsets/{name}"))["spec"]["containers"]
+        variables = {it["name"]: it.get("value", "") for it in container["env"]}
+        assert pinned.items() <= variables.items(), variables
+        flags = {"ETCD_" + it[2:].split("=")[0].upper().replace("-", "_")
+                 for it in container["args"]}
+        assert flags.isdisjoint(variables), container
+
+
 def main(directory: Path) -> None:
     with contextlib.ExitStack() as stack:
         plane = ControlPlane(directory, stack)
@@ -131,7 +214,13 @@ def main(directory: Path) -> None:
         plane.helm("install", "quoin", package, values={})
         check_pods(plane, package)
         check_monitoring(plane)
+        check_disruption_budgets(plane)
+        check_pinned_variables(plane)
         check_upgrades(plane, package)
+        check_rollback(plane, package)
+        check_lost_password(plane, package)
+        check_unready_pods(plane, package)
+        check_witness(plane, package)
 
 
 if __name__ == "__main__":

@@ -180,7 +180,7 @@ class PodWorker:
             elif source:
                 value = {"metadata.name": self.name}[source["fieldRef"]["fieldPath"]]
             else:
-                value = expand(variable["value"])
+                value = expand(variable.get("value", ""))
             environment[variable["name"]] = value
         security = self.pod["spec"]["securityContext"]
         volumes = {volume["name"]: self.prepare(volume, security["fsGroup"])

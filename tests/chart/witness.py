@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 from control_plane import CORE, Object, wait
+from kubelet import is_ready
 from release import Release
 from sandbox import isolate
 from writer import Writer
@@ -45,6 +46,20 @@ def lose_a_member(release: Release, writer: Writer) -> None:
     release.check("one of two members down", 2, writer)
 
 
+def upgrade_image(release: Release, writer: Writer) -> None:
+    """The witness must stay up while the members restart, and is replaced afterward."""
+    path = f"{CORE}/pods/quoin-witness-0"
+    before = release.plane.get(path)["metadata"]["uid"]
+    release.upgrade(image={"repository": "registry.example.com/quoin", "tag": "next"})
+    release.check("rolling upgrade", 2, writer)
+    assert release.plane.get(path)["metadata"]["uid"] == before
+    release.plane.call("DELETE", path)
+    wait("the new witness", lambda: any(
+        it["metadata"]["name"] == "quoin-witness-0" and is_ready(it)
+        and it["spec"]["containers"][0]["image"].endswith(":next") for it in release.pods()))
+    release.check("replace the witness", 2, writer)
+
+
 def restore_snapshot(release: Release, writer: Writer) -> None:
     writer.pause()
     code, output = release.etcdctl("quoin-1", "snapshot", "save", "/var/lib/etcd/a.db")
@@ -70,6 +85,7 @@ def main(directory: Path) -> None:
         release.check("install", 2, writer)
         writer.check(wait("the replica", lambda: release.hosts("quoin-replica")))
         lose_a_member(release, writer)
+        upgrade_image(release, writer)
         restore_snapshot(release, writer)
 
 

@@ -22,6 +22,8 @@ voters: 0
 # Whether pods with empty volumes may found a cluster: new allows it, and existing forbids it.
 # auto allows it from an install on new volumes until the first upgrade of a running cluster.
 clusterState: auto
+# The Helm revision that may upgrade although some pods are not ready. The error names the number.
+repairRevision: 0
 
 persistence:
   size: 8Gi
@@ -96,6 +98,7 @@ service:
   annotations: {}
 
 podDisruptionBudget:
+  # Allows one eviction at a time, or none for one member or two without a witness.
   enabled: true
 
 monitoring:

@@ -29,6 +29,15 @@
   {{- if and .from .snapshot -}}
     {{- fail "set only one of restore.from and restore.snapshot" -}}
   {{- end -}}
+  {{- $selectsBackup := or .timeline .keySecret (ne (toString .at) "latest") -}}
+  {{- if and $.Release.IsInstall (not .from) -}}
+    {{- if and (not .snapshot) (or .existingClaim $selectsBackup) -}}
+      {{- fail (print "restore has no source, so nothing would be restored; set restore.from or "
+        "restore.snapshot, or remove all restore values") -}}
+    {{- else if $selectsBackup -}}
+      {{- fail "restore.at, timeline and keySecret do not apply to a snapshot; remove them" -}}
+    {{- end -}}
+  {{- end -}}
   {{- if and (or .from .snapshot) (eq $values.clusterState "new") -}}
     {{- fail "clusterState=new could found an empty cluster instead of the restored one" -}}
   {{- end -}}
@@ -56,6 +65,22 @@
 {{- end -}}
 {{- end -}}
 
+{{/* Helm would delete the StatefulSets of the old name, and with them all running pods. */}}
+{{- define "quoin.checkName" -}}
+{{- $selector := set (include "quoin.selector" . | fromYaml) "app.kubernetes.io/component"
+  "member" -}}
+{{- $names := list -}}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
+  {{- if deepEqual .spec.selector.matchLabels $selector -}}
+    {{- $names = append $names .metadata.name -}}
+  {{- end -}}
+{{- end -}}
+{{- if and .Release.IsUpgrade $names (not (has (include "quoin.name" .) $names)) -}}
+  {{- fail (print "a new name would delete all running pods; set fullnameOverride=" (first $names)
+    ", or restore a backup into a new release") -}}
+{{- end -}}
+{{- end -}}
+
 {{/*
 Rejects upgrades that a running cluster cannot follow. Takes root, previous (the data of the
 ConfigMap) and live (the StatefulSet).
@@ -65,10 +90,12 @@ ConfigMap) and live (the StatefulSet).
 {{- $source := $values.tls.peer.source -}}
 {{- $mayKeepCa := and (eq $source "existingSecret") (ne .previous.peerTls "none") -}}
 {{- if and (ne $source .previous.peerTls) (not $mayKeepCa) -}}
-  {{- fail "tls.peer.source cannot change, because old and new pods could not connect" -}}
+  {{- fail (print "tls.peer.source cannot change, because old and new pods could not connect; "
+    "uninstall the release and install it again, which keeps the data") -}}
 {{- end -}}
 {{- if ne $values.clusterDomain .previous.clusterDomain -}}
-  {{- fail "clusterDomain cannot change, because old and new pods could not connect" -}}
+  {{- fail (print "clusterDomain cannot change, because old and new pods could not connect; "
+    "restore a backup into a new release") -}}
 {{- end -}}
 {{- if and $values.auth.enabled (eq .previous.auth "false") (not $values.auth.existingSecret) -}}
   {{- fail (print "auth.enabled affects only a new cluster; run `etcdctl auth enable`, then name "
@@ -81,6 +108,47 @@ ConfigMap) and live (the StatefulSet).
   {{- $isResized := ne (include "quoin.voters" .root) .previous.voters -}}
   {{- if and $isResized (not (include "quoin.outdatedPods" .)) -}}
     {{- fail (print "first complete the scaling with replicaCount=" .previous.voters) -}}
+  {{- end -}}
+{{- end -}}
+{{- /* The override names one revision, so that --reuse-values cannot make it permanent. */ -}}
+{{- if ne (int $values.repairRevision) .root.Release.Revision -}}
+  {{- include "quoin.checkReadiness" . -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+A rollout deletes the last pod even if an earlier one is down. If no member is ready, there is no
+quorum to protect. Two members also need their witness while one of them restarts.
+*/}}
+{{- define "quoin.checkReadiness" -}}
+{{- $name := include "quoin.name" .root -}}
+{{- $count := min .previous.voters .live.spec.replicas | int -}}
+{{- $unready := list -}}
+{{- range until $count -}}
+  {{- $pod := printf "%s-%d" $name . -}}
+  {{- if not (include "quoin.isReady" (list $.root $pod)) -}}
+    {{- $unready = append $unready $pod -}}
+  {{- end -}}
+{{- end -}}
+{{- $hasQuorum := lt (len $unready) $count -}}
+{{- $witness := lookup "apps/v1" "StatefulSet" .root.Release.Namespace (print $name "-witness") -}}
+{{- $pod := print $name "-witness-0" -}}
+{{- if and (eq $count 2) $witness (not (include "quoin.isReady" (list .root $pod))) -}}
+  {{- $unready = append $unready $pod -}}
+{{- end -}}
+{{- if and $hasQuorum $unready -}}
+  {{- fail (print "not ready: " (join ", " $unready) "; restarting another pod could cost the "
+    "quorum. Wait until all are ready or, if this upgrade is the repair, add "
+    "--set repairRevision=" .root.Release.Revision) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Takes a list of the root context and a pod name. Returns nothing unless the pod is ready. */}}
+{{- define "quoin.isReady" -}}
+{{- $pod := lookup "v1" "Pod" (first .).Release.Namespace (last .) -}}
+{{- if not (dig "metadata" "deletionTimestamp" "" $pod) -}}
+  {{- range dig "status" "conditions" list $pod -}}
+    {{- if and (eq .type "Ready") (eq .status "True") }}true{{ end -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -105,10 +173,7 @@ earlier stay unready and block that rollout. Pods that are deleted earlier cost 
 {{- end -}}
 {{- range $ordinal := until (ternary $liveCount 0 (lt $count $liveCount)) -}}
   {{- $name := printf "%s-%d" (include "quoin.name" $.root) $ordinal -}}
-  {{- $isReady := false -}}
-  {{- range dig "status" "conditions" list (lookup "v1" "Pod" $.root.Release.Namespace $name) -}}
-    {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) -}}
-  {{- end -}}
+  {{- $isReady := include "quoin.isReady" (list $.root $name) -}}
   {{- if and $isReady (ge $ordinal $count) -}}
     {{- fail (print $name " is still a voter; try again later") -}}
   {{- else if and (not $isReady) (lt $ordinal $count) -}}

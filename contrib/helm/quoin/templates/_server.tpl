@@ -56,6 +56,16 @@ spec:
             {{- /* A reference, so that a change of the state restarts no pod. */}}
             - name: ETCD_INITIAL_CLUSTER_STATE
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: clusterState}}
+            {{- /*
+            These override extraEnvFrom, whose content the chart cannot check. An empty variable
+            counts as unset. The other reserved settings are flags, which reject their variables.
+            */}}
+            - {name: ETCD_FORCE_NEW_CLUSTER, value: "false"}
+            - {name: ETCD_CONFIG_FILE, value: ""}
+            - {name: ETCD_WAL_DIR, value: ""}
+            {{- if $isMember }}
+            - {name: ETCD_READ_REPLICA, value: "false"}
+            {{- end }}
             {{- if ne $values.tls.client.source "none" }}
             - name: ETCDCTL_ENDPOINTS
               value: https://$(POD_NAME).{{ include "quoin.domain" $root }}:2379

@@ -1,10 +1,12 @@
 {{- if .Values.podDisruptionBudget.enabled }}
+{{- $voters := min (include "quoin.voters" .) .Values.replicaCount }}
+{{- $hasWitness := or .Values.witness.deploy .Values.witness.url }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   {{- include "quoin.metadata" (list . "") | nindent 2 }}
 spec:
-  maxUnavailable: 1
+  maxUnavailable: {{ if or (gt $voters 2) (and (eq $voters 2) $hasWitness) }}1{{ else }}0{{ end }}
   selector:
     matchLabels:
       {{- include "quoin.selector" . | nindent 6 }}

@@ -7,6 +7,8 @@ metadata:
 spec:
   replicas: 1
   serviceName: {{ include "quoin.name" . }}-headless
+  {{- /* A rolling update would stop the witness together with a member, and cost the quorum. */}}
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels:
       {{- include "quoin.selector" . | nindent 6 }}
