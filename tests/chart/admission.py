@@ -45,7 +45,7 @@ INVALID_UPGRADES: list[tuple[str, Object]] = [
     ("set fullnameOverride=quoin,", {"fullnameOverride": "other"}),
 ]
 EVICTIONS: list[tuple[int, Object]] = [
-    (0, {"replicaCount": 1}),
+    (1, {"replicaCount": 1}),
     (0, {"replicaCount": 2}),
     (1, {"replicaCount": 2, "witness": {"url": "s3://bucket/witness"}}),
 ]

@@ -98,7 +98,7 @@ service:
   annotations: {}
 
 podDisruptionBudget:
-  # Allows one eviction at a time, or none for one member or two without a witness.
+  # Allows one eviction at a time, or none for two members without a witness.
   enabled: true
 
 monitoring:

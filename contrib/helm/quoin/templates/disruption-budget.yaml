@@ -6,7 +6,7 @@ kind: PodDisruptionBudget
 metadata:
   {{- include "quoin.metadata" (list . "") | nindent 2 }}
 spec:
-  maxUnavailable: {{ if or (gt $voters 2) (and (eq $voters 2) $hasWitness) }}1{{ else }}0{{ end }}
+  maxUnavailable: {{ if and (eq $voters 2) (not $hasWitness) }}0{{ else }}1{{ end }}
   selector:
     matchLabels:
       {{- include "quoin.selector" . | nindent 6 }}
