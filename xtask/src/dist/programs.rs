@@ -46,7 +46,7 @@ fn optimize(
         Pgo::File(file) if architecture.is_native() => files::copy(file, &recorded, 0o644)?,
         Pgo::Train | Pgo::File(_) | Pgo::None => return compile(&[]),
     }
-    compile(&[&format!("-Cprofile-use={}", recorded.display())])
+    compile(&[&format!("-Cprofile-use={}", recorded.display()), training::NO_VALUE_PROFILES])
 }
 
 fn compile(

@@ -7,10 +7,19 @@ use super::release::Release;
 use super::{files, tools};
 use crate::command::{cargo, succeed};
 
-/// The compiler flags of the instrumented build. The benchmark kills its servers, so their counters
-/// must be mapped to the profile file instead of written at exit.
-pub(super) const INSTRUMENTATION: [&str; 2] =
-    ["-Cprofile-generate", "-Cllvm-args=-runtime-counter-relocation"];
+/// The compiler flags of the instrumented build.
+pub(super) const INSTRUMENTATION: [&str; 5] = [
+    "-Cprofile-generate",
+    // The benchmark kills its servers, so their counters must be mapped to the profile file.
+    "-Cllvm-args=-runtime-counter-relocation",
+    NO_VALUE_PROFILES,
+    // Zig rejects the linker option that pulls in the profiling runtime.
+    "-Clinker=rust-lld",
+    "-Clinker-flavor=ld.lld",
+];
+
+/// Value profiles are written only at exit. The build that uses the profile needs this flag too.
+pub(super) const NO_VALUE_PROFILES: &str = "-Cllvm-args=-disable-vp";
 
 /// The arguments of `cargo xtask bench`. Code that they do not run is optimized for size.
 const RUNS: [&str; 4] = [
