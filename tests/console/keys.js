@@ -264,6 +264,8 @@ async function unsavedEdits({ page, find, see, click, press }) {
     assert.equal(await find("textbox", "Value").inputValue(), "unsaved");
   }
   await click("Cancel");
+  // Dismisses the question and leaves again, before the question's `close` event.
+  await find("button", "Cancel").evaluateAll((all) => all.reverse().forEach((it) => it.click()));
   await click("Discard");
   await find("dialog").first().waitFor({ state: "detached" });
   assert.ok(await mayUnload());

@@ -107,7 +107,8 @@ function editor({ title, body, verb, isDirty, check = () => "", save }) {
   };
   const leave = () => {
     if (!isDirty()) return close();
-    if (modal.nextElementSibling?.matches("dialog")) return;
+    // A closed dialog stays in the document until its `close` event, which can be a frame later.
+    if (modal.matches(":has(~ dialog[open])")) return;
     const body = h("p", "Your changes have not been saved.");
     dialog({ title: "Discard your changes?", body, verb: "Discard", action: async () => close() });
   };
