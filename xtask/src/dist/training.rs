@@ -22,9 +22,10 @@ pub(super) const INSTRUMENTATION: [&str; 5] = [
 pub(super) const NO_VALUE_PROFILES: &str = "-Cllvm-args=-disable-vp";
 
 /// The arguments of `cargo xtask bench`. Code that they do not run is optimized for size.
-const RUNS: [&str; 4] = [
-    "compare --workloads put,range-lin,range-ser,txn,page,keep-alive,v2-set,v2-get \
-     --loads 1x1,100x10 --watchers 10x100 --rounds 1 --seconds 1",
+const RUNS: [&str; 5] = [
+    "compare --workloads put,range-lin,range-ser,txn,page,keep-alive --loads 1x1,100x10 \
+     --watchers 10x100 --rounds 1 --seconds 1",
+    "compare --workloads v2-set,v2-get --loads 100x1 --rounds 1 --seconds 1",
     "compare --workloads put,range-lin,txn --loads 1x1,100x10 --members 3 --rounds 1 --seconds 1",
     "compare --workloads put,range-ser --loads 16x4 --value-size 10240 --rounds 1 --seconds 2",
     "kubernetes --pods 10000 --nodes 10000 --pod-rate 200 --lease-rate 2600 --rounds 1 \
