@@ -263,7 +263,7 @@ impl Repository {
 async fn unless_closed<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     tokio::select! {
         biased;
-        () = quoin_critical_task::closed() => Err(Error::Local("the server has stopped".to_owned())),
+        () = quoin_critical_task::closed() => Err(Error::Local("the server stopped".to_owned())),
         result = request => result,
     }
 }
