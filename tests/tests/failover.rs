@@ -2,18 +2,21 @@
 //! link does not replace it, and that leadership follows `--leader-priority`.
 //!
 //! `FAILOVERS` sets the number of kills. `REFERENCE_FAILOVERS` adds kills of etcd's leader, spread
-//! over the run, whose results are only printed.
+//! over the run, whose results are only printed. `LOSSY_ROUNDS` sets the rounds of faults under
+//! packet loss.
 
 use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
 use quoin_tests::cluster::Cluster;
+use quoin_tests::ctl::Etcdctl;
 use quoin_tests::go_client::GoClient;
 use quoin_tests::links::{self, isolated};
 use quoin_tests::load::runtime;
 use quoin_tests::metrics::page;
-use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd};
+use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd, subject_etcdctl};
+use quoin_tests::resizable::retry_until_ready;
 use quoin_tests::server::wait_until;
 use serde_json::Value;
 
@@ -115,6 +118,48 @@ fn one_bad_link_does_not_replace_the_leader() {
         let changes = page(&cluster.members[leader].client_url);
         let changes = changes.value("etcd_server_leader_changes_seen_total", &[]);
         assert_eq!((changes, runtime().block_on(cluster.leader())), (1.0, leader));
+    });
+}
+
+/// Retransmissions can delay the only remaining follower beyond the election timeout, so the number
+/// of elections is random and only printed. None of them may come from fast failover.
+#[test]
+fn packet_loss_is_not_evidence_of_a_dead_leader() {
+    isolated(|| {
+        let mut cluster = Cluster::prepare(&subject_etcd(), 3, "lossy");
+        links::connect(&mut cluster.members);
+        cluster.start_all().unwrap();
+        let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
+        let term = || {
+            let status = retry_until_ready(&ctl, &["endpoint", "status", "-w", "json"]);
+            let status: Value = serde_json::from_str(&status).expect("JSON");
+            let terms = (0..3).map(|member| status[member]["Status"]["raftTerm"].as_u64());
+            terms.max().flatten().expect("a term")
+        };
+        let (first_term, rounds) = (term(), repetitions("LOSSY_ROUNDS", 1, 80));
+        (0..3).for_each(|member| links::lose_packets(member, 5));
+        for round in 0..rounds {
+            let roles = |cluster: &Cluster| {
+                let leader = runtime().block_on(cluster.leader());
+                (leader, (leader + 1 + round % 2) % 3)
+            };
+            let (leader, follower) = roles(&cluster);
+            for (from, to) in [(leader, follower), (follower, leader)] {
+                links::cut(from, to);
+                // The write makes the follower's log stale, and may fail during an election.
+                ctl.run(&["put", "key", "value", "--command-timeout=500ms"]);
+                // Longer than the longest randomized election timeout.
+                sleep(Duration::from_millis(2200));
+                links::heal(from, to);
+                sleep(Duration::from_millis(300));
+            }
+            let logs = [0, 1, 2].map(|member| cluster.server(member).log_text()).concat();
+            assert!(!logs.contains("refuses connections"), "{logs}");
+            cluster.kill(roles(&cluster).1);
+            cluster.start_all().unwrap();
+        }
+        links::lose_no_packets();
+        println!("{} new terms in {rounds} rounds", term() - first_term);
     });
 }
 
