@@ -1,9 +1,9 @@
 //! Lets a follower replicate committed entries to a read replica, which spares the leader.
 //!
 //! The replica subscribes to a follower, its *source*, and acknowledges each batch there. While the
-//! source feeds it, the replica reports its position to the leader once per tick, and the leader
-//! sends it only heartbeats. If the reports stop or fall behind, the leader resumes normal
-//! replication. The leader also serves whatever the source no longer has in memory.
+//! source feeds it, the replica reports its position to the leader with each heartbeat response,
+//! and the leader sends it only heartbeats. If the reports stop or fall behind, the leader resumes
+//! normal replication. The leader also serves whatever the source no longer has in memory.
 //!
 //! Invariants:
 //! - A source sends only committed entries. The log of every later leader has them, so the replica
@@ -15,7 +15,7 @@ use crate::log::AppendOutcome;
 use crate::message::Body;
 use crate::raft::Raft;
 use crate::status::Role;
-use crate::subscription::feed_timeout;
+use crate::subscription::{Feeds, feed_timeout};
 use crate::types::{Entry, EntryId, Index, NodeId};
 
 impl Raft {
@@ -37,8 +37,15 @@ impl Raft {
             return;
         }
         self.subscribe(source);
-        if self.feeds.has_responded {
-            self.subscribe(leader);
+    }
+
+    /// Reports this replica's position to `leader` if a follower feeds it. The report does not wait
+    /// for a sync, so that it travels with the heartbeat response and wakes the leader only once.
+    pub(crate) fn report_feed(&mut self, leader: NodeId) {
+        let Feeds { source, has_responded, .. } = self.feeds;
+        if self.is_replica() && has_responded && source != leader && !self.log.is_installing() {
+            let commit = self.log.commit().min(self.log.persisted());
+            self.outbox.send(leader, self.ballot.term(), Body::Subscribe { source, commit });
         }
     }
 

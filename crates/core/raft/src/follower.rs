@@ -79,6 +79,7 @@ impl Raft {
             return Err(StepError::LogLost { commit, last_index });
         }
         self.log.commit_to(commit);
+        self.report_feed(from);
         let (term, body) = (self.ballot.term(), Body::HeartbeatResponse { context });
         // Persist a commit index that covers a membership change before responding. A removed
         // leader exits once a majority responds, and a follower that lost the commit in a crash
