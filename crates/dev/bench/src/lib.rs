@@ -16,8 +16,8 @@
 //! - [`call`] and [`process`]: one-off RPCs and process statistics.
 //! - [`compare`], [`expire`], [`watch`] and [`v2_wait`]: benchmarks of two servers, mass lease
 //!   expiry, watchers under load, and the cost of v2 watchers.
-//! - [`kubernetes`] and [`catch_up`]: the load of a Kubernetes cluster, and writers while watchers
-//!   catch up. Both report through [`figures`].
+//! - [`kubernetes`], [`catch_up`] and [`replicas`]: the load of a Kubernetes cluster, writers while
+//!   watchers catch up, and the cost of read replicas. They report through [`figures`].
 
 pub mod access;
 pub mod call;
@@ -32,6 +32,7 @@ pub mod http2;
 pub mod kubernetes;
 pub mod load;
 pub mod process;
+pub mod replicas;
 pub mod report;
 pub mod v2_wait;
 pub mod watch;

@@ -45,6 +45,7 @@ fn main() -> ExitCode {
     let outcome = match matches.subcommand() {
         Some(("compare", arguments)) => run_comparison(arguments),
         Some(("catch-up", arguments)) => scenarios::run_catch_up(arguments),
+        Some(("replicas", arguments)) => scenarios::run_replicas(arguments),
         Some(("kubernetes", arguments)) => scenarios::run_kubernetes(arguments),
         Some(("kubernetes-pods", arguments)) => scenarios::run_pods(arguments),
         Some(("expire", arguments)) => run_expiry(arguments),
@@ -87,6 +88,7 @@ fn command() -> Command {
         .subcommand(scenarios::kubernetes_command())
         .subcommand(scenarios::pods_command())
         .subcommand(scenarios::catch_up_command())
+        .subcommand(scenarios::replicas_command())
 }
 
 fn expire_command() -> Command {

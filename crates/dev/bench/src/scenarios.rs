@@ -1,4 +1,4 @@
-//! The command lines of `kubernetes`, `kubernetes-pods` and `catch-up`.
+//! The command lines of `kubernetes`, `kubernetes-pods`, `catch-up` and `replicas`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,6 +11,7 @@ use quoin_bench::figures::{FigureTable, ServerPlan};
 use quoin_bench::kubernetes::{
     self, KubernetesOptions, ListOptions, ObjectCounts, SampleOptions, TrafficOptions, WriteOptions,
 };
+use quoin_bench::replicas::{self, ReplicaOptions};
 
 use crate::{
     MAX_MEMBERS, MAX_REQUESTS, MAX_ROUNDS, MAX_SECONDS, count, data_arguments, directory, flag,
@@ -75,6 +76,21 @@ pub(crate) fn catch_up_command() -> Command {
         .args(data_arguments())
 }
 
+pub(crate) fn replicas_command() -> Command {
+    let loads = Arg::new("loads").long("loads").value_delimiter(',').value_parser(parse_load);
+    let loads = loads.default_value("1x1,10x1,100x10");
+    Command::new("replicas")
+        .about("measure the leader's CPU time per put with and without read replicas")
+        .after_help("Needs etcdctl in the directory of --ours.")
+        .args(server_arguments())
+        .mut_arg("members", |members| members.default_value("3"))
+        .arg(number("replicas", "10", 2, MAX_CLIENTS, "replicas; one is stopped, one is distant"))
+        .arg(number("round-trip", "100", 0, 1000, "milliseconds to the distant replica and back"))
+        .arg(loads.help("concurrency levels, as CONNECTIONSxSTREAMS"))
+        .arg(number("seconds", "5", 1, MAX_SECONDS, "duration of each sample in seconds"))
+        .args(data_arguments())
+}
+
 pub(crate) fn run_kubernetes(arguments: &ArgMatches) -> Result<ExitCode, Error> {
     let prefixes = arguments.get_many::<String>("watch-prefixes").expect("has a default");
     let traffic = TrafficOptions {
@@ -130,6 +146,22 @@ pub(crate) fn run_catch_up(arguments: &ArgMatches) -> Result<ExitCode, Error> {
         seed: value(arguments, "seed"),
     };
     Ok(print(arguments, &catch_up::run(&options, &mut |line| eprintln!("{line}"))?))
+}
+
+pub(crate) fn run_replicas(arguments: &ArgMatches) -> Result<ExitCode, Error> {
+    let servers = server_plan(arguments);
+    let options = ReplicaOptions {
+        etcdctl: servers.candidate.with_file_name("etcdctl"),
+        servers,
+        replicas: count(arguments, "replicas"),
+        round_trip: Duration::from_millis(value(arguments, "round-trip")),
+        loads: arguments.get_many("loads").expect("has a default").copied().collect(),
+        sample_time: seconds(arguments, "seconds"),
+        key_space: value(arguments, "key-space"),
+        value_size: count(arguments, "value-size"),
+        seed: value(arguments, "seed"),
+    };
+    Ok(print(arguments, &replicas::run(&options, &mut |line| eprintln!("{line}"))?))
 }
 
 fn server_arguments() -> [Arg; 8] {

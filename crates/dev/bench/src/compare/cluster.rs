@@ -13,6 +13,7 @@ use quoin_api::etcdserverpb::{
     MemberRemoveRequest, MemberRemoveResponse, RangeRequest, RangeResponse, StatusRequest,
     StatusResponse,
 };
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::certificates::BenchCertificates;
 use crate::Error;
@@ -166,6 +167,47 @@ impl BenchCluster {
         self.members[index].respawn()
     }
 
+    /// Adds a read replica to a cluster without TLS, and waits until it serves requests. `route`
+    /// maps the address of its peer listener to the address that the other members dial.
+    pub(crate) fn add_replica(
+        &mut self,
+        etcdctl: &Path,
+        route: impl FnOnce(SocketAddr) -> std::io::Result<SocketAddr>,
+    ) -> Result<(), Error> {
+        let (index, ports) = (self.members.len(), free_ports(2)?);
+        let [client, peer] = [0, 1].map(|at| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[at])));
+        let advertised = route(peer).map_err(|cause| Error::io("peer proxy", cause))?;
+        let (name, url) = (format!("m{index}"), format!("http://{advertised}"));
+        let mut add = Command::new(etcdctl);
+        add.args(["member", "add", &name, "--read-replica", "--peer-urls", &url]);
+        run_until_success(add.arg(format!("--endpoints={}", self.leader()?)))?;
+        self.wait_until_ready(START_TIMEOUT)?;
+        self.endpoints.push(client);
+        self.peer_urls.push(url.clone());
+        let peers = self.peer_urls.iter().enumerate();
+        let initial: Vec<String> = peers.map(|(index, url)| format!("m{index}={url}")).collect();
+        // Later flags override those of the first member.
+        let first = &self.members[0].command;
+        let mut command = Command::new(first.get_program());
+        command
+            .args(first.get_args())
+            .args(["--name", &name, "--read-replica", "--initial-cluster-state=existing"])
+            .args(["listen", "advertise"].map(|it| format!("--{it}-client-urls=http://{client}")))
+            .arg(format!("--listen-peer-urls=http://{peer}"))
+            .args(["--initial-advertise-peer-urls", &url, "--initial-cluster", &initial.join(",")])
+            .arg("--data-dir")
+            .arg(self.data_directory(index));
+        let log = self.directory.path.join(format!("{name}.log"));
+        self.members.push(ServerProcess::start(command, log)?);
+        self.wait_until_ready(START_TIMEOUT)
+    }
+
+    /// Stops the process of member `index` with SIGSTOP.
+    pub(crate) fn freeze(&self, index: usize) -> Result<(), Error> {
+        kill_process(Pid::from_child(&self.members[index].child), Signal::STOP)
+            .map_err(|cause| Error::io("SIGSTOP", cause.into()))
+    }
+
     /// Waits until every member serves a linearizable read, even one that must recover first.
     pub(crate) fn wait_until_caught_up(&mut self) -> Result<(), Error> {
         self.wait_until_ready(RECOVERY_TIMEOUT)
@@ -259,6 +301,21 @@ fn spawn(command: &mut Command, log: &Path) -> Result<Child, Error> {
         command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn()
     });
     spawned.map_err(|cause| Error::io(format!("{command:?}"), cause))
+}
+
+/// Runs a membership command with retries: servers reject changes while peers are new.
+fn run_until_success(command: &mut Command) -> Result<(), Error> {
+    let deadline = Instant::now() + ADMIN_TIMEOUT;
+    loop {
+        let output = command.output().map_err(|cause| Error::io(format!("{command:?}"), cause))?;
+        if output.status.success() {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            return Err(Error::Server(String::from_utf8_lossy(&output.stderr).into_owned()));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 /// A temporary directory that is removed on drop.
