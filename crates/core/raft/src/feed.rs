@@ -46,6 +46,9 @@ impl Raft {
         if self.is_replica() && has_responded && source != leader && !self.log.is_installing() {
             let commit = self.log.commit().min(self.log.persisted());
             self.outbox.send(leader, self.ballot.term(), Body::Subscribe { source, commit });
+            // The report pauses the leader's appends, so the feed must not expire either, even if
+            // this node ticks more slowly than its source.
+            self.subscribe(source);
         }
     }
 
