@@ -136,6 +136,10 @@ fn packet_loss_is_not_evidence_of_a_dead_leader() {
             let terms = (0..3).map(|member| status[member]["Status"]["raftTerm"].as_u64());
             terms.max().flatten().expect("a term")
         };
+        let assert_no_evidence = |cluster: &mut Cluster| {
+            let logs = [0, 1, 2].map(|member| cluster.server(member).log_text()).concat();
+            assert!(!logs.contains("refuses connections"), "{logs}");
+        };
         let (first_term, rounds) = (term(), repetitions("LOSSY_ROUNDS", 1, 80));
         (0..3).for_each(|member| links::lose_packets(member, 5));
         for round in 0..rounds {
@@ -153,10 +157,10 @@ fn packet_loss_is_not_evidence_of_a_dead_leader() {
                 links::heal(from, to);
                 sleep(Duration::from_millis(300));
             }
-            let logs = [0, 1, 2].map(|member| cluster.server(member).log_text()).concat();
-            assert!(!logs.contains("refuses connections"), "{logs}");
+            assert_no_evidence(&mut cluster);
             cluster.kill(roles(&cluster).1);
             cluster.start_all().unwrap();
+            assert_no_evidence(&mut cluster);
         }
         links::lose_no_packets();
         println!("{} new terms in {rounds} rounds", term() - first_term);
