@@ -39,6 +39,11 @@ pub struct ReplicaOptions {
     pub seed: u64,
 }
 
+struct Sample {
+    leader_us_per_put: f64,
+    throughput: f64,
+}
+
 /// Runs the benchmark against each server, reporting each run's figures to `progress`.
 pub fn run(options: &ReplicaOptions, progress: &mut dyn FnMut(&str)) -> Result<FigureTable, Error> {
     options.servers.measure(progress, |server, figures| {
@@ -63,25 +68,29 @@ fn compare(
     [plain, replicated]: [&BenchCluster; 2],
     figures: &mut Figures,
 ) -> Result<(), Error> {
-    let sample = |cluster| leader_us_per_put(options, load, cluster);
+    let sample = |cluster| sample(options, load, cluster);
     let in_turn = (sample(plain)?, sample(replicated)?);
     let at_once = thread::scope(|scope| {
         let (without, with) = (scope.spawn(|| sample(plain)), sample(replicated));
         Ok::<_, Error>((without.join().expect("the load does not panic")?, with?))
     })?;
     for (order, (without, with)) in [("in turn", in_turn), ("at once", at_once)] {
-        let name = format!("{}x{} {order}: leader CPU per put", load.connections, load.streams);
-        figures.add(&format!("{name} without replicas, us"), without);
-        figures.add(&format!("{name} with replicas, % of that"), 100.0 * with / without);
+        let mut add = |name: &str, without: f64, with: f64| {
+            let name = format!("{}x{} {order}: {name}", load.connections, load.streams);
+            figures.add(&format!("{name} without replicas"), without);
+            figures.add(&format!("{name} with replicas, % of that"), 100.0 * with / without);
+        };
+        add("leader us per put", without.leader_us_per_put, with.leader_us_per_put);
+        add("puts/s", without.throughput, with.throughput);
     }
     Ok(())
 }
 
-fn leader_us_per_put(
+fn sample(
     options: &ReplicaOptions,
     load: Concurrency,
     cluster: &BenchCluster,
-) -> Result<f64, Error> {
+) -> Result<Sample, Error> {
     let leader = cluster.leader()?;
     let members = cluster.endpoints().iter().zip(cluster.pids());
     let report = load::run(&LoadOptions {
@@ -98,5 +107,6 @@ fn leader_us_per_put(
     })?;
     let is_valid = report.failed() == 0 && cluster.leader()? == leader;
     let cpu = report.server_us_per_call().filter(|_| is_valid);
-    cpu.ok_or_else(|| Error::Server("puts failed, or the leader changed".to_owned()))
+    cpu.map(|leader_us_per_put| Sample { leader_us_per_put, throughput: report.throughput() })
+        .ok_or_else(|| Error::Server("puts failed, or the leader changed".to_owned()))
 }
