@@ -74,9 +74,7 @@ impl BenchCluster {
         let ports = free_ports(count * 2)?;
         let (client_ports, peer_ports) = ports.split_at(count);
         let peers: Vec<String> = peer_ports.iter().map(|port| url(*port)).collect();
-        let names = peers.iter().enumerate();
-        let initial: Vec<String> = names.map(|(index, url)| format!("m{index}={url}")).collect();
-        let initial = initial.join(",");
+        let initial = initial_cluster(&peers);
         let address = |port: &u16| SocketAddr::from((Ipv4Addr::LOCALHOST, *port));
         let mut cluster = Self {
             members: Vec::with_capacity(count),
@@ -184,8 +182,7 @@ impl BenchCluster {
         self.wait_until_ready(START_TIMEOUT)?;
         self.endpoints.push(client);
         self.peer_urls.push(url.clone());
-        let peers = self.peer_urls.iter().enumerate();
-        let initial: Vec<String> = peers.map(|(index, url)| format!("m{index}={url}")).collect();
+        let initial = initial_cluster(&self.peer_urls);
         // Later flags override those of the first member.
         let first = &self.members[0].command;
         let mut command = Command::new(first.get_program());
@@ -194,7 +191,7 @@ impl BenchCluster {
             .args(["--name", &name, "--read-replica", "--initial-cluster-state=existing"])
             .args(["listen", "advertise"].map(|it| format!("--{it}-client-urls=http://{client}")))
             .arg(format!("--listen-peer-urls=http://{peer}"))
-            .args(["--initial-advertise-peer-urls", &url, "--initial-cluster", &initial.join(",")])
+            .args(["--initial-advertise-peer-urls", &url, "--initial-cluster", &initial])
             .arg("--data-dir")
             .arg(self.data_directory(index));
         let log = self.directory.path.join(format!("{name}.log"));
@@ -292,6 +289,12 @@ impl Drop for ServerProcess {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// Returns the value of `--initial-cluster` for the members with these peer URLs.
+fn initial_cluster(peer_urls: &[String]) -> String {
+    let members = peer_urls.iter().enumerate().map(|(index, url)| format!("m{index}={url}"));
+    members.collect::<Vec<_>>().join(",")
 }
 
 /// Starts `command` and appends its output to the file `log`.
