@@ -130,30 +130,37 @@ pub(crate) fn value_length(field_bytes: usize) -> usize {
 /// Decodes a record without copying the key or value. Returns `None` if the encoding is not
 /// canonical.
 pub(crate) fn decode(record: &Bytes) -> Option<KeyValue> {
+    let (key, [create_revision, mod_revision, version, lease], value) = fields(record)?;
+    let (key, value) = (record.slice(key), record.slice(value));
+    Some(KeyValue { key, create_revision, mod_revision, version, value, lease })
+}
+
+/// Returns whether [`decode`] accepts `record`.
+pub(crate) fn is_canonical(record: &[u8]) -> bool {
+    fields(record).is_some()
+}
+
+/// Returns the position of the key, the numbers as in [`RecordEncoder::put`], and the position of
+/// the value.
+fn fields(record: &[u8]) -> Option<(Range<usize>, [i64; 4], Range<usize>)> {
     let mut reader = RecordDecoder { record, at: 0 };
-    let pair = KeyValue {
-        key: reader.bytes(KEY)?,
-        create_revision: reader.number(CREATE)?,
-        mod_revision: reader.number(MODIFIED)?,
-        version: reader.number(VERSION)?,
-        value: reader.bytes(VALUE)?,
-        lease: reader.number(LEASE)?,
-    };
+    let key = reader.bytes(KEY)?;
+    let (created, modified) = (reader.number(CREATE)?, reader.number(MODIFIED)?);
+    let (version, value) = (reader.number(VERSION)?, reader.bytes(VALUE)?);
+    let lease = reader.number(LEASE)?;
     // Reject trailing bytes: re-encoding would drop them, and this member's hash would then differ
     // from the others'.
-    (reader.at == record.len()).then_some(pair)
+    (reader.at == record.len()).then_some((key, [created, modified, version, lease], value))
 }
 
 /// Returns the key of a record as a zero-copy slice.
 pub(crate) fn key(record: &Bytes) -> Option<Bytes> {
-    RecordDecoder { record, at: 0 }.bytes(KEY)
+    RecordDecoder { record, at: 0 }.bytes(KEY).map(|key| record.slice(key))
 }
 
 /// Returns the position of the value in a canonical record.
-pub(crate) fn value_span(record: &Bytes) -> Option<Range<usize>> {
-    let pair = decode(record)?;
-    let end = record.len() - number_len(pair.lease);
-    Some(end - pair.value.len()..end)
+pub(crate) fn value_span(record: &[u8]) -> Option<Range<usize>> {
+    fields(record).map(|(_, _, value)| value)
 }
 
 /// Returns whether `record`, which decodes to `pair`, is valid for a change at main revision
@@ -206,20 +213,20 @@ fn put_number(out: &mut BytesMut, tag: u8, number: i64) {
 
 /// Decodes the fields of a record in canonical order.
 struct RecordDecoder<'a> {
-    record: &'a Bytes,
+    record: &'a [u8],
     at: usize,
 }
 
 impl RecordDecoder<'_> {
-    /// Reads the bytes field `tag` if it is next, or else returns empty bytes. Returns `None` if
-    /// the field is malformed or not canonical.
-    fn bytes(&mut self, tag: u8) -> Option<Bytes> {
+    /// Returns the position of the bytes field `tag` if it is next, or else an empty range. Returns
+    /// `None` if the field is malformed or not canonical.
+    fn bytes(&mut self, tag: u8) -> Option<Range<usize>> {
         if !self.take_tag(tag) {
-            return Some(Bytes::new());
+            return Some(self.at..self.at);
         }
         let length = usize::try_from(self.varint()?).ok()?;
         let end = self.at.checked_add(length).filter(|end| *end <= self.record.len())?;
-        let bytes = self.record.slice(self.at..end);
+        let bytes = self.at..end;
         self.at = end;
         // The canonical encoding omits empty fields, so reject an explicitly encoded one.
         (length > 0).then_some(bytes)

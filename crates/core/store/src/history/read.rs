@@ -1,12 +1,13 @@
 //! Reads history records from memory or disk, batching the disk reads.
 
+use std::iter::Zip;
 use std::sync::Arc;
 use std::vec;
 
 use bytes::Bytes;
 
 use super::chunk::{CHUNK_SLOTS, RecordOrLocation};
-use super::segment::{Packing, SegmentLocation, check_record};
+use super::segment::{Packing, SegmentLocation, append_record, check_record};
 use super::view::{HistoryView, RecordPosition};
 use crate::file_error::CheckpointError;
 use crate::record::Record;
@@ -20,8 +21,8 @@ const GAP_BYTES: u64 = 2048;
 /// Number of records in an iterator's first batch. The batch size then doubles, because a long scan
 /// is likely to continue.
 const FIRST_BATCH: usize = 8;
-/// Maximum bytes that `visit` reads from disk in one batch, unless a single record is larger.
-const VISIT_BATCH_BYTES: usize = 4 << 20;
+/// Stored size in bytes at which a copier's batch is complete. It excludes linked values.
+const COPY_BATCH_BYTES: u64 = 1 << 20;
 /// Size in bytes at which an iterator's batch is complete. The last record may exceed the limit.
 const ITER_BATCH_BYTES: usize = 256 * 1024;
 
@@ -43,31 +44,9 @@ impl HistoryView {
         wanted.read()
     }
 
-    /// Calls `visit` with the bytes of each record in `located`, in order. In-memory records are
-    /// not copied; on-disk records are read in batches.
-    pub(crate) fn visit(
-        &self,
-        located: &[RecordPosition],
-        mut visit: impl FnMut(&[u8]),
-    ) -> Result<(), CheckpointError> {
-        let mut rest = located;
-        while let Some(first) = rest.first() {
-            if let Some(bytes) = self.chunks[first.chunk].bytes_in_memory(first.slot) {
-                visit(bytes);
-                rest = &rest[1..];
-                continue;
-            }
-            let mut bytes = 0;
-            let fits = |at: &&RecordPosition| {
-                let is_first = bytes == 0;
-                bytes += at.bytes;
-                (is_first || bytes <= VISIT_BATCH_BYTES) && !self.chunks[at.chunk].is_in_memory()
-            };
-            let (batch, later) = rest.split_at(rest.iter().take_while(fits).count());
-            self.read(batch)?.iter().for_each(|record| visit(&record.bytes));
-            rest = later;
-        }
-        Ok(())
+    /// Returns a reader that copies the records at `located` into the caller's buffers, in order.
+    pub(crate) fn copier<'a>(&'a self, located: &'a [RecordPosition]) -> RecordCopier<'a> {
+        RecordCopier { view: self, rest: located, fetched: Vec::new().into_iter().zip(Vec::new()) }
     }
 
     /// Returns an iterator over the records at or after `revision`, which stops after the first
@@ -83,6 +62,48 @@ impl HistoryView {
         };
         let ready = Vec::new().into_iter();
         RecordIter { view: self, chunk, slot, batch: FIRST_BATCH, ready, singles: 0, failed: None }
+    }
+}
+
+/// Copies records into buffers without an intermediate copy of their unpacked form.
+pub(crate) struct RecordCopier<'a> {
+    view: &'a HistoryView,
+    rest: &'a [RecordPosition],
+    /// The next records that are not in memory, with their stored bytes.
+    fetched: Zip<vec::IntoIter<SegmentLocation<'a>>, vec::IntoIter<Bytes>>,
+}
+
+impl RecordCopier<'_> {
+    /// Appends the next record to `out`. After an error, `out` must be discarded.
+    pub(crate) fn append_next(&mut self, out: &mut Vec<u8>) -> Result<(), CheckpointError> {
+        let next = self.rest[0];
+        if let Some(bytes) = self.view.chunks[next.chunk].bytes_in_memory(next.slot) {
+            out.extend_from_slice(bytes);
+        } else {
+            if self.fetched.len() == 0 {
+                self.fetch()?;
+            }
+            let (location, stored) = self.fetched.next().expect("the batch starts at this record");
+            append_record(&location, &stored, out)?;
+        }
+        self.rest = &self.rest[1..];
+        Ok(())
+    }
+
+    fn fetch(&mut self) -> Result<(), CheckpointError> {
+        let (view, mut locations, mut bytes) = (self.view, Vec::new(), 0);
+        for at in self.rest.iter().filter(|at| !view.chunks[at.chunk].is_in_memory()) {
+            let location = view.location_of(*at).expect("the record is not in memory");
+            let (begin, end) = location.span();
+            locations.push(location);
+            bytes += end - begin;
+            if bytes >= COPY_BATCH_BYTES {
+                break;
+            }
+        }
+        let stored = read_stored(&locations, |_, stored, is_sparse| Ok(detach(stored, is_sparse)))?;
+        self.fetched = locations.into_iter().zip(stored);
+        Ok(())
     }
 }
 
@@ -204,10 +225,28 @@ impl Iterator for RecordIter<'_> {
     }
 }
 
-/// Reads and verifies the records at `locations`, which may be in any order. Records that are close
-/// together in a file are fetched with one read.
+/// Reads and verifies the records at `locations`, which may be in any order.
 pub(crate) fn read_locations(
     locations: &[SegmentLocation<'_>],
+) -> Result<Vec<Bytes>, CheckpointError> {
+    read_stored(locations, |location, stored, is_sparse| {
+        // Verify the record on every read, because data on disk can become corrupt at any time.
+        let record = check_record(location, &stored)?;
+        Ok(detach(record, is_sparse && location.packing == Packing::PLAIN))
+    })
+}
+
+/// Copies a slice out of its read buffer if that is sparse. A slice keeps the whole buffer alive,
+/// but the response budget counts only record bytes.
+fn detach(slice: Bytes, is_sparse: bool) -> Bytes {
+    if is_sparse { Bytes::copy_from_slice(&slice) } else { slice }
+}
+
+/// Maps the stored, unverified bytes at each location through `convert`. Records that are close
+/// together in a file are fetched with one read, which is sparse if they fill less than half of it.
+fn read_stored(
+    locations: &[SegmentLocation<'_>],
+    convert: impl Fn(&SegmentLocation<'_>, Bytes, bool) -> Result<Bytes, CheckpointError>,
 ) -> Result<Vec<Bytes>, CheckpointError> {
     let mut order: Vec<usize> = (0..locations.len()).collect();
     order.sort_unstable_by_key(|&at| (locations[at].segment.number(), locations[at].span()));
@@ -230,9 +269,6 @@ pub(crate) fn read_locations(
         }
         let (run, later) = rest.split_at(count);
         let bytes = locations[first].segment.read(begin, end)?;
-        // A slice keeps the whole read buffer alive until the client receives its response, but the
-        // response budget counts only record bytes. Copy the records out if they fill less than
-        // half of the buffer.
         let stored_len = |&at: &usize| {
             let (start, stop) = locations[at].span();
             stop - start
@@ -244,12 +280,8 @@ pub(crate) fn read_locations(
                 usize::try_from(at - begin).expect("a run is at most RUN_BYTES or one record")
             };
             let (start, stop) = locations[at].span();
-            // Verify the record on every read, because data on disk can become corrupt at any time.
             let stored = bytes.slice(within(start)..within(stop));
-            let record = check_record(&locations[at], &stored)?;
-            let is_slice = locations[at].packing == Packing::PLAIN;
-            found[at] =
-                if is_sparse && is_slice { Bytes::copy_from_slice(&record) } else { record };
+            found[at] = convert(&locations[at], stored, is_sparse)?;
         }
         rest = later;
     }

@@ -342,16 +342,11 @@ pub(crate) fn check_record(
     let SegmentLocation { segment, revision, tombstone, .. } = *location;
     let (bytes, fits) = match segment.format {
         SegmentFormat::Native => {
-            let header: [u8; RECORD_HEADER_BYTES] =
-                *stored.first_chunk().expect("the caller read the whole record");
             let mut bytes = stored.slice(RECORD_HEADER_BYTES..);
             if location.packing != Packing::PLAIN {
                 bytes = packed::unpack(location, &bytes)?;
             }
-            // The checksum proves only that the bytes are unchanged. Also check that they decode,
-            // so that callers never have to handle a decoding failure.
-            let fits =
-                header == record_header(location, &bytes) && record::decode(&bytes).is_some();
+            let fits = is_intact(location, stored, &bytes);
             (bytes, fits)
         }
         SegmentFormat::Database { .. } => {
@@ -360,6 +355,31 @@ pub(crate) fn check_record(
         }
     };
     if fits { Ok(bytes) } else { Err(packed::mismatch(location, stored)) }
+}
+
+/// As [`check_record`], but appends the payload to `out`. A packed record is unpacked in place.
+/// After an error, `out` may end with unverified bytes.
+pub(crate) fn append_record(
+    location: &SegmentLocation<'_>,
+    stored: &Bytes,
+    out: &mut Vec<u8>,
+) -> Result<(), CheckpointError> {
+    if location.packing == Packing::PLAIN {
+        return check_record(location, stored).map(|record| out.extend_from_slice(&record));
+    }
+    let record = packed::append_unpacked(location, &stored[RECORD_HEADER_BYTES..], out)?;
+    if is_intact(location, stored, record) {
+        Ok(())
+    } else {
+        Err(packed::mismatch(location, stored))
+    }
+}
+
+/// Returns whether the header in `stored` belongs to the unpacked payload `record`.
+fn is_intact(location: &SegmentLocation<'_>, stored: &[u8], record: &[u8]) -> bool {
+    // The checksum proves only that the bytes are unchanged. Also check that they decode, so that
+    // callers never have to handle a decoding failure.
+    stored[..RECORD_HEADER_BYTES] == record_header(location, record) && record::is_canonical(record)
 }
 
 fn header(number: u64, version: u32) -> [u8; HEADER_BYTES] {

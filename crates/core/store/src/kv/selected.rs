@@ -15,12 +15,9 @@ use crate::history::{HistoryView, RecordPosition};
 
 /// Protobuf field number of `RangeResponse.kvs`.
 const KVS_FIELD: u32 = 2;
-/// Size in bytes of each output buffer. The allocator can reuse fixed-size buffers, unlike one
-/// large buffer per response.
+/// Maximum size in bytes of an output buffer, unless a single pair is larger. The allocator can
+/// reuse small buffers, unlike one large buffer per response.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Maximum size in bytes of a key-value pair that starts a shared buffer. A larger pair that does
-/// not fit gets its own buffer.
-const SHARED_MAX: usize = BUFFER_BYTES / 8;
 
 /// The result of a budgeted range read.
 #[derive(Debug)]
@@ -61,27 +58,25 @@ impl SelectedRange {
     /// several buffers.
     pub fn encoded_pairs(&self) -> Result<Vec<Bytes>, Error> {
         let mut buffers = Vec::with_capacity(self.bytes / BUFFER_BYTES + 1);
-        let mut buffer = Vec::new();
-        let mut end = |mut buffer: Vec<u8>| {
-            // Release large spare capacity, which the response budget does not account for.
-            if buffer.capacity() - buffer.len() > SHARED_MAX {
-                buffer.shrink_to_fit();
+        let mut records = self.history.copier(&self.located);
+        let mut rest = &self.located[..];
+        while let Some(first) = rest.first() {
+            // Allocate the exact size, because the response budget does not count spare capacity.
+            let (mut count, mut bytes) = (1, pair_bytes(first.bytes));
+            while let Some(next) = rest.get(count).map(|at| bytes + pair_bytes(at.bytes))
+                && next <= BUFFER_BYTES
+            {
+                (count, bytes) = (count + 1, next);
+            }
+            let mut buffer = Vec::with_capacity(bytes);
+            for record in &rest[..count] {
+                encode_key(KVS_FIELD, WireType::LengthDelimited, &mut buffer);
+                encode_varint(record.bytes as u64, &mut buffer);
+                records.append_next(&mut buffer).map_err(|it| KvError::from(it).into_error())?;
             }
             buffers.push(Bytes::from(buffer));
-        };
-        let visited = self.history.visit(&self.located, |record| {
-            let length = pair_bytes(record.len());
-            if buffer.capacity() - buffer.len() < length {
-                // Allocate the exact size for a large pair, so that it is not copied again.
-                let next = if length > SHARED_MAX { length } else { BUFFER_BYTES };
-                end(std::mem::replace(&mut buffer, Vec::with_capacity(next)));
-            }
-            encode_key(KVS_FIELD, WireType::LengthDelimited, &mut buffer);
-            encode_varint(record.len() as u64, &mut buffer);
-            buffer.extend_from_slice(record);
-        });
-        visited.map_err(|error| KvError::from(error).into_error())?;
-        end(buffer);
+            rest = &rest[count..];
+        }
         Ok(buffers)
     }
 }

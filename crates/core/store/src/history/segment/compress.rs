@@ -53,18 +53,17 @@ pub(super) fn looks_random(record: &[u8]) -> bool {
     })
 }
 
-/// Decompresses a frame. Returns `None` unless the result has `length` bytes.
+/// Decompresses a frame. Returns `None` unless the result exactly fills `out`.
 pub(super) fn decompress(
     frame: &[u8],
-    length: usize,
     dictionary: Option<&Dictionary>,
-) -> Option<Bytes> {
-    let mut bytes = Vec::with_capacity(length);
+    out: &mut [u8],
+) -> Option<()> {
     let result = DECOMPRESSOR.with_borrow_mut(|context| match dictionary {
-        Some(dictionary) => context.decompress_using_ddict(&mut bytes, frame, &dictionary.0),
-        None => context.decompress(&mut bytes, frame),
+        Some(dictionary) => context.decompress_using_ddict(out, frame, &dictionary.0),
+        None => context.decompress(out, frame),
     });
-    (result == Ok(length)).then(|| bytes.into())
+    (result == Ok(out.len())).then_some(())
 }
 
 /// A dictionary that a segment writer uses.

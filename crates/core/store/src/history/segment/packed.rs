@@ -105,16 +105,31 @@ pub(super) fn unpack(
     location: &SegmentLocation<'_>,
     payload: &[u8],
 ) -> Result<Bytes, CheckpointError> {
+    let mut record = Vec::new();
+    append_unpacked(location, payload, &mut record)?;
+    Ok(record.into())
+}
+
+/// As [`unpack`], but appends the record to `out` and returns it.
+pub(super) fn append_unpacked<'a>(
+    location: &SegmentLocation<'_>,
+    payload: &[u8],
+    out: &'a mut Vec<u8>,
+) -> Result<&'a [u8], CheckpointError> {
     let segment = location.segment;
     let invalid = || segment.corruption_error(location.offset.into(), "an invalid packed record");
     let packed = PackedPayload::parse(payload).filter(|it| it.length == location.length as usize);
     let packed = packed.ok_or_else(invalid)?;
+    let begin = out.len();
+    out.resize(begin + packed.length, 0);
+    let record = &mut out[begin..];
     if packed.kind != LINKED {
         let dictionary = match packed.offset {
             0 => None,
             offset => Some(segment.dictionary(offset)?),
         };
-        return compress::decompress(packed.rest, packed.length, dictionary).ok_or_else(invalid);
+        compress::decompress(packed.rest, dictionary, record).ok_or_else(invalid)?;
+        return Ok(record);
     }
     let mut at = 0;
     let start = varint::read_at(packed.rest, &mut at).and_then(|it| usize::try_from(it).ok());
@@ -122,11 +137,10 @@ pub(super) fn unpack(
     let (before, after) = parts.ok_or_else(invalid)?;
     let end = packed.length.checked_sub(after.len()).filter(|end| *end >= before.len());
     let end = end.ok_or_else(invalid)?;
-    let mut record = vec![0; packed.length];
     record[..before.len()].copy_from_slice(before);
     record[end..].copy_from_slice(after);
     segment.read_value(&mut record[before.len()..end], packed.offset)?;
-    Ok(record.into())
+    Ok(record)
 }
 
 /// Returns the error for a record that fails verification. `stored` includes its header.
