@@ -67,6 +67,8 @@ pub(crate) use view::{HistoryView, RecordPosition};
 
 /// Default size limit, in bytes, of the in-memory cache of flushed records.
 const DEFAULT_CACHE_BUDGET: usize = 32 << 20;
+/// The estimate of linkable bytes probes one record per this many appended bytes.
+const LINKABLE_SAMPLE_BYTES: usize = 16 << 10;
 
 /// The mutable history, owned by the single writer.
 #[derive(Debug)]
@@ -78,7 +80,7 @@ pub(crate) struct History {
     size: usize,
     /// Total size in bytes of the records not yet written to a segment.
     unflushed_bytes: usize,
-    /// Bytes of linkable records appended since the flush boundary was set.
+    /// Estimated bytes of linkable records appended since the flush boundary was set.
     linkable_bytes: usize,
     /// Bytes appended to the tail chunk.
     tail_bytes: usize,
@@ -130,8 +132,13 @@ impl History {
             self.begin_chunk(revision);
         }
         self.size += bytes.len();
+        // Probing every record would cost 3 % of a small put.
+        let samples =
+            (self.unflushed_bytes % LINKABLE_SAMPLE_BYTES + bytes.len()) / LINKABLE_SAMPLE_BYTES;
+        if samples > 0 && segment::is_linkable(&bytes) {
+            self.linkable_bytes += samples * LINKABLE_SAMPLE_BYTES;
+        }
         self.unflushed_bytes += bytes.len();
-        self.linkable_bytes += if segment::is_linkable(&bytes) { bytes.len() } else { 0 };
         self.tail_bytes += bytes.len();
         let Some(Chunk { records: Records::Unflushed(slots), .. }) = self.view.chunks.last() else {
             unreachable!("the tail chunk is unflushed while it accepts records");

@@ -302,7 +302,7 @@ impl Store {
         self.kv.history.unflushed_bytes()
     }
 
-    /// Returns the size in bytes of the large, incompressible records since the last checkpoint.
+    /// Estimates the size in bytes of the large, incompressible records since the last checkpoint.
     /// The next checkpoint need not copy those that are in sealed WAL segments.
     pub fn linkable_bytes(&self) -> usize {
         self.kv.history.linkable_bytes()

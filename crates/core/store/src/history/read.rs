@@ -22,7 +22,7 @@ const GAP_BYTES: u64 = 2048;
 /// is likely to continue.
 const FIRST_BATCH: usize = 8;
 /// Stored size in bytes at which a copier's batch is complete. It excludes linked values.
-const COPY_BATCH_BYTES: u64 = 1 << 20;
+const COPY_BATCH_BYTES: u64 = if cfg!(test) { 1000 } else { 1 << 20 };
 /// Size in bytes at which an iterator's batch is complete. The last record may exceed the limit.
 const ITER_BATCH_BYTES: usize = 256 * 1024;
 
@@ -133,6 +133,9 @@ impl<'a> ReadBatch<'a> {
     }
 
     fn read(mut self) -> Result<Vec<Record>, CheckpointError> {
+        if self.missing.is_empty() {
+            return Ok(self.records);
+        }
         for (at, bytes) in self.missing.into_iter().zip(read_locations(&self.locations)?) {
             self.records[at].bytes = bytes;
         }

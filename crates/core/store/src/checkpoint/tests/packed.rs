@@ -3,14 +3,14 @@
 use std::sync::LazyLock;
 
 use quoin_api::etcdserverpb::request_op::Request as Operation;
-use quoin_api::etcdserverpb::{RequestOp, TxnRequest};
+use quoin_api::etcdserverpb::{RangeResponse, RequestOp, TxnRequest};
 use quoin_vfs::Fault;
 
 use super::logged::{LoggedStore, assert_corrupt, edited, newest, noise, scrub, text};
 use super::*;
-use crate::DbExport;
 use crate::history::segment;
 use crate::salvage::{KeyLoss, Salvage, Salvaged};
+use crate::{DbExport, RangeRead, ReadBudget};
 
 /// Returns a store with `count` keys in one checkpoint, whose log is gone.
 fn filled(count: u64, length: usize, value: fn(u64, usize) -> Vec<u8>) -> LoggedStore {
@@ -56,8 +56,22 @@ fn salvages(fs: &MemFs) -> [Salvaged; 2] {
     [Salvage::from_checkpoint(fs, &id.path(dir)).unwrap().finish(), scanned.finish()]
 }
 
+/// Checks that a list without decoding returns the same pairs as a decoded one, or fails like it.
+fn check_list(view: &View) {
+    let mut budget = ReadBudget { keys: usize::MAX, bytes: 0 };
+    let copied = match view.range_or_selected(&everything(), &mut budget).unwrap() {
+        Some(RangeRead::Selected(selected)) => selected.encoded_pairs().map(|it| it.concat()),
+        other => panic!("the values must exceed the budget: {other:?}"),
+    };
+    let decoded = view.range(&everything()).map(|response| response.kvs);
+    assert!(
+        copied == decoded.map(|kvs| RangeResponse { kvs, ..Default::default() }.encode_to_vec())
+    );
+}
+
 /// Returns the keys of `expected` that `found` lacks or cannot read. Panics at a wrong value.
 fn lost_keys(found: &View, expected: &View) -> Vec<Bytes> {
+    check_list(found);
     let mut lost = Vec::new();
     for pair in expected.range(&everything()).unwrap().kvs {
         match found.value_at(&pair.key, found.revision()) {
@@ -83,6 +97,7 @@ fn check_round_trips(mut member: LoggedStore) {
         }
         member.check();
         let loaded = load_newest(&member.fs).unwrap().unwrap().store;
+        check_list(&loaded.view());
         assert_eq!(loaded.segments(), member.store.segments());
         assert_eq!(loaded.file_bytes().1, 0, "no rewrite is due");
         assert!(export(loaded.view()).unwrap() == export(member.twin.view()).unwrap());
@@ -119,6 +134,34 @@ fn linked_records_round_trip() {
     let member = filled(30, 2000, noise);
     assert_eq!(member.files("values-").len(), 1);
     check_round_trips(member);
+}
+
+#[test]
+fn list_interleaves_plain_packed_and_unflushed_records() {
+    let mut member = LoggedStore::new(32 << 20);
+    let key = |n: u64| format!("key{}", n * 37 % 200);
+    (0..50).for_each(|n| member.put(&key(n), &noise(n, 10_000)));
+    member.seal();
+    member.checkpoint();
+    assert_eq!(member.files("values-").len(), 1);
+    (50..100).for_each(|n| member.put(&key(n), &text(n, 2000 * n as usize)));
+    (100..150).for_each(|n| member.put(&key(n), &text(n, 100)));
+    member.checkpoint();
+    (150..200).for_each(|n| member.put(&key(n), &text(n, 5000)));
+    assert_eq!(lost_keys(&member.store.view(), &member.twin.view()), [""; 0]);
+}
+
+#[test]
+fn linkable_bytes_approximate_the_incompressible_records() {
+    for length in [500, 10_000, 100_000] {
+        let (mut member, count) = (LoggedStore::new(32 << 20), 2_000_000 / length as u64);
+        (0..count).for_each(|n| member.put("key", &text(n, length)));
+        assert_eq!(member.store.linkable_bytes(), 0);
+        let before = member.store.unflushed_bytes();
+        (0..count).for_each(|n| member.put("key", &noise(n, length)));
+        let exact = member.store.unflushed_bytes() - before;
+        assert!(member.store.linkable_bytes().abs_diff(exact) < exact / 100, "{length}");
+    }
 }
 
 #[test]
