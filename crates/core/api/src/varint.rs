@@ -12,7 +12,7 @@ use bytes::BufMut;
 ///
 /// # Errors
 /// Returns the first error of `next`.
-#[inline]
+#[inline(always)]
 pub fn read<E>(mut next: impl FnMut() -> Result<u8, E>) -> Result<Option<u64>, E> {
     let first = next()?;
     if first < 0x80 {
