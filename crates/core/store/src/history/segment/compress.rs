@@ -25,8 +25,11 @@ const SAMPLE_BYTES_MAX: usize = 32 << 10;
 /// compressed this many bytes. They start to use it after `REUSE_AFTER_BYTES` of samples.
 const REUSE_BYTES_MAX: usize = 1 << 30;
 const REUSE_AFTER_BYTES: usize = 256 << 10;
-/// Number of bytes in each of the three probes of `looks_random`.
+/// Number of bytes in each probe of `looks_random`.
 const PROBE_BYTES: usize = 128;
+/// A record gets one probe per this many bytes, and at most `PROBES_MAX`.
+const BYTES_PER_PROBE: usize = 1500;
+const PROBES_MAX: usize = 3;
 /// A probe of random data has about 30 pairs of equal bytes, its base64 130, and a pod over 450.
 const EQUAL_PAIRS_MAX: u32 = 200;
 
@@ -42,9 +45,10 @@ pub(super) struct Dictionary(DDict<'static>);
 pub(super) fn looks_random(record: &[u8]) -> bool {
     let Some(spare) = record.len().checked_sub(PROBE_BYTES) else { return false };
     // Skip the start, because keys and headers come first.
-    (1..=3).all(|quarter| {
+    let probes = (record.len() / BYTES_PER_PROBE).clamp(1, PROBES_MAX);
+    (1..=probes).all(|probe| {
         let (mut counts, mut pairs) = ([0_u8; 256], 0);
-        for byte in &record[spare / 4 * quarter..][..PROBE_BYTES] {
+        for byte in &record[spare / (probes + 1) * probe..][..PROBE_BYTES] {
             let count = &mut counts[usize::from(*byte)];
             pairs += u32::from(*count);
             *count += 1;
