@@ -6,6 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
+use prost::Message as _;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::metadata::{STATUS_PASSWORD, STATUS_USER};
@@ -82,10 +83,9 @@ impl Client {
         if user.is_empty() || password.is_empty() {
             return Ok(());
         }
-        let request = pb::AuthenticateRequest { name: user, password };
-        let result: Result<pb::AuthenticateResponse, Error> =
-            self.retry(&self.pool, method, &request, deadline, &mut 0).await;
-        match result {
+        let request = pb::AuthenticateRequest { name: user, password }.encode_to_vec().into();
+        let response = self.retry(&self.pool, method, &request, deadline, &mut 0).await;
+        match response.and_then(crate::call::decode::<pb::AuthenticateResponse>) {
             Ok(response) => self.token.set(&response.token),
             // With authentication disabled, requests need no token.
             Err(Error::Server(EtcdError::AuthNotEnabled)) => self.token.set(""),

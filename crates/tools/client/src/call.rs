@@ -10,8 +10,10 @@
 use std::error::Error as _;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message;
+use quoin_api::BytesCodec;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::rpc::Rpc;
@@ -19,7 +21,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
 
 use crate::connection::{EndpointConnection, PREFACE_ERROR, Unprocessed};
 use crate::pool::Pool;
@@ -116,9 +117,19 @@ impl Client {
         request: Req,
     ) -> Result<Resp, Error>
     where
-        Req: Message + Clone + 'static,
-        Resp: Message + Default + 'static,
+        Req: Message,
+        Resp: Message + Default,
     {
+        decode(self.unary_encoded(pool, method, request.encode_to_vec().into()).await?)
+    }
+
+    /// Works on encoded messages, so that a program has one copy of the RPC code for all methods.
+    async fn unary_encoded(
+        &self,
+        pool: &Pool,
+        method: Method,
+        request: Bytes,
+    ) -> Result<Bytes, Error> {
         let deadline = self.deadline();
         let mut attempt = 0;
         loop {
@@ -132,18 +143,14 @@ impl Client {
     }
 
     /// Sends a unary RPC, retrying according to `method`. Increments `attempt` after each failure.
-    pub(crate) async fn retry<Req, Resp>(
+    pub(crate) async fn retry(
         &self,
         pool: &Pool,
         method: Method,
-        request: &Req,
+        request: &Bytes,
         deadline: Instant,
         attempt: &mut u32,
-    ) -> Result<Resp, Error>
-    where
-        Req: Message + Clone + 'static,
-        Resp: Message + Default + 'static,
-    {
+    ) -> Result<Bytes, Error> {
         loop {
             let failure = match self.attempt(pool, method, request, deadline).await {
                 Ok(response) => return Ok(response),
@@ -187,14 +194,13 @@ impl Client {
         let collect = async {
             self.renew_token(deadline).await?;
             let connection = self.pool.next().await;
-            let request = self.request(&request, deadline)?;
+            let request = self.request(request.encode_to_vec().into(), deadline)?;
             let path = PathAndQuery::from_static(path);
-            let codec: ProstCodec<pb::RangeRequest, pb::RangeStreamResponse> =
-                ProstCodec::default();
-            let stream = self.grpc(connection).server_streaming(request, path, codec).await?;
+            let stream = self.grpc(connection).server_streaming(request, path, BytesCodec).await?;
             let mut stream = stream.into_inner();
             let mut whole = pb::RangeResponse::default();
             while let Some(chunk) = stream.message().await? {
+                let chunk: pb::RangeStreamResponse = decode(chunk)?;
                 append(&mut whole, chunk.range_response.unwrap_or_default());
             }
             Ok(whole)
@@ -205,17 +211,13 @@ impl Client {
         }
     }
 
-    async fn attempt<Req, Resp>(
+    async fn attempt(
         &self,
         pool: &Pool,
         method: Method,
-        request: &Req,
+        request: &Bytes,
         deadline: Instant,
-    ) -> Result<Resp, AttemptFailure>
-    where
-        Req: Message + Clone + 'static,
-        Resp: Message + Default + 'static,
-    {
+    ) -> Result<Bytes, AttemptFailure> {
         loop {
             if Instant::now() >= deadline {
                 let error = Error::Deadline { unreachable: None };
@@ -226,16 +228,15 @@ impl Client {
             };
             let addresses = connection.addresses;
             let failed = |error| AttemptFailure { error, addresses };
-            let mut request = self.request(request, deadline).map_err(failed)?;
+            let mut request = self.request(request.clone(), deadline).map_err(failed)?;
             for key in method.requires_leader.then_some("hasleader").into_iter().chain(method.flag)
             {
                 request.metadata_mut().insert(key, MetadataValue::from_static("true"));
             }
             self.add_status_password(method.path, &mut request);
             let path = PathAndQuery::from_static(method.path);
-            let codec: ProstCodec<Req, Resp> = ProstCodec::default();
             let mut grpc = self.grpc(connection);
-            match timeout_at(deadline, grpc.unary(request, path, codec)).await {
+            match timeout_at(deadline, grpc.unary(request, path, BytesCodec)).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 // Yield so that the connection's task can remove it from the pool. The deadline
                 // bounds this loop.
@@ -276,17 +277,17 @@ impl Client {
         AttemptFailure { error: Error::Deadline { unreachable }, addresses }
     }
 
-    pub(crate) fn request<Req: Message + Clone>(
+    pub(crate) fn request(
         &self,
-        message: &Req,
+        message: Bytes,
         deadline: Instant,
-    ) -> Result<Request<Req>, Error> {
-        let (size, limit) = (message.encoded_len(), self.options.send_limit());
+    ) -> Result<Request<Bytes>, Error> {
+        let (size, limit) = (message.len(), self.options.send_limit());
         if size > limit {
             let message = format!("trying to send message larger than max ({size} vs. {limit})");
             return Err(Error::Status { code: Code::ResourceExhausted, message });
         }
-        let mut request = self.with_metadata(message.clone());
+        let mut request = self.with_metadata(message);
         let left = deadline.saturating_duration_since(Instant::now());
         // The server starts a timer for every deadline, so send none if there is no timeout.
         if self.options.command_timeout.is_some() {
@@ -321,6 +322,11 @@ impl Client {
             });
         }
     }
+}
+
+/// Decodes a response.
+pub(crate) fn decode<Resp: Message + Default>(response: Bytes) -> Result<Resp, Error> {
+    Resp::decode(response).map_err(|error| Status::internal(error.to_string()).into())
 }
 
 /// Returns the deadline `limit` from now, or a far-future deadline if `limit` is `None`.

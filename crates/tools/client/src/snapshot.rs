@@ -7,13 +7,15 @@
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
+use prost::Message as _;
+use quoin_api::BytesCodec;
 use quoin_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use quoin_api::rpc::Rpc;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
-use tonic_prost::ProstCodec;
 
+use crate::call::decode;
 use crate::{Client, Error};
 
 /// The length of the SHA-256 checksum, in bytes.
@@ -25,7 +27,7 @@ const SECTOR: u64 = 512;
 /// A snapshot that is being received.
 #[derive(Debug)]
 pub struct Snapshot {
-    stream: Streaming<SnapshotResponse>,
+    stream: Streaming<Bytes>,
     /// The first message, read early to learn the version and size.
     first: Option<SnapshotResponse>,
     version: String,
@@ -41,12 +43,11 @@ impl Client {
         let open = async {
             self.renew_token(deadline).await?;
             let connection = self.pool.next().await;
-            let request = self.request(&SnapshotRequest {}, deadline)?;
+            let request = self.request(SnapshotRequest {}.encode_to_vec().into(), deadline)?;
             let path = PathAndQuery::from_static(Rpc::Snapshot.path());
-            let codec: ProstCodec<SnapshotRequest, SnapshotResponse> = ProstCodec::default();
-            let stream = self.grpc(connection).server_streaming(request, path, codec).await?;
+            let stream = self.grpc(connection).server_streaming(request, path, BytesCodec).await?;
             let mut stream = stream.into_inner();
-            let first = stream.message().await?;
+            let first = stream.message().await?.map(decode::<SnapshotResponse>).transpose()?;
             let version = first.as_ref().map_or_else(String::new, |first| first.version.clone());
             let announced_bytes = first
                 .as_ref()
@@ -84,7 +85,7 @@ impl Snapshot {
         let message = match self.first.take() {
             Some(first) => Some(first),
             None => match timeout_at(self.deadline, self.stream.message()).await {
-                Ok(message) => message?,
+                Ok(message) => message?.map(decode).transpose()?,
                 Err(_) => return Err(Error::Deadline { unreachable: None }),
             },
         };
