@@ -17,6 +17,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt as _;
+use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
 use quoin_api::rpc::Rpc;
@@ -32,8 +33,8 @@ use super::framing::{PREFIX_BYTES, message_bytes};
 use super::kv::pipeline::{self, KvStep};
 use super::lease::Renewals;
 use super::messages::MessageFramer;
-pub use super::methods::KvDecoder;
 use super::methods::{Handler, HandlerFn, unknown_path};
+pub use super::methods::{Handlers, KvDecoder, kv_decoder};
 use super::partial_requests::ConnectionBudget;
 use super::preflight::{Preflight, RpcOptions, requires_leader};
 use super::requests::RequestStream;
@@ -42,6 +43,30 @@ use super::{Caller, Services, access, rpc_metrics, watch};
 
 /// The pending HTTP response to an RPC.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+
+/// The body of a request. One boxed type for all transports keeps a single copy of the dispatch
+/// code in the program.
+pub type RequestBody = UnsyncBoxBody<Bytes, BodyError>;
+
+/// The error of a [`RequestBody`]. It is a newtype, because rustc cannot prove that a future is
+/// `Send` if it is generic over a body whose error is a boxed trait object.
+#[derive(Debug)]
+pub struct BodyError(Box<dyn std::error::Error + Send + Sync>);
+
+impl From<BodyError> for Box<dyn std::error::Error + Send + Sync> {
+    fn from(error: BodyError) -> Self {
+        error.0
+    }
+}
+
+/// Boxes the body of a request.
+pub fn boxed<B>(request: Request<B>) -> Request<RequestBody>
+where
+    B: HttpBody<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    request.map(|body| body.map_err(|error| BodyError(error.into())).boxed_unsync())
+}
 
 /// Marks a request from the JSON gateway. Like etcd's gateway, it reports every expired deadline as
 /// `DeadlineExceeded`; gateway clients do not retry on that code.
@@ -88,24 +113,14 @@ pub fn fast_path_timeout(method: &HttpMethod, headers: &HeaderMap) -> Option<Opt
     deadline(headers).ok().filter(|_| is_eligible)
 }
 
-/// Returns the request decoder of an RPC that the KV pipeline serves.
-pub fn kv_decoder(rpc: Rpc) -> Option<KvDecoder> {
-    match Handler::of(rpc) {
-        Handler::Kv(decode) => Some(decode),
-        Handler::Unary(..)
-        | Handler::ServerStream(..)
-        | Handler::LeaseKeepAlive
-        | Handler::Watch => None,
-    }
-}
-
 /// Serves an RPC whose messages have at most `limit` bytes. This is the entry point for every RPC
 /// that does not take the KV fast path.
-pub fn serve<B>(services: &Arc<Services>, request: Request<B>, limit: usize) -> ResponseFuture
-where
-    B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
+pub fn serve(
+    handlers: Handlers,
+    services: &Arc<Services>,
+    request: Request<RequestBody>,
+    limit: usize,
+) -> ResponseFuture {
     let rpc = Rpc::from_path(request.uri().path());
     let metrics = &services.member.metrics;
     let counted = rpc.and_then(|rpc| CallMetrics::begin(metrics, rpc));
@@ -135,7 +150,8 @@ where
     let may_commit = rpc.must_not_repeat() && request.extensions().get::<FromGateway>().is_none();
     let services = Arc::clone(services);
     Box::pin(async move {
-        let handled = dispatch(services, rpc, request, limit, encoding, received, expires_at);
+        let method = Method { rpc, handler: handlers.of(rpc) };
+        let handled = dispatch(services, method, request, limit, encoding, received, expires_at);
         let timeout = deadline.map(|deadline| time_limit(deadline, may_commit));
         let handled =
             with_timeout(timeout, handled).await.map_err(|_| deadline_error(may_commit).into());
@@ -147,20 +163,22 @@ where
     })
 }
 
-/// Identifies the caller, reads the request, and runs the handler within its audit record.
-async fn dispatch<B>(
-    services: Arc<Services>,
+/// An RPC and its handler.
+struct Method {
     rpc: Rpc,
-    request: Request<B>,
+    handler: Handler,
+}
+
+/// Identifies the caller, reads the request, and runs the handler within its audit record.
+async fn dispatch(
+    services: Arc<Services>,
+    Method { rpc, handler }: Method,
+    request: Request<RequestBody>,
     limit: usize,
     encoding: Encoding,
     received: Option<ReceivedCounter>,
     deadline: Option<Instant>,
-) -> Result<Response<Body>, Status>
-where
-    B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
+) -> Result<Response<Body>, Status> {
     let (head, body) = request.into_parts();
     let connection = head.extensions.get::<Arc<ConnectionBudget>>().cloned();
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
@@ -170,7 +188,6 @@ where
         caller = services.with_password(rpc, caller, &head.headers).await?;
     }
     let terms = StreamTerms { deadline, requires_leader: requires_leader(&head.headers) };
-    let handler = Handler::of(rpc);
     if let Handler::LeaseKeepAlive = handler {
         let requests = RequestStream::new(body, limit, encoding, received, connection);
         services.admit(&caller, rpc.privilege()).await?;

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Response, StatusCode, Uri};
 use http_body_util::Full;
 use quoin_api::etcdserverpb::{AlarmType, RangeRequest};
 use quoin_log as log;
@@ -99,11 +99,12 @@ pub(super) fn serializable_read(member: &NodeHandle) -> Result<(), String> {
 }
 
 /// Serves a probe or one of its checks. Returns `None` for any other path.
-pub(super) async fn handle<B>(
+pub(super) async fn handle(
     member: &NodeHandle,
-    request: &Request<B>,
+    method: &Method,
+    target: &Uri,
 ) -> Option<Response<Full<Bytes>>> {
-    let path = request.uri().path();
+    let path = target.path();
     let (name, check) = match path.strip_prefix('/')?.split_once('/') {
         Some((name, check)) => (name, Some(check)),
         None => (path.strip_prefix('/')?, None),
@@ -116,11 +117,11 @@ pub(super) async fn handle<B>(
             return None;
         }
     }
-    if request.method() != Method::GET {
+    if method != Method::GET {
         log::warn!("Health request error", "path" => path.to_owned(), "status-code" => 405);
         return Some(method_not_allowed());
     }
-    let query = request.uri().query().unwrap_or_default();
+    let query = target.query().unwrap_or_default();
     if check.is_none() {
         exclude_checks(&mut checks, parameters(query, "exclude"));
     }

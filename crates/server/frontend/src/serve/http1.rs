@@ -241,7 +241,7 @@ impl Http1Connection {
         if !is_complete || cancels_on_disconnect {
             request.extensions_mut().insert(Arc::clone(&self.request_budget));
         }
-        let mut reply = self.router.dispatch(request);
+        let mut reply = self.router.dispatch(quoin_grpc::call::boxed(request));
         // The handler and the socket share this task. Poll the handler first, and read from the
         // socket only when the handler is waiting for its body or a disconnect must be detected.
         let response = poll_fn(|context| {

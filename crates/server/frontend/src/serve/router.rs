@@ -4,14 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, StatusCode};
-use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
 use quoin_api_v2::V2Service;
 use quoin_config::Config;
 use quoin_gocompat::quote;
+use quoin_grpc::call::{Handlers, RequestBody};
 use quoin_grpc::partial_requests::PartialRequestBudget;
 use quoin_grpc::{Services, call, preflight};
 use quoin_http_codec::KeepAliveTimes;
@@ -57,10 +56,16 @@ pub struct Router {
     /// Creates RPC spans; `None` if distributed tracing is disabled.
     pub(super) tracing: Option<Arc<Tracing>>,
     pub(super) gate: Arc<ReadinessGate>,
+    pub(super) handlers: Handlers,
+    /// Serves a request that is not gRPC.
+    pub(super) serve_http: fn(Arc<Self>, Request<RequestBody>) -> GatewayFuture,
 }
 
 impl Router {
     /// Creates a router whose readiness gate is closed.
+    ///
+    /// Inline, so that the caller's crate compiles the endpoints too; see [`Handlers::all`].
+    #[inline]
     pub fn new(
         services: Services,
         exporter: Exporter,
@@ -89,6 +94,13 @@ impl Router {
             gateway_permits: Arc::new(Semaphore::new(streams_max as usize)),
             tracing,
             gate: Arc::default(),
+            handlers: Handlers::all(),
+            serve_http: |router, request| {
+                Box::pin(async move {
+                    let Self { exporter, services, v2, .. } = &*router;
+                    endpoints::handle(exporter, services, v2, &router, request).await
+                })
+            },
         }
     }
 
@@ -123,11 +135,7 @@ impl Router {
 
 impl Router {
     /// Dispatches a gRPC or plain HTTP request.
-    pub(super) fn dispatch<B>(self: &Arc<Self>, request: Request<B>) -> GatewayFuture
-    where
-        B: HttpBody<Data = Bytes> + Send + Sync + Unpin + 'static,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + std::fmt::Display,
-    {
+    pub(super) fn dispatch(self: &Arc<Self>, request: Request<RequestBody>) -> GatewayFuture {
         if call::is_grpc(&request) && self.traffic != ListenerTraffic::Http {
             return self.serve_grpc(request);
         }
@@ -155,19 +163,11 @@ impl Router {
             return Box::pin(async move { rejection });
         }
         // Each thread has its own router, so this reference count is not contended.
-        let router = Arc::clone(self);
-        Box::pin(async move {
-            endpoints::handle(&router.exporter, &router.services, &router.v2, &router, request)
-                .await
-        })
+        (self.serve_http)(Arc::clone(self), request)
     }
 
     /// Serves a gRPC request once the member is ready, inside a span if the request is sampled.
-    fn serve_grpc<B>(self: &Arc<Self>, request: Request<B>) -> GatewayFuture
-    where
-        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
+    fn serve_grpc(self: &Arc<Self>, request: Request<RequestBody>) -> GatewayFuture {
         if self.must_wait(&request) {
             if preflight::requires_leader(request.headers()) && self.member.leader() == 0 {
                 return Box::pin(async { Status::from(Error::NoLeader).into_http() });
@@ -180,8 +180,11 @@ impl Router {
         }
         let spans = self.tracing.as_ref().and_then(|tracing| traced::start_span(tracing, &request));
         let (services, limit) = (&self.services, self.message_bytes);
-        let Some(spans) = spans else { return call::serve(services, request, limit) };
-        let dispatch = call::serve(services, traced::wrap_request(request, &spans), limit);
+        let Some(spans) = spans else {
+            return call::serve(self.handlers, services, request, limit);
+        };
+        let request = call::boxed(traced::wrap_request(request, &spans));
+        let dispatch = call::serve(self.handlers, services, request, limit);
         Box::pin(async move { traced::wrap_response(dispatch.await, spans) })
     }
 }
@@ -197,7 +200,7 @@ fn reject_content_type(headers: &HeaderMap) -> Response<Body> {
 
 impl GrpcBackend for Router {
     fn call(self: &Arc<Self>, request: Request<Body>) -> GatewayFuture {
-        self.serve_grpc(request)
+        self.serve_grpc(call::boxed(request))
     }
 
     fn message_bytes_max(&self) -> usize {

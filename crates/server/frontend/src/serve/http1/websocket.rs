@@ -135,7 +135,7 @@ impl Http1Connection {
 
         let (chunks, received) = mpsc::channel(QUEUED_MESSAGES_MAX);
         let request = self.websocket_request(&head, received);
-        let response = self.router.dispatch(request);
+        let response = self.router.dispatch(quoin_grpc::call::boxed(request));
         let bytes_max = self.router.message_bytes * 2;
         let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
         let config = config.max_message_size(Some(bytes_max)).max_frame_size(Some(bytes_max));
