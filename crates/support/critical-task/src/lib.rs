@@ -11,6 +11,7 @@
 
 mod scope;
 
+use std::pin::Pin;
 use std::thread;
 
 use tokio::task::JoinHandle;
@@ -39,6 +40,8 @@ where
     F: Future + Send + 'static,
     F::Output: Send,
 {
+    // Erase the type, so that tasks with the same output share tokio's task code.
+    let task: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(task);
     tokio::spawn(guarded(task))
 }
 
