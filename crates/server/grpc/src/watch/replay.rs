@@ -13,7 +13,7 @@ use tokio::time::{Sleep, sleep};
 /// A replay of fewer revisions than this is not paced, as when a client resumes after a reconnect.
 const REVISIONS_MIN: i64 = 100;
 /// Sending and receiving events costs about this many times as much as collecting them.
-const COST_MULTIPLE: u32 = 4;
+const COST_MULTIPLE: u32 = 6;
 
 /// The pacing state of one stream.
 #[derive(Debug, Default)]
