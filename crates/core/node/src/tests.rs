@@ -243,6 +243,7 @@ fn member_with_missing_wal_does_not_bootstrap_again() {
     assert!(matches!(&refused, RecoverError::NoLog { .. }), "{refused}");
     let text = refused.to_string();
     assert!(text.contains("/data/member/store") && text.contains("/data/member/wal"), "{text}");
+    assert!(text.contains("etcdutl salvage"), "the store may be the only copy: {text}");
     assert!(
         !Wal::exists(fs.as_ref(), &dir.wal()).expect("in-memory reads succeed"),
         "no WAL was created"

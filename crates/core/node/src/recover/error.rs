@@ -29,7 +29,8 @@ pub enum RecoverError {
     /// lose this member's votes and acknowledged entries.
     #[error(
         "{store} belongs to a member whose log is not in {wal}: start it with the directory that \
-         its log was written to (--wal-dir), or remove the member and its data directory"
+         its log was written to (--wal-dir); if the log is lost, replace this member, or recover \
+         the keys with `etcdutl salvage` if it is the only member"
     )]
     NoLog {
         /// The directory whose files show that a WAL existed.
