@@ -8,8 +8,9 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
 use quoin_grpc::partial_requests::{ConnectionBudget, ReceiveTimeout, RequestCharge};
+use quoin_http_codec::http1::BodyError;
 use quoin_json_gateway::{GatewayMethod, InvalidJsonRequest, RequestReader};
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// How many times larger than the message size limit a JSON request may be, to allow for base64 and
 /// whitespace.
@@ -29,7 +30,7 @@ where
     let mut reader = RequestReader::new(method);
     let mut request = None;
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Status::cancelled(error.into().to_string()))?;
+        let frame = frame.map_err(|error| unreadable(&*error.into()))?;
         if request.is_none()
             && let Some(text) = frame.data_ref()
         {
@@ -154,6 +155,12 @@ fn check_length(reader: &RequestReader, message_bytes_max: usize) -> Result<(), 
     let text =
         format!("grpc: received message larger than max ({buffered} vs. {message_bytes_max})");
     Err(Status::resource_exhausted(text))
+}
+
+/// Converts the error of a request body. As in etcd, a malformed or truncated body is invalid.
+fn unreadable(error: &(dyn std::error::Error + 'static)) -> Status {
+    let code = if error.is::<BodyError>() { Code::InvalidArgument } else { Code::Cancelled };
+    Status::new(code, error.to_string())
 }
 
 fn invalid(refused: InvalidJsonRequest) -> Status {

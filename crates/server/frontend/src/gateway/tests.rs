@@ -75,6 +75,17 @@ async fn send(backend: &Arc<MockBackend>, request: Request<Full<Bytes>>) -> (u16
 }
 
 #[tokio::test]
+async fn truncated_body_is_a_bad_request() {
+    let backend = MockBackend::new(Vec::new());
+    let truncated = quoin_http_codec::http1::BodyError("unexpected EOF");
+    let frames = [Ok(Frame::data(Bytes::from("{\"key\":\"YQ==\"}"))), Err(truncated)];
+    let request = Request::post("/").body(StreamBody::new(tokio_stream::iter(frames)));
+    let response = handle(b"/v3/kv/put", call::boxed(request.expect("a request")), &backend).await;
+    assert_eq!(response.status(), 400);
+    assert!(backend.received.lock().expect("the lock is not poisoned").is_none());
+}
+
+#[tokio::test]
 async fn json_request_becomes_a_grpc_call() {
     let range = RangeResponse { count: 5, ..RangeResponse::default() };
     let backend = MockBackend::new(vec![message(&range), end(&Status::ok(""))]);
