@@ -176,6 +176,12 @@ impl OperatorRun {
         started.check_history(self.histories.current(), *commit)
     }
 
+    /// Returns whether a member starts with more entries than it had when it stopped.
+    pub(super) fn has_longer_log(&self, id: NodeId, started: &RecoveredProcess) -> bool {
+        let promised = self.machines[&id].stopped.promises.last_index();
+        started.process.node.raft().last_entry().index > promised
+    }
+
     /// Checks that the state and log of a member whose WAL was replaced match one point of a single
     /// history.
     pub(super) fn check_not_mixed(&self, id: NodeId, started: &RecoveredProcess) -> CheckResult {

@@ -126,7 +126,11 @@ impl OperatorRun {
         if is_trusted_blindly {
             return self.restore_original(id, change.original).map(|()| None);
         }
-        if change.may_be_another_member() && self.check_promises(id, &started).is_err() {
+        // A sibling history uses the same terms, so Raft takes its extra entries for the leader's.
+        let has_foreign_entries = change.has_sibling_log() && self.has_longer_log(id, &started);
+        if change.may_be_another_member()
+            && (has_foreign_entries || self.check_promises(id, &started).is_err())
+        {
             self.check_not_mixed(id, &started)?;
             return self.restore_original(id, change.original).map(|()| None);
         }

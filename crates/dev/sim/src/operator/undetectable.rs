@@ -8,9 +8,9 @@
 //! | a foreign checkpoint has the same index and term | the lineage covers only the log | |
 //! | etcd's files are corrupt or mixed before an import | etcd has no checksum or lineage | |
 //!
-//! "No mix" means that the member may have lost its vote or acknowledged entries, but its state and
-//! log still match one point of one history. The first two rows apply to any file format. The
-//! others are limits of quoin's and etcd's formats.
+//! "No mix" means that the member may have lost its vote or acknowledged entries, or gained entries
+//! of another history, but its state and log still match one point of one history. The first two
+//! rows apply to any file format. The others are limits of quoin's and etcd's formats.
 
 use std::path::Path;
 
@@ -85,7 +85,7 @@ impl DirectoryEdit {
         Origin::read(&self.edited.mount(), &data_dir().snap().join("db")).ok()
     }
 
-    fn has_sibling_log(&self) -> bool {
+    pub(super) fn has_sibling_log(&self) -> bool {
         !self.foreign.is_empty() && self.affects(is_wal_segment)
     }
 
