@@ -46,15 +46,15 @@ pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// The body of a request. One boxed type for all transports keeps a single copy of the dispatch
 /// code in the program.
-pub type RequestBody = UnsyncBoxBody<Bytes, BodyError>;
+pub type RequestBody = UnsyncBoxBody<Bytes, RequestBodyError>;
 
 /// The error of a [`RequestBody`]. It is a newtype, because rustc cannot prove that a future is
 /// `Send` if it is generic over a body whose error is a boxed trait object.
 #[derive(Debug)]
-pub struct BodyError(Box<dyn std::error::Error + Send + Sync>);
+pub struct RequestBodyError(Box<dyn std::error::Error + Send + Sync>);
 
-impl From<BodyError> for Box<dyn std::error::Error + Send + Sync> {
-    fn from(error: BodyError) -> Self {
+impl From<RequestBodyError> for Box<dyn std::error::Error + Send + Sync> {
+    fn from(error: RequestBodyError) -> Self {
         error.0
     }
 }
@@ -65,7 +65,7 @@ where
     B: HttpBody<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    request.map(|body| body.map_err(|error| BodyError(error.into())).boxed_unsync())
+    request.map(|body| body.map_err(|error| RequestBodyError(error.into())).boxed_unsync())
 }
 
 /// Marks a request from the JSON gateway. Like etcd's gateway, it reports every expired deadline as
