@@ -20,6 +20,9 @@ use crate::peer_network::PeerNetwork;
 
 /// Maximum number of `LogWork` items that share one sync.
 const WORK_PER_SYNC: usize = 64;
+/// Bytes to write after a start before the next segment is preallocated. Its zeros would delay the
+/// first requests, and many members never fill a segment.
+const SPARE_AFTER_BYTES: u64 = 16 << 20;
 /// Minimum interval between slow-sync warnings, so that a slow disk does not log on every sync.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -106,12 +109,16 @@ impl LogThread {
     /// consensus thread.
     fn report_durable(&self, batch: Vec<LogWork>) {
         let durable = batch.iter().filter_map(|work| work.ready).max();
+        // Nothing waits for a commit index to be written, so the next turn can take that report.
+        let is_awaited = batch.iter().any(|work| work.must_sync);
         let messages: Vec<_> = batch.into_iter().flat_map(|work| work.messages).collect();
         if !messages.is_empty() {
             self.network.send(messages);
         }
         if let Some(durable) = durable {
             self.durable.store(durable, Ordering::Release);
+        }
+        if durable.is_some() && is_awaited {
             // Never block here. If the channel is full, the consensus thread is awake and reads
             // `durable` on its next turn. If it is closed, the member is stopping.
             drop(self.inputs.try_send(QueuedInput::Wake));
@@ -122,6 +129,9 @@ impl LogThread {
     fn prepare_segment(&mut self) {
         if let Ok(Some(spare)) = self.spare.1.try_recv() {
             self.wal.install_spare(spare);
+        }
+        if self.wal.written_bytes() < SPARE_AFTER_BYTES {
+            return;
         }
         let Some(job) = self.wal.spare_job() else { return };
         let sender = self.spare.0.clone();
