@@ -365,7 +365,22 @@ impl<C: ClientWaiters> Node<C> {
             last_entry: self.raft.last_entry(),
             is_leader: self.raft.role() == Role::Leader,
             is_refilling: self.raft.is_refilling(),
+            is_sole_and_current: self.is_sole_and_current(),
         }
+    }
+
+    /// See [`NodeStatus::is_sole_and_current`]. The turn that applies an addition makes this false,
+    /// and only later turns send messages to the new member.
+    fn is_sole_and_current(&self) -> bool {
+        let (conf, commit) = (self.raft.conf(), self.raft.commit());
+        // A learner may apply a write, and respond to its client, before the leader does.
+        conf.voters == [self.options.id]
+            && conf.learners.is_empty()
+            && self.raft.role() == Role::Leader
+            // After a restart or an election, the commit index may lag behind acknowledged writes.
+            && self.raft.term_at(commit) == Some(self.raft.term())
+            // A member that was just removed may have applied entries after its removal.
+            && self.applied() == commit
     }
 
     /// Returns the store's unflushed bytes and the thresholds that apply to them.

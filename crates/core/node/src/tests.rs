@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quoin_api::etcdserverpb::InternalRaftRequest;
+use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_api::membershippb::ClusterVersionSetRequest;
 use quoin_api::raftpb;
 use quoin_raft::{
@@ -15,7 +15,8 @@ use quoin_raft::{
 };
 
 use crate::{
-    Completion, DataDir, Node, NodeEvent, NodeFatal, NodeOptions, RequestFailure, RequestIds, Turn,
+    Completion, DataDir, MemberChange, Node, NodeEvent, NodeFatal, NodeOptions, RequestFailure,
+    RequestIds, Turn, Urgency,
 };
 use quoin_store::{EntryData, Member, Store};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs};
@@ -300,8 +301,8 @@ fn settle(node: &mut Node<()>, wal: &mut Wal) -> Vec<NodeEvent> {
     panic!("the node does not become idle: {events:?}");
 }
 
-/// Returns the leader of a single-member cluster.
-fn leader() -> (Node<()>, Wal) {
+/// Returns the only member of a new cluster, before its election.
+fn only_member() -> (Node<()>, Wal) {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
     let member = Member { id: 1, peer_urls: vec!["http://m1".to_owned()], ..Member::default() };
@@ -309,8 +310,13 @@ fn leader() -> (Node<()>, Wal) {
     let dir = DataDir::new(Path::new("/data"));
     let recovered =
         recover::<()>(&fs, &dir, &quoin_wal::WalOptions::default(), options(), &bootstrap);
-    let Recovered { mut node, mut wal, .. } =
-        recovered.expect("an empty directory can be bootstrapped");
+    let Recovered { node, wal, .. } = recovered.expect("an empty directory can be bootstrapped");
+    (node, wal)
+}
+
+/// Returns the leader of a single-member cluster.
+fn leader() -> (Node<()>, Wal) {
+    let (mut node, mut wal) = only_member();
     settle(&mut node, &mut wal);
     node.campaign();
     settle(&mut node, &mut wal);
@@ -409,6 +415,44 @@ fn impossible_membership_change_fails_immediately() {
         | Completion::LeaseList(..)) => panic!("{other:?}"),
     });
     assert_eq!(failures.collect::<Vec<_>>(), refused);
+}
+
+/// Runs six turns. Returns `is_sole_and_current` of each, as `y` or `n`.
+fn sole_turns(node: &mut Node<()>, wal: &mut Wal) -> String {
+    let mut next = || {
+        let Turn { status, messages, .. } = turn(node, wal);
+        assert!(!status.is_sole_and_current || messages.is_empty(), "{messages:?}");
+        if status.is_sole_and_current { 'y' } else { 'n' }
+    };
+    (0..6).map(|_| next()).collect()
+}
+
+#[test]
+fn only_member_is_current_once_it_commits_in_its_term() {
+    let (mut node, mut wal) = only_member();
+    assert_eq!(sole_turns(&mut node, &mut wal), "nnnnnn", "not elected");
+    node.campaign();
+    // The turns write the vote and the leader's empty entry, and then apply that entry.
+    assert_eq!(sole_turns(&mut node, &mut wal), "nnyyyy");
+}
+
+#[test]
+fn member_is_not_sole_while_another_may_be_ahead_of_it() {
+    let (mut node, mut wal) = leader();
+    let peer_urls = vec!["http://m2".to_owned()];
+    let learner = Member { id: 2, peer_urls, is_learner: true, ..Member::default() };
+    node.change_members(7, MemberChange::Add(learner).encode(7), None, ());
+    assert_eq!(sole_turns(&mut node, &mut wal), "ynnnnn");
+
+    // The removal commits together with more entries than one turn applies.
+    node.change_members(8, MemberChange::Remove(2).encode(8), None, ());
+    for id in 9..12 {
+        let value = Bytes::from(vec![0; 100 << 10]);
+        let put = Some(PutRequest { key: Bytes::from("k"), value, ..PutRequest::default() });
+        let request = InternalRaftRequest { id, put, ..InternalRaftRequest::default() };
+        node.propose(id, Bytes::from(request.encode_to_vec()), Urgency::Normal, ());
+    }
+    assert_eq!(sole_turns(&mut node, &mut wal), "nnnyyy");
 }
 
 /// After a fatal entry in the middle of a batch, applying the next entry would trip the ordering

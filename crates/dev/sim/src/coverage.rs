@@ -60,6 +60,8 @@ marks! {
     LearnerPromoted,
     /// A voter was added to the running cluster.
     VoterAdded,
+    /// The only member of a cluster served a linearizable read without a read index.
+    SoleMemberRead,
     /// A member was removed.
     MemberRemoved,
     /// A member confirmed that an unknown sender belongs to the cluster.

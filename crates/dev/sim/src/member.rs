@@ -51,6 +51,8 @@ pub(crate) struct SimProcess {
     pub(crate) ids: RequestIds,
     /// The view published to readers.
     pub(crate) view: View,
+    /// Whether the last published status allows reads without a read index.
+    pub(crate) is_sole_and_current: bool,
     /// Inputs queued for the consensus thread.
     pub(crate) inbox: VecDeque<SimInput>,
     /// Whether a run of the consensus thread is already scheduled.

@@ -33,6 +33,8 @@ sabotages! {
     SkipEntry,
     /// Linearizable reads are served without confirming the read index.
     UnconfirmedRead,
+    /// The first member still reads without a read index after others have joined.
+    StaysSoleMember,
     /// A forwarded proposal may be delivered twice.
     DuplicateProposal,
     /// A new view is sometimes not published to readers.
@@ -174,7 +176,7 @@ impl Sabotage {
                 (network.snapshot_truncated, faults.long_isolation) = (500, Some(4 * SECOND));
             }
             Self::FenceIgnored => faults.transfer = Some(SECOND),
-            Self::UncommittedFeed => {
+            Self::UncommittedFeed | Self::StaysSoleMember => {
                 (faults.change_members, faults.learner) = (Some(SECOND / 2), None);
                 faults.partition = Some(2 * SECOND);
             }

@@ -80,6 +80,7 @@ pub fn first_found(
     let members = |seed| match sabotage.needs_operator() {
         true => operator_members(seed),
         false if Plan::draw(0, 1).sabotaged(sabotage).has_witness() => 2,
+        false if sabotage == Sabotage::StaysSoleMember => 1,
         false if seed % 2 == 0 => 3,
         false => 5,
     };

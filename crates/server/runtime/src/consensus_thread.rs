@@ -194,7 +194,7 @@ struct CloseRequests(Arc<NodeHandle>);
 
 impl Drop for CloseRequests {
     fn drop(&mut self) {
-        self.0.requests.close();
+        self.0.close();
     }
 }
 
@@ -403,7 +403,7 @@ impl ConsensusThread {
     fn stop(mut self) {
         // Close the queue first, so that later requests fail instead of waiting forever. Dropping
         // `responses` then sends the failures, and dropping `self.log` lets the log thread exit.
-        self.deps.member.requests.close();
+        self.deps.member.close();
         let mut responses = ResponseBatch::default();
         for write in self.admission.into_waiting() {
             responses.add(write.fail(quoin_node::RequestFailure::Stopped));

@@ -116,6 +116,8 @@ struct LeadershipStatus {
     is_leader: AtomicBool,
     is_learner: AtomicBool,
     is_refilling: AtomicBool,
+    /// Unlike the other fields, it is ordered after the view of its turn.
+    is_sole_and_current: AtomicBool,
 }
 
 /// The commit index, the applied index, the last log entry and the tick count.
@@ -202,10 +204,25 @@ impl NodeHandle {
         if leadership.is_refilling.load(Ordering::Relaxed) != status.is_refilling {
             leadership.is_refilling.store(status.is_refilling, Ordering::Relaxed);
         }
+        if self.is_sole_and_current() != status.is_sole_and_current {
+            leadership.is_sole_and_current.store(status.is_sole_and_current, Ordering::SeqCst);
+        }
         position.commit.store(status.commit.0, Ordering::Relaxed);
         position.applied.store(status.applied.0, Ordering::Relaxed);
         position.last_term.store(status.last_entry.term.0, Ordering::Relaxed);
         position.last_index.store(status.last_entry.index.0, Ordering::Relaxed);
+    }
+
+    /// Fails all queued and future requests, because the consensus thread is exiting.
+    pub(crate) fn close(&self) {
+        self.progress.leadership.is_sole_and_current.store(false, Ordering::SeqCst);
+        self.requests.close();
+    }
+
+    /// Returns true if a view that is loaded after this call is linearizable without
+    /// [`Self::linearize`]. Health checks must not use it: they also test the consensus thread.
+    pub fn is_sole_and_current(&self) -> bool {
+        self.progress.leadership.is_sole_and_current.load(Ordering::SeqCst)
     }
 
     /// Returns the current term.

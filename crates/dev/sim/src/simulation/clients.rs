@@ -105,6 +105,11 @@ impl Simulation {
             }
             ClientRequest::Read(_) | ClientRequest::Members => {
                 self.history.read_started(number);
+                // Half of the requests stand for callers that always use a read index.
+                if process.is_sole_and_current && number.is_multiple_of(2) {
+                    self.coverage.hit(Mark::SoleMemberRead);
+                    return self.serve(member, number);
+                }
                 let is_early =
                     self.has_bug(Sabotage::ReadBeforeFirstCommit) && self.is_new_leader(member);
                 if self.has_bug(Sabotage::UnconfirmedRead) || is_early {

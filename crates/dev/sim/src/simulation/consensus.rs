@@ -408,7 +408,10 @@ impl Environment for SimEnvironment<'_> {
     }
 
     fn publish_status(&mut self, status: NodeStatus) {
-        let NodeStatus { term, leader, commit, applied, .. } = status;
+        let NodeStatus { term, leader, commit, applied, is_sole_and_current, .. } = status;
+        let is_kept = self.simulation.has_bug(Sabotage::StaysSoleMember);
+        let published = &mut self.simulation.process(self.member).is_sole_and_current;
+        *published = is_sole_and_current || (*published && is_kept);
         let (term, leader, commit, applied) = (term.0, leader.0, commit.0, applied.0);
         self.simulation.note(TraceEvent::Turn {
             member: self.member,

@@ -355,6 +355,7 @@ impl Simulation {
             wal: recovered.wal,
             ids: RequestIds::new(self.members[member].id, self.clock_ms(member)),
             view,
+            is_sole_and_current: false,
             inbox: VecDeque::new(),
             is_scheduled: false,
             ticks: 0,

@@ -201,7 +201,8 @@ fn enforce_limits(
     }))
 }
 
-/// Stage 3: separates reads from writes. A serializable read needs no read index.
+/// Stage 3: separates reads from writes. A serializable read needs no read index, and neither does
+/// a read on the only member of a cluster.
 fn route(
     services: &Arc<Services>,
     mut stats: RpcStats,
@@ -215,7 +216,7 @@ fn route(
     };
     stats.audit.identify(services, &caller);
     let read = KvRead { stats, caller, request };
-    if read.request.is_serializable() {
+    if read.request.is_serializable() || services.member.is_sole_and_current() {
         return read.execute(services, Ok(())).into();
     }
     KvStep::Submit(Submission(Submitted::Read(read)))
