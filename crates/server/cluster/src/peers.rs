@@ -8,18 +8,16 @@ use std::time::Duration;
 
 use http::{Request, Response};
 use hyper::body::Incoming;
-use prost::Message as _;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
-use quoin_api::{peer_extensions, raftpb};
+use quoin_api::raftpb;
 use quoin_log as log;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
-use quoin_node::wire;
 use quoin_node::{DataDir, LeaderLink};
 use quoin_peer::{
     BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
-    SnapshotOffer, Transport, codec::is_append, entry_bytes,
+    SnapshotOffer, Transport, entry_bytes,
 };
-use quoin_runtime::{Input, NodeHandle, PeerNetwork, QueuedInput};
+use quoin_runtime::{Input, NodeHandle, PeerNetwork, ReceiveError};
 use quoin_store::{Checkpoint, Witness};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
@@ -34,9 +32,6 @@ use crate::snapshot_receiver::SnapshotReceiver;
 use crate::snapshot_sender::{OutgoingSnapshot, report_snapshot};
 use crate::unknown_senders::UnknownSenders;
 use crate::{downgrade, hash_kv, lease, member_list, promotion, state_check};
-
-/// Maximum proposal bytes per message forwarded to the leader. A larger proposal is sent alone.
-const PROPOSALS_BYTES: usize = 1 << 20;
 
 /// How long connections to a removed member stay open. A removed etcd keeps running for the same
 /// time.
@@ -159,12 +154,7 @@ impl PilotEffects for Peers {
 impl PeerNetwork for Peers {
     fn send(&self, messages: Vec<Message>) {
         if let Some(transport) = self.transport() {
-            let messages: Vec<_> = messages.into_iter().map(wire::encode).flat_map(split).collect();
-            let appends = &self.member.metrics.appends;
-            for message in messages.iter().filter(|message| is_append(message)) {
-                appends.sent(self.member.id, message.encoded_len());
-            }
-            transport.send(messages);
+            transport.send(self.member.encode_messages(messages));
         }
     }
 
@@ -241,40 +231,14 @@ impl PeerNetwork for Peers {
     }
 }
 
-/// Splits forwarded proposals into messages of about [`PROPOSALS_BYTES`], so that a heartbeat never
-/// waits behind more than one such message. Proposals are independent, so splitting is safe.
-fn split(message: raftpb::Message) -> Vec<raftpb::Message> {
-    if !peer_extensions::is_proposal(&message) || message.entries.len() < 2 {
-        return vec![message];
-    }
-    let (entries, head) = (message.entries, raftpb::Message { entries: Vec::new(), ..message });
-    let mut parts: Vec<raftpb::Message> = Vec::new();
-    let mut bytes = 0;
-    for entry in entries {
-        bytes += entry.data.len();
-        match parts.last_mut() {
-            Some(last) if bytes <= PROPOSALS_BYTES => last.entries.push(entry),
-            Some(_) | None => {
-                bytes = entry.data.len();
-                parts.push(raftpb::Message { entries: vec![entry], ..head.clone() });
-            }
-        }
-    }
-    parts
-}
-
 impl Inbound for Peers {
     fn message(&self, message: raftpb::Message) -> Result<(), MessageRejected> {
-        if is_append(&message) {
-            self.member.metrics.appends.received(message.from, message.encoded_len());
-        }
         let bytes = entry_bytes(&message);
-        let message =
-            wire::decode(message).map_err(|error| MessageRejected::Failed(error.to_string()))?;
-        let permit = self.member.peer_queue_permit(bytes).ok_or(MessageRejected::QueueFull)?;
-        self.member
-            .input(QueuedInput::Message(message, permit))
-            .map_err(|_| MessageRejected::QueueFull)
+        match self.member.receive_message(message, bytes) {
+            Ok(()) => Ok(()),
+            Err(ReceiveError::QueueFull) => Err(MessageRejected::QueueFull),
+            Err(ReceiveError::Malformed(error)) => Err(MessageRejected::Failed(error.to_string())),
+        }
     }
 
     fn snapshot(
@@ -362,35 +326,5 @@ impl Inbound for Peers {
 
     fn versions(&self) -> String {
         versions(&self.member)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quoin_api::raftpb::{Entry, Message, MessageType};
-
-    use super::*;
-
-    /// A follower that forwards 64 MiB of proposals as one message delays its heartbeat responses
-    /// until the whole message is sent.
-    #[test]
-    fn forwarded_proposals_are_split() {
-        let sizes = [10, PROPOSALS_BYTES - 10, 1, 3 * PROPOSALS_BYTES, 5, 6];
-        let entry = |size: &usize| Entry { data: vec![7; *size].into(), ..Entry::default() };
-        let entries: Vec<Entry> = sizes.iter().map(entry).collect();
-        let kind = MessageType::MsgProp.into();
-        let message = Message { r#type: kind, to: 1, from: 2, entries, ..Message::default() };
-        let parts = split(message.clone());
-        let sent: Vec<Vec<usize>> = parts
-            .iter()
-            .map(|part| part.entries.iter().map(|entry| entry.data.len()).collect())
-            .collect();
-        let expected =
-            [vec![10, PROPOSALS_BYTES - 10], vec![1], vec![3 * PROPOSALS_BYTES], vec![5, 6]];
-        assert_eq!(sent, expected);
-        assert!(parts.iter().all(|part| (part.to, part.from, part.r#type) == (1, 2, kind)));
-        // Appends are never split.
-        let append = Message { r#type: MessageType::MsgApp.into(), ..message };
-        assert_eq!(split(append.clone()), [append]);
     }
 }

@@ -484,7 +484,7 @@ impl NodeHandle {
 
     /// Reserves queue capacity for a peer message with `bytes` of entries. Returns `None` if the
     /// queue is full.
-    pub fn peer_queue_permit(&self, bytes: usize) -> Option<PeerQueuePermit> {
+    pub(crate) fn peer_queue_permit(&self, bytes: usize) -> Option<PeerQueuePermit> {
         // Reserve first and check afterward, so that concurrent callers cannot both fit. Dropping
         // the permit undoes a failed reservation.
         let (permit, before) = PeerQueuePermit::enter(&self.peers_bytes, bytes);
