@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -28,10 +28,11 @@ use quoin_vfs::FileSystem;
 
 use crate::admission::AdmissionController;
 use crate::background::{self, BackgroundThrottle, yield_to_requests};
+use crate::channel;
 use crate::corruption::{self, restart_for_rebuild};
 use crate::halt::{Halted, halt};
 use crate::hashes::{CompactionHashes, store_bytes};
-use crate::inputs::{Input, QueuedInput};
+use crate::inputs::{Input, InputReceiver, InputSender, QueuedInput};
 use crate::log_thread::{LogThread, SlowSyncs};
 use crate::member::NodeHandle;
 use crate::member_log_lines::KnownMembers;
@@ -68,7 +69,7 @@ pub struct Dependencies {
     /// The transport to the other members.
     pub network: Arc<dyn PeerNetwork>,
     /// The sender of the consensus thread's input channel, for use by other threads.
-    pub inputs: SyncSender<QueuedInput>,
+    pub inputs: InputSender,
     /// The file system that holds the WAL and the checkpoints.
     pub fs: Arc<dyn FileSystem>,
     /// The member's data directory.
@@ -112,12 +113,12 @@ impl NodeThreads {
 pub fn start(
     node: Node<RuntimeWaiters>,
     wal: Wal,
-    receiver: Receiver<QueuedInput>,
+    receiver: InputReceiver,
     deps: Dependencies,
 ) -> std::io::Result<NodeThreads> {
     let durable = Arc::new(AtomicU64::new(0));
     // The channel is unbounded so that a slow disk never blocks the consensus thread.
-    let (work_sender, work) = mpsc::channel();
+    let (work_sender, work) = channel::unbounded();
     let log = LogThread {
         wal,
         work,
@@ -206,11 +207,11 @@ struct ConsensusThread {
     /// The most recently logged membership.
     known: KnownMembers,
     deps: Dependencies,
-    receiver: Receiver<QueuedInput>,
+    receiver: InputReceiver,
     /// A reusable buffer for draining the request queue.
     batch: RequestBatch,
     admission: AdmissionController<admit::PendingWrite>,
-    log: mpsc::Sender<LogWork>,
+    log: channel::Sender<mpsc::Sender<LogWork>>,
     /// The `ready` number of the last durable `LogWork`. Written by the log thread.
     durable: Arc<AtomicU64>,
     turn_started_at: Instant,
@@ -242,12 +243,12 @@ impl ConsensusThread {
             // Drain the request queue and mark this thread as asleep in one locked step. A request
             // that arrives after this sends `QueuedInput::Wake`, so the wait below cannot miss it.
             let has_requests = self.take_requests(!wants_turn);
-            let wait = match wants_turn || has_requests {
-                true => Duration::ZERO,
-                false if self.admission.is_pacing() => PACING_INTERVAL,
-                false => next_tick.saturating_duration_since(Instant::now()),
+            let deadline = match wants_turn || has_requests {
+                true => Instant::now(),
+                false if self.admission.is_pacing() => Instant::now() + PACING_INTERVAL,
+                false => next_tick,
             };
-            let is_stopped = match self.receiver.recv_timeout(wait) {
+            let is_stopped = match self.receiver.recv_until(Some(deadline)) {
                 Ok(input) => self.handle_inputs(input),
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => true,
@@ -294,7 +295,7 @@ impl ConsensusThread {
     fn handle_inputs(&mut self, first: QueuedInput) -> bool {
         let mut first = Some(first);
         for _ in 0..INPUTS_PER_TURN {
-            match first.take().or_else(|| self.receiver.try_recv().ok()) {
+            match first.take().or_else(|| self.receiver.try_recv()) {
                 Some(QueuedInput::Input(input)) => self.react(input),
                 Some(QueuedInput::Message(message, permit)) => {
                     self.react(Input::Message(message));

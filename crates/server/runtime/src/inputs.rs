@@ -2,13 +2,26 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::SyncSender;
 
 use quoin_node::raft::Message;
 
+use crate::channel;
 use crate::responses::RuntimeWaiters;
 
 /// Capacity of the input channel. Peer messages are dropped when it is full.
-pub const INPUTS_MAX: usize = 32 * 1024;
+pub(crate) const INPUTS_MAX: usize = 32 * 1024;
+
+/// The sender of the input channel.
+pub type InputSender = channel::Sender<SyncSender<QueuedInput>>;
+/// The receiver of the input channel.
+pub type InputReceiver = channel::Receiver<QueuedInput>;
+
+/// Creates the input channel.
+#[must_use]
+pub fn input_channel() -> (InputSender, InputReceiver) {
+    channel::bounded(INPUTS_MAX)
+}
 
 /// An input to the node.
 pub type Input = quoin_node::NodeInput<RuntimeWaiters>;

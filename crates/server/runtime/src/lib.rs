@@ -29,6 +29,7 @@
 mod admission;
 pub mod audit;
 mod background;
+mod channel;
 mod consensus_thread;
 mod corruption;
 mod halt;
@@ -53,7 +54,7 @@ pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use corruption::{CorruptionState, restart_for_rebuild};
 pub use halt::{Halted, restart_member};
 pub use hashes::{CompactionHashes, store_bytes};
-pub use inputs::{INPUTS_MAX, Input, PeerQueuePermit, QueuedInput};
+pub use inputs::{Input, InputReceiver, InputSender, PeerQueuePermit, QueuedInput, input_channel};
 pub use member::{NodeHandle, QueueStats, RequestLimits};
 pub use peer_messages::ReceiveError;
 pub use peer_network::PeerNetwork;

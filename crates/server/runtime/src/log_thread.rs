@@ -14,8 +14,9 @@ use quoin_node::wal::{ReleasedSegments, Spare, Wal};
 use quoin_vfs::FileSystem;
 
 use crate::background::{BackgroundSchedule, yield_to_requests};
+use crate::channel;
 use crate::halt::{Halted, halt};
-use crate::inputs::{Input, QueuedInput};
+use crate::inputs::{Input, InputSender, QueuedInput};
 use crate::peer_network::PeerNetwork;
 
 /// Maximum number of `LogWork` items that share one sync.
@@ -30,14 +31,14 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// exited and all queued work is written.
 pub(super) struct LogThread {
     pub(super) wal: Wal,
-    pub(super) work: Receiver<LogWork>,
+    pub(super) work: channel::Receiver<LogWork>,
     pub(super) fs: Arc<dyn FileSystem>,
     /// The directory of checkpoints and received snapshots.
     pub(super) checkpoint_dir: PathBuf,
     /// The `ready` number of the last durable `LogWork`. Read by the consensus thread.
     pub(super) durable: Arc<AtomicU64>,
     pub(super) network: Arc<dyn PeerNetwork>,
-    pub(super) inputs: SyncSender<QueuedInput>,
+    pub(super) inputs: InputSender,
     pub(super) metrics: Arc<Metrics>,
     pub(super) background: Arc<BackgroundSchedule>,
     pub(super) slow_syncs: SlowSyncs,
@@ -49,11 +50,11 @@ pub(super) struct LogThread {
 
 impl LogThread {
     pub(super) fn run(mut self) {
-        while let Ok(first) = self.work.recv() {
+        while let Ok(first) = self.work.recv_until(None) {
             // Group commit: take the work that queued up during the previous sync.
             let mut batch = vec![first];
             while batch.len() < WORK_PER_SYNC {
-                let Ok(next) = self.work.try_recv() else { break };
+                let Some(next) = self.work.try_recv() else { break };
                 batch.push(next);
             }
             let sealed = self.wal.sealed_index();

@@ -10,7 +10,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{SyncSender, TrySendError};
+use std::sync::mpsc::TrySendError;
 
 use arc_swap::ArcSwap;
 use quoin_api::error::Error;
@@ -28,7 +28,7 @@ use crate::audit::{self, SharedRecord};
 use crate::background::BackgroundSchedule;
 use crate::corruption::CorruptionState;
 use crate::hashes::CompactionHashes;
-use crate::inputs::{PeerQueuePermit, QueuedInput};
+use crate::inputs::{InputSender, PeerQueuePermit, QueuedInput};
 use crate::proposal::{EncodedProposal, ProposalOutcome};
 use crate::requests::{ClientRequestQueue, QueuedRequest, REQUESTS_BYTES_MAX, REQUESTS_MAX};
 use crate::responses::{Waiter, error_of};
@@ -72,7 +72,7 @@ pub struct NodeHandle {
     /// The member's metrics.
     pub metrics: Arc<Metrics>,
     ids: RequestIds,
-    inputs: SyncSender<QueuedInput>,
+    inputs: InputSender,
     pub(crate) requests: ClientRequestQueue,
     peers_bytes: Arc<AtomicUsize>,
     view: ArcSwap<View>,
@@ -139,7 +139,7 @@ impl NodeHandle {
         limits: RequestLimits,
         metrics: Arc<Metrics>,
         ids: RequestIds,
-        inputs: SyncSender<QueuedInput>,
+        inputs: InputSender,
         view: View,
     ) -> Self {
         let progress = PublishedStatus::default();
@@ -540,7 +540,7 @@ mod tests {
     #[test]
     fn peer_message_queue_is_bounded_in_bytes() {
         let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
-        let (inputs, _) = std::sync::mpsc::sync_channel(1);
+        let (inputs, _) = crate::input_channel();
         let metrics = Arc::new(Metrics::new(false));
         let ids = RequestIds::new(NodeId(7), 0);
         let member = NodeHandle::new(7, 1, limits, metrics, ids, inputs, Store::new().view());

@@ -45,7 +45,7 @@ fn member(kind: ConfChangeType, leader: u64) -> NodeHandle {
     let entry = Bytes::from(change.encode_to_vec());
     store.apply(1, 1, EntryData::ConfChange(&entry)).unwrap().result.unwrap();
     let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
-    let (inputs, _) = std::sync::mpsc::sync_channel(1);
+    let (inputs, _) = quoin_runtime::input_channel();
     let ids = RequestIds::new(NodeId(ID), 0);
     let metrics = Arc::new(Metrics::new(false));
     let member = NodeHandle::new(ID, 1, limits, metrics, ids, inputs, store.view());

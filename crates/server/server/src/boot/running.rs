@@ -1,7 +1,6 @@
 //! Starts the consensus and log threads and the peer transport of a recovered member.
 
 use std::sync::Arc;
-use std::sync::mpsc::{self, SyncSender};
 use std::time::Duration;
 
 use quoin_auth::Authenticator;
@@ -17,8 +16,8 @@ use quoin_node::recover::{Rebuild, Recovered};
 use quoin_node::{DataDir, RequestIds};
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
-    Dependencies, INPUTS_MAX, NodeHandle, NodeThreads, PeerNetwork, QueuedInput, RequestLimits,
-    RuntimeWaiters,
+    Dependencies, InputSender, NodeHandle, NodeThreads, PeerNetwork, QueuedInput, RequestLimits,
+    RuntimeWaiters, input_channel,
 };
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
@@ -44,7 +43,7 @@ pub(super) struct RunningMember {
     pub(super) changes: MemberChanges,
     pub(super) watchers: Arc<V2Watchers>,
     pub(super) threads: NodeThreads,
-    pub(super) inputs: SyncSender<QueuedInput>,
+    pub(super) inputs: InputSender,
     pub(super) backup: Option<Shipper>,
     pub(super) db: DbRefresher,
     /// The commit index recovered from the WAL.
@@ -58,7 +57,7 @@ pub(super) struct RunningMember {
 }
 
 /// Stops the peer transport when the member is dropped, however far it has started.
-pub(super) struct Disconnect(Arc<Peers>, SyncSender<QueuedInput>);
+pub(super) struct Disconnect(Arc<Peers>, InputSender);
 
 impl Drop for Disconnect {
     fn drop(&mut self) {
@@ -78,7 +77,7 @@ impl RunningMember {
         dialer: &Dialer,
         runtime: &Handle,
     ) -> Result<Self, BootError> {
-        let (inputs, receiver) = mpsc::sync_channel(INPUTS_MAX);
+        let (inputs, receiver) = input_channel();
         let member = Arc::new(new_member(config, &recovered, inputs.clone()));
         let Recovered { node, wal, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
@@ -161,7 +160,7 @@ fn connect(
 fn new_member(
     config: &Config,
     recovered: &Recovered<RuntimeWaiters>,
-    inputs: SyncSender<QueuedInput>,
+    inputs: InputSender,
 ) -> NodeHandle {
     let Recovered { node, metadata, .. } = recovered;
     let limits = RequestLimits {

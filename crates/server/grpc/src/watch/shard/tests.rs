@@ -14,7 +14,7 @@ use super::*;
 
 fn shard() -> WatchShard {
     let limits = RequestLimits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
-    let (inputs, _) = std::sync::mpsc::sync_channel(1);
+    let (inputs, _) = quoin_runtime::input_channel();
     let metrics = Arc::new(Metrics::new(false));
     let ids = RequestIds::new(NodeId(7), 0);
     let view = Store::new().view();
