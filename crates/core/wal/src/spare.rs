@@ -3,7 +3,7 @@
 //! The log has no threads. It returns a job, which the caller runs on another thread before passing
 //! the result back.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoin_vfs::{File, FileSystem, Lock};
@@ -47,19 +47,24 @@ impl SpareJob {
     /// Zero-fills and syncs a full segment. Blocks for as long as writing a segment takes.
     ///
     /// # Errors
-    /// Fails on an I/O error, such as a full disk. The log is unaffected: it creates the next
-    /// segment on demand and issues another job later.
+    /// Fails on an I/O error, such as a full disk, and removes the file so that the tail can use
+    /// the space. The log creates the next segment on demand and issues another job later.
     pub fn run(self) -> Result<Spare, WalError> {
         let path = self.dir.join(FILE_NAME);
+        let file = self.fill(&path).inspect_err(|_| drop(self.fs.remove(&path)))?;
+        Ok(Spare { path, file, len: self.bytes, token: self.token })
+    }
+
+    fn fill(&self, path: &Path) -> Result<Box<dyn File>, WalError> {
         // Truncate any old spare file, because it is unknown how much of it is durably zeroed.
-        let file = self.fs.create(&path).context("create", &path)?;
+        let file = self.fs.create(path).context("create", path)?;
         let mut offset = 0;
         while offset < self.bytes {
             let end = self.bytes.min(offset + SYNC_BYTES);
-            write_zeros(&*file, offset, end).context("extend", &path)?;
-            file.sync_data().context("sync", &path)?;
+            write_zeros(&*file, offset, end).context("extend", path)?;
+            file.sync_data().context("sync", path)?;
             offset = end;
         }
-        Ok(Spare { path, file, len: self.bytes, token: self.token })
+        Ok(file)
     }
 }
