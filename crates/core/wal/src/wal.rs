@@ -238,6 +238,13 @@ impl Wal {
         Some(SpareJob { fs, dir, bytes: self.growth.segment_bytes, token })
     }
 
+    /// Returns true if the tail's file, including its preallocated part, has less than a quarter of
+    /// a segment's size. [`Wal::spare_job`] can wait until then.
+    #[must_use]
+    pub fn is_tail_small(&self) -> bool {
+        self.tail.zeroed < self.growth.segment_bytes / 4
+    }
+
     /// Stores a preallocated segment for the next rotation.
     ///
     /// # Panics

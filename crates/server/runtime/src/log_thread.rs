@@ -21,9 +21,6 @@ use crate::peer_network::PeerNetwork;
 
 /// Maximum number of `LogWork` items that share one sync.
 const WORK_PER_SYNC: usize = 64;
-/// Bytes to write after a start before the next segment is preallocated. Its zeros would delay the
-/// first requests, and many members never fill a segment.
-const SPARE_AFTER_BYTES: u64 = 16 << 20;
 /// Minimum interval between slow-sync warnings, so that a slow disk does not log on every sync.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -131,7 +128,8 @@ impl LogThread {
         if let Ok(Some(spare)) = self.spare.1.try_recv() {
             self.wal.install_spare(spare);
         }
-        if self.wal.written_bytes() < SPARE_AFTER_BYTES {
+        // The zeros would delay a new member's first requests, and many never fill a segment.
+        if self.wal.is_tail_small() {
             return;
         }
         let Some(job) = self.wal.spare_job() else { return };

@@ -8,7 +8,7 @@ use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, OpKind, OpenMode};
 
 use super::{METADATA, create, dir, entry, handle, new_fs, open, options, snapshot, state};
 use crate::segment::{self, SegmentName};
-use crate::{Wal, WalError};
+use crate::{Wal, WalError, WalOptions};
 
 fn names(fs: &dyn FileSystem) -> Vec<String> {
     segment::list(fs, dir()).unwrap().iter().map(SegmentName::to_string).collect()
@@ -96,11 +96,37 @@ fn spare_segment_is_used_and_requested_again() {
     assert!(wal.spare_job().is_some());
 }
 
+/// Otherwise the unfinished file would keep the disk full, and the tail could not grow.
+#[test]
+fn failed_preallocation_removes_its_file() {
+    let fs = new_fs();
+    let full = FaultFs::new(handle(&fs));
+    let mut wal = Wal::create(Arc::new(full.clone()), dir(), &METADATA, &options()).unwrap();
+    full.count_only(&[OpKind::Write]);
+    full.fail_after(0, Fault::NoSpace);
+    wal.spare_job().unwrap().run().unwrap_err();
+    assert!(!fs.exists(&dir().join("spare.tmp")).unwrap());
+}
+
+#[test]
+fn tail_size_is_independent_of_restarts() {
+    let fs = new_fs();
+    let options = WalOptions { segment_bytes: 64 << 10, fill_bytes: 4 << 10 };
+    let mut wal = Wal::create(handle(&fs), dir(), &METADATA, &options).unwrap();
+    for (index, is_small) in [(1, true), (2, false)] {
+        wal.append(None, &[entry(index, 1, 9000)]).unwrap();
+        wal.sync().unwrap();
+        drop(wal);
+        (wal, _) = Wal::open(handle(&fs), dir(), None, &options).unwrap();
+        assert_eq!(wal.is_tail_small(), is_small);
+    }
+}
+
 #[test]
 fn records_are_written_over_synced_zeros() {
     let fs = new_fs();
     let counting = FaultFs::new(handle(&fs));
-    let options = crate::WalOptions { segment_bytes: 50_000, fill_bytes: 20_000 };
+    let options = WalOptions { segment_bytes: 50_000, fill_bytes: 20_000 };
     let mut wal = Wal::create(Arc::new(counting.clone()), dir(), &METADATA, &options).unwrap();
     counting.count_only(&[OpKind::Write, OpKind::Sync, OpKind::SetLen]);
     let mut most = 0;
