@@ -129,8 +129,8 @@ pub struct NodeStatus {
     /// True if this node lost its log and does not vote until the leader has refilled it.
     pub is_refilling: bool,
     /// True if the latest published view is linearizable without a read index, until the next
-    /// status is published. This holds for the only member of a cluster: nobody can observe a write
-    /// before this member publishes it.
+    /// status is published. This holds for the only member of a cluster: no client can observe a
+    /// write before this member publishes it.
     pub is_sole_and_current: bool,
 }
 

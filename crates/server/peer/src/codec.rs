@@ -180,7 +180,7 @@ fn is_link_heartbeat(message: &Message) -> bool {
 }
 
 /// Returns whether `message` is a `MsgApp`.
-pub fn is_append(message: &Message) -> bool {
+pub(crate) fn is_append(message: &Message) -> bool {
     message.r#type == i32::from(MessageType::MsgApp)
 }
 
