@@ -105,7 +105,7 @@ impl Simulation {
             }
             ClientRequest::Read(_) | ClientRequest::Members => {
                 self.history.read_started(number);
-                // Half of the requests stand for callers that always use a read index.
+                // Half of the reads take the read index path, as health checks always do.
                 if process.is_sole_and_current && number.is_multiple_of(2) {
                     self.coverage.hit(Mark::SoleMemberRead);
                     return self.serve(member, number);
