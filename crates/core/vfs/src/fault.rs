@@ -95,6 +95,7 @@ struct FailurePlan {
     count: u64,
     failure: Option<PlannedFailure>,
     failed: u64,
+    available_bytes: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -132,6 +133,11 @@ impl FaultFs {
         let mut plan = self.plan();
         let first = plan.count.saturating_add(n).saturating_add(1);
         plan.failure = Some(PlannedFailure { fault, first, last: u64::MAX });
+    }
+
+    /// Makes [`FileSystem::available_bytes`] return `bytes`. Writes are not affected.
+    pub fn set_available_bytes(&self, bytes: u64) {
+        self.plan().available_bytes = Some(bytes);
     }
 
     /// Stops injecting failures.
@@ -231,6 +237,10 @@ impl FileSystem for FaultFs {
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.pass(OpKind::List)?;
         self.inner.exists(path)
+    }
+
+    fn available_bytes(&self, path: &Path) -> u64 {
+        self.plan().available_bytes.unwrap_or_else(|| self.inner.available_bytes(path))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {

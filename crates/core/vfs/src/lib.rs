@@ -94,6 +94,12 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
     /// Fails if existence cannot be determined.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
+    /// Returns the free space of the volume that holds `path`, or `u64::MAX` if it is unknown. A
+    /// full disk then shows up as a failed write.
+    fn available_bytes(&self, _path: &Path) -> u64 {
+        u64::MAX
+    }
+
     /// Takes an exclusive lock on a file or directory without blocking, creating the file if it is
     /// missing. The lock follows the file through renames, and is released when the guard is
     /// dropped or the process exits.

@@ -83,6 +83,11 @@ impl FileSystem for OsFs {
         path.try_exists()
     }
 
+    fn available_bytes(&self, path: &Path) -> u64 {
+        let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0);
+        space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize))
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         Ok(Box::new(lock::OsLock::acquire(path)?))
     }

@@ -3,6 +3,7 @@
 //! The log has no threads. It returns a job, which the caller runs on another thread before passing
 //! the result back.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -47,8 +48,9 @@ impl SpareJob {
     /// Zero-fills and syncs a full segment. Blocks for as long as writing a segment takes.
     ///
     /// # Errors
-    /// Fails on an I/O error, such as a full disk, and removes the file so that the tail can use
-    /// the space. The log creates the next segment on demand and issues another job later.
+    /// Fails on an I/O error, or if less than a segment would stay free. It then removes the file,
+    /// so that the tail can use the space. The log creates the next segment on demand and issues
+    /// another job later.
     pub fn run(self) -> Result<Spare, WalError> {
         let path = self.dir.join(FILE_NAME);
         let file = self.fill(&path).inspect_err(|_| drop(self.fs.remove(&path)))?;
@@ -60,6 +62,12 @@ impl SpareJob {
         let file = self.fs.create(path).context("create", path)?;
         let mut offset = 0;
         while offset < self.bytes {
+            // The tail may still grow to a full segment, and a failed write there stops the member.
+            // Check at each step, because other files grow too.
+            if self.fs.available_bytes(&self.dir) < self.bytes - offset + self.bytes {
+                let full = io::Error::new(io::ErrorKind::StorageFull, "too little free disk space");
+                return Err(full).context("extend", path);
+            }
             let end = self.bytes.min(offset + SYNC_BYTES);
             write_zeros(&*file, offset, end).context("extend", path)?;
             file.sync_data().context("sync", path)?;

@@ -96,6 +96,21 @@ fn spare_segment_is_used_and_requested_again() {
     assert!(wal.spare_job().is_some());
 }
 
+#[test]
+fn preallocation_leaves_a_segment_of_free_space() {
+    let segment = options().segment_bytes;
+    for (available, fits) in [(segment, false), (2 * segment - 1, false), (2 * segment, true)] {
+        let fs = new_fs();
+        let small = FaultFs::new(handle(&fs));
+        let mut wal = Wal::create(Arc::new(small.clone()), dir(), &METADATA, &options()).unwrap();
+        small.set_available_bytes(available);
+        small.count_only(&[OpKind::Write]);
+        assert_eq!(wal.spare_job().unwrap().run().is_ok(), fits);
+        assert_eq!(small.count() > 0, fits, "only a spare that fits is written");
+        assert_eq!(fs.exists(&dir().join("spare.tmp")).unwrap(), fits);
+    }
+}
+
 /// Otherwise the unfinished file would keep the disk full, and the tail could not grow.
 #[test]
 fn failed_preallocation_removes_its_file() {

@@ -191,11 +191,12 @@ impl RefreshWorker {
         wait: &mut dyn FnMut(Duration) -> bool,
     ) {
         let (started, started_ms, at_ms) = (Instant::now(), self.elapsed_ms(), now_ms());
-        let (was_marker, dir) = (facts.origin == Some(Origin::Marker), &self.dir);
+        let was_marker = facts.origin == Some(Origin::Marker);
+        let (fs, store) = (&self.fs, self.dir.store());
         let (mut slept, mut writing_since) = (Duration::ZERO, None);
         let (schedule, mut resumed) = (&self.member.background, started);
         let refreshed = self.db.refresh(view, at_ms, &mut |RefreshProgress { written, total }| {
-            if !etcd_db::has_space(available_bytes(dir), written, total, was_marker) {
+            if !etcd_db::has_space(fs.available_bytes(&store), written, total, was_marker) {
                 return Err(EtcdDbError::NoSpace);
             }
             let now = Instant::now();
@@ -229,7 +230,7 @@ impl RefreshWorker {
     }
 
     fn release_space(&mut self) {
-        if etcd_db::should_release(available_bytes(&self.dir), self.db.bytes()) {
+        if etcd_db::should_release(self.fs.available_bytes(&self.dir.store()), self.db.bytes()) {
             self.mark(MarkerReason::NoSpace);
         }
     }
@@ -259,13 +260,6 @@ impl RefreshWorker {
     fn elapsed_ms(&self) -> u64 {
         millis(self.started.elapsed())
     }
-}
-
-/// Returns the free disk space, or `u64::MAX` if it is unknown; a full disk then shows up as a
-/// failed write.
-fn available_bytes(dir: &DataDir) -> u64 {
-    let space = rustix::fs::statvfs(dir.store()).ok().filter(|space| space.f_blocks > 0);
-    space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize))
 }
 
 fn millis(time: Duration) -> u64 {
