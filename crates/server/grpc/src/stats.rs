@@ -17,8 +17,6 @@ use quoin_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp
 use quoin_api::rpc::Rpc;
 use quoin_config::Config;
 use quoin_log::{self as log, Level, record};
-use time::OffsetDateTime;
-use time::macros::format_description;
 use tonic::Status;
 
 use super::audit::RpcAudit;
@@ -162,14 +160,10 @@ impl RpcStats {
         request: RequestSummary,
         response: &ResponseSummary,
     ) {
-        let started = OffsetDateTime::from(SystemTime::now() - took);
-        let format = format_description!(
-            "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z"
-        );
         let remote = self.remote.map(|remote| remote.to_string());
         let mut record = record!(
             Warn, "request stats",
-            "start time" => started.format(format).unwrap_or_default(),
+            "start time" => log::utc_timestamp(SystemTime::now() - took),
             "time spent" => took,
             "remote" => remote.unwrap_or_else(|| "No remote client info.".to_owned()),
             "response type" => method.to_owned(),

@@ -10,7 +10,6 @@ use hyper::{Method, StatusCode};
 use quoin_log::{LogValue, record};
 use serde::Deserialize;
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
@@ -109,6 +108,5 @@ async fn probe(link: &PeerLink, url: &PeerUrl) -> Result<(Duration, OffsetDateTi
     if !health.ok {
         return Err("the peer reports that it is unhealthy".to_owned());
     }
-    let now = OffsetDateTime::parse(&health.now, &Rfc3339).map_err(|error| error.to_string())?;
-    Ok((time, now))
+    Ok((time, quoin_gocompat::parse_rfc3339(&health.now)?))
 }

@@ -11,7 +11,6 @@ use hyper::body::{Body, Frame, SizeHint};
 use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Response, StatusCode};
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::writer::StreamBody;
 
@@ -86,7 +85,7 @@ impl HttpRejection {
 
 /// Returns the response to a health probe, which includes the local time.
 pub(super) fn probing() -> Response<PeerBody> {
-    let now = OffsetDateTime::now_utc().format(&Rfc3339);
+    let now = quoin_gocompat::format_rfc3339(OffsetDateTime::now_utc());
     let now = now.expect("the current year has four digits");
     let text = format!("{{\"OK\":true,\"Now\":\"{now}\"}}");
     let mut response = text_response(StatusCode::OK, &text);

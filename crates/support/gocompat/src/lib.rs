@@ -17,6 +17,7 @@ mod pem;
 mod quote;
 mod size;
 mod system;
+mod timestamp;
 mod url;
 pub mod yaml;
 
@@ -30,4 +31,5 @@ pub use pem::{PemBlock, pem_blocks};
 pub use quote::{Quoted, escape_controls, hex_escape, one_line, quote, split_quoted, unquote};
 pub use size::{parse_size, size};
 pub use system::{connect_error_text, read_file, system_error};
+pub use timestamp::{format_rfc3339, parse_rfc3339};
 pub use url::{Scheme, Url, UrlParts, split_fragment};

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use time::macros::format_description;
 use time::{OffsetDateTime, UtcOffset};
 
 /// A time source and the local UTC offset.
@@ -29,4 +30,11 @@ impl LogClock {
     pub(crate) fn local_time(&self) -> OffsetDateTime {
         OffsetDateTime::from((self.now)()).to_offset(self.offset)
     }
+}
+
+/// Formats a time in UTC with six fractional digits, as in `2006-01-02T15:04:05.000000Z`.
+pub fn utc_timestamp(time: SystemTime) -> String {
+    let format =
+        format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z");
+    OffsetDateTime::from(time).format(format).unwrap_or_default()
 }

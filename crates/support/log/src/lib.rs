@@ -29,7 +29,7 @@ mod rotated;
 mod tests;
 
 pub use capnslog::capnslog_line;
-pub use clock::LogClock;
+pub use clock::{LogClock, utc_timestamp};
 pub use encode::LineFormat;
 pub use logger::{LogOutput, LogSettings, Logger};
 pub use record::{CallSite, Level, LogRecord, LogValue};
