@@ -50,6 +50,7 @@ mod request;
 mod restore;
 mod revision;
 pub mod salvage;
+mod sort;
 mod state_hash;
 mod store;
 mod tally;

@@ -262,7 +262,7 @@ impl Auth {
             return Ok(None);
         }
         row.roles.push(role.clone());
-        row.roles.sort();
+        crate::sort::by(&mut row.roles, Ord::cmp);
         let roles = row.roles.clone();
         self.set_user(row);
         Ok(Some(AuthChange::RoleGranted(name, role, roles)))

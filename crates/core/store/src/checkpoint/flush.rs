@@ -343,7 +343,7 @@ impl<'a> Flush<'a> {
 /// and charges their live records to it. The emptiest come first, because they cost the least.
 fn take_within(mut segments: Vec<&ListedSegment>, count_min: usize, budget: &mut u64) -> Vec<u64> {
     let cost = |listed: &ListedSegment| listed.live_bytes.max(listed.unpacked_bytes);
-    segments.sort_by_key(|listed| cost(listed));
+    crate::sort::by(&mut segments, |left, right| cost(left).cmp(&cost(right)));
     let mut taken = Vec::new();
     for listed in segments {
         if cost(listed) > *budget && taken.len() >= count_min {
