@@ -7,7 +7,6 @@ use quoin_gocompat::system_error;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::names::{SubjectAltNames, texts};
 
@@ -105,7 +104,7 @@ fn outdated(now: UnixTime, relation: &str, limit: UnixTime) -> String {
     let [now, limit] = [now, limit].map(|time| {
         let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         let time = OffsetDateTime::from_unix_timestamp(seconds);
-        time.ok().and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
+        time.ok().and_then(quoin_gocompat::format_rfc3339).unwrap_or_default()
     });
     format!("certificate has expired or is not yet valid: current time {now} is {relation} {limit}")
 }

@@ -10,13 +10,13 @@ use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use quoin_gocompat::format_rfc3339;
 use quoin_gocompat::system_error;
 use quoin_log as log;
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm, SigningKey,
 };
-use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 /// Maximum validity of a generated certificate.
@@ -54,7 +54,7 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<CertKeyPa
     let days = i64::try_from(years.min(YEARS_MAX) * 365).unwrap_or(i64::MAX);
     let until = OffsetDateTime::now_utc() + Duration::days(days);
     log::warn!("automatically generate certificates",
-        "certificate-validity-bound-not-after" => until.format(&Rfc3339).unwrap_or_default());
+        "certificate-validity-bound-not-after" => format_rfc3339(until).unwrap_or_default());
     let created = generate_cert(hosts, until)
         .map_err(|error| format!("failed to generate a certificate: {error}"))?;
     // Write the certificate last. After a crash in between, the incomplete pair is regenerated.

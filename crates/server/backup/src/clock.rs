@@ -4,7 +4,6 @@ use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 
 const NANOS_PER_MS: i128 = 1_000_000;
@@ -44,7 +43,7 @@ impl Timestamp {
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let nanos = OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp_nanos();
+        let nanos = quoin_gocompat::parse_rfc3339(text).ok()?.unix_timestamp_nanos();
         u64::try_from(nanos / NANOS_PER_MS).ok().map(Self)
     }
 

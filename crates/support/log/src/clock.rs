@@ -2,7 +2,6 @@
 
 use std::time::SystemTime;
 
-use time::macros::format_description;
 use time::{OffsetDateTime, UtcOffset};
 
 /// A time source and the local UTC offset.
@@ -34,7 +33,7 @@ impl LogClock {
 
 /// Formats a time in UTC with six fractional digits, as in `2006-01-02T15:04:05.000000Z`.
 pub fn utc_timestamp(time: SystemTime) -> String {
-    let format =
-        format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z");
-    OffsetDateTime::from(time).format(format).unwrap_or_default()
+    let mut text = String::new();
+    crate::encode::timestamp(&mut text, time.into());
+    text
 }

@@ -127,7 +127,7 @@ fn escape(line: &mut String, text: &str) {
 }
 
 /// Appends a timestamp in the Go layout `2006-01-02T15:04:05.000000Z0700`.
-fn timestamp(line: &mut String, now: OffsetDateTime) {
+pub(crate) fn timestamp(line: &mut String, now: OffsetDateTime) {
     seconds(line, now);
     put(line, format_args!(".{:06}", now.microsecond()));
     offset(line, now, "");

@@ -3,7 +3,6 @@
 use quoin_gocompat::GoDuration;
 use quoin_gocompat::yaml::YamlNode;
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::schema::FieldType;
 use crate::wire::{fields, put_bytes, put_int};
@@ -91,7 +90,7 @@ pub(crate) fn message(kind: FieldType, node: &YamlNode) -> Result<Vec<u8>, Strin
             YamlNode::Null,
         ) => {}
         (FieldType::Time | FieldType::MicroTime, YamlNode::Text(text)) => {
-            let time = OffsetDateTime::parse(text, &Rfc3339);
+            let time = quoin_gocompat::parse_rfc3339(text);
             let time =
                 time.map_err(|_| format!(": {text:?} is not a time like 2006-01-02T15:04:05Z"))?;
             let micros = if kind == FieldType::Time { 0 } else { i64::from(time.microsecond()) };

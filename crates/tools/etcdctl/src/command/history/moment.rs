@@ -4,9 +4,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::FlagValues;
-use quoin_gocompat::{GoDuration, quote};
+use quoin_gocompat::{GoDuration, format_rfc3339, parse_rfc3339, quote};
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 const NANOS_PER_MS: i128 = 1_000_000;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
@@ -52,7 +51,7 @@ impl Moment {
             return Ok(Self::Ago { age, parsed: Instant::now() });
         }
         let rfc_3339 = text.to_ascii_uppercase().replacen(' ', "T", 1);
-        let parse = |suffix| OffsetDateTime::parse(&format!("{rfc_3339}{suffix}"), &Rfc3339);
+        let parse = |suffix| parse_rfc3339(&format!("{rfc_3339}{suffix}"));
         let Ok(time) = parse("") else {
             return Err(match ["Z", ":00Z"].into_iter().find(|suffix| parse(suffix).is_ok()) {
                 Some(suffix) => format!(
@@ -120,7 +119,7 @@ pub(in crate::command) fn format_ms(unix_ms: u64) -> String {
 /// Formats a time as RFC 3339 in UTC, rounded down to a second.
 pub(super) fn format_seconds(unix_ms: u64) -> String {
     let time = OffsetDateTime::from_unix_timestamp((unix_ms / 1000).cast_signed());
-    time.ok().and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| unix_ms.to_string())
+    time.ok().and_then(format_rfc3339).unwrap_or_else(|| unix_ms.to_string())
 }
 
 #[cfg(test)]

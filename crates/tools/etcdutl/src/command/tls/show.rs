@@ -4,7 +4,6 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::shared::read_certificates;
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
@@ -82,5 +81,5 @@ fn user(certificate: &ParsedCertificate) -> Option<String> {
 }
 
 fn timestamp(time: OffsetDateTime) -> String {
-    time.format(&Rfc3339).unwrap_or_default()
+    quoin_gocompat::format_rfc3339(time).unwrap_or_default()
 }
