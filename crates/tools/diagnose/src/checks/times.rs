@@ -1,7 +1,6 @@
 //! Checks for clock skew and certificate expiry.
 
 use time::OffsetDateTime;
-use time::macros::format_description;
 
 use crate::english::list;
 use crate::{CertificateValidity, ClockOffset, Finding, FindingKind, Observed};
@@ -78,7 +77,8 @@ fn finding(
 }
 
 fn date(time: u64) -> String {
-    let format = format_description!("[year]-[month]-[day] [hour]:[minute] UTC");
     let time = i64::try_from(time).ok().and_then(|it| OffsetDateTime::from_unix_timestamp(it).ok());
-    time.and_then(|time| time.format(format).ok()).unwrap_or_default()
+    let format =
+        |it: OffsetDateTime| format!("{} {:02}:{:02} UTC", it.date(), it.hour(), it.minute());
+    time.map(format).unwrap_or_default()
 }
