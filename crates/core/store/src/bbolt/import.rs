@@ -11,7 +11,6 @@ use quoin_vfs::FileSystem;
 
 use super::keys::{KeyImporter, read_row_key};
 use super::replay::ClusterReplay;
-use super::rows::{ConfStateRow, DowngradeRow};
 use super::v2_row::{self, V2_STORE};
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
@@ -357,18 +356,7 @@ impl<'a> RowReader<'a> {
     }
 
     fn conf(self, value: &[u8]) -> Result<StoredConfState, ImportError> {
-        // Go encodes an empty list as `null` or omits it.
-        let row: ConfStateRow = serde_json::from_slice(value)
-            .map_err(|_| self.bad_row(META, "confState is not valid JSON of the expected form"))?;
-        let is_empty = |ids: &Option<Vec<u64>>| ids.as_ref().is_none_or(Vec::is_empty);
-        // A joint configuration requires two majorities. Ignoring one could elect a second leader.
-        if !is_empty(&row.voters_outgoing) || !is_empty(&row.learners_next) {
-            return Err(
-                self.bad_row(META, "confState is a joint configuration, which etcd never writes")
-            );
-        }
-        let (voters, learners) = (row.voters.unwrap_or_default(), row.learners.unwrap_or_default());
-        Ok(StoredConfState { voters, learners })
+        StoredConfState::from_json(value).map_err(|reason| self.bad_row(META, reason))
     }
 
     fn revision(self, key: &[u8]) -> Result<i64, ImportError> {
@@ -462,11 +450,8 @@ impl<'a> RowReader<'a> {
             self.value(CLUSTER, WITNESS)?.map(|url| String::from_utf8_lossy(&url).into_owned());
         membership.witness = url.map(|url| Witness { url, record: None });
         if let Some(value) = self.value(CLUSTER, DOWNGRADE)? {
-            // Canceling a downgrade keeps the row and sets `enabled` to false.
-            let row: DowngradeRow = serde_json::from_slice(&value)
-                .map_err(|_| self.bad_row(CLUSTER, "a downgrade row is malformed"))?;
-            let target_version = row.enabled.then_some(row.target_version);
-            membership.downgrade = Downgrade { target_version };
+            membership.downgrade = Downgrade::from_json(&value)
+                .ok_or_else(|| self.bad_row(CLUSTER, "a downgrade row is malformed"))?;
         }
         Ok(membership)
     }

@@ -5,7 +5,6 @@ use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_api::leasepb;
-use serde::{Deserialize, Serialize};
 
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
@@ -30,29 +29,6 @@ pub(super) struct DbRow {
     pub(super) bucket: &'static str,
     pub(super) key: Bytes,
     pub(super) value: Bytes,
-}
-
-/// The `confState` row: Raft's voters and learners in Go's JSON encoding.
-#[derive(Debug, Default, Deserialize, Serialize)]
-#[serde(default)]
-pub(super) struct ConfStateRow {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) voters: Option<Vec<u64>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) learners: Option<Vec<u64>>,
-    #[serde(skip_serializing)]
-    pub(super) voters_outgoing: Option<Vec<u64>>,
-    #[serde(skip_serializing)]
-    pub(super) learners_next: Option<Vec<u64>>,
-    auto_leave: bool,
-}
-
-/// The `downgrade` row, in Go's JSON encoding.
-#[derive(Debug, Deserialize, Serialize)]
-pub(super) struct DowngradeRow {
-    #[serde(rename = "target-version")]
-    pub(super) target_version: String,
-    pub(super) enabled: bool,
 }
 
 /// A cursor over all rows of a view. A clone iterates independently over the same view.
@@ -163,10 +139,7 @@ impl DbRows {
             let lines: Vec<_> = membership.deferred.iter().map(|it| it.to_json(None)).collect();
             rows.push(row(CLUSTER, DEFERRED_LEARNERS, lines.join("\n")));
         }
-        if let Some(target) = &membership.downgrade().target_version {
-            let downgrade = DowngradeRow { target_version: target.clone(), enabled: true };
-            rows.push(row(CLUSTER, DOWNGRADE, json(&downgrade)));
-        }
+        rows.extend(membership.downgrade().to_json().map(|json| row(CLUSTER, DOWNGRADE, json)));
         rows.extend(membership.witness().map(|it| row(CLUSTER, WITNESS, it.url.clone())));
         rows
     }
@@ -223,15 +196,9 @@ impl DbRows {
         // etcd 3.4 would not update `term` and `confState`, and a later etcd would then trust the
         // stale values.
         let is_old = is_pre_3_5_cluster(self.view.membership().version());
-        let ids = |ids: &[u64]| Some(ids.to_vec()).filter(|ids| !ids.is_empty());
-        let conf = ConfStateRow {
-            voters: ids(&self.conf.voters),
-            learners: ids(&self.conf.learners),
-            ..ConfStateRow::default()
-        };
         let mut rows = Vec::new();
         if !is_old {
-            rows.push(row(META, CONF_STATE, json(&conf)));
+            rows.push(row(META, CONF_STATE, self.conf.to_json()));
         }
         let (index, term) = self.view.applied();
         // To etcd, index 0 is the same as a missing row.
@@ -276,8 +243,4 @@ fn leases(view: &View, from: u64) -> impl Iterator<Item = Lease> + '_ {
 fn row(bucket: &'static str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> DbRow {
     let copy = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
     DbRow { bucket, key: copy(key.as_ref()), value: copy(value.as_ref()) }
-}
-
-fn json(row: &impl Serialize) -> String {
-    serde_json::to_string(row).expect("the row has only strings, numbers and lists")
 }

@@ -12,7 +12,7 @@ use super::packed::{PackedKeys, separator};
 const FILL: usize = 56;
 
 /// Builds a tree from keys supplied in ascending order.
-pub(crate) struct Builder<V: TreeValue> {
+pub struct Builder<V: TreeValue> {
     keys: Vec<Vec<u8>>,
     values: V::Column,
     size: usize,
@@ -21,14 +21,16 @@ pub(crate) struct Builder<V: TreeValue> {
     last: Vec<u8>,
 }
 
-impl<V: TreeValue> Builder<V> {
-    pub(crate) fn new() -> Self {
+impl<V: TreeValue> Default for Builder<V> {
+    fn default() -> Self {
         let (keys, values, leaves) = (Vec::new(), V::Column::default(), Vec::new());
         Self { keys, values, size: 0, leaves, last: Vec::new() }
     }
+}
 
+impl<V: TreeValue> Builder<V> {
     /// Adds a key, which must be greater than all keys added so far.
-    pub(crate) fn push(&mut self, key: Vec<u8>, value: V) {
+    pub fn push(&mut self, key: Vec<u8>, value: V) {
         debug_assert!(self.keys.last().is_none_or(|last| *last < key), "keys are ascending");
         // Count full key lengths, because the leaf's common prefix is not known until its last key.
         if self.keys.len() == FILL || self.size + key.len() > MAX_LEAF_BYTES {
@@ -40,7 +42,7 @@ impl<V: TreeValue> Builder<V> {
     }
 
     /// Returns the tree containing all added keys.
-    pub(crate) fn finish(mut self) -> Tree<V> {
+    pub fn finish(mut self) -> Tree<V> {
         self.finish_leaf();
         let mut level = self.leaves;
         while level.len() > 1 {

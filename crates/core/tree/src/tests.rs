@@ -143,7 +143,7 @@ fn run(steps: Vec<Step>, mut probes: Vec<Vec<u8>>) {
     for (tree, model) in snapshots {
         check(&tree, &model, &probes);
     }
-    let mut builder = Builder::new();
+    let mut builder = Builder::default();
     for (key, value) in &model {
         builder.push(key.clone(), value.clone());
     }

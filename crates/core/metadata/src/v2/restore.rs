@@ -3,7 +3,7 @@
 use super::history::{MAX_EVENTS, V2History};
 use super::node::V2TreeNode;
 use super::{V2Event, V2Row, V2Stats, V2Store, path};
-use crate::tree::Builder;
+use quoin_tree::Builder;
 
 /// The highest index accepted when loading a store, which leaves headroom for future changes.
 const MAX_INDEX: u64 = i64::MAX as u64;
@@ -18,7 +18,7 @@ impl V2Store {
         history: Vec<V2Event>,
     ) -> Result<Self, String> {
         check_index(index)?;
-        let mut nodes = Builder::new();
+        let mut nodes = Builder::default();
         let mut order = PreorderCheck::default();
         for row in rows {
             let V2Row { path, created_index, modified_index, expiration_ns, value } = row;

@@ -9,7 +9,7 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     // Each member computes the others' IDs from its own configuration, where the URL order may
     // differ.
-    crate::sort::by(&mut urls, Ord::cmp);
+    urls.sort_unstable();
     let mut hash = Sha1::new();
     urls.iter().for_each(|url| hash.update(url));
     hash.update(token);

@@ -21,7 +21,7 @@ mod tests;
 mod witness;
 
 pub use identity::{cluster_id, member_id};
-pub(crate) use json::{read_attributes, read_member};
+pub use json::{read_attributes, read_member};
 pub use learners::DEFAULT_MAX_LEARNERS;
 pub use witness::{Witness, WitnessChange};
 
@@ -61,13 +61,18 @@ pub struct Downgrade {
 /// The cluster's members, removed IDs, version and downgrade state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    pub(crate) members: BTreeMap<u64, Member>,
-    pub(crate) removed: BTreeSet<u64>,
-    pub(crate) version: Option<ClusterVersion>,
-    pub(crate) downgrade: Downgrade,
-    /// Learners that apply rejected but that etcd members may have accepted. See [`learners`].
-    pub(crate) deferred: Vec<Member>,
-    pub(crate) witness: Option<Witness>,
+    /// The members by ID.
+    pub members: BTreeMap<u64, Member>,
+    /// The IDs of removed members.
+    pub removed: BTreeSet<u64>,
+    /// The cluster version, once a leader has set it.
+    pub version: Option<ClusterVersion>,
+    /// The state of a downgrade.
+    pub downgrade: Downgrade,
+    /// Learners that apply rejected but that etcd members may have accepted. See `learners`.
+    pub deferred: Vec<Member>,
+    /// The witness, if the cluster has one.
+    pub witness: Option<Witness>,
 }
 
 /// Raft's voters and learners as of a checkpoint's last applied entry.
@@ -125,7 +130,7 @@ impl Membership {
     }
 
     /// Returns the voter and learner IDs.
-    pub(crate) fn conf(&self) -> StoredConfState {
+    pub fn conf(&self) -> StoredConfState {
         let ids = |learners: bool| {
             let members = self.members().filter(move |member| member.is_learner == learners);
             members.map(|member| member.id).collect()
@@ -191,7 +196,7 @@ impl Membership {
     }
 
     /// Applies a membership change, or returns the reason for rejecting it.
-    pub(crate) fn apply(&mut self, change: &MembershipChange) -> Result<(), Error> {
+    pub fn apply(&mut self, change: &MembershipChange) -> Result<(), Error> {
         // Repeat the proposer's check: a change committed since then may have taken the ID or a
         // URL.
         self.check(change)?;
@@ -227,7 +232,7 @@ impl Membership {
 
     /// Sets the published name and client URLs of a member or deferred learner. Ignores unknown
     /// IDs.
-    pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
+    pub fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             (member.name, member.client_urls) = (name, client_urls);
         } else if let Some(learner) = self.deferred_mut(id) {
@@ -273,28 +278,39 @@ impl Membership {
 }
 
 /// A membership change decoded from a `ConfChange` entry.
-pub(crate) enum MembershipChange {
-    /// Adds a member. `is_limited` is true for a learner whose entry lacks the `limitChecked` mark,
-    /// so that apply enforces the default limit. See [`learners`].
+pub enum MembershipChange {
+    /// Adds a member.
     Add {
+        /// The new member.
         member: Member,
+        /// True for a learner whose entry lacks the `limitChecked` mark, so that apply enforces the
+        /// default limit. See `learners`.
         is_limited: bool,
     },
+    /// Makes a learner a voter.
     Promote {
+        /// The learner's ID.
         id: u64,
     },
+    /// Removes a member.
     Remove {
+        /// The member's ID.
         id: u64,
     },
+    /// Changes a member's peer URLs.
     Update {
+        /// The member's ID.
         id: u64,
+        /// The new URLs.
         peer_urls: Vec<String>,
     },
+    /// Changes the witness.
     Witness(WitnessChange),
 }
 
 impl MembershipChange {
-    pub(crate) fn read(change: &ConfChange) -> Result<Self, MalformedConfChange> {
+    /// Decodes the change in an entry.
+    pub fn read(change: &ConfChange) -> Result<Self, MalformedConfChange> {
         let id = change.node_id;
         let kind = ConfChangeType::try_from(change.r#type);
         let kind = kind.map_err(|_| MalformedConfChange::Kind(change.r#type))?;

@@ -125,7 +125,7 @@ impl V2WatchHub {
         let mut matching: Vec<(V2WatcherId, bool)> =
             matching.map(|(key, watcher)| (key.id, watcher.stream)).collect();
         // etcd notifies the watchers of a path in registration order.
-        crate::sort::by(&mut matching, Ord::cmp);
+        matching.sort_unstable();
         for (watcher, stream) in matching {
             deliveries.push(V2Delivery { watcher, event: Arc::clone(event) });
             if !stream {
