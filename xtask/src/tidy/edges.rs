@@ -28,6 +28,7 @@ const NETWORKED: &[&str] = &[
     "critical-task",
     "ctl",
     "embed",
+    "endpoints",
     "frontend",
     "grpc",
     "multicall",

@@ -1,18 +1,8 @@
-//! The client port of a member: network threads, HTTP/1 and HTTP/2 connections, and HTTP endpoints.
+//! The client port of a member: network threads, and HTTP/1 and HTTP/2 connections.
 //!
-//! - [`serve`] accepts connections and routes each request to gRPC, the v2 API or an endpoint.
-//! - `gateway` translates JSON requests into RPCs, and [`http`] serves `/health`, `/version` and
-//!   the other plain endpoints.
-//! - [`exporter`] renders `/metrics`.
-//! - [`tls`] builds the listeners' TLS settings from the configuration.
+//! [`serve`] accepts connections and routes each request to gRPC, the v2 API or `quoin-endpoints`.
 //!
-//! This crate is separate from `quoin-server` so that release builds can optimize the request path
-//! without also optimizing startup and shutdown.
+//! This crate is separate from `quoin-server` and `quoin-endpoints` so that release builds can
+//! optimize the request path alone.
 
-pub mod clock;
-pub mod db_status;
-pub mod exporter;
-mod gateway;
-pub mod http;
 pub mod serve;
-pub mod tls;

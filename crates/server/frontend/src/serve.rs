@@ -27,6 +27,8 @@ use std::thread;
 use std::time::Duration;
 
 use quoin_critical_task::AbortOnPanic;
+use quoin_endpoints::exporter::Exporter;
+use quoin_endpoints::tls::{ClientListener, ListenerTraffic};
 use quoin_log as log;
 use quoin_runtime::ResponseQueue;
 use quoin_tls::{Acceptor, DetachedSocket, MaybeTlsStream};
@@ -34,9 +36,6 @@ use tokio::sync::{mpsc, watch};
 
 use limits::{ConnectionLimiter, ConnectionPermit};
 pub use router::Router;
-
-use crate::exporter::Exporter;
-use crate::tls::{ClientListener, ListenerTraffic};
 
 /// The capacity of each network thread's queue of accepted connections.
 const ACCEPT_QUEUE_MAX: usize = 1024;

@@ -4,6 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quoin_endpoints::clock::request_timeout;
+use quoin_endpoints::tls::{self, ListenerTraffic};
 use quoin_log as log;
 use quoin_tls::{Acceptor, MaybeTlsStream, Socket};
 use rustix::net::{RecvFlags, recv};
@@ -14,8 +16,6 @@ use super::client_socket::{ClientSocket, HttpVersion, StopSignal, TLS_HANDSHAKE_
 use super::limits::ConnectionPermit;
 use super::router::Router;
 use super::{http1, http2};
-use crate::clock::request_timeout;
-use crate::tls::{self, ListenerTraffic};
 
 /// How long shutdown waits for reads, streams and stalled clients.
 const STOP_GRACE: Duration = Duration::from_secs(1);
