@@ -39,6 +39,8 @@ pub(super) struct WrittenChange {
     key: Box<[u8]>,
     revision: Revision,
     numbers: KeyNumbers,
+    /// The part of the key that the current pass of [`sort`] compares.
+    digit: [u8; 8],
 }
 
 impl WrittenChange {
@@ -47,7 +49,29 @@ impl WrittenChange {
         let (created, version, lease) = (pair.create_revision, pair.version, pair.lease);
         // Copy the key, or it would keep the whole record in memory.
         let key = Box::from(Bytes::as_ref(&pair.key));
-        Self { key, revision: record.revision, numbers: KeyNumbers { created, version, lease } }
+        let numbers = KeyNumbers { created, version, lease };
+        Self { key, revision: record.revision, numbers, digit: [0; 8] }
+    }
+}
+
+/// Sorts changes by key, then by revision.
+///
+/// Comparing whole keys would miss the CPU cache almost every time. Instead, each pass copies the
+/// next bytes of every key into its change and sorts by those. Ties get another pass.
+fn sort(changes: &mut [WrittenChange]) {
+    /// Key bytes per pass. A digit ends with the number of remaining bytes, capped at one more.
+    const STEP: usize = 7;
+    let mut runs = vec![(changes, 0)];
+    while let Some((run, depth)) = runs.pop() {
+        for WrittenChange { key, digit, .. } in &mut *run {
+            let rest = &key[depth..];
+            *digit = std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0));
+            digit[STEP] = rest.len().min(STEP + 1) as u8;
+        }
+        run.sort_unstable_by_key(|change| (u64::from_be_bytes(change.digit), change.revision));
+        let ties = run.chunk_by_mut(|left, right| left.digit == right.digit);
+        let open = ties.filter(|tie| tie.len() > 1 && usize::from(tie[0].digit[STEP]) > STEP);
+        runs.extend(open.map(|tie| (tie, depth + STEP)));
     }
 }
 
@@ -88,9 +112,7 @@ impl<'a> IndexSource<'a> {
         mut changes: Vec<WrittenChange>,
         sink: &mut RowSink<'_>,
     ) -> Result<(), CheckpointError> {
-        changes.sort_unstable_by(|left, right| {
-            (&left.key, left.revision).cmp(&(&right.key, right.revision))
-        });
+        sort(&mut changes);
         let mut encoder = RowEncoder::new(self);
         let mut located = changes
             .chunks(BATCH_REVISIONS)
@@ -196,5 +218,33 @@ impl RowEncoder {
         self.last_key.truncate(shared);
         self.last_key.extend_from_slice(&key[shared..]);
         Ok(&self.row)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_sorted_by_key_and_revision() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for count in 0..300 {
+            // Mostly zeros, so that keys tie with each other and with a digit's padding.
+            let mut change = |_| {
+                let length = random.usize(..24);
+                let key = (0..length).map(|_| [1, 255].get(random.usize(..16)).map_or(0, |it| *it));
+                let key = key.collect();
+                let revision = Revision { main: random.i64(1..20), sub: random.u32(..3) };
+                WrittenChange { key, revision, numbers: KeyNumbers::default(), digit: [0; 8] }
+            };
+            let mut changes: Vec<_> = (0..count).map(&mut change).collect();
+            let order = |changes: &[WrittenChange]| -> Vec<_> {
+                changes.iter().map(|change| (change.key.clone(), change.revision)).collect()
+            };
+            let mut expected = order(&changes);
+            expected.sort();
+            sort(&mut changes);
+            assert_eq!(order(&changes), expected);
+        }
     }
 }
