@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use quoin_critical_task::AbortOnPanic;
 use quoin_endpoints::exporter::Exporter;
 use quoin_endpoints::tls::{ClientListener, ListenerTraffic};
@@ -114,14 +115,13 @@ async fn accept_all(
     let mut accepting = tokio::task::JoinSet::new();
     for listener in listeners {
         let (queues, limits, stopped) = (queues.clone(), limits.clone(), stopped.clone());
-        accepting.spawn(async move {
-            let _abort = AbortOnPanic;
+        accepting.spawn(quoin_critical_task::guarded(async move {
             let address = listener.socket.address();
             if let Err(error) = accept(listener, queues, limits, stopped).await {
                 log::error!("stopped accepting client connections",
                     "address" => address, "error" => error.to_string());
             }
-        });
+        }));
     }
     while accepting.join_next().await.is_some() {}
 }
@@ -231,14 +231,15 @@ async fn run_network_thread(
                 match tls {
                     None => {
                         let (stream, router) = (MaybeTlsStream::Plain(stream), router_for(false));
-                        connections.spawn(connection::serve(stream, permit, router, stopped))
+                        connections
+                            .spawn(connection::serve(stream, permit, router, stopped).boxed())
                     }
                     Some(tls) => {
                         let plain = accepts_plaintext.then(|| router_for(false));
                         let router = router_for(true);
                         let served =
                             connection::serve_over_tls(stream, tls, permit, router, plain, stopped);
-                        connections.spawn(served)
+                        connections.spawn(served.boxed())
                     }
                 };
             }

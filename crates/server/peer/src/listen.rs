@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -70,13 +71,14 @@ async fn accept(listener: PeerListener, transport: Arc<Transport>, mut shutdown:
                 stream.set_nodelay().ok();
                 let (tls, transport) = (listener.tls.clone(), Arc::clone(&transport));
                 // Run the handshake in the connection's task, so that it does not block accepting.
-                connections.spawn(async move {
+                let task = async move {
                     let log = |record: &LogRecord| transport.shared.log(record);
                     let opened = open(stream, tls.as_deref(), log).await;
                     if let Some(stream) = opened {
                         serve_connection(stream, transport).await;
                     }
-                });
+                };
+                connections.spawn(task.boxed());
             }
             // Drop the connection. Members need only a few each, so other clients must be filling
             // the port.

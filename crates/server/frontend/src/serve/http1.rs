@@ -170,7 +170,7 @@ impl Http1Connection {
             return Ok(false);
         }
         if self.is_for_websocket(&head) {
-            return self.serve_websocket(head).await;
+            return (self.router.serve_websocket)(self, head).await;
         }
         let lifetime = quoin_grpc::call::lifetime(head.target.path(), &head.headers);
         let cutoff = lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));

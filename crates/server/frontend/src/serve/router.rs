@@ -1,9 +1,11 @@
 //! Dispatches the requests of the client port to gRPC or plain HTTP handlers, for both HTTP
 //! versions.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, StatusCode};
 use quoin_api::error::Error;
@@ -19,6 +21,7 @@ use quoin_grpc::call::{Handlers, RequestBody};
 use quoin_grpc::partial_requests::PartialRequestBudget;
 use quoin_grpc::{Services, call, preflight};
 use quoin_http_codec::KeepAliveTimes;
+use quoin_http_codec::http1::RequestHead;
 use quoin_runtime::NodeHandle;
 use quoin_telemetry::trace::Tracing;
 use tokio::sync::Semaphore;
@@ -26,6 +29,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::gate::{self, ReadinessGate};
+use super::http1::Http1Connection;
 use super::limits::RpcLimiter;
 use super::traced;
 
@@ -59,6 +63,9 @@ pub struct Router {
     pub(super) handlers: Handlers,
     /// Serves a request that is not gRPC.
     pub(super) serve_http: fn(Arc<Self>, Request<RequestBody>) -> GatewayFuture,
+    /// Serves a WebSocket upgrade, and then the socket.
+    pub(super) serve_websocket:
+        fn(&mut Http1Connection, RequestHead) -> BoxFuture<'_, io::Result<bool>>,
 }
 
 impl Router {
@@ -101,6 +108,7 @@ impl Router {
                     endpoints::handle(exporter, services, v2, &router, request).await
                 })
             },
+            serve_websocket: |connection, head| Box::pin(connection.serve_websocket(head)),
         }
     }
 

@@ -106,7 +106,10 @@ impl Http1Connection {
 
     /// Upgrades the connection and serves the WebSocket until either side closes it. Returns false,
     /// because the connection cannot be reused.
-    pub(super) async fn serve_websocket(&mut self, head: RequestHead) -> io::Result<bool> {
+    pub(in crate::serve) async fn serve_websocket(
+        &mut self,
+        head: RequestHead,
+    ) -> io::Result<bool> {
         let exporter = &self.router.exporter;
         let rejection = reject_host(exporter, &head.target, &head.headers)
             .or_else(|| reject_origin(&exporter.config, &head.target, &head.headers))
