@@ -28,6 +28,7 @@ impl Attempts {
     }
 
     /// Records that request `id` was proposed with the fence `term`.
+    #[inline]
     pub(crate) fn insert(&mut self, id: u64, term: Term, data: Bytes) {
         if self.bytes < BYTES_MAX {
             self.bytes += data.len();
@@ -36,6 +37,7 @@ impl Attempts {
         }
     }
 
+    #[inline]
     pub(crate) fn forget(&mut self, id: u64) {
         self.bytes -= self.by_id.remove(id).map_or(0, |(_, data)| data.len());
     }

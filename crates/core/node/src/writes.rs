@@ -36,6 +36,7 @@ pub enum Urgency {
 impl Urgency {
     /// Returns the queue limit for this priority, given the limit `max` for ordinary writes.
     #[must_use]
+    #[inline]
     pub fn limit(self, max: usize) -> usize {
         match self {
             Self::Normal => max,

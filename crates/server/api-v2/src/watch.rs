@@ -155,9 +155,6 @@ impl V2Watchers {
     /// a watcher.
     pub fn push(&self, changes: V2Changes) {
         let V2Changes { replaced, notices } = changes;
-        if replaced.is_none() && notices.is_empty() {
-            return;
-        }
         let now_ns = now_ns();
         let mut inbox = locked(&self.inbox);
         if let Some(store) = replaced {

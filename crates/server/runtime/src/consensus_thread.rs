@@ -78,7 +78,7 @@ pub struct Dependencies {
     pub scrub_period: Option<Duration>,
     /// Computes and stores compaction hashes.
     pub hashes: Arc<CompactionHashes>,
-    /// Called with a turn's changes to the v2 store, before the view with those changes is
+    /// Called with a turn's changes to the v2 store, if any, before the view with those changes is
     /// published.
     pub v2_changes: Box<dyn Fn(V2Changes) + Send>,
     /// Called with each change to users and roles, after the view with that change is published and
@@ -533,7 +533,9 @@ impl Environment for ConsensusThread {
     }
 
     fn publish_v2(&mut self, changes: V2Changes) -> Result<(), Halted> {
-        (self.deps.v2_changes)(changes);
+        if changes.replaced.is_some() || !changes.notices.is_empty() {
+            (self.deps.v2_changes)(changes);
+        }
         Ok(())
     }
 
