@@ -12,8 +12,7 @@
 //! - No entry is read twice for the same follower, so a follower that backfill does not help
 //!   receives a snapshot.
 
-use std::collections::BTreeMap;
-
+use litemap::LiteMap;
 use quoin_raft::{Entry, Index, NodeId};
 use quoin_wal::EntrySpan;
 
@@ -25,7 +24,7 @@ use crate::{ClientWaiters, NodeEvent, Turn};
 pub(crate) struct Backfill {
     is_reading: bool,
     /// The last index of the most recent span requested for each follower.
-    tried: BTreeMap<NodeId, Index>,
+    tried: LiteMap<NodeId, Index>,
 }
 
 impl<C: ClientWaiters> Node<C> {

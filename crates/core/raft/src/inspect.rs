@@ -1,6 +1,6 @@
 //! Read-only accessors for a node's state.
 
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 use crate::lost_log::LostLog;
 use crate::progress::Progress;
@@ -118,7 +118,7 @@ impl Raft {
                     leader_state.progress().iter().map(|(&node, it)| (node, peer_status(it)));
                 (leader_state.transferee(), peers.collect())
             }
-            None => (NodeId::NONE, BTreeMap::new()),
+            None => (NodeId::NONE, LiteMap::new()),
         };
         RaftStatus {
             id: self.config.id,

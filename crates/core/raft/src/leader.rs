@@ -21,7 +21,7 @@ mod removal;
 mod replication;
 mod transfer;
 
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 use self::halves::Halves;
 use self::removal::LeaderRemoval;
@@ -41,7 +41,7 @@ use crate::write_queue::WriteQueue;
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderState {
     /// Replication progress of every member, including this node.
-    progress: BTreeMap<NodeId, Progress>,
+    progress: LiteMap<NodeId, Progress>,
     reads: ReadOnly,
     halves: Halves,
     /// Ticks since the last quorum check.
@@ -83,7 +83,7 @@ impl LeaderState {
     }
 
     /// Returns the replication progress of every member.
-    pub(crate) fn progress(&self) -> &BTreeMap<NodeId, Progress> {
+    pub(crate) fn progress(&self) -> &LiteMap<NodeId, Progress> {
         &self.progress
     }
 
@@ -154,7 +154,7 @@ impl Leader<'_> {
     pub(crate) fn tick(&mut self) -> LeaderOutcome {
         self.state.check_elapsed = self.state.check_elapsed.saturating_add(1);
         self.state.heartbeat_elapsed = self.state.heartbeat_elapsed.saturating_add(1);
-        self.state.progress.values_mut().for_each(Progress::tick);
+        self.state.progress.iter_mut().for_each(|(_, progress)| progress.tick());
         self.tick_halves();
         if self.state.check_elapsed >= self.config.election_ticks {
             self.state.check_elapsed = 0;

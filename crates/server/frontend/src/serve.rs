@@ -18,7 +18,6 @@ mod limits;
 mod router;
 mod traced;
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -27,6 +26,7 @@ use std::thread;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use litemap::LiteMap;
 use quoin_critical_task::AbortOnPanic;
 use quoin_endpoints::exporter::Exporter;
 use quoin_endpoints::tls::{ClientListener, ListenerTraffic};
@@ -204,7 +204,7 @@ async fn run_network_thread(
     router: Router,
     stopped: watch::Receiver<bool>,
 ) {
-    let mut routers = BTreeMap::new();
+    let mut routers = LiteMap::new_vec();
     let mut connections = tokio::task::JoinSet::new();
     let mut stop = stopped.clone();
     quoin_critical_task::spawn(Arc::clone(&router.services.watch).run(stopped.clone()));

@@ -8,7 +8,7 @@
 //! - A half commits nothing after an unapplied membership change, and confirms no read while there
 //!   is one.
 
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 use super::Leader;
 use crate::progress::Progress;
@@ -27,7 +27,7 @@ const REFRESH_TIMEOUTS: u32 = 10;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Halves {
     /// The other voters. Empty if there is no witness.
-    followers: BTreeMap<NodeId, Pace>,
+    followers: LiteMap<NodeId, Pace>,
     /// The serial of the last request in this term.
     serial: u64,
     /// The commit index in that request, and the ticks since then.

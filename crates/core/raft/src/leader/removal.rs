@@ -1,6 +1,8 @@
 //! Tracks which followers know that the leader's removal is committed. See `members` for its use.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use litemap::LiteMap;
 
 use crate::types::{Index, NodeId};
 
@@ -10,7 +12,7 @@ pub(super) struct LeaderRemoval {
     /// The commit index that the followers must learn.
     commit: Index,
     /// For each follower, the first heartbeat round that carried this commit index.
-    notified: BTreeMap<NodeId, u64>,
+    notified: LiteMap<NodeId, u64>,
     /// The followers that acknowledged that round or a later one.
     acknowledged: BTreeSet<NodeId>,
 }
@@ -18,7 +20,7 @@ pub(super) struct LeaderRemoval {
 impl LeaderRemoval {
     /// Starts tracking a removal that is committed at or before `commit`.
     pub(super) fn new(commit: Index) -> Self {
-        Self { commit, notified: BTreeMap::new(), acknowledged: BTreeSet::new() }
+        Self { commit, notified: LiteMap::new(), acknowledged: BTreeSet::new() }
     }
 
     /// Records that the heartbeat for `round` sent the commit index `commit` to `node`.
