@@ -5,7 +5,7 @@
 //! - `cargo xtask codegen [--check]`: generates code from the `.proto` files.
 //! - `cargo xtask dist ...`: builds the tarballs, packages and images of a release.
 //! - `cargo xtask bench ...`: runs a release build of the load generator.
-//! - `cargo xtask sim ...`: runs a release build of the simulator.
+//! - `cargo xtask sim ...`: runs an optimized build of the simulator.
 //! - `cargo xtask fuzz TARGET ...`: runs one or all fuzz targets.
 //! - `cargo xtask kubernetes`: regenerates the table of Kubernetes types and their fields.
 
@@ -27,7 +27,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   codegen [--check]  regenerate code, or only check that it is up to date
   dist [OPTIONS]     build a release in target/dist-release; --help lists the options
   bench [ARGS]       build quoin-bench for release and run it with ARGS
-  sim [ARGS]         build quoin-sim for release and run it with ARGS
+  sim [ARGS]         build quoin-sim with optimizations and run it with ARGS
   fuzz TARGET [ARGS] build a fuzz target and run it; ARGS go to libFuzzer
   fuzz all ARGS      run every target; ARGS must set a limit, such as -max_total_time=15
   fuzz keep          minimize and archive each corpus, to be committed
@@ -42,8 +42,8 @@ fn main() -> ExitCode {
         ["codegen"] => codegen::run(false),
         ["codegen", "--check"] => codegen::run(true),
         ["dist", rest @ ..] => dist::run(rest),
-        ["bench", rest @ ..] => release("quoin-bench", rest),
-        ["sim", rest @ ..] => release("quoin-sim", rest),
+        ["bench", rest @ ..] => run_tool("release", "quoin-bench", rest),
+        ["sim", rest @ ..] => run_tool("sim", "quoin-sim", rest),
         ["fuzz", "all", rest @ ..] if !rest.is_empty() => fuzz::run_all(rest),
         ["fuzz", "keep"] => fuzz::keep(),
         ["fuzz", target, rest @ ..] => fuzz::run(target, rest),
@@ -69,9 +69,9 @@ fn kubernetes() -> Result<(), String> {
     std::fs::write(&path, table).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Builds a development tool of this workspace in release mode and runs it.
-fn release(program: &str, args: &[&str]) -> Result<(), String> {
-    let mut command = cargo(&["run", "--release", "--quiet", "--package", program, "--"]);
+/// Builds a development tool of this workspace with a Cargo profile, and runs it.
+fn run_tool(profile: &str, program: &str, args: &[&str]) -> Result<(), String> {
+    let mut command = cargo(&["run", "--profile", profile, "--quiet", "--package", program, "--"]);
     command.args(args);
     succeed(&mut command)
 }
