@@ -300,6 +300,9 @@ mod tests {
         for name in ["etcd.log", "etcd-x.log", "etcd-2026-01-02T15-04-05.000", "a-etcd.log"] {
             assert_eq!(names.time_in(name), None, "{name}");
         }
+        for time in ["15-04-05", "15-04-05.0", "15-04-05.0000", "15:04:05.000", "23-59-60.000"] {
+            assert_eq!(names.time_in(&format!("etcd-2026-12-31T{time}.log")), None, "{time}");
+        }
         assert_eq!(RotatedNames::of(Path::new("log")).prefix, "log-");
     }
 }
