@@ -110,9 +110,8 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Queues a message for sending.
     ///
-    /// A snapshot message is filled in with the current state, which is never older than the state
-    /// Raft requested. Its `data` is the v2 store, including the membership: etcd before 3.8
-    /// expects it, and etcd 3.5 treats it as authoritative.
+    /// A snapshot message gets the current state, which is never older than the state Raft
+    /// requested.
     fn send(&mut self, message: Message, turn: &mut Turn<C>) {
         let Body::Snapshot(_) = &message.body else {
             turn.messages.push(message);
@@ -128,9 +127,8 @@ impl<C: ClientWaiters> Node<C> {
         }
         let meta = self.snapshot_meta();
         let checkpoint = self.checkpoint_at(&meta);
-        let data = checkpoint.snap_file().v2_store;
         self.retention.hold_after(message.to, meta.index, self.now);
-        let body = Body::Snapshot(RaftSnapshot { meta, data });
+        let body = Body::Snapshot(RaftSnapshot { meta, data: Bytes::new() });
         turn.events.push(NodeEvent::SendSnapshot(Message { body, ..message }, checkpoint));
     }
 

@@ -31,6 +31,7 @@ pub enum NodeEvent {
     Checkpoint(SnapshotMeta, Checkpoint),
     /// A follower needs a snapshot. Send the message with the checkpoint's data, and report the
     /// result with [`Node::report_snapshot`](crate::Node::report_snapshot).
+    /// The sender completes the message with [`with_v2_store`](crate::wire::with_v2_store).
     SendSnapshot(Message, Checkpoint),
     /// A follower needs entries that are no longer in memory. Read them from the WAL and call
     /// [`Node::backfilled`](crate::Node::backfilled), even if the read fails.

@@ -57,9 +57,11 @@ impl OutgoingSnapshot {
             // Use a new thread, because a pool thread could not regain its priority.
             let spawned = spawn_thread("snapshot-send", move || {
                 yield_to_requests();
+                let sender =
+                    Self { message: wire::with_v2_store(self.message, &checkpoint), ..self };
                 match offer {
-                    Some(offer) => self.send_transfer(&checkpoint, offer),
-                    None => self.send_database(&checkpoint),
+                    Some(offer) => sender.send_transfer(&checkpoint, offer),
+                    None => sender.send_database(&checkpoint),
                 }
             });
             if let Err(error) = spawned {

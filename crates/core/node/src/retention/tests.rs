@@ -90,6 +90,9 @@ impl LeaderFixture {
             }
             for event in turn.events {
                 if let NodeEvent::SendSnapshot(message, checkpoint) = event {
+                    let is_empty =
+                        matches!(&message.body, Body::Snapshot(it) if it.data.is_empty());
+                    assert!(is_empty, "the sender encodes the v2 store, not the node");
                     self.snapshots.push((message.to, Index(checkpoint.id().index)));
                 } else if let NodeEvent::Backfill(span) = event {
                     self.spans.push(span);

@@ -176,6 +176,7 @@ impl Environment for OperatorEnvironment<'_> {
                 SimInput::Checkpointed(Some(Box::new((meta, written))))
             }
             NodeEvent::SendSnapshot(message, checkpoint) => {
+                let message = quoin_node::wire::with_v2_store(message, &checkpoint);
                 let chunks = checkpoint.export().and_then(Iterator::collect::<Result<Vec<_>, _>>);
                 match chunks {
                     Ok(chunks) => {

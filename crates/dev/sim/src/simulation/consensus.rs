@@ -214,6 +214,7 @@ impl Simulation {
                 Ok(())
             }
             NodeEvent::SendSnapshot(message, checkpoint) => {
+                let message = quoin_node::wire::with_v2_store(message, &checkpoint);
                 self.check_snapshot_sent(member, message.to, checkpoint.id().index)?;
                 self.send_snapshot(member, message, &checkpoint)
             }
