@@ -217,6 +217,11 @@ impl CheckpointScheduler {
         }
     }
 
+    /// Queues the snapshot record of the checkpoint that was loaded at startup.
+    pub(crate) fn announce_loaded(&mut self, meta: SnapshotMeta) {
+        self.to_log = Some(meta);
+    }
+
     /// Takes the checkpoint that is waiting to be recorded in the WAL.
     #[inline]
     pub(crate) fn take_for_log(&mut self) -> Option<SnapshotMeta> {

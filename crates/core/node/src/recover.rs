@@ -159,6 +159,7 @@ pub fn recover_with<C: ClientWaiters>(
     let opened = Wal::open(Arc::clone(fs), &dir.wal(), mark, wal_options);
     let (mut wal, mut replay) = opened.map_err(|error| explain(error.into()))?;
     base.confirm(fs.as_ref(), dir, &mut wal, &replay)?;
+    let unrecorded = base.resume_checkpoint(fs.as_ref(), dir, &replay);
     // Write the marker after the WAL is durable, and before the member votes or acknowledges.
     let marker = dir.store().join(WAL_CREATED_MARKER);
     files::touch(fs.as_ref(), &marker).map_err(io_error(&marker))?;
@@ -185,7 +186,11 @@ pub fn recover_with<C: ClientWaiters>(
     let metadata = replay.metadata;
     let repaired = replay.repaired.take();
     let lost_log = rebuild.as_ref().map(|rebuild| rebuild.term);
-    let node = build_node(NodeOptions { id: metadata.node, ..options }, loaded, replay, lost_log)?;
+    let options = NodeOptions { id: metadata.node, ..options };
+    let mut node = build_node(options, loaded, replay, lost_log)?;
+    if let Some(meta) = unrecorded {
+        node.checkpoints.announce_loaded(meta);
+    }
     if !node.raft().is_refilling() && rebuild.take().is_some() {
         // The member stopped after its log was restored but before the rebuild was marked finished.
         rebuild::finish(fs.as_ref(), dir)?;

@@ -258,9 +258,11 @@ impl ConsensusThread {
             if is_stopped {
                 stop_by.get_or_insert_with(|| Instant::now() + STOP_CHECKPOINT_WAIT);
             }
-            if self.must_halt()
-                || stop_by.is_some_and(|by| self.node.prepare_stop() || Instant::now() >= by)
-            {
+            if self.must_halt() || stop_by.is_some() && self.node.prepare_stop() {
+                return self.stop();
+            }
+            if stop_by.is_some_and(|by| Instant::now() >= by) {
+                log::warn!("stopping without a final checkpoint; etcd may be unable to start here");
                 return self.stop();
             }
             if !has_requests {

@@ -32,6 +32,7 @@ use super::import::{self, Imported, TakeoverError};
 use super::lineage::{self, Lineage};
 use super::{rebuild, received};
 use crate::DataDir;
+use crate::etcd_db::write_snap_file;
 
 #[cfg(test)]
 mod tests;
@@ -121,8 +122,7 @@ impl ReplayBase {
         lineage::remove(fs, &path, |of| Some(of) != index).map_err(io_error(&path))?;
         let Some((store, meta)) = &self.state else { return Ok(()) };
         store.remove_unused_files(fs, &path);
-        let is_recorded = replay.snapshots.iter().any(|snapshot| snapshot.index == meta.index);
-        if self.imported.is_some() && !is_recorded {
+        if self.imported.is_some() && !is_recorded(replay, meta) {
             // Record that this checkpoint existed, because the earlier entries may not be enough to
             // reproduce the imported state.
             wal.append_snapshot(meta)?;
@@ -139,6 +139,27 @@ impl ReplayBase {
             other => other.map_err(io_error(&file)),
         }
     }
+
+    /// Returns the checkpoint that the node must still record in the WAL, if the member stopped
+    /// right after writing it. Without the record, etcd would replay the entries before it.
+    pub(super) fn resume_checkpoint(
+        &self,
+        fs: &dyn FileSystem,
+        dir: &DataDir,
+        replay: &Replay,
+    ) -> Option<SnapshotMeta> {
+        let (store, meta) = self.state.as_ref().filter(|_| self.imported.is_none())?;
+        if is_recorded(replay, meta) {
+            return None;
+        }
+        // As after any checkpoint, a missing `.snap` file affects only etcd.
+        write_snap_file(fs, dir, &store.view()).ok();
+        Some(meta.clone())
+    }
+}
+
+fn is_recorded(replay: &Replay, meta: &SnapshotMeta) -> bool {
+    replay.snapshots.iter().any(|snapshot| snapshot.index == meta.index)
 }
 
 /// Loads the checkpoint that a startup would use as its base state. Does not import etcd's database

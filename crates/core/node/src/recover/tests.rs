@@ -417,3 +417,26 @@ fn check_interrupted_import(value_bytes: usize, cuts_min: u64) {
         }
     }
 }
+
+/// The member stopped between writing a checkpoint and recording it in the WAL.
+#[test]
+fn unrecorded_checkpoint_is_recorded_after_a_restart() {
+    let (fs, entries) = (fs(), entries(Some("3.6.0"), 5));
+    write_log(&fs, &entries, 8);
+    let mut store = store_at(&entries, 6);
+    let checkpoint = store.checkpoint(store.view().conf());
+    let options = quoin_store::WriteOptions::default();
+    super::lineage::write_checkpoint(fs.as_ref(), &dir(), &checkpoint, &options, &mut |_| ())
+        .unwrap();
+    let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
+    for expected in [Some(Index(6)), None] {
+        let recovered = recover::<()>(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap);
+        let super::Recovered { mut node, mut wal, .. } = recovered.unwrap();
+        assert!(fs.exists(&dir().snap().join(SnapFile::name(6, TERM.0))).unwrap());
+        assert_eq!(node.prepare_stop(), expected.is_none());
+        let work = node.turn().log;
+        assert_eq!(work.snapshot.as_ref().map(|meta| meta.index), expected);
+        work.append_to(&mut wal).unwrap();
+        wal.sync().unwrap();
+    }
+}
