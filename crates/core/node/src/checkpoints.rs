@@ -217,9 +217,13 @@ impl CheckpointScheduler {
         }
     }
 
-    /// Queues the snapshot record of the checkpoint that was loaded at startup.
-    pub(crate) fn announce_loaded(&mut self, meta: SnapshotMeta) {
-        self.to_log = Some(meta);
+    /// Continues from the checkpoint `loaded`, where `logged` is the WAL's last record up to it.
+    ///
+    /// They differ if the member stopped right after writing the checkpoint. Without the record,
+    /// etcd would replay the entries before it.
+    pub(crate) fn resume(&mut self, loaded: SnapshotMeta, logged: Index) {
+        self.logged = logged;
+        self.announce(loaded);
     }
 
     /// Takes the checkpoint that is waiting to be recorded in the WAL.

@@ -158,8 +158,7 @@ pub fn recover_with<C: ClientWaiters>(
     let mark = base.state.as_ref().map(|(_, meta)| meta);
     let opened = Wal::open(Arc::clone(fs), &dir.wal(), mark, wal_options);
     let (mut wal, mut replay) = opened.map_err(|error| explain(error.into()))?;
-    base.confirm(fs.as_ref(), dir, &mut wal, &replay)?;
-    let unrecorded = base.resume_checkpoint(fs.as_ref(), dir, &replay);
+    base.confirm(fs.as_ref(), dir, &mut wal, &mut replay)?;
     // Write the marker after the WAL is durable, and before the member votes or acknowledges.
     let marker = dir.store().join(WAL_CREATED_MARKER);
     files::touch(fs.as_ref(), &marker).map_err(io_error(&marker))?;
@@ -186,11 +185,7 @@ pub fn recover_with<C: ClientWaiters>(
     let metadata = replay.metadata;
     let repaired = replay.repaired.take();
     let lost_log = rebuild.as_ref().map(|rebuild| rebuild.term);
-    let options = NodeOptions { id: metadata.node, ..options };
-    let mut node = build_node(options, loaded, replay, lost_log)?;
-    if let Some(meta) = unrecorded {
-        node.checkpoints.announce_loaded(meta);
-    }
+    let node = build_node(NodeOptions { id: metadata.node, ..options }, loaded, replay, lost_log)?;
     if !node.raft().is_refilling() && rebuild.take().is_some() {
         // The member stopped after its log was restored but before the rebuild was marked finished.
         rebuild::finish(fs.as_ref(), dir)?;
@@ -296,7 +291,7 @@ fn build_node<C: ClientWaiters>(
     lost_log: Option<Term>,
 ) -> Result<Node<C>, RestoreError> {
     let (store, meta) = loaded.unwrap_or_else(|| (Store::new(), SnapshotMeta::default()));
-    let Replay { hard_state, entries, .. } = replay;
+    let Replay { hard_state, entries, snapshots, .. } = replay;
     let config = Config {
         id: options.id,
         election_ticks: options.election_ticks,
@@ -310,9 +305,12 @@ fn build_node<C: ClientWaiters>(
         seed: options.seed,
     };
     let first = EntryId { index: meta.index, term: meta.term };
-    let (conf, applied) = (meta.conf, meta.index);
+    let (conf, applied) = (meta.conf.clone(), meta.index);
     let restored = Restored { hard_state, conf, first, entries, applied, lost_log };
-    Ok(Node::new(options, Raft::new(config, restored)?, store))
+    let mut node = Node::new(options, Raft::new(config, restored)?, store);
+    let logged = snapshots.iter().map(|it| it.index).filter(|index| *index <= applied).max();
+    node.checkpoints.resume(meta, logged.unwrap_or_default());
+    Ok(node)
 }
 
 /// Maximum bytes of entries in one append message, as in etcd.

@@ -32,7 +32,6 @@ use super::import::{self, Imported, TakeoverError};
 use super::lineage::{self, Lineage};
 use super::{rebuild, received};
 use crate::DataDir;
-use crate::etcd_db::write_snap_file;
 
 #[cfg(test)]
 mod tests;
@@ -108,7 +107,7 @@ impl ReplayBase {
         fs: &dyn FileSystem,
         dir: &DataDir,
         wal: &mut Wal,
-        replay: &Replay,
+        replay: &mut Replay,
     ) -> Result<(), RecoverError> {
         let (index, last) = (self.database_index, wal.last_index());
         if index > last && self.imported.is_none() {
@@ -122,12 +121,14 @@ impl ReplayBase {
         lineage::remove(fs, &path, |of| Some(of) != index).map_err(io_error(&path))?;
         let Some((store, meta)) = &self.state else { return Ok(()) };
         store.remove_unused_files(fs, &path);
-        if self.imported.is_some() && !is_recorded(replay, meta) {
+        let is_recorded = replay.snapshots.iter().any(|snapshot| snapshot.index == meta.index);
+        if self.imported.is_some() && !is_recorded {
             // Record that this checkpoint existed, because the earlier entries may not be enough to
             // reproduce the imported state.
             wal.append_snapshot(meta)?;
             wal.append(Some(&replay.hard_state), &[])?;
             wal.sync()?;
+            replay.snapshots.push(meta.clone());
         }
         let file = lineage::path(&path, meta.index);
         if let Lineage::Known(_) = lineage::read(fs, &path, meta.index).map_err(io_error(&file))? {
@@ -139,27 +140,6 @@ impl ReplayBase {
             other => other.map_err(io_error(&file)),
         }
     }
-
-    /// Returns the checkpoint that the node must still record in the WAL, if the member stopped
-    /// right after writing it. Without the record, etcd would replay the entries before it.
-    pub(super) fn resume_checkpoint(
-        &self,
-        fs: &dyn FileSystem,
-        dir: &DataDir,
-        replay: &Replay,
-    ) -> Option<SnapshotMeta> {
-        let (store, meta) = self.state.as_ref().filter(|_| self.imported.is_none())?;
-        if is_recorded(replay, meta) {
-            return None;
-        }
-        // As after any checkpoint, a missing `.snap` file affects only etcd.
-        write_snap_file(fs, dir, &store.view()).ok();
-        Some(meta.clone())
-    }
-}
-
-fn is_recorded(replay: &Replay, meta: &SnapshotMeta) -> bool {
-    replay.snapshots.iter().any(|snapshot| snapshot.index == meta.index)
 }
 
 /// Loads the checkpoint that a startup would use as its base state. Does not import etcd's database
