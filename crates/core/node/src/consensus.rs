@@ -10,7 +10,7 @@ use quoin_store::{Checkpoint, StoredConfState};
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
 use crate::received_snapshots::received_id;
-use crate::{ClientWaiters, NodeEvent, RequestFailure, Turn};
+use crate::{ClientWaiters, NodeEvent, RequestFailure, SnapshotToSend, Turn};
 
 impl<C: ClientWaiters> Node<C> {
     /// Passes pending proposals and reads to Raft.
@@ -128,8 +128,9 @@ impl<C: ClientWaiters> Node<C> {
         let meta = self.snapshot_meta();
         let checkpoint = self.checkpoint_at(&meta);
         self.retention.hold_after(message.to, meta.index, self.now);
-        let body = Body::Snapshot(RaftSnapshot { meta, data: Bytes::new() });
-        turn.events.push(NodeEvent::SendSnapshot(Message { body, ..message }, checkpoint));
+        let Message { from, to, term, .. } = message;
+        let snapshot = SnapshotToSend { to, from, term, meta, checkpoint };
+        turn.events.push(NodeEvent::SendSnapshot(snapshot));
     }
 
     pub(crate) fn checkpoint_at(&mut self, meta: &SnapshotMeta) -> Checkpoint {

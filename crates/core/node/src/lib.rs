@@ -51,6 +51,7 @@ pub mod request_id;
 mod retention;
 pub mod salvage;
 mod senders;
+mod snapshot_to_send;
 mod turn;
 mod waiters;
 pub mod wire;
@@ -74,6 +75,7 @@ pub use options::NodeOptions;
 pub use recover::{RecoverError, Recovered};
 pub use request_id::RequestIds;
 pub use retention::RETAINED_BYTES_MAX;
+pub use snapshot_to_send::SnapshotToSend;
 pub use turn::{
     ClientWaiters, Completion, NodeEvent, NodeFatal, NodeStatus, RequestFailure, Turn, TurnCounts,
 };

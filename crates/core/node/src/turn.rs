@@ -14,8 +14,8 @@ use quoin_store::{
 };
 use quoin_wal::EntrySpan;
 
-use crate::LogWork;
 use crate::lessor::LeaseTime;
+use crate::{LogWork, SnapshotToSend};
 
 /// A notification or work request from the node to its environment.
 #[derive(Debug)]
@@ -29,10 +29,9 @@ pub enum NodeEvent {
     /// A checkpoint is due. Write it and report the result with
     /// [`Node::checkpointed`](crate::Node::checkpointed).
     Checkpoint(SnapshotMeta, Checkpoint),
-    /// A follower needs a snapshot. Send the message with the checkpoint's data, and report the
-    /// result with [`Node::report_snapshot`](crate::Node::report_snapshot).
-    /// The sender completes the message with [`with_v2_store`](crate::wire::with_v2_store).
-    SendSnapshot(Message, Checkpoint),
+    /// A follower needs a snapshot. Send it and report the result with
+    /// [`Node::report_snapshot`](crate::Node::report_snapshot).
+    SendSnapshot(SnapshotToSend),
     /// A follower needs entries that are no longer in memory. Read them from the WAL and call
     /// [`Node::backfilled`](crate::Node::backfilled), even if the read fails.
     Backfill(EntrySpan),

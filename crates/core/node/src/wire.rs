@@ -10,7 +10,7 @@ use quoin_raft::{
     Body, ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Index, Message,
     NodeId, Proposal, RaftSnapshot, Rejection, SnapshotMeta, Term,
 };
-use quoin_store::{AnnouncedSnapshot, Checkpoint};
+use quoin_store::AnnouncedSnapshot;
 use raftpb::MessageType as Type;
 use thiserror::Error;
 
@@ -246,18 +246,6 @@ fn decode_proposal(wire: raftpb::Entry) -> Result<Proposal, WireError> {
         raftpb::EntryType::EntryConfChangeV2 => EntryKind::ConfChangeV2,
     };
     Ok(Proposal { kind, data: wire.data })
-}
-
-/// Adds the v2 store of `checkpoint`, including the membership, to its snapshot message. etcd
-/// before 3.8 expects it, and etcd 3.5 treats it as authoritative.
-///
-/// A large v2 store takes longer to encode than an election timeout, so do not call this on the
-/// consensus thread.
-pub fn with_v2_store(mut message: Message, checkpoint: &Checkpoint) -> Message {
-    if let Body::Snapshot(snapshot) = &mut message.body {
-        snapshot.data = checkpoint.snap_file().v2_store;
-    }
-    message
 }
 
 /// Returns the index, term, membership and v2 store that a snapshot message declares for the

@@ -12,13 +12,13 @@ use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb;
 use quoin_log as log;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
-use quoin_node::{DataDir, LeaderLink};
+use quoin_node::{DataDir, LeaderLink, SnapshotToSend};
 use quoin_peer::{
     BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
     SnapshotOffer, Transport, entry_bytes,
 };
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, ReceiveError};
-use quoin_store::{Checkpoint, Witness};
+use quoin_store::Witness;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -29,7 +29,7 @@ use crate::member_states::{self, MemberStates};
 use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
 use crate::snapshot_receiver::SnapshotReceiver;
-use crate::snapshot_sender::{OutgoingSnapshot, report_snapshot};
+use crate::snapshot_sender::{SnapshotSender, report_snapshot};
 use crate::unknown_senders::UnknownSenders;
 use crate::{downgrade, hash_kv, lease, member_list, promotion, state_check};
 
@@ -170,11 +170,11 @@ impl PeerNetwork for Peers {
         }
     }
 
-    fn send_snapshot(&self, message: Message, checkpoint: Checkpoint) {
+    fn send_snapshot(&self, snapshot: SnapshotToSend) {
         let Some(transport) = self.transport() else { return };
         let (member, runtime) = (Arc::clone(&self.member), self.runtime.clone());
         let (rate, run_id) = (self.snapshot_rate, self.run_id);
-        OutgoingSnapshot { member, transport, runtime, rate, run_id, message }.start(checkpoint);
+        SnapshotSender { member, transport, runtime, rate, run_id }.start(snapshot);
     }
 
     fn leader_link(&self, leader: NodeId) -> LeaderLink {

@@ -13,7 +13,7 @@ use quoin_critical_task::spawn_thread;
 use quoin_log as log;
 use quoin_metrics::Direction;
 use quoin_node::raft::{Message, NodeId};
-use quoin_node::{RETAINED_BYTES_MAX, wire};
+use quoin_node::{RETAINED_BYTES_MAX, SnapshotToSend, wire};
 use quoin_peer::{SnapshotForm, SnapshotOffer, Transport};
 use quoin_runtime::{Input, NodeHandle, yield_to_requests};
 use quoin_store::{Checkpoint, ExportError, TRANSFER_BATCH_BYTES, TransferOffer, TransferOrigin};
@@ -32,21 +32,20 @@ const REPORT_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// during the installation.
 const RENEWAL_BYTES: u64 = RETAINED_BYTES_MAX as u64 / 3;
 
-/// One snapshot to send.
-pub(crate) struct OutgoingSnapshot {
+/// Sends one snapshot.
+pub(crate) struct SnapshotSender {
     pub(crate) member: Arc<NodeHandle>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) runtime: Handle,
     pub(crate) rate: SendRate,
     /// Distinguishes this run of the member from all others that could send in the same term.
     pub(crate) run_id: u64,
-    pub(crate) message: Message,
 }
 
-impl OutgoingSnapshot {
-    /// Starts sending `checkpoint` in the background. The outcome is always reported to Raft.
-    pub(crate) fn start(self, checkpoint: Checkpoint) {
-        let (member, runtime, to) = (Arc::clone(&self.member), self.runtime.clone(), self.to());
+impl SnapshotSender {
+    /// Starts sending `snapshot` in the background. The outcome is always reported to Raft.
+    pub(crate) fn start(self, snapshot: SnapshotToSend) {
+        let (member, runtime, to) = (Arc::clone(&self.member), self.runtime.clone(), snapshot.to.0);
         member.metrics.peers.snapshot_started(to, Direction::Sent);
         self.runtime.clone().spawn(async move {
             let offer = match self.transport.snapshot_offer(to).await {
@@ -57,11 +56,10 @@ impl OutgoingSnapshot {
             // Use a new thread, because a pool thread could not regain its priority.
             let spawned = spawn_thread("snapshot-send", move || {
                 yield_to_requests();
-                let sender =
-                    Self { message: wire::with_v2_store(self.message, &checkpoint), ..self };
+                let (message, checkpoint) = snapshot.encode();
                 match offer {
-                    Some(offer) => sender.send_transfer(&checkpoint, offer),
-                    None => sender.send_database(&checkpoint),
+                    Some(offer) => self.send_transfer(message, &checkpoint, offer),
+                    None => self.send_database(message, &checkpoint),
                 }
             });
             if let Err(error) = spawned {
@@ -71,35 +69,36 @@ impl OutgoingSnapshot {
         });
     }
 
-    fn to(&self) -> u64 {
-        self.message.to.0
-    }
-
-    fn send_database(self, checkpoint: &Checkpoint) {
+    fn send_database(self, message: Message, checkpoint: &Checkpoint) {
         // Prepare the export before starting the upload, because the receiver times out on an idle
         // connection.
         let mut export = match checkpoint.export() {
             Ok(export) => export,
             Err(error) => {
                 log_failure(&error);
-                return report_snapshot(&self.runtime, Arc::clone(&self.member), self.to(), false);
+                return report_snapshot(
+                    &self.runtime,
+                    Arc::clone(&self.member),
+                    message.to.0,
+                    false,
+                );
             }
         };
         let (member, started) = (Arc::clone(&self.member), Instant::now());
-        let mut upload = self.upload(SnapshotForm::Database);
+        let mut upload = self.upload(message, SnapshotForm::Database);
         if export.all(|chunk| upload.send(chunk)) {
             member.metrics.disk.backup.observe(started.elapsed());
         }
     }
 
-    fn send_transfer(self, checkpoint: &Checkpoint, offer: TransferOffer) {
-        let origin = TransferOrigin { process: self.run_id, term: self.message.term.0 };
+    fn send_transfer(self, message: Message, checkpoint: &Checkpoint, offer: TransferOffer) {
+        let origin = TransferOrigin { process: self.run_id, term: message.term.0 };
         let mut stream = checkpoint.transfer(origin, offer, TRANSFER_BATCH_BYTES);
         let (member, started) = (Arc::clone(&self.member), Instant::now());
-        let peer = format!("{:x}", self.to());
+        let peer = format!("{:x}", message.to.0);
         log::info!("sending the snapshot as a state transfer", "remote-peer-id" => peer.clone(),
             "resumed-after-revision" => stream.resumed_after().map_or(0, |after| after.main));
-        let mut upload = self.upload(SnapshotForm::Transfer);
+        let mut upload = self.upload(message, SnapshotForm::Transfer);
         while let Some(frame) = stream.next() {
             if !upload.send(frame) {
                 return;
@@ -115,10 +114,10 @@ impl OutgoingSnapshot {
     }
 
     /// Starts the upload. From here on, the transport reports the outcome.
-    fn upload(self, form: SnapshotForm) -> SnapshotUpload {
+    fn upload(self, message: Message, form: SnapshotForm) -> SnapshotUpload {
         let (chunks, receiver) = mpsc::channel(QUEUED_CHUNKS);
-        let (to, source) = (self.to(), Box::pin(ReceiverStream::new(receiver)));
-        self.transport.send_snapshot(to, wire::encode(self.message), form, source);
+        let (to, source) = (message.to.0, Box::pin(ReceiverStream::new(receiver)));
+        self.transport.send_snapshot(to, wire::encode(message), form, source);
         SnapshotUpload { chunks, rate: self.rate }
     }
 }

@@ -565,9 +565,7 @@ impl Environment for ConsensusThread {
             NodeEvent::Removed => self.deps.network.removed(),
             NodeEvent::Refilled => self.finish_rebuild(),
             NodeEvent::Checkpoint(meta, checkpoint) => self.write_checkpoint(meta, checkpoint),
-            NodeEvent::SendSnapshot(message, checkpoint) => {
-                self.deps.network.send_snapshot(message, checkpoint);
-            }
+            NodeEvent::SendSnapshot(snapshot) => self.deps.network.send_snapshot(snapshot),
             NodeEvent::Witness(request) => self.deps.network.ask_witness(request),
             NodeEvent::WitnessRetired(witness) => self.deps.network.retire_witness(witness),
             NodeEvent::Backfill(span) => self.backfill(span),

@@ -1,8 +1,8 @@
 //! The interface from the runtime to the peer transport.
 
-use quoin_node::LeaderLink;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
-use quoin_store::{Checkpoint, Witness};
+use quoin_node::{LeaderLink, SnapshotToSend};
+use quoin_store::Witness;
 
 /// Sends Raft messages to peers and receives notifications of leader and membership changes.
 pub trait PeerNetwork: Send + Sync + 'static {
@@ -10,7 +10,7 @@ pub trait PeerNetwork: Send + Sync + 'static {
     fn send(&self, messages: Vec<Message>);
     /// Sends a snapshot to a peer, and reports completion with
     /// [`Input::SnapshotSent`](quoin_node::NodeInput::SnapshotSent).
-    fn send_snapshot(&self, message: Message, checkpoint: Checkpoint);
+    fn send_snapshot(&self, snapshot: SnapshotToSend);
     /// Sends a request to the witness without blocking, and reports any outcome with
     /// [`Input::Witness`](quoin_node::NodeInput::Witness).
     fn ask_witness(&self, request: WitnessRequest);

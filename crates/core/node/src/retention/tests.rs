@@ -89,11 +89,8 @@ impl LeaderFixture {
                 }
             }
             for event in turn.events {
-                if let NodeEvent::SendSnapshot(message, checkpoint) = event {
-                    let is_empty =
-                        matches!(&message.body, Body::Snapshot(it) if it.data.is_empty());
-                    assert!(is_empty, "the sender encodes the v2 store, not the node");
-                    self.snapshots.push((message.to, Index(checkpoint.id().index)));
+                if let NodeEvent::SendSnapshot(snapshot) = event {
+                    self.snapshots.push((snapshot.to, Index(snapshot.checkpoint.id().index)));
                 } else if let NodeEvent::Backfill(span) = event {
                     self.spans.push(span);
                 }

@@ -59,7 +59,7 @@ impl WrittenChange {
 /// Comparing whole keys would miss the CPU cache almost every time. Instead, each pass copies the
 /// next bytes of every key into its change and sorts by those. Ties get another pass.
 fn sort(changes: &mut [WrittenChange]) {
-    /// Key bytes per pass. A digit ends with the number of remaining bytes, capped at one more.
+    /// Key bytes per pass. The last byte of a digit is the number of remaining bytes, at most 8.
     const STEP: usize = 7;
     let mut runs = vec![(changes, 0)];
     while let Some((run, depth)) = runs.pop() {

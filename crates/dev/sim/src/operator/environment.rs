@@ -175,8 +175,8 @@ impl Environment for OperatorEnvironment<'_> {
                 self.run.refresh_database(self.id, checkpoint.view());
                 SimInput::Checkpointed(Some(Box::new((meta, written))))
             }
-            NodeEvent::SendSnapshot(message, checkpoint) => {
-                let message = quoin_node::wire::with_v2_store(message, &checkpoint);
+            NodeEvent::SendSnapshot(snapshot) => {
+                let (message, checkpoint) = snapshot.encode();
                 let chunks = checkpoint.export().and_then(Iterator::collect::<Result<Vec<_>, _>>);
                 match chunks {
                     Ok(chunks) => {

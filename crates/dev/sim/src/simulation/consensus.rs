@@ -213,8 +213,8 @@ impl Simulation {
                 );
                 Ok(())
             }
-            NodeEvent::SendSnapshot(message, checkpoint) => {
-                let message = quoin_node::wire::with_v2_store(message, &checkpoint);
+            NodeEvent::SendSnapshot(snapshot) => {
+                let (message, checkpoint) = snapshot.encode();
                 self.check_snapshot_sent(member, message.to, checkpoint.id().index)?;
                 self.send_snapshot(member, message, &checkpoint)
             }
