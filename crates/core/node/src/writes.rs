@@ -7,8 +7,6 @@
 //! - Each waiter completes exactly once: when its entry is applied, at its deadline, or at
 //!   shutdown.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quoin_raft::Term;
 
@@ -54,7 +52,7 @@ pub(crate) struct PendingWrites<W> {
     attempts: Attempts,
     waiters: Waiters<W>,
     /// Waiters without a deadline, for writes that timed out and may still commit.
-    late: BTreeMap<u64, W>,
+    late: ById<W>,
 }
 
 /// A write that timed out.
@@ -73,7 +71,7 @@ impl<W> PendingWrites<W> {
             proposals_bytes: 0,
             attempts: Attempts::new(),
             waiters: Waiters::new(),
-            late: BTreeMap::new(),
+            late: ById::new(),
         }
     }
 
@@ -121,8 +119,10 @@ impl<W> PendingWrites<W> {
     /// eventually applied.
     pub(crate) fn wait_late(&mut self, id: u64, waiter: W) {
         self.late.insert(id, waiter);
-        if self.late.len() > LATE_MAX {
-            self.late.pop_first();
+        if self.late.len() > LATE_MAX
+            && let Some((oldest, _)) = self.late.first()
+        {
+            self.late.remove(oldest);
         }
     }
 
@@ -153,13 +153,13 @@ impl<W> PendingWrites<W> {
 
     /// Returns true if request `id` has a waiter, including a late waiter.
     pub(crate) fn is_awaited(&self, id: u64) -> bool {
-        self.waiters.contains(id) || self.late.contains_key(&id)
+        self.waiters.contains(id) || self.late.contains(id)
     }
 
     /// Removes and returns the waiter for request `id`, including a late waiter.
     pub(crate) fn take(&mut self, id: u64) -> Option<W> {
         self.attempts.forget(id);
-        self.waiters.take(id).or_else(|| self.late.remove(&id))
+        self.waiters.take(id).or_else(|| self.late.remove(id))
     }
 
     /// Removes and returns one write that has timed out. If its proposal is still queued, the

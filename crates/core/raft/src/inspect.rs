@@ -2,6 +2,7 @@
 
 use litemap::LiteMap;
 
+use crate::by_node::by_node;
 use crate::lost_log::LostLog;
 use crate::progress::Progress;
 use crate::raft::Raft;
@@ -116,7 +117,7 @@ impl Raft {
             Some(leader_state) => {
                 let peers =
                     leader_state.progress().iter().map(|(&node, it)| (node, peer_status(it)));
-                (leader_state.transferee(), peers.collect())
+                (leader_state.transferee(), by_node(peers))
             }
             None => (NodeId::NONE, LiteMap::new()),
         };

@@ -25,6 +25,7 @@ use litemap::LiteMap;
 
 use self::halves::Halves;
 use self::removal::LeaderRemoval;
+use crate::by_node::by_node;
 use crate::config::Config;
 use crate::log::Log;
 use crate::message::Body;
@@ -69,7 +70,7 @@ impl LeaderState {
         // the others reject the first append with a hint.
         let new = |is_learner| Progress::new(next, is_learner, max_inflight);
         Self {
-            progress: voters.chain(learners).map(|(node, learns)| (node, new(learns))).collect(),
+            progress: by_node(voters.chain(learners).map(|(node, learns)| (node, new(learns)))),
             reads: ReadOnly::new(last_round),
             halves: Halves::default(),
             check_elapsed: 0,

@@ -79,6 +79,7 @@
 //! reverse.
 
 mod ballot;
+mod by_node;
 mod config;
 mod election;
 mod error;

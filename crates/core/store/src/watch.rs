@@ -33,9 +33,10 @@
 //!
 //! The caller handles gRPC, authorization and the timer for progress notifications.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
+use litemap::LiteMap;
 
 use crate::view::View;
 
@@ -183,7 +184,7 @@ pub struct WatchHub {
     /// Streams with output or catch-up work. Each stream's `is_ready` flag prevents duplicates.
     ready: Vec<WatchStreamId>,
     /// Streams with an outstanding progress request.
-    progress_waiting: BTreeSet<WatchStreamId>,
+    progress_waiting: LiteMap<WatchStreamId, ()>,
 }
 
 impl WatchHub {
@@ -202,7 +203,7 @@ impl WatchHub {
             shared: SharedBytes::default(),
             taken_events: 0,
             ready: Vec::new(),
-            progress_waiting: BTreeSet::new(),
+            progress_waiting: LiteMap::new(),
         }
     }
 

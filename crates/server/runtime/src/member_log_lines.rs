@@ -68,8 +68,7 @@ impl KnownMembers {
     }
 
     fn update_members(&mut self, view: &View, lines: &mut Vec<LogRecord>) {
-        let members = view.membership().members();
-        let now: LiteMap<u64, Member> = members.map(|member| (member.id, member.clone())).collect();
+        let now = view.membership().members.clone();
         for removed in self.members.values().filter(|member| !now.contains_key(&member.id)) {
             lines.push(
                 self.member_record("removed member")

@@ -11,6 +11,7 @@
 use litemap::LiteMap;
 
 use super::Leader;
+use crate::by_node::by_node;
 use crate::progress::Progress;
 use crate::quorum;
 use crate::types::{EntryId, Index, NodeId};
@@ -98,7 +99,7 @@ impl Leader<'_> {
             ..Pace::default()
         };
         let followers = others.filter(|_| self.witness.is_some()).map(|node| (*node, pace(node)));
-        self.state.halves.followers = followers.collect();
+        self.state.halves.followers = by_node(followers);
         self.state.halves.choose(None);
     }
 

@@ -1,7 +1,5 @@
 //! Tracks which followers know that the leader's removal is committed. See `members` for its use.
 
-use std::collections::BTreeSet;
-
 use litemap::LiteMap;
 
 use crate::types::{Index, NodeId};
@@ -14,13 +12,13 @@ pub(super) struct LeaderRemoval {
     /// For each follower, the first heartbeat round that carried this commit index.
     notified: LiteMap<NodeId, u64>,
     /// The followers that acknowledged that round or a later one.
-    acknowledged: BTreeSet<NodeId>,
+    acknowledged: Vec<NodeId>,
 }
 
 impl LeaderRemoval {
     /// Starts tracking a removal that is committed at or before `commit`.
     pub(super) fn new(commit: Index) -> Self {
-        Self { commit, notified: LiteMap::new(), acknowledged: BTreeSet::new() }
+        Self { commit, notified: LiteMap::new(), acknowledged: Vec::new() }
     }
 
     /// Records that the heartbeat for `round` sent the commit index `commit` to `node`.
@@ -32,8 +30,9 @@ impl LeaderRemoval {
 
     /// Records that `node` acknowledged heartbeat `round`.
     pub(super) fn record_ack(&mut self, node: NodeId, round: u64) {
-        if self.notified.get(&node).is_some_and(|&first| first <= round) {
-            self.acknowledged.insert(node);
+        if self.notified.get(&node).is_some_and(|&first| first <= round) && !self.is_known_by(node)
+        {
+            self.acknowledged.push(node);
         }
     }
 

@@ -3,12 +3,13 @@
 //!
 //! A live record that is unreadable stays in place, and its segment stays listed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use litemap::LiteMap;
 use quoin_vfs::FileSystem;
 
 use super::links::{Candidates, LinkedFile, SealedLog, ValueLink};
@@ -21,7 +22,6 @@ use crate::history::{
     Records, SegmentList, filled, read_locations,
 };
 use crate::record::Record;
-use crate::revision::Revision;
 use crate::view::KeptRevisions;
 
 /// One job copies about this many full segments' worth of uncompressed records out of old segments.
@@ -54,11 +54,12 @@ pub(super) struct Flush<'a> {
     writer: Option<SegmentWriter>,
     /// One segment for each value file.
     linked: Vec<SegmentWriter>,
-    /// The records whose values are in a value file, with a position in `linked`.
-    links: BTreeMap<Revision, (usize, ValueLink)>,
+    /// The records whose values are in a value file, with a position in `linked`. Sorted by
+    /// revision.
+    links: Vec<(usize, ValueLink)>,
     kept: KeptRevisions<'a>,
     /// Bytes of live but unreadable records, by segment number.
-    stranded: BTreeMap<u64, u64>,
+    stranded: LiteMap<u64, u64>,
 }
 
 impl<'a> Flush<'a> {
@@ -84,9 +85,9 @@ impl<'a> Flush<'a> {
             changes: None,
             writer: None,
             linked: Vec::new(),
-            links: BTreeMap::new(),
+            links: Vec::new(),
             kept: KeptRevisions::of(&checkpoint.view),
-            stranded: BTreeMap::new(),
+            stranded: LiteMap::new(),
         }
     }
 
@@ -110,8 +111,9 @@ impl<'a> Flush<'a> {
             let (at, number) = (self.linked.len(), self.next_number()?);
             let writer = SegmentWriter::with_values(self.fs, self.dir, number, Some(file), length);
             self.linked.push(writer?);
-            self.links.extend(links.into_iter().map(|link| (link.revision, (at, link))));
+            self.links.extend(links.into_iter().map(|link| (at, link)));
         }
+        crate::sort::by(&mut self.links, |left, right| left.1.revision.cmp(&right.1.revision));
         Ok(())
     }
 
@@ -298,8 +300,9 @@ impl<'a> Flush<'a> {
         {
             changes.push(WrittenChange::of(record));
         }
-        if let Some((at, link)) = self.links.remove(&record.revision) {
-            return self.linked[at].append_linked(record, link.value, link.offset, &mut *self.pace);
+        if let Ok(found) = self.links.binary_search_by_key(&record.revision, |it| it.1.revision) {
+            let (at, ValueLink { value, offset, .. }) = &self.links[found];
+            return self.linked[*at].append_linked(record, value.clone(), *offset, &mut *self.pace);
         }
         let size = (segment::RECORD_HEADER_BYTES + record.bytes.len()) as u64;
         let is_full =
