@@ -72,6 +72,8 @@ pub(crate) struct SimProcess {
     pub(crate) compared: Index,
     /// Index of the last snapshot installed from a leader.
     pub(crate) installed: Index,
+    /// The index of the loaded checkpoint, while the WAL has no record of it.
+    pub(crate) unrecorded: Option<Index>,
     /// The term and index of the snapshot last sent to each follower that has not caught up yet.
     pub(crate) snapshots_sent: BTreeMap<NodeId, (Term, u64)>,
     /// Whether a received snapshot is waiting to be adopted or discarded.

@@ -71,6 +71,8 @@ sabotages! {
     ValueFileRecycled,
     /// An incremental key file is not durable when its checkpoint is.
     KeyFileUnsynced,
+    /// A checkpoint that a crash left without its WAL record never gets one.
+    CheckpointUnrecorded,
     /// A member that lost its disk restarts as a new member and may vote immediately.
     Amnesia,
     /// A member installs a snapshot from a past term.
@@ -168,7 +170,7 @@ impl Sabotage {
                 faults.crash = Some(2 * SECOND);
             }
             Self::ValueFileRecycled => load.large_values = 800,
-            Self::KeyFileUnsynced => faults.crash = Some(SECOND),
+            Self::KeyFileUnsynced | Self::CheckpointUnrecorded => faults.crash = Some(SECOND),
             Self::Amnesia => faults.corrupt_disk = 500,
             Self::StaleSnapshot => faults.stale_snapshot = Some(2 * SECOND),
             Self::VoterForgotten => faults.long_isolation = Some(4 * SECOND),

@@ -52,12 +52,13 @@ fn operator_bugs_are_found_by_their_symptoms() {
     }
 }
 
-/// These bugs must be found by the loss of the file that they destroy.
+/// These bugs must be found by the absence of the file or record that they lose.
 #[test]
-fn lost_value_files_and_key_files_are_found() {
+fn lost_files_and_records_are_found() {
     for (sabotage, symptoms) in [
         (Sabotage::ValueFileRecycled, &["/values-", "Corrupt"][..]),
         (Sabotage::KeyFileUnsynced, &["/keys-"]),
+        (Sabotage::CheckpointUnrecorded, &["does not record its checkpoint"]),
     ] {
         let runs = (0..SEEDS).filter_map(|seed| first_found(sabotage, false, [seed])?.violation);
         let mut messages = runs.map(|violation| violation.message);

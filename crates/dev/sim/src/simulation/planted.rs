@@ -99,6 +99,9 @@ impl Simulation {
     /// the bug sends before the sync.
     pub(super) fn plant_in_log_work(&mut self, member: usize, work: &mut LogWork) -> Vec<Message> {
         let Some(sabotage) = self.plan.sabotage else { return Vec::new() };
+        if sabotage == Sabotage::CheckpointUnrecorded {
+            work.snapshot.take_if(|meta| Some(meta.index) == self.process(member).unrecorded);
+        }
         let bug_state = &mut self.process(member).bug_state;
         if sabotage == Sabotage::ForgetVote
             && let Some(state) = &mut work.hard_state

@@ -7,14 +7,14 @@ use quoin_node::recover::rebuild::{Rebuild, SurvivingState};
 use quoin_node::recover::write_checkpoint;
 use quoin_node::recover::{Recovered, recover};
 use quoin_node::{LogWork, NodeOptions, RecoverError, RequestIds};
-use quoin_raft::{Index, NodeId, SnapshotMeta};
-use quoin_store::{Checkpoint, TransferReceiver, WriteOptions};
+use quoin_raft::{Index, NodeId, SnapshotMeta, Term};
+use quoin_store::{Checkpoint, TransferReceiver, View, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem};
 use quoin_wal::{EntrySpan, SpareJob};
 
 use super::{ProcessEvent, SimEvent, Simulation, TICK, TraceEvent, counting_reads, data_dir};
 use crate::check::shadow::ShadowLog;
-use crate::check::{CheckResult, Violation};
+use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::{PlantedBugState, Requests, SimInput, SimMachine, SimProcess};
 use crate::plan::{DiskPlan, LocalSettings, SharedSettings};
@@ -56,6 +56,7 @@ impl Simulation {
                 self.send(member, early)?;
             }
         }
+        self.check_checkpoint_recorded(member, &batch)?;
         if batch.len() > 1 {
             self.coverage.hit(Mark::SharedSync);
         }
@@ -81,6 +82,16 @@ impl Simulation {
         self.process(member).syncing_since = since;
         self.schedule_in_process(member, sync, ProcessEvent::Sync);
         Ok(())
+    }
+
+    /// Checks that a process's first batch records the loaded checkpoint, if the WAL does not. etcd
+    /// would otherwise replay the entries before it.
+    fn check_checkpoint_recorded(&mut self, member: usize, batch: &[LogWork]) -> CheckResult {
+        let Some(index) = self.process(member).unrecorded.take() else { return Ok(()) };
+        let mut records = batch.iter().filter_map(|work| work.snapshot.as_ref());
+        ensure(records.any(|meta| meta.index >= index), || {
+            format!("member {member} does not record its checkpoint at {index} in the WAL")
+        })
     }
 
     pub(super) fn end_sync(&mut self, member: usize) -> CheckResult {
@@ -350,7 +361,8 @@ impl Simulation {
         self.try_misdirected_write(member, options, &wal_options)?;
         let view = recovered.node.store().view();
         let process = SimProcess {
-            compared: Index(recovered.node.store().applied().0),
+            compared: Index(view.applied().0),
+            unrecorded: self.unrecorded_checkpoint(member, &view),
             node: recovered.node,
             wal: recovered.wal,
             ids: RequestIds::new(self.members[member].id, self.clock_ms(member)),
@@ -371,6 +383,16 @@ impl Simulation {
             bug_state: PlantedBugState::default(),
         };
         self.started(member, process)
+    }
+
+    /// Returns the index of the loaded checkpoint, if the WAL has no record of it.
+    fn unrecorded_checkpoint(&self, member: usize, view: &View) -> Option<Index> {
+        let (index, term) = view.applied();
+        let meta = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
+        let (disk, wal) = (&self.members[member].disk, data_dir().wal());
+        let replay = quoin_wal::read_filtered(disk, &wal, Some(&meta), &|_| false);
+        let records = replay.expect("recovery has just read the log").snapshots;
+        (index > 0 && records.iter().all(|it| it.index != meta.index)).then_some(meta.index)
     }
 
     fn count_recovery(&mut self, recovered: &Recovered<Requests>) {
@@ -490,7 +512,7 @@ impl Simulation {
     }
 
     /// Checks every key of `view` against the model at the view's applied index.
-    pub(super) fn check_content(&self, view: &quoin_store::View) -> CheckResult {
+    pub(super) fn check_content(&self, view: &View) -> CheckResult {
         let request = Workload::everything();
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
         self.history.check_range(index, &request, &view.range(&request))?;
