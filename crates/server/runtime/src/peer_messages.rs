@@ -1,4 +1,4 @@
-//! Converts and counts the Raft messages between the consensus thread and the transport.
+//! Checks, converts and counts the Raft messages between the consensus thread and the transport.
 //!
 //! This runs for every message, so it belongs in a crate that the `release` profile optimizes.
 
@@ -30,6 +30,11 @@ impl NodeHandle {
             self.metrics.appends.sent(self.id, message.encoded_len());
         }
         messages
+    }
+
+    /// Returns whether `peer` was removed from the cluster, so that its messages must be rejected.
+    pub fn is_removed(&self, peer: u64) -> bool {
+        self.peek().membership().is_removed(peer)
     }
 
     /// Queues a peer's message, whose entries take `bytes` of memory, for the consensus thread.
