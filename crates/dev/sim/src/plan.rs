@@ -133,7 +133,7 @@ pub(crate) struct DiskPlan {
 
 /// Fault rates. Each optional field is the mean time between faults of that kind, or `None` if the
 /// kind is disabled.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FaultPlan {
     pub(crate) crash: Option<Time>,
     pub(crate) crash_all: Option<Time>,

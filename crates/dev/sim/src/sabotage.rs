@@ -4,7 +4,7 @@
 //! issue number. The simulator plants them by altering what a member receives, writes or sends (see
 //! `simulation::planted`). The node code is unchanged, and no shipped binary can enable them.
 
-use crate::plan::Plan;
+use crate::plan::{FaultPlan, Plan};
 use crate::queue::{MS, SECOND, Time};
 
 macro_rules! sabotages {
@@ -33,6 +33,8 @@ sabotages! {
     SkipEntry,
     /// Linearizable reads are served without confirming the read index.
     UnconfirmedRead,
+    /// A leader confirms a follower's read at once, although the two are not a majority.
+    MinorityConfirmsRead,
     /// The first member still reads without a read index after others have joined.
     StaysSoleMember,
     /// A forwarded proposal may be delivered twice.
@@ -174,9 +176,8 @@ impl Sabotage {
             Self::Amnesia => faults.corrupt_disk = 500,
             Self::StaleSnapshot => faults.stale_snapshot = Some(2 * SECOND),
             Self::VoterForgotten => faults.long_isolation = Some(4 * SECOND),
-            Self::ResumeAfterCompaction => {
-                (network.snapshot_truncated, faults.long_isolation) = (500, Some(4 * SECOND));
-            }
+            Self::ResumeAfterCompaction => truncate_snapshots(plan),
+            Self::MinorityConfirmsRead => *faults = only_partitions(),
             Self::FenceIgnored => faults.transfer = Some(SECOND),
             Self::UncommittedFeed | Self::StaysSoleMember => {
                 (faults.change_members, faults.learner) = (Some(SECOND / 2), None);
@@ -207,6 +208,14 @@ impl Sabotage {
             | Self::SplitRevision => {}
         }
     }
+}
+
+fn only_partitions() -> FaultPlan {
+    FaultPlan { partition: Some(2 * SECOND), ..FaultPlan::default() }
+}
+
+fn truncate_snapshots(plan: &mut Plan) {
+    (plan.network.snapshot_truncated, plan.faults.long_isolation) = (500, Some(4 * SECOND));
 }
 
 fn disturb_witness(plan: &mut Plan, interval: Time) {

@@ -81,7 +81,7 @@ pub fn first_found(
         true => operator_members(seed),
         false if Plan::draw(0, 1).sabotaged(sabotage).has_witness() => 2,
         false if sabotage == Sabotage::StaysSoleMember => 1,
-        false if seed % 2 == 0 => 3,
+        false if seed % 2 == 0 && sabotage != Sabotage::MinorityConfirmsRead => 3,
         false => 5,
     };
     let run = |seed| run_sabotaged(seed, members(seed), sabotage, only_consequences);

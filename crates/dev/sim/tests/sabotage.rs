@@ -9,11 +9,15 @@ const SEEDS: u64 = 1000;
 /// The first seed that detects each hard-to-find bug, tried first to keep the test fast. Simulator
 /// changes can shift these seeds; `cargo xtask sim --planted 1000` prints the current ones.
 const FOUND_BY: &[(Sabotage, u64)] = &[
-    (Sabotage::StaleVoteCounted, 272),
-    (Sabotage::GhostTail, 294),
-    (Sabotage::ReadBeforeFirstCommit, 56),
-    (Sabotage::LogReleasedEarly, 5),
-    (Sabotage::ExLeaderRevokes, 32),
+    (Sabotage::MinorityConfirmsRead, 35),
+    (Sabotage::StaysSoleMember, 137),
+    (Sabotage::StaleVoteCounted, 218),
+    (Sabotage::GhostTail, 466),
+    (Sabotage::ReadBeforeFirstCommit, 27),
+    (Sabotage::LogReleasedEarly, 10),
+    (Sabotage::ExLeaderRevokes, 23),
+    (Sabotage::ResumeAfterCompaction, 167),
+    (Sabotage::WitnessIgnoresSerial, 129),
 ];
 
 fn check(sabotage: Sabotage, only_consequences: bool) {

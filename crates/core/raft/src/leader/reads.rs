@@ -3,19 +3,31 @@
 //! A leader that was deposed without noticing would return stale data. So each read records the
 //! commit index, then waits until a majority confirms that this node was still the leader after the
 //! read arrived.
+//!
+//! A follower's request is itself such a confirmation. A node sends or forwards one only to the
+//! leader of its own term, so the follower had not entered a later term than this leader's when its
+//! read began. With at most three voters, the two are a majority and no heartbeats are needed.
 
 use bytes::Bytes;
 
 use super::Leader;
 use crate::error::ReadDropped;
 use crate::message::Body;
+use crate::progress::{Progress, ProgressState};
+use crate::quorum::{VoteResult, vote_result};
 use crate::read_only::ReadIndexRequest;
 use crate::ready::ReadState;
-use crate::types::NodeId;
+use crate::types::{Index, NodeId};
 
 impl Leader<'_> {
-    /// Queues a read index request from this node or from a follower.
+    /// Handles a read index request from this node or from a follower.
     pub(crate) fn request_read(&mut self, from: NodeId, context: Bytes) -> Result<(), ReadDropped> {
+        if self.confirms_own_read(from)
+            && let Some(index) = self.read_index()
+        {
+            self.send(from, Body::ReadIndexResponse { index, context });
+            return Ok(());
+        }
         if self.state.reads.is_full() {
             return Err(ReadDropped::Full);
         }
@@ -24,14 +36,29 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Starts a round for the postponed reads, if the leader has committed an entry in its term.
+    /// Returns true if the leader and the requesting follower are a majority.
+    fn confirms_own_read(&self, from: NodeId) -> bool {
+        let id = self.config.id;
+        let votes = |voter| Some(voter == id || voter == from);
+        // A follower that is being probed needs the heartbeat, because it resumes the appends.
+        let is_replicating = |it: &Progress| it.state() == ProgressState::Replicate;
+        from != id
+            && vote_result(&self.conf.voters, votes) == VoteResult::Won
+            && self.state.progress.get(&from).is_some_and(is_replicating)
+    }
+
+    /// Returns the commit index, once the leader has committed an entry in its term. Until then it
+    /// may lag behind its predecessor's, and a read could miss an acknowledged write.
+    fn read_index(&self) -> Option<Index> {
+        Some(self.log.commit()).filter(|index| self.log.term(*index) == Some(self.term))
+    }
+
+    /// Starts a round for the postponed reads, if there is a read index.
     pub(crate) fn start_postponed_reads(&mut self) {
-        let index = self.log.commit();
-        // Until then, the leader's commit index may lag behind its predecessor's, and a read could
-        // miss an acknowledged write.
-        if !self.state.reads.has_postponed() || self.log.term(index) != Some(self.term) {
+        if !self.state.reads.has_postponed() {
             return;
         }
+        let Some(index) = self.read_index() else { return };
         self.state.reads.start_postponed(index);
         // A sole voter is its own majority, so its reads are confirmed immediately.
         self.confirm_reads();

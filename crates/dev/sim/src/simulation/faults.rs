@@ -212,9 +212,12 @@ impl Simulation {
                 others(victim).map(|other| (victim, other)).collect()
             }
             _ => {
-                let victim = self.leader().unwrap_or(victim);
+                // A leader that keeps a follower can still get read index requests from it.
+                let leader = self.leader().unwrap_or(victim);
+                let keeps_follower = members > 3 && self.faults.chance(500);
+                let side = |member| member == leader || (keeps_follower && member == victim);
                 self.coverage.hit(Mark::PartitionLeader);
-                others(victim).flat_map(|other| [(victim, other), (other, victim)]).collect()
+                pairs(members).filter(|&(from, to)| side(from) != side(to)).collect()
             }
         };
         let length = self.faults.around(2 * SECOND);

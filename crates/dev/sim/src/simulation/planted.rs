@@ -22,8 +22,8 @@ use quoin_wal::WalError;
 
 use super::forgery::NON_MEMBER;
 use super::{SimEvent, Simulation, counting_reads, data_dir};
-use crate::check::Violation;
 use crate::check::shadow::ShadowLog;
+use crate::check::{CheckResult, Violation};
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::store_files::{self, KEY_FILE};
@@ -81,6 +81,22 @@ impl Simulation {
             (_, _) => {}
         }
         message
+    }
+
+    /// With the `MinorityConfirmsRead` bug, responds to a read index request as it is delivered.
+    pub(super) fn plant_read_response(&mut self, to: usize, message: &Message) -> CheckResult {
+        if self.has_bug(Sabotage::MinorityConfirmsRead)
+            && let Body::ReadIndex { context } = &message.body
+            && let Some(process) = &self.members[to].process
+            && let raft = process.node.raft()
+            && raft.role() == Role::Leader
+            && raft.term_at(raft.commit()) == Some(raft.term())
+        {
+            let body = Body::ReadIndexResponse { index: raft.commit(), context: context.clone() };
+            let response = Message { from: message.to, to: message.from, term: raft.term(), body };
+            return self.send(to, response);
+        }
+        Ok(())
     }
 
     /// With the `UncommittedFeed` bug, extends a feed to the end of the sender's log.

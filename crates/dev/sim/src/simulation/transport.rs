@@ -108,6 +108,7 @@ impl Simulation {
         if matches!(&message.body, Body::Feed { entries, .. } if !entries.is_empty()) {
             self.coverage.hit(Mark::ReplicaFed);
         }
+        self.plant_read_response(to, &message)?;
         let message = self.plant_in_message(to, message);
         self.input(to, SimInput::Message(message));
         Ok(())
