@@ -29,10 +29,10 @@ const ITER_BATCH_BYTES: usize = 256 * 1024;
 impl HistoryView {
     /// Reads the record at `revision`, or returns `None` if there is no such record.
     pub(crate) fn record(&self, revision: Revision) -> Result<Option<Record>, CheckpointError> {
-        if self.find(revision).is_none() {
-            return Ok(None);
-        }
-        self.read(&[self.locate(revision)]).map(|mut records| records.pop())
+        let Some((chunk, slot)) = self.find(revision) else { return Ok(None) };
+        let mut wanted = ReadBatch::with_capacity(1);
+        wanted.push(self.chunks[chunk].find(slot));
+        Ok(wanted.read()?.pop())
     }
 
     /// Reads the records at the given positions, preserving their order.

@@ -54,10 +54,23 @@ impl<'a> KvReader<'a> {
             response.count = counted(self.count_within(span, at, budget)?);
             return Ok(RangeRead::Response(response));
         }
-        let mut selector = KeySelector::new(*self, request, RangeOrder::of(request)?, budget);
-        response.count = counted(self.offer(request, at, &mut selector)?);
-        let (picked, more) = selector.finish()?;
-        response.more = more;
+        let order = RangeOrder::of(request)?;
+        let is_plain_get =
+            request.range_end.is_empty() && !request.keys_only && !has_revision_filters(request);
+        let picked = if is_plain_get {
+            // Fast path: neither the order nor the limit affects a single key.
+            let slot = self.index.find(&request.key);
+            budget.charge_keys(usize::from(slot.is_some()))?;
+            let found = slot.and_then(|slot| VisibleKey::at(slot, at));
+            response.count = i64::from(found.is_some());
+            SelectedKeys::Located(Vec::from_iter(found.map(|it| self.history.locate(it.revision))))
+        } else {
+            let mut selector = KeySelector::new(*self, request, order, budget);
+            response.count = counted(self.offer(request, at, &mut selector)?);
+            let (picked, more) = selector.finish()?;
+            response.more = more;
+            picked
+        };
         response.kvs = match picked {
             SelectedKeys::Pairs(pairs) => pairs,
             SelectedKeys::Located(located) => {
