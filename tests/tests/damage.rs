@@ -86,6 +86,24 @@ fn corrupted_member_is_rebuilt_from_peers() {
     }
 }
 
+/// The peers know the member, but "already bootstrapped" would not tell the operator what to fix.
+#[test]
+fn missing_wal_is_named_and_the_member_returns_with_it() {
+    let mut cluster = start("unmounted", &[]);
+    cluster.kill(0);
+    let member = cluster.members[0].data_dir.join("member");
+    let (wal, elsewhere) = (member.join("wal"), member.join("elsewhere"));
+    std::fs::rename(&wal, &elsewhere).expect("the WAL can be moved");
+    cluster.spawn(0);
+    let cause = format!("whose log is not in {}", wal.display());
+    cluster.server(0).wait_log(&cause, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    cluster.kill(0);
+    std::fs::rename(&elsewhere, &wal).expect("the WAL can be moved back");
+    cluster.spawn(0);
+    cluster.wait_ready(0, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    check(&cluster, 0);
+}
+
 /// Enough values of 1 MiB to fill a WAL segment, and enough records for a key file.
 const LARGE_VALUES: usize = 64;
 const MANY_KEYS: usize = 66_000;

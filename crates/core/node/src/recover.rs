@@ -252,23 +252,44 @@ fn find_or_create_log(
     if Wal::exists(disk, &wal)? {
         return Ok(true);
     }
-    // An unmounted WAL disk looks like a new member. Bootstrapping again would lose acknowledged
-    // entries and could vote twice in one term.
-    let names = disk.list(&store).map_err(io_error(&store))?;
-    let is_written =
-        |name: &String| WAL_EVIDENCE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-    if names.iter().any(is_written) {
-        return Err(RecoverError::NoLog { store, wal });
-    }
-    if !is_rebuilt {
-        if base::database_proves_log(disk, dir) {
-            return Err(RecoverError::NoLog { store: dir.snap(), wal });
-        }
+    if is_rebuilt {
+        check_store_is_new(disk, dir)?;
+    } else {
+        check_no_log_lost(disk, dir)?;
         // Fails if there is a nonempty etcd database, which requires a WAL.
         import::import(fs, dir)?;
     }
     Wal::create(Arc::clone(fs), &wal, &metadata, wal_options)?;
     Ok(false)
+}
+
+/// Checks that a data directory without a WAL has never had one.
+///
+/// An unmounted WAL disk looks like a new member. Bootstrapping again would lose acknowledged
+/// entries and could vote twice in one term.
+///
+/// # Errors
+/// Fails if other files show that a WAL existed, or if they cannot be listed.
+pub fn check_no_log_lost(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
+    check_store_is_new(fs, dir)?;
+    if base::database_proves_log(fs, dir) {
+        return Err(RecoverError::NoLog { store: dir.snap(), wal: dir.wal() });
+    }
+    Ok(())
+}
+
+fn check_store_is_new(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
+    let store = dir.store();
+    let names = match fs.list(&store) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        listed => listed.map_err(io_error(&store))?,
+    };
+    let is_written =
+        |name: &String| WAL_EVIDENCE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    if names.iter().any(is_written) {
+        return Err(RecoverError::NoLog { store, wal: dir.wal() });
+    }
+    Ok(())
 }
 
 /// Writes the initial entries of a new cluster, which are identical on every member.

@@ -10,7 +10,7 @@ use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
 use quoin_log as log;
 use quoin_node::etcd_db::EtcdDb;
 use quoin_node::raft::NodeId;
-use quoin_node::recover::{OtherMembers, Recovered, recover_with};
+use quoin_node::recover::{OtherMembers, Recovered, check_no_log_lost, recover_with};
 use quoin_node::{DataDir, NodeOptions};
 use quoin_runtime::RuntimeWaiters;
 use tokio::runtime::Runtime;
@@ -46,6 +46,10 @@ pub(super) fn recover_member(
     log::write(&config.starting_record(initialized));
     warn_about_settings(config);
     let fs = &storage.fs();
+    if !initialized {
+        // Check before contacting the peers, whose response would hide this cause.
+        check_no_log_lost(fs.as_ref(), dir)?;
+    }
     let prepared = match storage.is_on_disk() {
         true => data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap),
         false => fs.create_dir_all(&config.member_dir()).map_err(BootError::System),
