@@ -80,7 +80,9 @@ public final class JetcdClient {
     private static void watch(Watch watch, KV kv) throws Exception {
         BlockingQueue<WatchEvent> events = new LinkedBlockingQueue<>();
         ByteSequence key = of("app/watched/a");
-        WatchOption prefix = WatchOption.builder().isPrefix(true).build();
+        // The watch is created asynchronously, so it may start after the first put.
+        long next = wait(kv.get(key)).getHeader().getRevision() + 1;
+        WatchOption prefix = WatchOption.builder().isPrefix(true).withRevision(next).build();
         try (var watcher = watch.watch(of("app/watched/"), prefix,
                 Watch.listener(response -> events.addAll(response.getEvents())))) {
             for (int length : new int[] {1, 100_000, 1_000_000}) {
