@@ -3,10 +3,11 @@
 //! The slot is used for every message, so it belongs in a crate that the `release` profile
 //! optimizes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quoin_api::raftpb::Message;
 
+use crate::locked;
 use crate::transport::Transport;
 
 /// The state of the connection to a member.
@@ -27,12 +28,12 @@ pub struct TransportSlot(Mutex<Option<Arc<Transport>>>);
 impl TransportSlot {
     /// Replaces the transport and returns the previous one.
     pub fn replace(&self, transport: Option<Arc<Transport>>) -> Option<Arc<Transport>> {
-        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), transport)
+        std::mem::replace(&mut locked(&self.0), transport)
     }
 
     /// Returns the transport, if one is attached.
     pub fn get(&self) -> Option<Arc<Transport>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.0).clone()
     }
 
     /// Calls [`Transport::send`], or drops the messages if no transport is attached.

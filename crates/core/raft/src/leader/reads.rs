@@ -6,7 +6,7 @@
 //!
 //! A follower's request is itself such a confirmation. A node sends or forwards one only to the
 //! leader of its own term, so the follower had not entered a later term than this leader's when its
-//! read began. With at most three voters, the two are a majority and no heartbeats are needed.
+//! read started. With at most three voters, the two are a majority and no heartbeats are needed.
 
 use bytes::Bytes;
 
