@@ -226,6 +226,11 @@ impl CheckpointScheduler {
         self.announce(loaded);
     }
 
+    /// Returns true if a checkpoint is waiting to be recorded in the WAL.
+    pub(crate) fn has_unlogged(&self) -> bool {
+        self.to_log.is_some()
+    }
+
     /// Takes the checkpoint that is waiting to be recorded in the WAL.
     #[inline]
     pub(crate) fn take_for_log(&mut self) -> Option<SnapshotMeta> {

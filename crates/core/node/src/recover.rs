@@ -186,6 +186,11 @@ pub fn recover_with<C: ClientWaiters>(
     let repaired = replay.repaired.take();
     let lost_log = rebuild.as_ref().map(|rebuild| rebuild.term);
     let node = build_node(NodeOptions { id: metadata.node, ..options }, loaded, replay, lost_log)?;
+    if node.checkpoints.has_unlogged() {
+        // The file must precede the checkpoint's WAL record. quoin does not need it, so an error
+        // must not block startup. The server retries and reports it.
+        crate::etcd_db::write_snap_file(fs.as_ref(), dir, &node.store().view()).ok();
+    }
     if !node.raft().is_refilling() && rebuild.take().is_some() {
         // The member stopped after its log was restored but before the rebuild was marked finished.
         rebuild::finish(fs.as_ref(), dir)?;

@@ -432,6 +432,7 @@ fn unrecorded_checkpoint_is_recorded_after_a_restart() {
     for expected in [Some(Index(6)), None] {
         let recovered = recover::<()>(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap);
         let super::Recovered { mut node, mut wal, .. } = recovered.unwrap();
+        assert!(fs.exists(&dir().snap().join(SnapFile::name(6, TERM.0))).unwrap());
         assert_eq!(node.prepare_stop(), expected.is_none());
         let work = node.turn().log;
         assert_eq!(work.snapshot.as_ref().map(|meta| meta.index), expected);

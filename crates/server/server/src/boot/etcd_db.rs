@@ -117,8 +117,8 @@ impl RefreshWorker {
     fn run(mut self, checkpoint: View, stopped: &Receiver<()>) -> Self {
         let _abort = AbortOnPanic;
         quoin_runtime::yield_to_requests();
-        // The checkpoint has no snapshot file if an older release wrote it, or if the member
-        // stopped right after writing it.
+        // The checkpoint has no snapshot file if an older release wrote it, or if writing the file
+        // failed.
         let written = etcd_db::write_snap_file(self.fs.as_ref(), &self.dir, &checkpoint);
         self.report(written);
         drop(checkpoint);
