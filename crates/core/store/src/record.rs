@@ -46,7 +46,11 @@ pub(crate) struct Record {
 /// Size in bytes of a memory block shared by consecutive records.
 const BLOCK_BYTES: usize = 64 << 10;
 /// Maximum size in bytes of a record in a shared block. Larger records get their own allocation.
-const SHARED_MAX: usize = BLOCK_BYTES / 8;
+pub(crate) const SHARED_MAX: usize = BLOCK_BYTES / 8;
+/// Values are copied in pieces of this size, for which glibc does not use `rep movsb`. On AMD Zen 3,
+/// that instruction is 20 times slower if the destination is 1 to 31 bytes further into its page
+/// than the source, as a value is in a record and in its entry.
+const COPY_BYTES: usize = 2048;
 
 /// Encodes new records into shared memory blocks.
 ///
@@ -200,7 +204,7 @@ fn put_bytes(out: &mut BytesMut, tag: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
         out.put_u8(tag);
         put_varint(out, bytes.len() as u64);
-        out.put_slice(bytes);
+        bytes.chunks(COPY_BYTES).for_each(|piece| out.put_slice(piece));
     }
 }
 

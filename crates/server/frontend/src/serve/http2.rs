@@ -46,7 +46,7 @@ use tokio::time::{Instant, Sleep};
 use tonic::body::Body;
 
 use self::call::{Http2RequestBody, RpcSlot, RunningRpc, SharedConnection};
-use self::kv_fast_path::{FastPathRpc, KvHeaderCache, KvHeaders, single_message};
+use self::kv_fast_path::{FastPathRpc, KvHeaderCache, KvHeaders, is_single_message};
 use super::client_socket::{ClientSocket, LINGER, READ_BYTES, THROTTLE_DELAY, with_read};
 use super::limits::{UNSENT_BYTES_MAX, UnsentBytes};
 use super::router::Router;
@@ -417,23 +417,23 @@ impl Http2Connection {
         let has_body = !pending_kv.body.is_empty();
         let body = if has_body { &pending_kv.body[..] } else { bytes };
         // After a complete message, only an empty frame keeps the RPC on the fast path.
-        let message = single_message(body, self.router.message_bytes);
-        match message.filter(|_| !has_body || bytes.is_empty()) {
-            Some(message) if is_end => {
+        let is_complete = is_single_message(body, self.router.message_bytes);
+        match is_complete && (!has_body || bytes.is_empty()) {
+            true if is_end => {
                 let count = u32::try_from(body.len()).expect("a frame's length fits in u32");
                 // The message is consumed here, so return its bytes to the flow-control window.
                 self.shared.lock().connection.release(stream, count);
                 let due_ms = pending_kv.keys.deadline.map(|timeout| due_ms(now_ms, timeout));
                 let slot = pending_kv.slot.with_deadline(due_ms, pending_kv.keys.deadline_error());
-                FastPathRpc::start(slot, &pending_kv.keys, message);
+                FastPathRpc::start(slot, &pending_kv.keys, body);
             }
-            Some(_) => {
+            true => {
                 if !has_body {
                     pending_kv.body = bytes.to_vec();
                 }
                 self.pending_kv = Some(pending_kv);
             }
-            None => {
+            false => {
                 self.pending_kv = Some(pending_kv);
                 self.demote_pending_kv();
                 self.shared.lock().push_data(stream, bytes, is_end);

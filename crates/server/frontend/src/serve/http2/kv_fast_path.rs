@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use quoin_api::error::Error;
 use quoin_api::rpc::Rpc;
 use quoin_endpoints::tls::ListenerTraffic;
@@ -107,13 +107,11 @@ impl KvHeaders {
     }
 }
 
-/// Returns the message in `body` if that is exactly one uncompressed message of at most `bytes_max`
-/// bytes.
-pub(super) fn single_message(body: &[u8], bytes_max: usize) -> Option<&[u8]> {
-    let is_plain = body.first() == Some(&0);
-    let is_complete = message_bytes(body) == Some(body.len());
-    let message = body.get(PREFIX_BYTES..)?;
-    (is_plain && is_complete && message.len() <= bytes_max).then_some(message)
+/// Returns true if `body` is exactly one uncompressed message of at most `bytes_max` bytes.
+pub(super) fn is_single_message(body: &[u8], bytes_max: usize) -> bool {
+    body.first() == Some(&0)
+        && message_bytes(body) == Some(body.len())
+        && body.len() - PREFIX_BYTES <= bytes_max
 }
 
 /// An RPC in flight on the KV fast path.
@@ -124,12 +122,16 @@ pub(super) struct FastPathRpc {
 }
 
 impl FastPathRpc {
-    /// Decodes `message` and starts the KV pipeline.
-    pub(super) fn start(slot: RpcSlot, head: &KvHeaders, message: &[u8]) {
+    /// Decodes the single message in `body` and starts the KV pipeline.
+    pub(super) fn start(slot: RpcSlot, head: &KvHeaders, body: &[u8]) {
+        // Copy the prefix too. Otherwise a value would start a few bytes earlier in this buffer
+        // than in its entry, which makes the next copy 20 times slower on AMD Zen 3.
+        let mut message = Bytes::copy_from_slice(body);
+        message.advance(PREFIX_BYTES);
         let router = Arc::clone(&slot.shared.router);
         head.version.count(false);
         let counted = router.member.metrics.rpcs.begin(head.rpc, message.len());
-        let next = match (head.decode)(Bytes::copy_from_slice(message)) {
+        let next = match (head.decode)(message) {
             Ok(request) => pipeline::start(&router.services, request, head.caller.clone()),
             Err(status) => KvStep::Done(Err(status)),
         };
