@@ -135,7 +135,6 @@ impl<'a> WalSegmentReader<'a> {
         if start < self.window_start || start + len as u64 > window_end {
             // Read a full window, to avoid one system call per small record.
             let rest = usize::try_from(self.len - start).unwrap_or(usize::MAX);
-            self.window.clear();
             self.window.resize(len.max(WINDOW).min(rest), 0);
             self.window_start = start;
             self.file.read_exact_at(&mut self.window, start).context("read", self.path)?;

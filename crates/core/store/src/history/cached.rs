@@ -1,46 +1,63 @@
-//! The in-memory copy of a flushed chunk's records: one buffer plus each record's end offset.
+//! The in-memory copy of a flushed chunk's records.
 //!
-//! Readers get zero-copy slices of the buffer. A slice keeps the whole buffer alive, which is at
-//! most [`CHUNK_BYTES`](super::chunk::CHUNK_BYTES) plus one record.
+//! Small records are concatenated, and readers get zero-copy slices of that buffer. A slice keeps
+//! the whole buffer alive, which is at most [`CHUNK_BYTES`](super::chunk::CHUNK_BYTES) plus one
+//! record. A large record already has its own allocation, and is not copied.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The encoded records of one chunk, concatenated in a single buffer.
+use crate::record::SHARED_MAX;
+
+/// A large record and its slot.
+type LargeRecord = (usize, Bytes);
+
+/// The encoded records of one chunk.
 #[derive(Debug)]
 pub(crate) struct CachedRecords {
-    bytes: Bytes,
+    small: Bytes,
+    /// The end of each slot in `small`. The slot of a large record is empty.
     ends: Box<[u32]>,
+    /// Sorted by slot.
+    large: Box<[LargeRecord]>,
+    size: usize,
 }
 
 impl CachedRecords {
-    /// Copies `records` into one buffer. Returns `None` if any record is `None` or if the total
-    /// size is 4 GiB or more.
+    /// Caches `records`. Returns `None` if any of them is `None`.
     pub(crate) fn of(records: impl Iterator<Item = Option<Bytes>>) -> Option<Arc<Self>> {
         let records: Vec<Bytes> = records.collect::<Option<_>>()?;
-        // Allocate exact sizes. Both buffers live as long as the chunk is cached, and the cache
-        // budget does not account for spare capacity.
-        let length = records.iter().try_fold(0_usize, |sum, bytes| sum.checked_add(bytes.len()))?;
-        u32::try_from(length).ok()?;
-        let mut joined = Vec::with_capacity(length);
-        let mut ends = Vec::with_capacity(records.len());
-        for bytes in records {
-            joined.extend_from_slice(&bytes);
-            ends.push(joined.len() as u32);
+        let size = Self::size_of(&mut records.iter().map(Bytes::len));
+        // Allocate exact sizes, because the cache budget does not account for spare capacity.
+        let small_bytes = records.iter().map(Bytes::len).filter(|len| *len <= SHARED_MAX).sum();
+        let mut small = Vec::with_capacity(small_bytes);
+        let (mut ends, mut large) = (Vec::with_capacity(records.len()), Vec::new());
+        for (slot, bytes) in records.into_iter().enumerate() {
+            if bytes.len() <= SHARED_MAX {
+                small.extend_from_slice(&bytes);
+            } else {
+                large.push((slot, bytes));
+            }
+            ends.push(u32::try_from(small.len()).ok()?);
         }
-        Some(Arc::new(Self { bytes: joined.into(), ends: ends.into() }))
+        Some(Arc::new(Self { small: small.into(), ends: ends.into(), large: large.into(), size }))
     }
 
     /// Returns the bytes of the record in `slot`, without copying.
     pub(crate) fn bytes(&self, slot: usize) -> Bytes {
-        self.bytes.slice(self.span(slot))
+        self.large(slot).map_or_else(|| self.small.slice(self.span(slot)), Bytes::clone)
     }
 
     /// Borrows the bytes of the record in `slot`.
     pub(super) fn slice(&self, slot: usize) -> &[u8] {
-        &self.bytes[self.span(slot)]
+        self.large(slot).map_or_else(|| &self.small[self.span(slot)], |bytes| bytes)
+    }
+
+    fn large(&self, slot: usize) -> Option<&Bytes> {
+        let found = self.large.binary_search_by_key(&slot, |(slot, _)| *slot).ok()?;
+        Some(&self.large[found].1)
     }
 
     fn span(&self, slot: usize) -> Range<usize> {
@@ -50,11 +67,13 @@ impl CachedRecords {
 
     /// Returns the memory usage in bytes.
     pub(crate) fn size(&self) -> usize {
-        Self::size_of(self.ends.len(), self.bytes.len())
+        self.size
     }
 
-    /// Returns the memory needed to cache `records` records with a total size of `bytes`.
-    pub(crate) fn size_of(records: usize, bytes: usize) -> usize {
-        size_of::<Self>() + records * size_of::<u32>() + bytes
+    /// Returns the memory needed to cache records of the given lengths.
+    pub(crate) fn size_of(lengths: &mut dyn Iterator<Item = usize>) -> usize {
+        let handle = |length| if length > SHARED_MAX { size_of::<LargeRecord>() } else { 0 };
+        let records = lengths.map(|length| size_of::<u32>() + handle(length) + length);
+        size_of::<Self>() + records.sum::<usize>()
     }
 }

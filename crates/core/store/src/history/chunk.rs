@@ -150,7 +150,7 @@ impl Chunk {
     pub(crate) fn cached_bytes_once_flushed(&self, len: usize) -> usize {
         match &self.records {
             Records::Unflushed(_) => {
-                CachedRecords::size_of(len, (0..len).map(|slot| self.length(slot)).sum())
+                CachedRecords::size_of(&mut (0..len).map(|slot| self.length(slot)))
             }
             Records::Flushed { .. } => self.cached_bytes(),
         }

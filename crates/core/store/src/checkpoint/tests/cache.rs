@@ -1,4 +1,4 @@
-//! Tests the cache of flushed records, which has one buffer per chunk.
+//! Tests the cache of flushed records.
 
 use super::*;
 use crate::history::{CHUNK_SLOTS, CachedRecords, Records};
@@ -41,7 +41,7 @@ fn readers_share_one_buffer_per_chunk() {
     write(&fs, &mut store).unwrap();
     check_same(&store.view(), &expected);
     assert!(chunks(&store).iter().all(|(_, hot)| hot.is_some()));
-    let heads = chunks(&store).len() * 64;
+    let heads = chunks(&store).len() * size_of::<CachedRecords>();
     assert!(cached_bytes(&store) <= store.view().size() + 4 * 3000 + heads);
     let view = store.view();
     let bytes = |main| view.history.record(Revision::first_of(main)).unwrap().unwrap().bytes;
@@ -51,6 +51,25 @@ fn readers_share_one_buffer_per_chunk() {
         bytes(101).as_ptr(),
         "records are contiguous in one buffer"
     );
+}
+
+#[test]
+fn large_records_enter_the_cache_without_a_copy() {
+    let (fs, mut store) = (new_fs(), Store::new());
+    let lengths = [10_000, 5, 10_001, 40_000, 0, 7, 9_000];
+    for (n, length) in lengths.into_iter().enumerate() {
+        put(&mut store, &format!("key{n}"), &vec![n as u8; length], 0);
+    }
+    let before = store.view();
+    write(&fs, &mut store).unwrap();
+    let after = store.view();
+    check_same(&after, &before);
+    for (main, length) in (2..).zip(lengths) {
+        let [old, new] = [&before, &after]
+            .map(|view| view.history.record(Revision::first_of(main)).unwrap().unwrap().bytes);
+        assert_eq!(old.as_ptr() == new.as_ptr(), length > 8192, "{length} bytes");
+    }
+    assert!((after.size()..after.size() + 500).contains(&cached_bytes(&store)));
 }
 
 /// The oldest chunks are evicted first, and the cache stays close to its budget.
