@@ -15,7 +15,7 @@ use quoin_metrics::Direction;
 use quoin_node::raft::{Message, NodeId};
 use quoin_node::{RETAINED_BYTES_MAX, SnapshotToSend, wire};
 use quoin_peer::{SnapshotForm, SnapshotOffer, Transport};
-use quoin_runtime::{Input, NodeHandle, yield_to_requests};
+use quoin_runtime::{BackgroundSchedule, Input, NodeHandle, yield_to_requests};
 use quoin_store::{Checkpoint, ExportError, TRANSFER_BATCH_BYTES, TransferOffer, TransferOrigin};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -118,7 +118,7 @@ impl SnapshotSender {
         let (chunks, receiver) = mpsc::channel(QUEUED_CHUNKS);
         let (to, source) = (message.to.0, Box::pin(ReceiverStream::new(receiver)));
         self.transport.send_snapshot(to, wire::encode(message), form, source);
-        SnapshotUpload { chunks, rate: self.rate }
+        SnapshotUpload { chunks, rate: self.rate, schedule: Arc::clone(&self.member.background) }
     }
 }
 
@@ -126,6 +126,7 @@ impl SnapshotSender {
 struct SnapshotUpload {
     chunks: mpsc::Sender<io::Result<Bytes>>,
     rate: SendRate,
+    schedule: Arc<BackgroundSchedule>,
 }
 
 impl SnapshotUpload {
@@ -140,6 +141,7 @@ impl SnapshotUpload {
                 return false;
             }
         };
+        self.schedule.snapshot_sent(chunk.len(), Instant::now());
         while !chunk.is_empty() {
             if self.chunks.blocking_send(Ok(self.rate.take(&mut chunk))).is_err() {
                 return false;

@@ -64,7 +64,11 @@ pub(crate) type SnapshotMessages =
 /// Starts streaming a snapshot of the latest view.
 pub(super) async fn send(member: &NodeHandle) -> Result<SnapshotMessages, Status> {
     let (view, metrics) = (|| View::clone(&member.view()), Arc::clone(&member.metrics));
-    send_within(&TRANSFERS, view, metrics).await
+    let messages = send_within(&TRANSFERS, view, metrics).await?;
+    let schedule = Arc::clone(&member.background);
+    Ok(Box::pin(
+        messages.inspect(move |_| schedule.snapshot_sent(BLOB_BYTES, Instant::now().into())),
+    ))
 }
 
 async fn send_within(

@@ -2,7 +2,8 @@
 //!
 //! Checkpoints must keep up with the writes, so they are only limited to a rate that grows with
 //! their backlog. All other jobs can wait: while the WAL is busy, they share a quarter of the time.
-//! Watch replays have a share of their own, because there can be thousands of them.
+//! Watch replays have a share of their own, because there can be thousands of them. The refresh of
+//! `member/snap/db` also yields to snapshots, for which a member or an operator is waiting.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -25,6 +26,8 @@ const REPLAY_BUSY_US: u64 = 3_000_000;
 const PAUSE_MULTIPLE: u32 = 3;
 /// The longest pause for one step, so that a job that the CPU starves still makes progress.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// The longest pause that snapshots impose on one step of the refresh.
+const SNAPSHOT_PAUSE_MAX_US: u64 = 200_000;
 /// Shorter steps continue without a pause.
 const STEP_MIN: Duration = Duration::from_micros(500);
 /// How often the reclaimer looks for removed files.
@@ -36,6 +39,8 @@ pub struct BackgroundSchedule {
     origin: Instant,
     jobs: Share,
     replays: Share,
+    /// The time at which the snapshot bytes sent so far are paid for, at the background rate.
+    snapshots_until: AtomicU64,
 }
 
 /// The pauses of one class of work.
@@ -60,7 +65,8 @@ impl Share {
 
 impl BackgroundSchedule {
     pub(crate) fn new() -> Self {
-        Self { origin: Instant::now(), jobs: Share::default(), replays: Share::default() }
+        let (jobs, replays) = (Share::default(), Share::default());
+        Self { origin: Instant::now(), jobs, replays, snapshots_until: AtomicU64::new(0) }
     }
 
     /// Records a WAL sync.
@@ -78,6 +84,19 @@ impl BackgroundSchedule {
     /// As [`Self::pause_after`], for a step of a watch replay.
     pub fn replay_pause_after(&self, busy: Duration, now: Instant) -> Duration {
         self.replays.pause_after(busy, self.micros(now))
+    }
+
+    /// Records that `bytes` bytes of a snapshot were sent to a member or a client.
+    pub fn snapshot_sent(&self, bytes: usize, now: Instant) {
+        let (now, cost) = (self.micros(now), bytes as u64 / BACKGROUND_BYTES_PER_US);
+        let add = |until: u64| Some((until.max(now) + cost).min(now + SNAPSHOT_PAUSE_MAX_US));
+        self.snapshots_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok();
+    }
+
+    /// Returns how long the refresh must pause for snapshots. A slow snapshot barely delays it.
+    pub fn snapshot_pause(&self, now: Instant) -> Duration {
+        let until = self.snapshots_until.load(Ordering::Relaxed);
+        Duration::from_micros(until.saturating_sub(self.micros(now)))
     }
 
     /// Lowers the calling thread's priority, and returns a function to call between short steps.
@@ -166,5 +185,20 @@ mod tests {
         assert_eq!(pause(30, 100), 50, "a pause is bounded");
         assert_eq!(pause(105, 110), 0, "the log is idle again");
         assert_eq!([replay(2000), replay(4000)].map(|pause| pause.as_millis()), [30, 0]);
+    }
+
+    #[test]
+    fn refresh_yields_only_to_fast_snapshots() {
+        // One second of a snapshot, in steps of 10 ms.
+        let pause_at = |megabytes_per_second: usize, ms| {
+            let schedule = BackgroundSchedule::new();
+            let at = |ms| schedule.origin + Duration::from_millis(ms);
+            for step in 1..=100 {
+                schedule.snapshot_sent(megabytes_per_second * 10_000, at(step * 10));
+            }
+            schedule.snapshot_pause(at(ms)).as_millis()
+        };
+        assert_eq!([1000, 1005].map(|ms| pause_at(48, ms)), [5, 0]);
+        assert_eq!([1000, 1150, 1200].map(|ms| pause_at(300, ms)), [200, 50, 0]);
     }
 }

@@ -27,6 +27,9 @@ use quoin_endpoints::db_status::DbStatus;
 
 /// How often the thread checks whether the file needs a refresh.
 const POLL: Duration = Duration::from_secs(1);
+/// The first interval, which doubles up to [`POLL`]. A new cluster gets its version right after it
+/// starts, and the resulting refresh is cheapest before clients have written much.
+const FIRST_POLL: Duration = Duration::from_millis(50);
 /// The highest write rate of a refresh (96 MB/s).
 const BYTES_PER_US: u64 = 96;
 /// The final refresh is canceled this long before the shutdown deadline, to leave time to delete
@@ -123,6 +126,7 @@ impl RefreshWorker {
         self.report(written);
         drop(checkpoint);
         let mut wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+        let mut poll = FIRST_POLL;
         loop {
             let (view, facts) = self.observe();
             match self.policy.decide(self.elapsed_ms(), &facts) {
@@ -132,9 +136,10 @@ impl RefreshWorker {
             self.guard(&view);
             // Drop the view before sleeping, because it keeps the store's obsolete files on disk.
             drop(view);
-            if !wait(POLL) {
+            if !wait(poll) {
                 return self;
             }
+            poll = POLL.min(poll * 2);
         }
     }
 
@@ -203,7 +208,8 @@ impl RefreshWorker {
             let now = Instant::now();
             let spent = now - *writing_since.get_or_insert(now);
             let at_rate = Duration::from_micros(written / BYTES_PER_US).saturating_sub(spent);
-            let proceeds = wait(at_rate.max(schedule.pause_after(now - resumed, now)));
+            let pause = schedule.pause_after(now - resumed, now).max(schedule.snapshot_pause(now));
+            let proceeds = wait(at_rate.max(pause));
             resumed = Instant::now();
             slept += resumed - now;
             if proceeds { Ok(()) } else { Err(EtcdDbError::Canceled) }
