@@ -137,7 +137,9 @@ impl<'a> WalSegmentReader<'a> {
             let rest = usize::try_from(self.len - start).unwrap_or(usize::MAX);
             self.window.resize(len.max(WINDOW).min(rest), 0);
             self.window_start = start;
-            self.file.read_exact_at(&mut self.window, start).context("read", self.path)?;
+            let read = self.file.read_exact_at(&mut self.window, start);
+            // After a failed read, the window still has bytes from its previous position.
+            read.inspect_err(|_| self.window.clear()).context("read", self.path)?;
         }
         let range = self.range(start, len);
         Ok(&self.window[range])
