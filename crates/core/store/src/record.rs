@@ -47,9 +47,9 @@ pub(crate) struct Record {
 const BLOCK_BYTES: usize = 64 << 10;
 /// Maximum size in bytes of a record in a shared block. Larger records get their own allocation.
 pub(crate) const SHARED_MAX: usize = BLOCK_BYTES / 8;
-/// Values are copied in pieces of this size, for which glibc does not use `rep movsb`. On AMD Zen 3,
-/// that instruction is 20 times slower if the destination is 1 to 31 bytes further into its page
-/// than the source, as a value is in a record and in its entry.
+/// Values are copied in pieces of this size, for which glibc does not use `rep movsb`. On AMD
+/// Zen 3, that instruction is 20 times slower if the destination's page offset is 1 to 31 bytes
+/// above the source's, as is usual for a value in its record and in its entry.
 const COPY_BYTES: usize = 2048;
 
 /// Encodes new records into shared memory blocks.

@@ -52,7 +52,7 @@ impl CachedRecords {
 
     /// Borrows the bytes of the record in `slot`.
     pub(super) fn slice(&self, slot: usize) -> &[u8] {
-        self.large(slot).map_or_else(|| &self.small[self.span(slot)], |bytes| bytes)
+        self.large(slot).map_or_else(|| &self.small[self.span(slot)], Bytes::as_ref)
     }
 
     fn large(&self, slot: usize) -> Option<&Bytes> {
