@@ -250,6 +250,9 @@ impl Http2Connection {
             self.calls.extend(self.shared.take_deferred());
             // Poll the woken RPCs until all of them are pending.
             while let Poll::Ready(Some(())) = self.calls.poll_next_unpin(context) {}
+            // Count the new responses before the client sees their headers. Its next connection
+            // could otherwise get the same share of the budget.
+            self.update_unsent();
             let wrote = self.poll_write(context)?;
             let (is_closed, has_output) = {
                 let state = self.shared.lock();
