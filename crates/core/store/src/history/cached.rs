@@ -22,14 +22,12 @@ pub(crate) struct CachedRecords {
     ends: Box<[u32]>,
     /// Sorted by slot.
     large: Box<[LargeRecord]>,
-    size: usize,
 }
 
 impl CachedRecords {
     /// Caches `records`. Returns `None` if any of them is `None`.
     pub(crate) fn of(records: impl Iterator<Item = Option<Bytes>>) -> Option<Arc<Self>> {
         let records: Vec<Bytes> = records.collect::<Option<_>>()?;
-        let size = Self::size_of(&mut records.iter().map(Bytes::len));
         // Allocate exact sizes, because the cache budget does not account for spare capacity.
         let small_bytes = records.iter().map(Bytes::len).filter(|len| *len <= SHARED_MAX).sum();
         let mut small = Vec::with_capacity(small_bytes);
@@ -42,7 +40,7 @@ impl CachedRecords {
             }
             ends.push(u32::try_from(small.len()).ok()?);
         }
-        Some(Arc::new(Self { small: small.into(), ends: ends.into(), large: large.into(), size }))
+        Some(Arc::new(Self { small: small.into(), ends: ends.into(), large: large.into() }))
     }
 
     /// Returns the bytes of the record in `slot`, without copying.
@@ -67,7 +65,9 @@ impl CachedRecords {
 
     /// Returns the memory usage in bytes.
     pub(crate) fn size(&self) -> usize {
-        self.size
+        let large_bytes: usize = self.large.iter().map(|(_, bytes)| bytes.len()).sum();
+        let overhead = size_of::<Self>() + size_of_val(&*self.ends) + size_of_val(&*self.large);
+        overhead + self.small.len() + large_bytes
     }
 
     /// Returns the memory needed to cache records of the given lengths.

@@ -41,7 +41,7 @@ fn readers_share_one_buffer_per_chunk() {
     write(&fs, &mut store).unwrap();
     check_same(&store.view(), &expected);
     assert!(chunks(&store).iter().all(|(_, hot)| hot.is_some()));
-    let heads = chunks(&store).len() * size_of::<CachedRecords>();
+    let heads = chunks(&store).len() * 64;
     assert!(cached_bytes(&store) <= store.view().size() + 4 * 3000 + heads);
     let view = store.view();
     let bytes = |main| view.history.record(Revision::first_of(main)).unwrap().unwrap().bytes;
