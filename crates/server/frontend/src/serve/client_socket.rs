@@ -21,8 +21,10 @@ const HTTP2_PREFACE_START: &[u8] = b"PRI ";
 /// The first byte of a TLS handshake record. No HTTP request starts with it.
 pub(super) const TLS_HANDSHAKE_BYTE: u8 = 22;
 
-/// The size of the read buffer that all connections of a thread share.
+/// The maximum size of one read.
 pub(super) const READ_BYTES: usize = 64 << 10;
+/// The space before the bytes of a read, which fits a partial HTTP/2 frame from the previous read.
+const HEADROOM_BYTES: usize = 20 << 10;
 /// How long a closing connection waits for the client to read the final output.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 /// The delay after reading input that did no useful work. A flooding client is then throttled by
@@ -32,7 +34,7 @@ pub(super) const THROTTLE_DELAY: Duration = Duration::from_millis(2);
 thread_local! {
     /// The read buffer shared by this thread's connections. A connection copies out only the bytes
     /// that it cannot process yet, so an idle connection has no buffer of its own.
-    static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+    static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; HEADROOM_BYTES + READ_BYTES]);
 }
 
 /// Notifies a connection that the server is shutting down.
@@ -92,6 +94,7 @@ impl ClientSocket {
     /// overwrites them.
     pub(super) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         SCRATCH.with_borrow_mut(|scratch| {
+            let scratch = &mut scratch[HEADROOM_BYTES..];
             if self.read_length > 0 {
                 let length = std::mem::take(&mut self.read_length);
                 scratch[..length].copy_from_slice(&self.read[..length]);
@@ -119,9 +122,20 @@ impl ClientSocket {
     }
 }
 
-/// Calls `take` with the first `length` bytes of the thread's shared read buffer.
+/// Calls `take` with the `length` bytes of the thread's last read.
 pub(super) fn with_read<T>(length: usize, take: impl FnOnce(&[u8]) -> T) -> T {
-    SCRATCH.with_borrow(|scratch| take(&scratch[..length]))
+    SCRATCH.with_borrow(|scratch| take(&scratch[HEADROOM_BYTES..][..length]))
+}
+
+/// As [`with_read`], with `prefix` before those bytes. If it fits the headroom, only it is copied.
+pub(super) fn with_read_after<T>(prefix: &[u8], length: usize, take: impl FnOnce(&[u8]) -> T) -> T {
+    let Some(start) = HEADROOM_BYTES.checked_sub(prefix.len()) else {
+        return with_read(length, |bytes| take(&[prefix, bytes].concat()));
+    };
+    SCRATCH.with_borrow_mut(|scratch| {
+        scratch[start..HEADROOM_BYTES].copy_from_slice(prefix);
+        take(&scratch[start..HEADROOM_BYTES + length])
+    })
 }
 
 /// Returns the protocol negotiated by ALPN. As in etcd, a client that then uses another protocol
@@ -170,6 +184,19 @@ impl AsyncWrite for ClientSocket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn prefix_of_any_length_precedes_the_read() {
+        let read: Vec<u8> = (0..=250).cycle().take(READ_BYTES).collect();
+        SCRATCH.with_borrow_mut(|scratch| scratch[HEADROOM_BYTES..].copy_from_slice(&read));
+        for prefix_bytes in [0, 1, HEADROOM_BYTES, HEADROOM_BYTES + 1] {
+            let prefix: Vec<u8> = (0..=240).rev().cycle().take(prefix_bytes).collect();
+            for length in [1, READ_BYTES] {
+                let input = with_read_after(&prefix, length, <[u8]>::to_vec);
+                assert!(input == [&prefix, &read[..length]].concat(), "{prefix_bytes}, {length}");
+            }
+        }
+    }
 
     #[test]
     fn http1_methods_are_distinguished_from_http2() {

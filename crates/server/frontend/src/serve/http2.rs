@@ -47,7 +47,7 @@ use tonic::body::Body;
 
 use self::call::{Http2RequestBody, RpcSlot, RunningRpc, SharedConnection};
 use self::kv_fast_path::{FastPathRpc, KvHeaderCache, KvHeaders, is_single_message};
-use super::client_socket::{ClientSocket, LINGER, READ_BYTES, THROTTLE_DELAY, with_read};
+use super::client_socket::{ClientSocket, LINGER, READ_BYTES, THROTTLE_DELAY, with_read_after};
 use super::limits::{UNSENT_BYTES_MAX, UnsentBytes};
 use super::router::Router;
 
@@ -332,15 +332,9 @@ impl Http2Connection {
             return Ok(ReadProgress::End);
         }
         self.idle_bytes += length;
-        with_read(length, |bytes| {
-            if self.unprocessed.is_empty() {
-                let unprocessed = self.process_frames(bytes)?;
-                self.unprocessed.extend_from_slice(unprocessed);
-            } else {
-                let mut input = std::mem::take(&mut self.unprocessed);
-                input.extend_from_slice(bytes);
-                self.unprocessed = self.process_frames(&input)?.to_vec();
-            }
+        let partial = std::mem::take(&mut self.unprocessed);
+        with_read_after(&partial, length, |input| {
+            self.unprocessed = self.process_frames(input)?.to_vec();
             Ok(if length == READ_BYTES { ReadProgress::Full } else { ReadProgress::Some })
         })
     }
