@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use quoin_metrics::Metrics;
 use quoin_vfs::Reclaimer;
 
-/// Base write rate of a background job: 96 MB/s. The rate is multiplied by the backlog factor.
-const BACKGROUND_BYTES_PER_US: u64 = 96;
+/// Write rate of a background job: 96 MB/s. A checkpoint multiplies it by its backlog factor.
+pub const BACKGROUND_BYTES_PER_US: u64 = 96;
 /// The nice value of background threads.
 const BACKGROUND_NICE: i32 = 10;
 

@@ -49,7 +49,7 @@ mod responses;
 mod state_points;
 mod view_notifier;
 
-pub use background::{BackgroundSchedule, yield_to_requests};
+pub use background::{BACKGROUND_BYTES_PER_US, BackgroundSchedule, yield_to_requests};
 pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use corruption::{CorruptionState, restart_for_rebuild};
 pub use halt::{Halted, restart_member};

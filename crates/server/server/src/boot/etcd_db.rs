@@ -18,7 +18,7 @@ use quoin_node::etcd_db::{
     RefreshProgress,
 };
 use quoin_node::recover::Rebuild;
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{BACKGROUND_BYTES_PER_US, NodeHandle};
 use quoin_store::View;
 use quoin_vfs::FileSystem;
 
@@ -30,8 +30,6 @@ const POLL: Duration = Duration::from_secs(1);
 /// The first interval, which doubles up to [`POLL`]. A new cluster gets its version right after it
 /// starts, and the resulting refresh is cheapest before clients have written much.
 const FIRST_POLL: Duration = Duration::from_millis(50);
-/// The highest write rate of a refresh (96 MB/s).
-const BYTES_PER_US: u64 = 96;
 /// The final refresh is canceled this long before the shutdown deadline, to leave time to delete
 /// its temporary file.
 const CLEANUP: Duration = Duration::from_millis(250);
@@ -207,7 +205,8 @@ impl RefreshWorker {
             }
             let now = Instant::now();
             let spent = now - *writing_since.get_or_insert(now);
-            let at_rate = Duration::from_micros(written / BYTES_PER_US).saturating_sub(spent);
+            let at_rate =
+                Duration::from_micros(written / BACKGROUND_BYTES_PER_US).saturating_sub(spent);
             let pause = schedule.pause_after(now - resumed, now).max(schedule.snapshot_pause(now));
             let proceeds = wait(at_rate.max(pause));
             resumed = Instant::now();
