@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt as _, stream};
 use quoin_api::error::Error;
@@ -25,7 +26,6 @@ use quoin_log as log;
 use quoin_metrics::Metrics;
 use quoin_runtime::NodeHandle;
 use quoin_store::{DbExport, ExportError, View};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -209,7 +209,7 @@ struct SnapshotEncoder {
     waiting: BytesMut,
     sent: u64,
     storage_version: String,
-    hash: Sha256,
+    hash: digest::Context,
     is_finished: bool,
     _timer: TransferTimer,
 }
@@ -229,7 +229,7 @@ impl Drop for TransferTimer {
 impl SnapshotEncoder {
     fn new(export: DbExport, timer: TransferTimer) -> Self {
         let storage_version = export.storage_version().to_owned();
-        let (waiting, hash) = (BytesMut::new(), Sha256::new());
+        let (waiting, hash) = (BytesMut::new(), digest::Context::new(&SHA256));
         let is_finished = false;
         Self { export, waiting, sent: 0, storage_version, hash, is_finished, _timer: timer }
     }
@@ -253,8 +253,8 @@ impl SnapshotEncoder {
         let blob = self.waiting.split_to(self.waiting.len().min(BLOB_BYTES)).freeze();
         if blob.is_empty() {
             self.is_finished = true;
-            let hash = std::mem::take(&mut self.hash).finalize();
-            return Ok(self.response(0, Bytes::copy_from_slice(&hash)));
+            let hash = self.hash.clone().finish();
+            return Ok(self.response(0, Bytes::copy_from_slice(hash.as_ref())));
         }
         self.hash.update(&blob);
         self.sent += blob.len() as u64;
@@ -323,7 +323,7 @@ mod tests {
         }
         assert!(pieces.len() > 2 * MESSAGES_PER_BATCH);
         assert_eq!(file, expected);
-        assert_eq!(last.blob, Sha256::digest(&file).as_slice());
+        assert_eq!(last.blob, digest::digest(&SHA256, &file).as_ref());
         assert_eq!(last.remaining_bytes, 0);
     }
 

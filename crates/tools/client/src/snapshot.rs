@@ -5,13 +5,15 @@
 //!   after the last byte.
 //! - Only one message is held in memory at a time; flow control holds back the rest.
 
+use std::fmt;
+
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message as _;
 use quoin_api::BytesCodec;
 use quoin_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use quoin_api::rpc::Rpc;
-use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 
@@ -57,7 +59,7 @@ impl Client {
                 first,
                 version,
                 announced_bytes,
-                check: ChecksumVerifier::default(),
+                check: ChecksumVerifier::new(),
                 deadline,
             })
         };
@@ -101,14 +103,23 @@ impl Snapshot {
 
 /// A streaming checksum verifier. It keeps the last 32 bytes out of the hash, because they may be
 /// the checksum.
-#[derive(Debug, Default)]
 struct ChecksumVerifier {
-    hash: Sha256,
+    hash: digest::Context,
     end: Vec<u8>,
     bytes: u64,
 }
 
+impl fmt::Debug for ChecksumVerifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ChecksumVerifier").field("bytes", &self.bytes).finish_non_exhaustive()
+    }
+}
+
 impl ChecksumVerifier {
+    fn new() -> Self {
+        Self { hash: digest::Context::new(&SHA256), end: Vec::new(), bytes: 0 }
+    }
+
     fn add(&mut self, bytes: &[u8]) {
         self.bytes = self.bytes.saturating_add(bytes.len() as u64);
         let (body, tail) = bytes.split_at(bytes.len().saturating_sub(CHECKSUM));
@@ -127,7 +138,7 @@ impl ChecksumVerifier {
         if self.bytes % SECTOR != CHECKSUM as u64 {
             return Err(Error::ChecksumMissing { bytes: self.bytes });
         }
-        if self.hash.clone().finalize().as_slice() != self.end {
+        if self.hash.clone().finish().as_ref() != self.end {
             return Err(Error::ChecksumMismatch);
         }
         Ok(())
@@ -140,7 +151,7 @@ mod tests {
 
     #[track_caller]
     fn check(chunks: &[&[u8]], expected: Result<(), Error>) {
-        let mut check = ChecksumVerifier::default();
+        let mut check = ChecksumVerifier::new();
         chunks.iter().for_each(|chunk| check.add(chunk));
         assert_eq!(check.finish(), expected);
     }
@@ -148,7 +159,7 @@ mod tests {
     #[test]
     fn checksum_may_span_chunks() {
         let pages = vec![7; 1024];
-        let sum = Sha256::digest(&pages);
+        let sum = digest::digest(&SHA256, &pages).as_ref().to_vec();
         for cut in [0, 1, 31, 32] {
             check(&[&pages, &sum[..cut], &sum[cut..]], Ok(()));
         }
@@ -160,7 +171,7 @@ mod tests {
     #[test]
     fn truncation_and_corruption_are_detected() {
         let pages = vec![7; 1024];
-        let sum = Sha256::digest(&pages);
+        let sum = digest::digest(&SHA256, &pages).as_ref().to_vec();
         check(&[&pages], Err(Error::ChecksumMissing { bytes: 1024 }));
         check(&[&pages, &sum[..31]], Err(Error::ChecksumMissing { bytes: 1055 }));
         check(&[], Err(Error::ChecksumMissing { bytes: 0 }));

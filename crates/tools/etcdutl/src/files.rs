@@ -6,12 +6,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{self, SHA256};
 use quoin_cli::output::eprint;
 use quoin_gocompat::system_error;
 use quoin_log::capnslog_line;
 use quoin_node::export::ExportDirError;
 use quoin_vfs::{File, FileSystem, Lock, OpenMode};
-use sha2::{Digest, Sha256};
 
 /// The length of the SHA-256 checksum, in bytes.
 const CHECKSUM: usize = 32;
@@ -69,15 +69,15 @@ pub(crate) fn verify_checksum(fs: &dyn FileSystem, path: &Path) -> Result<Checks
     let mut expected = [0; CHECKSUM];
     file.read_exact_at(&mut expected, end).map_err(read)?;
     let found = sum_of(file.as_ref(), end).map_err(read)?;
-    if found == expected {
+    if found.as_ref() == expected {
         return Ok(Checksum::Valid);
     }
-    let (expected, found) = (decimal(&expected), decimal(&found));
+    let (expected, found) = (decimal(&expected), decimal(found.as_ref()));
     Err(format!("expected sha256 {expected}, got {found}: {} is corrupt", path.display()))
 }
 
-fn sum_of(file: &dyn File, end: u64) -> io::Result<[u8; CHECKSUM]> {
-    let mut hash = Sha256::new();
+fn sum_of(file: &dyn File, end: u64) -> io::Result<digest::Digest> {
+    let mut hash = digest::Context::new(&SHA256);
     let mut chunk = vec![0; CHUNK];
     let mut offset = 0;
     while offset < end {
@@ -86,7 +86,7 @@ fn sum_of(file: &dyn File, end: u64) -> io::Result<[u8; CHECKSUM]> {
         hash.update(&chunk[..length]);
         offset += length as u64;
     }
-    Ok(hash.finalize().into())
+    Ok(hash.finish())
 }
 
 /// Formats bytes as Go prints a byte slice, such as `[1 2 3]`.
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn checksum_detects_corruption() {
         let pages = vec![7; 1024];
-        let sum = Sha256::digest(&pages);
+        let sum = digest::digest(&SHA256, &pages).as_ref().to_vec();
         let check = |bytes: &[u8]| verify_checksum(&written(bytes), Path::new("f"));
         assert_eq!(check(&[pages.as_slice(), &sum].concat()), Ok(Checksum::Valid));
         assert_eq!(check(&pages), Ok(Checksum::Missing));

@@ -12,8 +12,8 @@
 //! must keep the first 12 bytes, the digest and the size limit, so that this code can distinguish
 //! them from corruption.
 
+use aws_lc_rs::digest::SHA256;
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 
 use crate::protocol::VALUE_BYTES_MAX;
 
@@ -60,7 +60,8 @@ pub(crate) fn decode(name: &str, file: &[u8]) -> Result<StoredRecord, RecordForm
 }
 
 fn digest(name: &str, content: &[u8]) -> [u8; DIGEST_BYTES] {
-    Sha256::new().chain_update(name).chain_update([0]).chain_update(content).finalize().into()
+    let digest = aws_lc_rs::digest::digest(&SHA256, &[name.as_bytes(), &[0], content].concat());
+    digest.as_ref().try_into().expect("a SHA-256 digest has 32 bytes")
 }
 
 fn etag(digest: &[u8; DIGEST_BYTES]) -> String {

@@ -1,5 +1,6 @@
 //! Tests watch, keep-alive and snapshot streams against a mock server that each test drives.
 
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::{BodyExt, StreamBody};
@@ -11,7 +12,6 @@ use prost::Message;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::{etcdserverpb as pb, mvccpb};
-use sha2::{Digest, Sha256};
 use std::convert::Infallible;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -254,7 +254,7 @@ async fn snapshot_checksum_is_verified() {
     let mut server = Server::start().await;
     let client = connect(&[&server.endpoint]);
     let pages = vec![3; 512];
-    let sum = Sha256::digest(&pages).to_vec();
+    let sum = digest::digest(&SHA256, &pages).as_ref().to_vec();
     for (sum, expected) in [(sum, Ok(())), (vec![0; 32], Err(Error::ChecksumMismatch))] {
         let serve = async {
             let stream = server.stream().await;

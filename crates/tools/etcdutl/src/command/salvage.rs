@@ -9,6 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -20,7 +21,6 @@ use quoin_node::salvage::{KeyLoss, SalvageReport, Salvaged, salvage};
 use quoin_store::{DbExport, Store};
 use quoin_vfs::{FileSystem, Lock};
 use quoin_wal::{Wal, WalError};
-use sha2::{Digest as _, Sha256};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::{check_exists, failed, parent_of, path_of, sync_dir, write_file};
@@ -131,14 +131,14 @@ fn write_snapshot(fs: &dyn FileSystem, path: &Path, store: &Store) -> Result<(),
     let view = store.view();
     let conf = view.conf();
     let mut export = DbExport::with_v2(view, &conf).map_err(|error| error.to_string())?;
-    let mut hash = Some(Sha256::new());
+    let mut hash = Some(digest::Context::new(&SHA256));
     let chunks = std::iter::from_fn(|| match export.next() {
         Some(Ok(chunk)) => {
             hash.as_mut()?.update(&chunk);
             Some(Ok(chunk))
         }
         Some(Err(error)) => Some(Err(error.to_string())),
-        None => hash.take().map(|hash| Ok(Bytes::copy_from_slice(&hash.finalize()))),
+        None => hash.take().map(|hash| Ok(Bytes::copy_from_slice(hash.finish().as_ref()))),
     });
     let written = write_file(fs, &temp_path, chunks).and_then(|()| {
         fs.rename(&temp_path, path).map_err(|error| failed("rename", &temp_path, &error))

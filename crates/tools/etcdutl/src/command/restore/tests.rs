@@ -1,6 +1,7 @@
 //! Tests of snapshot restores on an in-memory file system. Results are read back as the server
 //! would read them.
 
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest};
@@ -10,7 +11,6 @@ use quoin_store::{Checkpoint, DbExport, EntryData, LoadedStore, Member};
 use quoin_vfs::{Fault, FaultFs, MemFs, OpenMode};
 use quoin_wal::Replay;
 use quoin_wal::{Wal, WalOptions};
-use sha2::{Digest, Sha256};
 
 use super::*;
 use crate::new_member::addition;
@@ -45,7 +45,8 @@ pub(in crate::command) fn saved() -> MemFs {
     let bytes = bytes.concat();
     let fs = MemFs::new();
     let file = fs.create(Path::new(SNAPSHOT)).unwrap();
-    file.write_at(&[bytes.as_slice(), &Sha256::digest(&bytes)].concat(), 0).unwrap();
+    file.write_at(&[bytes.as_slice(), digest::digest(&SHA256, &bytes).as_ref()].concat(), 0)
+        .unwrap();
     fs
 }
 
