@@ -140,6 +140,19 @@ fn txn_ops_and_request_size_are_limited() {
     assert_eq!(subject.map(|(code, _)| code), [0, 1, 0, 1]);
 }
 
+/// `too many requests` would make the client retry a write that can never succeed.
+#[test]
+fn write_above_64_mib_is_too_large() {
+    let alone = StandaloneMember::subject(&[("max-request-bytes", "90000000")]);
+    runtime().block_on(async {
+        let channel = rpc::channel(&alone.member.client_url, Duration::from_secs(60));
+        let mut kv = rpc::kv(channel).max_encoding_message_size(usize::MAX);
+        let (key, value) = ("key".into(), vec![0; 64 << 20].into());
+        let status = kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap_err();
+        assert_eq!(status.message(), "etcdserver: request is too large");
+    });
+}
+
 #[test]
 fn streams_per_connection_are_limited() {
     let alone = StandaloneMember::subject(&[("max-concurrent-streams", "1")]);

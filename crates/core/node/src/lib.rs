@@ -79,7 +79,7 @@ pub use snapshot_to_send::SnapshotToSend;
 pub use turn::{
     ClientWaiters, Completion, NodeEvent, NodeFatal, NodeStatus, RequestFailure, Turn, TurnCounts,
 };
-pub use writes::Urgency;
+pub use writes::{PROPOSALS_BYTES_MAX, Urgency};
 
 #[cfg(test)]
 mod tests;

@@ -16,8 +16,8 @@ use crate::waiters::Waiters;
 
 /// Maximum number of writes waiting to be applied. Further proposals are rejected immediately.
 const WAITING_MAX: usize = 64 * 1024;
-/// Maximum bytes of proposals queued for a leader.
-const PROPOSALS_BYTES_MAX: usize = 64 << 20;
+/// Maximum bytes of proposals queued for a leader, and therefore of one proposal.
+pub const PROPOSALS_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of timed-out writes that are still tracked. Beyond it, the oldest is dropped.
 const LATE_MAX: usize = 64 * 1024;
 

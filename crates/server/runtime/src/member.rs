@@ -19,7 +19,9 @@ use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request, Respons
 use quoin_api::replica::is_replica_id;
 use quoin_metrics::Metrics;
 use quoin_node::raft::NodeId;
-use quoin_node::{LeaseCall, LeaseTime, MemberChange, NodeStatus, RequestFailure, RequestIds};
+use quoin_node::{
+    LeaseCall, LeaseTime, MemberChange, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
+};
 use quoin_store::{Applied, RequestUser, View};
 use tokio::sync::oneshot;
 
@@ -394,12 +396,12 @@ impl NodeHandle {
         receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
 
-    /// Checks a proposal against the request size limit.
+    /// Checks a proposal against the request size limit and the capacity of the node's queue.
     ///
     /// # Errors
     /// Returns `RequestTooLarge` if the proposal exceeds the limit.
     pub fn check_size(&self, proposal: &EncodedProposal) -> Result<(), Error> {
-        let fits = proposal.data.len() <= self.limits.request_bytes;
+        let fits = proposal.data.len() <= self.limits.request_bytes.min(PROPOSALS_BYTES_MAX);
         if fits { Ok(()) } else { Err(Error::RequestTooLarge) }
     }
 
