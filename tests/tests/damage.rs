@@ -158,6 +158,46 @@ fn corrupt_key_file_and_value_file_are_rebuilt_from_peers() {
     }
 }
 
+/// A member cannot start with a corrupt index, and a single member has no peer to rebuild it.
+#[test]
+fn idle_single_member_repairs_its_index_before_it_stops() {
+    let settings =
+        [("snapshot-count", "30"), ("max-txn-ops", "6000"), ("scrub-interval", "500000000")];
+    let mut cluster = Cluster::start_with(&programs::subject_etcd(), 1, "index", &settings);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
+    let _context = runtime.enter();
+    let url = cluster.members[0].client_url.clone();
+    let client = || rpc::kv(rpc::channel(&url, REBUILD_TIMEOUT));
+    let put = |key| PutRequest { key: format!("many{key}").into(), ..PutRequest::default() };
+    let puts: Vec<_> = (0..MANY_KEYS)
+        .map(|key| RequestOp { request: Some(Request::RequestPut(put(key))) })
+        .collect();
+    // The transactions stay below the entry count, so the first checkpoint has all keys.
+    for success in puts.chunks(6000).map(<[_]>::to_vec) {
+        let txn = TxnRequest { success, ..TxnRequest::default() };
+        runtime.block_on(client().txn(txn)).expect("a txn");
+    }
+    write(&url, 25);
+    let saved = cluster.server(0).wait_log("saved snapshot", REBUILD_TIMEOUT);
+    saved.unwrap_or_else(|text| panic!("{text}"));
+    let remove: fn(&Path) = |path| std::fs::remove_file(path).expect("the file exists");
+    for (prefix, damage) in [("checkpoint-", remove), ("keys-", corrupt), ("checkpoint-", corrupt)]
+    {
+        let path = file(&cluster, 0, "store", prefix);
+        damage(&path);
+        let (server, report) = (cluster.server(0), path.display().to_string());
+        server.wait_log(&report, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        server.terminate(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        cluster.kill(0);
+        cluster.spawn(0);
+        cluster.wait_ready(0, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        let (key, range_end) = ("many".into(), "manz".into());
+        let all = RangeRequest { key, range_end, count_only: true, ..Default::default() };
+        let found = runtime.block_on(client().range(all)).expect("a read").into_inner();
+        assert_eq!(found.count, MANY_KEYS as i64);
+    }
+}
+
 #[test]
 fn scrub_detects_corruption_in_unread_data() {
     let mut cluster = start("scrub", &[("scrub-interval", "2000000000")]);

@@ -135,10 +135,15 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
-    /// Returns true if etcd could replay the log after shutdown. Otherwise the following turns
-    /// write a checkpoint that covers the v2 requests and downgrades in the log.
+    /// Returns true if the member can stop. Otherwise the following turns write a checkpoint that
+    /// repairs corrupt files, or covers the v2 requests and downgrades that etcd cannot replay.
     pub fn prepare_stop(&mut self) -> bool {
         self.checkpoints.prepare_stop()
+    }
+
+    /// Returns true until a checkpoint has repaired the corrupt files.
+    pub fn awaits_repair(&self) -> bool {
+        self.checkpoints.awaits_repair()
     }
 
     fn check_checkpoint(&mut self, turn: &mut Turn<C>) {
@@ -148,7 +153,10 @@ impl<C: ClientWaiters> Node<C> {
             return;
         }
         let meta = self.snapshot_meta();
-        let checkpoint = self.checkpoint_at(&meta);
+        let mut checkpoint = self.checkpoint_at(&meta);
+        if self.checkpoints.is_repairing() {
+            checkpoint.discard_key_files();
+        }
         turn.events.push(NodeEvent::Checkpoint(meta, checkpoint));
     }
 }

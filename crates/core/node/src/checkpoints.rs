@@ -47,7 +47,7 @@ const DEAD_MIN: u64 = 1 << 20;
 const DEAD_DIVISOR: u64 = 16;
 /// Minimum delay between a checkpoint and the next checkpoint that only reclaims disk space.
 const REWRITE_TICKS: u64 = 20;
-/// Delay after a failed checkpoint before memory pressure or dead bytes can trigger another.
+/// Delay after a failed checkpoint before memory pressure, dead bytes or a repair trigger another.
 const RETRY_TICKS: u64 = 100;
 
 /// An incremental checkpoint is charged this fraction of the key files, because it brings their
@@ -82,8 +82,8 @@ pub(crate) struct CheckpointScheduler {
     /// Value of [`Store::replay_work`] when the last checkpoint started.
     last_work: u64,
     in_progress: bool,
-    /// Earliest ticks at which memory pressure (this field) and reclaimable files (the next field)
-    /// may trigger a checkpoint.
+    /// Earliest ticks at which memory pressure or a repair (this field) and reclaimable files (the
+    /// next field) may trigger a checkpoint.
     memory_not_before: u64,
     files_not_before: u64,
     cooldown_until: u64,
@@ -101,6 +101,12 @@ pub(crate) struct CheckpointScheduler {
     is_stopping: bool,
     /// The last entry that lowered the cluster version.
     last_downgrade: Index,
+    /// Whether the files are corrupt, and whether the checkpoint in progress will repair them.
+    needs_repair: bool,
+    is_repairing: bool,
+    /// The number of repairs that have completed, and whether the last checkpoint was one.
+    repairs: u64,
+    was_repair: bool,
     /// A finished checkpoint that the next turn records in the WAL.
     to_log: Option<SnapshotMeta>,
 }
@@ -131,6 +137,10 @@ impl CheckpointScheduler {
             last_unreplayable: Index::ZERO,
             is_stopping: false,
             last_downgrade: Index::ZERO,
+            needs_repair: false,
+            is_repairing: false,
+            repairs: 0,
+            was_repair: false,
             to_log: None,
         }
     }
@@ -157,13 +167,35 @@ impl CheckpointScheduler {
         (self.last_downgrade, self.last_unreplayable) = (index, index);
     }
 
+    /// Makes a checkpoint due that repairs corrupt files. An empty store has no files.
+    pub(crate) fn request_repair(&mut self, store: &Store) {
+        self.needs_repair = store.applied().0 > 0;
+    }
+
+    /// Returns true if the checkpoint in progress must not depend on the existing key files.
+    pub(crate) fn is_repairing(&self) -> bool {
+        self.is_repairing
+    }
+
+    /// Returns true if a repair is due or in progress.
+    pub(crate) fn awaits_repair(&self) -> bool {
+        self.needs_repair || self.is_repairing
+    }
+
+    /// Returns true if the last checkpoint must not release the WAL. Values may be corrupt too, and
+    /// salvage can recover them from there. Only the first repair does this, which bounds the WAL.
+    pub(crate) fn keeps_log(&self) -> bool {
+        self.was_repair && self.repairs == 1
+    }
+
     /// Makes a checkpoint due if a v2 request or downgrade was applied after the last checkpoint.
     ///
     /// etcd replays the log from its last snapshot record and, since 3.6, panics on a v2 request.
-    /// Returns true once the snapshot record has been handed to the WAL, or if none is needed.
+    /// Returns true once the snapshot record has been handed to the WAL, or if none is needed, and
+    /// no repair is pending.
     pub(crate) fn prepare_stop(&mut self) -> bool {
         self.is_stopping = true;
-        self.last_unreplayable <= self.logged && self.to_log.is_none()
+        self.last_unreplayable <= self.logged && self.to_log.is_none() && !self.awaits_repair()
     }
 
     /// Records that a snapshot from the leader was installed at `index`. The installation writes
@@ -195,6 +227,9 @@ impl CheckpointScheduler {
     pub(crate) fn finished(&mut self, now: u64, index_bytes: Option<u64>) {
         self.in_progress = false;
         self.has_unused_files |= self.removes_unused_files && index_bytes.is_none();
+        self.needs_repair |= self.is_repairing && index_bytes.is_none();
+        self.was_repair = std::mem::take(&mut self.is_repairing) && index_bytes.is_some();
+        self.repairs += u64::from(self.was_repair);
         if !std::mem::take(&mut self.is_behind) && index_bytes.is_some() {
             self.cooldown_until = now.saturating_add(COOLDOWN_TICKS);
         }
@@ -256,10 +291,12 @@ impl CheckpointScheduler {
             || (self.now >= self.memory_not_before && is_full)
             || (self.now >= self.files_not_before && frees_files);
         let due = (is_worthwhile && !awaits_seal)
+            || (self.now >= self.memory_not_before && self.needs_repair)
             || self.last_downgrade > self.last_index
             || (self.is_stopping && self.last_unreplayable > self.last_index);
         self.is_behind |= self.in_progress && self.backlog(store).bulk_headroom().is_some();
         let is_cooling_down = self.now < self.cooldown_until
+            && !self.needs_repair
             && cost > COOLDOWN_INDEX_BYTES
             && self.backlog(store).factor() < COOLDOWN_MULTIPLE;
         // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
@@ -269,6 +306,7 @@ impl CheckpointScheduler {
         }
         self.in_progress = true;
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
+        self.is_repairing = std::mem::take(&mut self.needs_repair);
         self.last_index = applied;
         (self.log_bytes, self.log_bytes_at_seal, self.awaits_seal_since) = (0, None, None);
         self.last_work = store.replay_work();

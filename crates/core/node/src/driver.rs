@@ -74,6 +74,8 @@ pub enum NodeInput<C: ClientWaiters> {
     Checkpointed(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
     /// The last entry of a newly sealed WAL segment. Only affects when checkpoints start.
     LogSealed(Index),
+    /// A file is corrupt. A new checkpoint replaces the index files with the index in memory.
+    RepairCheckpoint,
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
     /// Advance the election timer by this many ticks, so that the first election starts sooner.
@@ -217,6 +219,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::Backfilled(entries) => node.backfilled(entries),
         NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
         NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
+        NodeInput::RepairCheckpoint => node.checkpoints.request_repair(&node.store),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
         NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),
         NodeInput::Campaign => node.campaign(),

@@ -256,6 +256,8 @@ marks! {
     CorruptValue,
     /// Keys were salvaged from corrupt files.
     Salvaged,
+    /// A running member replaced a corrupt key file.
+    KeyFileRepaired,
     /// A member with peers started with `--force-new-cluster` left set.
     ForceFlagLeft,
     /// An entry was committed by half of the voters.

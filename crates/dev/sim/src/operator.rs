@@ -14,6 +14,7 @@
 //! - Only a restore, a cluster-wide rollback or a forced new cluster changes the current history.
 //! - A corrupt value does not keep a single-member cluster from serving the other keys, and salvage
 //!   returns every key that it does not report as lost.
+//! - A running member that finds a corrupt index file replaces it before it stops.
 //!
 //! `undetectable` describes the edits that no member can detect, and what is checked for those.
 //!

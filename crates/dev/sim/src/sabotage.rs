@@ -109,6 +109,8 @@ sabotages! {
     MissingMeansNew,
     /// A write that needs a corrupt value stops the member.
     CorruptValueIsFatal,
+    /// A running member keeps the corrupt index file that its scrub found.
+    IndexNotRepaired,
     /// A leader resumes a state transfer although a compaction may have dropped a tombstone.
     ResumeAfterCompaction,
     /// A fenced proposal is accepted in a later term, although its sender proposes it again.
@@ -143,7 +145,8 @@ impl Sabotage {
             Self::LocalLearnerLimit
             | Self::IndexIsIdentity
             | Self::MissingMeansNew
-            | Self::CorruptValueIsFatal => *operator = true,
+            | Self::CorruptValueIsFatal
+            | Self::IndexNotRepaired => *operator = true,
             Self::AckBeforeSync | Self::VoteBeforeSync => {
                 disk.sync = disk.sync.max(200 * MS);
                 disk.written_early = 0;

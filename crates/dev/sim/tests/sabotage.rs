@@ -46,6 +46,7 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::IndexIsIdentity, 49, "starts, but it has"),
         (Sabotage::MissingMeansNew, 18, "starts, but the history has no state at its index 0"),
         (Sabotage::CorruptValueIsFatal, 208, "one corrupt value stops the only member"),
+        (Sabotage::IndexNotRepaired, 0, "/keys-"),
     ] {
         let runs = [hint]
             .into_iter()

@@ -52,6 +52,8 @@ const TICKS_PER_WAKE: u32 = 1;
 const PACING_INTERVAL: Duration = Duration::from_millis(1);
 /// How long shutdown waits for a final checkpoint; see [`Node::prepare_stop`].
 const STOP_CHECKPOINT_WAIT: Duration = Duration::from_secs(3);
+/// How long it waits for a repair instead. Kubernetes kills a pod after 30 s by default.
+const STOP_REPAIR_WAIT: Duration = Duration::from_secs(25);
 
 /// Logs the installation of a snapshot from the leader, with the etcd messages that tools wait for.
 fn log_installed(meta: &SnapshotMeta) {
@@ -179,7 +181,8 @@ fn start_maintenance(deps: &Dependencies) -> std::io::Result<()> {
     let Some(period) = deps.scrub_period else { return Ok(()) };
     let (fs, dir) = (Arc::clone(&deps.fs), deps.data_dir.clone());
     let schedule = Arc::clone(&deps.member.background);
-    corruption::scrub(fs, dir, period, deps.member.corruption.clone(), schedule)
+    let (state, inputs) = (deps.member.corruption.clone(), deps.inputs.clone());
+    corruption::scrub(fs, dir, period, state, inputs, schedule)
 }
 
 /// Spawns a thread whose panic aborts the process, because its state may be half applied.
@@ -237,7 +240,7 @@ impl ConsensusThread {
             self.run_until_idle();
         }
         let mut next_tick = Instant::now();
-        let mut stop_by: Option<Instant> = None;
+        let mut stopping_since: Option<Instant> = None;
         loop {
             let wants_turn = self.node.wants_turn();
             // Drain the request queue and mark this thread as asleep in one locked step. A request
@@ -256,13 +259,9 @@ impl ConsensusThread {
             // After a stop request, keep running turns until the final checkpoint is ready or the
             // wait times out.
             if is_stopped {
-                stop_by.get_or_insert_with(|| Instant::now() + STOP_CHECKPOINT_WAIT);
+                stopping_since.get_or_insert_with(Instant::now);
             }
-            if self.must_halt() || stop_by.is_some() && self.node.prepare_stop() {
-                return self.stop();
-            }
-            if stop_by.is_some_and(|by| Instant::now() >= by) {
-                log::warn!("stopping without a final checkpoint; etcd may be unable to start here");
+            if self.must_halt() || stopping_since.is_some_and(|at| self.may_stop(at.elapsed())) {
                 return self.stop();
             }
             if !has_requests {
@@ -272,6 +271,23 @@ impl ConsensusThread {
             self.tick(&mut next_tick);
             self.run_until_idle();
         }
+    }
+
+    /// Returns true if no final checkpoint is pending, or if shutdown has `waited` too long for it.
+    fn may_stop(&mut self, waited: Duration) -> bool {
+        if self.node.prepare_stop() {
+            return true;
+        }
+        match self.node.awaits_repair() {
+            true if waited >= STOP_REPAIR_WAIT => {
+                log::error!("stopping before the corrupt files are repaired");
+            }
+            false if waited >= STOP_CHECKPOINT_WAIT => {
+                log::warn!("stopping without a final checkpoint; etcd may be unable to start here");
+            }
+            true | false => return false,
+        }
+        true
     }
 
     /// Drains the client request queue into the node. Returns false if there was no work. If
@@ -435,14 +451,11 @@ impl ConsensusThread {
 
     /// Writes a checkpoint on a separate thread. On failure, the WAL keeps its entries and the next
     /// attempt follows after another checkpoint interval.
-    fn write_checkpoint(&self, meta: SnapshotMeta, mut checkpoint: Checkpoint) {
-        // The corruption may be in a key file, which the index in memory can replace.
-        if self.deps.member.corruption.found().is_some() {
-            checkpoint.discard_key_files();
-        }
+    fn write_checkpoint(&self, meta: SnapshotMeta, checkpoint: Checkpoint) {
         let fs = Arc::clone(&self.deps.fs);
         let (inputs, metrics) = (self.deps.inputs.clone(), Arc::clone(&self.deps.member.metrics));
         let factor = Arc::clone(&self.backlog_factor);
+        let corruption = self.deps.member.corruption.clone();
         let (data_dir, member) = (self.deps.data_dir.clone(), &self.deps.member);
         let metadata = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
         let spawned = spawn_thread("checkpoint", move || {
@@ -457,6 +470,7 @@ impl ConsensusThread {
                 match write_checkpoint(fs.as_ref(), &data_dir, &checkpoint, &options, paced) {
                     Ok(written) => {
                         log::info!("saved snapshot", "snapshot-index" => meta.index.0);
+                        corruption.expect_checkpoint(written.id);
                         // Save the member list before the WAL releases the entries that contain it.
                         let members = checkpoint.view().membership().members();
                         rebuild::save_member_list(fs.as_ref(), &data_dir, metadata, members).ok();

@@ -97,6 +97,41 @@ fn downgrade_triggers_checkpoint_and_delays_stop() {
     assert!(!member.starts());
 }
 
+#[test]
+fn repair_delays_stop_until_a_later_checkpoint_succeeds() {
+    let mut member = SchedulerFixture::new(1, 0);
+    member.checkpoints.request_repair(&member.store);
+    assert!(!member.starts() && member.checkpoints.prepare_stop(), "the store is empty");
+    member.put(1);
+    assert!(member.starts());
+    member.checkpoints.request_repair(&member.store);
+    assert!(!member.checkpoints.is_repairing(), "this checkpoint started too early");
+    member.checkpoints.finished(member.now, Some(100));
+    assert!(!member.checkpoints.prepare_stop());
+    assert!(member.starts() && member.checkpoints.is_repairing());
+    member.checkpoints.finished(member.now, None);
+    assert!(!member.starts() && !member.checkpoints.prepare_stop());
+    member.wait(RETRY_TICKS);
+    assert!(member.starts() && member.checkpoints.is_repairing());
+    assert!(!member.checkpoints.prepare_stop());
+    member.checkpoints.finished(member.now, Some(100));
+    assert!(!member.starts() && member.checkpoints.prepare_stop());
+}
+
+#[test]
+fn repair_skips_the_cooldown_and_only_the_first_keeps_the_log() {
+    let mut member = SchedulerFixture::new(1, 0);
+    member.put(1);
+    for (is_repair, keeps_log) in [(false, false), (true, true), (true, false)] {
+        if is_repair {
+            member.checkpoints.request_repair(&member.store);
+        }
+        assert!(member.starts());
+        member.checkpoints.finished(member.now, Some(2 * COOLDOWN_INDEX_BYTES));
+        assert_eq!(member.checkpoints.keeps_log(), keeps_log);
+    }
+}
+
 /// A few small entries must not cause a large store to rewrite its index.
 #[test]
 fn log_threshold_scales_with_index_size() {

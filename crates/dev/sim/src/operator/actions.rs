@@ -60,12 +60,17 @@ impl OperatorRun {
         }
     }
 
-    /// Restarts some members, each with newly drawn options.
+    /// Restarts some members, each with newly drawn options. Some have a corrupt index before.
     fn restart(&mut self) -> CheckResult {
         self.coverage.hit(Mark::Reconfigured);
         let mut ids = self.ids();
         ids.retain(|_| self.rng.chance(700));
         self.note(&format!("restart {ids:?}"));
+        for id in &ids {
+            if self.rng.chance(500) {
+                self.corrupt_index(*id)?;
+            }
+        }
         ids.iter().for_each(|id| self.stop(*id));
         ids.into_iter().try_for_each(|id| self.start(id))
     }

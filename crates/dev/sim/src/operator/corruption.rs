@@ -1,4 +1,4 @@
-//! Members that run with corrupt values, and salvage of what corrupt files still hold.
+//! Members that run with corrupt values or index files, and salvage of corrupt files.
 
 use quoin_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quoin_api::etcdserverpb::{Compare, TxnRequest};
@@ -7,15 +7,48 @@ use quoin_node::recover::rebuild;
 use quoin_node::salvage::salvage;
 use quoin_raft::NodeId;
 use quoin_store::View;
+use quoin_vfs::{FileSystem as _, OpenMode};
 
 use super::files::DirectoryImage;
 use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
+use crate::member::SimInput;
+use crate::sabotage::Sabotage;
 use crate::simulation::{DATA_ROOT, data_dir};
+use crate::store_files::KEY_FILE;
 use crate::workload::Workload;
 
+/// How long a repair may delay a stop.
+const REPAIR_TICKS_MAX: usize = 30;
+
 impl OperatorRun {
+    /// Corrupts the checkpoint or a key file of a running member, reports that as the scrub does,
+    /// and waits until the member is ready to stop.
+    pub(super) fn corrupt_index(&mut self, id: NodeId) -> CheckResult {
+        let Some(process) = &self.machines[&id].process else { return Ok(()) };
+        let (disk, dir) = (process.disk.clone(), data_dir().store());
+        let mut names = disk.list(&dir).map_err(unexpected)?;
+        names.retain(|name| name.starts_with("checkpoint-") || name.starts_with(KEY_FILE));
+        let Some(name) = names.get(self.rng.below(names.len().max(1))) else { return Ok(()) };
+        self.note(&format!("{id}: {name} becomes corrupt"));
+        let file = disk.open(&dir.join(name), OpenMode::ReadWrite).map_err(unexpected)?;
+        file.write_at(b"corrupt", 0).map_err(unexpected)?;
+        if name.starts_with(KEY_FILE) {
+            self.coverage.hit(Mark::KeyFileRepaired);
+        }
+        if !self.has_bug(Sabotage::IndexNotRepaired) {
+            self.submit(id, SimInput::RepairCheckpoint)?;
+        }
+        for _ in 0..REPAIR_TICKS_MAX {
+            if self.machine(id).process.as_mut().is_none_or(|it| it.node.prepare_stop()) {
+                return Ok(());
+            }
+            self.tick()?;
+        }
+        Err(format!("member {id} does not repair {name}").into())
+    }
+
     /// Sends client requests to members that have corrupt values, and then repairs the cluster.
     ///
     /// A member may exit at a committed entry that needs a corrupt value, because it must not guess
