@@ -60,7 +60,7 @@ impl OperatorRun {
         }
     }
 
-    /// Restarts some members, each with newly drawn options. Some have a corrupt index before.
+    /// Restarts some members, each with newly drawn options. Some must repair their index first.
     fn restart(&mut self) -> CheckResult {
         self.coverage.hit(Mark::Reconfigured);
         let mut ids = self.ids();
