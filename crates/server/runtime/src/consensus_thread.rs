@@ -29,7 +29,7 @@ use quoin_vfs::FileSystem;
 use crate::admission::AdmissionController;
 use crate::background::{self, BackgroundThrottle, yield_to_requests};
 use crate::channel;
-use crate::corruption::{self, restart_for_rebuild};
+use crate::corruption::restart_for_rebuild;
 use crate::halt::{Halted, halt};
 use crate::hashes::{CompactionHashes, store_bytes};
 use crate::inputs::{Input, InputReceiver, InputSender, QueuedInput};
@@ -41,6 +41,7 @@ use crate::peer_network::PeerNetwork;
 use crate::raft_log_lines::{leader_record, notice_record};
 use crate::requests::RequestBatch;
 use crate::responses::{ResponseBatch, RuntimeWaiters};
+use crate::scrub::scrub;
 
 mod admit;
 
@@ -182,7 +183,7 @@ fn start_maintenance(deps: &Dependencies) -> std::io::Result<()> {
     let (fs, dir) = (Arc::clone(&deps.fs), deps.data_dir.clone());
     let schedule = Arc::clone(&deps.member.background);
     let (state, inputs) = (deps.member.corruption.clone(), deps.inputs.clone());
-    corruption::scrub(fs, dir, period, state, inputs, schedule)
+    scrub(fs, dir, period, state, inputs, schedule)
 }
 
 /// Spawns a thread whose panic aborts the process, because its state may be half applied.

@@ -3,43 +3,21 @@
 //!
 //! If the cluster can spare the member, it writes a corruption marker and restarts, and is then
 //! rebuilt from its peers. Otherwise it keeps running: it never serves corrupt data, and all other
-//! data stays available. Unless only values are corrupt, a failed scrub also triggers a checkpoint,
-//! because the member could not start again, and the state in memory is intact.
+//! data stays available.
 //!
 //! See `quoin_cluster::rebuild` for that decision and `quoin_node::recover::rebuild` for the
 //! rebuild.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
-use quoin_critical_task::{sleep, spawn_thread};
 use quoin_log as log;
 use quoin_node::DataDir;
 use quoin_node::recover::rebuild;
-use quoin_node::wal;
-use quoin_store::{Checkpoint, CheckpointError, CheckpointId};
+use quoin_store::CheckpointId;
 use quoin_vfs::FileSystem;
 
-use crate::background::{BackgroundSchedule, yield_to_requests};
 use crate::halt::{Halted, halt, restart_member};
-use crate::inputs::{Input, InputSender};
-
-/// The read rate of a scrub, in bytes per second.
-const SCRUB_BYTES_PER_S: u64 = 16 << 20;
-/// Bytes that a scrub reads between pauses.
-const SCRUB_STEP_BYTES: u64 = 128 << 10;
-/// How often a scrub starts, at most, if checkpoints remove its files.
-const SCRUB_ATTEMPTS_MAX: usize = 16;
-
-/// Delay before the first scrub. It is short because the fault that stopped a member often also
-/// corrupts its files, and two members that are corrupt in different places cannot rebuild each
-/// other.
-const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(10);
-
-/// Delay before rereading the WAL to confirm an error.
-const RECHECK_DELAY: Duration = Duration::from_secs(2);
 
 /// The member's shared corruption state: the first corruption found, and the progress of a rebuild.
 #[derive(Clone, Debug, Default)]
@@ -86,7 +64,7 @@ impl CorruptionState {
         *self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner) = Some(id);
     }
 
-    fn expected_checkpoint(&self) -> Option<CheckpointId> {
+    pub(crate) fn expected_checkpoint(&self) -> Option<CheckpointId> {
         *self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -105,258 +83,4 @@ pub fn restart_for_rebuild(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> 
         return halt("failed to write the corruption marker", &error.to_string());
     }
     restart_member(&format!("rebuild it from its peers; its data is corrupt: {reason}"))
-}
-
-/// Spawns a thread that slowly reads all stored data shortly after startup and then every `period`,
-/// so that corruption is found while other members still have good copies.
-pub(crate) fn scrub(
-    fs: Arc<dyn FileSystem>,
-    dir: DataDir,
-    period: Duration,
-    corruption: CorruptionState,
-    inputs: InputSender,
-    schedule: Arc<BackgroundSchedule>,
-) -> std::io::Result<()> {
-    if let Some(id) = Checkpoint::list(fs.as_ref(), &dir.store()).unwrap_or_default().pop() {
-        corruption.expect_checkpoint(id);
-    }
-    let run = move || {
-        yield_to_requests();
-        let first_pause = period.min(FIRST_SCRUB_DELAY);
-        let (mut pause, mut repair_pause) = (first_pause, first_pause);
-        while sleep(pause) {
-            pause = period;
-            let started_at = Instant::now();
-            match scrub_once(fs.as_ref(), &dir, &corruption, &schedule) {
-                Ok(_) if corruption.found().is_some() => {
-                    log::info!("scrub found no remaining corruption");
-                    repair_pause = first_pause;
-                }
-                Ok(files) => {
-                    log::info!("scrub found no corruption", "took" => started_at.elapsed(),
-                    "segments" => files)
-                }
-                Err(ScrubError::Corrupt(reason)) => {
-                    // Send this first, so that a stop in response to the log waits for the repair.
-                    drop(inputs.send(Input::RepairCheckpoint.into()));
-                    log::warn!("scrub found corruption; writing a new checkpoint",
-                        "error" => reason.clone());
-                    corruption.report(reason);
-                    // Verify the repair soon, and back off if it does not help.
-                    pause = repair_pause;
-                    repair_pause = period.min(repair_pause.saturating_mul(2));
-                }
-                Err(ScrubError::CorruptValues(reason)) => corruption.report(reason),
-                Err(ScrubError::Incomplete(reason)) => {
-                    log::warn!("failed to read stored data", "error" => reason);
-                }
-            }
-        }
-    };
-    spawn_thread("scrub", run).map(drop)
-}
-
-/// Why a scrub did not find everything intact.
-#[derive(Debug, PartialEq, Eq)]
-enum ScrubError {
-    /// A file is corrupt, missing, or fails with `EIO`.
-    Corrupt(String),
-    /// A segment or value file exists but is corrupt. A checkpoint would not repair it, and would
-    /// release WAL segments that may have the only intact copy.
-    CorruptValues(String),
-    /// A file could not be checked, for example for lack of file descriptors.
-    Incomplete(String),
-}
-
-impl ScrubError {
-    fn new(error: &impl ToString, is_corruption: bool) -> Self {
-        let reason = error.to_string();
-        if is_corruption { Self::Corrupt(reason) } else { Self::Incomplete(reason) }
-    }
-}
-
-/// Verifies the newest checkpoint, its segments and the WAL. Returns the number of segments.
-fn scrub_once(
-    fs: &dyn FileSystem,
-    dir: &DataDir,
-    state: &CorruptionState,
-    schedule: &BackgroundSchedule,
-) -> Result<usize, ScrubError> {
-    let (mut started, mut unpaced) = (Instant::now(), 0);
-    let pace = &mut |bytes: usize| {
-        unpaced += bytes as u64;
-        if unpaced >= SCRUB_STEP_BYTES {
-            let at_rate = std::mem::take(&mut unpaced) * 1_000_000 / SCRUB_BYTES_PER_S;
-            let pause = schedule.pause_after(started.elapsed(), Instant::now());
-            sleep(pause.max(Duration::from_micros(at_rate)));
-            started = Instant::now();
-        }
-    };
-    let files = scrub_store(fs, &dir.store(), state, pace)?;
-    scrub_log(fs, dir).map(|()| files)
-}
-
-fn scrub_store(
-    fs: &dyn FileSystem,
-    dir: &Path,
-    state: &CorruptionState,
-    pace: &mut dyn FnMut(usize),
-) -> Result<usize, ScrubError> {
-    retry_if_removed(fs, &mut || {
-        let newest = state.expected_checkpoint().max(Checkpoint::list(fs, dir)?.pop());
-        newest.map_or(Ok(0), |newest| Checkpoint::scrub(fs, dir, newest, pace))
-    })
-}
-
-/// Repeats `scrub` if it fails on a file that is gone, which a newer checkpoint may have removed.
-/// If the next attempt needs that file too, it is missing.
-fn retry_if_removed(
-    fs: &dyn FileSystem,
-    scrub: &mut dyn FnMut() -> Result<usize, CheckpointError>,
-) -> Result<usize, ScrubError> {
-    let mut removed = None;
-    for _ in 0..SCRUB_ATTEMPTS_MAX {
-        let error = match scrub() {
-            Ok(files) => return Ok(files),
-            Err(error) => error,
-        };
-        let (CheckpointError::Io { path, .. }
-        | CheckpointError::Corrupt { path, .. }
-        | CheckpointError::Version { path, .. }) = &error;
-        let exists = fs.exists(path).unwrap_or(true);
-        if exists && error.is_corruption() && holds_values(path) {
-            return Err(ScrubError::CorruptValues(error.to_string()));
-        }
-        if exists || removed.as_ref() == Some(path) {
-            return Err(ScrubError::new(&error, error.is_corruption()));
-        }
-        removed = Some(path.clone());
-    }
-    Err(ScrubError::Incomplete("checkpoints kept removing the files to be read".to_owned()))
-}
-
-fn holds_values(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with("segment-") || name.starts_with("values-")
-}
-
-fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
-    let read = || {
-        wal::snapshots(fs, &dir.wal())
-            .map_err(|error| ScrubError::new(&error, error.is_corruption()))
-    };
-    let Err(first) = read() else { return Ok(()) };
-    // Retry: the read may have raced with an append or with the removal of a segment.
-    sleep(RECHECK_DELAY);
-    match read() {
-        Ok(_) => Ok(()),
-        Err(second) if second == first => Err(second),
-        Err(
-            ScrubError::Corrupt(reason)
-            | ScrubError::CorruptValues(reason)
-            | ScrubError::Incomplete(reason),
-        ) => Err(ScrubError::Incomplete(reason)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use prost::Message as _;
-    use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
-    use quoin_store::{EntryData, Store, StoredConfState};
-    use quoin_vfs::{Fault, FaultFs, MemFs, OpKind, OpenMode};
-
-    use super::*;
-
-    /// Applies a put and writes a checkpoint to `dir`.
-    fn put_and_checkpoint(store: &mut Store, fs: &MemFs, dir: &Path) {
-        // With a shorter value, the next checkpoint would rewrite the segment.
-        let (key, value) = ("key".into(), vec![0; 300].into());
-        let put = Some(PutRequest { key, value, ..Default::default() });
-        let entry = Bytes::from(InternalRaftRequest { put, ..Default::default() }.encode_to_vec());
-        store.apply(store.applied().0 + 1, 1, EntryData::Normal(&entry)).unwrap();
-        let written = store.checkpoint(StoredConfState::default()).write(fs, dir).unwrap();
-        store.install_checkpoint(written);
-        store.continue_install(usize::MAX);
-    }
-
-    /// On a busy member, every scrub takes longer than the interval between checkpoints.
-    #[test]
-    fn corruption_is_reported_while_checkpoints_are_written() {
-        let (fs, dir, mut store) = (MemFs::new(), Path::new("/d"), Store::new());
-        fs.create_dir_all(dir).unwrap();
-        put_and_checkpoint(&mut store, &fs, dir);
-        let segment = dir.join("segment-0000000000000000");
-        fs.open(&segment, OpenMode::ReadWrite).unwrap().write_at(b"X", 48).unwrap();
-        let pace = &mut |_| put_and_checkpoint(&mut store, &fs, dir);
-        let found = scrub_store(&fs, dir, &CorruptionState::default(), pace);
-        let expected = format!("{} is corrupt at byte 24: checksum mismatch", segment.display());
-        assert_eq!(found, Err(ScrubError::CorruptValues(expected)));
-        assert_eq!(store.applied().0, 3, "one pass reads a row and a segment");
-    }
-
-    #[test]
-    fn checkpoint_is_missing_unless_a_newer_one_exists() {
-        let (fs, dir, mut store) = (MemFs::new(), Path::new("/d"), Store::new());
-        fs.create_dir_all(dir).unwrap();
-        (0..2).for_each(|_| put_and_checkpoint(&mut store, &fs, dir));
-        let state = CorruptionState::default();
-        state.expect_checkpoint(CheckpointId { index: 1 });
-        assert_eq!(scrub_store(&fs, dir, &state, &mut |_| ()), Ok(2));
-        fs.remove(&CheckpointId { index: 2 }.path(dir)).unwrap();
-        let found = scrub_store(&fs, dir, &state, &mut |_| ());
-        assert!(matches!(found, Err(ScrubError::Corrupt(it)) if it.starts_with("/d/checkpoint-")));
-    }
-
-    #[test]
-    fn removed_file_is_missing_only_if_the_next_attempt_needs_it() {
-        let scrub = |missing: &[usize]| {
-            let mut missing = missing.iter().map(|number| CheckpointError::Io {
-                path: format!("/segment-{number}").into(),
-                source: std::io::ErrorKind::NotFound.into(),
-            });
-            retry_if_removed(&MemFs::new(), &mut || missing.next().map_or(Ok(7), Err))
-        };
-        assert_eq!(scrub(&[1, 2]), Ok(7));
-        let found = scrub(&[1, 2, 2]);
-        assert!(matches!(found, Err(ScrubError::Corrupt(it)) if it.starts_with("/segment-2")));
-        let endless: Vec<_> = (0..SCRUB_ATTEMPTS_MAX).collect();
-        assert!(matches!(scrub(&endless), Err(ScrubError::Incomplete(_))));
-    }
-
-    /// A scrub whose reads fail, for example with `EIO`, must not report that it found no
-    /// corruption.
-    #[test]
-    fn scrub_with_read_errors_never_reports_success() {
-        for has_checkpoint in [false, true] {
-            let (fs, dir) = (FaultFs::new(Arc::new(MemFs::new())), DataDir::new(Path::new("/d")));
-            fs.create_dir_all(&dir.store()).unwrap();
-            let (metadata, options) = Default::default();
-            drop(wal::Wal::create(Arc::new(fs.clone()), &dir.wal(), &metadata, &options).unwrap());
-            if has_checkpoint {
-                Store::new()
-                    .checkpoint(StoredConfState::default())
-                    .write(&fs, &dir.store())
-                    .unwrap();
-            }
-            assert_eq!(
-                scrub_once(&fs, &dir, &CorruptionState::default(), &BackgroundSchedule::new()),
-                Ok(0)
-            );
-            fs.count_only(&[OpKind::Read]);
-            fs.fail_after(0, Fault::Device);
-            assert!(matches!(
-                scrub_once(&fs, &dir, &CorruptionState::default(), &BackgroundSchedule::new()),
-                Err(ScrubError::Corrupt(_))
-            ));
-            if has_checkpoint {
-                fs.fail_after(0, Fault::NoSpace);
-                assert!(matches!(
-                    scrub_once(&fs, &dir, &CorruptionState::default(), &BackgroundSchedule::new()),
-                    Err(ScrubError::Incomplete(_))
-                ));
-            }
-        }
-    }
 }

@@ -23,7 +23,7 @@
 //! - `peer_network` (the transport interface) and `view_notifier` (wakeups for new views)
 //! - `hashes` (compaction hashes), `hash_requests` (requested hashes), `state_points` (state
 //!   hashes)
-//! - `background` (throttling) and `corruption` (corruption found at run time)
+//! - `background` (throttling), `scrub` and `corruption` (corruption found at run time)
 //! - `member_log_lines`, `raft_log_lines` and [`audit`] (logging)
 
 mod admission;
@@ -46,6 +46,7 @@ mod proposal;
 mod raft_log_lines;
 mod requests;
 mod responses;
+mod scrub;
 mod state_points;
 mod view_notifier;
 
