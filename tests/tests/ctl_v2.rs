@@ -295,12 +295,6 @@ const CASES: &[Case] = &[
     case("--no-sync get a"),
     case("--no-sync=false get a"),
     case("--no-sync=x get a"),
-    case("--total-timeout 0s get a"),
-    case("--total-timeout 1ns get a"),
-    case("--total-timeout -1s get a"),
-    case("--timeout 1ns get a"),
-    case("--timeout 1ns mk timeout 1"),
-    case("--timeout 1ns cluster-health"),
     case("--timeout 0s get a"),
     case("--timeout 5 get a"),
     case("--endpoints http://127.0.0.1:1 get a"),
@@ -360,6 +354,21 @@ const CASES: &[Case] = &[
     case("role grant -h"),
 ];
 
+/// Commands whose timeout expires before the request is sent. Upstream races the expired timer
+/// against the request, so it occasionally reports the request's outcome instead. These run last,
+/// because its server may then have one more key.
+const EXPIRED_CASES: &[Case] = &[
+    case("--total-timeout 0s get a"),
+    case("--total-timeout 1ns get a"),
+    case("--total-timeout -1s get a"),
+    case("--timeout 1ns get a"),
+    case("--timeout 1ns mk timeout 1"),
+    case("--timeout 1ns cluster-health"),
+];
+
+/// How often upstream may run one of [`EXPIRED_CASES`]. quoin's tool always runs once.
+const EXPIRED_ATTEMPTS: usize = 5;
+
 /// One side of the comparison: an `etcdctl` and its server.
 struct Side {
     ctl: Etcdctl,
@@ -370,7 +379,8 @@ struct Side {
 impl Side {
     fn start(server: &Path, tool: &Path, twin: &Member, dir: &TempDir, role: &str) -> Self {
         let home = dir.join(role);
-        let settings = vec![("enable-v2", "true".to_owned())];
+        // The tools wait one second for a response, and a sync on a busy disk can take longer.
+        let settings = ["enable-v2", "unsafe-no-fsync"].map(|it| (it, "true".to_owned())).to_vec();
         let member = Member { settings, ..twin.twin(&home) };
         let server = Server::start(&member.launch(server, &home));
         let server = server.unwrap_or_else(|error| panic!("{role}: {error}"));
@@ -481,19 +491,25 @@ fn v2_command_output_matches_upstream() {
         Side::start(&server, &programs::reference_v2_etcdctl(), &twin, &dir, "reference");
     let subject = Side::start(&server, &programs::subject_etcdctl(), &twin, &dir, "subject");
     let mut differences = Vec::new();
-    for case in CASES {
-        let (expected, found) = std::thread::scope(|scope| {
+    let cases = CASES.iter().map(|case| (case, 1));
+    for (case, attempts) in cases.chain(EXPIRED_CASES.iter().map(|case| (case, EXPIRED_ATTEMPTS))) {
+        let (mut expected, found) = std::thread::scope(|scope| {
             let expected = scope.spawn(|| reference.run(case));
             let found = subject.run(case);
             (expected.join().expect("the command thread does not panic"), found)
         });
+        for _ in 1..attempts {
+            if expected != found {
+                expected = reference.run(case);
+            }
+        }
         if expected != found {
             let (line, input) = (case.line, case.input);
             let text = format!("{line} {input:?}\nexpected: {expected:?}\nfound:    {found:?}");
             differences.push(text);
         }
     }
-    println!("{} commands", CASES.len());
+    println!("{} commands", CASES.len() + EXPIRED_CASES.len());
     let count = differences.len();
     assert!(differences.is_empty(), "{count} differ:\n\n{}", differences.join("\n\n"));
 }
