@@ -86,8 +86,7 @@ pub(crate) fn scrub(
 enum ScrubError {
     /// A file is corrupt, missing, or fails with `EIO`.
     Corrupt(String),
-    /// A segment or value file exists but is corrupt. A checkpoint would not repair it, and would
-    /// release WAL segments that may have the only intact copy.
+    /// A segment or value file exists but is corrupt. A checkpoint would not repair it.
     CorruptValues(String),
     /// A file could not be checked, for example for lack of file descriptors.
     Incomplete(String),
@@ -97,6 +96,15 @@ impl ScrubError {
     fn new(error: &impl ToString, is_corruption: bool) -> Self {
         let reason = error.to_string();
         if is_corruption { Self::Corrupt(reason) } else { Self::Incomplete(reason) }
+    }
+}
+
+impl From<CheckpointError> for ScrubError {
+    fn from(error: CheckpointError) -> Self {
+        match error.is_value_corruption() {
+            true => Self::CorruptValues(error.to_string()),
+            false => Self::new(&error, error.is_corruption()),
+        }
     }
 }
 
@@ -145,43 +153,22 @@ fn retry_if_removed(
             Ok(files) => return Ok(files),
             Err(error) => error,
         };
-        let (CheckpointError::Io { path, .. }
-        | CheckpointError::Corrupt { path, .. }
-        | CheckpointError::Version { path, .. }) = &error;
-        let exists = fs.exists(path).unwrap_or(true);
-        if exists && error.is_corruption() && holds_values(path) {
-            return Err(ScrubError::CorruptValues(error.to_string()));
+        let path = error.path();
+        if fs.exists(path).unwrap_or(true) || removed.as_deref() == Some(path) {
+            return Err(error.into());
         }
-        if exists || removed.as_ref() == Some(path) {
-            return Err(ScrubError::new(&error, error.is_corruption()));
-        }
-        removed = Some(path.clone());
+        removed = Some(path.to_owned());
     }
     Err(ScrubError::Incomplete("checkpoints kept removing the files to be read".to_owned()))
 }
 
-fn holds_values(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with("segment-") || name.starts_with("values-")
-}
-
 fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
-    let read = || {
-        wal::snapshots(fs, &dir.wal())
-            .map_err(|error| ScrubError::new(&error, error.is_corruption()))
-    };
-    let Err(first) = read() else { return Ok(()) };
+    let Err(first) = wal::snapshots(fs, &dir.wal()) else { return Ok(()) };
     // Retry: the read may have raced with an append or with the removal of a segment.
     sleep(RECHECK_DELAY);
-    match read() {
-        Ok(_) => Ok(()),
-        Err(second) if second == first => Err(second),
-        Err(
-            ScrubError::Corrupt(reason)
-            | ScrubError::CorruptValues(reason)
-            | ScrubError::Incomplete(reason),
-        ) => Err(ScrubError::Incomplete(reason)),
-    }
+    let Err(second) = wal::snapshots(fs, &dir.wal()) else { return Ok(()) };
+    let is_repeated = second.to_string() == first.to_string();
+    Err(ScrubError::new(&second, is_repeated && second.is_corruption()))
 }
 
 #[cfg(test)]
