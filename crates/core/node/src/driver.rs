@@ -74,7 +74,10 @@ pub enum NodeInput<C: ClientWaiters> {
     Checkpointed(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
     /// The last entry of a newly sealed WAL segment. Only affects when checkpoints start.
     LogSealed(Index),
-    /// A file is corrupt. A new checkpoint replaces the index files with the index in memory.
+    /// Values are corrupt. The WAL may have intact copies, so it is not released for a while.
+    HoldLog,
+    /// Another file is corrupt. A new checkpoint replaces the index files with the index in memory.
+    /// Implies `HoldLog`, because values may be corrupt too.
     RepairCheckpoint,
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
@@ -219,6 +222,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::Backfilled(entries) => node.backfilled(entries),
         NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
         NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
+        NodeInput::HoldLog => node.checkpoints.hold_log(),
         NodeInput::RepairCheckpoint => node.checkpoints.request_repair(&node.store),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
         NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),

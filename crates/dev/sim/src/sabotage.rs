@@ -111,6 +111,8 @@ sabotages! {
     CorruptValueIsFatal,
     /// A running member keeps the corrupt index file that its scrub found.
     IndexNotRepaired,
+    /// A member with corrupt values releases WAL segments, which may have the only intact copy.
+    LogNotHeld,
     /// A leader resumes a state transfer although a compaction may have dropped a tombstone.
     ResumeAfterCompaction,
     /// A fenced proposal is accepted in a later term, although its sender proposes it again.
@@ -146,7 +148,8 @@ impl Sabotage {
             | Self::IndexIsIdentity
             | Self::MissingMeansNew
             | Self::CorruptValueIsFatal
-            | Self::IndexNotRepaired => *operator = true,
+            | Self::IndexNotRepaired
+            | Self::LogNotHeld => *operator = true,
             Self::AckBeforeSync | Self::VoteBeforeSync => {
                 disk.sync = disk.sync.max(200 * MS);
                 disk.written_early = 0;
@@ -182,10 +185,7 @@ impl Sabotage {
             Self::ResumeAfterCompaction => truncate_snapshots(plan),
             Self::MinorityConfirmsRead => *faults = only_partitions(),
             Self::FenceIgnored => faults.transfer = Some(SECOND),
-            Self::UncommittedFeed | Self::StaysSoleMember => {
-                (faults.change_members, faults.learner) = (Some(SECOND / 2), None);
-                faults.partition = Some(2 * SECOND);
-            }
+            Self::UncommittedFeed | Self::StaysSoleMember => change_members_often(faults),
             Self::WitnessIgnoresSerial | Self::WitnessBlindWrite => delay_witness(plan),
             Self::WitnessIgnoresGrant
             | Self::WitnessTimeoutIsSuccess
@@ -211,6 +211,11 @@ impl Sabotage {
             | Self::SplitRevision => {}
         }
     }
+}
+
+fn change_members_often(faults: &mut FaultPlan) {
+    (faults.change_members, faults.learner) = (Some(SECOND / 2), None);
+    faults.partition = Some(2 * SECOND);
 }
 
 fn only_partitions() -> FaultPlan {

@@ -354,6 +354,7 @@ impl ConsensusThread {
             self.measure(now);
             self.tick_admission(now);
             if let Some(reason) = self.node.store().corruption() {
+                self.react(Input::HoldLog);
                 self.deps.member.corruption.report(reason);
             }
             *next_tick += self.deps.tick;

@@ -71,7 +71,10 @@ pub(crate) fn scrub(
                     pause = repair_pause;
                     repair_pause = period.min(repair_pause.saturating_mul(2));
                 }
-                Err(ScrubError::CorruptValues(reason)) => corruption.report(reason),
+                Err(ScrubError::CorruptValues(reason)) => {
+                    drop(inputs.send(Input::HoldLog.into()));
+                    corruption.report(reason);
+                }
                 Err(ScrubError::Incomplete(reason)) => {
                     log::warn!("failed to read stored data", "error" => reason);
                 }

@@ -61,8 +61,16 @@ impl OperatorRun {
         }
         self.await_leader()?;
         let lone = self.leader().filter(|_| self.machines.len() == 1);
+        let held: Vec<_> = corrupt.iter().map(|&id| self.hold_log(id)).collect::<Result<_, _>>()?;
         self.compare_all_values()?;
         self.serve()?;
+        for (&id, held) in corrupt.iter().zip(held) {
+            if let (Some(held), Some(oldest)) = (held, self.oldest_log_segment(id)?) {
+                ensure(held == oldest, || {
+                    format!("member {id} releases {held}, although its values are corrupt")
+                })?;
+            }
+        }
         if let Some(reason) = lone.and_then(|id| self.machines[&id].exit.as_ref()) {
             return Err(format!("one corrupt value stops the only member: {reason}").into());
         }
@@ -82,6 +90,21 @@ impl OperatorRun {
             self.start(id)?;
         }
         Ok(())
+    }
+
+    /// Reports corrupt values as the scrub does, and returns the WAL segment that must remain.
+    fn hold_log(&mut self, id: NodeId) -> Result<Option<String>, Violation> {
+        if !self.has_bug(Sabotage::LogNotHeld) {
+            self.submit(id, SimInput::HoldLog)?;
+        }
+        self.oldest_log_segment(id)
+    }
+
+    /// Returns the name of the oldest WAL segment, or `None` if the member is not running.
+    fn oldest_log_segment(&self, id: NodeId) -> Result<Option<String>, Violation> {
+        let Some(process) = &self.machines[&id].process else { return Ok(None) };
+        let names = process.disk.list(&data_dir().wal()).map_err(unexpected)?;
+        Ok(names.into_iter().filter(|name| name.ends_with(".wal")).min())
     }
 
     /// Proposes a value comparison on every key, which forces apply to read the value.
