@@ -7,12 +7,13 @@ use prost::bytes::Bytes;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quoin_tests::rng::Rng;
+use tonic::Status;
 
 use crate::client::PREFIX;
 use crate::files::{self, text};
 use crate::history::Write;
 use crate::workload::{self, VALUE_MARK};
-use crate::world::World;
+use crate::world::{World, wait_for};
 use crate::{Verdict, check};
 
 /// Flags whose small values would reject the load, or checkpoint before a WAL segment is full.
@@ -24,10 +25,11 @@ const FILLER_TXNS: usize = 1100;
 const TXN_PUTS: usize = 128;
 /// A dictionary is trained on 1 MiB of values.
 const COMPRESSIBLE_VALUES: usize = 60;
-/// The random values fill a WAL segment of 64 MB in one round, or in two if a checkpoint splits it.
+/// This many random values fill a WAL segment of 64 MB.
 const RANDOM_VALUES: usize = 70;
 const RANDOM_BYTES: usize = 1_000_000;
-const ROUNDS_MAX: usize = 4;
+/// With this memory budget, a checkpoint is due after 128 MiB, which include a whole WAL segment.
+const LARGE_BUDGET: &str = "268435456";
 
 pub(crate) fn load(world: &mut World) -> Verdict {
     check::all_serve(world)?;
@@ -42,20 +44,30 @@ pub(crate) fn load(world: &mut World) -> Verdict {
         let value: String = (0..1500).map(|_| rng.pick(&words).as_str()).collect();
         put(world, format!("{VALUE_MARK}{value}").into())?;
     }
-    let pool = random_bytes(&mut rng, RANDOM_BYTES + RANDOM_VALUES * ROUNDS_MAX);
-    for round in 0..ROUNDS_MAX {
-        for at in (0..RANDOM_VALUES).map(|at| round * RANDOM_VALUES + at) {
-            put(world, pool.slice(at..at + RANDOM_BYTES))?;
-        }
-        check::all_serve(world)?;
-        let paths = files::list(world.nodes[0].data_dir());
-        let exists = |kind: &str| paths.iter().any(|path| text(path).contains(kind));
-        if exists("/values-") && exists("/keys-") {
-            world.note(format!("load {} rounds of large values", round + 1));
-            return Ok(());
-        }
+    let pool = random_bytes(&mut rng, RANDOM_BYTES + 3 * RANDOM_VALUES);
+    let mut values = (0..3 * RANDOM_VALUES).map(|at| pool.slice(at..at + RANDOM_BYTES));
+    values.by_ref().take(RANDOM_VALUES).try_for_each(|value| put(world, value))?;
+    check::all_serve(world)?;
+    if has_every_file_kind(world).is_ok() {
+        return Ok(());
     }
-    Err("the load produced no value file or no key file".to_owned())
+    // A checkpoint waits only a few seconds for the WAL to seal a segment. Below about 10 MB/s,
+    // checkpoints split every segment, and copy its values instead of linking it.
+    world.kill_all();
+    world.note("restart with a larger memory budget");
+    for at in 0..world.nodes.len() {
+        world.nodes[at].config.settings.push(("memory-budget-bytes", LARGE_BUDGET.to_owned()));
+        world.start_unchanged(at);
+    }
+    values.try_for_each(|value| put(world, value))?;
+    wait_for("the checkpoint after the load", || has_every_file_kind(world))
+}
+
+fn has_every_file_kind(world: &World) -> Result<(), Status> {
+    let paths = files::list(world.nodes[0].data_dir());
+    let is_missing = |kind: &&str| !paths.iter().any(|path| text(path).contains(kind));
+    let missing = ["/values-", "/keys-"].into_iter().find(is_missing);
+    missing.map_or(Ok(()), |kind| Err(Status::not_found(format!("no {kind} file"))))
 }
 
 fn filler(number: usize) -> TxnRequest {
