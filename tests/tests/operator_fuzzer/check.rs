@@ -19,6 +19,8 @@ const CAUSES: &[&str] =
     &["conflicts with the entries that it acknowledged", "has already been bootstrapped"];
 /// A corrupted member logs this while it waits for a healthy majority.
 const WAITING: &str = "the other members have no quorum without this member";
+/// It logs this when that wait is over.
+const REBUILDING: &str = "rebuilding from the leader";
 
 /// The reason why a member does not serve.
 #[derive(Clone, Debug)]
@@ -109,7 +111,8 @@ fn not_serving_reason(
     let exit = node.server().try_exit();
     let log = node.server().log_text();
     let Some(exit) = exit else {
-        let is_corrupt = status.code() == Code::DataLoss || log.contains(WAITING);
+        let since_rebuild = log.rsplit(REBUILDING).next().unwrap_or_default();
+        let is_corrupt = status.code() == Code::DataLoss || since_rebuild.contains(WAITING);
         return Ok(is_corrupt.then_some(NotServingReason::Corrupt));
     };
     let is_last_word = |line: &&str| line.contains("\"fatal\"") || line.contains("\"panic\"");
