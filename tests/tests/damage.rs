@@ -108,6 +108,26 @@ fn missing_wal_is_named_and_the_member_returns_with_it() {
 const LARGE_VALUES: usize = 64;
 const MANY_KEYS: usize = 66_000;
 
+fn put_txn(keys: impl IntoIterator<Item = String>, value: &[u8]) -> TxnRequest {
+    let put = |key: String| {
+        let put =
+            PutRequest { key: key.into(), value: value.to_vec().into(), ..Default::default() };
+        RequestOp { request: Some(Request::RequestPut(put)) }
+    };
+    TxnRequest { success: keys.into_iter().map(put).collect(), ..TxnRequest::default() }
+}
+
+/// Returns transactions that write [`MANY_KEYS`] keys. They need `--max-txn-ops=6000`.
+fn put_many_keys() -> Vec<TxnRequest> {
+    let keys: Vec<_> = (0..MANY_KEYS).map(|key| format!("many{key}")).collect();
+    keys.chunks(6000).map(|keys| put_txn(keys.to_vec(), b"")).collect()
+}
+
+fn count_many_keys() -> RangeRequest {
+    let (key, range_end) = ("many".into(), "manz".into());
+    RangeRequest { key, range_end, count_only: true, ..Default::default() }
+}
+
 /// One member has a corrupt key file, and later another has a corrupt value file.
 #[test]
 fn corrupt_key_file_and_value_file_are_rebuilt_from_peers() {
@@ -120,19 +140,11 @@ fn corrupt_key_file_and_value_file_are_rebuilt_from_peers() {
     let client = |url: &str| rpc::kv(rpc::channel(url, REBUILD_TIMEOUT));
     let mut rng = Rng::new(1);
     let random: Vec<u8> = (0..1 << 17).flat_map(|_| rng.any().to_le_bytes()).collect();
-    let put = |key: String, value: &[u8]| PutRequest {
-        key: key.into(),
-        value: value.to_vec().into(),
-        ..PutRequest::default()
-    };
-    let large = (0..LARGE_VALUES).map(|key| vec![put(format!("large{key}"), &random[key..])]);
-    let many: Vec<_> = (0..MANY_KEYS).map(|key| put(format!("many{key}"), b"")).collect();
-    let last = (0..30).map(|_| vec![put("last".to_owned(), b"")]);
+    let large = (0..LARGE_VALUES).map(|key| put_txn([format!("large{key}")], &random[key..]));
+    let last = (0..30).map(|_| put_txn(["last".to_owned()], b""));
     let mut kv = client(&cluster.members[0].client_url);
-    for puts in large.chain(many.chunks(6000).map(<[_]>::to_vec)).chain(last) {
-        let operation = |put| RequestOp { request: Some(Request::RequestPut(put)) };
-        let success = puts.into_iter().map(operation).collect();
-        runtime.block_on(kv.txn(TxnRequest { success, ..TxnRequest::default() })).expect("a txn");
+    for txn in large.chain(put_many_keys()).chain(last) {
+        runtime.block_on(kv.txn(txn)).expect("a txn");
     }
     for (position, prefix) in ["keys-", "values-"].into_iter().enumerate() {
         let saved = cluster.server(position).wait_log("saved snapshot", REBUILD_TIMEOUT);
@@ -152,9 +164,7 @@ fn corrupt_key_file_and_value_file_are_rebuilt_from_peers() {
                 range(RangeRequest { key: format!("large{key}").into(), ..Default::default() });
             assert!(found.kvs[0].value == random[key..], "large{key} differs");
         }
-        let (key, range_end) = ("many".into(), "manz".into());
-        let all = range(RangeRequest { key, range_end, count_only: true, ..Default::default() });
-        assert_eq!(all.count, MANY_KEYS as i64);
+        assert_eq!(range(count_many_keys()).count, MANY_KEYS as i64);
     }
 }
 
@@ -168,13 +178,8 @@ fn idle_single_member_repairs_its_index_before_it_stops() {
     let _context = runtime.enter();
     let url = cluster.members[0].client_url.clone();
     let client = || rpc::kv(rpc::channel(&url, REBUILD_TIMEOUT));
-    let put = |key| PutRequest { key: format!("many{key}").into(), ..PutRequest::default() };
-    let puts: Vec<_> = (0..MANY_KEYS)
-        .map(|key| RequestOp { request: Some(Request::RequestPut(put(key))) })
-        .collect();
     // The transactions stay below the entry count, so the first checkpoint has all keys.
-    for success in puts.chunks(6000).map(<[_]>::to_vec) {
-        let txn = TxnRequest { success, ..TxnRequest::default() };
+    for txn in put_many_keys() {
         runtime.block_on(client().txn(txn)).expect("a txn");
     }
     write(&url, 25);
@@ -191,9 +196,8 @@ fn idle_single_member_repairs_its_index_before_it_stops() {
         cluster.kill(0);
         cluster.spawn(0);
         cluster.wait_ready(0, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-        let (key, range_end) = ("many".into(), "manz".into());
-        let all = RangeRequest { key, range_end, count_only: true, ..Default::default() };
-        let found = runtime.block_on(client().range(all)).expect("a read").into_inner();
+        let found =
+            runtime.block_on(client().range(count_many_keys())).expect("a read").into_inner();
         assert_eq!(found.count, MANY_KEYS as i64);
     }
 }
