@@ -117,6 +117,17 @@ fn put_txn(keys: impl IntoIterator<Item = String>, value: &[u8]) -> TxnRequest {
     TxnRequest { success: keys.into_iter().map(put).collect(), ..TxnRequest::default() }
 }
 
+fn random_value() -> Vec<u8> {
+    let mut rng = Rng::new(1);
+    (0..1 << 17).flat_map(|_| rng.any().to_le_bytes()).collect()
+}
+
+/// Returns transactions that write [`LARGE_VALUES`] different suffixes of [`random_value`].
+fn put_large_values() -> Vec<TxnRequest> {
+    let random = random_value();
+    (0..LARGE_VALUES).map(|key| put_txn([format!("large{key}")], &random[key..])).collect()
+}
+
 /// Returns transactions that write [`MANY_KEYS`] keys. They need `--max-txn-ops=6000`.
 fn put_many_keys() -> Vec<TxnRequest> {
     let keys: Vec<_> = (0..MANY_KEYS).map(|key| format!("many{key}")).collect();
@@ -138,12 +149,10 @@ fn corrupt_key_file_and_value_file_are_rebuilt_from_peers() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     let _context = runtime.enter();
     let client = |url: &str| rpc::kv(rpc::channel(url, REBUILD_TIMEOUT));
-    let mut rng = Rng::new(1);
-    let random: Vec<u8> = (0..1 << 17).flat_map(|_| rng.any().to_le_bytes()).collect();
-    let large = (0..LARGE_VALUES).map(|key| put_txn([format!("large{key}")], &random[key..]));
+    let random = random_value();
     let last = (0..30).map(|_| put_txn(["last".to_owned()], b""));
     let mut kv = client(&cluster.members[0].client_url);
-    for txn in large.chain(put_many_keys()).chain(last) {
+    for txn in put_large_values().into_iter().chain(put_many_keys()).chain(last) {
         runtime.block_on(kv.txn(txn)).expect("a txn");
     }
     for (position, prefix) in ["keys-", "values-"].into_iter().enumerate() {
@@ -186,19 +195,64 @@ fn idle_single_member_repairs_its_index_before_it_stops() {
     let saved = cluster.server(0).wait_log("saved snapshot", REBUILD_TIMEOUT);
     saved.unwrap_or_else(|text| panic!("{text}"));
     let remove: fn(&Path) = |path| std::fs::remove_file(path).expect("the file exists");
-    for (prefix, damage) in [("checkpoint-", remove), ("keys-", corrupt), ("checkpoint-", corrupt)]
-    {
+    let corruptions = ["keys-", "checkpoint-", "lineage-"].map(|it| (it, corrupt as fn(&Path)));
+    for (prefix, damage) in [("checkpoint-", remove)].into_iter().chain(corruptions) {
         let path = file(&cluster, 0, "store", prefix);
         damage(&path);
-        let (server, report) = (cluster.server(0), path.display().to_string());
-        server.wait_log(&report, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-        server.terminate(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-        cluster.kill(0);
-        cluster.spawn(0);
-        cluster.wait_ready(0, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        restart_after_report(&mut cluster, &path);
         let found =
             runtime.block_on(client().range(count_many_keys())).expect("a read").into_inner();
         assert_eq!(found.count, MANY_KEYS as i64);
+    }
+}
+
+/// Waits until the only member logs `path`, stops it cleanly and starts it again.
+fn restart_after_report(cluster: &mut Cluster, path: &Path) {
+    let (server, report) = (cluster.server(0), path.display().to_string());
+    server.wait_log(&report, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    restart(cluster);
+}
+
+fn restart(cluster: &mut Cluster) {
+    cluster.server(0).terminate(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+    cluster.kill(0);
+    cluster.spawn(0);
+    cluster.wait_ready(0, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+}
+
+/// A value file is a link to a WAL segment, and startup reads the segment that has the checkpoint's
+/// last entry. The corruption is found by a read, and then by the scrub.
+#[test]
+fn single_member_starts_after_corruption_in_its_newest_value_file() {
+    for interval in ["0", "500000000"] {
+        // A checkpoint is due just before the first WAL segment is full, and waits for its seal.
+        let settings = [("memory-budget-bytes", "120000000"), ("scrub-interval", interval)];
+        let mut cluster = Cluster::start_with(&programs::subject_etcd(), 1, "shared", &settings);
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
+        let _context = runtime.enter();
+        let url = cluster.members[0].client_url.clone();
+        let client = || rpc::kv(rpc::channel(&url, REBUILD_TIMEOUT));
+        for txn in put_large_values() {
+            runtime.block_on(client().txn(txn)).expect("a txn");
+        }
+        let saved = cluster.server(0).wait_log("saved snapshot", REBUILD_TIMEOUT);
+        saved.unwrap_or_else(|text| panic!("{text}"));
+        let is_readable = |key: usize| {
+            let get = RangeRequest { key: format!("large{key}").into(), ..Default::default() };
+            runtime.block_on(client().range(get)).is_ok_and(|it| it.get_ref().count == 1)
+        };
+        // Empty the cache.
+        restart(&mut cluster);
+        let path = file(&cluster, 0, "store", "values-");
+        corrupt(&path);
+        if interval == "0" {
+            // Stop at once, without waiting for the member to log the failed read.
+            assert!((0..LARGE_VALUES).any(|key| !is_readable(key)));
+            restart(&mut cluster);
+        } else {
+            restart_after_report(&mut cluster, &path);
+        }
+        assert_eq!((0..LARGE_VALUES).filter(|key| !is_readable(*key)).count(), 1);
     }
 }
 

@@ -124,9 +124,16 @@ fn corrupt_value_loses_only_one_key() {
 fn salvage_recovers_a_member_that_cannot_start() {
     let mut operator = Operator::start("");
     operator.corrupt_a_value();
+    // Finding the corrupt value triggers a checkpoint, which must not cover the following writes.
     operator.run(
-        "member 1 --force-new-cluster; on 1 up
-         for key in first second third; do on 1 etcdctl put $key \"$key value\"; done; stop
+        "member 1 --force-new-cluster --scrub-interval=0; on 1 up
+         on 1 etcdctl get victim > got 2>&1
+         repaired() { sed -n '/a read found corruption/,$p' m1.log | grep 'saved snapshot'; }
+         retry repaired",
+        "",
+    );
+    operator.run(
+        "for key in first second third; do on 1 etcdctl put $key \"$key value\"; done; stop
          corrupt 'second value' m1/member/wal/*.wal
          files() { find $1 -type f | sort | xargs sha256sum; }; files m1 > before
          etcdutl salvage --data-dir=m1 --output=salvaged.db; echo $?; files m1 | cmp - before",

@@ -59,9 +59,6 @@ const SEAL_WAIT_TICKS: u64 = 50;
 const SEAL_WAIT_MULTIPLE: usize = 7;
 /// A checkpoint counts as aligned with a sealed segment if it has at most this many later bytes.
 const SEAL_SLACK_BYTES: u64 = 6 << 20;
-/// After corruption is found, checkpoints release no WAL segments until they have covered this many
-/// bytes of entries. With the segment in use, that equals the five segments that etcd retains.
-const LOG_HOLD_BYTES: u64 = 256_000_000;
 
 /// Schedules checkpoints.
 #[derive(Debug)]
@@ -107,8 +104,6 @@ pub(crate) struct CheckpointScheduler {
     /// Whether the files are corrupt, and whether the checkpoint in progress will repair them.
     needs_repair: bool,
     is_repairing: bool,
-    /// Bytes of entries covered by the checkpoints that started after corruption was found.
-    held_log_bytes: Option<u64>,
     /// A finished checkpoint that the next turn records in the WAL.
     to_log: Option<SnapshotMeta>,
 }
@@ -141,7 +136,6 @@ impl CheckpointScheduler {
             last_downgrade: Index::ZERO,
             needs_repair: false,
             is_repairing: false,
-            held_log_bytes: None,
             to_log: None,
         }
     }
@@ -171,13 +165,6 @@ impl CheckpointScheduler {
     /// Makes a checkpoint due that repairs corrupt files. An empty store has no files.
     pub(crate) fn request_repair(&mut self, store: &Store) {
         self.needs_repair = store.applied().0 > 0;
-        self.hold_log();
-    }
-
-    /// Stops releasing the WAL, because salvage may recover corrupt values from it. Later calls do
-    /// not extend the hold.
-    pub(crate) fn hold_log(&mut self) {
-        self.held_log_bytes.get_or_insert(0);
     }
 
     /// Returns true if the checkpoint in progress must not depend on the existing key files.
@@ -188,11 +175,6 @@ impl CheckpointScheduler {
     /// Returns true if a repair is due or in progress.
     pub(crate) fn awaits_repair(&self) -> bool {
         self.needs_repair || self.is_repairing
-    }
-
-    /// Returns true if checkpoints must not release the WAL.
-    pub(crate) fn holds_log(&self) -> bool {
-        self.held_log_bytes.is_some_and(|bytes| bytes < LOG_HOLD_BYTES)
     }
 
     /// Makes a checkpoint due if a v2 request or downgrade was applied after the last checkpoint.
@@ -312,7 +294,6 @@ impl CheckpointScheduler {
         self.in_progress = true;
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
         self.is_repairing = std::mem::take(&mut self.needs_repair);
-        self.held_log_bytes = self.held_log_bytes.map(|bytes| bytes + self.log_bytes);
         self.last_index = applied;
         (self.log_bytes, self.log_bytes_at_seal, self.awaits_seal_since) = (0, None, None);
         self.last_work = store.replay_work();

@@ -48,8 +48,8 @@ impl<C: ClientWaiters> Node<C> {
         self.check_leader_change(turn);
         // Once the WAL records a checkpoint, the segments before it can be released.
         turn.log.snapshot = self.checkpoints.take_for_log();
-        let recorded = turn.log.snapshot.as_ref().map(|meta| meta.index);
-        turn.log.release = recorded.filter(|_| !self.checkpoints.holds_log());
+        turn.log.release = turn.log.snapshot.as_ref().map(|meta| meta.index);
+        turn.log.holds_segments = self.holds_log;
         turn.log.must_sync = turn.log.snapshot.is_some();
         let Some(mut ready) = ready else {
             self.discard_rejected(turn);

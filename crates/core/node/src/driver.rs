@@ -74,10 +74,11 @@ pub enum NodeInput<C: ClientWaiters> {
     Checkpointed(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
     /// The last entry of a newly sealed WAL segment. Only affects when checkpoints start.
     LogSealed(Index),
-    /// Values are corrupt. The WAL may have intact copies, so it is not released for a while.
-    HoldLog,
-    /// Another file is corrupt. A new checkpoint replaces the index files with the index in memory.
-    /// Implies `HoldLog`, because values may be corrupt too.
+    /// Whether store files are corrupt, so that salvage may need WAL segments that the member does
+    /// not. See [`HELD_SEGMENTS`](crate::HELD_SEGMENTS).
+    HoldLog(bool),
+    /// A file is corrupt. A new checkpoint replaces the index files with the index in memory, and
+    /// makes startup independent of the sealed WAL segments, which value files may be links to.
     RepairCheckpoint,
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
@@ -222,7 +223,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::Backfilled(entries) => node.backfilled(entries),
         NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
         NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
-        NodeInput::HoldLog => node.checkpoints.hold_log(),
+        NodeInput::HoldLog(holds) => node.holds_log = holds,
         NodeInput::RepairCheckpoint => node.checkpoints.request_repair(&node.store),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
         NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),

@@ -68,7 +68,7 @@ pub use driver::{Environment, NodeInput};
 pub use leadership::LeaderLink;
 pub use leases::LeaseCall;
 pub use lessor::LeaseTime;
-pub use log_work::LogWork;
+pub use log_work::{HELD_SEGMENTS, LogWork};
 pub use member_change::MemberChange;
 pub use node::Node;
 pub use options::NodeOptions;

@@ -15,6 +15,10 @@ use quoin_wal::{Wal, WalError, WalPosition};
 
 use crate::recover::lineage;
 
+/// The number of WAL segments that a member with corrupt store files retains. etcd retains as many
+/// by default, so operators have the space.
+pub const HELD_SEGMENTS: usize = 5;
+
 /// One turn's batch of WAL work. Batches are written in turn order, and several may share one sync.
 #[derive(Debug, Default)]
 pub struct LogWork {
@@ -38,6 +42,8 @@ pub struct LogWork {
     /// Entries up to this index are no longer needed, so WAL segments wholly before it can be
     /// deleted.
     pub release: Option<Index>,
+    /// Whether to exempt the newest segments from `release`; see [`Wal::hold_segments`].
+    pub holds_segments: bool,
     /// Whether the batch needs a sync. False if only the commit index changed, which is safe to
     /// lose in a crash.
     pub must_sync: bool,
@@ -62,6 +68,7 @@ impl LogWork {
     /// member must stop without sending anything more.
     #[inline]
     pub fn append_to(&self, wal: &mut Wal) -> Result<(), WalError> {
+        wal.hold_segments(if self.holds_segments { HELD_SEGMENTS } else { 0 });
         // Write the snapshot record before the hard state, whose commit index may refer to it.
         if let Some(snapshot) = &self.snapshot {
             wal.append_snapshot(snapshot)?;

@@ -79,6 +79,8 @@ pub struct Node<C: ClientWaiters> {
     // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
     pub(crate) checkpoints: CheckpointScheduler,
+    /// See [`LogWork::holds_segments`](crate::LogWork::holds_segments).
+    pub(crate) holds_log: bool,
     pub(crate) housekeeping: Housekeeping,
 
     pub(crate) counts: TurnCounts,
@@ -114,6 +116,7 @@ impl<C: ClientWaiters> Node<C> {
             backfill: Backfill::default(),
             received_snapshots: ReceivedSnapshots::default(),
             checkpoints: CheckpointScheduler::new(Index(store.applied().0), &options),
+            holds_log: false,
             housekeeping: Housekeeping::default(),
             counts: TurnCounts::default(),
             store,

@@ -58,7 +58,7 @@ pub use files::kept_directories;
 pub use force_new_cluster::OtherMembers;
 pub use force_new_cluster::forced_path;
 pub use import::{Imported, TakeoverError};
-pub use lineage::write_checkpoint;
+pub use lineage::{scrub_checkpoint, write_checkpoint};
 pub use rebuild::{Rebuild, RebuildError};
 pub use received::RecoveredSnapshots;
 

@@ -3,8 +3,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::history::segment;
-
 /// The errno for a device I/O error. `io::ErrorKind` has no variant for it.
 const EIO: i32 = 5;
 
@@ -48,24 +46,14 @@ impl CheckpointError {
         path
     }
 
-    /// Returns true if a segment or value file exists but is corrupt. Unlike the index, these files
-    /// cannot be rewritten from memory.
-    #[must_use]
-    pub fn is_value_corruption(&self) -> bool {
-        let name = self.path().file_name().unwrap_or_default().to_string_lossy();
-        self.is_corruption() && !self.is_not_found() && segment::parse_either(&name).is_some()
-    }
-
-    fn is_not_found(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
-    }
-
     /// Returns true if the error indicates data loss: a corrupt file, a missing file or `EIO`.
     #[must_use]
     pub fn is_corruption(&self) -> bool {
         match self {
             Self::Corrupt { .. } => true,
-            Self::Io { source, .. } => self.is_not_found() || source.raw_os_error() == Some(EIO),
+            Self::Io { source, .. } => {
+                source.kind() == io::ErrorKind::NotFound || source.raw_os_error() == Some(EIO)
+            }
             Self::Version { .. } => false,
         }
     }

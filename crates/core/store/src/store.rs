@@ -340,8 +340,13 @@ impl Store {
     /// Returns the error message of a failed segment read, if any has occurred. Corrupt records are
     /// never served; other members still have intact copies.
     pub fn corruption(&self) -> Option<String> {
+        self.corruptions().next().map(str::to_owned)
+    }
+
+    /// Returns the message of the first failed read of each segment that has had one.
+    pub fn corruptions(&self) -> impl Iterator<Item = &str> {
         let listed = &self.kv.history.segments().by_number;
-        listed.values().find_map(|listed| listed.segment.first_error()).map(str::to_owned)
+        listed.values().filter_map(|listed| listed.segment.first_error())
     }
 
     /// Returns whether the result of a checkpoint is still being installed.

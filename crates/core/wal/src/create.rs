@@ -145,6 +145,7 @@ impl Wal {
             last: Index::ZERO,
             unsynced: 0,
             segments_min: 1,
+            segments_held: 0,
             failed: false,
             written: 0,
             spare: SpareState::default(),

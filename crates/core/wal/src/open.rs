@@ -87,6 +87,7 @@ impl Wal {
             last: start + replay.entries.len() as u64,
             unsynced: 0,
             segments_min: 1,
+            segments_held: 0,
             failed: false,
             written: 0,
             spare: SpareState::default(),

@@ -36,6 +36,8 @@ pub struct Wal {
     pub(crate) segments: Vec<SegmentName>,
     /// Minimum number of segments to retain, even if recovery does not need them.
     pub(crate) segments_min: usize,
+    /// See [`Wal::hold_segments`].
+    pub(crate) segments_held: usize,
     pub(crate) tail: Tail,
     pub(crate) encoder: WalRecordEncoder,
     pub(crate) mark: Option<MarkFile>,
@@ -186,6 +188,15 @@ impl Wal {
         self.segments_min = count;
     }
 
+    /// Exempts the newest `count` segments from [`Wal::release_to`], or up to twice as many if the
+    /// log has them when the hold begins. Zero ends the hold. [`Wal::keep_segments`] still applies.
+    #[inline]
+    pub fn hold_segments(&mut self, count: usize) {
+        if count == 0 || self.segments_held == 0 {
+            self.segments_held = self.segments.len().clamp(count, 2 * count);
+        }
+    }
+
     /// Unlinks the segments that are not needed to read the entries after `index`. Dropping the
     /// result frees their disk space.
     ///
@@ -195,7 +206,8 @@ impl Wal {
         self.check_usable()?;
         let mut released = ReleasedSegments::default();
         let needed = segment::position_of(&self.segments, index).unwrap_or(0);
-        let needed = needed.min(self.segments.len().saturating_sub(self.segments_min));
+        let kept = self.segments_min.max(self.segments_held);
+        let needed = needed.min(self.segments.len().saturating_sub(kept));
         if needed == 0 {
             return Ok(released);
         }

@@ -47,7 +47,7 @@ fn operator_bugs_are_found_by_their_symptoms() {
         (Sabotage::MissingMeansNew, 18, "starts, but the history has no state at its index 0"),
         (Sabotage::CorruptValueIsFatal, 208, "one corrupt value stops the only member"),
         (Sabotage::IndexNotRepaired, 0, "/keys-"),
-        (Sabotage::LogNotHeld, 43, "although its values are corrupt"),
+        (Sabotage::LogNotHeld, 40, "although its values are corrupt"),
     ] {
         let runs = [hint]
             .into_iter()

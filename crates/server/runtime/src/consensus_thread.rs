@@ -7,6 +7,7 @@
 //! Each loop iteration drains both sources, ticks if a tick is due, and then runs turns until the
 //! node is idle. A turn is one pass that takes Raft's `Ready` and applies committed entries.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -164,6 +165,7 @@ pub fn start(
         turn_started_at: Instant::now(),
         last_leader_tick: None,
         compacted_at: None,
+        read_corruptions: BTreeSet::new(),
         is_embedded: quoin_critical_task::is_embedded(),
         is_replaying: true,
         backlog_factor: Arc::default(),
@@ -223,6 +225,8 @@ struct ConsensusThread {
     last_leader_tick: Option<Instant>,
     /// The time at which the compaction that is still in progress was applied.
     compacted_at: Option<Instant>,
+    /// The read errors that have been reported.
+    read_corruptions: BTreeSet<String>,
     is_embedded: bool,
     /// True during startup replay, whose entries the previous process already counted and reported.
     is_replaying: bool,
@@ -261,6 +265,7 @@ impl ConsensusThread {
             // wait times out.
             if is_stopped {
                 stopping_since.get_or_insert_with(Instant::now);
+                self.check_corruption();
             }
             if self.must_halt() || stopping_since.is_some_and(|at| self.may_stop(at.elapsed())) {
                 return self.stop();
@@ -353,14 +358,24 @@ impl ConsensusThread {
             self.deps.member.ticked();
             self.measure(now);
             self.tick_admission(now);
-            if let Some(reason) = self.node.store().corruption() {
-                self.react(Input::HoldLog);
-                self.deps.member.corruption.report(reason);
-            }
+            self.check_corruption();
             *next_tick += self.deps.tick;
         }
         // Skip any further missed ticks.
         *next_tick = (*next_tick).max(now);
+    }
+
+    /// Handles corruption that reads have found as the scrub does, once per segment.
+    fn check_corruption(&mut self) {
+        let is_new = |reason: &&str| !self.read_corruptions.contains(*reason);
+        let Some(reason) = self.node.store().corruptions().find(is_new).map(str::to_owned) else {
+            return;
+        };
+        log::warn!("a read found corruption; writing a new checkpoint", "error" => reason.clone());
+        self.deps.member.corruption.report(reason.clone());
+        self.read_corruptions.insert(reason);
+        self.react(Input::HoldLog(true));
+        self.react(Input::RepairCheckpoint);
     }
 
     /// Updates slowly changing metrics, and counts late heartbeats on the leader.

@@ -8,7 +8,7 @@
 //! See `quoin_cluster::rebuild` for that decision and `quoin_node::recover::rebuild` for the
 //! rebuild.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quoin_log as log;
@@ -26,6 +26,7 @@ pub struct CorruptionState(Arc<CorruptionStateInner>);
 #[derive(Debug, Default)]
 struct CorruptionStateInner {
     first: Mutex<Option<String>>,
+    reports: AtomicU64,
     /// The newest checkpoint that is known to have existed.
     checkpoint: Mutex<Option<CheckpointId>>,
     is_leaving: AtomicBool,
@@ -68,8 +69,14 @@ impl CorruptionState {
         *self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a corruption. Only the first report is kept.
+    /// Returns how often corruption has been reported.
+    pub(crate) fn reports(&self) -> u64 {
+        self.0.reports.load(Ordering::Acquire)
+    }
+
+    /// Records a corruption. Only the first reason is kept.
     pub fn report(&self, reason: String) {
+        self.0.reports.fetch_add(1, Ordering::Release);
         self.0.first.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(reason);
     }
 }

@@ -1,7 +1,7 @@
 //! The scrub: a background thread that reads all stored data to find corruption.
 //!
-//! Unless only values are corrupt, a failed scrub triggers a checkpoint, because the member could
-//! not start again, and the state in memory is intact.
+//! A failed scrub triggers a checkpoint, because the member may be unable to start again, and the
+//! index in memory is intact.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use quoin_critical_task::{sleep, spawn_thread};
 use quoin_log as log;
+use quoin_node::recover::scrub_checkpoint;
 use quoin_node::{DataDir, wal};
 use quoin_store::{Checkpoint, CheckpointError};
 use quoin_vfs::FileSystem;
@@ -51,8 +52,18 @@ pub(crate) fn scrub(
         let (mut pause, mut repair_pause) = (first_pause, first_pause);
         while sleep(pause) {
             pause = period;
-            let started_at = Instant::now();
-            match scrub_once(fs.as_ref(), &dir, &corruption, &schedule) {
+            let (started_at, reports) = (Instant::now(), corruption.reports());
+            let result = scrub_once(fs.as_ref(), &dir, &corruption, &schedule);
+            // A read may have failed in a file that this scrub had already passed.
+            let is_stale = corruption.reports() != reports;
+            let hold_log = |holds| drop(inputs.send(Input::HoldLog(holds).into()));
+            match result {
+                Err(ScrubError::CorruptStore(_)) => hold_log(true),
+                Ok(_) | Err(ScrubError::CorruptLog(_)) if !is_stale => hold_log(false),
+                Ok(_) | Err(_) => {}
+            }
+            match result {
+                Ok(_) if is_stale => pause = first_pause,
                 Ok(_) if corruption.found().is_some() => {
                     log::info!("scrub found no remaining corruption");
                     repair_pause = first_pause;
@@ -61,7 +72,7 @@ pub(crate) fn scrub(
                     log::info!("scrub found no corruption", "took" => started_at.elapsed(),
                     "segments" => files)
                 }
-                Err(ScrubError::Corrupt(reason)) => {
+                Err(ScrubError::CorruptStore(reason) | ScrubError::CorruptLog(reason)) => {
                     // Send this first, so that a stop in response to the log waits for the repair.
                     drop(inputs.send(Input::RepairCheckpoint.into()));
                     log::warn!("scrub found corruption; writing a new checkpoint",
@@ -70,10 +81,6 @@ pub(crate) fn scrub(
                     // Verify the repair soon, and back off if it does not help.
                     pause = repair_pause;
                     repair_pause = period.min(repair_pause.saturating_mul(2));
-                }
-                Err(ScrubError::CorruptValues(reason)) => {
-                    drop(inputs.send(Input::HoldLog.into()));
-                    corruption.report(reason);
                 }
                 Err(ScrubError::Incomplete(reason)) => {
                     log::warn!("failed to read stored data", "error" => reason);
@@ -87,28 +94,12 @@ pub(crate) fn scrub(
 /// Why a scrub did not find everything intact.
 #[derive(Debug, PartialEq, Eq)]
 enum ScrubError {
-    /// A file is corrupt, missing, or fails with `EIO`.
-    Corrupt(String),
-    /// A segment or value file exists but is corrupt. A checkpoint would not repair it.
-    CorruptValues(String),
+    /// A store file is corrupt, missing, or fails with `EIO`.
+    CorruptStore(String),
+    /// The store is intact, but the WAL is not.
+    CorruptLog(String),
     /// A file could not be checked, for example for lack of file descriptors.
     Incomplete(String),
-}
-
-impl ScrubError {
-    fn new(error: &impl ToString, is_corruption: bool) -> Self {
-        let reason = error.to_string();
-        if is_corruption { Self::Corrupt(reason) } else { Self::Incomplete(reason) }
-    }
-}
-
-impl From<CheckpointError> for ScrubError {
-    fn from(error: CheckpointError) -> Self {
-        match error.is_value_corruption() {
-            true => Self::CorruptValues(error.to_string()),
-            false => Self::new(&error, error.is_corruption()),
-        }
-    }
 }
 
 /// Verifies the newest checkpoint, its segments and the WAL. Returns the number of segments.
@@ -140,7 +131,7 @@ fn scrub_store(
 ) -> Result<usize, ScrubError> {
     retry_if_removed(fs, &mut || {
         let newest = state.expected_checkpoint().max(Checkpoint::list(fs, dir)?.pop());
-        newest.map_or(Ok(0), |newest| Checkpoint::scrub(fs, dir, newest, pace))
+        newest.map_or(Ok(0), |newest| scrub_checkpoint(fs, dir, newest, pace))
     })
 }
 
@@ -158,7 +149,10 @@ fn retry_if_removed(
         };
         let path = error.path();
         if fs.exists(path).unwrap_or(true) || removed.as_deref() == Some(path) {
-            return Err(error.into());
+            return Err(match error.is_corruption() {
+                true => ScrubError::CorruptStore(error.to_string()),
+                false => ScrubError::Incomplete(error.to_string()),
+            });
         }
         removed = Some(path.to_owned());
     }
@@ -170,8 +164,11 @@ fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
     // Retry: the read may have raced with an append or with the removal of a segment.
     sleep(RECHECK_DELAY);
     let Err(second) = wal::snapshots(fs, &dir.wal()) else { return Ok(()) };
-    let is_repeated = second.to_string() == first.to_string();
-    Err(ScrubError::new(&second, is_repeated && second.is_corruption()))
+    let reason = second.to_string();
+    Err(match second.is_corruption() && reason == first.to_string() {
+        true => ScrubError::CorruptLog(reason),
+        false => ScrubError::Incomplete(reason),
+    })
 }
 
 #[cfg(test)]
@@ -207,7 +204,7 @@ mod tests {
         let pace = &mut |_| put_and_checkpoint(&mut store, &fs, dir);
         let found = scrub_store(&fs, dir, &CorruptionState::default(), pace);
         let expected = format!("{} is corrupt at byte 24: checksum mismatch", segment.display());
-        assert_eq!(found, Err(ScrubError::CorruptValues(expected)));
+        assert_eq!(found, Err(ScrubError::CorruptStore(expected)));
         assert_eq!(store.applied().0, 3, "one pass reads a row and a segment");
     }
 
@@ -221,7 +218,9 @@ mod tests {
         assert_eq!(scrub_store(&fs, dir, &state, &mut |_| ()), Ok(2));
         fs.remove(&CheckpointId { index: 2 }.path(dir)).unwrap();
         let found = scrub_store(&fs, dir, &state, &mut |_| ());
-        assert!(matches!(found, Err(ScrubError::Corrupt(it)) if it.starts_with("/d/checkpoint-")));
+        assert!(
+            matches!(found, Err(ScrubError::CorruptStore(it)) if it.starts_with("/d/checkpoint-"))
+        );
     }
 
     #[test]
@@ -235,7 +234,7 @@ mod tests {
         };
         assert_eq!(scrub(&[1, 2]), Ok(7));
         let found = scrub(&[1, 2, 2]);
-        assert!(matches!(found, Err(ScrubError::Corrupt(it)) if it.starts_with("/segment-2")));
+        assert!(matches!(found, Err(ScrubError::CorruptStore(it)) if it.starts_with("/segment-2")));
         let endless: Vec<_> = (0..SCRUB_ATTEMPTS_MAX).collect();
         assert!(matches!(scrub(&endless), Err(ScrubError::Incomplete(_))));
     }
@@ -262,8 +261,11 @@ mod tests {
             fs.count_only(&[OpKind::Read]);
             fs.fail_after(0, Fault::Device);
             assert!(matches!(
-                scrub_once(&fs, &dir, &CorruptionState::default(), &BackgroundSchedule::new()),
-                Err(ScrubError::Corrupt(_))
+                (
+                    scrub_once(&fs, &dir, &CorruptionState::default(), &BackgroundSchedule::new()),
+                    has_checkpoint
+                ),
+                (Err(ScrubError::CorruptStore(_)), true) | (Err(ScrubError::CorruptLog(_)), false)
             ));
             if has_checkpoint {
                 fs.fail_after(0, Fault::NoSpace);

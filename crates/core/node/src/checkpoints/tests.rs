@@ -7,8 +7,8 @@ use quoin_store::{EntryData, Store};
 
 use super::{
     Backlog, COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler,
-    LOG_HOLD_BYTES, REPLAY_WORK_MIN, RETRY_TICKS, REWRITE_TICKS, SEAL_SLACK_BYTES,
-    SEAL_WAIT_MULTIPLE, SEAL_WAIT_TICKS, UNFLUSHED_MIN, backlog_limit,
+    REPLAY_WORK_MIN, RETRY_TICKS, REWRITE_TICKS, SEAL_SLACK_BYTES, SEAL_WAIT_MULTIPLE,
+    SEAL_WAIT_TICKS, UNFLUSHED_MIN, backlog_limit,
 };
 use crate::NodeOptions;
 
@@ -119,27 +119,15 @@ fn repair_delays_stop_until_a_later_checkpoint_succeeds() {
 }
 
 #[test]
-fn repair_skips_the_cooldown_and_holds_the_log() {
+fn repair_skips_the_cooldown() {
     let mut member = SchedulerFixture::new(1, 0);
     member.put(1);
     assert!(member.starts());
     member.checkpoints.finished(member.now, Some(2 * COOLDOWN_INDEX_BYTES));
-    assert!(!member.checkpoints.holds_log());
+    member.put(1);
+    assert!(!member.starts());
     member.checkpoints.request_repair(&member.store);
-    assert!(member.starts() && member.checkpoints.holds_log());
-}
-
-#[test]
-fn log_is_held_for_a_bounded_number_of_bytes() {
-    let mut member = SchedulerFixture::new(1, 0);
-    for checkpoint in 1..=6 {
-        member.checkpoints.hold_log();
-        member.put(1);
-        member.checkpoints.applied(usize::try_from(LOG_HOLD_BYTES / 4).expect("a small size"));
-        assert!(member.starts());
-        member.checkpoints.finished(member.now, Some(100));
-        assert_eq!(member.checkpoints.holds_log(), checkpoint < 4, "checkpoint {checkpoint}");
-    }
+    assert!(member.starts());
 }
 
 /// A few small entries must not cause a large store to rewrite its index.

@@ -17,7 +17,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quoin_raft::Index;
-use quoin_store::{Checkpoint, CheckpointError, SealedLog, WriteOptions, WrittenCheckpoint};
+use quoin_store::{
+    Checkpoint, CheckpointError, CheckpointId, SealedLog, WriteOptions, WrittenCheckpoint,
+};
 use quoin_vfs::FileSystem;
 use quoin_wal::WalPosition;
 
@@ -58,6 +60,26 @@ pub fn write_checkpoint(
         write(fs, &store, index, position).map_err(failed)?;
     }
     checkpoint.write_linked(fs, &store, &SealedWal { fs, dir: dir.wal(), index }, options, pace)
+}
+
+/// Verifies a checkpoint, its segments and its lineage file, like [`Checkpoint::scrub`].
+///
+/// # Errors
+/// Fails at the first file that is corrupt or unreadable. The lineage file may be absent.
+pub fn scrub_checkpoint(
+    fs: &dyn FileSystem,
+    store: &Path,
+    id: CheckpointId,
+    pace: &mut dyn FnMut(usize),
+) -> Result<usize, CheckpointError> {
+    let path = path(store, Index(id.index));
+    match read(fs, store, Index(id.index)) {
+        Ok(Lineage::Known(_) | Lineage::Missing) => Checkpoint::scrub(fs, store, id, pace),
+        Ok(Lineage::Corrupt) => {
+            Err(CheckpointError::Corrupt { path, offset: 0, what: "checksum mismatch" })
+        }
+        Err(source) => Err(CheckpointError::Io { path, source }),
+    }
 }
 
 /// The sealed WAL segments up to entry `index`. Errors are ignored, because the checkpoint copies

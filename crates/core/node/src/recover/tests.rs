@@ -443,18 +443,19 @@ fn unrecorded_checkpoint_is_recorded_after_a_restart() {
 
 /// The WAL may have the only intact copy of a corrupt value.
 #[test]
-fn repair_is_recorded_without_releasing_the_log() {
+fn repair_is_recorded_and_holds_the_log() {
     let fs = fs();
     write_log(&fs, &entries(Some("3.6.0"), 5), 8);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
     let recovered = recover::<()>(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap);
     let mut node = recovered.unwrap().node;
     node.turn();
+    node.holds_log = true;
     node.checkpoints.request_repair(&node.store);
     let Some(crate::NodeEvent::Checkpoint(meta, checkpoint)) = node.turn().events.pop() else {
         panic!("no checkpoint starts");
     };
     node.checkpointed(Some((meta, checkpoint.write(fs.as_ref(), &dir().store()).unwrap())));
     let work = node.turn().log;
-    assert_eq!((work.snapshot.map(|meta| meta.index), work.release), (Some(Index(8)), None));
+    assert_eq!((work.snapshot.map(|meta| meta.index), work.holds_segments), (Some(Index(8)), true));
 }

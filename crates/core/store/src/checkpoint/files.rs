@@ -62,7 +62,8 @@ pub(super) fn segments(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeSet<u64>,
 
 /// Returns the number of a segment, value file or key file. A segment and its value file share one.
 pub(super) fn number_of(name: &str) -> Option<u64> {
-    segment::parse_either(name).or_else(|| segment::parse_numbered(name, "keys-"))
+    let prefixes = ["segment-", "values-", "keys-"];
+    prefixes.iter().find_map(|prefix| segment::parse_numbered(name, prefix))
 }
 
 /// Returns the paths in `dir` that belong to `segments`, except for the checkpoint itself.

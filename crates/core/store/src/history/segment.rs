@@ -146,11 +146,6 @@ pub(crate) fn parse(name: &str) -> Option<u64> {
     parse_numbered(name, "segment-")
 }
 
-/// Parses the segment number from the name of a segment or of its value file.
-pub(crate) fn parse_either(name: &str) -> Option<u64> {
-    parse(name).or_else(|| parse_numbered(name, "values-"))
-}
-
 /// Parses the number that follows `prefix` in a file name.
 pub(crate) fn parse_numbered(name: &str, prefix: &str) -> Option<u64> {
     let digits = name.strip_prefix(prefix).filter(|digits| digits.len() == 16)?;

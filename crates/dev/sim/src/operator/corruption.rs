@@ -3,6 +3,7 @@
 use quoin_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quoin_api::etcdserverpb::{Compare, TxnRequest};
 use quoin_api::mvccpb::KeyValue;
+use quoin_node::HELD_SEGMENTS;
 use quoin_node::recover::rebuild;
 use quoin_node::salvage::salvage;
 use quoin_raft::NodeId;
@@ -61,15 +62,15 @@ impl OperatorRun {
         }
         self.await_leader()?;
         let lone = self.leader().filter(|_| self.machines.len() == 1);
-        let held: Vec<_> = corrupt.iter().map(|&id| self.hold_log(id)).collect::<Result<_, _>>()?;
+        let held: Vec<_> = corrupt.iter().map(|&id| self.report(id)).collect::<Result<_, _>>()?;
         self.compare_all_values()?;
         self.serve()?;
         for (&id, held) in corrupt.iter().zip(held) {
-            if let (Some(held), Some(oldest)) = (held, self.oldest_log_segment(id)?) {
-                ensure(held == oldest, || {
-                    format!("member {id} releases {held}, although its values are corrupt")
-                })?;
-            }
+            let Some(left) = self.log_segments(id)? else { continue };
+            let released = held.iter().flatten().find(|name| !left.contains(name));
+            ensure(released.is_none() || left.len() >= HELD_SEGMENTS, || {
+                format!("member {id} releases {released:?}, although its values are corrupt")
+            })?;
         }
         if let Some(reason) = lone.and_then(|id| self.machines[&id].exit.as_ref()) {
             return Err(format!("one corrupt value stops the only member: {reason}").into());
@@ -92,19 +93,19 @@ impl OperatorRun {
         Ok(())
     }
 
-    /// Reports corrupt values as the scrub does, and returns the WAL segment that must remain.
-    fn hold_log(&mut self, id: NodeId) -> Result<Option<String>, Violation> {
-        if !self.has_bug(Sabotage::LogNotHeld) {
-            self.submit(id, SimInput::HoldLog)?;
-        }
-        self.oldest_log_segment(id)
+    /// Reports corrupt values as the scrub does, and returns the WAL segments from before that.
+    fn report(&mut self, id: NodeId) -> Result<Option<Vec<String>>, Violation> {
+        self.submit(id, SimInput::HoldLog(!self.has_bug(Sabotage::LogNotHeld)))?;
+        let segments = self.log_segments(id)?;
+        self.submit(id, SimInput::RepairCheckpoint)?;
+        Ok(segments)
     }
 
-    /// Returns the name of the oldest WAL segment, or `None` if the member is not running.
-    fn oldest_log_segment(&self, id: NodeId) -> Result<Option<String>, Violation> {
+    /// Returns the names of the WAL segments, or `None` if the member is not running.
+    fn log_segments(&self, id: NodeId) -> Result<Option<Vec<String>>, Violation> {
         let Some(process) = &self.machines[&id].process else { return Ok(None) };
         let names = process.disk.list(&data_dir().wal()).map_err(unexpected)?;
-        Ok(names.into_iter().filter(|name| name.ends_with(".wal")).min())
+        Ok(Some(names.into_iter().filter(|name| name.ends_with(".wal")).collect()))
     }
 
     /// Proposes a value comparison on every key, which forces apply to read the value.
