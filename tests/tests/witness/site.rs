@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::DeleteRangeRequest;
 use quoin_tests::cluster::Cluster;
@@ -16,6 +16,10 @@ use quoin_tests::{links, metrics, rpc};
 pub(crate) const WITNESS: usize = 2;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const PORT: u16 = 2381;
+/// A leader requests a grant once its follower lags for 500 ms, so a faster write causes none.
+const PROMPT_WRITE: Duration = Duration::from_millis(400);
+/// How long redundancy must last. The metrics do not show a grant that is still in flight.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) struct Site {
     witness: Option<Server>,
@@ -121,12 +125,15 @@ impl Site {
 
     /// Waits until both members write, and know that the witness is ready and excludes neither.
     pub(crate) fn wait_for_redundancy(&self) {
+        let mut since = None;
         wait_until("redundancy is back", || {
-            (0..2).all(|member| {
-                self.accepts_write(member, Duration::from_secs(1))
+            let is_redundant = (0..2).all(|member| {
+                self.accepts_write(member, PROMPT_WRITE)
                     && self.metric(member, "quoin_witness_ready") == 1.0
                     && self.metric(member, "quoin_witness_excluded_voters") == 0.0
-            })
+            });
+            since = is_redundant.then(|| since.unwrap_or_else(Instant::now));
+            since.is_some_and(|since| since.elapsed() >= SETTLE_TIME)
         });
     }
 
@@ -138,6 +145,20 @@ impl Site {
             let request = DeleteRangeRequest { key: "absent".into(), ..Default::default() };
             kv.delete_range(request).await.is_ok()
         })
+    }
+}
+
+impl Drop for Site {
+    /// Prints the members' log lines about the witness if the test fails. Failed requests push them
+    /// out of the log tails.
+    fn drop(&mut self) {
+        let files = std::fs::read_dir(self.cluster.dir()).into_iter().flatten().flatten();
+        for path in files.map(|file| file.path()).filter(|_| std::thread::panicking()) {
+            let log = std::fs::read_to_string(&path).unwrap_or_default();
+            for line in log.lines().filter(|line| line.contains(r#""caller":"witness/"#)) {
+                eprintln!("{}: {line}", path.display());
+            }
+        }
     }
 }
 
