@@ -77,8 +77,8 @@ pub enum NodeInput<C: ClientWaiters> {
     /// Whether store files are corrupt, so that salvage may need WAL segments that the member does
     /// not. See [`HELD_SEGMENTS`](crate::HELD_SEGMENTS).
     HoldLog(bool),
-    /// A file is corrupt. A new checkpoint replaces the index files with the index in memory, and
-    /// makes startup independent of the sealed WAL segments, which value files may be links to.
+    /// A file is corrupt. A new checkpoint replaces the index files with the index in memory.
+    /// Startup then skips the WAL segments before the one with the checkpoint's last entry.
     RepairCheckpoint,
     /// Transfer leadership to this member.
     TransferLeader(NodeId),

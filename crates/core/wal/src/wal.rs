@@ -189,7 +189,7 @@ impl Wal {
     }
 
     /// Exempts the newest `count` segments from [`Wal::release_to`], or up to twice as many if the
-    /// log has them when the hold begins. Zero ends the hold. [`Wal::keep_segments`] still applies.
+    /// log has them when the hold starts. Zero cancels it. [`Wal::keep_segments`] still applies.
     #[inline]
     pub fn hold_segments(&mut self, count: usize) {
         if count == 0 || self.segments_held == 0 {
