@@ -263,7 +263,8 @@ fn cluster_is_restored_after_quorum_loss() {
     backup.wait_for(bumped, 3);
     etcdctl(&urls[0]).ok(&["put", "new", "history"]);
     backup.wait_for(bumped + 1, 3);
-    (0..3).for_each(|position| cluster.kill(position));
+    // Kill member 0 last, or the others may elect a leader and back up an entry that it lacks.
+    (0..3).rev().for_each(|position| cluster.kill(position));
     assert_eq!(backup.assert_restores("20", &model).0, 20);
     // A member restarted with `--force-new-cluster` keeps its log, and therefore its timeline.
     cluster.members[0].settings.push(("force-new-cluster", "true".to_owned()));
