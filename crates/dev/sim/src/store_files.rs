@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use quoin_node::recover::scrub_checkpoint;
+use quoin_store::Checkpoint;
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
 
 use crate::coverage::{Coverage, Mark};
@@ -23,6 +25,13 @@ pub(crate) fn list(disk: &MemFs, prefix: &str) -> Vec<PathBuf> {
     let dir = data_dir().store();
     let names = disk.list(&dir).unwrap_or_default().into_iter();
     names.filter(|name| name.starts_with(prefix)).map(|name| dir.join(name)).collect()
+}
+
+/// Scrubs the newest checkpoint as the server does. Returns the error, if any.
+pub(crate) fn scrub(disk: &dyn FileSystem) -> Option<String> {
+    let dir = data_dir().store();
+    let newest = Checkpoint::list(disk, &dir).ok()?.pop()?;
+    scrub_checkpoint(disk, &dir, newest, &mut |_| ()).err().map(|error| error.to_string())
 }
 
 /// Records which formats the checkpoint that was just written uses.

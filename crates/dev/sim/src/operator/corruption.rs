@@ -17,20 +17,21 @@ use crate::coverage::Mark;
 use crate::member::SimInput;
 use crate::sabotage::Sabotage;
 use crate::simulation::{DATA_ROOT, data_dir};
-use crate::store_files::KEY_FILE;
+use crate::store_files::{self, KEY_FILE};
 use crate::workload::Workload;
 
 /// How long a repair may delay a stop.
 const REPAIR_TICKS_MAX: usize = 30;
 
 impl OperatorRun {
-    /// Corrupts the checkpoint or a key file of a running member, reports that as the scrub does,
-    /// and waits until the member is ready to stop.
+    /// Corrupts a checkpoint, lineage or key file of a running member, requests a repair if the
+    /// scrub finds that, and waits until the member is ready to stop.
     pub(super) fn corrupt_index(&mut self, id: NodeId) -> CheckResult {
         let Some(process) = &self.machines[&id].process else { return Ok(()) };
         let (disk, dir) = (process.disk.clone(), data_dir().store());
         let mut names = disk.list(&dir).map_err(unexpected)?;
-        names.retain(|name| name.starts_with("checkpoint-") || name.starts_with(KEY_FILE));
+        let prefixes = ["checkpoint-", "lineage-", KEY_FILE];
+        names.retain(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
         let Some(name) = names.get(self.rng.below(names.len().max(1))) else { return Ok(()) };
         self.note(&format!("{id}: {name} becomes corrupt"));
         let file = disk.open(&dir.join(name), OpenMode::ReadWrite).map_err(unexpected)?;
@@ -38,7 +39,7 @@ impl OperatorRun {
         if name.starts_with(KEY_FILE) {
             self.coverage.hit(Mark::KeyFileRepaired);
         }
-        if !self.has_bug(Sabotage::IndexNotRepaired) {
+        if store_files::scrub(&disk).is_some() && !self.has_bug(Sabotage::IndexNotRepaired) {
             self.submit(id, SimInput::RepairCheckpoint)?;
         }
         for _ in 0..REPAIR_TICKS_MAX {

@@ -6,7 +6,7 @@ use quoin_node::etcd_db::{EtcdDb, EtcdDbError, MarkerReason};
 use quoin_node::recover::{Bootstrap, OtherMembers, recover_with};
 use quoin_node::{Node, RecoverError};
 use quoin_raft::{Index, NodeId};
-use quoin_store::{Checkpoint, View};
+use quoin_store::View;
 use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;
 
@@ -20,6 +20,7 @@ use crate::member::{Requests, SimInput};
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::simulation::{DATA_ROOT, data_dir};
+use crate::store_files;
 
 const DISK_WORKS: &str = "the disks of operator runs do not fail";
 
@@ -109,9 +110,7 @@ impl OperatorRun {
         }
         let (applied, last) = (node.status().applied, node.raft().last_entry().index);
         self.note(&format!("{id} starts at {applied} with a log up to {last}"));
-        let newest = Checkpoint::list(&disk, &dir.store()).ok().and_then(|it| it.last().copied());
-        let scrub = |newest| Checkpoint::scrub(&disk, &dir.store(), newest, &mut |_| ()).err();
-        let corruption = newest.and_then(scrub).map(|error| error.to_string());
+        let corruption = store_files::scrub(&disk);
         let process = OperatorProcess {
             node,
             wal,

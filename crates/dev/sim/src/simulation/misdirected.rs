@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use quoin_node::NodeOptions;
 use quoin_node::recover::recover;
-use quoin_store::Checkpoint;
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 
 use super::storage::SECTOR_BYTES;
@@ -18,6 +17,7 @@ use crate::check::CheckResult;
 use crate::coverage::Mark;
 use crate::member::Requests;
 use crate::rng::Rng;
+use crate::store_files;
 
 impl Simulation {
     /// Sometimes repeats a member's recovery on a copy of its disk that has a misdirected write.
@@ -47,10 +47,7 @@ impl Simulation {
             }
         };
         // Recovery does not read values, but the scrub that follows it does.
-        let dir = data_dir().store();
-        let newest = Checkpoint::list(disk.as_ref(), &dir).ok().and_then(|all| all.last().copied());
-        if newest.is_some_and(|id| Checkpoint::scrub(disk.as_ref(), &dir, id, &mut |_| ()).is_err())
-        {
+        if store_files::scrub(disk.as_ref()).is_some() {
             return found(self);
         }
         self.coverage.hit(Mark::MisdirectedHarmless);
