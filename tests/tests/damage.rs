@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quoin_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::rng::Rng;
-use quoin_tests::{programs, rpc};
+use quoin_tests::{load, programs, rpc};
 
 const MEMBERS: usize = 3;
 const KEYS: usize = 120;
@@ -134,9 +134,28 @@ fn put_many_keys() -> Vec<TxnRequest> {
     keys.chunks(6000).map(|keys| put_txn(keys.to_vec(), b"")).collect()
 }
 
-fn count_many_keys() -> RangeRequest {
+fn commit(url: &str, txns: impl IntoIterator<Item = TxnRequest>) {
+    load::runtime().block_on(async {
+        let mut kv = rpc::kv(rpc::channel(url, REBUILD_TIMEOUT));
+        for txn in txns {
+            kv.txn(txn).await.expect("a txn");
+        }
+    });
+}
+
+fn range(url: &str, request: RangeRequest) -> Result<RangeResponse, String> {
+    let read = async { rpc::kv(rpc::channel(url, REBUILD_TIMEOUT)).range(request).await };
+    load::runtime().block_on(read).map(|it| it.into_inner()).map_err(|error| error.to_string())
+}
+
+fn get_large_value(url: &str, key: usize) -> Result<RangeResponse, String> {
+    range(url, RangeRequest { key: format!("large{key}").into(), ..Default::default() })
+}
+
+fn count_many_keys(url: &str) -> i64 {
     let (key, range_end) = ("many".into(), "manz".into());
-    RangeRequest { key, range_end, count_only: true, ..Default::default() }
+    let request = RangeRequest { key, range_end, count_only: true, ..Default::default() };
+    range(url, request).expect("a read").count
 }
 
 /// One member has a corrupt key file, and later another has a corrupt value file.
@@ -146,15 +165,10 @@ fn corrupt_key_file_and_value_file_are_rebuilt_from_peers() {
     let settings =
         [("snapshot-count", "100"), ("memory-budget-bytes", "268435456"), ("max-txn-ops", "6000")];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), MEMBERS, "linked", &settings);
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
-    let _context = runtime.enter();
-    let client = |url: &str| rpc::kv(rpc::channel(url, REBUILD_TIMEOUT));
+    let urls = cluster.endpoints();
     let random = random_value();
     let last = (0..30).map(|_| put_txn(["last".to_owned()], b""));
-    let mut kv = client(&cluster.members[0].client_url);
-    for txn in put_large_values().into_iter().chain(put_many_keys()).chain(last) {
-        runtime.block_on(kv.txn(txn)).expect("a txn");
-    }
+    commit(&urls[0], put_large_values().into_iter().chain(put_many_keys()).chain(last));
     for (position, prefix) in ["keys-", "values-"].into_iter().enumerate() {
         let saved = cluster.server(position).wait_log("saved snapshot", REBUILD_TIMEOUT);
         saved.unwrap_or_else(|text| panic!("{text}"));
@@ -166,14 +180,11 @@ fn corrupt_key_file_and_value_file_are_rebuilt_from_peers() {
         server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
         server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
         assert!(server.log_text().contains(&format!("store/{prefix}")), "{}", server.log_tail());
-        let mut kv = client(&cluster.members[position].client_url);
-        let mut range = |request| runtime.block_on(kv.range(request)).expect("a read").into_inner();
         for key in 0..LARGE_VALUES {
-            let found =
-                range(RangeRequest { key: format!("large{key}").into(), ..Default::default() });
+            let found = get_large_value(&urls[position], key).expect("a read");
             assert!(found.kvs[0].value == random[key..], "large{key} differs");
         }
-        assert_eq!(range(count_many_keys()).count, MANY_KEYS as i64);
+        assert_eq!(count_many_keys(&urls[position]), MANY_KEYS as i64);
     }
 }
 
@@ -183,14 +194,9 @@ fn idle_single_member_repairs_its_index_before_it_stops() {
     let settings =
         [("snapshot-count", "30"), ("max-txn-ops", "6000"), ("scrub-interval", "500000000")];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 1, "index", &settings);
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
-    let _context = runtime.enter();
     let url = cluster.members[0].client_url.clone();
-    let client = || rpc::kv(rpc::channel(&url, REBUILD_TIMEOUT));
     // The transactions stay below the entry count, so the first checkpoint has all keys.
-    for txn in put_many_keys() {
-        runtime.block_on(client().txn(txn)).expect("a txn");
-    }
+    commit(&url, put_many_keys());
     write(&url, 25);
     let saved = cluster.server(0).wait_log("saved snapshot", REBUILD_TIMEOUT);
     saved.unwrap_or_else(|text| panic!("{text}"));
@@ -200,9 +206,7 @@ fn idle_single_member_repairs_its_index_before_it_stops() {
         let path = file(&cluster, 0, "store", prefix);
         damage(&path);
         restart_after_report(&mut cluster, &path);
-        let found =
-            runtime.block_on(client().range(count_many_keys())).expect("a read").into_inner();
-        assert_eq!(found.count, MANY_KEYS as i64);
+        assert_eq!(count_many_keys(&url), MANY_KEYS as i64);
     }
 }
 
@@ -228,19 +232,11 @@ fn single_member_starts_after_corruption_in_its_newest_value_file() {
         // A checkpoint is due just before the first WAL segment is full, and waits for its seal.
         let settings = [("memory-budget-bytes", "120000000"), ("scrub-interval", interval)];
         let mut cluster = Cluster::start_with(&programs::subject_etcd(), 1, "shared", &settings);
-        let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
-        let _context = runtime.enter();
         let url = cluster.members[0].client_url.clone();
-        let client = || rpc::kv(rpc::channel(&url, REBUILD_TIMEOUT));
-        for txn in put_large_values() {
-            runtime.block_on(client().txn(txn)).expect("a txn");
-        }
+        commit(&url, put_large_values());
         let saved = cluster.server(0).wait_log("saved snapshot", REBUILD_TIMEOUT);
         saved.unwrap_or_else(|text| panic!("{text}"));
-        let is_readable = |key: usize| {
-            let get = RangeRequest { key: format!("large{key}").into(), ..Default::default() };
-            runtime.block_on(client().range(get)).is_ok_and(|it| it.get_ref().count == 1)
-        };
+        let is_readable = |key| get_large_value(&url, key).is_ok_and(|found| found.count == 1);
         // Empty the cache.
         restart(&mut cluster);
         let path = file(&cluster, 0, "store", "values-");
