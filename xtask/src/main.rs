@@ -43,7 +43,7 @@ fn main() -> ExitCode {
         ["codegen", "--check"] => codegen::run(true),
         ["dist", rest @ ..] => dist::run(rest),
         ["bench", rest @ ..] => run_tool("release", "quoin-bench", rest),
-        ["sim", rest @ ..] => run_tool("sim", "quoin-sim", rest),
+        ["sim", rest @ ..] => run_tool("release", "quoin-sim", rest),
         ["fuzz", "all", rest @ ..] if !rest.is_empty() => fuzz::run_all(rest),
         ["fuzz", "keep"] => fuzz::keep(),
         ["fuzz", target, rest @ ..] => fuzz::run(target, rest),
