@@ -1,6 +1,6 @@
 """CoreDNS answers from the records that its etcd plugin reads: with a user, over TLS.
 
-tests/tests/clients.rs gives the program, a port for it, and the arguments of all scripts.
+tests/black_box/clients.rs gives the program, a port for it, and the arguments of all scripts.
 """
 
 import json

@@ -115,7 +115,7 @@ fn upstream(variable: &str, name: &str) -> PathBuf {
 }
 
 fn built(name: &str) -> Option<PathBuf> {
-    Some(target_dir().join("release").join(name))
+    Some(target_dir().join("debug").join(name))
 }
 
 fn on_path(name: &str) -> Option<PathBuf> {

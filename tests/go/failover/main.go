@@ -1,6 +1,6 @@
 // Writes, reads and renews a lease with clientv3 while the leader is killed, and checks the results.
 //
-// Each argument is one member's endpoint. tests/tests/failover.rs sends one command per line, each of
+// Each argument is one member's endpoint. tests/black_box/failover.rs sends one command per line, each of
 // which gets one line in response:
 //
 //	start N  starts the workers at every member except number N, and returns once all have written

@@ -8,9 +8,9 @@ use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 use quoin_tests::v2::auth::base64;
 use quoin_tests::v2::http::Request;
 
-use crate::LIMITED_CALLS_MAX;
-use crate::entry::http;
-use crate::stack::Stack;
+use super::LIMITED_CALLS_MAX;
+use super::entry::http;
+use super::stack::Stack;
 
 const V3_ROOT: &str = "root:secret";
 const V2_ROOT: &str = "root:old";

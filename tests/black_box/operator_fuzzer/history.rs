@@ -9,7 +9,7 @@ use std::time::Instant;
 use prost::bytes::Bytes;
 use quoin_api::mvccpb::KeyValue;
 
-use crate::Verdict;
+use super::Verdict;
 
 /// A put, or a delete if it has no value.
 #[derive(Clone, Debug)]

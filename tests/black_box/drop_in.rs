@@ -2,17 +2,11 @@
 //! HTTP clients.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
-#[path = "drop_in/commands.rs"]
 mod commands;
-#[path = "drop_in/forms.rs"]
 mod forms;
-#[path = "drop_in/hosts.rs"]
 mod hosts;
-#[path = "drop_in/http.rs"]
 mod http;
-#[path = "drop_in/process.rs"]
 mod process;
-#[path = "drop_in/terminal.rs"]
 mod terminal;
 
 use std::path::Path;

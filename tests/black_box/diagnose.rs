@@ -224,7 +224,7 @@ fn reports_disk_filled_by_another_process() {
 fn reports_packet_loss_between_members() {
     if !links::is_inside() {
         unshare_args("--net", &["nft", "add table ip probe"]);
-        assert!(links::run_inside("reports_packet_loss_between_members"));
+        assert!(links::run_inside("diagnose::reports_packet_loss_between_members"));
         return;
     }
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "diagnose-loss");

@@ -9,11 +9,11 @@ use quoin_tests::rng::Rng;
 use quoin_tests::server::READY;
 use tonic::{Code, Status};
 
-use crate::check::{self, NotServingReason};
-use crate::client::{Client, PREFIX};
-use crate::files::{self, text};
-use crate::world::{Node, Program, World, wait_for};
-use crate::{Verdict, backups, members, workload};
+use super::check::{self, NotServingReason};
+use super::client::{Client, PREFIX};
+use super::files::{self, text};
+use super::world::{Node, Program, World, wait_for};
+use super::{Verdict, backups, members, workload};
 
 /// Path fragments that identify kinds of files. The kind is drawn before the file, so that kinds
 /// with many files do not dominate.

@@ -8,9 +8,9 @@ use quoin_api::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::Verdict;
-use crate::client::Client;
-use crate::world::{POLL, Program, TIMEOUT, World};
+use super::Verdict;
+use super::client::Client;
+use super::world::{POLL, Program, TIMEOUT, World};
 
 /// Tolerance for TTL checks, because both reported TTLs and lease checkpoints are in whole seconds.
 const LEASE_ROUNDING: Duration = Duration::from_secs(3);

@@ -3,9 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failure in a helper is a failure of its test")]
 
-#[path = "backup_safety/procedures.rs"]
 mod procedures;
-#[path = "backup_safety/s3.rs"]
 mod s3;
 
 use std::fs;

@@ -14,8 +14,8 @@ use quoin_tests::v2::http::Request;
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use crate::entry::{self, Entry};
-use crate::table::Row;
+use super::entry::{self, Entry};
+use super::table::Row;
 
 /// `stranger` has no role, and `tenant` may use all keys.
 const SETUP: [&str; 12] = [

@@ -86,7 +86,7 @@ impl ChaosFault {
 
 #[test]
 fn guarantees_hold_under_faults() {
-    if !links::is_inside() && links::run_inside("guarantees_hold_under_faults") {
+    if !links::is_inside() && links::run_inside("chaos::guarantees_hold_under_faults") {
         return;
     }
     let cycles = number_of_cycles();

@@ -7,11 +7,11 @@ use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::{metrics, programs};
 use tonic::Status;
 
-use crate::client::{Client, PASSWORD};
-use crate::files::{self, text};
-use crate::history::History;
-use crate::world::{Program, World, wait_for};
-use crate::{Verdict, workload};
+use super::client::{Client, PASSWORD};
+use super::files::{self, text};
+use super::history::History;
+use super::world::{Program, World, wait_for};
+use super::{Verdict, workload};
 
 pub(crate) fn save_snapshot(world: &mut World) -> Verdict {
     let (at, path) = (world.pick_voter(), world.new_path("snapshot"));
@@ -180,7 +180,7 @@ fn restart_wiped(world: &mut World) -> Verdict {
     node.config.initial_cluster = format!("{}={}", node.config.name, node.config.peer_url);
     node.config.settings.retain(|(flag, _)| *flag != "initial-cluster-state");
     world.start_unchanged(0);
-    world.nodes[0].server().wait_log("passed a test restore", crate::world::TIMEOUT)?;
+    world.nodes[0].server().wait_log("passed a test restore", super::world::TIMEOUT)?;
     world.stop(0).map(drop)
 }
 

@@ -9,12 +9,12 @@ use quoin_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quoin_tests::rng::Rng;
 use tonic::Status;
 
-use crate::client::PREFIX;
-use crate::files::{self, text};
-use crate::history::Write;
-use crate::workload::{self, VALUE_MARK};
-use crate::world::{World, wait_for};
-use crate::{Verdict, check};
+use super::client::PREFIX;
+use super::files::{self, text};
+use super::history::Write;
+use super::workload::{self, VALUE_MARK};
+use super::world::{World, wait_for};
+use super::{Verdict, check};
 
 /// Flags whose small values would reject the load, or checkpoint before a WAL segment is full.
 pub(crate) const OMITTED_FLAGS: &[&str] =

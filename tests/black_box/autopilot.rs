@@ -2,7 +2,6 @@
 //!
 //! `AUTOPILOT_OPERATIONS` sets the number of random operations.
 
-#[path = "autopilot/fleet.rs"]
 mod fleet;
 
 use std::collections::BTreeSet;

@@ -14,12 +14,12 @@ use quoin_api::etcdserverpb::{
 use quoin_tests::server::Server;
 use tonic::{Code, Status};
 
-use crate::client::{Client, PASSWORD};
-use crate::files::{self, text};
-use crate::history::Write;
-use crate::workload::with_traffic;
-use crate::world::{Program, World, wait_for};
-use crate::{
+use super::client::{Client, PASSWORD};
+use super::files::{self, text};
+use super::history::Write;
+use super::workload::with_traffic;
+use super::world::{Program, World, wait_for};
+use super::{
     Verdict, backups, check, damage, is_skipped, large_store, members, restarts, workload,
 };
 

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use tungstenite::WebSocket;
 use tungstenite::protocol::Role;
 
-use crate::table::Row;
+use super::table::Row;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The result of a stream that closes without a message or an error.

@@ -16,29 +16,17 @@
 //! A seed fixes the operator's choices, but not the timing of the processes. A failure prints the
 //! seed, the steps and the end of each log. `QUOIN_KEEP=1` keeps the directories.
 
-#[path = "operator_fuzzer/backups.rs"]
 mod backups;
-#[path = "operator_fuzzer/check.rs"]
 mod check;
-#[path = "operator_fuzzer/client.rs"]
 mod client;
-#[path = "operator_fuzzer/damage.rs"]
 mod damage;
-#[path = "operator_fuzzer/files.rs"]
 mod files;
-#[path = "operator_fuzzer/history.rs"]
 mod history;
-#[path = "operator_fuzzer/large_store.rs"]
 mod large_store;
-#[path = "operator_fuzzer/members.rs"]
 mod members;
-#[path = "operator_fuzzer/restarts.rs"]
 mod restarts;
-#[path = "operator_fuzzer/sequence.rs"]
 mod sequence;
-#[path = "operator_fuzzer/workload.rs"]
 mod workload;
-#[path = "operator_fuzzer/world.rs"]
 mod world;
 
 use std::ops::Range;

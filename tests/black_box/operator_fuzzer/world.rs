@@ -12,9 +12,9 @@ use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 use tonic::{Code, Status};
 
-use crate::client::Client;
-use crate::history::History;
-use crate::{Verdict, is_skipped};
+use super::client::Client;
+use super::history::History;
+use super::{Verdict, is_skipped};
 
 /// Timeout for every wait.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -229,7 +229,7 @@ impl World {
     pub(crate) fn start(&mut self, at: usize) {
         let mut settings = draw_flags(&mut self.rng, FLAGS);
         settings.retain(|(flag, _)| {
-            !self.is_large || !crate::large_store::OMITTED_FLAGS.contains(flag)
+            !self.is_large || !super::large_store::OMITTED_FLAGS.contains(flag)
         });
         // etcd obeys `--force-new-cluster` at every start.
         let is_quoin = self.nodes[at].program == Program::Quoin;

@@ -1,7 +1,6 @@
 //! Checks the Helm chart against a real Kubernetes API server, without running its pods.
 
-#[path = "chart/script.rs"]
-mod script;
+pub(crate) mod script;
 
 #[test]
 fn chart_passes_lint_and_the_restricted_pod_security_level() {

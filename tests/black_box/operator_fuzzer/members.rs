@@ -6,8 +6,8 @@ use quoin_api::etcdserverpb::{
 };
 use tonic::Status;
 
-use crate::world::{Program, World};
-use crate::{Verdict, check, files};
+use super::world::{Program, World};
+use super::{Verdict, check, files};
 
 pub(crate) const MEMBERS_MAX: usize = 4;
 const JOIN_ATTEMPTS: usize = 10;
@@ -131,7 +131,7 @@ pub(crate) fn move_leader(world: &mut World) -> Verdict {
         }
         let leader = ids.iter().position(|id| *id == leader_id);
         let leader = voters[leader.ok_or_else(|| Status::unavailable("no leader"))?];
-        let leader = crate::client::Client::root(world.nodes[leader].url())?;
+        let leader = super::client::Client::root(world.nodes[leader].url())?;
         leader.send("Maintenance/MoveLeader", &MoveLeaderRequest { target_id })
     })
 }

@@ -1,7 +1,6 @@
 //! Tests `member/snap/db` and the data directory locks, as seen by etcd, restore tools and
 //! installers.
 
-#[path = "etcd_db/rollback.rs"]
 mod rollback;
 
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::rng::Rng;
 
-use crate::workload::VALUE_MARK;
+use super::workload::VALUE_MARK;
 
 /// Returns all files under `dir`, sorted, except preallocated and incomplete ones.
 pub(crate) fn list(dir: &Path) -> Vec<PathBuf> {

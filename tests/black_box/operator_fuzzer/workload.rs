@@ -15,10 +15,10 @@ use quoin_api::etcdserverpb::{
 use quoin_tests::rng::Rng;
 use tonic::Status;
 
-use crate::Verdict;
-use crate::client::{Client, PREFIX};
-use crate::history::{History, Lease, Write};
-use crate::world::{POLL, World};
+use super::Verdict;
+use super::client::{Client, PREFIX};
+use super::history::{History, Lease, Write};
+use super::world::{POLL, World};
 
 /// Longer than any sequence, so that no lease expires.
 const LEASE_TTL_S: i64 = 600;

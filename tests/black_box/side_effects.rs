@@ -7,11 +7,8 @@ use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 
-#[path = "side_effects/audit.rs"]
 mod audit;
-#[path = "side_effects/limits.rs"]
 mod limits;
-#[path = "side_effects/tools.rs"]
 mod tools;
 
 const PATIENCE: Duration = Duration::from_secs(60);

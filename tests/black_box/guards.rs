@@ -3,13 +3,9 @@
 //! `guards/table.txt` has the expected results. The methods come from the protocol files, so a
 //! new one fails here until it has a row. `rights.rs` covers permissions on keys in depth.
 
-#[path = "guards/entry.rs"]
 mod entry;
-#[path = "guards/stack.rs"]
 mod stack;
-#[path = "guards/table.rs"]
 mod table;
-#[path = "guards/v2.rs"]
 mod v2;
 
 use std::time::{Duration, Instant};

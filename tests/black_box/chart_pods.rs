@@ -2,7 +2,7 @@
 //! client writes. Needs root. `QUOIN_IMAGE_ROOT` names an unpacked image to run them from.
 
 #[path = "chart/script.rs"]
-mod script;
+use crate::chart::script;
 
 #[test]
 fn no_write_is_lost_by_scaling_upgrades_lost_volumes_or_a_restore() {

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use quoin_tests::cluster::Member;
 use quoin_tests::server::{READY, Server};
 
-use crate::client::Client;
-use crate::files::{self, text};
-use crate::world::{Archive, POLL, Program, World};
-use crate::{Verdict, check, members, workload};
+use super::client::Client;
+use super::files::{self, text};
+use super::world::{Archive, POLL, Program, World};
+use super::{Verdict, check, members, workload};
 
 /// How long to observe a second process on a locked directory. etcd waits for the lock instead of
 /// exiting.

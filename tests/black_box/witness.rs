@@ -2,7 +2,6 @@
 //!
 //! `WITNESS_FAULTS` sets the number of kills and partitions per kind of witness.
 
-#[path = "witness/site.rs"]
 mod site;
 
 use std::path::Path;
