@@ -16,6 +16,7 @@ pub mod keys;
 pub mod metadata;
 pub mod peer_extensions;
 pub mod replica;
+pub mod resend;
 pub mod rpc;
 pub mod varint;
 

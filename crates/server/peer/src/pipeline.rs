@@ -1,6 +1,7 @@
 //! The pipeline: sends each message as a POST request. Used while a peer has no stream attached.
 //!
 //! A few workers share one queue. Each reuses its connection for as long as the peer keeps it open.
+//! If a reused connection fails, [`may_resend`] decides whether the message is posted again.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use prost::Message as _;
 use quoin_api::raftpb::Message;
+use quoin_api::resend::{Delivery, may_resend};
 use quoin_log::record;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -65,6 +67,12 @@ pub(super) enum PostError {
     Status(StatusCode, &'static str),
 }
 
+/// A connection failure before the response to a POST was complete.
+struct ConnectionFailure {
+    error: PeerRequestError,
+    delivery: Delivery,
+}
+
 async fn work(link: Arc<PeerLink>, messages: Arc<Mutex<queue::Receiver>>) {
     let mut kept = None;
     loop {
@@ -76,7 +84,7 @@ async fn work(link: Arc<PeerLink>, messages: Arc<Mutex<queue::Receiver>>) {
         let body = Bytes::from(message.encode_to_vec());
         let length = body.len() as u64;
         let url = link.pick();
-        let post = post(&link, &url, &mut kept, body);
+        let post = post(&link, &url, &mut kept, &message, body);
         match timeout(limits::POST_DEADLINE, post).await.unwrap_or(Err(PostError::Timeout)) {
             Ok(()) => {
                 link.activate();
@@ -104,48 +112,66 @@ async fn work(link: Arc<PeerLink>, messages: Arc<Mutex<queue::Receiver>>) {
     }
 }
 
-/// Posts one message over the `kept` connection, or over a new one if there is none or it has
-/// failed.
+/// Posts `message`, encoded as `body`, over the `kept` connection. Uses a new connection if there
+/// is none, or if the kept one fails and the message may be resent.
 async fn post(
     link: &PeerLink,
     url: &PeerUrl,
     kept: &mut Option<(PeerUrl, PeerConnection)>,
+    message: &Message,
     body: Bytes,
 ) -> Result<(), PostError> {
     if let Some((at, mut connection)) = kept.take()
         && at == *url
-        && let Ok(result) = exchange(link, url, &mut connection, body.clone()).await
     {
-        *kept = connection.driver.is_some().then_some((at, connection));
-        return result;
+        match exchange(link, url, &mut connection, body.clone()).await {
+            Ok(result) => {
+                *kept = connection.driver.is_some().then_some((at, connection));
+                return result;
+            }
+            Err(failure) if may_resend(message, failure.delivery) => {}
+            Err(failure) => return Err(failure.error.into()),
+        }
     }
+
     let mut connection = dial::connect(&link.shared, url, ReadTimeout::Disabled).await?;
-    let result = exchange(link, url, &mut connection, body).await?;
+    let exchanged = exchange(link, url, &mut connection, body).await;
+    let result = exchanged.map_err(|failure| failure.error)?;
     *kept = connection.driver.is_some().then(|| (url.clone(), connection));
     result
 }
 
-/// Sends one request and checks the response. The outer error is a connection failure, after which
-/// the request can be retried on another connection because Raft tolerates duplicates.
+/// Sends one request and checks the response.
 async fn exchange(
     link: &PeerLink,
     url: &PeerUrl,
     connection: &mut PeerConnection,
     body: Bytes,
-) -> Result<Result<(), PostError>, PeerRequestError> {
+) -> Result<Result<(), PostError>, ConnectionFailure> {
     const PATH: &str = "/raft";
     let PeerConnection { sender, driver } = connection;
     let content = "application/protobuf";
     let request = dial::post(&link.shared, url, PATH, content, dial::fixed(body));
-    dial::drive(driver, async {
+
+    let mut delivery = Delivery::NotSent;
+    let exchanged = dial::drive(driver, async {
         sender.ready().await?;
-        let response = sender.send_request(request).await?;
+        delivery = Delivery::Unknown;
+        let response = sender.try_send_request(request).await.map_err(|error| {
+            // hyper returns the request only if it found the connection closed before writing.
+            if error.message().is_some() {
+                delivery = Delivery::NotSent;
+            }
+            error.into_error()
+        })?;
+
         let status = response.status();
         let cluster = headers::text(response.headers(), &headers::CLUSTER_ID).to_owned();
         let response_body = dial::read_body(response).await?;
         Ok(check_response(link, PATH, status, &cluster, &response_body))
     })
-    .await
+    .await;
+    exchanged.map_err(|error| ConnectionFailure { error, delivery })
 }
 
 /// Converts a peer's response to a POST into a result. A 403 also reports this member's removal.

@@ -8,4 +8,5 @@ mod faults;
 mod harness;
 mod leases;
 mod requests;
+mod resend;
 mod snapshots;
