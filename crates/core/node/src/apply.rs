@@ -113,7 +113,9 @@ impl<C: ClientWaiters> Node<C> {
         }
         self.applied_to_leases(entry, previous, &applied);
         if entry.term > previous {
-            self.counts.retried_writes += self.writes.retry_before(entry.term) as u64;
+            let lost = self.writes.retry_before(entry.term);
+            self.counts.retried_writes += lost.queued;
+            self.fail_unproposed(lost.overtaken);
         }
         if let Some(waiter) = self.writes.take(applied.request_id) {
             turn.completions.push(Completion::Write(waiter, Ok(applied)));

@@ -47,7 +47,12 @@ impl<T> ById<T> {
     }
 
     pub(crate) fn contains(&self, id: u64) -> bool {
-        self.find(id).is_ok_and(|at| self.slots[at].1.is_some())
+        self.get(id).is_some()
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<&T> {
+        let at = self.find(id).ok()?;
+        self.slots[at].1.as_ref()
     }
 
     pub(crate) fn remove(&mut self, id: u64) -> Option<T> {
@@ -69,6 +74,11 @@ impl<T> ById<T> {
     pub(crate) fn first(&self) -> Option<(u64, &T)> {
         let (id, value) = self.slots.front()?;
         value.as_ref().map(|value| (*id, value))
+    }
+
+    /// Iterates over the IDs, oldest first.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = u64> {
+        self.slots.iter().filter(|(_, value)| value.is_some()).map(|(id, _)| *id)
     }
 
     /// Iterates over the values, oldest first.

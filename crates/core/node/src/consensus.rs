@@ -10,23 +10,17 @@ use quoin_store::{Checkpoint, StoredConfState};
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
 use crate::received_snapshots::received_id;
-use crate::{ClientWaiters, NodeEvent, RequestFailure, SnapshotToSend, Turn};
+use crate::{ClientWaiters, Completion, NodeEvent, RequestFailure, SnapshotToSend, Turn};
 
 impl<C: ClientWaiters> Node<C> {
     /// Passes pending proposals and reads to Raft.
     pub(crate) fn submit_pending(&mut self) {
         let leader = self.raft.leader();
         let can_propose = self.leadership.accepts_proposals(leader, self.options.id);
-        // Backpressure: unflushed records stay in memory, and clients can write faster than
-        // checkpoints flush.
-        let is_held = self.writes.has_proposals() && self.backlog().throttles_proposals();
-        self.counts.held_turns += u64::from(is_held);
-        if self.writes.has_proposals() && can_propose && !is_held {
-            let is_fenced = self.leadership.accepts_fence(leader, self.options.id);
-            let propose = if is_fenced { Raft::propose_fenced } else { Raft::propose };
-            let fence = is_fenced.then(|| self.raft.term());
-            self.writes.offer(fence, |batch| propose(&mut self.raft, batch).is_ok());
+        if self.writes.has_proposals() {
+            self.submit_writes(can_propose);
         }
+
         let led_term = (leader == self.options.id).then(|| self.raft.term());
         let propose = |batch: &[Bytes]| can_propose && self.raft.propose(batch.to_vec()).is_ok();
         self.forwarded.offer(self.now, led_term, propose);
@@ -39,6 +33,35 @@ impl<C: ClientWaiters> Node<C> {
         for context in retried.into_iter().chain(started) {
             // Without a leader the round is lost; it is retried until its reads expire.
             self.raft.read_index(context).ok();
+        }
+    }
+
+    /// Proposes the queued writes of this node's clients, unless they must wait.
+    fn submit_writes(&mut self, can_propose: bool) {
+        // Backpressure: unflushed records stay in memory, and clients can write faster than
+        // checkpoints flush.
+        let is_throttled = self.backlog().throttles_proposals();
+        self.counts.held_turns += u64::from(is_throttled);
+        if !can_propose || is_throttled || self.writes.may_retry_before(self.raft.term()) {
+            return self.writes.hold();
+        }
+
+        let abandoned = self.writes.take_abandoned(C::is_abandoned);
+        self.fail_unproposed(abandoned);
+        if !self.writes.has_proposals() {
+            return;
+        }
+
+        let is_fenced = self.leadership.accepts_fence(self.raft.leader(), self.options.id);
+        let propose = if is_fenced { Raft::propose_fenced } else { Raft::propose };
+        let fence = is_fenced.then(|| self.raft.term());
+        self.writes.offer(fence, |batch| propose(&mut self.raft, batch).is_ok());
+    }
+
+    /// Fails writes whose proposals were dropped and can never commit.
+    pub(crate) fn fail_unproposed(&mut self, waiters: Vec<C::Write>) {
+        for waiter in waiters {
+            self.completions.push(Completion::Write(waiter, Err(RequestFailure::NeverProposed)));
         }
     }
 

@@ -1,6 +1,8 @@
 //! Unit tests for request IDs, waiters, reads, the raftpb mapping and fatal errors. The simulator
 //! tests complete clusters.
 
+mod retries;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -216,6 +218,14 @@ fn contradictory_membership_is_rejected() {
 
 /// Starts member 1 of a two-member cluster in `dir`.
 fn start(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Recovered<()>, RecoverError> {
+    start_with(fs, dir)
+}
+
+/// Like [`start`], with the waiter types `C`.
+fn start_with<C: crate::ClientWaiters>(
+    fs: &Arc<dyn FileSystem>,
+    dir: &DataDir,
+) -> Result<Recovered<C>, RecoverError> {
     let member = |id| Member { id, peer_urls: vec![format!("http://m{id}")], ..Member::default() };
     let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
     let bootstrap = Bootstrap { metadata, members: vec![member(1), member(2)] };

@@ -103,7 +103,7 @@ pub struct TurnCounts {
     pub slow_reads: u64,
     /// Number of leader changes that failed pending lease requests.
     pub failed_reads: u64,
-    /// Writes that were proposed again because their leader failed.
+    /// Writes that were queued for another attempt because their leader failed.
     pub retried_writes: u64,
     /// Expired leases that this member revoked as the leader.
     pub leases_expired: u64,
@@ -145,6 +145,12 @@ pub trait ClientWaiters: Debug {
     /// Waiter for the list of all leases.
     type LeaseList: Debug;
 
+    /// Returns whether the client of a write has stopped waiting. The node asks before it proposes
+    /// a write that had to wait or was lost with its leader, and drops the write if so.
+    fn is_abandoned(_waiter: &Self::Write) -> bool {
+        false
+    }
+
     /// Called when a proposed write times out. The returned waiter, if any, is completed only if
     /// the entry is eventually applied.
     fn late_waiter(_id: u64, _timed_out: &Self::Write) -> Option<Self::Write> {
@@ -176,7 +182,8 @@ pub enum Completion<C: ClientWaiters> {
 /// The reason a request failed. Unless noted otherwise, a failed write may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestFailure {
-    /// No leader accepted the proposal before the deadline. The write will not take effect.
+    /// No leader accepted the proposal before the deadline, before its client left, or before a
+    /// newer write overtook it. The write will not take effect.
     NeverProposed,
     /// The deadline passed.
     Timeout,

@@ -34,6 +34,10 @@ impl<W> Waiters<W> {
         self.by_id.contains(id)
     }
 
+    pub(crate) fn get(&self, id: u64) -> Option<&W> {
+        self.by_id.get(id).map(|waiting| &waiting.waiter)
+    }
+
     /// Removes and returns the waiter for request `id`.
     pub(crate) fn take(&mut self, id: u64) -> Option<W> {
         self.by_id.remove(id).map(|waiting| waiting.waiter)

@@ -4,8 +4,11 @@
 //! Invariants:
 //! - A proposal that is still queued was never sent or can never commit, so its client can be
 //!   certain that it has no effect.
-//! - Each waiter completes exactly once: when its entry is applied, at its deadline, or at
-//!   shutdown.
+//! - Each waiter completes exactly once: when its entry is applied, when its proposal is dropped,
+//!   at its deadline, or at shutdown.
+//! - A proposal that had to wait, or was lost with its leader, is dropped if its client has left.
+//!   That client may have made a newer write since, through any member.
+//! - A lost proposal is retried before this node's newer writes, or not at all.
 
 use bytes::Bytes;
 use quoin_raft::Term;
@@ -49,6 +52,8 @@ pub(crate) struct PendingWrites<W> {
     /// Encoded requests that Raft has not accepted yet, by request ID.
     proposals: ById<Bytes>,
     proposals_bytes: usize,
+    /// Whether a queued proposal has waited since an earlier turn.
+    has_waited: bool,
     attempts: Attempts,
     waiters: Waiters<W>,
     /// Waiters without a deadline, for writes that timed out and may still commit.
@@ -64,11 +69,21 @@ pub(crate) struct ExpiredWrite<W> {
     pub(crate) was_proposed: bool,
 }
 
+/// The writes that were lost with their leader.
+#[derive(Debug)]
+pub(crate) struct LostWrites<W> {
+    /// The number of writes that are queued again.
+    pub(crate) queued: u64,
+    /// The waiters of the writes that a newer one overtook. The caller must fail them.
+    pub(crate) overtaken: Vec<W>,
+}
+
 impl<W> PendingWrites<W> {
     pub(crate) fn new() -> Self {
         Self {
             proposals: ById::new(),
             proposals_bytes: 0,
+            has_waited: false,
             attempts: Attempts::new(),
             waiters: Waiters::new(),
             late: ById::new(),
@@ -95,13 +110,55 @@ impl<W> PendingWrites<W> {
         }
     }
 
-    /// Queues the fenced proposals from before `term` again, and returns their number. Call this
-    /// when the first entry of `term` is applied.
-    pub(crate) fn retry_before(&mut self, term: Term) -> usize {
-        let lost = self.attempts.take_before(term);
-        let count = lost.len();
-        lost.into_iter().for_each(|(id, data)| self.enqueue(id, data));
-        count
+    /// Removes the proposal of request `id` from the queue. Returns false if it is not queued.
+    fn dequeue(&mut self, id: u64) -> bool {
+        let Some(proposal) = self.proposals.remove(id) else { return false };
+        self.proposals_bytes -= proposal.len();
+        true
+    }
+
+    /// Returns whether a proposal from before `term` may still need a retry. Newer writes must wait
+    /// until then, or the retry would overwrite them.
+    pub(crate) fn may_retry_before(&self, term: Term) -> bool {
+        self.attempts.has_before(term)
+    }
+
+    /// Queues the fenced proposals from before `term` again. The queue is ordered by request ID, so
+    /// they precede newer writes. Call this when the first entry of `term` is applied.
+    pub(crate) fn retry_before(&mut self, term: Term) -> LostWrites<W> {
+        let mut lost = LostWrites { queued: 0, overtaken: Vec::new() };
+        for attempt in self.attempts.take_before(term) {
+            if attempt.is_overtaken {
+                lost.overtaken.extend(self.waiters.take(attempt.id));
+            } else {
+                self.enqueue(attempt.id, attempt.data);
+                self.has_waited = true;
+                lost.queued += 1;
+            }
+        }
+        lost
+    }
+
+    /// Records that the queued proposals must wait for a later turn.
+    pub(crate) fn hold(&mut self) {
+        self.has_waited = true;
+    }
+
+    /// Drops the queued proposals whose clients have left, and returns their waiters. Does nothing
+    /// unless a proposal has waited, which keeps `is_abandoned` off the hot path.
+    pub(crate) fn take_abandoned(&mut self, is_abandoned: impl Fn(&W) -> bool) -> Vec<W> {
+        if !std::mem::take(&mut self.has_waited) {
+            return Vec::new();
+        }
+
+        let has_left = |id: &u64| self.waiters.get(*id).is_some_and(&is_abandoned);
+        let ids: Vec<u64> = self.proposals.ids().filter(has_left).collect();
+        let mut abandoned = Vec::new();
+        for id in ids {
+            self.dequeue(id);
+            abandoned.extend(self.waiters.take(id));
+        }
+        abandoned
     }
 
     /// Gives up on retrying the proposals in flight, because a snapshot may include them.
@@ -136,14 +193,16 @@ impl<W> PendingWrites<W> {
     pub(crate) fn offer(&mut self, fence: Option<Term>, propose: impl FnOnce(Vec<Bytes>) -> bool) {
         // Raft rejects the whole batch during a leadership transfer or when too many bytes are
         // uncommitted. The batch is then retried every turn until its waiters time out.
-        if propose(self.proposals.values().cloned().collect()) {
-            for (id, data) in self.proposals.drain() {
-                if let Some(term) = fence {
-                    self.attempts.insert(id, term, data);
-                }
-            }
-            self.proposals_bytes = 0;
+        if !propose(self.proposals.values().cloned().collect()) {
+            return self.hold();
         }
+
+        for (id, data) in self.proposals.drain() {
+            if let Some(term) = fence {
+                self.attempts.insert(id, term, data);
+            }
+        }
+        self.proposals_bytes = 0;
     }
 
     /// Returns the number of writes waiting to be applied.
@@ -156,9 +215,9 @@ impl<W> PendingWrites<W> {
         self.waiters.contains(id) || self.late.contains(id)
     }
 
-    /// Removes and returns the waiter for request `id`, including a late waiter.
+    /// Removes and returns the waiter for the applied request `id`, including a late waiter.
     pub(crate) fn take(&mut self, id: u64) -> Option<W> {
-        self.attempts.forget(id);
+        self.attempts.applied(id);
         self.waiters.take(id).or_else(|| self.late.remove(id))
     }
 
@@ -167,9 +226,8 @@ impl<W> PendingWrites<W> {
     pub(crate) fn take_expired(&mut self, now: u64) -> Option<ExpiredWrite<W>> {
         let (id, waiter) = self.waiters.take_expired(now)?;
         self.attempts.forget(id);
-        let proposal = self.proposals.remove(id);
-        self.proposals_bytes -= proposal.as_ref().map_or(0, Bytes::len);
-        Some(ExpiredWrite { id, waiter, was_proposed: proposal.is_none() })
+        let was_proposed = !self.dequeue(id);
+        Some(ExpiredWrite { id, waiter, was_proposed })
     }
 
     /// Removes and returns all waiters except late waiters, oldest first.
@@ -194,17 +252,17 @@ mod tests {
     #[test]
     fn only_awaited_fenced_proposals_of_earlier_terms_are_retried() {
         let mut writes = PendingWrites::new();
-        let fences = [Some(2), Some(2), Some(2), None, Some(3)];
+        let fences = [Some(2), Some(2), Some(2), None];
         for (id, fence) in (0..).zip(fences) {
             writes.push(id, Bytes::from(id.to_string()), 1 + id, ());
             writes.offer(fence.map(Term), |_| true);
         }
         assert!(writes.take_expired(1).is_some() && writes.take(1).is_some());
-        assert_eq!([writes.retry_before(Term(3)), writes.retry_before(Term(3))], [1, 0]);
+        assert_eq!([2, 3, 3].map(|term| writes.retry_before(Term(term)).queued), [0, 1, 0]);
         writes.offer(Some(Term(3)), |batch| batch == ["2"]);
         assert!(!writes.has_proposals());
         writes.forget_attempts();
-        assert_eq!(writes.retry_before(Term(4)), 0);
+        assert_eq!(writes.retry_before(Term(4)).queued, 0);
     }
 
     #[test]

@@ -23,6 +23,7 @@ use quoin_api::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
     ResponseHeader, TxnRequest, TxnResponse,
 };
+use quoin_runtime::ClientPresence;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -72,7 +73,9 @@ pub(super) async fn acquire(
     let (sender, receiver) = oneshot::channel();
     // Use a separate task, because the RPC may be canceled while the transaction is in flight. The
     // task still receives the claim, and dropping it releases the key.
-    tokio::spawn(async move { drop(sender.send(claim(client, &name, lease, value).await)) });
+    let presence = ClientPresence::default();
+    let task = async move { drop(sender.send(claim(client, &name, lease, value).await)) };
+    tokio::spawn(presence.scope(task));
     receiver.await.map_err(|_| Status::from(Error::Stopped))?
 }
 

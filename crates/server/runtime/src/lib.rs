@@ -19,6 +19,7 @@
 //! In reading order:
 //! - [`NodeHandle`] (propose, confirm reads, load the view) and `proposal` (encoding and metrics)
 //! - `requests` and `inputs` (queues to the consensus thread), and `responses` (queues back)
+//! - `presence` (clients that leave before their handlers end)
 //! - `consensus_thread`, `admission` (fairness under overload) and `log_thread`
 //! - `peer_network` (the transport interface) and `view_notifier` (wakeups for new views)
 //! - `hashes` (compaction hashes), `hash_requests` (requested hashes), `state_points` (state
@@ -42,6 +43,7 @@ mod member_log_lines;
 mod node_metrics;
 mod peer_messages;
 mod peer_network;
+mod presence;
 mod proposal;
 mod raft_log_lines;
 mod requests;
@@ -59,7 +61,8 @@ pub use inputs::{Input, InputReceiver, InputSender, PeerQueuePermit, QueuedInput
 pub use member::{NodeHandle, QueueStats, RequestLimits};
 pub use peer_messages::ReceiveError;
 pub use peer_network::PeerNetwork;
-pub use proposal::{EncodedProposal, ProposalOutcome};
+pub use presence::ClientPresence;
+pub use proposal::{EncodedProposal, ProposalOutcome, Proposer};
 pub use responses::{ReadWaiters, ResponseQueue, RuntimeWaiters, Waiter, error_of};
 pub use state_points::StatePoints;
 pub use view_notifier::{ViewNotifier, ViewNotifiers};

@@ -31,7 +31,8 @@ use crate::background::BackgroundSchedule;
 use crate::corruption::CorruptionState;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{InputSender, PeerQueuePermit, QueuedInput};
-use crate::proposal::{EncodedProposal, ProposalOutcome};
+use crate::presence::PresenceObserver;
+use crate::proposal::{EncodedProposal, ProposalCallback, ProposalOutcome, Proposer};
 use crate::requests::{ClientRequestQueue, QueuedRequest, REQUESTS_BYTES_MAX, REQUESTS_MAX};
 use crate::responses::{Waiter, error_of};
 use crate::state_points::StatePoints;
@@ -131,6 +132,30 @@ struct IndexStatus {
     last_term: AtomicU64,
     last_index: AtomicU64,
     ticks: AtomicU64,
+}
+
+/// Passes a proposal's outcome to the task that awaits it. It also runs if that task is dropped, so
+/// the audit record and the metrics still get the outcome.
+struct TaskProposer {
+    id: u64,
+    record: Option<SharedRecord>,
+    metrics: Arc<Metrics>,
+    sender: oneshot::Sender<Result<Applied, Error>>,
+}
+
+impl Proposer for TaskProposer {
+    fn is_awaited(&self) -> bool {
+        !self.sender.is_closed()
+    }
+
+    fn complete(self, outcome: ProposalOutcome) {
+        if let Some(record) = &self.record {
+            record.set_result(self.id, &outcome.result);
+        }
+        let result = outcome.finish(&self.metrics, self.is_awaited());
+        // The client may have disconnected.
+        drop(self.sender.send(result));
+    }
 }
 
 impl NodeHandle {
@@ -322,22 +347,19 @@ impl NodeHandle {
         proposal
     }
 
-    /// Submits `proposal` and calls `then` exactly once with the outcome. If the request queue
-    /// rejects the proposal, `then` runs before this method returns.
-    pub fn propose_then(
-        &self,
-        proposal: &EncodedProposal,
-        then: impl FnOnce(ProposalOutcome) + Send + 'static,
-    ) {
+    /// Submits `proposal` and completes `proposer` exactly once with the outcome. If the request
+    /// queue rejects the proposal, that happens before this method returns.
+    pub fn propose_then(&self, proposal: &EncodedProposal, proposer: impl Proposer) {
         let pending = proposal.start_timer(&self.metrics);
-        let mut waiter =
-            Waiter::new(move |completion| then(ProposalOutcome { result: completion, pending }));
+        let presence = PresenceObserver::current();
+        let mut waiter = Waiter::with_callback(ProposalCallback { proposer, pending, presence });
         waiter.is_audited = proposal.is_audited;
         let (id, data, urgency) = (proposal.id, proposal.data.clone(), proposal.urgency());
         self.submit(QueuedRequest::Propose { id, data, urgency, demand: proposal.demand, waiter });
     }
 
-    /// Submits `proposal` and waits until this member has applied it.
+    /// Submits `proposal` and waits until this member has applied it. Dropping the future abandons
+    /// the write: it may still commit, but it is not retried or proposed late.
     ///
     /// # Errors
     /// Fails if the proposal is rejected, or if its outcome is unknown, as after a timeout.
@@ -347,14 +369,7 @@ impl NodeHandle {
         let metrics = Arc::clone(&self.metrics);
         let (id, record) = (proposal.id, SharedRecord::current());
         proposal.is_audited = record.is_some();
-        self.propose_then(&proposal, move |outcome| {
-            // This callback runs even if the future is dropped, so the audit record and the metrics
-            // still get the outcome.
-            record.inspect(|record| record.set_result(id, &outcome.result));
-            let result = outcome.finish(&metrics, !sender.is_closed());
-            // The client may have disconnected.
-            drop(sender.send(result));
-        });
+        self.propose_then(&proposal, TaskProposer { id, record, metrics, sender });
         receiver.await.unwrap_or(Err(Error::Stopped))
     }
 

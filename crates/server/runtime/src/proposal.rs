@@ -15,7 +15,8 @@ use quoin_node::{RequestFailure, Urgency};
 use quoin_store::{Applied, RequestKind, RequestUser};
 
 use crate::admission::WriteDemand;
-use crate::responses::error_of;
+use crate::presence::PresenceObserver;
+use crate::responses::{WaiterCallback, error_of};
 
 /// An encoded request that includes its request ID.
 #[derive(Clone, Debug)]
@@ -36,6 +37,23 @@ pub struct EncodedProposal {
 pub struct ProposalOutcome {
     pub(crate) result: Result<Applied, RequestFailure>,
     pub(crate) pending: ProposalTimer,
+}
+
+/// The receiver of a proposal's outcome.
+pub trait Proposer: Send + 'static {
+    /// Returns false if the client has canceled the request, passed its deadline or disconnected.
+    /// The consensus thread calls this before it retries the proposal or proposes it late.
+    fn is_awaited(&self) -> bool;
+
+    /// Receives the outcome, even if the client has left.
+    fn complete(self, outcome: ProposalOutcome);
+}
+
+/// The callback of a submitted proposal.
+pub(crate) struct ProposalCallback<P> {
+    pub(crate) proposer: P,
+    pub(crate) pending: ProposalTimer,
+    pub(crate) presence: PresenceObserver,
 }
 
 /// The kind and start time of an in-flight proposal, for the metrics.
@@ -143,6 +161,16 @@ impl EncodedProposal {
     pub(crate) fn start_timer(&self, metrics: &Metrics) -> ProposalTimer {
         metrics.consensus.proposals_pending.add(1);
         ProposalTimer { kind: self.kind, started_at: Instant::now() }
+    }
+}
+
+impl<P: Proposer> WaiterCallback<Applied> for ProposalCallback<P> {
+    fn call(self: Box<Self>, result: Result<Applied, RequestFailure>) {
+        self.proposer.complete(ProposalOutcome { result, pending: self.pending });
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.presence.has_left() || !self.proposer.is_awaited()
     }
 }
 

@@ -36,18 +36,35 @@ impl ClientWaiters for RuntimeWaiters {
     type Lease = Waiter<Option<LeaseTime>>;
     type LeaseList = Waiter<Arc<[i64]>>;
 
+    fn is_abandoned(waiter: &Self::Write) -> bool {
+        waiter.is_abandoned()
+    }
+
     fn late_waiter(id: u64, timed_out: &Self::Write) -> Option<Self::Write> {
         timed_out.is_audited.then(|| audit::late_waiter(id))
     }
 }
 
 /// A completion callback.
-type WaiterCallback<T> = Box<dyn FnOnce(Result<T, RequestFailure>) + Send>;
+pub(crate) trait WaiterCallback<T>: Send {
+    fn call(self: Box<Self>, completion: Result<T, RequestFailure>);
+
+    /// Returns whether the client has stopped waiting.
+    fn is_abandoned(&self) -> bool {
+        false
+    }
+}
+
+impl<T, F: FnOnce(Result<T, RequestFailure>) + Send> WaiterCallback<T> for F {
+    fn call(self: Box<Self>, completion: Result<T, RequestFailure>) {
+        self(completion);
+    }
+}
 
 /// A one-shot callback for the result of a request.
 pub struct Waiter<T> {
     /// `None` after the callback has run.
-    then: Option<WaiterCallback<T>>,
+    then: Option<Box<dyn WaiterCallback<T>>>,
     queue: Option<Arc<ResponseQueue>>,
     /// The admission ticket of an admitted write, released when its response is delivered.
     pub(crate) ticket: AdmissionTicket,
@@ -62,6 +79,11 @@ pub struct ReadWaiters(pub(crate) Vec<Waiter<()>>);
 impl<T> Waiter<T> {
     /// Creates a waiter that is bound to the current thread's response queue.
     pub(crate) fn new(then: impl FnOnce(Result<T, RequestFailure>) + Send + 'static) -> Self {
+        Self::with_callback(then)
+    }
+
+    /// Like [`Self::new`], for a callback that knows whether its client has left.
+    pub(crate) fn with_callback(then: impl WaiterCallback<T> + 'static) -> Self {
         let queue = QUEUE.with_borrow(Clone::clone);
         Self {
             then: Some(Box::new(then)),
@@ -71,10 +93,15 @@ impl<T> Waiter<T> {
         }
     }
 
+    /// Returns whether the client has stopped waiting. This may lock the client's connection.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.then.as_ref().is_some_and(|then| then.is_abandoned())
+    }
+
     /// Runs the callback with the result.
     pub(crate) fn call(mut self, completion: Result<T, RequestFailure>) {
         if let Some(then) = self.then.take() {
-            then(completion);
+            then.call(completion);
         }
     }
 }
@@ -82,7 +109,7 @@ impl<T> Waiter<T> {
 impl<T> Drop for Waiter<T> {
     fn drop(&mut self) {
         if let Some(then) = self.then.take() {
-            then(Err(RequestFailure::Stopped));
+            then.call(Err(RequestFailure::Stopped));
         }
     }
 }

@@ -14,7 +14,7 @@ mod websocket;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -29,6 +29,7 @@ use quoin_grpc::partial_requests::ConnectionBudget;
 use quoin_http_codec::http1::{
     self, BodyFraming, Expectation, HeadError, RequestHead, ResponseHead,
 };
+use quoin_runtime::ClientPresence;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -208,12 +209,7 @@ impl Http1Connection {
         let is_complete = decoder.is_end() && !expects_continue;
         if is_complete && keeps_alive && version == http::Version::HTTP_11 && self.router.is_ready()
         {
-            let Router { v2, services, .. } = &*self.router;
-            let caller = &self.caller;
-            let fast_path = endpoints::try_v2_fast_path(
-                v2, services, caller, &method, &target, &headers, &first,
-            );
-            match fast_path.await {
+            match self.try_v2_fast_path(&method, &target, &headers, &first).await {
                 Some(FastPathResponse::Key(reply)) => return Ok(HandlerOutput::Key(reply)),
                 Some(FastPathResponse::Response(response)) => {
                     return Ok(HandlerOutput::Response(*response, true));
@@ -230,6 +226,9 @@ impl Http1Connection {
         // Cancel a gateway call if its client disconnects, because a call such as Lock can block
         // indefinitely.
         let cancels_on_disconnect = target.path().starts_with("/v3");
+        // Any other handler runs to its end, as in etcd, but its writes are abandoned.
+        let mut presence =
+            (!cancels_on_disconnect && method != Method::GET).then(ClientPresence::default);
         let mut request = Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() = target;
@@ -242,6 +241,9 @@ impl Http1Connection {
             request.extensions_mut().insert(Arc::clone(&self.request_budget));
         }
         let mut reply = self.router.dispatch(quoin_grpc::call::boxed(request));
+        if let Some(presence) = &presence {
+            reply = Box::pin(presence.scope(reply));
+        }
         // The handler and the socket share this task. Poll the handler first, and read from the
         // socket only when the handler is waiting for its body or a disconnect must be detected.
         let response = poll_fn(|context| {
@@ -251,6 +253,9 @@ impl Http1Connection {
                 }
                 let Some(incoming) = incoming.as_ref().filter(|it| it.has_waiting_reader()) else {
                     let is_read = incoming.as_ref().is_none_or(IncomingBody::is_finished);
+                    if is_read {
+                        watch_presence(&mut self.socket, &mut self.input, &mut presence, context);
+                    }
                     let watches = cancels_on_disconnect && is_read;
                     return if watches { self.poll_disconnect(context) } else { Poll::Pending };
                 };
@@ -263,6 +268,22 @@ impl Http1Connection {
             None => true,
         };
         Ok(HandlerOutput::Response(response, is_read))
+    }
+
+    async fn try_v2_fast_path(
+        &mut self,
+        method: &Method,
+        target: &http::Uri,
+        headers: &http::HeaderMap,
+        body: &[u8],
+    ) -> Option<FastPathResponse> {
+        let Router { v2, services, .. } = &*self.router;
+        let handler =
+            endpoints::try_v2_fast_path(v2, services, &self.caller, method, target, headers, body);
+        if method == Method::GET {
+            return handler.await;
+        }
+        outlive_client(&mut self.socket, &mut self.input, handler).await
     }
 
     /// Reads more of a request body for the handler, sending `100 Continue` first if needed.
@@ -376,12 +397,7 @@ impl Http1Connection {
 
     /// Resolves to an error when the client disconnects. Buffers any input that arrives meanwhile.
     fn poll_disconnect<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
-        while self.input.len() < PIPELINED_BYTES_MAX {
-            if ready!(self.poll_read(context))? == 0 {
-                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
-            }
-        }
-        Poll::Pending
+        poll_disconnect(&mut self.socket, &mut self.input, context).map(Err)
     }
 
     async fn send_chunk(&mut self, chunk: &[u8], is_chunked: bool) -> io::Result<()> {
@@ -435,6 +451,51 @@ impl Http1Connection {
         // The TLS layer may still hold buffered data.
         Pin::new(&mut self.socket).poll_flush(context)
     }
+}
+
+/// Runs `handler` to its end, and abandons its writes if the client disconnects meanwhile.
+async fn outlive_client<T>(
+    socket: &mut ClientSocket,
+    input: &mut Vec<u8>,
+    handler: impl Future<Output = T>,
+) -> T {
+    let presence = ClientPresence::default();
+    let mut handler = pin!(presence.scope(handler));
+    let mut presence = Some(presence);
+    poll_fn(|context| {
+        let polled = handler.as_mut().poll(context);
+        if polled.is_pending() {
+            watch_presence(socket, input, &mut presence, context);
+        }
+        polled
+    })
+    .await
+}
+
+/// Drops `presence` when the client disconnects.
+fn watch_presence(
+    socket: &mut ClientSocket,
+    input: &mut Vec<u8>,
+    presence: &mut Option<ClientPresence>,
+    context: &mut Context<'_>,
+) {
+    presence.take_if(|_| poll_disconnect(socket, input, context).is_ready());
+}
+
+/// Resolves when the client disconnects. Appends the bytes that arrive meanwhile to `input`.
+fn poll_disconnect(
+    socket: &mut ClientSocket,
+    input: &mut Vec<u8>,
+    context: &mut Context<'_>,
+) -> Poll<io::Error> {
+    while input.len() < PIPELINED_BYTES_MAX {
+        match ready!(socket.poll_read(context)) {
+            Ok(0) => return Poll::Ready(io::ErrorKind::UnexpectedEof.into()),
+            Ok(length) => with_read(length, |bytes| input.extend_from_slice(bytes)),
+            Err(error) => return Poll::Ready(error),
+        }
+    }
+    Poll::Pending
 }
 
 /// Calls `write` with the current `Date` header value, which each thread formats once per second.

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_runtime::NodeHandle;
+use quoin_runtime::{NodeHandle, ProposalOutcome, Proposer};
 use quoin_store::{
     RequestUser, View, check_delete, check_put, check_range, check_range_stream, check_txn,
     is_txn_readonly,
@@ -74,14 +74,28 @@ impl Submission {
             }),
             Submitted::Write(write) => {
                 let proposal = write.proposal.clone();
-                member.propose_then(&proposal, move |outcome| {
-                    // Quota and audit must not wait for a client that never reads its response.
-                    let write =
-                        write.complete(responder.services(), outcome, responder.is_awaited());
-                    responder.resume(move |services| write.respond(services).into());
-                });
+                member.propose_then(&proposal, ProposedWrite { write, responder });
             }
         }
+    }
+}
+
+/// A write that the consensus thread holds.
+struct ProposedWrite<R> {
+    write: KvWrite,
+    responder: R,
+}
+
+impl<R: Responder> Proposer for ProposedWrite<R> {
+    fn is_awaited(&self) -> bool {
+        self.responder.is_awaited()
+    }
+
+    fn complete(self, outcome: ProposalOutcome) {
+        let Self { write, responder } = self;
+        // Quota and audit must not wait for a client that never reads its response.
+        let write = write.complete(responder.services(), outcome, responder.is_awaited());
+        responder.resume(move |services| write.respond(services).into());
     }
 }
 

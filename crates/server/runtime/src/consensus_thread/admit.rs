@@ -19,6 +19,7 @@ pub(super) struct PendingWrite {
     id: u64,
     data: Bytes,
     waiter: Waiter<Applied>,
+    arrival_tick: u64,
 }
 
 impl PendingWrite {
@@ -33,6 +34,7 @@ impl ConsensusThread {
     pub(super) fn admit(&mut self, requests: impl Iterator<Item = QueuedRequest>) -> bool {
         self.admission.pace(self.node.backlog().bulk_headroom(), Instant::now);
         let mut rejections = ResponseBatch::default();
+        let now = self.deps.member.ticks();
         for request in requests {
             let QueuedRequest::Propose { id, data, urgency: Urgency::Normal, demand, waiter } =
                 request
@@ -41,16 +43,24 @@ impl ConsensusThread {
                 continue;
             };
             let bytes = data.len();
-            match self.admission.offer(PendingWrite { id, data, waiter }, demand, bytes) {
+            let write = PendingWrite { id, data, waiter, arrival_tick: now };
+            match self.admission.offer(write, demand, bytes) {
                 AdmissionDecision::Admitted(write, ticket) => self.propose(write, ticket),
                 AdmissionDecision::Queued => {}
                 AdmissionDecision::Rejected(write) => self.reject(&mut rejections, write),
             }
         }
+
         let mut has_proposed = false;
         while let Some((write, ticket)) = self.admission.admit_next() {
-            self.propose(write, ticket);
-            has_proposed = true;
+            // Short waits are common under load, and asking may lock the client's connection.
+            if write.arrival_tick < now && write.waiter.is_abandoned() {
+                self.admission.release(ticket);
+                rejections.add(write.fail(RequestFailure::NeverProposed));
+            } else {
+                self.propose(write, ticket);
+                has_proposed = true;
+            }
         }
         has_proposed
     }
@@ -79,7 +89,7 @@ impl ConsensusThread {
     }
 
     fn propose(&mut self, write: PendingWrite, ticket: AdmissionTicket) {
-        let PendingWrite { id, data, mut waiter } = write;
+        let PendingWrite { id, data, mut waiter, .. } = write;
         waiter.ticket = ticket;
         self.react(Input::Propose { id, data, urgency: Urgency::Normal, waiter });
     }

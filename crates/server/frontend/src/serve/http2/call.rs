@@ -325,7 +325,8 @@ impl RpcSlot {
 
     /// Returns whether the stream is still open and waiting for its response.
     pub(super) fn is_awaited(&self) -> bool {
-        self.shared.lock().connection.awaits_response(self.stream)
+        let mut state = self.shared.lock();
+        !state.is_closed && state.connection.awaits_response(self.stream)
     }
 
     /// Returns whether the output buffer has capacity for a response.
