@@ -2,6 +2,7 @@
 //!
 //! In reading order:
 //! - `agreement`: Raft safety for leaders, votes and the committed log.
+//! - `attempts`: a retried write overtakes no newer one, and has a client.
 //! - `shadow`: the log that a member's disk must contain.
 //! - `states`: equal logs produce equal states.
 //! - `leases`: leases expire on time.
@@ -10,6 +11,7 @@
 //! Client responses are checked by `history`, and independently by `linearizability`.
 
 pub(crate) mod agreement;
+pub(crate) mod attempts;
 pub(crate) mod leases;
 pub(crate) mod linearizability;
 pub(crate) mod shadow;

@@ -110,6 +110,8 @@ marks! {
     MessageLost,
     /// A message was duplicated.
     MessageDuplicated,
+    /// A proposal was delivered, its response was lost, and it was not resent.
+    DeliveredWithoutResponse,
     /// Two messages on a link were reordered.
     MessageReordered,
     /// A message arrived very late.
@@ -174,6 +176,8 @@ marks! {
     LeaderReportedDown,
     /// A write was proposed again because its leader failed.
     WriteRetried,
+    /// A write whose client had left was dropped without being proposed.
+    AbandonedWriteDropped,
     /// A follower fed entries to a read replica.
     ReplicaFed,
     /// A linearizable member list was served.

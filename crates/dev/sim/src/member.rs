@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quoin_node::{ClientWaiters, LogWork, Node, RequestIds};
 use quoin_raft::{Entry, Index, NodeId, Term};
@@ -97,11 +99,33 @@ pub(crate) struct PlantedBugState {
 pub(crate) enum Requests {}
 
 impl ClientWaiters for Requests {
-    type Write = u64;
+    type Write = SimWaiter;
     type Read = u64;
     type Lease = u64;
     /// The workload never lists leases, which would only exercise read ordering.
     type LeaseList = Infallible;
+
+    fn is_abandoned(waiter: &SimWaiter) -> bool {
+        waiter.has_left.load(Ordering::Relaxed)
+    }
+}
+
+/// The client of a write.
+#[derive(Clone, Debug)]
+pub(crate) struct SimWaiter {
+    pub(crate) number: u64,
+    has_left: Arc<AtomicBool>,
+}
+
+impl SimWaiter {
+    pub(crate) fn new(number: u64) -> Self {
+        Self { number, has_left: Arc::default() }
+    }
+
+    /// Lets the node see that the client has left.
+    pub(crate) fn leave(&self) {
+        self.has_left.store(true, Ordering::Relaxed);
+    }
 }
 
 /// An input to a simulated node.

@@ -1,4 +1,9 @@
-//! The simulated network: partitions, and message delay, loss, duplication and reordering.
+//! The simulated network: partitions, and message delay, loss and reordering.
+//!
+//! A message is duplicated as on a real network: its connection breaks after the delivery, and its
+//! sender decides to send it again.
+
+use quoin_api::resend::Delivery;
 
 use crate::coverage::{Coverage, Mark};
 use crate::plan::NetworkPlan;
@@ -27,7 +32,7 @@ struct SimLink {
 pub(crate) struct SendOutcome {
     /// Arrival times: none if the message is lost, two if it is duplicated.
     pub(crate) arrivals: Vec<Time>,
-    /// Whether the sender is notified that the message was lost.
+    /// Whether the sender is notified that the message may be lost.
     pub(crate) loss_reported: bool,
 }
 
@@ -39,14 +44,14 @@ impl Network {
         Self { rng, plan, members, links: vec![SimLink::default(); members * members] }
     }
 
-    /// Decides whether and when a message sent at `now` arrives. `may_duplicate` is false for
-    /// messages that rely on real connections never duplicating data.
+    /// Decides whether and when a message sent at `now` arrives. If its connection breaks,
+    /// `may_resend` decides whether the sender uses another.
     pub(crate) fn send(
         &mut self,
         from: usize,
         to: usize,
         now: Time,
-        may_duplicate: bool,
+        may_resend: impl FnOnce(Delivery) -> bool,
         coverage: &mut Coverage,
     ) -> SendOutcome {
         if self.is_cut(from, to) {
@@ -58,11 +63,21 @@ impl Network {
             return SendOutcome { arrivals: Vec::new(), loss_reported: self.rng.chance(100) };
         }
         let mut arrivals = vec![self.arrival(from, to, now, coverage)];
-        if may_duplicate && self.rng.chance(self.plan.duplicated) {
-            coverage.hit(Mark::MessageDuplicated);
+        if !self.rng.chance(self.plan.broken) {
+            return SendOutcome { arrivals, loss_reported: false };
+        }
+
+        let delivery = if self.rng.chance(100) { Delivery::NotSent } else { Delivery::Unknown };
+        let is_resent = may_resend(delivery);
+        match (delivery, is_resent) {
+            (Delivery::NotSent, _) => arrivals.clear(),
+            (Delivery::Unknown, true) => coverage.hit(Mark::MessageDuplicated),
+            (Delivery::Unknown, false) => coverage.hit(Mark::DeliveredWithoutResponse),
+        }
+        if is_resent {
             arrivals.push(self.arrival(from, to, now, coverage));
         }
-        SendOutcome { arrivals, loss_reported: false }
+        SendOutcome { arrivals, loss_reported: !is_resent }
     }
 
     fn arrival(&mut self, from: usize, to: usize, now: Time, coverage: &mut Coverage) -> Time {
@@ -115,10 +130,10 @@ impl Network {
     /// Permanently stops all network faults. Messages in flight still arrive.
     pub(crate) fn heal(&mut self) {
         self.links.iter_mut().for_each(|link| link.cuts = 0);
-        let NetworkPlan {
-            lost, duplicated: twice, late, snapshot_truncated: snapshot_broken, ..
-        } = &mut self.plan;
-        (*lost, *twice, *late, *snapshot_broken) = (0, 0, 0, 0);
+        self.plan.lost = 0;
+        self.plan.broken = 0;
+        self.plan.late = 0;
+        self.plan.snapshot_truncated = 0;
     }
 
     fn link(&mut self, from: usize, to: usize) -> &mut SimLink {
@@ -134,7 +149,7 @@ mod tests {
         let mut drawn = NetworkPlan {
             delay: 5 * MS,
             lost: 0,
-            duplicated: 0,
+            broken: 0,
             late: 0,
             lateness: 0,
             reorders: false,
@@ -147,7 +162,8 @@ mod tests {
 
     fn arrivals(network: &mut Network, may_duplicate: bool) -> Vec<Time> {
         let mut coverage = Coverage::default();
-        let send = |now| network.send(0, 1, now, may_duplicate, &mut coverage).arrivals;
+        let may_resend = |delivery| may_duplicate || delivery == Delivery::NotSent;
+        let send = |now| network.send(0, 1, now, may_resend, &mut coverage).arrivals;
         (0..1000).flat_map(send).collect()
     }
 
@@ -167,9 +183,9 @@ mod tests {
     fn loss_and_duplication_follow_the_plan() {
         let lost = arrivals(&mut network(|plan| plan.lost = 300), true).len();
         assert!((600..800).contains(&lost), "{lost}");
-        let twice = arrivals(&mut network(|plan| plan.duplicated = 300), true).len();
+        let twice = arrivals(&mut network(|plan| plan.broken = 300), true).len();
         assert!((1200..1400).contains(&twice), "{twice}");
-        assert_eq!(arrivals(&mut network(|plan| plan.duplicated = 300), false).len(), 1000);
+        assert_eq!(arrivals(&mut network(|plan| plan.broken = 300), false).len(), 1000);
     }
 
     #[test]

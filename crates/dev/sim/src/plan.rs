@@ -15,7 +15,7 @@ type Simplify = fn(&mut Plan);
 /// Named plan simplifications, used to minimize a failure.
 pub const SIMPLER: &[(&str, Simplify)] = &[
     ("no-loss", |plan| plan.network.lost = 0),
-    ("no-repeats", |plan| plan.network.duplicated = 0),
+    ("no-repeats", |plan| plan.network.broken = 0),
     ("no-lateness", |plan| plan.network.late = 0),
     ("in-order", |plan| plan.network.reorders = false),
     ("whole-snapshots", |plan| plan.network.snapshot_truncated = 0),
@@ -108,7 +108,8 @@ pub(crate) struct LocalSettings {
 pub(crate) struct NetworkPlan {
     pub(crate) delay: Time,
     pub(crate) lost: u64,
-    pub(crate) duplicated: u64,
+    /// Probability that a connection breaks, usually between a delivery and its response.
+    pub(crate) broken: u64,
     pub(crate) late: u64,
     pub(crate) lateness: Time,
     /// Whether messages on one link may be reordered.
@@ -275,7 +276,7 @@ impl NetworkPlan {
         Self {
             delay: rng.between(1, 30) * MS,
             lost: sometimes(rng, 400, 1, 150),
-            duplicated: sometimes(rng, 400, 1, 150),
+            broken: sometimes(rng, 400, 1, 150),
             late: sometimes(rng, 400, 1, 80),
             lateness: rng.between(200, 2000) * MS,
             reorders: rng.chance(600),

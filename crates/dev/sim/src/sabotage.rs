@@ -37,8 +37,10 @@ sabotages! {
     MinorityConfirmsRead,
     /// The first member still reads without a read index after others have joined.
     StaysSoleMember,
-    /// A forwarded proposal may be delivered twice.
-    DuplicateProposal,
+    /// The transport resends a proposal whose response was lost.
+    ProposalResent,
+    /// A member retries a write although its client has left.
+    AbandonedWriteRetried,
     /// A new view is sometimes not published to readers.
     StaleView,
     /// Lease renewals are acknowledged but not performed (etcd 20615).
@@ -159,7 +161,7 @@ impl Sabotage {
                 network.late = network.late.max(100);
                 faults.crash = Some(SECOND);
             }
-            Self::DuplicateProposal => network.duplicated = network.duplicated.max(100),
+            Self::ProposalResent => network.broken = network.broken.max(100),
             Self::VoteForStaleLog | Self::UncheckedAppend | Self::UnclampedCommit => {
                 faults.partition = Some(2 * SECOND);
                 faults.new_leader_fault = 500;
@@ -170,7 +172,7 @@ impl Sabotage {
                 faults.new_leader_fault = 800;
             }
             Self::TruncatedTail | Self::GhostTail => {
-                network.duplicated = network.duplicated.max(100);
+                network.broken = network.broken.max(100);
                 network.late = network.late.max(50);
                 faults.crash = Some(SECOND);
             }
@@ -184,6 +186,7 @@ impl Sabotage {
             Self::VoterForgotten => faults.long_isolation = Some(4 * SECOND),
             Self::ResumeAfterCompaction => truncate_snapshots(plan),
             Self::MinorityConfirmsRead => *faults = only_partitions(),
+            Self::AbandonedWriteRetried => leave_during_elections(plan),
             Self::FenceIgnored => faults.transfer = Some(SECOND),
             Self::UncommittedFeed | Self::StaysSoleMember => change_members_often(faults),
             Self::WitnessIgnoresSerial | Self::WitnessBlindWrite => delay_witness(plan),
@@ -222,6 +225,11 @@ fn only_partitions() -> FaultPlan {
     FaultPlan { partition: Some(2 * SECOND), ..FaultPlan::default() }
 }
 
+fn leave_during_elections(plan: &mut Plan) {
+    plan.load.request_timeout = 500 * MS;
+    plan.faults.partition = Some(2 * SECOND);
+}
+
 fn truncate_snapshots(plan: &mut Plan) {
     (plan.network.snapshot_truncated, plan.faults.long_isolation) = (500, Some(4 * SECOND));
 }
@@ -233,6 +241,6 @@ fn disturb_witness(plan: &mut Plan, interval: Time) {
 fn delay_witness(plan: &mut Plan) {
     let network = &mut plan.network;
     (network.late, network.lateness, network.reorders) = (150, 3 * SECOND, true);
-    network.duplicated = 300;
+    network.broken = 300;
     disturb_witness(plan, 10 * SECOND);
 }

@@ -52,6 +52,7 @@ use quoin_vfs::{FaultFs, MemFs, OpKind};
 use quoin_wal::WalMetadata;
 
 use crate::check::agreement::Agreement;
+use crate::check::attempts::AttemptChecker;
 use crate::check::leases::LeaseChecker;
 use crate::check::linearizability::LinearizabilityChecker;
 use crate::check::shadow::ShadowLog;
@@ -215,6 +216,7 @@ pub struct Simulation {
     /// Number of requests to remove a member.
     removals: usize,
     agreement: Agreement,
+    attempts: AttemptChecker,
     states: StateChecker,
     leases: LeaseChecker,
     watches: WatchChecker,
@@ -259,6 +261,7 @@ impl Simulation {
             next_request: 0,
             removals: 0,
             agreement: Agreement::default(),
+            attempts: AttemptChecker::default(),
             states: StateChecker::default(),
             leases: LeaseChecker::new(plan.limits.drift),
             watches: WatchChecker::new(seed),

@@ -73,6 +73,19 @@ fn lost_files_and_records_are_found() {
     }
 }
 
+/// These bugs must be found by the checks of at-most-once delivery, not by a side effect.
+#[test]
+fn repeated_and_revived_writes_are_found() {
+    for (sabotage, symptom) in [
+        (Sabotage::ProposalResent, "was committed again"),
+        (Sabotage::AbandonedWriteRetried, "after its client had left"),
+    ] {
+        let violation = first_found(sabotage, false, 0..SEEDS).and_then(|run| run.violation);
+        let message = violation.map(|violation| violation.message).unwrap_or_default();
+        assert!(message.contains(symptom), "{sabotage:?}: {message}");
+    }
+}
+
 /// The direct durability checks catch a premature acknowledgment immediately. The other checks must
 /// also catch it by its consequences.
 #[test]

@@ -18,7 +18,7 @@ use super::machine::{OperatorMachine, StoppedMember, learner, member};
 use super::{ClusterBackup, OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
-use crate::member::SimInput;
+use crate::member::{SimInput, SimWaiter};
 use crate::simulation::{DATA_ROOT, data_dir};
 use crate::workload::ClientRequest;
 
@@ -245,7 +245,10 @@ impl OperatorRun {
         let promotes = change.promotes();
         let data = self.encode(&ClientRequest::Change(Box::new(change)));
         let id = self.last_request;
-        self.submit(leader, SimInput::ChangeMembers { id, data, promotes, waiter: id })
+        self.submit(
+            leader,
+            SimInput::ChangeMembers { id, data, promotes, waiter: SimWaiter::new(id) },
+        )
     }
 
     /// Waits until all members have applied the same entry, then stops them.

@@ -7,7 +7,7 @@ use quoin_store::ReceivedDatabase;
 
 use super::{OperatorRun, unexpected};
 use crate::check::{CheckResult, Violation, ensure};
-use crate::member::SimInput;
+use crate::member::{SimInput, SimWaiter};
 use crate::queue::{MS, Time};
 use crate::simulation::data_dir;
 use crate::workload::{ClientKnowledge, ClientRequest, Workload, entry, v2};
@@ -80,7 +80,10 @@ impl OperatorRun {
             return Ok(());
         }
         let id = self.last_request;
-        self.submit(member, SimInput::Propose { id, data, urgency: Urgency::Normal, waiter: id })
+        self.submit(
+            member,
+            SimInput::Propose { id, data, urgency: Urgency::Normal, waiter: SimWaiter::new(id) },
+        )
     }
 
     /// Passes an input to a member and delivers all resulting messages.

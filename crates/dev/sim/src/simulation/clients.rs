@@ -4,14 +4,15 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 use quoin_api::mvccpb::KeyValue;
-use quoin_node::{Completion, LeaseCall, LeaseTime, RequestFailure, Urgency};
+use quoin_node::{ClientWaiters as _, Completion, LeaseCall, LeaseTime, RequestFailure, Urgency};
 use quoin_store::{Applied, EntryReply, V2Outcome};
 
 use super::request::{PendingRequest, SimClient};
 use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
+use crate::check::watches::Incarnation;
 use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
-use crate::member::{Requests, SimInput};
+use crate::member::{Requests, SimInput, SimWaiter};
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::workload::{ClientKnowledge, ClientRequest, entry, v2};
@@ -55,6 +56,7 @@ impl Simulation {
                 client,
                 member,
                 operation: send_request,
+                waiter: SimWaiter::new(number),
                 id: 0,
                 arrival_tick: 0,
                 arrived_at: 0,
@@ -67,14 +69,25 @@ impl Simulation {
 
     pub(super) fn time_out(&mut self, client: usize, request: u64) {
         if self.clients[client].waits_for == Some(request) {
+            self.abandon(request);
             // Try a random member next.
             self.clients[client].member = self.rng.below(self.members.len());
             self.schedule_next_request(Some(client), request);
         }
     }
 
+    /// Tells a request's member that the client has left.
+    fn abandon(&mut self, number: u64) {
+        let Some(request) = self.requests.get(&number) else { return };
+        self.attempts.client_left(request.id);
+        if !self.has_bug(Sabotage::AbandonedWriteRetried) {
+            request.waiter.leave();
+        }
+    }
+
     /// Handles a request's arrival at its member.
     pub(super) fn request_arrived(&mut self, member: usize, number: u64) -> CheckResult {
+        let incarnation = Incarnation { member, number: self.members[member].incarnation };
         let Some(request) = self.requests.get_mut(&number) else { return Ok(()) };
         let Some(process) = &mut self.members[member].process else {
             let client = request.client;
@@ -88,20 +101,23 @@ impl Simulation {
         request.arrival_tick = process.ticks;
         request.arrived_at = self.now;
         self.linearizability.record_call(number, &request.operation);
+        let waiter = request.waiter.clone();
         let propose =
-            |id, data| SimInput::Propose { id, data, urgency: Urgency::Normal, waiter: number };
+            |id, data, waiter| SimInput::Propose { id, data, urgency: Urgency::Normal, waiter };
         let (what, input) = match &request.operation {
             ClientRequest::Write(write) => {
                 request.id = process.ids.next();
                 self.history.write_started(request.id)?;
+                self.attempts.write_started(request.id, incarnation);
                 let data = entry(write, request.id);
-                ("write", propose(request.id, data))
+                ("write", propose(request.id, data, waiter))
             }
             ClientRequest::V2(write) => {
                 request.id = process.ids.next();
                 self.history.write_started(request.id)?;
+                self.attempts.write_started(request.id, incarnation);
                 let data = v2::entry(write, request.id);
-                ("v2 request", propose(request.id, data))
+                ("v2 request", propose(request.id, data, waiter))
             }
             ClientRequest::Read(_) | ClientRequest::Members => {
                 self.history.read_started(number);
@@ -122,10 +138,7 @@ impl Simulation {
                 request.id = process.ids.next();
                 let (id, promotes) = (request.id, change.promotes());
                 let data = change.encode(id);
-                (
-                    "membership change",
-                    SimInput::ChangeMembers { id, data, promotes, waiter: number },
-                )
+                ("membership change", SimInput::ChangeMembers { id, data, promotes, waiter })
             }
             ClientRequest::Lease(LeaseCall::Renew(_))
                 if self.plan.sabotage == Some(Sabotage::PhantomRenewal) =>
@@ -146,7 +159,13 @@ impl Simulation {
         completion: Completion<Requests>,
     ) -> CheckResult {
         match completion {
-            Completion::Write(number, Ok(applied)) => self.applied(member, number, &applied),
+            Completion::Write(waiter, Ok(applied)) => self.applied(member, waiter.number, &applied),
+            Completion::Write(waiter, Err(failure)) => {
+                if failure == RequestFailure::NeverProposed && Requests::is_abandoned(&waiter) {
+                    self.coverage.hit(Mark::AbandonedWriteDropped);
+                }
+                self.failed(member, waiter.number, failure)
+            }
             Completion::Read(number, Ok(())) => {
                 if self.rng.chance(200) {
                     // A different thread serves the read, and it may be delayed.
@@ -158,9 +177,9 @@ impl Simulation {
             }
             Completion::Lease(number, Ok(time)) => self.lease_completed(member, number, time),
             Completion::LeaseList(never, _) => match never {},
-            Completion::Write(number, Err(failure))
-            | Completion::Read(number, Err(failure))
-            | Completion::Lease(number, Err(failure)) => self.failed(member, number, failure),
+            Completion::Read(number, Err(failure)) | Completion::Lease(number, Err(failure)) => {
+                self.failed(member, number, failure)
+            }
         }
     }
 

@@ -79,6 +79,7 @@ impl Simulation {
             let idle = driver::turn(&mut environment)?;
             let SimEnvironment { applied, reads, .. } = environment;
             self.compare(member)?;
+            self.note_term_of_attempts(member);
             self.check_reads(member, applied, reads)?;
             if idle && !self.process(member).node.wants_turn() {
                 return Ok(());
@@ -86,6 +87,18 @@ impl Simulation {
         }
         self.wake(member);
         Ok(())
+    }
+
+    fn note_term_of_attempts(&mut self, member: usize) {
+        let incarnation = Incarnation { member, number: self.members[member].incarnation };
+        let term = self.process(member).node.raft().term();
+        self.attempts.turn_ended(incarnation, term);
+    }
+
+    /// Returns whether some members stand for etcd or an older release, as in a quarter of the
+    /// runs. Proposals to such a leader have no fence.
+    fn has_old_members(&self) -> bool {
+        self.seed % 4 == 3
     }
 
     fn before_tick(&mut self, member: usize) -> CheckResult {
@@ -277,6 +290,9 @@ impl Simulation {
                     let (now, coverage) = (self.now, &mut self.coverage);
                     self.leases.committed(entry.kind, &entry.data, now, coverage)?;
                 }
+                if !self.has_old_members() {
+                    self.attempts.committed(&entry)?;
+                }
                 self.start_new_machines();
             }
         }
@@ -362,8 +378,7 @@ impl Environment for SimEnvironment<'_> {
     }
 
     fn leader_link(&mut self, leader: NodeId) -> LeaderLink {
-        // In a quarter of the runs, some members stand for etcd or an older release.
-        let is_old = self.simulation.seed % 4 == 3 && leader.0.is_multiple_of(2);
+        let is_old = self.simulation.has_old_members() && leader.0.is_multiple_of(2);
         match self.simulation.process(self.member).leader_reachable {
             false => LeaderLink::Down,
             true if is_old => LeaderLink::Basic,

@@ -1,5 +1,6 @@
 //! The state of simulated clients and their pending requests.
 
+use crate::member::SimWaiter;
 use crate::queue::Time;
 use crate::workload::{ClientKnowledge, ClientRequest};
 
@@ -19,6 +20,7 @@ pub(crate) struct PendingRequest {
     pub(super) client: Option<usize>,
     pub(super) member: usize,
     pub(super) operation: ClientRequest,
+    pub(super) waiter: SimWaiter,
     /// The request ID of a write, assigned when it reaches its member.
     pub(super) id: u64,
     /// The member's tick count when the request arrived.

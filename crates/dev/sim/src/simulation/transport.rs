@@ -1,11 +1,12 @@
-//! The simulated peer transport. Messages travel as `raftpb` bytes.
+//! The simulated peer transport. Messages travel as `raftpb` bytes, and the real transport's
+//! rule decides which are resent after a connection breaks.
 //!
 //! Outgoing votes and append acknowledgments are checked against the sender's disk, because they
 //! promise that data is durable.
 
 use bytes::Bytes;
 use prost::Message as _;
-use quoin_api::raftpb;
+use quoin_api::{raftpb, resend};
 use quoin_node::wire;
 use quoin_raft::{Body, Message, NodeId};
 
@@ -31,12 +32,12 @@ impl Simulation {
         let message = self.plant_in_feed(from, message);
         let kind = kind_of(&message.body);
         let peer = message.to;
-        // A duplicated proposal would be committed twice. Real connections never duplicate
-        // messages.
-        let may_repeat = !matches!(message.body, Body::Propose { .. })
-            || self.plan.sabotage == Some(Sabotage::DuplicateProposal);
-        let bytes = Bytes::from(wire::encode(message).encode_to_vec());
-        let outcome = self.network.send(from, to, self.now, may_repeat, &mut self.coverage);
+        let message = wire::encode(message);
+        let bytes = Bytes::from(message.encode_to_vec());
+
+        let always_resends = self.has_bug(Sabotage::ProposalResent);
+        let may_resend = |delivery| resend::may_resend(&message, delivery) || always_resends;
+        let outcome = self.network.send(from, to, self.now, may_resend, &mut self.coverage);
         let SendOutcome { arrivals, loss_reported: noticed } = outcome;
         let (hash, copies) = (hash_of(&bytes), arrivals.len());
         self.note(TraceEvent::Sent { from, to, kind, hash, copies });

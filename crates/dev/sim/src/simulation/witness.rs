@@ -61,7 +61,7 @@ impl Simulation {
     }
 
     fn witness_arrivals(&mut self, from: usize, to: usize) -> Vec<Time> {
-        self.network.send(from, to, self.now, true, &mut self.coverage).arrivals
+        self.network.send(from, to, self.now, |_| true, &mut self.coverage).arrivals
     }
 
     fn read_record(&mut self, sender: WitnessSender, request: WitnessRequest) {
