@@ -141,7 +141,6 @@ impl CheckpointScheduler {
     }
 
     /// Records that an entry of `bytes` bytes was applied.
-    #[inline]
     pub(crate) fn applied(&mut self, bytes: usize) {
         self.log_bytes += bytes as u64;
     }
@@ -254,13 +253,11 @@ impl CheckpointScheduler {
     }
 
     /// Takes the checkpoint that is waiting to be recorded in the WAL.
-    #[inline]
     pub(crate) fn take_for_log(&mut self) -> Option<SnapshotMeta> {
         self.to_log.take()
     }
 
     /// Returns true if a checkpoint should start now, and marks it as in progress.
-    #[inline]
     pub(crate) fn start_if_due(&mut self, store: &Store) -> bool {
         let applied = Index(store.applied().0);
         let entries = applied.0.saturating_sub(self.last_index.0);
@@ -301,7 +298,6 @@ impl CheckpointScheduler {
     }
 
     /// Returns true if the checkpoint should wait until the WAL seals its next segment.
-    #[inline]
     fn awaits_seal(&mut self, store: &Store, is_full: bool) -> bool {
         if self.sealed.take_if(|sealed| sealed.0 <= store.applied().0).is_some() {
             self.log_bytes_at_seal = Some(self.log_bytes);
@@ -317,21 +313,18 @@ impl CheckpointScheduler {
     }
 
     /// Estimates the bytes of index that the next checkpoint costs.
-    #[inline]
     fn index_cost(&self, store: &Store) -> u64 {
         let (key_bytes, is_replaced) = store.key_files();
         self.last_bytes + if is_replaced { key_bytes } else { key_bytes / INCREMENT_DIVISOR }
     }
 
     /// Returns the number of unflushed bytes that triggers a checkpoint.
-    #[inline]
     fn due_bytes(&self, store: &Store) -> usize {
         let in_proportion = usize::try_from(self.index_cost(store) / 2).unwrap_or(usize::MAX);
         self.unflushed_max.max(in_proportion)
     }
 
     /// Returns the unflushed bytes and the thresholds that apply to them.
-    #[inline]
     pub(crate) fn backlog(&self, store: &Store) -> Backlog {
         let (bytes, due_bytes) = (store.unflushed_bytes(), self.due_bytes(store));
         let max_bytes = backlog_limit(due_bytes, store.key_files().0);
@@ -340,7 +333,6 @@ impl CheckpointScheduler {
     }
 }
 
-#[inline]
 fn backlog_limit(due_bytes: usize, key_file_bytes: u64) -> usize {
     let for_index = key_file_bytes.saturating_mul(BACKLOG_INDEX_PERCENT) / 100;
     due_bytes.saturating_mul(BACKLOG_MULTIPLE).max(usize::try_from(for_index).unwrap_or(usize::MAX))
@@ -361,7 +353,6 @@ pub struct Backlog {
 
 impl Backlog {
     /// Returns true if proposals must wait for the backlog to shrink.
-    #[inline]
     pub(crate) fn throttles_proposals(self) -> bool {
         self.is_flushing && self.bytes > self.max_bytes
     }
@@ -369,7 +360,6 @@ impl Backlog {
     /// Returns how many more bytes large writes may add, or `None` if they need no pacing. The rest
     /// of the limit is reserved for small writes.
     #[must_use]
-    #[inline]
     pub fn bulk_headroom(self) -> Option<usize> {
         let eighth = self.max_bytes / 8;
         (self.is_flushing && self.bytes > 5 * eighth)
@@ -379,7 +369,6 @@ impl Backlog {
     /// Returns the backlog as a multiple of the checkpoint threshold. Background work speeds up by
     /// this factor.
     #[must_use]
-    #[inline]
     pub fn factor(self) -> usize {
         self.bytes / self.due_bytes.max(1)
     }

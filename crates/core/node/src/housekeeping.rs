@@ -24,7 +24,6 @@ pub(crate) struct Housekeeping {
 
 impl Housekeeping {
     /// Records that new background work is pending.
-    #[inline]
     pub(crate) fn mark_pending(&mut self) {
         self.is_pending = true;
     }
@@ -35,13 +34,11 @@ impl Housekeeping {
     }
 
     /// Returns true if background work is known to be pending.
-    #[inline]
     pub(crate) fn is_pending(&self) -> bool {
         self.is_pending
     }
 
     /// Returns true if an idle turn should run a slice.
-    #[inline]
     pub(crate) fn wants_turn(&self) -> bool {
         self.is_pending && self.idle_slices > 0
     }
@@ -54,7 +51,6 @@ impl Housekeeping {
 
     /// Runs one slice. `backlog_factor` is the unflushed bytes as a multiple of the checkpoint
     /// threshold.
-    #[inline]
     pub(crate) fn slice(&mut self, store: &mut Store, backlog_factor: usize) {
         let collects = store.collect(GARBAGE_PER_SLICE);
         // Records can be evicted only once their file location is known, so scale with the backlog.
@@ -67,7 +63,6 @@ impl Housekeeping {
     }
 
     /// Returns true if a new view should be published to free memory, and clears the flag.
-    #[inline]
     pub(crate) fn take_stale_view(&mut self) -> bool {
         std::mem::take(&mut self.has_stale_view)
     }

@@ -30,7 +30,6 @@ impl Leadership {
     }
 
     /// Records the current leader, which may be `NodeId::NONE`. Returns true if the leader changed.
-    #[inline]
     pub(crate) fn update(&mut self, leader: NodeId, now: u64) -> bool {
         if leader == self.leader {
             return false;
@@ -42,20 +41,17 @@ impl Leadership {
         true
     }
 
-    #[inline]
     pub(crate) fn set_link(&mut self, link: LeaderLink) {
         self.link = link;
     }
 
     /// Returns true if proposals from the local member `own` to `leader` can be fenced.
-    #[inline]
     pub(crate) fn accepts_fence(&self, leader: NodeId, own: NodeId) -> bool {
         leader == own || self.link == LeaderLink::Extended
     }
 
     /// Returns true if a proposal from the local member `own` can reach `leader`. The leader is a
     /// parameter because it may be newer than the last `update`.
-    #[inline]
     pub(crate) fn accepts_proposals(&self, leader: NodeId, own: NodeId) -> bool {
         !leader.is_none() && (leader == own || self.link != LeaderLink::Down)
     }

@@ -193,7 +193,6 @@ impl Lessor {
     /// Returns the expired leases with no revocation in flight, oldest first.
     ///
     /// Does not remove them: revocation must go through Raft.
-    #[inline]
     pub(crate) fn expired(&self, now: u64) -> impl Iterator<Item = i64> + '_ {
         self.due.iter().take_while(move |(at, _)| *at <= now).map(|(_, id)| *id)
     }
@@ -214,7 +213,6 @@ impl Lessor {
     }
 
     /// Returns true if a lease is due for [`Lessor::take_checkpoints`].
-    #[inline]
     pub(crate) fn wants_checkpoint(&self, now: u64) -> bool {
         self.checkpoints.first().is_some_and(|(at, _)| *at <= now)
     }

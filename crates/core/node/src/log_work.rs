@@ -54,7 +54,6 @@ pub struct LogWork {
 impl LogWork {
     /// Returns true if there is nothing to do.
     #[must_use]
-    #[inline]
     pub fn is_empty(&self) -> bool {
         let has_writes = self.ready.is_some() || self.snapshot.is_some() || self.release.is_some();
         let has_snapshots = self.adopt.is_some() || !self.discard.is_empty();
@@ -66,7 +65,6 @@ impl LogWork {
     /// # Errors
     /// Fails if the WAL cannot be written. The WAL then rejects all further operations, and the
     /// member must stop without sending anything more.
-    #[inline]
     pub fn append_to(&self, wal: &mut Wal) -> Result<(), WalError> {
         wal.hold_segments(if self.holds_segments { HELD_SEGMENTS } else { 0 });
         // Write the snapshot record before the hard state, whose commit index may refer to it.
@@ -86,7 +84,6 @@ impl LogWork {
     /// # Errors
     /// Fails on an I/O error. The WAL then records a snapshot that is not yet a checkpoint, so the
     /// member must stop. The next startup completes the adoption.
-    #[inline]
     pub fn resolve_snapshots(
         &self,
         fs: &dyn FileSystem,
@@ -105,7 +102,6 @@ impl LogWork {
 
     /// Writes the lineage file of an adopted snapshot and removes older lineage files. Errors are
     /// ignored, because the next startup does both again.
-    #[inline]
     fn record_lineage(&self, fs: &dyn FileSystem, dir: &Path) {
         if let (Some(adopted), Some(&position)) = (self.adopt, self.position.get()) {
             lineage::write(fs, dir, Index(adopted.index), position).ok();

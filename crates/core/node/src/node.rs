@@ -458,7 +458,6 @@ impl<C: ClientWaiters> Node<C> {
 }
 
 /// Returns true if the store could apply this proposal once it is committed.
-#[inline]
 fn can_apply(proposal: &Proposal) -> bool {
     let data = &proposal.data;
     match proposal.kind {

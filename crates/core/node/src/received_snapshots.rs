@@ -36,19 +36,16 @@ impl ReceivedSnapshots {
 
     /// Removes and returns the snapshots that Raft did not accept, because they were stale or not
     /// meant for this member.
-    #[inline]
     pub(crate) fn take_rejected(&mut self) -> impl Iterator<Item = ReceivedId> + '_ {
         self.undecided.drain(..).map(|(meta, _)| received_id(&meta))
     }
 
     /// Records that all log work up to sequence number `work` is durable.
-    #[inline]
     pub(crate) fn persisted(&mut self, work: u64) {
         self.installing.take_if(|installing| *installing <= work);
     }
 
     /// Returns true until the WAL durably records the last installed snapshot.
-    #[inline]
     pub(crate) fn is_installing(&self) -> bool {
         self.installing.is_some()
     }

@@ -32,7 +32,6 @@ impl RequestIds {
     }
 
     /// Returns the next ID. Safe to call from any thread.
-    #[inline]
     pub fn next(&self) -> u64 {
         // `Relaxed` is enough: the IDs only need to be unique, and do not synchronize other memory.
         let suffix = self.suffix.fetch_add(1, Ordering::Relaxed).wrapping_add(1);

@@ -53,7 +53,6 @@ impl Retention {
     }
 
     /// Records that an entry of `bytes` bytes was applied.
-    #[inline]
     pub(crate) fn applied(&mut self, bytes: usize) {
         self.sizes.push_back(bytes);
         self.bytes += bytes;
@@ -112,7 +111,6 @@ impl Retention {
 
     /// Stops tracking the entries that are no longer needed, and returns the index up to which Raft
     /// may compact its log.
-    #[inline]
     pub(crate) fn trim(&mut self, raft: &Raft, applied: Index) -> Index {
         // A sole member has no followers, and a new member receives a snapshot.
         let is_sole_member = raft.conf().voters.len() + raft.conf().learners.len() <= 1;

@@ -28,7 +28,6 @@ pub(crate) struct ConfirmedSenders {
 
 impl ConfirmedSenders {
     /// Returns true if messages from `from` may be passed to Raft.
-    #[inline]
     pub(crate) fn accepts(&self, raft: &Raft, from: NodeId) -> bool {
         raft.conf().contains(from) || self.confirmed.contains(&from) || is_being_added(raft, from)
     }

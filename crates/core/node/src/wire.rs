@@ -37,7 +37,6 @@ pub enum WireError {
 
 /// Encodes a message as raftpb.
 #[must_use]
-#[inline]
 pub fn encode(message: Message) -> raftpb::Message {
     let mut wire = raftpb::Message {
         to: message.to.0,
@@ -49,7 +48,6 @@ pub fn encode(message: Message) -> raftpb::Message {
     wire
 }
 
-#[inline]
 fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
     let kind = match body {
         Body::Append { prev_index, prev_term, entries, commit } => {
@@ -133,7 +131,6 @@ fn vote_response(kind: Type, reject: bool, wire: &mut raftpb::Message) -> Type {
 }
 
 /// Encodes a read context as the data of an entry that is never appended.
-#[inline]
 fn context_entries(context: Bytes) -> Vec<raftpb::Entry> {
     vec![encode_proposal(Proposal { kind: EntryKind::Normal, data: context })]
 }
@@ -142,7 +139,6 @@ fn context_entries(context: Bytes) -> Vec<raftpb::Entry> {
 ///
 /// # Errors
 /// Fails if the message is malformed, or of a type that peers may not send.
-#[inline]
 pub fn decode(wire: raftpb::Message) -> Result<Message, WireError> {
     let (to, from, term) = (NodeId(wire.to), NodeId(wire.from), Term(wire.term));
     let body = match wire.r#type {
@@ -158,7 +154,6 @@ pub fn decode(wire: raftpb::Message) -> Result<Message, WireError> {
     Ok(Message { to, from, term, body })
 }
 
-#[inline]
 fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
     let (index, log_term) = (Index(wire.index), Term(wire.log_term));
     Ok(match kind {
@@ -209,12 +204,10 @@ fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
     })
 }
 
-#[inline]
 fn read_context(entries: Vec<raftpb::Entry>) -> Bytes {
     entries.into_iter().next().map(|entry| entry.data).unwrap_or_default()
 }
 
-#[inline]
 fn encode_entry(entry: Entry) -> raftpb::Entry {
     raftpb::Entry {
         r#type: entry.kind as i32,
@@ -224,19 +217,16 @@ fn encode_entry(entry: Entry) -> raftpb::Entry {
     }
 }
 
-#[inline]
 fn decode_entry(wire: raftpb::Entry) -> Result<Entry, WireError> {
     let (term, index) = (Term(wire.term), Index(wire.index));
     let Proposal { kind, data } = decode_proposal(wire)?;
     Ok(Entry { kind, term, index, data })
 }
 
-#[inline]
 fn encode_proposal(Proposal { kind, data }: Proposal) -> raftpb::Entry {
     encode_entry(Entry { kind, data, ..Entry::default() })
 }
 
-#[inline]
 fn decode_proposal(wire: raftpb::Entry) -> Result<Proposal, WireError> {
     let kind =
         raftpb::EntryType::try_from(wire.r#type).map_err(|_| WireError::EntryType(wire.r#type))?;

@@ -37,7 +37,6 @@ pub enum Urgency {
 impl Urgency {
     /// Returns the queue limit for this priority, given the limit `max` for ordinary writes.
     #[must_use]
-    #[inline]
     pub fn limit(self, max: usize) -> usize {
         match self {
             Self::Normal => max,
