@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
+use quoin_tests::http::{Connection, RESPONSE_TIMEOUT, Request, Response};
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::rng::Rng;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::v2::http::{Connection, RESPONSE_TIMEOUT, Request, Response};
 use serde_json::Value;
 use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};

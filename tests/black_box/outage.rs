@@ -4,9 +4,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quoin_tests::cluster::Cluster;
+use quoin_tests::http::{Connection, Request};
 use quoin_tests::server::{START_TIMEOUT, wait_until};
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::v2::http::{Connection, Request};
 use quoin_tests::{programs, rpc};
 use serde_json::{Value, json};
 

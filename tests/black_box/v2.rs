@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use quoin_tests::http::Response;
 use quoin_tests::programs;
 use quoin_tests::rng::Rng;
 use quoin_tests::v2::auth::AuthRequests;
 use quoin_tests::v2::expiry::{self, Episode};
 use quoin_tests::v2::generate::{Generator, Step};
-use quoin_tests::v2::http::Response;
 use quoin_tests::v2::server_pair::V2ServerPair;
 
 /// Requests sent to one pair of servers before a new pair is started.

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Cluster;
+use quoin_tests::http::{Connection, Request, Response};
 use quoin_tests::programs;
 use quoin_tests::rng::Rng;
-use quoin_tests::v2::http::{Connection, Request, Response};
 use quoin_tests::v2::json::Json;
 
 const MEMBERS: usize = 3;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Cluster;
+use quoin_tests::http::{Connection, Request, Response};
 use quoin_tests::programs;
-use quoin_tests::v2::http::{Connection, Request, Response};
 use quoin_tests::v2::json::Json;
 
 const MEMBERS: usize = 3;

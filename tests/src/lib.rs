@@ -26,6 +26,7 @@ pub mod generate;
 pub mod go_client;
 pub mod grpc_proxy;
 pub mod history;
+pub mod http;
 pub mod hung_disk;
 pub mod install;
 pub mod links;

@@ -18,9 +18,9 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
+use crate::http::{Connection, Request as HttpRequest};
 use crate::rpc;
 use crate::v2::auth::base64;
-use crate::v2::http::{Connection, Request as HttpRequest};
 
 mod calls;
 

@@ -2,7 +2,6 @@
 //!
 //! Each request is sent to two servers in lockstep, and the status, headers and body must match.
 //!
-//! - [`http`] sends raw requests, including malformed ones, and preserves response headers.
 //! - [`json`] parses JSON while preserving member order and escapes.
 //! - [`generate`] produces requests deterministically from a seed and the earlier responses.
 //! - [`compare`] defines the tolerated differences: dates, remaining TTLs, and the order of
@@ -15,7 +14,6 @@ pub mod auth;
 pub mod compare;
 pub mod expiry;
 pub mod generate;
-pub mod http;
 pub mod json;
 pub mod keys;
 pub mod server_pair;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use prost::bytes::Bytes;
 use quoin_api::BytesCodec;
-use quoin_tests::v2::http::{Connection, Framing, Request};
+use quoin_tests::http::{Connection, Framing, Request};
 use tokio_stream::StreamExt as _;
 use tonic::client::Grpc;
 use tonic::transport::Channel;

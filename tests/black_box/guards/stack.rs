@@ -5,12 +5,12 @@ use quoin_api::etcdserverpb::{AlarmRequest, AlarmType, StatusRequest};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::grpc_proxy::Proxy;
+use quoin_tests::http::Request;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 use quoin_tests::rpc;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::users::Script;
-use quoin_tests::v2::http::Request;
 use serde_json::Value;
 use tonic::transport::Channel;
 

@@ -4,9 +4,9 @@
 use quoin_api::error::Error;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::http::Request;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 use quoin_tests::v2::auth::base64;
-use quoin_tests::v2::http::Request;
 
 use super::LIMITED_CALLS_MAX;
 use super::entry::http;

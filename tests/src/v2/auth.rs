@@ -5,8 +5,8 @@
 
 use std::fmt::Write as _;
 
+use crate::http::Request;
 use crate::rng::Rng;
-use crate::v2::http::Request;
 use crate::v2::keys::KEYS;
 
 const USERS: &[&str] = &["root", "alice", "bob", "c%20d"];

@@ -11,7 +11,7 @@
 //! - The framing of large bodies: Go's server sets a length for bodies under [`BUFFERED_BYTES`] and
 //!   uses chunked encoding for larger ones.
 
-use crate::v2::http::{Framing, Head, Request, Response};
+use crate::http::{Framing, Head, Request, Response};
 use crate::v2::json::Json;
 
 /// Tolerated difference between the two servers' timestamps and TTLs, in seconds.

@@ -8,8 +8,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::http::Request;
 use crate::rng::Rng;
-use crate::v2::http::Request;
 use crate::v2::keys::{EXPIRING, KEYS};
 use crate::v2::server_pair::{AGREEMENT_TIMEOUT, V2ServerPair};
 

@@ -2,8 +2,8 @@
 //!
 //! See [`crate::v2::auth`] for requests that change users and roles.
 
+use crate::http::{Request, Response};
 use crate::rng::Rng;
-use crate::v2::http::{Request, Response};
 use crate::v2::keys::KeyRequests;
 
 /// Existing, obsolete and unknown paths whose responses depend only on the request.

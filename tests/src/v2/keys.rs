@@ -6,8 +6,8 @@
 
 use std::collections::VecDeque;
 
+use crate::http::{Request, Response};
 use crate::rng::Rng;
-use crate::v2::http::{Request, Response};
 use crate::v2::json::Json;
 use samples::{DIRECTORIES, FALSE, FILES, NO_BOOL, NO_NUMBER, ODD, TRUE, VALUES};
 

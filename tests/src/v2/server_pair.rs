@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::cluster::Member;
+use crate::http::{Connection, Request, Response};
 use crate::server::Server;
 use crate::temp_dir::TempDir;
 use crate::v2::compare::Judge;
-use crate::v2::http::{Connection, Request, Response};
 use crate::v2::json::Json;
 use crate::v2::watches::Watches;
 

@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::http::{Connection, Framing, RESPONSE_TIMEOUT, Request, Response};
 use crate::v2::compare::{Judge, compare_events};
-use crate::v2::http::{Connection, Framing, RESPONSE_TIMEOUT, Request, Response};
 
 /// Timeout for the delivery of an event.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
