@@ -27,7 +27,7 @@ use crate::reload::Reloadable;
 use crate::settings::TlsOptions;
 use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
-use crate::{BoxFuture, config, lenient_sni};
+use crate::{config, lenient_sni};
 
 /// Timeout of a TLS handshake, as in etcd.
 pub(crate) const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -82,17 +82,7 @@ impl Acceptor {
     /// # Errors
     /// Returns the details to log if the handshake fails. For a TLS error, the client has already
     /// been sent an alert.
-    pub fn accept(
-        &self,
-        socket: Socket,
-    ) -> BoxFuture<'_, Result<MaybeTlsStream, RejectedConnection>> {
-        Box::pin(self.handshake_and_check(socket))
-    }
-
-    async fn handshake_and_check(
-        &self,
-        socket: Socket,
-    ) -> Result<MaybeTlsStream, RejectedConnection> {
+    pub async fn accept(&self, socket: Socket) -> Result<MaybeTlsStream, RejectedConnection> {
         let remote = socket.peer_addr().ok();
         let mut server_name = String::new();
         let accepted = async {

@@ -11,12 +11,12 @@ use tokio_rustls::TlsConnector;
 
 use crate::acceptor::HANDSHAKE_TIME_MAX;
 use crate::config::local_cert;
+use crate::lenient_sni;
 use crate::reload::Reloadable;
 use crate::server_verifier::verifier;
 use crate::settings::{AlpnProtocols, TlsOptions};
 use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
-use crate::{BoxFuture, lenient_sni};
 
 /// Establishes outgoing TLS connections.
 #[derive(Debug)]
@@ -39,15 +39,7 @@ impl Connector {
     /// # Errors
     /// Fails if the handshake fails or times out. [`crate::reason()`] converts the error to etcd's
     /// wording.
-    pub fn connect<'a>(
-        &'a self,
-        socket: Socket,
-        host: &'a str,
-    ) -> BoxFuture<'a, io::Result<MaybeTlsStream>> {
-        Box::pin(self.handshake(socket, host))
-    }
-
-    async fn handshake(&self, socket: Socket, host: &str) -> io::Result<MaybeTlsStream> {
+    pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<MaybeTlsStream> {
         let mut config = self.config.current();
         let name = lenient_sni::server_name(host, &mut config);
         let invalid = || io::Error::other(format!("tls: invalid server name {}", quote(host)));

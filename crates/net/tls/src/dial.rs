@@ -13,7 +13,6 @@ use quoin_gocompat::connect_error_text;
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::task::JoinSet;
 
-use crate::BoxFuture;
 use crate::listener::{keep_alive, split_host_port};
 use crate::proxy::{self, ProxyMode};
 
@@ -49,15 +48,7 @@ impl std::error::Error for DialError {}
 ///
 /// # Errors
 /// Fails if no address accepts the connection. Only the OS's connect timeout applies.
-pub fn dial(
-    address: &str,
-    route: ProxyMode,
-    local: Option<IpAddr>,
-) -> BoxFuture<'_, Result<TcpStream, DialError>> {
-    Box::pin(routed(address, route, local))
-}
-
-async fn routed(
+pub async fn dial(
     address: &str,
     route: ProxyMode,
     local: Option<IpAddr>,

@@ -57,6 +57,3 @@ pub use settings::{AlpnProtocols, CipherSuites, EnabledTlsVersions, TlsOptions};
 pub use socket::{DetachedSocket, Socket};
 pub use stream::{MaybeTlsStream, PeerCertificate};
 pub use subject::{common_name_of_file, validity_of_file};
-
-/// Unlike the future of an `async fn`, this is compiled once, not in each crate that awaits it.
-type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -94,7 +94,6 @@ impl DetachedSocket {
 }
 
 impl AsFd for Socket {
-    #[inline]
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
             Self::Tcp(stream) => stream.as_fd(),
@@ -104,7 +103,6 @@ impl AsFd for Socket {
 }
 
 impl AsyncRead for Socket {
-    #[inline]
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -118,7 +116,6 @@ impl AsyncRead for Socket {
 }
 
 impl AsyncWrite for Socket {
-    #[inline]
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -130,7 +127,6 @@ impl AsyncWrite for Socket {
         }
     }
 
-    #[inline]
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -142,12 +138,10 @@ impl AsyncWrite for Socket {
         }
     }
 
-    #[inline]
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    #[inline]
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_flush(context),
@@ -155,7 +149,6 @@ impl AsyncWrite for Socket {
         }
     }
 
-    #[inline]
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_shutdown(context),

@@ -18,7 +18,6 @@
 //!
 //! Small responses are not counted here. The limit on in-flight requests bounds them.
 
-use std::any::Any;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
@@ -31,18 +30,9 @@ use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_store::ReadBudget;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 use tonic::Status;
 use tonic::body::Body;
-
-/// The output of work on a worker thread. Its type is erased, so that all reads share tokio's task
-/// code.
-type WorkerOutput = Box<dyn Any + Send>;
-
-fn spawn_worker(work: Box<dyn FnOnce() -> WorkerOutput + Send>) -> JoinHandle<WorkerOutput> {
-    tokio::task::spawn_blocking(work)
-}
 
 #[cfg(test)]
 mod tests;
@@ -171,16 +161,15 @@ impl ResponseBudget {
         let slot = Arc::clone(&self.workers).acquire_owned();
         let slot = tokio::time::timeout(WAIT_MAX, slot).await;
         let slot = slot.map_err(|_| Error::TooManyRequests)?.map_err(|_| Error::Stopped)?;
-        let done = spawn_worker(Box::new(move || {
+        let done = tokio::task::spawn_blocking(move || {
             // Hold the slot on the worker thread, which keeps running if the RPC is canceled.
             let _slot = slot;
-            Box::new(work())
-        }));
-        let output = done.await.map_err(|error| {
+            work()
+        });
+        done.await.map_err(|error| {
             log::error!("a read failed on a worker thread", "error" => error.to_string());
             Error::Stopped
-        })?;
-        Ok(*output.downcast().expect("the worker returns the output of `work`"))
+        })
     }
 
     /// Returns the size of the budget in bytes.

@@ -11,7 +11,6 @@
 
 mod scope;
 
-use std::pin::Pin;
 use std::thread;
 
 use tokio::task::JoinHandle;
@@ -43,16 +42,10 @@ where
     tokio::spawn(guarded(task))
 }
 
-/// Wraps a future so that its panic aborts the process, for callers that spawn it themselves. The
-/// type is erased, so that tasks with the same output share tokio's task code.
-pub fn guarded<F>(task: F) -> Pin<Box<dyn Future<Output = F::Output> + Send>>
-where
-    F: Future + Send + 'static,
-{
-    Box::pin(async move {
-        let _abort = AbortOnPanic;
-        task.await
-    })
+/// Wraps a future so that its panic aborts the process, for callers that spawn it themselves.
+pub async fn guarded<F: Future>(task: F) -> F::Output {
+    let _abort = AbortOnPanic;
+    task.await
 }
 
 #[cfg(test)]

@@ -175,8 +175,6 @@ pub fn spawn_thread<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
-    // Erase the type, so that threads with the same output share the code that spawns them.
-    let body: Box<dyn FnOnce() -> T + Send> = Box::new(body);
     match Scope::current() {
         Some(scope) => scope.spawn(name, body),
         None => thread::Builder::new().name(name.to_owned()).spawn(body),

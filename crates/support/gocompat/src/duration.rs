@@ -31,7 +31,6 @@ impl GoDuration {
     }
 
     /// Converts to a `std::time::Duration`. A negative duration becomes zero.
-    #[inline]
     pub fn std(self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
     }

@@ -60,7 +60,6 @@ pub fn set_thread_logger(logger: Option<Arc<Logger>>) {
 }
 
 /// Calls `action` with the calling thread's logger.
-#[inline]
 fn with_logger<T>(action: impl FnOnce(&Logger) -> T) -> T {
     match OF_THREAD.try_with(|own| own.borrow().clone()) {
         Ok(Some(own)) => action(&own),
@@ -69,7 +68,6 @@ fn with_logger<T>(action: impl FnOnce(&Logger) -> T) -> T {
 }
 
 /// Returns whether the calling thread's logger writes records at `level`.
-#[inline] // Called for every request, and release builds do not optimize this crate.
 pub fn enabled(level: Level) -> bool {
     with_logger(|logger| logger.enabled(level))
 }

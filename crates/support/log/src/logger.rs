@@ -136,7 +136,6 @@ impl Logger {
     }
 
     /// Returns whether records at `level` are logged.
-    #[inline]
     pub fn enabled(&self, level: Level) -> bool {
         level as u8 >= self.level.load(Ordering::Relaxed)
     }

@@ -23,13 +23,6 @@ pub fn disable_escaping() {
 
 /// Calls `write` with a buffered stdout. Partial output is flushed even if `write` fails.
 pub fn with(write: impl FnOnce(&mut dyn Write) -> Result<(), Exit>) -> Result<(), Exit> {
-    with_boxed(Box::new(write))
-}
-
-type BoxedWrite<'a> = Box<dyn FnOnce(&mut dyn Write) -> Result<(), Exit> + 'a>;
-
-/// The body of [`with`], compiled once instead of once per caller.
-fn with_boxed(write: BoxedWrite<'_>) -> Result<(), Exit> {
     progress::suspend(|| {
         let mut output = BufWriter::new(std::io::stdout().lock());
         let written =
