@@ -7,9 +7,8 @@
 //! - An ID is never both a member and removed, and a removed ID is never reused.
 //! - No two members share a peer URL.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use litemap::LiteMap;
 use quoin_api::error::Error;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_api::replica::is_replica_id;
@@ -63,7 +62,7 @@ pub struct Downgrade {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     /// The members by ID.
-    pub members: LiteMap<u64, Member>,
+    pub members: BTreeMap<u64, Member>,
     /// The IDs of removed members.
     pub removed: BTreeSet<u64>,
     /// The cluster version, once a leader has set it.

@@ -26,8 +26,7 @@ impl Raft {
 
     pub(crate) fn tick_feeds(&mut self) {
         let timeout = feed_timeout(&self.config);
-        self.feeds.subscribers.iter_mut().for_each(|(_, subscriber)| subscriber.tick(timeout));
-        self.feeds.subscribers.retain(|_, subscriber| !subscriber.is_expired(timeout));
+        self.feeds.subscribers.retain(|_, subscriber| subscriber.tick(timeout));
         if !self.is_replica() {
             return;
         }
@@ -78,7 +77,7 @@ impl Raft {
         if self.role() != Role::Follower || self.leader().is_none() {
             self.feeds.subscribers.clear();
         }
-        for (&to, subscriber) in self.feeds.subscribers.iter_mut() {
+        for (&to, subscriber) in &mut self.feeds.subscribers {
             while let Some(body) = subscriber.next_batch(&self.log, &self.config) {
                 self.outbox.send(to, self.ballot.term(), body);
             }

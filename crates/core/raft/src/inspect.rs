@@ -1,8 +1,7 @@
 //! Read-only accessors for a node's state.
 
-use litemap::LiteMap;
+use std::collections::BTreeMap;
 
-use crate::by_node::by_node;
 use crate::lost_log::LostLog;
 use crate::progress::Progress;
 use crate::raft::Raft;
@@ -117,9 +116,9 @@ impl Raft {
             Some(leader_state) => {
                 let peers =
                     leader_state.progress().iter().map(|(&node, it)| (node, peer_status(it)));
-                (leader_state.transferee(), by_node(peers))
+                (leader_state.transferee(), peers.collect())
             }
-            None => (NodeId::NONE, LiteMap::new()),
+            None => (NodeId::NONE, BTreeMap::new()),
         };
         RaftStatus {
             id: self.config.id,

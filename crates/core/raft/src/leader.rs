@@ -21,11 +21,10 @@ mod removal;
 mod replication;
 mod transfer;
 
-use litemap::LiteMap;
+use std::collections::BTreeMap;
 
 use self::halves::Halves;
 use self::removal::LeaderRemoval;
-use crate::by_node::by_node;
 use crate::config::Config;
 use crate::log::Log;
 use crate::message::Body;
@@ -42,7 +41,7 @@ use crate::write_queue::WriteQueue;
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderState {
     /// Replication progress of every member, including this node.
-    progress: LiteMap<NodeId, Progress>,
+    progress: BTreeMap<NodeId, Progress>,
     reads: ReadOnly,
     halves: Halves,
     /// Ticks since the last quorum check.
@@ -70,7 +69,7 @@ impl LeaderState {
         // the others reject the first append with a hint.
         let new = |is_learner| Progress::new(next, is_learner, max_inflight);
         Self {
-            progress: by_node(voters.chain(learners).map(|(node, learns)| (node, new(learns)))),
+            progress: voters.chain(learners).map(|(node, learns)| (node, new(learns))).collect(),
             reads: ReadOnly::new(last_round),
             halves: Halves::default(),
             check_elapsed: 0,
@@ -84,7 +83,7 @@ impl LeaderState {
     }
 
     /// Returns the replication progress of every member.
-    pub(crate) fn progress(&self) -> &LiteMap<NodeId, Progress> {
+    pub(crate) fn progress(&self) -> &BTreeMap<NodeId, Progress> {
         &self.progress
     }
 
@@ -155,7 +154,7 @@ impl Leader<'_> {
     pub(crate) fn tick(&mut self) -> LeaderOutcome {
         self.state.check_elapsed = self.state.check_elapsed.saturating_add(1);
         self.state.heartbeat_elapsed = self.state.heartbeat_elapsed.saturating_add(1);
-        self.state.progress.iter_mut().for_each(|(_, progress)| progress.tick());
+        self.state.progress.values_mut().for_each(Progress::tick);
         self.tick_halves();
         if self.state.check_elapsed >= self.config.election_ticks {
             self.state.check_elapsed = 0;

@@ -79,7 +79,6 @@
 //! reverse.
 
 mod ballot;
-mod by_node;
 mod config;
 mod election;
 mod error;

@@ -2,13 +2,13 @@
 //!
 //! Groups are small, so these functions count instead of sorting and do not allocate.
 
-use litemap::LiteMap;
+use std::collections::BTreeMap;
 
 use crate::types::NodeId;
 
 /// The votes that a candidate has received.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Votes(LiteMap<NodeId, bool>);
+pub(crate) struct Votes(BTreeMap<NodeId, bool>);
 
 impl Votes {
     /// Records a node's first response. Returns false for a later one, which is a duplicate or

@@ -6,11 +6,10 @@
 //!
 //! See `leader::reads` for how confirmed reads are delivered.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
 use bytes::Bytes;
-use litemap::LiteMap;
 
 use crate::quorum;
 use crate::types::{Index, NodeId};
@@ -49,7 +48,7 @@ pub(crate) struct ReadOnly {
     /// Requests waiting for the leader's first commit in this term.
     postponed: Vec<ReadIndexRequest>,
     /// The latest round that each follower has acknowledged.
-    acked: LiteMap<NodeId, u64>,
+    acked: BTreeMap<NodeId, u64>,
 }
 
 impl ReadOnly {
@@ -61,7 +60,7 @@ impl ReadOnly {
             is_round_due: false,
             unconfirmed: VecDeque::new(),
             postponed: Vec::new(),
-            acked: LiteMap::new(),
+            acked: BTreeMap::new(),
         }
     }
 

@@ -1,8 +1,7 @@
 //! Status types for operators, metrics and tests.
 
+use std::collections::BTreeMap;
 use std::fmt;
-
-use litemap::LiteMap;
 
 use crate::progress::ProgressState;
 use crate::types::{Index, NodeId, Term};
@@ -59,7 +58,7 @@ pub struct RaftStatus {
     pub transferee: NodeId,
     /// Replication progress of every member, including this node. Empty unless this node is the
     /// leader.
-    pub progress: LiteMap<NodeId, PeerStatus>,
+    pub progress: BTreeMap<NodeId, PeerStatus>,
 }
 
 /// One member's replication progress, as tracked by the leader.

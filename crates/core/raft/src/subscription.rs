@@ -1,8 +1,6 @@
 //! The state of the subscriptions that `feed` maintains, and the batches that a source sends.
 
-use std::collections::VecDeque;
-
-use litemap::LiteMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::config::Config;
 use crate::log::Log;
@@ -27,7 +25,7 @@ pub(crate) struct Feeds {
     pub(crate) silent_ticks: u32,
     /// Whether the source has sent a batch.
     pub(crate) has_responded: bool,
-    pub(crate) subscribers: LiteMap<NodeId, Subscriber>,
+    pub(crate) subscribers: BTreeMap<NodeId, Subscriber>,
 }
 
 /// A source's state for one replica.
@@ -51,8 +49,8 @@ pub(crate) fn feed_timeout(config: &Config) -> u32 {
 }
 
 impl Subscriber {
-    /// Advances the timers.
-    pub(crate) fn tick(&mut self, timeout: u32) {
+    /// Advances the timers. Returns false if the subscription has expired.
+    pub(crate) fn tick(&mut self, timeout: u32) -> bool {
         self.silent_ticks += 1;
         self.stuck_ticks += u32::from(!self.inflight.is_empty());
         // Resend before the replica switches to another source.
@@ -61,10 +59,7 @@ impl Subscriber {
             self.stuck_ticks = 0;
         }
         self.is_due = self.inflight.is_empty();
-    }
-
-    pub(crate) fn is_expired(&self, timeout: u32) -> bool {
-        self.silent_ticks > timeout
+        self.silent_ticks <= timeout
     }
 
     pub(crate) fn acknowledge(&mut self, commit: Index) {

@@ -11,10 +11,10 @@
 //!   changing a role is independent of the number of users.
 //! - A user's roles are sorted by name, and a role's permissions by key.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use litemap::LiteMap;
 use quoin_api::authpb;
 
 mod access;
@@ -39,8 +39,8 @@ const FIRST_REVISION: u64 = 1;
 pub struct Auth {
     is_enabled: bool,
     revision: u64,
-    users: Arc<LiteMap<Arc<str>, Arc<StoredUser>>>,
-    roles: Arc<LiteMap<Arc<str>, Arc<StoredRole>>>,
+    users: Arc<BTreeMap<Arc<str>, Arc<StoredUser>>>,
+    roles: Arc<BTreeMap<Arc<str>, Arc<StoredRole>>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -240,7 +240,7 @@ impl Checkpoint {
         let segments = decode::verify(fs, &id.path(dir), pace)?.by_number;
         let count = segments.len();
         // Close each segment early, because a checkpoint may have removed it in the meantime.
-        segments.into_iter().try_for_each(|(_, listed)| listed.scrub(pace))?;
+        segments.into_values().try_for_each(|listed| listed.scrub(pace))?;
         Ok(count)
     }
 

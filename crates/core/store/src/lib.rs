@@ -46,7 +46,6 @@ mod request;
 mod restore;
 mod revision;
 pub mod salvage;
-mod sort;
 mod state_hash;
 mod store;
 mod tally;

@@ -33,10 +33,9 @@
 //!
 //! The caller handles gRPC, authorization and the timer for progress notifications.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use litemap::LiteMap;
 
 use crate::view::View;
 
@@ -184,7 +183,7 @@ pub struct WatchHub {
     /// Streams with output or catch-up work. Each stream's `is_ready` flag prevents duplicates.
     ready: Vec<WatchStreamId>,
     /// Streams with an outstanding progress request.
-    progress_waiting: LiteMap<WatchStreamId, ()>,
+    progress_waiting: BTreeSet<WatchStreamId>,
 }
 
 impl WatchHub {
@@ -203,7 +202,7 @@ impl WatchHub {
             shared: SharedBytes::default(),
             taken_events: 0,
             ready: Vec::new(),
-            progress_waiting: LiteMap::new(),
+            progress_waiting: BTreeSet::new(),
         }
     }
 

@@ -8,10 +8,9 @@
 //! - A half commits nothing after an unapplied membership change, and confirms no read while there
 //!   is one.
 
-use litemap::LiteMap;
+use std::collections::BTreeMap;
 
 use super::Leader;
-use crate::by_node::by_node;
 use crate::progress::Progress;
 use crate::quorum;
 use crate::types::{EntryId, Index, NodeId};
@@ -28,7 +27,7 @@ const REFRESH_TIMEOUTS: u32 = 10;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Halves {
     /// The other voters. Empty if there is no witness.
-    followers: LiteMap<NodeId, Pace>,
+    followers: BTreeMap<NodeId, Pace>,
     /// The serial of the last request in this term.
     serial: u64,
     /// The commit index in that request, and the ticks since then.
@@ -99,7 +98,7 @@ impl Leader<'_> {
             ..Pace::default()
         };
         let followers = others.filter(|_| self.witness.is_some()).map(|node| (*node, pace(node)));
-        self.state.halves.followers = by_node(followers);
+        self.state.halves.followers = followers.collect();
         self.state.halves.choose(None);
     }
 

@@ -1,6 +1,6 @@
 //! Tracks which followers know that the leader's removal is committed. See `members` for its use.
 
-use litemap::LiteMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{Index, NodeId};
 
@@ -10,15 +10,15 @@ pub(super) struct LeaderRemoval {
     /// The commit index that the followers must learn.
     commit: Index,
     /// For each follower, the first heartbeat round that carried this commit index.
-    notified: LiteMap<NodeId, u64>,
+    notified: BTreeMap<NodeId, u64>,
     /// The followers that acknowledged that round or a later one.
-    acknowledged: Vec<NodeId>,
+    acknowledged: BTreeSet<NodeId>,
 }
 
 impl LeaderRemoval {
     /// Starts tracking a removal that is committed at or before `commit`.
     pub(super) fn new(commit: Index) -> Self {
-        Self { commit, notified: LiteMap::new(), acknowledged: Vec::new() }
+        Self { commit, notified: BTreeMap::new(), acknowledged: BTreeSet::new() }
     }
 
     /// Records that the heartbeat for `round` sent the commit index `commit` to `node`.
@@ -30,9 +30,8 @@ impl LeaderRemoval {
 
     /// Records that `node` acknowledged heartbeat `round`.
     pub(super) fn record_ack(&mut self, node: NodeId, round: u64) {
-        if self.notified.get(&node).is_some_and(|&first| first <= round) && !self.is_known_by(node)
-        {
-            self.acknowledged.push(node);
+        if self.notified.get(&node).is_some_and(|&first| first <= round) {
+            self.acknowledged.insert(node);
         }
     }
 

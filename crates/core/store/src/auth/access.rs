@@ -101,7 +101,7 @@ impl<'a> PermissionChecker<'a> {
 
     /// Authorizes a transaction recursively. `leases` collects the IDs of the leases already
     /// checked, because each lease check scans all attached keys.
-    fn check_nested(&self, request: &TxnRequest, leases: &mut BTreeSet<u64>) -> Result<(), Error> {
+    fn check_nested(&self, request: &TxnRequest, leases: &mut BTreeSet<i64>) -> Result<(), Error> {
         for compare in &request.compare {
             self.check_read(&compare.key, &compare.range_end)?;
         }
@@ -110,9 +110,7 @@ impl<'a> PermissionChecker<'a> {
         let mut operations = operations.filter_map(|operation| operation.request.as_ref());
         operations.try_for_each(|operation| match operation {
             Operation::RequestTxn(txn) => self.check_nested(txn, leases),
-            Operation::RequestPut(put)
-                if put.lease != 0 && !leases.insert(put.lease.cast_unsigned()) =>
-            {
+            Operation::RequestPut(put) if put.lease != 0 && !leases.insert(put.lease) => {
                 self.check_put(&PutRequest { lease: 0, ..put.clone() })
             }
             Operation::RequestPut(_)

@@ -262,7 +262,7 @@ impl Auth {
             return Ok(None);
         }
         row.roles.push(role.clone());
-        crate::sort::by(&mut row.roles, Ord::cmp);
+        row.roles.sort();
         let roles = row.roles.clone();
         self.set_user(row);
         Ok(Some(AuthChange::RoleGranted(name, role, roles)))

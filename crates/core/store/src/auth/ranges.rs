@@ -95,7 +95,7 @@ type BorrowedRange<'a> = (&'a Bytes, Option<&'a Bytes>);
 
 /// Sorts ranges, and merges those that overlap or touch.
 fn merge(mut ranges: Vec<BorrowedRange<'_>>) -> Vec<BorrowedRange<'_>> {
-    crate::sort::by(&mut ranges, |left, right| left.0.cmp(right.0));
+    ranges.sort_by_key(|(begin, _)| *begin);
     let mut merged: Vec<BorrowedRange<'_>> = Vec::with_capacity(ranges.len());
     for (begin, end) in ranges {
         match merged.last_mut() {

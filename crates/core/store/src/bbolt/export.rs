@@ -65,11 +65,8 @@ impl View {
     /// database that seeds a new cluster.
     #[must_use]
     pub fn with_members(mut self, members: Vec<Member>) -> Self {
-        let mut membership = Membership::default();
-        for member in members {
-            membership.members.insert(member.id, member);
-        }
-        self.membership = Arc::new(membership);
+        let members = members.into_iter().map(|member| (member.id, member)).collect();
+        self.membership = Arc::new(Membership { members, ..Membership::default() });
         self
     }
 }

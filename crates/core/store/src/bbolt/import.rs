@@ -242,7 +242,7 @@ impl DbImport {
         let Some(conf) = self.conf.as_ref().filter(|_| self.has_authoritative_members(term)) else {
             return membership;
         };
-        for (_, member) in membership.members.iter_mut() {
+        for member in membership.members.values_mut() {
             // In a restored backup, `conf` lists another cluster's IDs, so skip unknown members.
             if conf.voters.contains(&member.id) || conf.learners.contains(&member.id) {
                 member.is_learner = conf.learners.contains(&member.id);

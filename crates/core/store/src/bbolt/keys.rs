@@ -2,10 +2,10 @@
 //!
 //! The file must not change until a checkpoint has copied the records into segments.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use litemap::LiteMap;
 use quoin_bbolt::{Db, Pair};
 use quoin_vfs::File;
 
@@ -56,13 +56,13 @@ struct DatabaseRecords {
     path: PathBuf,
     file: Arc<dyn File>,
     /// One pseudo-segment for each 4 GiB part of the file that contains records, by part number.
-    parts: LiteMap<u64, Arc<Segment>>,
+    parts: BTreeMap<u64, Arc<Segment>>,
     chunks: ChunkBuilder,
 }
 
 impl DatabaseRecords {
     fn new(path: PathBuf, file: Arc<dyn File>) -> Self {
-        Self { path, file, parts: LiteMap::new(), chunks: ChunkBuilder::default() }
+        Self { path, file, parts: BTreeMap::new(), chunks: ChunkBuilder::default() }
     }
 
     /// Adds the location of the next record, which starts at file offset `at`.

@@ -123,7 +123,7 @@ impl DbRows {
         let mut rows: Vec<DbRow> =
             alarms.map(|alarm| row(ALARM, alarm.encode_to_vec(), "")).collect();
         // bbolt requires bytewise key order, which differs from the numeric order of the alarms.
-        crate::sort::by(&mut rows, |left, right| left.key.cmp(&right.key));
+        rows.sort_by(|left, right| left.key.cmp(&right.key));
         let auth = self.view.auth();
         // etcd has no such row if authentication was never enabled.
         if auth.is_enabled() {
@@ -186,9 +186,7 @@ impl DbRows {
         rows.extend(self.meta());
         let extra = self.extra_meta.clone();
         rows.extend(extra.map(|(key, value)| DbRow { bucket: META, key: key.into(), value }));
-        crate::sort::by(&mut rows, |left, right| {
-            (left.bucket, &left.key).cmp(&(right.bucket, &right.key))
-        });
+        rows.sort_by(|left, right| (left.bucket, &left.key).cmp(&(right.bucket, &right.key)));
         rows
     }
 

@@ -252,7 +252,7 @@ fn records(
 /// Builds the key index from `rows`, which are in revision order, and attaches keys to leases.
 fn build_index(mut rows: Vec<RecordRow>, leases: &mut Leases) -> LoadedIndex {
     // The stable sort keeps each key's changes in revision order.
-    crate::sort::by(&mut rows, |left, right| left.key.cmp(&right.key));
+    rows.sort_by(|left, right| left.key.cmp(&right.key));
     let mut builder = IndexBuilder::new();
     for changes in rows.chunk_by(|left, right| left.key == right.key) {
         let mut state = KeyState::default();

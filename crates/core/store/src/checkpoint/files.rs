@@ -51,7 +51,7 @@ impl Store {
 /// Lists checkpoints; see [`Checkpoint::list`](super::Checkpoint::list).
 pub(super) fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<CheckpointId>, CheckpointError> {
     let mut ids: Vec<_> = names(fs, dir)?.iter().filter_map(|name| parse(name)).collect();
-    crate::sort::by(&mut ids, Ord::cmp);
+    ids.sort_unstable();
     Ok(ids)
 }
 

@@ -3,13 +3,12 @@
 //!
 //! A live record that is unreadable stays in place, and its segment stays listed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use litemap::LiteMap;
 use quoin_vfs::FileSystem;
 
 use super::links::{Candidates, LinkedFile, SealedLog, ValueLink};
@@ -22,6 +21,7 @@ use crate::history::{
     Records, SegmentList, filled, read_locations,
 };
 use crate::record::Record;
+use crate::revision::Revision;
 use crate::view::KeptRevisions;
 
 /// One job copies about this many full segments' worth of uncompressed records out of old segments.
@@ -54,12 +54,11 @@ pub(super) struct Flush<'a> {
     writer: Option<SegmentWriter>,
     /// One segment for each value file.
     linked: Vec<SegmentWriter>,
-    /// The records whose values are in a value file, with a position in `linked`. Sorted by
-    /// revision.
-    links: Vec<(usize, ValueLink)>,
+    /// The records whose values are in a value file, with a position in `linked`.
+    links: BTreeMap<Revision, (usize, ValueLink)>,
     kept: KeptRevisions<'a>,
     /// Bytes of live but unreadable records, by segment number.
-    stranded: LiteMap<u64, u64>,
+    stranded: BTreeMap<u64, u64>,
 }
 
 impl<'a> Flush<'a> {
@@ -85,9 +84,9 @@ impl<'a> Flush<'a> {
             changes: None,
             writer: None,
             linked: Vec::new(),
-            links: Vec::new(),
+            links: BTreeMap::new(),
             kept: KeptRevisions::of(&checkpoint.view),
-            stranded: LiteMap::new(),
+            stranded: BTreeMap::new(),
         }
     }
 
@@ -111,9 +110,8 @@ impl<'a> Flush<'a> {
             let (at, number) = (self.linked.len(), self.next_number()?);
             let writer = SegmentWriter::with_values(self.fs, self.dir, number, Some(file), length);
             self.linked.push(writer?);
-            self.links.extend(links.into_iter().map(|link| (at, link)));
+            self.links.extend(links.into_iter().map(|link| (link.revision, (at, link))));
         }
-        crate::sort::by(&mut self.links, |left, right| left.1.revision.cmp(&right.1.revision));
         Ok(())
     }
 
@@ -300,9 +298,8 @@ impl<'a> Flush<'a> {
         {
             changes.push(WrittenChange::of(record));
         }
-        if let Ok(found) = self.links.binary_search_by_key(&record.revision, |it| it.1.revision) {
-            let (at, ValueLink { value, offset, .. }) = &self.links[found];
-            return self.linked[*at].append_linked(record, value.clone(), *offset, &mut *self.pace);
+        if let Some((at, link)) = self.links.remove(&record.revision) {
+            return self.linked[at].append_linked(record, link.value, link.offset, &mut *self.pace);
         }
         let size = (segment::RECORD_HEADER_BYTES + record.bytes.len()) as u64;
         let is_full =
@@ -346,7 +343,7 @@ impl<'a> Flush<'a> {
 /// and charges their live records to it. The emptiest come first, because they cost the least.
 fn take_within(mut segments: Vec<&ListedSegment>, count_min: usize, budget: &mut u64) -> Vec<u64> {
     let cost = |listed: &ListedSegment| listed.live_bytes.max(listed.unpacked_bytes);
-    crate::sort::by(&mut segments, |left, right| cost(left).cmp(&cost(right)));
+    segments.sort_by_key(|listed| cost(listed));
     let mut taken = Vec::new();
     for listed in segments {
         if cost(listed) > *budget && taken.len() >= count_min {

@@ -4,6 +4,7 @@
 //! batches, which avoids a second copy of the whole history. A record takes 16 bytes plus spare
 //! column capacity until its chunk is finished and shrunk to the layout in [`super::locations`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::chunk::{CHUNK_SLOTS, Chunk};
@@ -29,14 +30,11 @@ struct PendingLocation {
     packing: Packing,
 }
 
-/// A chunk under construction, with the lower bound of its revisions. Its locations are unsorted.
-type OpenChunk = (Revision, LocationsBuilder);
-
-/// Sorts locations into chunks.
+/// Chunks under construction, keyed by the lower bound of their revision range. Locations within a
+/// chunk are unsorted.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkSorter {
-    /// In revision order.
-    chunks: Vec<OpenChunk>,
+    chunks: BTreeMap<Revision, LocationsBuilder>,
     pending: Vec<PendingLocation>,
     /// Whether two records with the same revision were found.
     has_duplicates: bool,
@@ -59,46 +57,46 @@ impl ChunkSorter {
         }
     }
 
-    /// Merges the batch into the chunks in one pass.
     fn insert_pending(&mut self) {
         let mut pending = std::mem::take(&mut self.pending);
         pending.sort_unstable_by_key(|location| location.revision);
-        // The chunks that the pass has not reached, in reverse order.
-        let mut ahead = std::mem::take(&mut self.chunks);
-        ahead.reverse();
         for location in pending.drain(..) {
             let PendingLocation { ref segment, offset, revision, tombstone, length, packing } =
                 location;
-            let chunk = self.seek(&mut ahead, revision);
-            chunk.push(&SegmentLocation { segment, offset, revision, tombstone, length, packing });
+            self.insert(&SegmentLocation { segment, offset, revision, tombstone, length, packing });
         }
-        self.chunks.extend(ahead.into_iter().rev());
         self.pending = pending;
     }
 
-    /// Advances to the chunk in which `revision` belongs, and splits it if it is full.
-    fn seek(&mut self, ahead: &mut Vec<OpenChunk>, revision: Revision) -> &mut LocationsBuilder {
-        while let Some(next) = ahead.pop_if(|(first, _)| *first <= revision) {
-            self.chunks.push(next);
-        }
-        if let Some((first, full)) = self.chunks.pop_if(|(_, chunk)| chunk.len() == CHUNK_SLOTS) {
-            let full = full.sorted();
-            // Check now: after the split, equal revisions may be in different chunks.
-            self.has_duplicates |= full.has_duplicates();
-            let (lower, begin, upper) = if full.revision(CHUNK_SLOTS - 1) < revision {
-                // For ascending input, start a new chunk, so that chunks stay full.
-                (full, revision, LocationsBuilder::default())
-            } else {
-                let (lower, upper) = full.halves();
-                (lower, upper.revision(0), upper)
-            };
-            self.chunks.push((first, lower));
-            if begin <= revision { &mut self.chunks } else { ahead }.push((begin, upper));
-        }
-        if self.chunks.is_empty() {
-            self.chunks.push((Revision::default().min(revision), LocationsBuilder::default()));
-        }
-        &mut self.chunks.last_mut().expect("there is a chunk").1
+    fn insert(&mut self, location: &SegmentLocation<'_>) {
+        let revision = location.revision;
+        let chunk = match self.chunks.range_mut(..=revision).next_back() {
+            Some((_, chunk)) if chunk.len() < CHUNK_SLOTS => chunk,
+            Some((&first, _)) => self.split(first, revision),
+            None => self.chunks.entry(Revision::default().min(revision)).or_default(),
+        };
+        chunk.push(location);
+    }
+
+    /// Splits the full chunk keyed by `first`, and returns the chunk in which revision `next`
+    /// belongs.
+    fn split(&mut self, first: Revision, next: Revision) -> &mut LocationsBuilder {
+        let full = self.chunks.remove(&first).unwrap_or_default().sorted();
+        // Check for duplicates now: after the split, equal revisions may be in different chunks.
+        self.has_duplicates |= full.has_duplicates();
+        let last = full.revision(full.len() - 1);
+        let (lower, begin, upper) = if last < next {
+            // For ascending input, start a new chunk so that chunks stay full instead of half full.
+            (full, next, LocationsBuilder::default())
+        } else {
+            let (lower, upper) = full.halves();
+            (lower, upper.revision(0), upper)
+        };
+        self.chunks.insert(first, lower);
+        self.chunks.insert(begin, upper);
+        let (_, chunk) =
+            self.chunks.range_mut(..=next).next_back().expect("a chunk starts at `first`");
+        chunk
     }
 
     /// Returns the chunks in revision order, or `None` if two records have the same revision.
@@ -106,7 +104,7 @@ impl ChunkSorter {
         self.insert_pending();
         let mut chunks = Vec::with_capacity(self.chunks.len());
         let mut has_duplicates = self.has_duplicates;
-        for (_, chunk) in self.chunks {
+        for chunk in self.chunks.into_values() {
             let chunk = chunk.sorted();
             has_duplicates |= chunk.has_duplicates();
             chunks.extend(chunk.finish().map(|locations| Chunk::flushed(locations, None)));

@@ -1,9 +1,8 @@
 //! Tracks the segments that the latest checkpoint references and their live bytes.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-use litemap::LiteMap;
 
 use super::segment::{self, Segment, SegmentLocation, TrainedDictionary};
 
@@ -32,7 +31,7 @@ pub(crate) struct ListedSegment {
 /// segments that are not listed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SegmentList {
-    pub(crate) by_number: LiteMap<u64, ListedSegment>,
+    pub(crate) by_number: BTreeMap<u64, ListedSegment>,
     /// The number to assign to the next segment. A number is not reused while a reader may still
     /// have its segment open, or the old segment's records would be counted against the new one.
     pub(crate) next_number: u64,

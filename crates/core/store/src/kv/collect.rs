@@ -76,8 +76,7 @@ impl Kv {
             if garbage.round.is_none() || garbage.dead.len() >= DEAD_BUFFER_MAX {
                 // Sort newest first, because `pop` takes from the end. Dropping in revision order
                 // means that each chunk is rewritten only once.
-                garbage.dead.sort_unstable();
-                garbage.dead.reverse();
+                garbage.dead.sort_unstable_by(|left, right| right.cmp(left));
                 garbage.is_dropping = true;
             }
         }

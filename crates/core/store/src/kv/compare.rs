@@ -51,7 +51,7 @@ pub(super) fn compare_all(
     let fails = |position: usize| Ok(CompareOutcome { hold: false, evaluated: position + 1 });
     let mut numbered: Vec<Numbered<'_>> = compares.iter().enumerate().collect();
     // Group comparisons by key range, so that each key is looked up and read once per group.
-    sort_by_keys(&mut numbered);
+    numbered.sort_by_key(|&(_, compare)| (&compare.key, &compare.range_end));
     let mut undecided = Vec::new();
     for group in numbered.chunk_by(|(_, left), (_, right)| has_same_keys(left, right)) {
         match by_index(reader, group, budget)? {
@@ -67,12 +67,6 @@ pub(super) fn compare_all(
         }
     }
     Ok(CompareOutcome { hold: true, evaluated: compares.len() })
-}
-
-fn sort_by_keys(numbered: &mut [Numbered<'_>]) {
-    crate::sort::by(numbered, |(_, left), (_, right)| {
-        (&left.key, &left.range_end).cmp(&(&right.key, &right.range_end))
-    });
 }
 
 fn has_same_keys(left: &Compare, right: &Compare) -> bool {
@@ -162,7 +156,7 @@ pub(super) fn check_compared(
 ) -> Result<(), CheckpointError> {
     let mut numbered: Vec<Numbered<'_>> =
         compares.iter().filter(|compare| is_by_value(compare)).enumerate().collect();
-    sort_by_keys(&mut numbered);
+    numbered.sort_by_key(|&(_, compare)| (&compare.key, &compare.range_end));
     let mut budget = ReadBudget::UNLIMITED;
     for group in numbered.chunk_by(|(_, left), (_, right)| has_same_keys(left, right)) {
         let mut keys = reader.live(span_of(group)).peekable();

@@ -89,8 +89,7 @@ impl WatchHub {
         // Serve the watchers that are furthest behind first. Otherwise the same watchers would
         // starve whenever the queue fills, and each slice would rescan a growing gap.
         let mut watchers: Vec<_> = by_watcher(batch.deliveries()).collect();
-        let next = |slot: WatcherSlot| self.watchers[slot as usize].next;
-        crate::sort::by(&mut watchers, |left, right| next(left.0).cmp(&next(right.0)));
+        watchers.sort_by_key(|(slot, _)| self.watchers[*slot as usize].next);
         for (slot, deliveries) in watchers {
             if let Err(revision) = self.send(slot, grouping, &batch, deliveries) {
                 let watcher = &mut self.watchers[slot as usize];

@@ -40,7 +40,7 @@ impl WatchHub {
                     stream.watchers.values().any(|state| matches!(state, IdState::Active(_)));
                 if has_watchers {
                     stream.progress_since = Some(newest);
-                    self.progress_waiting.insert(id, ());
+                    self.progress_waiting.insert(id);
                     self.send_progress(id);
                 }
             }

@@ -145,7 +145,7 @@ impl WatchHub {
 
     /// Responds to the outstanding progress requests of all streams that are synced.
     pub(super) fn send_waiting_progress(&mut self) {
-        let waiting: Vec<WatchStreamId> = self.progress_waiting.keys().copied().collect();
+        let waiting: Vec<WatchStreamId> = self.progress_waiting.iter().copied().collect();
         for id in waiting {
             self.send_progress(id);
         }

@@ -3,7 +3,7 @@
 use super::matcher::WatchedKeys;
 
 /// Identifies a stream within a `WatchHub`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchStreamId(pub(super) usize);
 
 /// A watcher of a key or key range on a stream.
