@@ -1,8 +1,8 @@
 //! Protobuf varints: seven bits per byte, least significant first, with the high bit set on every
 //! byte except the last.
 //!
-//! These functions run for every record and event. Unlike prost's, they are inlined across crates
-//! without LTO.
+//! These functions run for every record and event. Unlike prost's, they work on any source or
+//! sink of bytes, and leave the handling of invalid input to the caller.
 
 use bytes::BufMut;
 
@@ -12,7 +12,6 @@ use bytes::BufMut;
 ///
 /// # Errors
 /// Returns the first error of `next`.
-#[inline(always)]
 pub fn read<E>(mut next: impl FnMut() -> Result<u8, E>) -> Result<Option<u64>, E> {
     let first = next()?;
     if first < 0x80 {
@@ -32,13 +31,11 @@ pub fn read<E>(mut next: impl FnMut() -> Result<u8, E>) -> Result<Option<u64>, E
 }
 
 /// Decodes the varint at `at` and advances past it. Returns `None` if it is truncated or overflows.
-#[inline]
 pub fn read_at(bytes: &[u8], at: &mut usize) -> Option<u64> {
     read(|| bytes.get(*at).copied().inspect(|_| *at += 1).ok_or(())).ok().flatten()
 }
 
 /// Passes each byte of the shortest encoding of `number` to `push`.
-#[inline(always)]
 pub fn write(mut number: u64, mut push: impl FnMut(u8)) {
     while number >= 0x80 {
         push(number as u8 | 0x80);
@@ -48,7 +45,6 @@ pub fn write(mut number: u64, mut push: impl FnMut(u8)) {
 }
 
 /// Appends the shortest encoding of `number`.
-#[inline(always)]
 pub fn put_varint(out: &mut impl BufMut, number: u64) {
     write(number, |byte| out.put_u8(byte));
 }

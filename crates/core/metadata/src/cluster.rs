@@ -74,19 +74,16 @@ impl ClusterMetadata {
     }
 
     /// Returns the membership.
-    #[inline]
     pub fn membership(&self) -> &Arc<Membership> {
         &self.membership
     }
 
     /// Returns the v2 store.
-    #[inline]
     pub fn v2(&self) -> &V2Store {
         &self.v2
     }
 
     /// Drains the v2 store's reset and events since the last call.
-    #[inline]
     pub fn take_v2_changes(&mut self) -> V2Changes {
         V2Changes { replaced: self.replaced.take(), notices: self.v2.take_notices() }
     }

@@ -105,13 +105,11 @@ pub enum MalformedConfChange {
 
 impl Membership {
     /// Returns the members, sorted by ID.
-    #[inline]
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
     }
 
     /// Returns the member with ID `id`.
-    #[inline]
     pub fn member(&self, id: u64) -> Option<&Member> {
         self.members.get(&id)
     }
@@ -122,7 +120,6 @@ impl Membership {
     }
 
     /// Returns whether `id` was removed. Removal is permanent.
-    #[inline]
     pub fn is_removed(&self, id: u64) -> bool {
         self.removed.contains(&id)
     }
@@ -142,7 +139,6 @@ impl Membership {
     }
 
     /// Returns the cluster version, or `None` if it has not been decided yet.
-    #[inline]
     pub fn version(&self) -> Option<ClusterVersion> {
         self.version
     }
@@ -153,13 +149,11 @@ impl Membership {
     }
 
     /// Returns the witness, if the cluster has one.
-    #[inline]
     pub fn witness(&self) -> Option<&Witness> {
         self.witness.as_ref()
     }
 
     /// Returns the name of the witness's record, if there is one for the current voters.
-    #[inline]
     pub fn witness_record(&self) -> Option<u64> {
         self.witness.as_ref()?.record
     }

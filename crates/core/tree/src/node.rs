@@ -58,12 +58,10 @@ pub struct KeyCounts {
 }
 
 impl KeyCounts {
-    #[inline]
     fn plus(self, other: Self) -> Self {
         Self { total: self.total + other.total, live: self.live + other.live }
     }
 
-    #[inline]
     pub(super) fn minus(self, other: Self) -> Self {
         Self { total: self.total - other.total, live: self.live - other.live }
     }
@@ -413,7 +411,6 @@ impl<V: TreeValue> Inner<V> {
     }
 }
 
-#[inline]
 pub(super) fn sum(counts: &[KeyCounts]) -> KeyCounts {
     counts.iter().fold(KeyCounts::default(), |sum, &count| sum.plus(count))
 }

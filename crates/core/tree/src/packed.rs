@@ -40,13 +40,11 @@ impl PackedKeys {
         packed
     }
 
-    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
     }
 
     /// Returns the packed size of the keys in bytes.
-    #[inline]
     pub(crate) fn size(&self) -> usize {
         self.bytes.len()
     }
@@ -105,7 +103,6 @@ impl PackedKeys {
     }
 
     /// Returns the number of keys less than `key`.
-    #[inline]
     pub(crate) fn lower_bound(&self, key: &[u8]) -> usize {
         match self.search(key) {
             Ok(at) | Err(at) => at,
@@ -113,7 +110,6 @@ impl PackedKeys {
     }
 
     /// Returns the number of keys less than or equal to `key`.
-    #[inline]
     pub(crate) fn upper_bound(&self, key: &[u8]) -> usize {
         match self.search(key) {
             Ok(at) => at + 1,
@@ -180,13 +176,11 @@ impl PackedKeys {
     }
 
     /// Returns a copy of the key at position `at`.
-    #[inline]
     pub(crate) fn key(&self, at: usize) -> Vec<u8> {
         [self.prefix(), self.suffix(at)].concat()
     }
 
     /// Returns the length in bytes of the key at position `at`.
-    #[inline]
     pub(crate) fn key_len(&self, at: usize) -> usize {
         self.prefix().len() + self.suffix(at).len()
     }
@@ -195,12 +189,10 @@ impl PackedKeys {
         (0..self.len()).map(|at| self.key(at)).collect()
     }
 
-    #[inline]
     pub(super) fn prefix(&self) -> &[u8] {
         &self.bytes[..self.prefix_len as usize]
     }
 
-    #[inline]
     fn start(&self, at: usize) -> usize {
         match at.checked_sub(1) {
             Some(before) => self.ends[before] as usize,
@@ -208,7 +200,6 @@ impl PackedKeys {
         }
     }
 
-    #[inline]
     pub(super) fn suffix(&self, at: usize) -> &[u8] {
         &self.bytes[self.start(at)..self.ends[at] as usize]
     }

@@ -190,7 +190,6 @@ impl Wal {
 
     /// Exempts the newest `count` segments from [`Wal::release_to`], or up to twice as many if the
     /// log has them when the hold starts. Zero cancels it. [`Wal::keep_segments`] still applies.
-    #[inline]
     pub fn hold_segments(&mut self, count: usize) {
         if count == 0 || self.segments_held == 0 {
             self.segments_held = self.segments.len().clamp(count, 2 * count);

@@ -72,14 +72,12 @@ impl V2Store {
 
     /// Returns the index of the last change.
     #[must_use]
-    #[inline]
     pub fn index(&self) -> u64 {
         self.state.index()
     }
 
     /// Returns whether any node has a TTL, in which case the leader must propose SYNC requests.
     #[must_use]
-    #[inline]
     pub fn has_expiring(&self) -> bool {
         self.state.has_expiring()
     }
@@ -87,20 +85,17 @@ impl V2Store {
     /// Returns whether a client has written to the store: there is a node under `/1` or `/2`, or
     /// the history has an event outside `/0`.
     #[must_use]
-    #[inline]
     pub fn is_used(&self) -> bool {
         self.state.is_used()
     }
 
     /// Drains the events recorded since the last call, oldest first.
-    #[inline]
     pub fn take_notices(&mut self) -> Vec<V2Notice> {
         std::mem::take(&mut self.notices)
     }
 
     /// Returns an immutable view of the store for readers.
     #[must_use]
-    #[inline]
     pub fn view(&self) -> V2View {
         self.state.clone()
     }

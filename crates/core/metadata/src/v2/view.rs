@@ -37,7 +37,6 @@ impl V2View {
     /// Returns the size in bytes of keys, users and roles, which counts toward the quota. Excludes
     /// the membership.
     #[must_use]
-    #[inline]
     pub fn size(&self) -> usize {
         self.size
     }

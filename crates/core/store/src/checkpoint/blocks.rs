@@ -72,7 +72,6 @@ impl BlockReader {
         Ok(bytes)
     }
 
-    #[inline]
     pub(super) fn u8(&mut self) -> Result<u8, CheckpointError> {
         // Rows consist of varints, so this is the hot path of loading a checkpoint.
         if let Some(&byte) = self.payload.get(self.at) {

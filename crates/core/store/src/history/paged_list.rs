@@ -35,7 +35,6 @@ impl<T> PagedList<T> {
         self.len
     }
 
-    #[inline]
     pub(super) fn get(&self, at: usize) -> Option<&T> {
         (at < self.len).then(|| &self[at])
     }
@@ -49,7 +48,6 @@ impl<T> PagedList<T> {
     }
 
     /// As [`slice::partition_point`].
-    #[inline]
     pub(super) fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> usize {
         // The first page needs no test, which spares a small list the search.
         let Some((_, later)) = self.pages.split_first() else { return 0 };
@@ -58,7 +56,6 @@ impl<T> PagedList<T> {
     }
 
     /// Returns the page of the item `at`, and the item's position in that page.
-    #[inline]
     fn locate(&self, at: usize) -> (usize, usize) {
         let page = self.pages[1..].partition_point(|page| page.start <= at);
         (page, at - self.pages[page].start)
@@ -103,7 +100,6 @@ impl<T: Clone> PagedList<T> {
 impl<T> Index<usize> for PagedList<T> {
     type Output = T;
 
-    #[inline]
     fn index(&self, at: usize) -> &T {
         let (page, slot) = self.locate(at);
         &self.pages[page].items[slot]

@@ -97,7 +97,6 @@ impl HistoryView {
     }
 
     /// Like [`Self::locate`], but faster if the record is in the same chunk as `previous`.
-    #[inline]
     pub(crate) fn locate_near(
         &self,
         previous: Option<RecordPosition>,
@@ -126,7 +125,6 @@ impl HistoryView {
     }
 
     /// Returns the file location of `record`, or `None` if it is unflushed.
-    #[inline]
     pub(crate) fn location_of(&self, record: RecordPosition) -> Option<SegmentLocation<'_>> {
         self.chunks[record.chunk].locations().map(|locations| locations.location(record.slot))
     }

@@ -494,7 +494,6 @@ impl StateDecoder<'_> {
         *byte
     }
 
-    #[inline]
     fn varint(&mut self) -> u64 {
         let Ok(number) = varint::read(|| Ok::<_, Infallible>(self.byte()));
         number.expect("a packed number fits in 64 bits")

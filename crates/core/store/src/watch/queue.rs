@@ -120,7 +120,6 @@ impl StreamQueue {
 
 impl StreamOutput {
     /// Appends a copy of `bytes`.
-    #[inline]
     pub(super) fn copy(&mut self, bytes: &[u8]) {
         self.write(|out| out.extend_from_slice(bytes));
     }
