@@ -7,11 +7,14 @@
 //! `history::segment`, which stores the records, and `bbolt`, which handles etcd's database format.
 //!
 //! Modules, from the bottom up:
-//! - `index`: the changes of each key, in a `quoin-tree`.
+//! - `tree`: a copy-on-write ordered map.
+//! - `index`: the changes of each key.
 //! - `record`, `history`: all changes in revision order.
 //! - `kv`: etcd's key-value semantics.
-//! - `lease`, `alarm`: the lease and alarm tables.
+//! - `lease`, `alarm`, `membership`: the lease, alarm and member tables.
 //! - `auth`: users, roles and permissions.
+//! - `v2`: the store of the v2 API.
+//! - `cluster`: keeps the v2 and v3 membership data consistent.
 //! - `check`: request validation.
 //! - `view`, `store`: the reader's and the writer's interface.
 //! - `request`, `apply`, `pending`: decoding an entry, executing it, and its deferred response.
@@ -25,8 +28,7 @@
 //! - `file_error`: errors for unusable files.
 //! - `salvage`: recovers keys from corrupt files.
 //!
-//! The membership and the v2 store are in `quoin-metadata`. Raft, the WAL, lease expiry and client
-//! authentication are in other crates too.
+//! Raft, the WAL, lease expiry and client authentication are in other crates.
 
 mod alarm;
 mod apply;
@@ -34,12 +36,14 @@ mod auth;
 mod bbolt;
 mod check;
 mod checkpoint;
+mod cluster;
 mod file_error;
 mod history;
 mod index;
 mod key_loader;
 mod kv;
 mod lease;
+mod membership;
 mod pending;
 mod record;
 mod request;
@@ -50,11 +54,10 @@ mod state_hash;
 mod store;
 mod tally;
 mod transfer;
+mod tree;
+mod v2;
 mod view;
 mod watch;
-
-use quoin_metadata::{cluster, membership, v2};
-use quoin_tree as tree;
 
 pub use auth::{Auth, AuthChange, AuthReply, Password, PermissionChecker, RequestUser};
 pub use bbolt::{

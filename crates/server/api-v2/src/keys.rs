@@ -3,7 +3,7 @@
 //! Fields are validated in etcd's order, so a request with several errors reports the same one.
 //! Writes and quorum reads are proposed; other reads use this member's view.
 //!
-//! See `metadata::v2` for the operations, `guards` for authorization and `watch` for watches.
+//! See `store::v2` for the operations, `guards` for authorization and `watch` for watches.
 
 use std::pin::Pin;
 use std::sync::Arc;

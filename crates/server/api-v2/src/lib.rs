@@ -11,7 +11,7 @@
 //! - Statuses, headers and bodies match etcd 3.4, even for malformed requests.
 //! - Handlers propose only through [`V2Service::propose`].
 //!
-//! See `metadata::v2` for how requests are applied.
+//! See `store::v2` for how requests are applied.
 
 mod audit;
 mod auth;

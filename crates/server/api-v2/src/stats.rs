@@ -1,4 +1,4 @@
-//! The `/v2/stats` endpoints. The counters come from `metadata::v2`, `metrics::appends` and `peer`.
+//! The `/v2/stats` endpoints. The counters come from `store::v2`, `metrics::appends` and `peer`.
 
 use http::request::Parts;
 use http::{Method, Response, StatusCode};

@@ -13,7 +13,7 @@ use super::history::V2History;
 use super::node::V2TreeNode;
 use super::view::V2View;
 use super::{V2Event, V2Notice, V2Stats, path};
-use quoin_tree::Tree;
+use crate::tree::Tree;
 
 /// The v2 key tree and event history, which are part of the replicated state.
 #[derive(Clone)]

@@ -8,7 +8,7 @@ use super::history::V2History;
 use super::node::V2TreeNode;
 use super::rejection::{RejectionCause, V2ApplyError};
 use super::{V2Error, V2ErrorCode, V2Event, V2Listing, V2Row, V2Stats, path};
-use quoin_tree::Tree;
+use crate::tree::Tree;
 
 /// An immutable view of the v2 store: its tree, index, statistics and history. Cheap to clone, and
 /// holding it does not force the writer to copy the whole tree or history.

@@ -9,7 +9,7 @@ use super::history::{MAX_EVENTS, V2History};
 use super::json::V2JsonReader;
 use super::node::V2TreeNode;
 use super::{V2Action, V2Event, V2Node, V2Stats, V2Store, path, restore, time};
-use quoin_tree::Tree;
+use crate::tree::Tree;
 
 type ImportResult<T> = Result<T, String>;
 

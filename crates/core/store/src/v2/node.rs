@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{V2Node, V2View};
-use quoin_tree::TreeValue;
+use crate::tree::TreeValue;
 
 /// A stored v2 node, without its path. The default is a directory created at index 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

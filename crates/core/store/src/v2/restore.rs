@@ -3,7 +3,7 @@
 use super::history::{MAX_EVENTS, V2History};
 use super::node::V2TreeNode;
 use super::{V2Event, V2Row, V2Stats, V2Store, path};
-use quoin_tree::Builder;
+use crate::tree::Builder;
 
 /// The highest index accepted when loading a store, which leaves headroom for future changes.
 const MAX_INDEX: u64 = i64::MAX as u64;
