@@ -25,14 +25,14 @@ mod paths;
 #[cfg(test)]
 mod tests;
 
-pub use paths::{CLUSTER_VERSION_PATH, member_of_attributes_path};
+pub(crate) use paths::{CLUSTER_VERSION_PATH, member_of_attributes_path};
 
 /// The first cluster version at which no etcd member maintains a v2 store.
 const WITHOUT_V2_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 6, patch: 0 };
 
 /// The membership, the cluster version and the v2 store, kept consistent with each other.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterMetadata {
+pub(crate) struct ClusterMetadata {
     membership: Arc<Membership>,
     v2: V2Store,
     /// A copy of the v2 store as of its reset, until `take_v2_changes` collects it.
@@ -50,46 +50,46 @@ pub struct V2Changes {
 
 impl ClusterMetadata {
     /// Creates the state from `membership`, with a v2 store that contains only the member entries.
-    pub fn from_membership(membership: Membership) -> Self {
+    pub(crate) fn from_membership(membership: Membership) -> Self {
         let v2 = paths::tree_of(&membership);
         Self { membership: Arc::new(membership), v2, replaced: None }
     }
 
     /// Creates the state from a stored membership and v2 store.
-    pub fn from_parts(membership: Membership, v2: V2Store) -> Self {
+    pub(crate) fn from_parts(membership: Membership, v2: V2Store) -> Self {
         Self { membership: Arc::new(membership), v2, replaced: None }
     }
 
     /// Replaces the membership with a more complete one, leaving the v2 store unchanged.
-    pub fn with_membership(self, membership: Membership) -> Self {
+    pub(crate) fn with_membership(self, membership: Membership) -> Self {
         Self { membership: Arc::new(membership), ..self }
     }
 
     /// Parses the v2 store JSON of an etcd `.snap` file or snapshot message, and derives the
     /// membership from it. The error describes the invalid part.
-    pub fn from_v2_json(json: &[u8]) -> Result<Self, String> {
+    pub(crate) fn from_v2_json(json: &[u8]) -> Result<Self, String> {
         let v2 = V2Store::from_json(json)?;
         let membership = paths::members_of(&v2.view())?;
         Ok(Self::from_parts(membership, v2))
     }
 
     /// Returns the membership.
-    pub fn membership(&self) -> &Arc<Membership> {
+    pub(crate) fn membership(&self) -> &Arc<Membership> {
         &self.membership
     }
 
     /// Returns the v2 store.
-    pub fn v2(&self) -> &V2Store {
+    pub(crate) fn v2(&self) -> &V2Store {
         &self.v2
     }
 
     /// Drains the v2 store's reset and events since the last call.
-    pub fn take_v2_changes(&mut self) -> V2Changes {
+    pub(crate) fn take_v2_changes(&mut self) -> V2Changes {
         V2Changes { replaced: self.replaced.take(), notices: self.v2.take_notices() }
     }
 
     /// Applies a v2 API client request.
-    pub fn apply_v2(&mut self, request: &V2Request) -> Result<V2Outcome, V2ApplyError> {
+    pub(crate) fn apply_v2(&mut self, request: &V2Request) -> Result<V2Outcome, V2ApplyError> {
         // etcd 3.6 keeps no v2 index, so members imported from it may disagree on the index. Reset
         // the v2 store from the membership on the first write, which makes it identical everywhere.
         // Below 3.6 an etcd member may be maintaining the index, so keep counting.
@@ -109,14 +109,14 @@ impl ClusterMetadata {
     }
 
     /// Sets the cluster version.
-    pub fn set_version(&mut self, version: ClusterVersion) {
+    pub(crate) fn set_version(&mut self, version: ClusterVersion) {
         Arc::make_mut(&mut self.membership).version = Some(version);
         paths::write_version(&mut self.v2, version);
     }
 
     /// Lowers the cluster version without advancing the v2 index, for an export to an older etcd.
     /// Every member is exported separately, and their v2 indexes must stay equal.
-    pub fn lower_version(&mut self, version: ClusterVersion) {
+    pub(crate) fn lower_version(&mut self, version: ClusterVersion) {
         if self.membership.version().is_some_and(|current| current > version) {
             Arc::make_mut(&mut self.membership).version = Some(version);
             self.v2.overwrite_file(CLUSTER_VERSION_PATH, &version.to_string());
@@ -124,12 +124,12 @@ impl ClusterMetadata {
     }
 
     /// Removes the witness and returns it.
-    pub fn take_witness(&mut self) -> Option<Witness> {
+    pub(crate) fn take_witness(&mut self) -> Option<Witness> {
         Arc::make_mut(&mut self.membership).witness.take()
     }
 
     /// Sets a member's published name and client URLs. Ignores unknown members.
-    pub fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
+    pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         let membership = Arc::make_mut(&mut self.membership);
         membership.set_attributes(id, name, client_urls);
         // The member may have been removed since it proposed this entry. Writing its attributes
@@ -140,13 +140,13 @@ impl ClusterMetadata {
     }
 
     /// Sets the downgrade state, which is not mirrored in the v2 store.
-    pub fn set_downgrade(&mut self, downgrade: Downgrade) {
+    pub(crate) fn set_downgrade(&mut self, downgrade: Downgrade) {
         Arc::make_mut(&mut self.membership).downgrade = downgrade;
     }
 
     /// Applies a membership change. The inner error means that the change was rejected, and the
     /// outer error that it is malformed.
-    pub fn apply_conf_change(
+    pub(crate) fn apply_conf_change(
         &mut self,
         change: &ConfChange,
     ) -> Result<Result<(), Error>, MalformedConfChange> {
@@ -182,7 +182,7 @@ impl ClusterMetadata {
     /// Reinitializes the state for a restored cluster with `members`. Keeps the cluster version and
     /// the downgrade state. Drops the removed IDs and the v2 keys, which an etcd backup does not
     /// contain.
-    pub fn restore(&mut self, members: Vec<Member>) {
+    pub(crate) fn restore(&mut self, members: Vec<Member>) {
         let version = self.membership.version();
         let downgrade = self.membership.downgrade().clone();
         let members = members.into_iter().map(|member| (member.id, member)).collect();
@@ -197,7 +197,7 @@ impl ClusterMetadata {
     }
 
     /// Like [`Self::restore`], but keeps the v2 keys, users and roles.
-    pub fn restore_with_v2(&mut self, members: Vec<Member>) {
+    pub(crate) fn restore_with_v2(&mut self, members: Vec<Member>) {
         let mut v2 = self.v2.clone();
         self.restore(members);
         if v2.is_used() {

@@ -10,7 +10,7 @@
 
 use crate::revision::Revision;
 use crate::state_hash::KeySums;
-use crate::tree::{Builder, Column as _, Slot, Tree, TreeValue};
+use crate::tree::{Builder, Slot, Tree, TreeValue};
 
 mod past;
 mod states;
@@ -173,78 +173,70 @@ impl IndexBuilder {
     }
 }
 
-/// Records a put like [`KeyState::put`], but directly on the packed entry. Returns the key's
-/// metadata before and after the put.
-pub(crate) fn put(
-    index: &mut KeyIndex,
-    key: &[u8],
-    revision: Revision,
-    lease: i64,
-) -> (KeyMetadata, KeyMetadata) {
-    index.edit(key, |states, at| states.put(at, revision, lease))
+impl KeyIndex {
+    /// Records a put like [`KeyState::put`], but directly on the packed entry. Returns the key's
+    /// metadata before and after the put.
+    pub(crate) fn put(
+        &mut self,
+        key: &[u8],
+        revision: Revision,
+        lease: i64,
+    ) -> (KeyMetadata, KeyMetadata) {
+        self.edit(key, |states, at| states.put(at, revision, lease))
+    }
 }
 
 /// Read-only queries that work directly on a key's packed entry.
-pub(crate) trait KeyEntry {
-    /// Returns the leaf's packed entries and the key's position in them.
-    fn packed(&self) -> (&PackedStates, usize);
-
+impl Slot<'_, KeyState> {
     /// Returns the key's metadata at the current revision.
-    fn latest(&self) -> KeyMetadata {
-        let (states, at) = self.packed();
+    pub(crate) fn latest(&self) -> KeyMetadata {
+        let (states, at) = self.column();
         states.latest(at)
     }
 
     /// Calls `visit` for each earlier change in ascending order, then returns the key's current
     /// metadata.
-    fn visit_earlier(&self, visit: impl FnMut(KeyChange)) -> KeyMetadata {
-        let (states, at) = self.packed();
+    pub(crate) fn visit_earlier(&self, visit: impl FnMut(KeyChange)) -> KeyMetadata {
+        let (states, at) = self.column();
         states.visit_earlier(at, visit)
     }
 
     /// Returns the key's newest change at or before main revision `at`.
-    fn newest_at(&self, at: i64) -> Option<KeyChange> {
-        let (states, slot) = self.packed();
+    pub(crate) fn newest_at(&self, at: i64) -> Option<KeyChange> {
+        let (states, slot) = self.column();
         states.newest_at(slot, at)
     }
 
     /// Returns the revision of the put that is visible at main revision `at`, or `None` if the key
     /// did not exist then.
-    fn visible_at(&self, at: i64) -> Option<Revision> {
+    pub(crate) fn visible_at(&self, at: i64) -> Option<Revision> {
         self.newest_at(at).filter(|change| !change.tombstone).map(|change| change.revision)
     }
 
     /// Returns whether the key was deleted at main revision `at`, even if the same transaction
     /// recreated it.
-    fn was_deleted_at(&self, at: i64) -> bool {
+    pub(crate) fn was_deleted_at(&self, at: i64) -> bool {
         let is_there = |change: &KeyChange| change.revision.main == at;
         // Do the cheap check first. Very few keys changed at exactly this revision, and only those
         // need to be unpacked.
-        let (states, slot) = self.packed();
         self.newest_at(at).as_ref().is_some_and(is_there)
-            && states.get(slot).changes().iter().any(|change| is_there(change) && change.tombstone)
+            && self.value().changes().iter().any(|change| is_there(change) && change.tombstone)
     }
 
     /// Returns the revision of the one change at or before `at` that a compaction at `at` keeps, if
     /// any.
-    fn survivor(&self, at: i64) -> Option<Revision> {
+    pub(crate) fn survivor(&self, at: i64) -> Option<Revision> {
         self.newest_at(at)
             .filter(|change| !is_obsolete_tombstone(*change, at))
             .map(|change| change.revision)
     }
 
     /// Returns whether a compaction at main revision `at` would remove no changes of this key.
-    fn is_compact(&self, at: i64) -> bool {
-        let (states, slot) = self.packed();
+    pub(crate) fn is_compact(&self, at: i64) -> bool {
+        let (states, slot) = self.column();
         // This runs for every key after each compaction, so it must not unpack the change list.
         let oldest = states.oldest(slot).revision;
         oldest.main > at || self.survivor(at) == Some(oldest)
-    }
-}
-
-impl KeyEntry for Slot<'_, KeyState> {
-    fn packed(&self) -> (&PackedStates, usize) {
-        self.column()
     }
 }
 

@@ -6,7 +6,7 @@
 
 use crate::history::segment::SegmentLocation;
 use crate::history::{CHUNK_SLOTS, Chunk, History, LocationsBuilder};
-use crate::index::{KeyChange, KeyEntry as _, KeyIndex, KeyState, LoadedIndex};
+use crate::index::{KeyChange, KeyIndex, KeyState, LoadedIndex};
 use crate::lease::Leases;
 use crate::record::{self, Record};
 use crate::revision::Revision;

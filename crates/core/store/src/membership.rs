@@ -21,7 +21,7 @@ mod tests;
 mod witness;
 
 pub use identity::{cluster_id, member_id};
-pub use json::{read_attributes, read_member};
+pub(crate) use json::{read_attributes, read_member};
 pub use learners::DEFAULT_MAX_LEARNERS;
 pub use witness::{Witness, WitnessChange};
 
@@ -62,17 +62,17 @@ pub struct Downgrade {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     /// The members by ID.
-    pub members: BTreeMap<u64, Member>,
+    pub(crate) members: BTreeMap<u64, Member>,
     /// The IDs of removed members.
-    pub removed: BTreeSet<u64>,
+    pub(crate) removed: BTreeSet<u64>,
     /// The cluster version, once a leader has set it.
-    pub version: Option<ClusterVersion>,
+    pub(crate) version: Option<ClusterVersion>,
     /// The state of a downgrade.
-    pub downgrade: Downgrade,
+    pub(crate) downgrade: Downgrade,
     /// Learners that apply rejected but that etcd members may have accepted. See `learners`.
-    pub deferred: Vec<Member>,
+    pub(crate) deferred: Vec<Member>,
     /// The witness, if the cluster has one.
-    pub witness: Option<Witness>,
+    pub(crate) witness: Option<Witness>,
 }
 
 /// Raft's voters and learners as of a checkpoint's last applied entry.
@@ -130,7 +130,7 @@ impl Membership {
     }
 
     /// Returns the voter and learner IDs.
-    pub fn conf(&self) -> StoredConfState {
+    pub(crate) fn conf(&self) -> StoredConfState {
         let ids = |learners: bool| {
             let members = self.members().filter(move |member| member.is_learner == learners);
             members.map(|member| member.id).collect()
@@ -196,7 +196,7 @@ impl Membership {
     }
 
     /// Applies a membership change, or returns the reason for rejecting it.
-    pub fn apply(&mut self, change: &MembershipChange) -> Result<(), Error> {
+    pub(crate) fn apply(&mut self, change: &MembershipChange) -> Result<(), Error> {
         // Repeat the proposer's check: a change committed since then may have taken the ID or a
         // URL.
         self.check(change)?;
@@ -232,7 +232,7 @@ impl Membership {
 
     /// Sets the published name and client URLs of a member or deferred learner. Ignores unknown
     /// IDs.
-    pub fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
+    pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             (member.name, member.client_urls) = (name, client_urls);
         } else if let Some(learner) = self.deferred_mut(id) {
@@ -278,7 +278,7 @@ impl Membership {
 }
 
 /// A membership change decoded from a `ConfChange` entry.
-pub enum MembershipChange {
+pub(crate) enum MembershipChange {
     /// Adds a member.
     Add {
         /// The new member.
@@ -310,7 +310,7 @@ pub enum MembershipChange {
 
 impl MembershipChange {
     /// Decodes the change in an entry.
-    pub fn read(change: &ConfChange) -> Result<Self, MalformedConfChange> {
+    pub(crate) fn read(change: &ConfChange) -> Result<Self, MalformedConfChange> {
         let id = change.node_id;
         let kind = ConfChangeType::try_from(change.r#type);
         let kind = kind.map_err(|_| MalformedConfChange::Kind(change.r#type))?;

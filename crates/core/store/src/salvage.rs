@@ -18,7 +18,6 @@ use quoin_vfs::FileSystem;
 use crate::checkpoint;
 use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
-use crate::index::KeyEntry as _;
 use crate::kv::{KeySpan, WriteTxn};
 use crate::revision::Revision;
 use crate::store::{EntryData, Fatal, Store};

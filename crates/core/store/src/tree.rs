@@ -21,16 +21,16 @@ mod packed;
 #[cfg(test)]
 mod tests;
 
-pub use builder::Builder;
-pub use column::{Column, TreeValue};
-pub use cursor::Cursor;
-use node::TreeNode;
-pub use node::{KeyCounts, Slot};
+pub(crate) use builder::Builder;
+pub(crate) use column::{Column, TreeValue};
+pub(crate) use cursor::Cursor;
+pub(crate) use node::Slot;
+use node::{KeyCounts, TreeNode};
 
 /// A copy-on-write ordered map. Cloning is cheap, and later writes to either copy do not affect the
 /// other.
 #[derive(Clone)]
-pub struct Tree<V: TreeValue> {
+pub(crate) struct Tree<V: TreeValue> {
     root: Option<Arc<TreeNode<V>>>,
 }
 
@@ -42,29 +42,33 @@ impl<V: TreeValue> Default for Tree<V> {
 
 impl<V: TreeValue> Tree<V> {
     /// Returns the total and live key counts.
-    pub fn count(&self) -> KeyCounts {
+    pub(crate) fn count(&self) -> KeyCounts {
         self.root.as_ref().map_or_else(KeyCounts::default, |root| root.count())
     }
 
     /// Returns a copy of the value for `key`, if present.
-    pub fn get(&self, key: &[u8]) -> Option<V> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<V> {
         self.find(key).map(|slot| slot.value())
     }
 
     /// Returns a reference to the entry for `key`, if present.
-    pub fn find(&self, key: &[u8]) -> Option<Slot<'_, V>> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<Slot<'_, V>> {
         self.root.as_ref()?.find(key)
     }
 
     /// Modifies the value for `key` in place, first inserting the default value if the key is
     /// absent.
-    pub fn upsert<R>(&mut self, key: &[u8], change: impl FnOnce(&mut V) -> R) -> R {
+    pub(crate) fn upsert<R>(&mut self, key: &[u8], change: impl FnOnce(&mut V) -> R) -> R {
         self.edit(key, |values, at| values.change(at, change))
     }
 
     /// Like `upsert`, but operates on the leaf's storage format: `edit` receives the leaf's value
     /// column and the key's position in it. `edit` must not modify any other value.
-    pub fn edit<R>(&mut self, key: &[u8], edit: impl FnOnce(&mut V::Column, usize) -> R) -> R {
+    pub(crate) fn edit<R>(
+        &mut self,
+        key: &[u8],
+        edit: impl FnOnce(&mut V::Column, usize) -> R,
+    ) -> R {
         let root = self.root.get_or_insert_with(|| Arc::new(TreeNode::empty()));
         let (result, split) = Arc::make_mut(root).edit(key, edit);
         if let Some(split) = split {
@@ -75,7 +79,7 @@ impl<V: TreeValue> Tree<V> {
     }
 
     /// Removes `key` and returns its value.
-    pub fn remove(&mut self, key: &[u8]) -> Option<V> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
         // Check for the key first, because descending with `make_mut` copies every shared node even
         // if the key is absent.
         self.find(key)?;
@@ -92,7 +96,7 @@ impl<V: TreeValue> Tree<V> {
     }
 
     /// Counts the keys in `from..end`. An `end` of `None` means unbounded.
-    pub fn count_range(&self, from: &[u8], end: Option<&[u8]>) -> KeyCounts {
+    pub(crate) fn count_range(&self, from: &[u8], end: Option<&[u8]>) -> KeyCounts {
         if end.is_some_and(|end| end <= from) {
             return KeyCounts::default();
         }
@@ -103,23 +107,23 @@ impl<V: TreeValue> Tree<V> {
     }
 
     /// Counts the keys that are less than `key`.
-    pub fn rank(&self, key: &[u8]) -> KeyCounts {
+    pub(crate) fn rank(&self, key: &[u8]) -> KeyCounts {
         self.root.as_ref().map_or_else(KeyCounts::default, |root| root.rank(key))
     }
 
     /// Iterates over the keys in `from..end` in ascending order.
-    pub fn range<'a>(&'a self, from: &[u8], end: Option<&'a [u8]>) -> Cursor<'a, V> {
+    pub(crate) fn range<'a>(&'a self, from: &[u8], end: Option<&'a [u8]>) -> Cursor<'a, V> {
         Cursor::at_key(self.root.as_deref(), from, end)
     }
 
     /// Iterates in ascending order over the live keys less than `end`, skipping the first
     /// `position` live keys of the tree.
-    pub fn live_from<'a>(&'a self, position: usize, end: Option<&'a [u8]>) -> Cursor<'a, V> {
+    pub(crate) fn live_from<'a>(&'a self, position: usize, end: Option<&'a [u8]>) -> Cursor<'a, V> {
         Cursor::at_live(self.root.as_deref(), position, end)
     }
 
     /// Iterates over all keys in ascending order.
-    pub fn iter(&self) -> Cursor<'_, V> {
+    pub(crate) fn iter(&self) -> Cursor<'_, V> {
         self.range(&[], None)
     }
 }

@@ -29,7 +29,7 @@ mod view;
 
 pub use hub::V2WatchHub;
 pub use json::push_json_string;
-pub use rejection::V2ApplyError;
+pub(crate) use rejection::V2ApplyError;
 pub use store::V2Store;
 pub use view::V2View;
 
@@ -92,7 +92,7 @@ pub enum V2Action {
 
 impl V2Action {
     /// All actions.
-    pub const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Get,
         Self::Create,
         Self::Set,

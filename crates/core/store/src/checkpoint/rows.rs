@@ -8,7 +8,7 @@ use super::state::Checkpoint;
 use crate::file_error::CheckpointError;
 use crate::history::segment::SegmentLocation;
 use crate::history::{HistoryView, SegmentList};
-use crate::index::{KeyEntry as _, KeyState};
+use crate::index::KeyState;
 use crate::record::{self, Record};
 use crate::revision::Revision;
 use crate::tree::Slot;

@@ -15,7 +15,7 @@ use crate::membership::{ClusterVersion, Member, Membership, read_attributes, rea
 use crate::v2::{V2Node, V2Store, V2View};
 
 /// The v2 path of the cluster version.
-pub const CLUSTER_VERSION_PATH: &str = "/0/version";
+pub(crate) const CLUSTER_VERSION_PATH: &str = "/0/version";
 const MEMBERS: &str = "/0/members";
 const REMOVED: &str = "/0/removed_members";
 const RAFT_ATTRIBUTES: &str = "raftAttributes";
@@ -38,7 +38,7 @@ struct AttributesValue<'a> {
 }
 
 /// Parses the member ID from `/0/members/<ID>/attributes`. Returns `None` for any other path.
-pub fn member_of_attributes_path(path: &str) -> Option<u64> {
+pub(crate) fn member_of_attributes_path(path: &str) -> Option<u64> {
     let id = path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?;
     // `from_str_radix` would also accept a leading `+`.
     let is_hex = id.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -3,7 +3,6 @@ use proptest::prelude::*;
 
 use super::states::PackedStates;
 use super::{KeyChange, KeyIndex, KeyMetadata, KeyState};
-use crate::index::KeyEntry as _;
 use crate::revision::Revision;
 use crate::tree::{Column, TreeValue};
 

@@ -10,7 +10,7 @@
 //! - The buffer holds at most [`DEAD_BUFFER_MAX`] revisions plus the changes of one key.
 
 use super::Kv;
-use crate::index::{KeyEntry as _, KeyState};
+use crate::index::KeyState;
 use crate::revision::Revision;
 
 /// Number of dead revisions (4 MB) to buffer before dropping their records.

@@ -17,7 +17,7 @@ use super::budget::{BudgetedReadError, ReadBudget};
 use super::reader::{KeySpan, KvReader};
 use super::{BATCH_BYTES, BATCH_KEYS};
 use crate::file_error::CheckpointError;
-use crate::index::{KeyEntry as _, KeyMetadata, KeyState};
+use crate::index::{KeyMetadata, KeyState};
 use crate::record::{self, RecordEncoder};
 use crate::revision::Revision;
 use crate::tree::Slot;

@@ -20,7 +20,7 @@ use super::budget::{BudgetedReadError, ReadBudget};
 use super::select::pair_bytes;
 use super::{KeySpan, KvError, KvReader};
 use crate::history::HistoryView;
-use crate::index::{KeyEntry as _, KeyIndex};
+use crate::index::KeyIndex;
 use crate::revision::Revision;
 
 /// The state saved from one operation in order to build its response later.

@@ -10,7 +10,6 @@ use quoin_api::etcdserverpb::{PutRequest, TxnRequest};
 use super::compare::check_compared;
 use super::{KeySpan, KvReader};
 use crate::file_error::CheckpointError;
-use crate::index::KeyEntry as _;
 
 impl KvReader<'_> {
     /// Checks that the existing value is readable if the put has `ignore_value` set.

@@ -6,7 +6,7 @@ use quoin_api::mvccpb::KeyValue;
 
 use crate::file_error::CheckpointError;
 use crate::history::{HistoryView, RecordPosition};
-use crate::index::{KeyEntry as _, KeyIndex, KeyMetadata, KeyState};
+use crate::index::{KeyIndex, KeyMetadata, KeyState};
 use crate::record;
 use crate::revision::Revision;
 use crate::tree::Slot;

@@ -7,7 +7,6 @@ use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
 use super::pending::PendingDelete;
 use super::{KeySpan, Kv, KvError, KvReader, PendingOp};
-use crate::index::{self, KeyEntry as _};
 use crate::lease::Leases;
 use crate::revision::Revision;
 use crate::tally::OperationCounts;
@@ -159,7 +158,7 @@ impl<'a> WriteTxn<'a> {
         let revision = self.next_revision();
         // Update the index first, because it computes the create revision and version for the
         // record.
-        let (old, latest) = index::put(&mut self.kv.index, key, revision, lease);
+        let (old, latest) = self.kv.index.put(key, revision, lease);
         self.kv.sums.replace(old.hash_input(), latest.hash_input());
         let numbers = [latest.created, revision.main, latest.version, lease];
         let record = self.kv.records.put(key, numbers, value);

@@ -62,7 +62,7 @@ struct DowngradeRow {
 
 impl StoredConfState {
     /// Parses the `confState` row of an etcd database. The error describes what is invalid.
-    pub fn from_json(json: &[u8]) -> Result<Self, &'static str> {
+    pub(crate) fn from_json(json: &[u8]) -> Result<Self, &'static str> {
         // Go encodes an empty list as `null` or omits it.
         let row: ConfStateRow = serde_json::from_slice(json)
             .map_err(|_| "confState is not valid JSON of the expected form")?;
@@ -76,7 +76,7 @@ impl StoredConfState {
     }
 
     /// Encodes the `confState` row of an etcd database.
-    pub fn to_json(&self) -> String {
+    pub(crate) fn to_json(&self) -> String {
         let ids = |ids: &[u64]| Some(ids.to_vec()).filter(|ids| !ids.is_empty());
         let (voters, learners) = (ids(&self.voters), ids(&self.learners));
         encode(&ConfStateRow { voters, learners, ..ConfStateRow::default() })
@@ -85,14 +85,14 @@ impl StoredConfState {
 
 impl Downgrade {
     /// Parses the `downgrade` row of an etcd database. Returns `None` if it is malformed.
-    pub fn from_json(json: &[u8]) -> Option<Self> {
+    pub(crate) fn from_json(json: &[u8]) -> Option<Self> {
         // Canceling a downgrade keeps the row and sets `enabled` to false.
         let row: DowngradeRow = serde_json::from_slice(json).ok()?;
         Some(Self { target_version: row.enabled.then_some(row.target_version) })
     }
 
     /// Encodes the `downgrade` row of an etcd database, if a downgrade is in progress.
-    pub fn to_json(&self) -> Option<String> {
+    pub(crate) fn to_json(&self) -> Option<String> {
         Some(encode(&DowngradeRow { target_version: self.target_version.clone()?, enabled: true }))
     }
 }
@@ -102,7 +102,7 @@ fn encode(row: &impl Serialize) -> String {
 }
 
 /// Parses a member. Also returns whether `isPromote` is set.
-pub fn read_member(json: &[u8]) -> Result<(Member, bool), MalformedConfChange> {
+pub(crate) fn read_member(json: &[u8]) -> Result<(Member, bool), MalformedConfChange> {
     let row: MemberJsonRow = serde_json::from_slice(json)
         .map_err(|error| MalformedConfChange::Context(error.to_string()))?;
     let MemberJsonRow { id, peer_urls, is_learner, name, client_urls, is_promote, .. } = row;
@@ -132,7 +132,7 @@ pub(super) fn write_member(
 }
 
 /// Parses a member's name and client URLs from its attributes JSON.
-pub fn read_attributes(json: &[u8]) -> Option<(String, Vec<String>)> {
+pub(crate) fn read_attributes(json: &[u8]) -> Option<(String, Vec<String>)> {
     let attributes: AttributesJson = serde_json::from_slice(json).ok()?;
     Some((attributes.name, attributes.client_urls))
 }

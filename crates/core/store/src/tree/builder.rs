@@ -12,7 +12,7 @@ use super::packed::{PackedKeys, separator};
 const FILL: usize = 56;
 
 /// Builds a tree from keys supplied in ascending order.
-pub struct Builder<V: TreeValue> {
+pub(crate) struct Builder<V: TreeValue> {
     keys: Vec<Vec<u8>>,
     values: V::Column,
     size: usize,
@@ -30,7 +30,7 @@ impl<V: TreeValue> Default for Builder<V> {
 
 impl<V: TreeValue> Builder<V> {
     /// Adds a key, which must be greater than all keys added so far.
-    pub fn push(&mut self, key: Vec<u8>, value: V) {
+    pub(crate) fn push(&mut self, key: Vec<u8>, value: V) {
         debug_assert!(self.keys.last().is_none_or(|last| *last < key), "keys are ascending");
         // Count full key lengths, because the leaf's common prefix is not known until its last key.
         if self.keys.len() == FILL || self.size + key.len() > MAX_LEAF_BYTES {
@@ -42,7 +42,7 @@ impl<V: TreeValue> Builder<V> {
     }
 
     /// Returns the tree containing all added keys.
-    pub fn finish(mut self) -> Tree<V> {
+    pub(crate) fn finish(mut self) -> Tree<V> {
         self.finish_leaf();
         let mut level = self.leaves;
         while level.len() > 1 {

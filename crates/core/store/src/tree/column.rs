@@ -1,7 +1,7 @@
 //! Traits for tree values and for their storage within a leaf.
 
 /// A value that can be stored in the tree.
-pub trait TreeValue: Clone + Default {
+pub(crate) trait TreeValue: Clone + Default {
     /// The container in which a leaf stores values of this type.
     type Column: Column<Self>;
 
@@ -19,7 +19,7 @@ impl TreeValue for () {
 
 /// The values of a leaf, stored at the same positions as their keys.
 #[expect(clippy::len_without_is_empty, reason = "a leaf is never empty")]
-pub trait Column<V>: Clone + Default {
+pub(crate) trait Column<V>: Clone + Default {
     /// Returns the number of values.
     fn len(&self) -> usize;
 

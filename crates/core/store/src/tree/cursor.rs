@@ -4,7 +4,7 @@ use super::column::{Column, TreeValue};
 use super::node::{Inner, Leaf, Slot, TreeNode};
 
 /// An iterator that yields a [`Slot`] for each key, in ascending order.
-pub struct Cursor<'a, V: TreeValue> {
+pub(crate) struct Cursor<'a, V: TreeValue> {
     /// The stack of the current leaf's ancestors, each with the index of the next child to visit.
     ancestors: Vec<(&'a Inner<V>, usize)>,
     leaf: Option<&'a Leaf<V>>,
@@ -79,7 +79,7 @@ impl<'a, V: TreeValue> Cursor<'a, V> {
     }
 
     /// Restricts the cursor to live keys, skipping whole subtrees that have none.
-    pub fn live_only(mut self) -> Self {
+    pub(crate) fn live_only(mut self) -> Self {
         self.live_only = true;
         self
     }

@@ -50,11 +50,11 @@ pub(super) struct Split<V: TreeValue> {
 
 /// The key counts of a subtree or key range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyCounts {
+pub(crate) struct KeyCounts {
     /// Number of keys, live or not.
-    pub total: usize,
+    pub(crate) total: usize,
     /// Number of keys whose value is live.
-    pub live: usize,
+    pub(crate) live: usize,
 }
 
 impl KeyCounts {
@@ -68,42 +68,42 @@ impl KeyCounts {
 }
 
 /// A reference to one entry of a leaf.
-pub struct Slot<'a, V: TreeValue> {
+pub(crate) struct Slot<'a, V: TreeValue> {
     pub(super) leaf: &'a Leaf<V>,
     pub(super) at: usize,
 }
 
 impl<'a, V: TreeValue> Slot<'a, V> {
     /// Returns a copy of the value.
-    pub fn value(&self) -> V {
+    pub(crate) fn value(&self) -> V {
         self.leaf.values.get(self.at)
     }
 
     /// Returns whether the key counts as live.
-    pub fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         // Fast path: usually all keys of the leaf are live, so the value need not be inspected.
         self.leaf.live == self.leaf.values.len() || self.leaf.values.is_live(self.at)
     }
 
     /// Returns the leaf's value column and this entry's position in it.
-    pub fn column(&self) -> (&'a V::Column, usize) {
+    pub(crate) fn column(&self) -> (&'a V::Column, usize) {
         (&self.leaf.values, self.at)
     }
 
     /// Returns a copy of the full key.
-    pub fn key(&self) -> Vec<u8> {
+    pub(crate) fn key(&self) -> Vec<u8> {
         self.leaf.keys.key(self.at)
     }
 
     /// Replaces the contents of `buffer` with the full key.
-    pub fn copy_key(&self, buffer: &mut Vec<u8>) {
+    pub(crate) fn copy_key(&self, buffer: &mut Vec<u8>) {
         buffer.clear();
         buffer.extend_from_slice(self.leaf.keys.prefix());
         buffer.extend_from_slice(self.leaf.keys.suffix(self.at));
     }
 
     /// Returns the length of the key in bytes.
-    pub fn key_len(&self) -> usize {
+    pub(crate) fn key_len(&self) -> usize {
         self.leaf.keys.key_len(self.at)
     }
 }

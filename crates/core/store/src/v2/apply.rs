@@ -98,7 +98,7 @@ impl V2Store {
     }
 
     /// Like `apply`, but returns the error without formatting its cause.
-    pub fn run(&mut self, request: &Request) -> Result<V2Outcome, V2ApplyError> {
+    pub(crate) fn run(&mut self, request: &Request) -> Result<V2Outcome, V2ApplyError> {
         let changed = match &request.method[..] {
             "POST" => self.create(NodeChange::new(request).in_order(self.state.index + 1)),
             "PUT" => self.apply_put(request),
@@ -158,7 +158,7 @@ impl V2Store {
     }
 
     /// Recursively removes a cluster metadata node.
-    pub fn remove(&mut self, path: &str) -> Result<(), V2ApplyError> {
+    pub(crate) fn remove(&mut self, path: &str) -> Result<(), V2ApplyError> {
         self.delete(&cluster_file(path, ""), true).map(drop)
     }
 

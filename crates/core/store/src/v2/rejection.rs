@@ -9,7 +9,7 @@ use super::{V2Error, V2ErrorCode, path};
 
 /// The reason why a v2 request was rejected, not yet formatted. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct V2ApplyError {
+pub(crate) struct V2ApplyError {
     pub(super) code: V2ErrorCode,
     pub(super) cause: RejectionCause,
     /// The v2 index at the time of the rejection.
@@ -46,7 +46,7 @@ impl V2ApplyError {
     }
 
     /// Formats the error for the client.
-    pub fn to_error(&self) -> V2Error {
+    pub(crate) fn to_error(&self) -> V2Error {
         let cause = match &self.cause {
             RejectionCause::Text(text) => text.clone(),
             RejectionCause::Node(key) => path::decode(key),

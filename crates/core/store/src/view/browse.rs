@@ -4,7 +4,6 @@
 //! It has no such totals for values, so the size of a large directory is estimated from a sample.
 
 use super::View;
-use crate::index::KeyEntry as _;
 
 /// The key count and value size of a key range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

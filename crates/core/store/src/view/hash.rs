@@ -14,7 +14,6 @@
 use quoin_api::error::Error;
 
 use super::View;
-use crate::index::KeyEntry as _;
 use crate::record::{self, Record};
 
 /// The name of the bbolt bucket that etcd hashes.

@@ -7,7 +7,6 @@ use std::cell::OnceCell;
 
 use super::View;
 use crate::file_error::CheckpointError;
-use crate::index::KeyEntry as _;
 use crate::record::Record;
 use crate::revision::Revision;
 

@@ -6,7 +6,7 @@
 
 use super::View;
 use crate::history::HistoryView;
-use crate::index::{KeyEntry as _, KeyState};
+use crate::index::KeyState;
 use crate::kv::KeySpan;
 use crate::record;
 use crate::revision::Revision;
