@@ -6,6 +6,9 @@
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use time::OffsetDateTime;
+use time::macros::format_description;
+
 /// Maximum size of the queue. The batch that the writer is writing can be equally large.
 pub(crate) const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// Queue size that wakes the writer early, while the data is still in the CPU cache.
@@ -111,8 +114,8 @@ impl Timestamps {
         let since_epoch = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         if self.second != Some(since_epoch.as_secs()) {
             self.second = Some(since_epoch.as_secs());
-            self.cached_prefix = quoin_log::utc_timestamp(now);
-            self.cached_prefix.truncate("2006-01-02T15:04:05.".len());
+            let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].");
+            self.cached_prefix = OffsetDateTime::from(now).format(format).unwrap_or_default();
         }
         lines.extend_from_slice(b"{\"ts\":\"");
         lines.extend_from_slice(self.cached_prefix.as_bytes());

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use time::OffsetDateTime;
+use time::macros::format_description;
 
 const NANOS_PER_MS: i128 = 1_000_000;
 
@@ -54,9 +55,13 @@ impl Timestamp {
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let form = format_description!(
+            "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"
+        );
         let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0) * NANOS_PER_MS);
-        let Ok(time) = time else { return write!(f, "{} ms after 1970", self.0) };
-        let (hour, minute, second, ms) = time.to_hms_milli();
-        write!(f, "{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", time.date())
+        match time.ok().and_then(|time| time.format(form).ok()) {
+            Some(text) => f.write_str(&text),
+            None => write!(f, "{} ms after 1970", self.0),
+        }
     }
 }

@@ -17,7 +17,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use quoin_gocompat::parse_rfc3339;
+use time::format_description::BorrowedFormatItem;
+use time::macros::format_description;
 use time::{Duration, OffsetDateTime, PrimitiveDateTime, UtcOffset};
 
 use crate::clock::LogClock;
@@ -25,6 +26,9 @@ use crate::clock::LogClock;
 /// The permissions of a newly created log file, as in etcd.
 const MODE: u32 = 0o600;
 const COMPRESSED: &str = ".gz";
+/// The timestamp format in the names of rotated files.
+const TIME: &[BorrowedFormatItem<'_>] =
+    format_description!("[year]-[month]-[day]T[hour]-[minute]-[second].[subsecond digits:3]");
 
 /// The rotation and retention settings for a log file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,9 +166,8 @@ impl RotatedNames {
     }
 
     fn backup(&self, now: OffsetDateTime) -> String {
-        let (date, (hour, minute, second, ms)) = (now.date(), now.to_hms_milli());
-        let Self { prefix, extension, .. } = self;
-        format!("{prefix}{date}T{hour:02}-{minute:02}-{second:02}.{ms:03}{extension}")
+        let time = now.format(TIME).unwrap_or_default();
+        format!("{}{time}{}", self.prefix, self.extension)
     }
 
     /// Returns the rotation time in a file name, or `None` if the name is not a rotated file of
@@ -172,10 +175,10 @@ impl RotatedNames {
     fn time_in(&self, name: &str) -> Option<PrimitiveDateTime> {
         let name = name.strip_suffix(COMPRESSED).unwrap_or(name);
         let time = name.strip_prefix(&self.prefix)?.strip_suffix(&self.extension)?;
-        let (date, clock) = time.split_once('T')?;
-        let time = parse_rfc3339(&format!("{date}T{}Z", clock.replace('-', ":"))).ok()?;
-        // RFC 3339 allows more forms. Only a file with exactly our name may be deleted.
-        (self.backup(time) == name).then(|| PrimitiveDateTime::new(time.date(), time.time()))
+        let time = PrimitiveDateTime::parse(time, TIME).ok()?;
+
+        // The parser also accepts a signed year. Only a file with exactly our name may be deleted.
+        (self.backup(time.assume_utc()) == name).then_some(time)
     }
 }
 
@@ -300,6 +303,7 @@ mod tests {
         for name in ["etcd.log", "etcd-x.log", "etcd-2026-01-02T15-04-05.000", "a-etcd.log"] {
             assert_eq!(names.time_in(name), None, "{name}");
         }
+        assert_eq!(names.time_in("etcd-+2026-12-31T15-04-05.000.log"), None);
         for time in ["15-04-05", "15-04-05.0", "15-04-05.0000", "15:04:05.000", "23-59-60.000"] {
             assert_eq!(names.time_in(&format!("etcd-2026-12-31T{time}.log")), None, "{time}");
         }

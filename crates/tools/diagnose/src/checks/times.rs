@@ -1,6 +1,7 @@
 //! Checks for clock skew and certificate expiry.
 
 use time::OffsetDateTime;
+use time::macros::format_description;
 
 use crate::english::list;
 use crate::{CertificateValidity, ClockOffset, Finding, FindingKind, Observed};
@@ -77,8 +78,7 @@ fn finding(
 }
 
 fn date(time: u64) -> String {
+    let format = format_description!("[year]-[month]-[day] [hour]:[minute] UTC");
     let time = i64::try_from(time).ok().and_then(|it| OffsetDateTime::from_unix_timestamp(it).ok());
-    let format =
-        |it: OffsetDateTime| format!("{} {:02}:{:02} UTC", it.date(), it.hour(), it.minute());
-    time.map(format).unwrap_or_default()
+    time.and_then(|time| time.format(format).ok()).unwrap_or_default()
 }

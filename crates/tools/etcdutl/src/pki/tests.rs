@@ -1,13 +1,13 @@
 use std::path::Path;
 
 use quoin_gocompat::pem_blocks;
+use time::macros::datetime;
 use time::{Duration, OffsetDateTime};
 
 use super::*;
 use crate::new_files::{NewFile, create_all};
 
-/// The start of 2040.
-const START: OffsetDateTime = OffsetDateTime::UNIX_EPOCH.saturating_add(Duration::days(25_567));
+const START: OffsetDateTime = datetime!(2040-01-01 00:00 UTC);
 
 fn lifetime(after_days: i64, days: i64) -> Lifetime {
     Lifetime::new(START + Duration::days(after_days), days).expect("the lifetime is valid")
