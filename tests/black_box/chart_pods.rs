@@ -1,7 +1,6 @@
 //! Runs the containers of the Helm chart and of the Compose files in network namespaces, while a
 //! client writes. Needs root. `QUOIN_IMAGE_ROOT` names an unpacked image to run them from.
 
-#[path = "chart/script.rs"]
 use crate::chart::script;
 
 #[test]

@@ -12,10 +12,9 @@ use std::process::Command;
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::install::{from_conda_forge, npm, once, succeed};
+use quoin_tests::install::{from_conda_forge, from_pypi, go_program, npm, once, online, succeed};
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcd, reference_etcdctl, subject_etcd};
-use quoin_tests::python;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
@@ -99,7 +98,7 @@ fn python_script(name: &str) -> Script {
         _ => "upb",
     };
     Script {
-        program: python::programs_dir().join("python3"),
+        program: from_pypi("python").join("python3"),
         args: vec![text(&file(&format!("python/{name}.py")))],
         env: Some(("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", protobuf.to_owned())),
     }
@@ -145,7 +144,7 @@ fn node_etcd3() {
 fn java_jetcd() {
     let versions = file("java/pom.xml");
     let root = once("clients/java", &[&versions], |root| {
-        let mut maven = Command::new("mvn");
+        let mut maven = online("mvn");
         maven.args(["--quiet", "--batch-mode", "--file"]).arg(&versions);
         maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies");
         succeed(maven.arg(format!("-DoutputDirectory={}", text(&root.join("lib")))));
@@ -156,20 +155,15 @@ fn java_jetcd() {
 
 #[test]
 fn go_clientv3() {
-    let files = ["go/main.go", "go/go.mod", "go/go.sum"].map(file);
-    let root = once("clients/go", &files.each_ref().map(PathBuf::as_path), |root| {
-        let mut go = Command::new("go");
-        go.env("CGO_ENABLED", "0").current_dir(file("go")).args(["build", "-o"]);
-        succeed(go.arg(root.join("client")).arg("."));
-    });
-    check("clientv3", &Script { program: root.join("client"), args: Vec::new(), env: None });
+    let program = go_program("go", ".");
+    check("clientv3", &Script { program, args: Vec::new(), env: None });
 }
 
 #[test]
 fn rust_etcd_client() {
     let files = ["rust/src/main.rs", "rust/Cargo.toml", "rust/Cargo.lock"].map(file);
     let root = once("clients/rust", &files.each_ref().map(PathBuf::as_path), |root| {
-        let mut cargo = Command::new("cargo");
+        let mut cargo = online("cargo");
         cargo.args(["build", "--quiet", "--locked", "--manifest-path"]).arg(&files[1]);
         succeed(cargo.arg("--target-dir").arg(root));
     });

@@ -1,7 +1,7 @@
 //! Checks `etcdctl` against values from Kubernetes' own encoder: it must print the same JSON as Go,
 //! and write back the same bytes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use quoin_api::etcdserverpb::{PutRequest, RangeRequest};
 use quoin_api::mvccpb::KeyValue;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::install::{once, succeed};
+use quoin_tests::install::go_program;
 use quoin_tests::load::runtime;
 use quoin_tests::programs;
 use quoin_tests::rpc::{self, Kv};
@@ -29,14 +29,8 @@ struct Sample {
 
 /// Builds and runs the Go helper that wraps Kubernetes' encoder, and returns its output.
 fn kubernetes(mode: &str) -> String {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("kubernetes-values");
-    let files = ["main.go", "go.mod", "go.sum"].map(|name| dir.join(name));
-    let root = once("kubernetes-values", &files.each_ref().map(PathBuf::as_path), |root| {
-        let mut go = Command::new("go");
-        go.env("CGO_ENABLED", "0").current_dir(&dir).args(["build", "-o"]);
-        succeed(go.arg(root.join("kubernetes")).arg("."));
-    });
-    let output = Command::new(root.join("kubernetes")).arg(mode).output().expect("the helper runs");
+    let program = go_program("kubernetes-values", ".");
+    let output = Command::new(program).arg(mode).output().expect("the helper runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("UTF-8 output")
 }

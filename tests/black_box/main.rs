@@ -1,4 +1,4 @@
-//! The black-box tests, in one binary. `cargo xtask black-box` builds the programs and runs them.
+//! The black-box tests, in one binary. `tests/run` builds the programs and runs them.
 
 mod advisories;
 mod alerts;

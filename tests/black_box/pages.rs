@@ -7,9 +7,9 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use quoin_tests::install::from_pypi;
 use quoin_tests::pages::{self, Programs};
 use quoin_tests::programs;
-use quoin_tests::python;
 use quoin_tests::temp_dir::TempDir;
 
 /// Wrapper script that gives etcd quoin's defaults, which the pages assume: the v2 API and JSON
@@ -37,7 +37,7 @@ fn check(name: &str, label: &str, etcd: PathBuf, etcdctl: PathBuf) {
     let programs = Programs {
         name: label.to_owned(),
         built: built.map(|(name, program)| (name.to_owned(), program)).into(),
-        installed: vec![python::programs_dir()],
+        installed: vec![from_pypi("python")],
     };
     pages::run(&page(name), &programs).unwrap_or_else(|text| panic!("{text}"));
 }

@@ -5,12 +5,7 @@
 //! settings are in `tests/patroni`.
 //!
 //! The test takes minutes and prints the failover times. It needs PID namespaces. When root runs
-//! it, the user `nobody` must be able to read the target directory.
-//!
-//! ```sh
-//! cargo build --release
-//! cargo test -p quoin-tests --test patroni -- --nocapture
-//! ```
+//! it, the user `nobody` must be able to read `QUOIN_CACHE`.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -21,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::{Cluster, make_leader};
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::install::{from_conda_forge, once, succeed};
+use quoin_tests::install::{from_conda_forge, from_pypi};
 use quoin_tests::load::runtime;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
@@ -50,7 +45,8 @@ struct Database {
 impl Database {
     /// Configures the database on the host of the member at `host`.
     fn prepare(cluster: &Cluster, host: usize) -> Self {
-        let (patroni, postgres) = (install_patroni(), from_conda_forge("patroni"));
+        let patroni = from_pypi("patroni").join("patroni");
+        let postgres = from_conda_forge("patroni");
         let (name, port) = (format!("host{host}"), free_port());
         let home = cluster.dir().join(&name);
         std::fs::create_dir(&home).expect("a new directory");
@@ -246,20 +242,6 @@ fn patroni_survives_the_loss_of_either_host() {
         site.lose_primary(has_quoin_leader);
         site.lose_replica(has_quoin_leader);
     }
-}
-
-/// Installs Patroni in its own virtualenv, and returns the path of the program.
-fn install_patroni() -> PathBuf {
-    let requirements = Path::new(FILES).join("requirements.txt");
-    let root = once("patroni-python", &[&requirements], |root| {
-        // Prefer the system Python: another one may be in a directory that `nobody` cannot read.
-        let system = Path::new("/usr/bin/python3");
-        let python = if system.is_file() { system } else { Path::new("python3") };
-        succeed(Command::new(python).args(["-m", "venv", "--clear"]).arg(root.join("venv")));
-        let mut pip = Command::new(root.join("venv/bin/pip"));
-        succeed(pip.args(["install", "--quiet", "--requirement"]).arg(&requirements));
-    });
-    root.join("venv/bin/patroni")
 }
 
 /// Returns a command that runs its further arguments, unprivileged, as the first process of a PID

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use quoin_tests::cluster::Cluster;
-use quoin_tests::{programs, python};
+use quoin_tests::install::from_pypi;
+use quoin_tests::programs;
 
 const MEMBERS: usize = 3;
 
@@ -13,7 +14,7 @@ fn python_etcd_client_works() {
     let program = programs::subject_etcd();
     let cluster = Cluster::start_with(&program, MEMBERS, "python", &[("enable-v2", "true")]);
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/v2_client.py");
-    let mut command = Command::new(python::programs_dir().join("python3"));
+    let mut command = Command::new(from_pypi("python").join("python3"));
     let output = command.arg(script).args(cluster.endpoints()).output();
     let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let stdout = String::from_utf8_lossy(&output.stdout);

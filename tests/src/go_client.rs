@@ -1,10 +1,9 @@
 //! Runs a clientv3 program from `tests/go` that responds to each command with one line.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use crate::install::{once, succeed};
+use crate::install::go_program;
 
 /// A running program, which is killed on drop.
 #[derive(Debug)]
@@ -16,15 +15,7 @@ pub struct GoClient {
 impl GoClient {
     /// Builds the program `name` if necessary, and starts it.
     pub fn start(name: &str, arguments: &[String]) -> Self {
-        let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("go");
-        let files = [&format!("{name}/main.go"), "go.mod", "go.sum"].map(|file| module.join(file));
-        let sources = files.each_ref().map(PathBuf::as_path);
-        let root = once(&format!("clients/go-{name}"), &sources, |root| {
-            let mut go = Command::new("go");
-            go.env("CGO_ENABLED", "0").current_dir(&module).args(["build", "-o"]);
-            succeed(go.arg(root.join(name)).arg(format!("./{name}")));
-        });
-        let mut command = Command::new(root.join(name));
+        let mut command = Command::new(go_program("go", &format!("./{name}")));
         command.env_clear().args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().expect("the program was built");
         let responses = BufReader::new(process.stdout.take().expect("stdout is piped"));

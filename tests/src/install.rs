@@ -1,19 +1,22 @@
-//! Installs test dependencies from other ecosystems (conda-forge, Go, npm) on first use and caches
-//! them in the target directory. A test fails if its dependencies cannot be installed.
+//! Installs test dependencies from other ecosystems (conda-forge, Go, npm, PyPI) on first use. They
+//! are cached in `QUOIN_CACHE`, or else in the target directory. A test fails if its dependencies
+//! cannot be installed.
 
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::programs;
 
-/// Returns the directory `name` under the target directory, calling `install` to populate it on
+/// Returns the directory `name` in the cache, calling `install` to populate it on
 /// first use and whenever one of the manifest files in `wanted` changes.
 ///
 /// # Panics
 /// If the directory or the manifests cannot be accessed.
 pub fn once(name: &str, wanted: &[&Path], install: impl FnOnce(&Path)) -> PathBuf {
-    let root = programs::target_dir().join(name);
+    let cache = std::env::var_os("QUOIN_CACHE").map_or_else(programs::target_dir, PathBuf::from);
+    let root = cache.join("test-programs").join(name);
     std::fs::create_dir_all(&root).unwrap_or_else(|error| panic!("{root:?}: {error}"));
     let root = root.canonicalize().expect("the directory was just created");
     // With concurrent tests, one installs while the others wait for the lock.
@@ -27,10 +30,25 @@ pub fn once(name: &str, wanted: &[&Path], install: impl FnOnce(&Path)) -> PathBu
     if std::fs::read_to_string(&record).is_ok_and(|installed| installed == wanted) {
         return root;
     }
+
+    // The marker is removed first and written last, so that an interrupted installation is retried.
+    std::fs::write(&record, "").expect("the directory can be written");
     install(&root);
-    // Write the marker last, so that an interrupted installation is retried.
     std::fs::write(&record, wanted).expect("the directory can be written");
     root
+}
+
+/// Returns a command that can reach package registries, even if the test has its own network
+/// namespace. `tests/isolate` names the namespace that the test was started from.
+pub fn online(program: impl AsRef<OsStr>) -> Command {
+    let Some(network) = std::env::var_os("QUOIN_OUTER_NETWORK") else {
+        return Command::new(program);
+    };
+    let mut option = OsString::from("--net=");
+    option.push(network);
+    let mut command = Command::new("nsenter");
+    command.arg(option).arg(program);
+    command
 }
 
 /// Installs the packages listed in `tests/<name>/packages.txt` and returns their `bin` directory.
@@ -40,7 +58,7 @@ pub fn once(name: &str, wanted: &[&Path], install: impl FnOnce(&Path)) -> PathBu
 pub fn from_conda_forge(name: &str) -> PathBuf {
     let list = Path::new(env!("CARGO_MANIFEST_DIR")).join(name).join("packages.txt");
     let root = once(name, &[&list], |root| {
-        let mut install = Command::new("micromamba");
+        let mut install = online("micromamba");
         install.args(["create", "--yes", "--quiet", "--override-channels", "--channel"]);
         install.args(["conda-forge", "--prefix"]).arg(root.join("programs"));
         succeed(install.arg("--file").arg(&list));
@@ -56,12 +74,52 @@ pub fn from_conda_forge(name: &str) -> PathBuf {
 pub fn upstream_etcd(name: &str) -> PathBuf {
     let module = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
     once(name, &[&module.join("go.mod"), &module.join("go.sum")], |root| {
-        let mut go = Command::new("go");
+        let mut go = online("go");
         go.args(["install", "tool"]).env("GOBIN", root).env("CGO_ENABLED", "0");
         succeed(go.current_dir(&module));
         // `go install` names a binary after its module.
         std::fs::rename(root.join("server"), root.join("etcd")).expect("go installed the server");
     })
+}
+
+/// Builds `package` of the Go module in `tests/<module>`, and returns the path of the program.
+/// The package is an import path, or a directory such as `./once` with a single `main.go`.
+///
+/// # Panics
+/// If the build fails.
+pub fn go_program(module: &str, package: &str) -> PathBuf {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(module);
+    let mut sources = vec![dir.join("go.mod"), dir.join("go.sum")];
+    if package.starts_with('.') {
+        sources.push(dir.join(package).join("main.go"));
+    }
+    let sources: Vec<&Path> = sources.iter().map(PathBuf::as_path).collect();
+
+    let root = once(&format!("{module}/{package}"), &sources, |root| {
+        let mut go = online("go");
+        go.env("CGO_ENABLED", "0").current_dir(&dir).args(["build", "-o"]);
+        succeed(go.arg(root.join("program")).arg(package));
+    });
+    root.join("program")
+}
+
+/// Installs the packages in `tests/<name>/requirements.txt` in a virtualenv, and returns its `bin`
+/// directory.
+///
+/// # Panics
+/// If the installation fails.
+pub fn from_pypi(name: &str) -> PathBuf {
+    let requirements = Path::new(env!("CARGO_MANIFEST_DIR")).join(name).join("requirements.txt");
+    let root = once(&format!("{name}-venv"), &[&requirements], |root| {
+        // The first Python on `PATH` could be any version, or unreadable for other users.
+        let system = Path::new("/usr/bin/python3");
+        let python = if system.is_file() { system } else { Path::new("python3") };
+        succeed(Command::new(python).args(["-m", "venv", "--clear"]).arg(root.join("venv")));
+
+        let mut pip = online(root.join("venv/bin/pip"));
+        succeed(pip.args(["install", "--quiet", "--requirement"]).arg(&requirements));
+    });
+    root.join("venv/bin")
 }
 
 /// Installs the packages in the lock file of `project` and returns their `NODE_PATH`.
@@ -75,7 +133,7 @@ pub fn npm(name: &str, project: &Path) -> PathBuf {
         std::fs::copy(&versions, root.join("package-lock.json"))
             .expect("the directory is writable");
         let args = ["ci", "--ignore-scripts", "--no-audit", "--no-fund"];
-        succeed(Command::new("npm").args(args).current_dir(root));
+        succeed(online("npm").args(args).current_dir(root));
     });
     root.join("node_modules")
 }

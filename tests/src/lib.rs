@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `QUOIN_ETCD`, `QUOIN_ETCDCTL` | paths of the subject |
 //! | `QUOIN_REFERENCE_ETCD`, `QUOIN_REFERENCE_ETCDCTL` | paths of the reference |
+//! | `QUOIN_CACHE` | directory for the installed reference programs and client libraries |
 //! | `QUOIN_SEED` | seed that reproduces a random run; `new` picks a fresh one |
 //! | `QUOIN_KEEP=1` | keeps the temporary directories |
 //! | `SLOW_TESTS=1` | runs the long variants |
@@ -37,7 +38,6 @@ pub mod permissions;
 pub mod ports;
 pub mod programs;
 pub mod prometheus;
-pub mod python;
 pub mod resizable;
 pub mod restores;
 pub mod rng;
@@ -49,6 +49,7 @@ pub mod tenants;
 pub mod tunnel;
 pub mod users;
 pub mod v2;
+pub mod wait;
 pub mod watch;
 pub mod watch_recorder;
 pub mod witness;

@@ -1,16 +1,16 @@
 //! Allocates ports on 127.0.0.1 for the servers that tests start.
 //!
 //! The ports are below the kernel's ephemeral range, so an outgoing connection cannot take the port
-//! of a stopped member. Each test binary reserves its own block of ports, so several can run at
-//! once.
+//! of a stopped member. Each process reserves its own block of ports, so tests that share a
+//! network namespace can run at once.
 
 use std::net::{TcpListener, UdpSocket};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const FIRST: u16 = 20_000;
-const BLOCKS: u16 = 6;
-const BLOCK_PORTS: u16 = 2_000;
+const BLOCKS: u16 = 12;
+const BLOCK_PORTS: u16 = 1_000;
 
 /// The first port of this process's block, and the UDP socket bound to it that reserves the block.
 static BLOCK: LazyLock<(u16, UdpSocket)> = LazyLock::new(|| {

@@ -61,11 +61,9 @@ pub fn reference_etcdctl() -> PathBuf {
     upstream("QUOIN_REFERENCE_ETCDCTL", "etcdctl")
 }
 
-/// Returns the path of the HTTP/2 conformance tester: `QUOIN_H2SPEC`, the one on `PATH`, or the one
-/// that `.ci/run` installs.
+/// Returns the path of the HTTP/2 conformance tester, pinned in `tests/h2spec/go.mod`.
 pub fn h2spec() -> PathBuf {
-    let installed = target_dir().join("tools/bin/h2spec");
-    chosen("QUOIN_H2SPEC", on_path("h2spec").or(Some(installed)))
+    install::go_program("h2spec", "github.com/summerwind/h2spec/cmd/h2spec")
 }
 
 /// Returns the etcd version that a server binary reports.

@@ -5,12 +5,11 @@
 //! connects with the same files. That covers loading, signing and verification on both sides.
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::install::succeed;
+use quoin_tests::install::go_program;
 use quoin_tests::programs::{self, slow_tests};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
@@ -77,13 +76,13 @@ fn compare(case: &Path) -> Result<bool, String> {
 #[test]
 fn accepts_the_same_keys_and_certificates_as_etcd() {
     let (tests, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")), TempDir::new("forms"));
-    let mut go = Command::new("go");
-    go.env("CGO_ENABLED", "0").current_dir(tests.join("go")).args(["build", "-o"]);
-    succeed(go.arg(dir.join("keys")).arg("./keys"));
+    let keys = go_program("go", "./keys");
     // Large RSA keys take minutes to generate.
     let large = if slow_tests() { "4096 6000 8192" } else { "" };
-    let script = tests.join("tests/drop_in/forms.sh");
-    bash(dir.path(), &format!("./keys; RSA_BITS='{large}' bash '{}'", script.display()));
+    let script = tests.join("black_box/drop_in/forms.sh");
+    let keys = keys.display();
+    let script = script.display();
+    bash(dir.path(), &format!("'{keys}'; RSA_BITS='{large}' bash '{script}'"));
     let cases: Vec<_> =
         dir.join("cases").read_dir().unwrap().map(|it| it.unwrap().path()).collect();
     assert!(cases.len() >= 300, "{}", cases.len());

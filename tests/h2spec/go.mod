@@ -1,4 +1,4 @@
-// The versions of h2spec and of all that it uses; go.sum has their hashes. `.ci/run` installs it.
+// The versions of h2spec and of all that it uses; go.sum has their hashes.
 module quoin/ci/h2spec
 
 go 1.18
