@@ -18,7 +18,6 @@ impl TreeValue for () {
 }
 
 /// The values of a leaf, stored at the same positions as their keys.
-#[expect(clippy::len_without_is_empty, reason = "a leaf is never empty")]
 pub(crate) trait Column<V>: Clone + Default {
     /// Returns the number of values.
     fn len(&self) -> usize;
