@@ -14,6 +14,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::raftpb::ConfChange;
 
 use crate::auth::{Auth, AuthOperation, PermissionChecker, RequestUser};
+use crate::check::is_txn_readonly;
 use crate::cluster::ClusterMetadata;
 use crate::kv::{KvError, PendingOp, RecordSource, WriteTxn, run_txn};
 use crate::lease::LeaseChange;
@@ -22,6 +23,7 @@ use crate::pending::{ApplyOutput, PendingReply, SimpleResult};
 use crate::request::{
     EntryRequest, Envelope, is_supported_by, may_read_values, read, read_cluster_request,
 };
+use crate::revision::MAX_REVISION;
 use crate::state_hash::STATE_POINT_INTERVAL;
 use crate::store::{Applied, COLLECT_PER_ENTRY, EntryData, Fatal, Store};
 use crate::tally::RequestKind;
@@ -289,6 +291,10 @@ impl Store {
 
     /// Executes a request. Saves the state needed for the response only if `needs_response` is set.
     fn run(&mut self, request: EntryRequest, needs_response: bool) -> Result<ApplyOutput, KvError> {
+        if self.kv.revision >= MAX_REVISION && may_change_keys(&request) {
+            return Err(Error::NoSpace.into());
+        }
+
         let pending = match request {
             EntryRequest::Range(request) => {
                 let reader = self.kv.reader();
@@ -538,6 +544,25 @@ fn largest_lease(txn: &TxnRequest, keys: &impl Fn(i64) -> u64) -> u64 {
         Some(Operation::RequestRange(_) | Operation::RequestDeleteRange(_)) | None => 0,
     };
     txn.success.iter().chain(&txn.failure).map(of).max().unwrap_or(0)
+}
+
+/// Returns whether the request may need a new revision.
+fn may_change_keys(request: &EntryRequest) -> bool {
+    match request {
+        EntryRequest::Put(_) | EntryRequest::DeleteRange(_) | EntryRequest::LeaseRevoke(_) => true,
+        EntryRequest::Txn(txn) => !is_txn_readonly(txn),
+        EntryRequest::Range(_)
+        | EntryRequest::Compaction(_)
+        | EntryRequest::LeaseGrant(_)
+        | EntryRequest::LeaseCheckpoint(_)
+        | EntryRequest::Alarm(_)
+        | EntryRequest::Auth(_)
+        | EntryRequest::Nothing
+        | EntryRequest::ClusterVersion(_)
+        | EntryRequest::MemberAttributes(_)
+        | EntryRequest::Downgrade(_)
+        | EntryRequest::V2(_) => false,
+    }
 }
 
 /// Returns whether any branch of the transaction contains a put.

@@ -8,7 +8,7 @@
 //! - The changes of a key are in ascending revision order.
 //! - A key is live if and only if its latest change is not a tombstone.
 
-use crate::revision::Revision;
+use crate::revision::{MAX_VERSION, Revision};
 use crate::state_hash::KeySums;
 use crate::tree::{Builder, Slot, Tree, TreeValue};
 
@@ -82,7 +82,7 @@ impl KeyMetadata {
         // A deleted key restarts at version 1, even if the delete and the put are in one
         // transaction and share a main revision.
         let (created, version) = match self.is_live() {
-            true => (self.created, self.version + 1),
+            true => (self.created, self.version.saturating_add(1).min(MAX_VERSION)),
             false => (revision.main, 1),
         };
         Self { modified: revision, tombstone: false, created, version, lease }

@@ -30,6 +30,9 @@
 //!
 //! Raft, the WAL, lease expiry and client authentication are in other crates.
 
+// Revisions, versions, TTLs and lease IDs are signed, and `clippy.toml` exempts unsigned types.
+#![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
+
 mod alarm;
 mod apply;
 mod auth;

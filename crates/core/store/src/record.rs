@@ -22,7 +22,7 @@ use prost::encoding::encoded_len_varint;
 use quoin_api::mvccpb::KeyValue;
 use quoin_api::varint::{self, put_varint};
 
-use crate::revision::Revision;
+use crate::revision::{MAX_VERSION, Revision};
 
 #[cfg(test)]
 mod tests;
@@ -177,8 +177,7 @@ pub(crate) fn is_valid_for(record: &Bytes, pair: &KeyValue, main: i64, tombstone
     }
 }
 
-/// Returns whether `record` is a valid put at main revision `main`, with a version that can still
-/// be incremented.
+/// Returns whether `record` is a valid put at main revision `main`.
 ///
 /// An empty record is valid at any revision: `etcdutl` writes one when it bumps the revision of a
 /// restored store, and hashes cover it. An empty key is also accepted, because apply would store it
@@ -186,7 +185,7 @@ pub(crate) fn is_valid_for(record: &Bytes, pair: &KeyValue, main: i64, tombstone
 fn is_put_at(record: &Bytes, pair: &KeyValue, main: i64) -> bool {
     let fits = pair.mod_revision == main
         && (1..=main).contains(&pair.create_revision)
-        && (1..i64::MAX).contains(&pair.version);
+        && (1..=MAX_VERSION).contains(&pair.version);
     record.is_empty() || fits
 }
 

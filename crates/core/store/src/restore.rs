@@ -6,7 +6,7 @@ use quoin_api::error::Error;
 use crate::cluster::ClusterMetadata;
 use crate::index::KeyChange;
 use crate::membership::Member;
-use crate::revision::Revision;
+use crate::revision::{MAX_REVISION, Revision};
 use crate::store::Store;
 
 /// Number of compacted records to collect per step.
@@ -54,9 +54,10 @@ impl Store {
     /// request can read it, but all members must have the same hash, whichever tool restored them.
     ///
     /// # Errors
-    /// Fails if `count` is not positive or the revision would overflow.
+    /// Fails if `count` is not positive or the revision would exceed `i64::MAX - 1`.
     pub fn skip_revisions(&mut self, count: i64) -> Result<i64, Error> {
-        let revision = self.kv.revision.checked_add(count).filter(|_| count > 0);
+        let revision =
+            self.kv.revision.checked_add(count).filter(|sum| count > 0 && *sum <= MAX_REVISION);
         let revision = revision.ok_or(Error::FutureRevision)?;
         self.kv.revision = revision;
         let main = Revision::first_of(revision);

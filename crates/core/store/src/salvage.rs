@@ -19,7 +19,7 @@ use crate::checkpoint;
 use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
 use crate::kv::{KeySpan, WriteTxn};
-use crate::revision::Revision;
+use crate::revision::{MAX_REVISION, Revision, next_main};
 use crate::store::{EntryData, Fatal, Store};
 use crate::view::KeptRevisions;
 
@@ -164,6 +164,10 @@ impl Salvage {
     /// Skips the lost log entries up to index `last`. `unverified` holds the corrupt payloads of
     /// some of them, and any keys that those mention are marked uncertain.
     pub fn skip_to<'a>(&mut self, last: u64, unverified: impl Iterator<Item = &'a Bytes>) {
+        if last <= self.store.applied.0 {
+            return;
+        }
+
         let first = self.store.applied.0 + 1;
         self.record_loss(match first == last {
             true => format!("log entry {first} is lost"),
@@ -176,7 +180,10 @@ impl Salvage {
             revisions = revisions.saturating_sub(writes.keeps_revision.into());
             self.mark_uncertain(self.keys_of(&writes));
         }
-        self.store.kv.revision = self.store.kv.revision.saturating_add_unsigned(revisions);
+        // Leave one revision for `finish`, which deletes the lost keys.
+        let kv = &mut self.store.kv;
+        let estimate = kv.revision.saturating_add_unsigned(revisions).min(MAX_REVISION - 1);
+        kv.revision = kv.revision.max(estimate);
         self.store.applied.0 = last;
     }
 
@@ -258,7 +265,7 @@ impl Salvage {
     /// with gaps.
     fn drop_with_history(&mut self, keys: &[Vec<u8>]) {
         let Store { kv, leases, .. } = &mut self.store;
-        let revision = kv.revision.saturating_add(1);
+        let revision = next_main(kv.revision);
         let mut write = WriteTxn::begin(kv, leases);
         keys.iter().for_each(|key| write.delete_key(key));
         write.finish();

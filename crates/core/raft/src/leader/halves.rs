@@ -204,6 +204,6 @@ impl Leader<'_> {
     /// Shorter than an election timeout, so that the leader reaches the witness before a follower
     /// that it has lost contact with.
     fn pace_timeout(&self) -> u32 {
-        (self.config.election_ticks / 2).max(2 * self.config.heartbeat_ticks)
+        (self.config.election_ticks / 2).max(self.config.heartbeat_ticks.saturating_mul(2))
     }
 }

@@ -171,7 +171,7 @@ impl Auth {
         }?;
         // As in etcd, enabling authentication does not increment the revision.
         let bumps_revision = change.as_ref().is_some_and(|change| *change != AuthChange::Enabled);
-        self.revision += u64::from(bumps_revision);
+        self.revision = self.revision.saturating_add(u64::from(bumps_revision));
         Ok((AuthReply::Done, change))
     }
 

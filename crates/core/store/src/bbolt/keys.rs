@@ -15,7 +15,7 @@ use crate::index::{KeyChange, LoadedIndex};
 use crate::key_loader::{ChunkBuilder, KeyLoader};
 use crate::lease::Leases;
 use crate::record::Record;
-use crate::revision::Revision;
+use crate::revision::{MAX_REVISION, Revision};
 
 /// Number of offset bits within one 4 GiB part of the database file.
 const PART_BITS: u32 = u32::BITS;
@@ -106,8 +106,7 @@ pub(super) fn read_row_key(key: &[u8]) -> Option<KeyChange> {
     };
     let main = i64::from_be_bytes(*key.first_chunk()?);
     let sub = u64::from_be_bytes(*key.get(9..)?.first_chunk()?);
-    // Reject `i64::MAX`, so that incrementing the revision cannot overflow.
-    if key[8] != b'_' || !(0..i64::MAX).contains(&main) {
+    if key[8] != b'_' || !(0..=MAX_REVISION).contains(&main) {
         return None;
     }
     let revision = Revision { main, sub: u32::try_from(sub).ok()? };

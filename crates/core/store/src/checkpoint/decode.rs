@@ -23,7 +23,7 @@ use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
 use crate::membership::{ClusterVersion, Downgrade, Member, Membership, StoredConfState, Witness};
 use crate::record;
-use crate::revision::Revision;
+use crate::revision::{MAX_REVISION, Revision};
 use crate::store::Store;
 use crate::tree::TreeValue;
 
@@ -133,7 +133,9 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     };
     let (revision, compacted) = (content.i64()?, content.i64()?);
     // Range and compaction code relies on `compacted <= revision`.
-    if revision < FIRST_REVISION || !(NEVER_COMPACTED..=revision).contains(&compacted) {
+    if !(FIRST_REVISION..=MAX_REVISION).contains(&revision)
+        || !(NEVER_COMPACTED..=revision).contains(&compacted)
+    {
         return Err(content.corrupt("an invalid current or compact revision"));
     }
     let mut membership = membership(content)?;

@@ -207,7 +207,7 @@ impl RowEncoder {
                 return Err(segment
                     .corruption_error(offset.into(), "a record that belongs to a different key"));
             };
-            put_varint(out, (revision.main - before) as u64);
+            put_varint(out, revision.main.abs_diff(before));
             put_varint(out, revision.sub.into());
             put_varint(out, (u64::from(length) << 1) | u64::from(tombstone));
             put_varint(out, packing.0.into());

@@ -109,9 +109,10 @@ impl MainRevisions {
     }
 
     fn at(&self, slot: usize) -> i64 {
+        // The sums never wrap: they invert the checked subtraction in `of`.
         match self {
-            Self::Dense(first) => first + slot as i64,
-            Self::Near { first, deltas } => first + i64::from(deltas[slot]),
+            Self::Dense(first) => first.wrapping_add(slot as i64),
+            Self::Near { first, deltas } => first.wrapping_add(deltas[slot].into()),
             Self::Far(mains) => mains[slot],
         }
     }

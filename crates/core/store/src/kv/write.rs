@@ -8,7 +8,7 @@ use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use super::pending::PendingDelete;
 use super::{KeySpan, Kv, KvError, KvReader, PendingOp};
 use crate::lease::Leases;
-use crate::revision::Revision;
+use crate::revision::{Revision, next_main};
 use crate::tally::OperationCounts;
 
 /// Bytes read per unit of replay work. Reading this much costs about the same as changing one key.
@@ -33,7 +33,7 @@ impl<'a> WriteTxn<'a> {
         self.kv.work += u64::from(self.changes);
         // A request that changed nothing must not consume a revision. Every member has to follow
         // this rule, or all later revisions would diverge.
-        self.kv.revision += i64::from(self.changes > 0);
+        self.kv.revision = self.revision();
         self.kv.revision
     }
 
@@ -60,7 +60,7 @@ impl<'a> WriteTxn<'a> {
 
     /// Returns the revision for the response header of an operation at this point in the request.
     pub(crate) fn revision(&self) -> i64 {
-        self.kv.revision + i64::from(self.changes > 0)
+        if self.changes > 0 { next_main(self.kv.revision) } else { self.kv.revision }
     }
 
     /// Validates a put: its lease must exist, and so must the key if `ignore_value` or
@@ -193,7 +193,7 @@ impl<'a> WriteTxn<'a> {
     }
 
     fn next_revision(&mut self) -> Revision {
-        let revision = Revision { main: self.kv.revision + 1, sub: self.changes };
+        let revision = Revision { main: next_main(self.kv.revision), sub: self.changes };
         self.changes = self.changes.checked_add(1).expect("a request has fewer than 2^32 changes");
         revision
     }

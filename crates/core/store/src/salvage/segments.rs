@@ -17,6 +17,7 @@ use crate::history::segment::{self, Packing, Segment, SegmentLocation};
 use crate::history::{ChunkSorter, History, SegmentList};
 use crate::index::{IndexBuilder, KeyChange, KeyMetadata, KeyState};
 use crate::kv::{FIRST_REVISION, Kv};
+use crate::revision::{MAX_REVISION, next_main};
 use crate::store::Store;
 
 /// The result of scanning all segments for intact records.
@@ -61,11 +62,11 @@ impl Salvage {
     ) -> Result<Option<Self>, CheckpointError> {
         // An interrupted checkpoint may have left records of later entries.
         let known = (index > 0 && rest.applied.0 == index).then(|| rest.revision());
-        let mut records = ScannedRecords::read(fs, dir, known.unwrap_or(i64::MAX))?;
+        let mut records = ScannedRecords::read(fs, dir, known.unwrap_or(MAX_REVISION))?;
         let Some(&last) = records.revisions.last() else { return Ok(None) };
         let revision = last.max(rest.revision());
         let has_record = |main: &i64| records.revisions.binary_search(main).is_ok();
-        let missing = (FIRST_REVISION + 1..=revision).rev().find(|main| !has_record(main));
+        let missing = (next_main(FIRST_REVISION)..=revision).rev().find(|main| !has_record(main));
         let certain_after = match records.corrupt.is_empty() {
             true => missing.unwrap_or(0).max(rest.kv.compacted),
             false => revision,

@@ -22,6 +22,7 @@ use crate::{Member, ReadBudget, RequestKind, Tally};
 
 mod compares;
 mod exhaustive;
+mod extremes;
 mod model;
 mod random;
 mod replies;

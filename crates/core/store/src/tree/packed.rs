@@ -241,7 +241,7 @@ fn head(bytes: &[u8], length: usize) -> Option<u64> {
 
 /// Returns a key shorter than eight bytes as a zero-padded big-endian integer.
 fn short_head(key: &[u8]) -> u64 {
-    key.iter().zip(1..).fold(0, |head, (&byte, at)| head | u64::from(byte) << (64 - 8 * at))
+    key.iter().zip(1_u32..).fold(0, |head, (&byte, at)| head | u64::from(byte) << (64 - 8 * at))
 }
 
 fn common_prefix(left: &[u8], right: &[u8]) -> usize {

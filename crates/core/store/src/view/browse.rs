@@ -4,6 +4,7 @@
 //! It has no such totals for values, so the size of a large directory is estimated from a sample.
 
 use super::View;
+use crate::revision::previous_main;
 
 /// The key count and value size of a key range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,7 +69,9 @@ impl View {
             let has_status = match status {
                 KeyStatus::Live => !latest.tombstone,
                 KeyStatus::Deleted => {
-                    latest.tombstone && at > self.compacted && slot.visible_at(at - 1).is_some()
+                    latest.tombstone
+                        && at > self.compacted
+                        && slot.visible_at(previous_main(at)).is_some()
                 }
             };
             if !visit(&key, has_status.then_some(at)) {

@@ -18,7 +18,7 @@ use quoin_api::mvccpb::KeyValue;
 use super::encoded::{EncodedEvents, EncodedSpan, SharedBytes};
 use super::queue::StreamOutput;
 use super::slots::WatcherSlot;
-use crate::revision::Revision;
+use crate::revision::{Revision, previous_main};
 use crate::view::{HistoryEvent, View};
 
 /// Protobuf tags of `WatchResponse.events` and of the fields of `HistoryEvent`.
@@ -353,7 +353,7 @@ impl EventBatch {
 /// Returns the key-value pair that the event replaced, or `None` if the key was new or the previous
 /// revision is compacted.
 fn previous(view: &View, event: &HistoryEvent) -> Result<Option<KeyValue>, Error> {
-    let (pair, before) = (&event.pair, event.revision.main - 1);
+    let (pair, before) = (&event.pair, previous_main(event.revision.main));
     // If the previous revision is compacted, etcd omits the previous value instead of failing.
     let is_create = !event.is_delete && pair.create_revision == pair.mod_revision;
     if is_create || before < view.compact_revision() {

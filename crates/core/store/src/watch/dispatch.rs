@@ -11,7 +11,7 @@ use super::recipients::Recipients;
 use super::response::{Grouping, TOO_LARGE, WatchResponseHead};
 use super::slots::WatcherSlot;
 use super::watcher::{CancelReason, WatchStreamId};
-use crate::revision::Revision;
+use crate::revision::{Revision, next_main, previous_main};
 use crate::view::View;
 
 /// A slice is complete after reading this many bytes of values, even if no watcher matches.
@@ -50,7 +50,7 @@ impl WatchHub {
         if let Some(large) = self.large_revision.take() {
             return self.dispatch_large(large, view);
         }
-        let from = self.published + 1;
+        let from = next_main(self.published);
         let (mut batch, covered) =
             self.collect(view, from, CollectParams::all(&self.synced, view.revision()));
         match covered {
@@ -189,7 +189,7 @@ impl WatchHub {
                 {
                     return Ok(None);
                 }
-                let next = Revision { sub: event.revision.sub + 1, ..event.revision };
+                let next = event.revision.next();
                 Ok(Some(end_within(batch, from, next)))
             });
             match added {
@@ -200,7 +200,11 @@ impl WatchHub {
                     // the revisions before `last`.
                     batch.truncate(last);
                     let is_later = last > from.main;
-                    return if is_later { Ok(Covered::UpTo(last - 1)) } else { Err(error) };
+                    return if is_later {
+                        Ok(Covered::UpTo(previous_main(last)))
+                    } else {
+                        Err(error)
+                    };
                 }
             }
         }
@@ -257,7 +261,7 @@ impl WatchHub {
             }
             let watcher = &mut self.watchers[slot as usize];
             assert!(watcher.next <= last, "no event is sent twice");
-            watcher.next = last + 1;
+            watcher.next = next_main(last);
             watcher.is_idle = false;
             rest = others;
         }
@@ -326,7 +330,7 @@ fn end_within(batch: &mut EventBatch, from: Revision, next: Revision) -> Covered
     }
     // Send only the complete revisions. The partial one starts the next slice.
     batch.truncate(next.main);
-    Covered::UpTo(next.main - 1)
+    Covered::UpTo(previous_main(next.main))
 }
 
 /// Returns how many of a watcher's single-event deliveries go into its next response: as many whole

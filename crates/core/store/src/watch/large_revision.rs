@@ -29,7 +29,7 @@ use super::queue::{EventsSize, StreamOutput};
 use super::response::{TOO_LARGE, WatchResponseHead};
 use super::slots::WatcherSlot;
 use super::watcher::{CancelReason, WatchStreamId, WatcherState};
-use crate::revision::Revision;
+use crate::revision::{Revision, next_main};
 use crate::view::View;
 
 /// A revision that is being delivered over several slices, to watchers that have all processed the
@@ -221,7 +221,7 @@ impl WatchHub {
     fn send_pending(&mut self, slot: WatcherSlot, large: &LargeRevision, pending: PendingEvents) {
         let watcher = &mut self.watchers[slot as usize];
         assert!(watcher.next <= large.revision, "no event is sent twice");
-        watcher.next = large.revision + 1;
+        watcher.next = next_main(large.revision);
         watcher.is_idle = false;
         let (id, watch_id) = (watcher.stream, watcher.id);
         let head = WatchResponseHead { revision: large.header_revision, watch_id, fragment: false };

@@ -100,11 +100,11 @@ impl WatchHub {
         }
         let watch_id = if request.watch_id == ANY_ID {
             // Skip IDs that the client assigned itself.
-            while stream.watchers.contains_key(&stream.next_id) {
-                stream.next_id += 1;
-            }
-            stream.next_id += 1;
-            stream.next_id - 1
+            let mut unused =
+                (stream.next_id..i64::MAX).filter(|id| !stream.watchers.contains_key(id));
+            let watch_id = unused.next().ok_or(TOO_MANY)?;
+            stream.next_id = watch_id.saturating_add(1);
+            watch_id
         } else if stream.watchers.contains_key(&request.watch_id) {
             return Err(DUPLICATE_ID);
         } else {
