@@ -28,7 +28,6 @@ const NETWORKED: &[&str] = &[
     "critical-task",
     "ctl",
     "embed",
-    "endpoints",
     "frontend",
     "grpc",
     "multicall",

@@ -28,8 +28,6 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use litemap::LiteMap;
 use quoin_critical_task::AbortOnPanic;
-use quoin_endpoints::exporter::Exporter;
-use quoin_endpoints::tls::{ClientListener, ListenerTraffic};
 use quoin_log as log;
 use quoin_runtime::ResponseQueue;
 use quoin_tls::{Acceptor, DetachedSocket, MaybeTlsStream};
@@ -37,6 +35,9 @@ use tokio::sync::{mpsc, watch};
 
 use limits::{ConnectionLimiter, ConnectionPermit};
 pub use router::Router;
+
+use crate::exporter::Exporter;
+use crate::tls::{ClientListener, ListenerTraffic};
 
 /// The capacity of each network thread's queue of accepted connections.
 const ACCEPT_QUEUE_MAX: usize = 1024;

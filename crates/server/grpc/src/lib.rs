@@ -17,7 +17,7 @@
 //! - The storage quota and per-user or per-prefix limits: `quota`, `limits`.
 //! - Yielding to other connections: `yielding`.
 //!
-//! See `quoin_frontend` for connections and HTTP streams, and `quoin_endpoints` for the gateway.
+//! See `quoin_frontend` for connections, HTTP streams and the JSON gateway.
 
 mod access;
 mod audit;

@@ -4,8 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_endpoints::clock::request_timeout;
-use quoin_endpoints::tls::{self, ListenerTraffic};
 use quoin_log as log;
 use quoin_tls::{Acceptor, MaybeTlsStream, Socket};
 use rustix::net::{RecvFlags, recv};
@@ -16,6 +14,8 @@ use super::client_socket::{ClientSocket, HttpVersion, StopSignal, TLS_HANDSHAKE_
 use super::limits::ConnectionPermit;
 use super::router::Router;
 use super::{http1, http2};
+use crate::clock::request_timeout;
+use crate::tls::{self, ListenerTraffic};
 
 /// How long shutdown waits for reads, streams and stalled clients.
 const STOP_GRACE: Duration = Duration::from_secs(1);

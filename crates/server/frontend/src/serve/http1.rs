@@ -23,7 +23,6 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as HttpBody;
 use quoin_api_v2::{FastPathResponse, V2KeyResponse};
-use quoin_endpoints::http as endpoints;
 use quoin_grpc::Caller;
 use quoin_grpc::partial_requests::ConnectionBudget;
 use quoin_http_codec::http1::{
@@ -37,6 +36,7 @@ use tonic::body::Body;
 use self::request::{Http1RequestBody, IncomingBody};
 use super::client_socket::{ClientSocket, StopSignal, TLS_HANDSHAKE_BYTE, with_read};
 use super::router::Router;
+use crate::http as endpoints;
 
 /// How long a request head may take to arrive, from its first byte.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);

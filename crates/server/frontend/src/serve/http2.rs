@@ -32,7 +32,6 @@ use http::Response;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use quoin_api::rpc::Rpc;
-use quoin_endpoints::gateway::GatewayFuture;
 use quoin_grpc::call::is_grpc_type;
 use quoin_grpc::partial_requests::ConnectionBudget;
 use quoin_grpc::yielding::yield_to_sockets;
@@ -50,6 +49,7 @@ use self::kv_fast_path::{FastPathRpc, KvHeaderCache, KvHeaders, is_single_messag
 use super::client_socket::{ClientSocket, LINGER, READ_BYTES, THROTTLE_DELAY, with_read_after};
 use super::limits::{UNSENT_BYTES_MAX, UnsentBytes};
 use super::router::Router;
+use crate::gateway::GatewayFuture;
 
 /// The flow-control receive window of each stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;

@@ -11,11 +11,6 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use quoin_api::error::Error;
 use quoin_api_v2::V2Service;
 use quoin_config::Config;
-use quoin_endpoints::clock::request_timeout;
-use quoin_endpoints::exporter::Exporter;
-use quoin_endpoints::gateway::{self, GatewayFuture, GrpcBackend};
-use quoin_endpoints::http as endpoints;
-use quoin_endpoints::tls::ListenerTraffic;
 use quoin_gocompat::quote;
 use quoin_grpc::call::{Handlers, RequestBody};
 use quoin_grpc::partial_requests::PartialRequestBudget;
@@ -32,6 +27,11 @@ use super::gate::{self, ReadinessGate};
 use super::http1::Http1Connection;
 use super::limits::RpcLimiter;
 use super::traced;
+use crate::clock::request_timeout;
+use crate::exporter::Exporter;
+use crate::gateway::{self, GatewayFuture, GrpcBackend};
+use crate::http as endpoints;
+use crate::tls::ListenerTraffic;
 
 /// How far a gRPC message may exceed the maximum request size, as in etcd.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;

@@ -18,9 +18,9 @@ use super::error::BootError;
 use super::initial_root;
 use super::listeners::client_urls;
 use super::running::RunningMember;
-use quoin_endpoints::clock::request_timeout;
-use quoin_endpoints::tls::ClientListener;
+use quoin_frontend::clock::request_timeout;
 use quoin_frontend::serve::{NetworkThreads, Router};
+use quoin_frontend::tls::ClientListener;
 
 /// How long a starting member waits for a leader before it opens the client port anyway. A normal
 /// restart finds the leader sooner, so clients keep using other endpoints until it is ready.

@@ -22,8 +22,8 @@ use quoin_runtime::{BACKGROUND_BYTES_PER_US, NodeHandle};
 use quoin_store::View;
 use quoin_vfs::FileSystem;
 
-use quoin_endpoints::clock::now_ms;
-use quoin_endpoints::db_status::DbStatus;
+use quoin_frontend::clock::now_ms;
+use quoin_frontend::db_status::DbStatus;
 
 /// How often the thread checks whether the file needs a refresh.
 const POLL: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use quoin_tls::{AlpnProtocols, BoundSocket, TlsOptions};
 
 use super::error::BootError;
 use super::sockets::{self, SocketBindError, has_descriptors};
-use quoin_endpoints::tls::{self, ClientListener, ListenerTraffic, PeerTls};
+use quoin_frontend::tls::{self, ClientListener, ListenerTraffic, PeerTls};
 
 /// etcd's error message for an HTTPS metrics URL without a certificate.
 const METRICS_WITHOUT_TLS: &str =

@@ -19,7 +19,7 @@ use super::error::BootError;
 use super::host::Storage;
 use super::listeners::PeerListeners;
 use super::{autopilot, bootstrap, data_dir, initial_root, rebuild};
-use quoin_endpoints::clock::{now_ms, request_timeout_ticks, ticks_of};
+use quoin_frontend::clock::{now_ms, request_timeout_ticks, ticks_of};
 
 /// The largest `--max-request-bytes` that etcd recommends.
 const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;

@@ -27,7 +27,7 @@ use super::etcd_db::DbRefresher;
 use super::host::Storage;
 use super::rebuild;
 use quoin_api_v2::V2Watchers;
-use quoin_endpoints::clock::{now_ms, request_timeout};
+use quoin_frontend::clock::{now_ms, request_timeout};
 
 /// The `--metrics` value that enables handler latency histograms. As in etcd, any other value
 /// disables them.

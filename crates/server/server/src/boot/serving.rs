@@ -27,9 +27,9 @@ use super::running::RunningMember;
 use super::stop_source::{StopReason, StopSource};
 use crate::notify::ServiceManager;
 use quoin_api_v2::V2Service;
-use quoin_endpoints::clock::request_timeout;
-use quoin_endpoints::exporter::Exporter;
-use quoin_endpoints::http::MetricsServer;
+use quoin_frontend::clock::request_timeout;
+use quoin_frontend::exporter::Exporter;
+use quoin_frontend::http::MetricsServer;
 use quoin_frontend::serve::Router;
 
 impl RunningMember {

@@ -9,7 +9,7 @@ use quoin_runtime::{Input, QueuedInput};
 use tokio::sync::watch;
 
 use super::running::RunningMember;
-use quoin_endpoints::http::MetricsServer;
+use quoin_frontend::http::MetricsServer;
 use quoin_frontend::serve::NetworkThreads;
 
 /// How often a stopping leader checks whether a new leader has been elected.

@@ -15,7 +15,7 @@ use super::error::BootError;
 use super::running::RunningMember;
 use crate::{compactor, memory};
 use quoin_api_v2 as v2;
-use quoin_endpoints::clock::request_timeout;
+use quoin_frontend::clock::request_timeout;
 
 impl RunningMember {
     /// Spawns the background tasks, which run until they are aborted.

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use quoin_config::ProblemSeverity::{self, Error, Warning};
 use quoin_config::{Config, Url};
-use quoin_endpoints::tls;
+use quoin_frontend::tls;
 use quoin_tls::{Acceptor, AlpnProtocols, Connector, Socket, TlsOptions, validity_of_file};
 use tokio::net::UnixStream;
 

@@ -30,10 +30,6 @@ use http::header::{
 use http::{HeaderMap, Method as HttpMethod, Request, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_endpoints::gateway::GatewayFuture;
-use quoin_endpoints::http::{
-    plain_error, reject_common_name, reject_host, reject_origin, without_beta,
-};
 use quoin_grpc::partial_requests::RequestCharge;
 use quoin_http_codec::http1::RequestHead;
 use quoin_json_gateway::{GatewayMethod, Streaming};
@@ -48,6 +44,8 @@ use tonic::body::Body;
 
 use self::partial_message::{ChargedStream, next_message};
 use super::Http1Connection;
+use crate::gateway::GatewayFuture;
+use crate::http::{plain_error, reject_common_name, reject_host, reject_origin, without_beta};
 use crate::serve::client_socket::{ClientSocket, with_read};
 
 /// The size of each connection's read buffer.

@@ -18,7 +18,6 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, Version, response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quoin_api::error::Error;
-use quoin_endpoints::gateway::GatewayFuture;
 use quoin_grpc::kv::pipeline::KvStep;
 use quoin_grpc::{Caller, Services, call};
 use quoin_http_codec::{Http2ErrorCode, Http2Head, Http2ServerConnection, ResponseEnvelope};
@@ -26,6 +25,7 @@ use quoin_metrics::CallMetrics;
 use tonic::body::Body;
 use tonic::{Code as GrpcCode, Status};
 
+use crate::gateway::GatewayFuture;
 use crate::serve::router::Router;
 
 /// The headers and trailers of every successful unary response.

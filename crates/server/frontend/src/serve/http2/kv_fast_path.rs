@@ -15,7 +15,6 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use quoin_api::error::Error;
 use quoin_api::rpc::Rpc;
-use quoin_endpoints::tls::ListenerTraffic;
 use quoin_grpc::call::{self, KvDecoder};
 use quoin_grpc::encoded::{KvResponse, KvResult, write_prefix};
 use quoin_grpc::framing::{PREFIX_BYTES, message_bytes};
@@ -27,6 +26,7 @@ use quoin_metrics::{CallMetrics, ClientVersionCounters, UnaryCallMetrics};
 
 use super::call::{DeferredStep, RpcSlot, SUCCESS};
 use crate::serve::router::Router;
+use crate::tls::ListenerTraffic;
 
 /// The number of parsed header blocks cached per connection.
 const CACHED_HEADERS_MAX: usize = 16;

@@ -186,7 +186,7 @@ impl HttpBody for JsonResponseBody {
 }
 
 /// Builds the JSON error response for a call that failed before any output was sent.
-pub fn error_response(status: &Status) -> Response<Body> {
+pub(crate) fn error_response(status: &Status) -> Response<Body> {
     let mut response = json(status.code(), status_json(status.code().into(), status.message()));
     if status.code() == Code::Unauthenticated
         && let Ok(message) = HeaderValue::from_str(status.message())

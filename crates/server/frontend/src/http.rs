@@ -65,7 +65,7 @@ struct WitnessHealth {
 }
 
 /// Serves a non-gRPC request. Like etcd's router, it redirects a path that is not normalized.
-pub async fn handle<C: GrpcBackend>(
+pub(crate) async fn handle<C: GrpcBackend>(
     exporter: &Arc<Exporter>,
     services: &Services,
     v2: &Arc<V2Service>,
@@ -148,7 +148,7 @@ fn location(config: &Config, path: &[u8], query: Option<&str>) -> Option<String>
 }
 
 /// Rewrites etcd 3.3's `/v3beta/` path prefix to `/v3/`.
-pub fn without_beta(path: Vec<u8>) -> Vec<u8> {
+pub(crate) fn without_beta(path: Vec<u8>) -> Vec<u8> {
     match path.strip_prefix(b"/v3beta/") {
         Some(rest) => [b"/v3/", rest].concat(),
         None => path,
@@ -157,7 +157,7 @@ pub fn without_beta(path: Vec<u8>) -> Vec<u8> {
 
 /// Serves a v2 key request on the fast path; see [`FastPathResponse`]. Returns `None`, with no side
 /// effects, if the request does not qualify.
-pub async fn try_v2_fast_path(
+pub(crate) async fn try_v2_fast_path(
     v2: &V2Service,
     services: &Services,
     caller: &Caller,
@@ -227,7 +227,7 @@ fn host<'a>(target: &'a Uri, headers: &'a HeaderMap) -> &'a str {
 }
 
 /// Builds an error response whose body is the status code's reason phrase.
-pub fn plain_error(status: StatusCode) -> Response<Full<Bytes>> {
+pub(crate) fn plain_error(status: StatusCode) -> Response<Full<Bytes>> {
     failure(status, &format!("{}\n", status.canonical_reason().unwrap_or_default()))
 }
 
@@ -246,7 +246,7 @@ fn reject_cross_site<B>(
 
 /// Rejects a request whose host is not in `--host-whitelist`. This prevents DNS rebinding, in which
 /// another site resolves its own name to this member's address.
-pub fn reject_host(
+pub(crate) fn reject_host(
     exporter: &Exporter,
     target: &Uri,
     headers: &HeaderMap,
@@ -263,7 +263,7 @@ pub fn reject_host(
 
 /// Rejects a request whose origin is not allowed by `--cors`. Browsers post forms and open
 /// WebSockets without a preflight request, so hiding the response is not enough.
-pub fn reject_origin(
+pub(crate) fn reject_origin(
     config: &Config,
     target: &Uri,
     headers: &HeaderMap,
@@ -283,7 +283,7 @@ pub fn reject_origin(
 
 /// Rejects a gateway request with a client certificate that has a common name, while authentication
 /// is enabled. The client expects to act as that user, but the gateway would treat it as anonymous.
-pub fn reject_common_name(
+pub(crate) fn reject_common_name(
     exporter: &Exporter,
     caller: Option<&Caller>,
 ) -> Option<Response<Full<Bytes>>> {

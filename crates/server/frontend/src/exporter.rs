@@ -67,12 +67,12 @@ pub struct ClientPortSources {
 
 impl ClientPortSources {
     /// Registers `shard`, so that the metrics cover the watch streams of all its siblings.
-    pub fn register_watches(&self, shard: &Arc<WatchShard>) {
+    pub(crate) fn register_watches(&self, shard: &Arc<WatchShard>) {
         self.watch.get_or_init(|| Arc::clone(shard));
     }
 
     /// Registers the budget for partially received requests.
-    pub fn register_partial_requests(&self, partial_requests: &Arc<PartialRequestBudget>) {
+    pub(crate) fn register_partial_requests(&self, partial_requests: &Arc<PartialRequestBudget>) {
         self.partial_requests.get_or_init(|| Arc::clone(partial_requests));
     }
 

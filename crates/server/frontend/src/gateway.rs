@@ -35,7 +35,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::requests::{JsonRequestStream, read_single_request};
-pub use self::responses::error_response;
+pub(crate) use self::responses::error_response;
 
 /// The prefix of HTTP headers that are forwarded as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
@@ -45,10 +45,10 @@ const RESERVED: [&str; 3] = ["content-type", "te", "user-agent"];
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// A boxed future that resolves to an HTTP response.
-pub type GatewayFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+pub(crate) type GatewayFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// The gRPC server that the gateway forwards its calls to.
-pub trait GrpcBackend: Send + Sync + 'static {
+pub(crate) trait GrpcBackend: Send + Sync + 'static {
     /// Serves a gRPC request.
     fn call(self: &Arc<Self>, request: Request<Body>) -> GatewayFuture;
     /// Returns the maximum size of a request message.
@@ -59,7 +59,11 @@ pub trait GrpcBackend: Send + Sync + 'static {
 }
 
 /// Serves a gateway request. `path` must already be decoded and normalized.
-pub async fn handle<B, C>(path: &[u8], request: Request<B>, backend: &Arc<C>) -> Response<Body>
+pub(crate) async fn handle<B, C>(
+    path: &[u8],
+    request: Request<B>,
+    backend: &Arc<C>,
+) -> Response<Body>
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
