@@ -18,6 +18,7 @@ mod limits;
 mod router;
 mod traced;
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -26,7 +27,6 @@ use std::thread;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use litemap::LiteMap;
 use quoin_critical_task::AbortOnPanic;
 use quoin_log as log;
 use quoin_runtime::ResponseQueue;
@@ -205,7 +205,7 @@ async fn run_network_thread(
     router: Router,
     stopped: watch::Receiver<bool>,
 ) {
-    let mut routers = LiteMap::new_vec();
+    let mut routers = BTreeMap::new();
     let mut connections = tokio::task::JoinSet::new();
     let mut stop = stopped.clone();
     quoin_critical_task::spawn(Arc::clone(&router.services.watch).run(stopped.clone()));

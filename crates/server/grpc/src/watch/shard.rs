@@ -8,7 +8,7 @@
 //! fail with `Unavailable`, and clients resume their watches on the new hub.
 
 use std::collections::hash_map::RandomState;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -58,14 +58,14 @@ struct ShardState {
     hub: WatchHub,
     /// Incremented each time the hub is replaced after a panic.
     generation: u64,
-    registered: HashMap<StreamId, ShardStream>,
+    registered: BTreeMap<StreamId, ShardStream>,
     /// The streams waiting to run one slice of catch-up, in order and without duplicates.
     catch_up_queue: VecDeque<StreamId>,
     is_stopped: bool,
 }
 
 /// Identifies a stream. The generation keeps a stream of a replaced hub from aliasing a new stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StreamId {
     generation: u64,
     stream: WatchStreamId,
@@ -110,7 +110,7 @@ impl WatchShard {
                 options,
                 hub,
                 generation: 0,
-                registered: HashMap::new(),
+                registered: BTreeMap::new(),
                 catch_up_queue: VecDeque::new(),
                 is_stopped: false,
             }),

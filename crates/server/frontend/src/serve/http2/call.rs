@@ -7,7 +7,7 @@
 //! The lock is not reentrant. Release it before dropping a `RpcSlot` or a `RunningRpc`, because
 //! their destructors take it, and before calling a handler or polling a body.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -50,9 +50,9 @@ pub(in crate::serve) struct SharedConnection {
 pub(super) struct Http2State {
     pub(super) connection: Http2ServerConnection,
     /// The request state of each in-flight RPC by stream ID, except RPCs on the KV fast path.
-    pub(super) inbound: HashMap<u32, InboundStream>,
+    pub(super) inbound: BTreeMap<u32, InboundStream>,
     /// The wakers of the RPCs that are waiting for send capacity, by stream ID.
-    waiting: HashMap<u32, Waker>,
+    waiting: BTreeMap<u32, Waker>,
     /// The error with which each fast-path RPC expires, keyed by deadline and stream ID.
     deadlines: BTreeMap<(u64, u32), Error>,
     /// The time at which each slow-path RPC is reset for overrunning its deadline, with its stream
@@ -93,8 +93,8 @@ impl SharedConnection {
     ) -> Self {
         let state = Http2State {
             connection,
-            inbound: HashMap::new(),
-            waiting: HashMap::new(),
+            inbound: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             deadlines: BTreeMap::new(),
             cutoffs: BTreeSet::new(),
             deferred: Vec::new(),
