@@ -28,7 +28,6 @@ use quoin_api::etcdserverpb::AlarmType;
 use quoin_cluster::versions;
 use quoin_cluster::witness::{WitnessState, WitnessStatus};
 use quoin_config::{Config, version};
-use quoin_grpc::call::RequestBody;
 use quoin_grpc::partial_requests::{ChargedBody, ConnectionBudget};
 use quoin_grpc::{Caller, Services};
 use quoin_log as log;
@@ -65,13 +64,18 @@ struct WitnessHealth {
 }
 
 /// Serves a non-gRPC request. Like etcd's router, it redirects a path that is not normalized.
-pub(crate) async fn handle<C: GrpcBackend>(
+pub(crate) async fn handle<B, C>(
     exporter: &Arc<Exporter>,
     services: &Services,
     v2: &Arc<V2Service>,
     backend: &Arc<C>,
-    request: Request<RequestBody>,
-) -> Response<Body> {
+    request: Request<B>,
+) -> Response<Body>
+where
+    B: hyper::body::Body<Data = Bytes> + Send + Unpin + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    C: GrpcBackend,
+{
     let config = &exporter.config;
     if let Some(rejection) = reject_cross_site(exporter, &request) {
         return rejection.map(Body::new);

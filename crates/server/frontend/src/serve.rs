@@ -26,7 +26,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use quoin_critical_task::AbortOnPanic;
 use quoin_log as log;
 use quoin_runtime::ResponseQueue;
@@ -116,13 +115,14 @@ async fn accept_all(
     let mut accepting = tokio::task::JoinSet::new();
     for listener in listeners {
         let (queues, limits, stopped) = (queues.clone(), limits.clone(), stopped.clone());
-        accepting.spawn(quoin_critical_task::guarded(async move {
+        accepting.spawn(async move {
+            let _abort = AbortOnPanic;
             let address = listener.socket.address();
             if let Err(error) = accept(listener, queues, limits, stopped).await {
                 log::error!("stopped accepting client connections",
                     "address" => address, "error" => error.to_string());
             }
-        }));
+        });
     }
     while accepting.join_next().await.is_some() {}
 }
@@ -232,15 +232,14 @@ async fn run_network_thread(
                 match tls {
                     None => {
                         let (stream, router) = (MaybeTlsStream::Plain(stream), router_for(false));
-                        connections
-                            .spawn(connection::serve(stream, permit, router, stopped).boxed())
+                        connections.spawn(connection::serve(stream, permit, router, stopped))
                     }
                     Some(tls) => {
                         let plain = accepts_plaintext.then(|| router_for(false));
                         let router = router_for(true);
                         let served =
                             connection::serve_over_tls(stream, tls, permit, router, plain, stopped);
-                        connections.spawn(served.boxed())
+                        connections.spawn(served)
                     }
                 };
             }

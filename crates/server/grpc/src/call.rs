@@ -17,7 +17,6 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt as _;
-use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
 use quoin_api::rpc::Rpc;
@@ -33,8 +32,8 @@ use super::framing::{PREFIX_BYTES, message_bytes};
 use super::kv::pipeline::{self, KvStep};
 use super::lease::Renewals;
 use super::messages::MessageFramer;
+pub use super::methods::KvDecoder;
 use super::methods::{Handler, HandlerFn, unknown_path};
-pub use super::methods::{Handlers, KvDecoder, kv_decoder};
 use super::partial_requests::ConnectionBudget;
 use super::preflight::{Preflight, RpcOptions, requires_leader};
 use super::requests::RequestStream;
@@ -43,30 +42,6 @@ use super::{Caller, Services, access, rpc_metrics, watch};
 
 /// The pending HTTP response to an RPC.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
-
-/// The body of a request. One boxed type for all transports keeps a single copy of the dispatch
-/// code in the program.
-pub type RequestBody = UnsyncBoxBody<Bytes, RequestBodyError>;
-
-/// The error of a [`RequestBody`]. It is a newtype, because rustc cannot prove that a future is
-/// `Send` if it is generic over a body whose error is a boxed trait object.
-#[derive(Debug)]
-pub struct RequestBodyError(Box<dyn std::error::Error + Send + Sync>);
-
-impl From<RequestBodyError> for Box<dyn std::error::Error + Send + Sync> {
-    fn from(error: RequestBodyError) -> Self {
-        error.0
-    }
-}
-
-/// Boxes the body of a request.
-pub fn boxed<B>(request: Request<B>) -> Request<RequestBody>
-where
-    B: HttpBody<Data = Bytes> + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    request.map(|body| body.map_err(|error| RequestBodyError(error.into())).boxed_unsync())
-}
 
 /// Marks a request from the JSON gateway. Like etcd's gateway, it reports every expired deadline as
 /// `DeadlineExceeded`; gateway clients do not retry on that code.
@@ -113,14 +88,24 @@ pub fn fast_path_timeout(method: &HttpMethod, headers: &HeaderMap) -> Option<Opt
     deadline(headers).ok().filter(|_| is_eligible)
 }
 
+/// Returns the request decoder of an RPC that the KV pipeline serves.
+pub fn kv_decoder(rpc: Rpc) -> Option<KvDecoder> {
+    match Handler::of(rpc) {
+        Handler::Kv(decode) => Some(decode),
+        Handler::Unary(..)
+        | Handler::ServerStream(..)
+        | Handler::LeaseKeepAlive
+        | Handler::Watch => None,
+    }
+}
+
 /// Serves an RPC whose messages have at most `limit` bytes. This is the entry point for every RPC
 /// that does not take the KV fast path.
-pub fn serve(
-    handlers: Handlers,
-    services: &Arc<Services>,
-    request: Request<RequestBody>,
-    limit: usize,
-) -> ResponseFuture {
+pub fn serve<B>(services: &Arc<Services>, request: Request<B>, limit: usize) -> ResponseFuture
+where
+    B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
     let rpc = Rpc::from_path(request.uri().path());
     let metrics = &services.member.metrics;
     let counted = rpc.and_then(|rpc| CallMetrics::begin(metrics, rpc));
@@ -150,8 +135,7 @@ pub fn serve(
     let may_commit = rpc.must_not_repeat() && request.extensions().get::<FromGateway>().is_none();
     let services = Arc::clone(services);
     Box::pin(async move {
-        let method = Method { rpc, handler: handlers.of(rpc) };
-        let handled = dispatch(services, method, request, limit, encoding, received, expires_at);
+        let handled = dispatch(services, rpc, request, limit, encoding, received, expires_at);
         let timeout = deadline.map(|deadline| time_limit(deadline, may_commit));
         let handled =
             with_timeout(timeout, handled).await.map_err(|_| deadline_error(may_commit).into());
@@ -163,22 +147,20 @@ pub fn serve(
     })
 }
 
-/// An RPC and its handler.
-struct Method {
-    rpc: Rpc,
-    handler: Handler,
-}
-
 /// Identifies the caller, reads the request, and runs the handler within its audit record.
-async fn dispatch(
+async fn dispatch<B>(
     services: Arc<Services>,
-    Method { rpc, handler }: Method,
-    request: Request<RequestBody>,
+    rpc: Rpc,
+    request: Request<B>,
     limit: usize,
     encoding: Encoding,
     received: Option<ReceivedCounter>,
     deadline: Option<Instant>,
-) -> Result<Response<Body>, Status> {
+) -> Result<Response<Body>, Status>
+where
+    B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
     let (head, body) = request.into_parts();
     let connection = head.extensions.get::<Arc<ConnectionBudget>>().cloned();
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
@@ -188,6 +170,7 @@ async fn dispatch(
         caller = services.with_password(rpc, caller, &head.headers).await?;
     }
     let terms = StreamTerms { deadline, requires_leader: requires_leader(&head.headers) };
+    let handler = Handler::of(rpc);
     if let Handler::LeaseKeepAlive = handler {
         let requests = RequestStream::new(body, limit, encoding, received, connection);
         services.admit(&caller, rpc.privilege()).await?;

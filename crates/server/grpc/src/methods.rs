@@ -54,23 +54,6 @@ pub(super) enum Handler {
     Watch,
 }
 
-/// The handlers of all RPCs.
-#[derive(Clone, Copy, Debug)]
-pub struct Handlers(fn(Rpc) -> Handler);
-
-impl Handlers {
-    /// Returns the handlers. Inline, so that the caller's crate compiles their futures: they are
-    /// large, and the `release` profile does not optimize that crate.
-    #[inline]
-    pub fn all() -> Self {
-        Self(Handler::of)
-    }
-
-    pub(super) fn of(self, rpc: Rpc) -> Handler {
-        self.0(rpc)
-    }
-}
-
 macro_rules! audit_fields {
     (name_only) => {
         |_, _| {}
@@ -90,19 +73,10 @@ macro_rules! handlers {
         server_stream { $($stream:ident => $open:path, $skind:ident $(($($sfields:tt)+))?;)+ }
         bidi { $($bidi:ident;)+ }
     ) => {
-        /// Returns the request decoder of an RPC that the KV pipeline serves.
-        pub fn kv_decoder(rpc: Rpc) -> Option<KvDecoder> {
-            match rpc {
-                $(Rpc::$kv => Some(|message| decode(message).map(Request::$variant)),)+
-                _ => None,
-            }
-        }
-
         impl Handler {
-            #[inline]
-            fn of(rpc: Rpc) -> Self {
+            pub(super) fn of(rpc: Rpc) -> Self {
                 match rpc {
-                    $(Rpc::$kv => Self::Kv(kv_decoder(rpc).expect("a KV RPC has a decoder")),)+
+                    $(Rpc::$kv => Self::Kv(|message| decode(message).map(Request::$variant)),)+
                     $(Rpc::$unary => Self::Unary(
                         |services, message, caller, _| Box::pin(async move {
                             $handler(&services, decode(message)?, caller).await?.encode().await

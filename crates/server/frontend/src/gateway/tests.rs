@@ -80,7 +80,7 @@ async fn truncated_body_is_a_bad_request() {
     let truncated = quoin_http_codec::http1::BodyError("unexpected EOF");
     let frames = [Ok(Frame::data(Bytes::from("{\"key\":\"YQ==\"}"))), Err(truncated)];
     let request = Request::post("/").body(StreamBody::new(tokio_stream::iter(frames)));
-    let response = handle(b"/v3/kv/put", call::boxed(request.expect("a request")), &backend).await;
+    let response = handle(b"/v3/kv/put", request.expect("a request"), &backend).await;
     assert_eq!(response.status(), 400);
     assert!(backend.received.lock().expect("the lock is not poisoned").is_none());
 }

@@ -36,9 +36,6 @@ pub struct MetricsServer {
 impl MetricsServer {
     /// Starts serving the listeners, each paired with its configured URL. Returns `None` if there
     /// are none.
-    ///
-    /// Inline, so that the caller's crate compiles the HTTP server, as for `Router::new`.
-    #[inline]
     pub fn start(
         listeners: Vec<(String, ClientListener)>,
         exporter: &Exporter,

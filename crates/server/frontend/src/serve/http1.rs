@@ -171,7 +171,7 @@ impl Http1Connection {
             return Ok(false);
         }
         if self.is_for_websocket(&head) {
-            return (self.router.serve_websocket)(self, head).await;
+            return self.serve_websocket(head).await;
         }
         let lifetime = quoin_grpc::call::lifetime(head.target.path(), &head.headers);
         let cutoff = lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));
@@ -240,7 +240,7 @@ impl Http1Connection {
         if !is_complete || cancels_on_disconnect {
             request.extensions_mut().insert(Arc::clone(&self.request_budget));
         }
-        let mut reply = self.router.dispatch(quoin_grpc::call::boxed(request));
+        let mut reply = self.router.dispatch(request);
         if let Some(presence) = &presence {
             reply = Box::pin(presence.scope(reply));
         }

@@ -463,7 +463,7 @@ impl Http2Connection {
         let mut request = call::request(Http2RequestBody::new(&self.shared, slot.stream), head);
         request.extensions_mut().insert(Arc::clone(&self.request_budget));
         request.extensions_mut().insert(self.shared.caller.clone());
-        let mut response_future = self.router.dispatch(quoin_grpc::call::boxed(request));
+        let mut response_future = self.router.dispatch(request);
         if !is_end && !is_grpc_type(&head.headers) {
             response_future = Box::pin(after_request(
                 response_future,

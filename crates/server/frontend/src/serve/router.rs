@@ -1,22 +1,20 @@
 //! Dispatches the requests of the client port to gRPC or plain HTTP handlers, for both HTTP
 //! versions.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, StatusCode};
+use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
 use quoin_api_v2::V2Service;
 use quoin_config::Config;
 use quoin_gocompat::quote;
-use quoin_grpc::call::{Handlers, RequestBody};
 use quoin_grpc::partial_requests::PartialRequestBudget;
 use quoin_grpc::{Services, call, preflight};
 use quoin_http_codec::KeepAliveTimes;
-use quoin_http_codec::http1::RequestHead;
 use quoin_runtime::NodeHandle;
 use quoin_telemetry::trace::Tracing;
 use tokio::sync::Semaphore;
@@ -24,7 +22,6 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::gate::{self, ReadinessGate};
-use super::http1::Http1Connection;
 use super::limits::RpcLimiter;
 use super::traced;
 use crate::clock::request_timeout;
@@ -60,19 +57,10 @@ pub struct Router {
     /// Creates RPC spans; `None` if distributed tracing is disabled.
     pub(super) tracing: Option<Arc<Tracing>>,
     pub(super) gate: Arc<ReadinessGate>,
-    pub(super) handlers: Handlers,
-    /// Serves a request that is not gRPC.
-    pub(super) serve_http: fn(Arc<Self>, Request<RequestBody>) -> GatewayFuture,
-    /// Serves a WebSocket upgrade, and then the socket.
-    pub(super) serve_websocket:
-        fn(&mut Http1Connection, RequestHead) -> BoxFuture<'_, io::Result<bool>>,
 }
 
 impl Router {
     /// Creates a router whose readiness gate is closed.
-    ///
-    /// Inline, so that the caller's crate compiles the endpoints too; see [`Handlers::all`].
-    #[inline]
     pub fn new(
         services: Services,
         exporter: Exporter,
@@ -101,14 +89,6 @@ impl Router {
             gateway_permits: Arc::new(Semaphore::new(streams_max as usize)),
             tracing,
             gate: Arc::default(),
-            handlers: Handlers::all(),
-            serve_http: |router, request| {
-                Box::pin(async move {
-                    let Self { exporter, services, v2, .. } = &*router;
-                    endpoints::handle(exporter, services, v2, &router, request).await
-                })
-            },
-            serve_websocket: |connection, head| Box::pin(connection.serve_websocket(head)),
         }
     }
 
@@ -143,7 +123,11 @@ impl Router {
 
 impl Router {
     /// Dispatches a gRPC or plain HTTP request.
-    pub(super) fn dispatch(self: &Arc<Self>, request: Request<RequestBody>) -> GatewayFuture {
+    pub(super) fn dispatch<B>(self: &Arc<Self>, request: Request<B>) -> GatewayFuture
+    where
+        B: HttpBody<Data = Bytes> + Send + Sync + Unpin + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + std::fmt::Display,
+    {
         if call::is_grpc(&request) && self.traffic != ListenerTraffic::Http {
             return self.serve_grpc(request);
         }
@@ -171,11 +155,19 @@ impl Router {
             return Box::pin(async move { rejection });
         }
         // Each thread has its own router, so this reference count is not contended.
-        (self.serve_http)(Arc::clone(self), request)
+        let router = Arc::clone(self);
+        Box::pin(async move {
+            endpoints::handle(&router.exporter, &router.services, &router.v2, &router, request)
+                .await
+        })
     }
 
     /// Serves a gRPC request once the member is ready, inside a span if the request is sampled.
-    fn serve_grpc(self: &Arc<Self>, request: Request<RequestBody>) -> GatewayFuture {
+    fn serve_grpc<B>(self: &Arc<Self>, request: Request<B>) -> GatewayFuture
+    where
+        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
         if self.must_wait(&request) {
             if preflight::requires_leader(request.headers()) && self.member.leader() == 0 {
                 return Box::pin(async { Status::from(Error::NoLeader).into_http() });
@@ -188,11 +180,8 @@ impl Router {
         }
         let spans = self.tracing.as_ref().and_then(|tracing| traced::start_span(tracing, &request));
         let (services, limit) = (&self.services, self.message_bytes);
-        let Some(spans) = spans else {
-            return call::serve(self.handlers, services, request, limit);
-        };
-        let request = call::boxed(traced::wrap_request(request, &spans));
-        let dispatch = call::serve(self.handlers, services, request, limit);
+        let Some(spans) = spans else { return call::serve(services, request, limit) };
+        let dispatch = call::serve(services, traced::wrap_request(request, &spans), limit);
         Box::pin(async move { traced::wrap_response(dispatch.await, spans) })
     }
 }
@@ -208,7 +197,7 @@ fn reject_content_type(headers: &HeaderMap) -> Response<Body> {
 
 impl GrpcBackend for Router {
     fn call(self: &Arc<Self>, request: Request<Body>) -> GatewayFuture {
-        self.serve_grpc(call::boxed(request))
+        self.serve_grpc(request)
     }
 
     fn message_bytes_max(&self) -> usize {

@@ -104,10 +104,7 @@ impl Http1Connection {
 
     /// Upgrades the connection and serves the WebSocket until either side closes it. Returns false,
     /// because the connection cannot be reused.
-    pub(in crate::serve) async fn serve_websocket(
-        &mut self,
-        head: RequestHead,
-    ) -> io::Result<bool> {
+    pub(super) async fn serve_websocket(&mut self, head: RequestHead) -> io::Result<bool> {
         let exporter = &self.router.exporter;
         let rejection = reject_host(exporter, &head.target, &head.headers)
             .or_else(|| reject_origin(&exporter.config, &head.target, &head.headers))
@@ -138,7 +135,7 @@ impl Http1Connection {
 
         let (chunks, received) = mpsc::channel(QUEUED_MESSAGES_MAX);
         let request = self.websocket_request(&head, received);
-        let response = self.router.dispatch(quoin_grpc::call::boxed(request));
+        let response = self.router.dispatch(request);
         let bytes_max = self.router.message_bytes * 2;
         let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
         let config = config.max_message_size(Some(bytes_max)).max_frame_size(Some(bytes_max));
