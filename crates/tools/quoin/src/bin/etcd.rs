@@ -1,6 +1,7 @@
 //! The `etcd` binary of the `quoin` package.
 
-use quoin_allocator as _;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
     quoin_server::main()
