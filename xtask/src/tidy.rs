@@ -9,6 +9,7 @@ mod architecture;
 mod cycles;
 mod edges;
 mod finding;
+mod install;
 mod links;
 mod logs;
 mod modules;
@@ -23,6 +24,7 @@ use architecture::{ARCHITECTURE, Table};
 use finding::Finding;
 use modules::Sources;
 use ratchet::{CountedFinding, Rule};
+use serde_json::Value;
 
 use crate::command::{capture, cargo, root};
 
@@ -42,7 +44,12 @@ pub(crate) fn run() -> Result<(), String> {
     }
     let table = architecture::read_table(texts.get(ARCHITECTURE).map_or("", String::as_str));
     findings.extend(architecture::check(&table, &architecture::crates_of(&paths)));
-    findings.extend(check_edges(&table)?);
+    let metadata = capture(&mut cargo(&["metadata", "--format-version", "1", "--no-deps"]))?;
+    let metadata: Value = serde_json::from_str(&metadata).map_err(|error| error.to_string())?;
+    findings.extend(check_edges(&metadata, &table)?);
+    findings.extend(install::check_programs(&metadata));
+    let manifest = texts.get(install::MANIFEST).map_or("", String::as_str);
+    findings.extend(install::check_profiles(manifest));
     findings.extend(check_logs(&texts));
     findings.extend(links::check(&paths, &texts));
     let (counted, remarks) = ratchet::check(check_code(&texts)?);
@@ -75,9 +82,8 @@ fn tracked_files() -> Result<Vec<String>, String> {
     Ok(paths)
 }
 
-fn check_edges(table: &Table) -> Result<Vec<Finding>, String> {
-    let metadata = capture(&mut cargo(&["metadata", "--format-version", "1", "--no-deps"]))?;
-    let packages = edges::packages(&metadata)?;
+fn check_edges(metadata: &Value, table: &Table) -> Result<Vec<Finding>, String> {
+    let packages = edges::packages(metadata)?;
     let mut findings = edges::check_edges(&packages, table);
     for package in edges::offline(&packages) {
         let scope = ["tree", "--package", package, "--edges", "normal"];

@@ -47,10 +47,9 @@ const NETWORKED: &[&str] = &[
 /// External crates that provide networking or an async runtime.
 const IMPURE: &[&str] = &["hyper", "tokio", "tonic"];
 
-/// Parses the output of `cargo metadata --no-deps`.
-pub(super) fn packages(metadata: &str) -> Result<Packages, String> {
-    let root: Value = serde_json::from_str(metadata).map_err(|error| error.to_string())?;
-    let list = root["packages"].as_array().ok_or("cargo metadata has no packages")?;
+/// Reads the output of `cargo metadata --no-deps`.
+pub(super) fn packages(metadata: &Value) -> Result<Packages, String> {
+    let list = metadata["packages"].as_array().ok_or("cargo metadata has no packages")?;
     let mut packages = Packages::new();
     for package in list {
         let name = package["name"].as_str().ok_or("a package has no name")?;
@@ -148,10 +147,9 @@ mod tests {
             {"name": "bytes", "kind": null},
             {"name": "quoin-store", "kind": "dev"},
             {"name": "quoin-api", "kind": "build"}]}]}"#;
-        let read = packages(metadata).unwrap();
+        let read = packages(&serde_json::from_str(metadata).unwrap()).unwrap();
         assert_eq!(read, graph(&[("quoin-raft", &["bytes"])]));
-        assert!(packages("{}").is_err());
-        assert!(packages("not json").is_err());
+        assert!(packages(&serde_json::json!({})).is_err());
     }
 
     #[test]
