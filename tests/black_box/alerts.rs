@@ -14,7 +14,7 @@ use quoin_tests::cluster::{Cluster, leader_known_to, make_leader};
 use quoin_tests::flood::Flood;
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::prometheus::Prometheus;
-use quoin_tests::{load, programs, rpc};
+use quoin_tests::{load, programs, rpc, wait};
 use rustix::process::Signal;
 
 /// Timeout for an alert to fire.
@@ -97,16 +97,15 @@ fn put(value_bytes: usize) -> PutRequest {
 }
 
 async fn leader_of(urls: &[String]) -> usize {
-    let began = Instant::now();
-    loop {
+    wait::until_ok_async("a member knows a leader", async || {
         for asked in 0..urls.len() {
             if let Some(leader) = leader_known_to(urls, asked).await {
-                return leader;
+                return Ok(leader);
             }
         }
-        assert!(began.elapsed() < PATIENCE, "there is no leader");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        Err("no leader")
+    })
+    .await
 }
 
 /// Transfers leadership to the next member five times.
@@ -159,7 +158,7 @@ fn each_alert_fires_on_its_fault() {
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "alerts", &settings);
     let urls = cluster.endpoints();
     let prometheus = Prometheus::start(cluster.dir(), &urls);
-    let fires = |name: &str, expression: &str| prometheus.wait_for(name, expression, PATIENCE);
+    let fires = |name: &str, expression: &str| prometheus.wait_for(name, expression);
     let runtime = load::runtime();
     fires("three members", "count(up == 1) == 3");
     for panel in PANELS {

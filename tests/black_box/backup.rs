@@ -7,8 +7,8 @@ use std::slice::from_ref;
 
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
-use quoin_tests::metrics::fetch;
 use quoin_tests::programs;
+use quoin_tests::rpc::http_get;
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 use serde_json::Value;
@@ -44,8 +44,8 @@ fn fill_v2(member: &Member) {
 fn v2_tree(member: &Member) -> Vec<(String, Option<String>)> {
     let mut found = Vec::new();
     for path in ["/v2/keys/?recursive=true", "/v2/keys/_hidden?recursive=true"] {
-        let (head, body) = fetch(&member.client_url, path);
-        assert!(head.contains("200 OK") || head.contains("404"), "{head}{body}");
+        let (status, body) = http_get(&member.client_url, path);
+        assert!(matches!(status, 200 | 404), "{status}: {body}");
         let answer: Value = serde_json::from_str(&body).expect("JSON");
         collect(&answer["node"], &mut found);
     }

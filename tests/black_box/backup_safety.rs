@@ -13,9 +13,10 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{
     reference_etcd, reference_etcdutl, subject_etcd, subject_etcdctl, subject_etcdutl,
 };
-use quoin_tests::restores::{Backup, Model, wait};
+use quoin_tests::restores::{Backup, Model};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 /// A member loses its volume, and its supervisor starts it again with the same flags.
 #[test]
@@ -79,7 +80,7 @@ fn snapshot_file_keeps_v2_keys_and_etcd_accepts_it() {
     let server = start(&etcd);
     assert_eq!(ctl.ok(&["get", "new"]), "new\nthree\n");
     ctl.ok(&["put", "new", "later"]);
-    wait("a snapshot of etcd with the write", || {
+    wait::until("a snapshot of etcd with the write", || {
         ctl.ok(&["snapshot", "save", &file]);
         Etcdctl::bare(&tool).ok(&["snapshot", "status", "-wjson", &file]).contains("\"revision\":3")
     });

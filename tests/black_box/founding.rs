@@ -1,40 +1,31 @@
 //! Tests cluster bootstrap: members that start together query each other first, then elect a leader
 //! early.
 
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::io::{ErrorKind, Read as _};
+use std::net::TcpListener;
+use std::time::Duration;
 
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
+use quoin_tests::http::{Connection, Request, Response};
 use quoin_tests::programs;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(5);
 const SIZE: usize = 3;
 
 fn host(url: &str) -> &str {
     url.strip_prefix("http://").expect("a plain URL")
 }
 
-/// Retries a GET until the port is bound and responds, and returns the raw response.
-fn first_answer(host: &str, path: &str) -> String {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        assert!(Instant::now() < deadline, "{host} never responds");
-        std::thread::sleep(PAUSE);
-        let Ok(mut stream) = TcpStream::connect(host) else { continue };
-        stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-        let mut answer = String::new();
-        let asked = stream.write_all(request.as_bytes());
-        if asked.and_then(|()| stream.read_to_string(&mut answer)).is_ok() && !answer.is_empty() {
-            return answer;
-        }
-    }
+/// Retries a GET until the port is bound and responds.
+fn first_answer(url: &str, path: &str) -> Response {
+    wait::until_ok(&format!("{url} responds"), || {
+        Connection::new(url).send(&Request::new("GET", path))
+    })
 }
 
 /// A starting member asks its peers whether they already know it. If it asked them one at a time,
@@ -63,15 +54,16 @@ fn starting_member_queries_peers_concurrently_and_serves_its_port() {
         let error = stream.read(&mut [0; 1]).expect_err("the request is still pending");
         assert_eq!(error.kind(), ErrorKind::WouldBlock);
     }
-    let own = host(&cluster.members[0].peer_url).to_owned();
+    let own = cluster.members[0].peer_url.clone();
     let answer = first_answer(&own, "/members");
-    assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("starting"), "{answer}");
+    assert_eq!(answer.head.status, 503, "{answer:?}");
+    assert!(answer.text().contains("starting"), "{}", answer.text());
     // Once the requests fail, the member starts without its peers.
     drop((questions, silent));
     let waited = cluster.server(0).wait_log("starting local member", PATIENCE);
     waited.unwrap_or_else(|error| panic!("{error}"));
     let answer = first_answer(&own, "/version");
-    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    assert_eq!(answer.head.status, 200, "{}", answer.text());
 }
 
 #[test]
@@ -104,9 +96,8 @@ fn first_election_is_fast_forwarded_once_peers_connect() {
 /// Waits until the member is ready, then immediately returns its `/version` response.
 fn versions_when_ready(server: &mut Server, url: &str) -> Value {
     server.wait_ready(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
-    let answer = first_answer(host(url), "/version");
-    let (_, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    serde_json::from_str(body).unwrap_or_else(|error| panic!("{body}: {error}"))
+    let body = first_answer(url, "/version").text();
+    serde_json::from_str(&body).unwrap_or_else(|error| panic!("{body}: {error}"))
 }
 
 /// The cluster and storage versions must be set by the time the member logs `ready to serve client
@@ -171,22 +162,10 @@ fn ready_member_accepts_v2_writes() {
         let cluster = Cluster::start_with(&program, SIZE, "founding-v2", &settings);
         for member in 0..SIZE {
             let path = format!("/v2/keys/{attempt}/{member}");
-            let answer = put(host(&cluster.members[member].client_url), &path, "value=x");
-            assert!(answer.starts_with("HTTP/1.1 201 "), "{attempt} {member}: {answer}");
+            let put = Request::new("PUT", &path).form("value=x");
+            let answer = Connection::new(&cluster.members[member].client_url).send(&put);
+            let answer = answer.expect("the ready member responds");
+            assert_eq!(answer.head.status, 201, "{attempt} {member}: {}", answer.text());
         }
     }
-}
-
-fn put(host: &str, path: &str, form: &str) -> String {
-    let mut stream = TcpStream::connect(host).expect("the ready member accepts connections");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
-    let request = format!(
-        "PUT {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {}\r\n\
-         Content-Type: application/x-www-form-urlencoded\r\n\r\n{form}",
-        form.len()
-    );
-    stream.write_all(request.as_bytes()).expect("the request is sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("a response");
-    answer
 }

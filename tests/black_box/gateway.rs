@@ -3,21 +3,21 @@
 //! The reference must be etcd 3.7: older versions respond differently to malformed requests and to
 //! other methods and paths.
 
-use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
+use quoin_tests::http;
 use quoin_tests::http::{Connection, RESPONSE_TIMEOUT, Request, Response};
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::rng::Rng;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use serde_json::Value;
-use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};
 
 const REQUESTS: usize = 600;
@@ -348,27 +348,8 @@ fn watch_streams_json_lines() {
     }
 }
 
-/// Opens a WebSocket with the sample key from RFC 6455, and checks the accept header.
 fn open_websocket(url: &str, path: &str) -> WebSocket<TcpStream> {
-    let address = url.strip_prefix("http://").expect("a plain URL");
-    let mut stream = TcpStream::connect(address).expect("the member listens");
-    stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).expect("a nonzero timeout");
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: h\r\nConnection: keep-alive, Upgrade\r\n\
-         Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
-         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).expect("the request is sent");
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        let mut byte = [0];
-        stream.read_exact(&mut byte).expect("a response");
-        head.extend(byte);
-    }
-    let head = String::from_utf8_lossy(&head);
-    assert!(head.starts_with("HTTP/1.1 101 Switching Protocols\r\n"), "{head}");
-    assert!(head.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"), "{head}");
-    WebSocket::from_raw_socket(stream, Role::Client, None)
+    http::websocket(url, Request::new("GET", path).header("Connection", "keep-alive, Upgrade"))
 }
 
 /// Browsers need a WebSocket for watches: over plain HTTP they cannot send a second request on a
@@ -432,11 +413,8 @@ fn client_disconnect_frees_a_blocked_connection() {
         assert!(opened.is_err(), "an empty watch request gets no response");
     }
     drop(waiting);
-    let deadline = Instant::now() + PATIENCE;
-    while metric(&mut member, "quoin_client_connections") > before {
-        assert!(Instant::now() < deadline, "connections stay open");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let open = || metric(&mut member, "quoin_client_connections");
+    wait::until_value("the connections are closed", open, |open| *open <= before);
 }
 
 /// The gateway streams responses, so their size is not limited.

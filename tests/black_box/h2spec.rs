@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use quoin_tests::cluster::Member;
-use quoin_tests::metrics::fetch;
 use quoin_tests::programs::{h2spec, subject_etcd};
+use quoin_tests::rpc::http_get;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
@@ -22,7 +22,7 @@ fn client_port_passes_h2spec() {
     member.settings = vec![("max-concurrent-streams", "100".to_owned())];
     let server = Server::start(&member.launch(&subject_etcd(), dir.path()));
     let _server = server.unwrap_or_else(|error| panic!("{error}"));
-    let (_, response) = fetch(&member.client_url, PATH);
+    let (_, response) = http_get(&member.client_url, PATH);
     assert!(response.len() > FIRST_WINDOW_BYTES, "{PATH} has only {} bytes", response.len());
 
     let (_, port) = member.client_url.rsplit_once(':').expect("an address with a port");

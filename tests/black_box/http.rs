@@ -2,14 +2,14 @@
 //! the CORS and host checks.
 
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-use std::time::Duration;
+use std::time::Instant;
 
 use quoin_tests::cluster::Member;
+use quoin_tests::http::{Connection, Framing, Request};
 use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 const PATHS: [&str; 22] = [
     "/version",
@@ -52,31 +52,32 @@ fn ask(
     host: &str,
     extra: &[(&str, &str)],
 ) -> NormalizedResponse {
-    let address = url.strip_prefix("http://").expect("a plain URL");
-    let mut stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{url}: {error}"));
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a nonzero timeout");
-    let extra: String = extra.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{extra}Content-Length: 0\r\n\
-         Connection: close\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).expect("the request is sent");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap_or_else(|error| panic!("{url}{path}: {error}"));
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    let (status, lines) = head.split_once("\r\n").unwrap_or((head, ""));
-    let headers = lines.split("\r\n").filter_map(|line| line.split_once(": "));
+    let mut request = Request::new(method, path).header("Host", host).header("Connection", "close");
+    for (name, value) in extra {
+        request = request.header(name, value);
+    }
+
+    let mut connection = Connection::new(url);
+    let deadline = Instant::now() + wait::DEADLINE;
+    let head = connection.open(&request, deadline);
+    let mut head = head.unwrap_or_else(|error| panic!("{method} {url}{path}: {error}"));
+    // Read to the end, so that a body in a response to HEAD is noticed.
+    head.framing = Framing::Close;
+    let body = connection.read_body(&head, deadline).expect("the server closes the connection");
+
+    let status = head.status_line();
     let own = ["date", "content-length", "transfer-encoding", "x-quoin-version", "connection"];
-    let headers = headers
-        .map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()))
+    let headers = head
+        .headers
+        .iter()
+        .map(|(name, value)| (name.to_ascii_lowercase(), value.clone()))
         .filter(|(name, _)| !own.contains(&name.as_str()));
     // These bodies depend on the server, and etcd's storage version also depends on timing.
     let own_pages = ["/metrics", "/debug/vars", "/version"];
     let is_page = status.contains("200") && own_pages.iter().any(|page| path.starts_with(page));
     let is_own = is_page || status.contains("421");
-    let body = if is_own { String::new() } else { body.to_owned() };
-    NormalizedResponse { status: status.to_owned(), headers: headers.collect(), body }
+    let body = if is_own { String::new() } else { String::from_utf8_lossy(&body).into_owned() };
+    NormalizedResponse { status, headers: headers.collect(), body }
 }
 
 /// Starts a server with extra flags. Returns the server, its client URL and its directory.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -15,12 +15,13 @@ use quoin_api::etcdserverpb::{
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::metrics::families::{COUNTERS, GAUGES, HISTOGRAMS};
-use quoin_tests::metrics::{Page, fetch, page};
+use quoin_tests::metrics::{Page, page};
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{self, Version};
 use quoin_tests::rpc;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use quoin_tests::watch::WatchStream;
 use tokio::runtime::Runtime;
 use tonic::codegen::{Bytes, tokio_stream};
@@ -29,7 +30,6 @@ use tonic::codegen::{Bytes, tokio_stream};
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for background effects, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(50);
 /// The etcd version whose metric families `COUNTERS`, `GAUGES` and `HISTOGRAMS` list.
 const TABLE_VERSION: Version = Version { major: 3, minor: 7 };
 
@@ -77,15 +77,10 @@ fn alone(program: &Path, label: &str, settings: &[(&'static str, &str)]) -> (Clu
 /// Polls `/metrics` until `is_there` returns true, and returns that page.
 #[track_caller]
 fn wait_for(url: &str, what: &str, is_there: impl Fn(&Page) -> bool) -> Page {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    wait::until_ok(what, || {
         let page = page(url);
-        if is_there(&page) {
-            return page;
-        }
-        assert!(Instant::now() < deadline, "{what}: {:?}", page.families);
-        std::thread::sleep(PAUSE);
-    }
+        if is_there(&page) { Ok(page) } else { Err(format!("{:?}", page.families)) }
+    })
 }
 
 fn kind_in_table(name: &str) -> Option<&'static str> {
@@ -320,15 +315,11 @@ fn check_added(program: &Path, label: &str, (ranges, since_3_7): (f64, bool)) {
         added.flatten().collect()
     };
     // An RPC is counted as handled shortly after the client receives the response.
-    let deadline = Instant::now() + Duration::from_secs(10);
-    loop {
-        let wrong = wrong(&page(&url));
-        if wrong.is_empty() {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{label}: {wrong:#?}");
-        std::thread::sleep(PAUSE);
-    }
+    wait::until_value(
+        &format!("{label} has counted every RPC"),
+        || wrong(&page(&url)),
+        Vec::is_empty,
+    );
 }
 
 #[test]
@@ -486,10 +477,10 @@ fn metrics_listeners_serve_metrics_and_health() {
     let mut server = Server::start(&member.launch(&program, dir.path())).expect("a start");
     for url in &urls {
         assert_eq!(page(url).value("etcd_server_has_leader", &[]), 1.0);
-        let (head, body) = fetch(url, "/health");
-        assert!(head.contains(" 200 "), "{head}");
+        let (status, body) = rpc::http_get(url, "/health");
+        assert_eq!(status, 200, "{body}");
         assert_eq!(body, r#"{"health":"true","reason":""}"#);
-        assert!(fetch(url, "/version").0.contains(" 404 "));
+        assert_eq!(rpc::http_get(url, "/version").0, 404);
     }
     let healthy = page(&member.client_url).value("etcd_server_health_success", &[]);
     assert_eq!(healthy, 2.0);

@@ -4,25 +4,25 @@
 //! v3 load. Other tests use an etcd that cannot apply v2 requests.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::{HashKvRequest, PutRequest};
 use quoin_tests::cluster::{Member, make_leader};
 use quoin_tests::compare::Session;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::generate::{Generator, splits_old_members};
+use quoin_tests::http::{Connection, Request};
 use quoin_tests::programs;
 use quoin_tests::rng::Rng;
 use quoin_tests::rpc;
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use serde_json::Value;
 
 /// Timeout for one write attempt. A member that is being replaced does not respond.
@@ -40,25 +40,10 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Sends one request on a new connection, and returns the status and the body.
-fn http(method: &str, url: &str, path: &str, form: &str) -> std::io::Result<(u16, String)> {
-    let host = url.strip_prefix("http://").expect("a plain URL");
-    let mut stream = TcpStream::connect(host)?;
-    stream.set_read_timeout(Some(TRY_TIMEOUT))?;
-    let length = form.len();
-    // HTTP/1.0 avoids chunked responses.
-    let request = format!(
-        "{method} {path} HTTP/1.0\r\nHost: {host}\r\n\
-         Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {length}\r\n\r\n{form}"
-    );
-    stream.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    let parts = answer.split_once("\r\n\r\n").and_then(|(head, body)| {
-        let status = head.split(' ').nth(1)?.parse().ok()?;
-        Some((status, body.to_owned()))
-    });
-    parts.ok_or_else(|| std::io::Error::other(format!("malformed response {answer:?}")))
+fn http(method: &str, url: &str, path: &str, form: &str) -> Result<(u16, String), String> {
+    let request = Request::new(method, path).form(form);
+    let response = Connection::new(url).send_within(&request, TRY_TIMEOUT)?;
+    Ok((response.head.status, response.text()))
 }
 
 fn get(url: &str, path: &str) -> Value {
@@ -187,17 +172,13 @@ impl Mixed {
     /// Waits until all members have the same state, and returns it. Writes must be paused.
     #[track_caller]
     fn check_same(&self, step: &str) -> State {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            let states: Vec<State> =
-                (0..self.members.len()).map(|member| self.state(member)).collect();
-            if states.iter().all(|state| *state == states[0]) {
-                println!("{step}: revision {}, hash {}", states[0].revision, states[0].hash);
-                return states[0].clone();
-            }
-            assert!(Instant::now() < deadline, "{step}: the members do not converge: {states:#?}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let read = || (0..self.members.len()).map(|member| self.state(member)).collect::<Vec<_>>();
+        let mut states =
+            wait::until_value(&format!("the members converge: {step}"), read, |states| {
+                states.iter().all(|state| *state == states[0])
+            });
+        println!("{step}: revision {}, hash {}", states[0].revision, states[0].hash);
+        states.remove(0)
     }
 
     fn version(&self, member: usize) -> String {
@@ -284,15 +265,12 @@ impl Load {
         let seen = look();
         let before = self.acknowledged();
         drop(held);
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            let now = self.acknowledged();
-            if now.0 > before.0 + 10 && now.1 > before.1 + 10 {
-                return seen;
-            }
-            assert!(Instant::now() < deadline, "the writers are stalled: {before:?} {now:?}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait::until_value(
+            &format!("the writers advance from {before:?}"),
+            || self.acknowledged(),
+            |now| now.0 > before.0 + 10 && now.1 > before.1 + 10,
+        );
+        seen
     }
 
     fn acknowledged(&self) -> (u64, u64) {
@@ -382,11 +360,7 @@ fn rolling_migration_and_rollback_under_load() {
         cluster.migrate_to_quoin(member);
         load.paused(|| cluster.check_same("final migration"));
     }
-    let deadline = Instant::now() + START_TIMEOUT;
-    while cluster.version(0) != "3.7.0" {
-        assert!(Instant::now() < deadline, "the version stays {}", cluster.version(0));
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait::until_value("the version is 3.7", || cluster.version(0), |version| version == "3.7.0");
     load.paused(|| cluster.check_same("all quoin"));
     let (v3, v2) = load.stop();
     println!("acknowledged: {v3} keys, {v2} keys of the v2 API");
@@ -437,15 +411,10 @@ fn random_requests_leave_quoin_and_etcd_identical() {
             }
         });
         // etcd compacts in the background, so the hashes may take a while to converge.
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            let hashes: Vec<(u32, i64)> = (0..3).map(|member| cluster.hash(member)).collect();
-            if hashes.iter().all(|hash| *hash == hashes[0]) {
-                break;
-            }
-            assert!(Instant::now() < deadline, "the members do not converge: {hashes:?}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let read = || [0, 1, 2].map(|member| cluster.hash(member));
+        wait::until_value("the members converge", read, |hashes| {
+            hashes.iter().all(|hash| *hash == hashes[0])
+        });
     }
 }
 
@@ -474,16 +443,9 @@ fn v2_writes_are_rejected_while_a_member_lacks_v2_support() {
     ctl.ok(&["put", "a", "1"]);
     // After the last etcd member migrates, v2 writes succeed.
     cluster.migrate_to_quoin(2);
-    let deadline = Instant::now() + START_TIMEOUT;
     for url in &urls {
-        loop {
-            let (status, body) = http("PUT", url, "/v2/keys/a", "value=1").expect("a response");
-            if status == 200 || status == 201 {
-                break;
-            }
-            assert!(Instant::now() < deadline, "still refused: {status} {body}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let put = || http("PUT", url, "/v2/keys/a", "value=1").expect("a response");
+        wait::until_value("a v2 write succeeds", put, |(status, _)| matches!(status, 200 | 201));
     }
     ctl.ok(&["put", "a", "2"]);
 }

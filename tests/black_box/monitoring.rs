@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
@@ -15,7 +14,6 @@ use serde_json::Value;
 
 const ALERTS: &str = include_str!("../../contrib/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../contrib/monitoring/dashboard.json");
-const PATIENCE: Duration = Duration::from_secs(90);
 /// Prefix of the metrics that exist only when backups are enabled.
 const BACKUP_METRIC_PREFIX: &str = "quoin_backup_";
 
@@ -53,19 +51,19 @@ fn members_export_the_metrics_of_alerts_and_panels() {
     let alerts = alerts();
     let words = alerts.values().flat_map(|it| it.split(|c: char| c != '_' && !c.is_alphanumeric()));
     let metrics = words.filter(|word| word.starts_with("quoin_") || word.starts_with("etcd_"));
-    prometheus.wait_for("both members", "count(quoin_build_info) == 2", PATIENCE);
+    prometheus.wait_for("both members", "count(quoin_build_info) == 2");
     for query in metrics.map(str::to_owned).chain(queries()) {
         if query.contains(BACKUP_METRIC_PREFIX) {
             assert!(prometheus.query(&query).is_empty(), "{query}");
         } else {
-            prometheus.wait_for("query", &query, PATIENCE);
+            prometheus.wait_for("query", &query);
         }
     }
     for (name, expression) in &alerts {
-        prometheus.wait_for(&format!("no {name}"), &format!("absent({expression})"), PATIENCE);
+        prometheus.wait_for(&format!("no {name}"), &format!("absent({expression})"));
     }
 
-    let fires = |name| prometheus.wait_for(name, alerts[name], PATIENCE);
+    let fires = |name| prometheus.wait_for(name, alerts[name]);
     let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
     ctl.run_with_input(&["put", "k"], &"v".repeat(900_000));
     fires("QuoinQuotaNearlyFull");

@@ -1,13 +1,12 @@
 //! Tests the peer port's non-Raft HTTP endpoints: etcd and quoin must respond identically.
 
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::ctl_pair::hide_patch_release;
+use quoin_tests::http::{Connection, Request};
 use quoin_tests::programs::{
     Version, etcd_version, reference_etcd, reference_etcdctl, subject_etcd,
 };
@@ -41,7 +40,7 @@ const REQUESTS: &[PeerRequest] = &[
     (6, "GET /members/hashkv", b""),
     (6, "GET /members/hashkv", b"[1"),
     (6, "POST /members/hashkv", b"{}"),
-    (6, "GET /members/hashkv HTTP/1.1\r\nX-Etcd-Cluster-ID: 1", b"{}"),
+    (6, "GET /members/hashkv\nX-Etcd-Cluster-ID: 1", b"{}"),
     (4, "GET /leases", b""),
     (4, "POST /leases", b"\x08\x07"),
     (4, "POST /leases", b"\x08\x05"),
@@ -53,45 +52,27 @@ const REQUESTS: &[PeerRequest] = &[
     (6, "POST /downgrade/enabled", b""),
 ];
 
-/// Reads one response using its `Content-Length`, because etcd takes seconds to close the
-/// connection.
-fn read(mut stream: BufReader<TcpStream>) -> io::Result<String> {
-    let (mut answer, mut length) = (String::new(), 0);
-    while !answer.ends_with("\r\n\r\n") {
-        let begin = answer.len();
-        stream.read_line(&mut answer)?;
-        if let Some(text) = answer[begin..].to_lowercase().strip_prefix("content-length:") {
-            length = text.trim().parse().expect("a number");
-        }
-    }
-    let mut body = vec![0; length];
-    stream.read_exact(&mut body)?;
-    Ok(answer + &String::from_utf8_lossy(&body))
-}
-
 fn ask(member: &Member, question: &str, body: &[u8]) -> String {
-    let host = member.peer_url.strip_prefix("http://").expect("a plain URL");
-    let line = if question.contains("HTTP/1.1") {
-        question.to_owned()
-    } else {
-        format!("{question} HTTP/1.1")
-    };
-    let length = body.len();
-    let head =
-        format!("{line}\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n");
-    let mut stream = TcpStream::connect(host).unwrap_or_else(|error| panic!("{host}: {error}"));
-    stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
-    stream.write_all(&[head.as_bytes(), body].concat()).expect("the request is sent");
-    let answer = read(BufReader::new(stream)).unwrap_or_else(|error| panic!("{question}: {error}"));
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    let mut lines = head.lines();
-    let status = lines.next().unwrap_or_default().to_owned();
-    let headers = lines.map(|line| line.to_lowercase());
-    let mut headers: Vec<String> = headers
-        .filter(|line| COMPARED.iter().any(|name| line.starts_with(&format!("{name}:"))))
-        .collect();
+    let mut lines = question.lines();
+    let (method, target) =
+        lines.next().and_then(|line| line.split_once(' ')).expect("a request line");
+    let mut request = Request::new(method, target);
+    for line in lines {
+        let (name, value) = line.split_once(": ").expect("a header");
+        request = request.header(name, value);
+    }
+    request.body = body.to_vec();
+
+    let response = Connection::new(&member.peer_url).send(&request);
+    let response = response.unwrap_or_else(|error| panic!("{question}: {error}"));
+
+    let headers = response.head.headers.iter();
+    let compared =
+        headers.filter(|(name, _)| COMPARED.iter().any(|it| it.eq_ignore_ascii_case(name)));
+    let mut headers: Vec<String> =
+        compared.map(|(name, value)| format!("{name}: {value}").to_lowercase()).collect();
     headers.sort();
-    format!("{status}\n{}\n{body}", headers.join("\n"))
+    format!("{}\n{}\n{}", response.head.status_line(), headers.join("\n"), response.text())
 }
 
 /// Starts `program`, sends each request that applies to etcd version `since`, and returns the

@@ -15,9 +15,9 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::install::from_conda_forge;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
-use quoin_tests::restores::{Backup, Model, TIMEOUT, wait, word_after};
+use quoin_tests::restores::{Backup, Model, TIMEOUT, word_after};
 use quoin_tests::server::{Launch, Server};
-use quoin_tests::{load, metrics};
+use quoin_tests::{load, metrics, wait};
 use rustix::process::Signal;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -47,7 +47,7 @@ fn etcdctl(url: &str) -> Etcdctl {
 
 fn leader(urls: &[String], asked: usize) -> usize {
     let mut found = None;
-    wait("a leader", || {
+    wait::until("a leader", || {
         found = load::runtime().block_on(leader_known_to(urls, asked));
         found.is_some()
     });
@@ -84,13 +84,13 @@ fn any_revision_or_time_can_be_restored() {
     let (backup, mut model) = (Backup::new("points"), Model::new("points"));
     let mut cluster = start(&backup, 1, &[("backup-snapshot-interval", SECOND)]);
     let (url, began) = (&cluster.endpoints()[0], OffsetDateTime::now_utc());
-    wait("writes around four snapshots", || {
+    wait::until("writes around four snapshots", || {
         model.write(url, 40);
         model.revision() > 500 && snapshots(&backup) >= 4
     });
     let ended = OffsetDateTime::now_utc();
     let after = (ended.unix_timestamp() + 1) as f64;
-    wait("time passes while idle", || metric(url, "last_shipped_timestamp_seconds") > after);
+    wait::until("time passes while idle", || metric(url, "last_shipped_timestamp_seconds") > after);
     assert_eq!(metric(url, "shipped_revision"), model.revision() as f64);
     for name in ["last_snapshot_timestamp_seconds", "last_verified_timestamp_seconds"] {
         assert!(metric(url, name) > began.unix_timestamp() as f64, "{name}");
@@ -161,7 +161,7 @@ fn truncated_corrupt_or_missing_object_is_reported() {
     objects.iter().filter(is_lost).for_each(|path| fs::remove_file(path).unwrap());
     cluster.start_all().unwrap();
     cluster.server(0).wait_log("_0 is missing", TIMEOUT).unwrap();
-    wait("a test restore", || !backup.timelines()[0]["verified"].is_null());
+    wait::until("a test restore", || !backup.timelines()[0]["verified"].is_null());
     assert_revisions(&backup, &mut model, 0);
 }
 
@@ -204,7 +204,7 @@ fn killed_restore_leaves_a_complete_member_or_none() {
         "default.etcd",
     ]);
     let (launch, mut unfinished) = (member.launch(&subject_etcd(), dir), 0);
-    wait("five kills during a restore", || {
+    wait::until("five kills during a restore", || {
         fs::remove_dir_all(&member.data_dir).unwrap();
         let mut restore = Server::spawn(&restore);
         sleep(Duration::from_micros(model.rng.below(took_us) >> model.rng.below(4)));
@@ -313,7 +313,7 @@ fn other_timelines_cover_entries_received_as_a_snapshot() {
     cluster.kill(behind);
     model.write(&urls[leading], 100);
     // A second checkpoint starts only after the first is recorded in the WAL.
-    wait("checkpoints recorded in the WAL", || {
+    wait::until("checkpoints recorded in the WAL", || {
         let saved = |at| cluster.server(at).log_text().matches("saved snapshot").count() >= 2;
         let are_saved = [leading, (leading + 2) % 3].into_iter().all(saved);
         model.write(&urls[leading], 10);
@@ -374,7 +374,7 @@ fn outage_longer_than_wal_retention_is_reported_as_a_gap() {
         "two segments must be kept, but one was removed after {megabytes} MB"
     );
     ctl.ok(&["put", "lost", "3"]);
-    wait("a failure", || metric(url, "failures_total") > 0.0);
+    wait::until("a failure", || metric(url, "failures_total") > 0.0);
     cluster.server(0).signal(Signal::STOP);
     fs::remove_file(&bucket).unwrap();
     fs::rename(&away, &bucket).unwrap();
@@ -396,7 +396,7 @@ fn old_backups_are_pruned() {
     ];
     let mut cluster = start(&backup, 1, &settings);
     let url = &cluster.endpoints()[0];
-    wait("the first revisions are pruned", || {
+    wait::until("the first revisions are pruned", || {
         model.write(url, 10);
         oldest_revision(&backup) > Some(20)
     });
@@ -435,7 +435,9 @@ fn sidecar_backs_up_a_running_etcd() {
         }
     }
     let line = format!("quoin_backup_shipped_revision {}\n", model.revision());
-    wait(&line, || fs::read_to_string(dir.join("backup.prom")).is_ok_and(|it| it.contains(&line)));
+    wait::until(&line, || {
+        fs::read_to_string(dir.join("backup.prom")).is_ok_and(|it| it.contains(&line))
+    });
     assert!(shipper.terminate(TIMEOUT).unwrap().success());
     assert_eq!(backup.timelines().len(), 1, "{}", backup.ok(&["backup", "list"]));
     backup.ok(&["backup", "verify"]);
@@ -458,7 +460,7 @@ fn serve_s3(dir: &Path, address: &str) -> Server {
         .args(&["serve", "s3", ".", "--addr", address, "--auth-key", "user,password"])
         .args(&["--config=", "--cache-dir=cache"]);
     let server = Server::spawn(&launch);
-    wait("the S3 server listens", || TcpStream::connect(address).is_ok());
+    wait::until("the S3 server listens", || TcpStream::connect(address).is_ok());
     server
 }
 
@@ -509,7 +511,7 @@ fn s3_with_encryption_and_an_outage() {
     fs::write(&backup.key_file, format!("{}\n{}\n", "77".repeat(32), "5e".repeat(32))).unwrap();
     let pruning = launch.args(&["--backup-snapshot-interval=1s", "--backup-retention=1s"]);
     server = Server::start(&pruning).unwrap();
-    wait("the first snapshot is pruned", || oldest_revision(&backup) > Some(1));
+    wait::until("the first snapshot is pruned", || oldest_revision(&backup) > Some(1));
     server.terminate(TIMEOUT).unwrap();
     assert_refused(&backup, "1", "no backup holds");
     assert_revisions(&backup, &mut model, 0);

@@ -14,11 +14,11 @@ use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::load::runtime;
 use quoin_tests::programs;
-use quoin_tests::restores::wait;
 use quoin_tests::rng::Rng;
 use quoin_tests::rpc::{self, Kv};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -131,7 +131,7 @@ fn run(ctl: &Etcdctl, line: &str) -> Outcome {
 /// Returns a time for which the member reports `revision`, which must be its latest.
 fn time_of(ctl: &Etcdctl, revision: i64) -> String {
     let mut time = String::new();
-    wait("the member has noted the revision", || {
+    wait::until("the member has noted the revision", || {
         time = OffsetDateTime::now_utc().format(&Rfc3339).expect("the year has four digits");
         run(ctl, &format!("diff --at={time}")).stderr.contains(&format!("--rev={revision},"))
     });

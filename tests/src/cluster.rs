@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
 use tonic::Response;
@@ -15,6 +15,7 @@ use crate::ports::free_port;
 use crate::rpc;
 use crate::server::{Launch, START_TIMEOUT, Server};
 use crate::temp_dir::TempDir;
+use crate::wait;
 
 /// Maximum attempts to start a cluster when a port is already in use.
 const PORT_ATTEMPTS: usize = 5;
@@ -268,14 +269,10 @@ impl Cluster {
     /// # Panics
     /// If no leader is elected in time.
     pub async fn leader(&self) -> usize {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            if let Some(leader) = leader_known_to(&self.endpoints(), 0).await {
-                return leader;
-            }
-            assert!(Instant::now() < deadline, "no leader\n{}", self.logs());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait::until_ok_async("there is a leader", async || {
+            leader_known_to(&self.endpoints(), 0).await.ok_or_else(|| self.logs())
+        })
+        .await
     }
 
     /// Returns the cluster's temporary directory.
@@ -303,30 +300,41 @@ pub async fn leader_known_to(urls: &[String], asked: usize) -> Option<usize> {
     None
 }
 
+/// Waits until member `asked` knows a leader that responds, and returns the leader's index.
+///
+/// # Panics
+/// If no leader is elected in time.
+pub async fn wait_for_leader(urls: &[String], asked: usize) -> usize {
+    wait::until_ok_async(&format!("member {asked} knows a leader"), async || {
+        leader_known_to(urls, asked).await.ok_or("no leader")
+    })
+    .await
+}
+
 /// Transfers leadership to the member at `to`, and waits until all members report it as the leader.
 ///
 /// # Panics
 /// If that does not happen in time.
 pub async fn make_leader(urls: &[String], to: usize) {
-    let (deadline, mut last) = (Instant::now() + START_TIMEOUT, None);
-    while Instant::now() < deadline {
+    wait::until_ok_async(&format!("member {to} leads"), async || {
         let mut known = Vec::new();
         for asked in 0..urls.len() {
             known.push(leader_known_to(urls, asked).await);
         }
         if known.iter().all(|leader| *leader == Some(to)) {
-            return;
+            return Ok(());
         }
+
         let header = status(&urls[to]).await.and_then(|status| status.header);
-        if let (Some(from), Some(header)) = (known[to].filter(|from| *from != to), header) {
-            // The request can race with an election, so retry on any error.
-            let mut leader = rpc::maintenance(rpc::channel(&urls[from], STATUS_TIMEOUT));
-            last =
-                Some(leader.move_leader(MoveLeaderRequest { target_id: header.member_id }).await);
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("member {to} did not become the leader: {last:?}");
+        let (Some(from), Some(header)) = (known[to].filter(|from| *from != to), header) else {
+            return Err(format!("{known:?}"));
+        };
+        // The request can race with an election, so retry on any error.
+        let mut leader = rpc::maintenance(rpc::channel(&urls[from], STATUS_TIMEOUT));
+        let moved = leader.move_leader(MoveLeaderRequest { target_id: header.member_id }).await;
+        Err(format!("{known:?}, then {moved:?}"))
+    })
+    .await;
 }
 
 async fn status(url: &str) -> Option<StatusResponse> {

@@ -4,12 +4,13 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::server::shell_code;
+use crate::wait;
 
 /// Timeout of one process run. etcdctl's own default command timeout is five seconds.
-pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+pub const COMMAND_TIMEOUT: Duration = wait::DEADLINE;
 
 /// An `etcdctl` binary with the endpoints and environment to run it with.
 #[derive(Clone, Debug)]
@@ -89,18 +90,15 @@ impl Etcdctl {
 }
 
 fn wait(child: &mut Child, command: &Command) -> i32 {
-    let deadline = Instant::now() + COMMAND_TIMEOUT;
-    loop {
-        if let Some(status) = child.try_wait().expect("waiting for a child process succeeds") {
-            return shell_code(status);
-        }
-        if Instant::now() > deadline {
-            drop(child.kill());
-            drop(child.wait());
-            panic!("{command:?} took longer than {COMMAND_TIMEOUT:?}");
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    let exited = wait::within(COMMAND_TIMEOUT, || {
+        child.try_wait().expect("waiting for a child process succeeds").ok_or(())
+    });
+    let Ok(status) = exited else {
+        drop(child.kill());
+        drop(child.wait());
+        panic!("{command:?} took longer than {COMMAND_TIMEOUT:?}");
+    };
+    shell_code(status)
 }
 
 fn reader(source: Option<impl Read + Send + 'static>) -> JoinHandle<Vec<u8>> {

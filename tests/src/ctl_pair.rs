@@ -5,15 +5,15 @@
 //! the tool's own log lines, and the usage text after an error.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use crate::cluster::Member;
 use crate::ctl::{Etcdctl, Outcome};
 use crate::rpc;
-use crate::server::{START_TIMEOUT, Server};
+use crate::server::Server;
 use crate::temp_dir::TempDir;
+use crate::wait;
 
 /// Placeholder for normalized values.
 const VARIES: &str = "VARIES";
@@ -30,17 +30,12 @@ pub struct Side {
 /// Waits until the cluster version and then the storage version are set, which etcd does only after
 /// it reports readiness.
 fn wait_for_versions(url: &str) {
-    let began = Instant::now();
-    loop {
-        let versions: Value = rpc::http_get(url, "/version").1.parse().expect("JSON");
+    let read = || rpc::http_get(url, "/version").1.parse::<Value>().expect("JSON");
+    wait::until_value("the versions are set", read, |versions| {
         let cluster = &versions["etcdcluster"];
         // etcd before 3.6 has no storage version.
-        if cluster != "not_decided" && versions.get("storage").is_none_or(|it| it == cluster) {
-            return;
-        }
-        assert!(began.elapsed() < START_TIMEOUT, "{versions}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        cluster != "not_decided" && versions.get("storage").is_none_or(|it| it == cluster)
+    });
 }
 
 impl Side {

@@ -1,14 +1,20 @@
 //! A raw HTTP/1.1 client that sends exactly the bytes that the test specifies and preserves the
 //! order and case of response headers. It has no TLS, redirects or retries.
+//!
+//! Every test that parses an HTTP response uses this module.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use tungstenite::WebSocket;
+use tungstenite::protocol::Role;
+
 /// Timeout for one response. etcd's own request timeout is 7 s.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response's status line and headers.
 const MAX_HEAD_BYTES: usize = 1 << 16;
+const MAX_HEADERS: usize = 64;
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 16;
 
@@ -97,6 +103,11 @@ pub struct Head {
 }
 
 impl Head {
+    /// Returns the first line of the response.
+    pub fn status_line(&self) -> String {
+        format!("HTTP/1.1 {} {}", self.status, self.reason)
+    }
+
     /// Returns the value of the first header called `name`, ignoring case.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
@@ -123,6 +134,40 @@ impl Response {
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
+}
+
+/// Sends a GET request for `path` on a new connection.
+///
+/// # Panics
+/// If no valid response arrives.
+pub fn get(url: &str, path: &str) -> Response {
+    let mut connection = Connection::new(url);
+    let request =
+        Request::new("GET", path).header("Host", &connection.address).header("Connection", "close");
+    connection.send(&request).unwrap_or_else(|error| panic!("{url}{path}: {error}"))
+}
+
+/// Opens a WebSocket with the sample key from RFC 6455, and checks the server's handshake. The
+/// caller sets the `Connection` header.
+///
+/// # Panics
+/// If the server does not upgrade the connection.
+pub fn websocket(url: &str, request: Request) -> WebSocket<TcpStream> {
+    let request = request
+        .header("Upgrade", "websocket")
+        .header("Sec-WebSocket-Version", "13")
+        .header("Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ==");
+    let mut connection = Connection::new(url);
+    let head = connection.open(&request, Instant::now() + RESPONSE_TIMEOUT);
+    let head = head.unwrap_or_else(|error| panic!("{}: {error}", request.target));
+
+    assert_eq!(head.status_line(), "HTTP/1.1 101 Switching Protocols", "{head:?}");
+    let accept = ("Sec-WebSocket-Accept".to_owned(), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=".to_owned());
+    assert!(head.headers.contains(&accept), "{head:?}");
+
+    let stream = connection.stream.expect("an upgraded connection stays open");
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).expect("the timeout is nonzero");
+    WebSocket::from_partially_read(stream, connection.buffer, Role::Client, None)
 }
 
 /// A connection to one server. It connects on the first request and reconnects after a close.
@@ -215,19 +260,21 @@ impl Connection {
     /// If the chunked encoding is malformed.
     pub fn take_chunks(&mut self, body: &mut Vec<u8>) -> Result<bool, String> {
         loop {
-            let Some(line_end) = find(&self.buffer, b"\r\n") else { return Ok(false) };
-            let line = String::from_utf8_lossy(&self.buffer[..line_end]).into_owned();
-            let size = usize::from_str_radix(&line, 16);
-            let size = size.map_err(|error| format!("invalid chunk size {line:?}: {error}"))?;
+            let parsed =
+                httparse::parse_chunk_size(&self.buffer).map_err(|error| error.to_string())?;
+            let httparse::Status::Complete((data, size)) = parsed else { return Ok(false) };
+            let size = usize::try_from(size).map_err(|error| error.to_string())?;
+
             if size == 0 {
                 // Trailers may follow the final chunk.
-                let Some(length) = find(&self.buffer[line_end..], b"\r\n\r\n") else {
-                    return Ok(false);
-                };
-                self.buffer.drain(..line_end + length + 4);
+                let mut trailers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+                let parsed = httparse::parse_headers(&self.buffer[data..], &mut trailers)
+                    .map_err(|error| format!("{error} in the trailers"))?;
+                let httparse::Status::Complete((length, _)) = parsed else { return Ok(false) };
+                self.buffer.drain(..data + length);
                 return Ok(true);
             }
-            let data = line_end + 2;
+
             if self.buffer.len() < data + size + 2 {
                 return Ok(false);
             }
@@ -279,18 +326,14 @@ impl Connection {
 
     fn read_head(&mut self, request: &Request, deadline: Instant) -> Result<Head, String> {
         loop {
-            let end = loop {
-                if let Some(end) = find(&self.buffer, b"\r\n\r\n") {
-                    break end;
-                }
+            let Some((head, length)) = parse_head(&self.buffer, request.method == "HEAD")? else {
                 if self.buffer.len() > MAX_HEAD_BYTES {
                     return Err("the response head is too large".to_owned());
                 }
                 self.read_more(deadline)?;
+                continue;
             };
-            let text = String::from_utf8_lossy(&self.buffer[..end]).into_owned();
-            self.buffer.drain(..end + 4);
-            let head = parse_head(&text, request.method == "HEAD")?;
+            self.buffer.drain(..length);
             // Skip `100 Continue`; the final response follows.
             if head.status != 100 {
                 return Ok(head);
@@ -319,33 +362,33 @@ impl Connection {
     }
 }
 
-/// Returns the offset of the first occurrence of `wanted` in `bytes`.
-fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-    bytes.windows(wanted.len()).position(|window| window == wanted)
-}
+/// Returns the head at the start of `bytes` and its length, or `None` if it is incomplete.
+fn parse_head(bytes: &[u8], bodiless: bool) -> Result<Option<(Head, usize)>, String> {
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    let bad = |what: &str| format!("{what} in the response head: {:?}", text(bytes));
 
-fn parse_head(text: &str, bodiless: bool) -> Result<Head, String> {
-    let bad = |what: &str| format!("{what} in the response head: {text:?}");
-    let mut lines = text.split("\r\n");
-    let status_line = lines.next().unwrap_or_default();
-    let status = status_line.strip_prefix("HTTP/1.1 ").ok_or_else(|| bad("no HTTP/1.1"))?;
-    let (status, reason) = status.split_once(' ').unwrap_or((status, ""));
-    let status = status.parse().map_err(|_| bad("no status"))?;
-    let mut headers = Vec::new();
-    for line in lines {
-        let (name, value) = line.split_once(": ").ok_or_else(|| bad("no header"))?;
-        headers.push((name.to_owned(), value.to_owned()));
+    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+    let mut parsed = httparse::Response::new(&mut headers);
+    let progress = parsed.parse(bytes).map_err(|error| bad(&error.to_string()))?;
+    let httparse::Status::Complete(head_bytes) = progress else { return Ok(None) };
+    if parsed.version != Some(1) {
+        return Err(bad("no HTTP/1.1"));
     }
-    let mut head = Head { status, reason: reason.to_owned(), headers, framing: Framing::Close };
-    let chunked = head.header("Transfer-Encoding").is_some_and(|value| value == "chunked");
-    if bodiless || status == 204 || status == 304 || status == 100 {
+
+    let mut head = Head {
+        status: parsed.code.ok_or_else(|| bad("no status"))?,
+        reason: parsed.reason.unwrap_or_default().to_owned(),
+        headers: parsed.headers.iter().map(|it| (it.name.to_owned(), text(it.value))).collect(),
+        framing: Framing::Close,
+    };
+    if bodiless || matches!(head.status, 100 | 204 | 304) {
         head.framing = Framing::Empty;
-    } else if chunked {
+    } else if head.header("Transfer-Encoding") == Some("chunked") {
         head.framing = Framing::Chunked;
     } else if let Some(length) = head.number("Content-Length") {
         head.framing = Framing::Length(usize::try_from(length).map_err(|_| bad("bad length"))?);
     }
-    Ok(head)
+    Ok(Some((head, head_bytes)))
 }
 
 #[cfg(test)]
@@ -354,13 +397,14 @@ mod tests {
 
     #[test]
     fn parse_head_preserves_headers() {
-        let head =
-            parse_head("HTTP/1.1 201 Created\r\nX-Etcd-Index: 4\r\nContent-Length: 2", false);
-        let head = head.unwrap();
+        let bytes = b"HTTP/1.1 201 Created\r\nX-Etcd-Index: 4\r\nContent-Length: 2\r\n\r\nok";
+        assert_eq!(parse_head(&bytes[..30], false), Ok(None));
+        let (head, length) = parse_head(bytes, false).unwrap().unwrap();
+        assert_eq!(&bytes[length..], b"ok");
         assert_eq!((head.status, head.reason.as_str()), (201, "Created"));
         assert_eq!(head.headers[0], ("X-Etcd-Index".to_owned(), "4".to_owned()));
         assert_eq!((head.number("x-etcd-index"), head.framing), (Some(4), Framing::Length(2)));
-        assert!(parse_head("HTTP/1.0 200 OK", false).is_err());
+        assert!(parse_head(b"HTTP/1.0 200 OK\r\n\r\n", false).is_err());
     }
 
     #[test]

@@ -2,13 +2,11 @@
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Timeout for strace to attach to every thread.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(5);
+use crate::wait;
 
 /// Delays a process's syncs or writes until dropped.
 #[derive(Debug)]
@@ -17,6 +15,14 @@ pub struct HungDisk {
 }
 
 impl HungDisk {
+    /// Blocks each `fsync` and `fdatasync` of `process` for longer than any wait of a test.
+    ///
+    /// # Panics
+    /// See [`HungDisk::under`].
+    pub fn hang(process: Pid) -> Self {
+        Self::under(process, 10 * wait::DEADLINE)
+    }
+
     /// Blocks each `fsync` and `fdatasync` of `process` for up to `longest`.
     ///
     /// # Panics
@@ -40,13 +46,11 @@ impl HungDisk {
         command.args(["-e", &inject, "-p", &process.as_raw_nonzero().to_string()]);
         let strace = command.stdin(Stdio::null()).spawn();
         let mut hung = Self { strace: strace.unwrap_or_else(|error| panic!("strace: {error}")) };
-        let deadline = Instant::now() + ATTACH_TIMEOUT;
-        while !is_traced(process) {
+        wait::until("strace has attached", || {
             let status = hung.strace.try_wait().expect("waiting for a child process succeeds");
             assert!(status.is_none(), "strace cannot trace the process: {status:?}");
-            assert!(Instant::now() < deadline, "strace did not attach in time");
-            std::thread::sleep(POLL);
-        }
+            is_traced(process)
+        });
         hung
     }
 }

@@ -2,14 +2,10 @@
 //! error.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::Duration;
+
+use crate::http;
 
 pub mod families;
-
-/// Read timeout of an HTTP request.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The labels of a sample.
 pub type Labels = BTreeMap<String, String>;
@@ -35,29 +31,14 @@ pub struct Family {
 /// # Panics
 /// If the request fails or the response is malformed.
 pub fn page(url: &str) -> Page {
-    let (head, body) = fetch(url, "/metrics");
-    assert!(head.starts_with("HTTP/1.0 200") || head.starts_with("HTTP/1.1 200"), "{url}: {head}");
-    let head = head.to_ascii_lowercase();
-    assert!(head.contains("content-type: text/plain; version=0.0.4; charset=utf-8"), "{head}");
-    parse(&body).unwrap_or_else(|error| panic!("{url}: {error}"))
-}
+    let response = http::get(url, "/metrics");
+    let head = &response.head;
+    assert_eq!(head.status, 200, "{url}: {head:?}");
+    let kind = head.header("Content-Type").unwrap_or_default();
+    assert!(kind.starts_with("text/plain; version=0.0.4; charset=utf-8"), "{url}: {head:?}");
 
-/// Sends a GET request for `path` and returns the response head and body.
-///
-/// # Panics
-/// If the request fails.
-pub fn fetch(url: &str, path: &str) -> (String, String) {
-    let host = url.strip_prefix("http://").expect("an http:// URL");
-    let mut stream = TcpStream::connect(host).unwrap_or_else(|error| panic!("{host}: {error}"));
-    stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout is nonzero");
-    // HTTP/1.0 avoids chunked encoding.
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("the request fits in the socket buffer");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap_or_else(|error| panic!("{url}{path}: {error}"));
-    let answer = String::from_utf8(answer).expect("text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    (head.to_owned(), body.to_owned())
+    let text = std::str::from_utf8(&response.body).expect("text");
+    parse(text).unwrap_or_else(|error| panic!("{url}: {error}"))
 }
 
 impl Page {

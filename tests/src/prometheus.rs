@@ -1,17 +1,17 @@
 //! Runs a real Prometheus server that scrapes the members every second.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::metrics::fetch;
 use crate::ports::free_port;
+use crate::rpc::http_get;
 use crate::server::{Launch, Server};
+use crate::wait;
 
 /// Startup timeout, generous enough for a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(500);
 
 /// A running Prometheus server.
 #[derive(Debug)]
@@ -55,10 +55,10 @@ impl Prometheus {
     /// If the expression is invalid.
     pub fn query(&self, expression: &str) -> Vec<f64> {
         let escaped: String = expression.bytes().map(|byte| format!("%{byte:02x}")).collect();
-        let (head, body) = fetch(&self.url, &format!("/api/v1/query?query={escaped}"));
+        let (status, body) = http_get(&self.url, &format!("/api/v1/query?query={escaped}"));
         let answer: Value = serde_json::from_str(&body).unwrap_or_default();
         let results = answer["data"]["result"].as_array();
-        let results = results.unwrap_or_else(|| panic!("{expression}: {head}\n{body}"));
+        let results = results.unwrap_or_else(|| panic!("{expression}: {status}\n{body}"));
         let value = |result: &Value| result["value"][1].as_str()?.parse().ok();
         results.iter().filter_map(value).collect()
     }
@@ -67,17 +67,8 @@ impl Prometheus {
     ///
     /// # Panics
     /// On timeout.
-    pub fn wait_for(&self, what: &str, expression: &str, within: Duration) -> Vec<f64> {
-        let began = Instant::now();
-        loop {
-            let values = self.query(expression);
-            if !values.is_empty() {
-                let (first, waited) = (values[0], began.elapsed().as_secs_f64());
-                println!("{what}: {first} and {} more after {waited:.1} s", values.len() - 1);
-                return values;
-            }
-            assert!(began.elapsed() < within, "{what} has no value: {expression}");
-            std::thread::sleep(POLL);
-        }
+    pub fn wait_for(&self, what: &str, expression: &str) -> Vec<f64> {
+        let what = format!("{what} has a value: {expression}");
+        wait::until_value(&what, || self.query(expression), |values| !values.is_empty())
     }
 }

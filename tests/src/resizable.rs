@@ -1,18 +1,18 @@
 //! A cluster that is resized with `etcdctl member add` and `member remove`, as an operator would.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::cluster::{Member, leader_known_to};
+use crate::cluster::{Member, wait_for_leader};
 use crate::ctl::Etcdctl;
 use crate::load::runtime;
 use crate::programs;
 use crate::server::Server;
 use crate::temp_dir::TempDir;
+use crate::wait;
 
 /// Timeout for asynchronous cluster events, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(200);
 /// Transient errors of a membership change, returned until the members are connected and a learner
 /// has caught up.
 const NOT_YET: [&str; 3] = ["unhealthy cluster", "in sync with leader", "connection refused"];
@@ -86,14 +86,7 @@ impl ResizableCluster {
     /// # Panics
     /// If no leader is elected in time.
     pub fn leader(&self) -> usize {
-        let (urls, deadline) = (self.urls(), Instant::now() + TIMEOUT);
-        loop {
-            if let Some(leader) = runtime().block_on(leader_known_to(&urls, 0)) {
-                return leader;
-            }
-            assert!(Instant::now() < deadline, "no leader");
-            std::thread::sleep(PAUSE);
-        }
+        runtime().block_on(wait_for_leader(&self.urls(), 0))
     }
 
     /// Returns the hexadecimal ID of member `position`, as listed by member `asked`.
@@ -131,14 +124,13 @@ fn start(member: &Member, program: &Path, dir: &Path) -> Server {
 /// # Panics
 /// If the retries time out or the command fails with another error.
 pub fn retry_until_ready(ctl: &Etcdctl, args: &[&str]) -> String {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    wait::until_ok(&format!("{args:?} succeeds"), || {
         let outcome = ctl.run(args);
         if outcome.code == 0 {
-            return outcome.stdout;
+            return Ok(outcome.stdout);
         }
-        let may_come = NOT_YET.iter().any(|text| outcome.stderr.contains(text));
-        assert!(may_come && Instant::now() < deadline, "{args:?}: {outcome:?}");
-        std::thread::sleep(PAUSE);
-    }
+        let is_transient = NOT_YET.iter().any(|text| outcome.stderr.contains(text));
+        assert!(is_transient, "{args:?}: {outcome:?}");
+        Err(outcome.stderr)
+    })
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{
@@ -20,23 +20,10 @@ use crate::programs::{subject_etcd, subject_etcdutl};
 use crate::rng::Rng;
 use crate::server::Server;
 use crate::temp_dir::TempDir;
-use crate::{load, rpc};
+use crate::{load, rpc, wait};
 
 /// General timeout, generous enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Polls until `done` returns true.
-///
-/// # Panics
-/// On timeout; the message includes `what`.
-#[track_caller]
-pub fn wait(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
 
 /// The keys at one revision, and the time span of the write that created the revision.
 #[derive(Clone, Debug)]
@@ -195,7 +182,7 @@ impl Backup {
     pub fn wait_for(&self, revision: i64, timelines: usize) {
         let has = |timeline: &&serde_json::Value| timeline["span"]["to"]["revision"] == revision;
         let what = format!("revision {revision} is in {timelines} timelines");
-        wait(&what, || self.timelines().iter().filter(has).count() >= timelines);
+        wait::until(&what, || self.timelines().iter().filter(has).count() >= timelines);
     }
 
     /// Restores a member at the point `at`, starts it and checks it against the model. Returns the

@@ -1,7 +1,5 @@
 //! Constructors for gRPC clients, and a minimal HTTP GET helper.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::kv_client::KvClient;
@@ -79,16 +77,6 @@ pub fn streams(url: &str) -> Channel {
 /// # Panics
 /// If the request fails.
 pub fn http_get(url: &str, path: &str) -> (u16, String) {
-    let host = url.strip_prefix("http://").expect("an http:// URL");
-    let mut stream = TcpStream::connect(host).unwrap_or_else(|error| panic!("{host}: {error}"));
-    let limit = Some(Duration::from_secs(10));
-    stream.set_read_timeout(limit).expect("the timeout is nonzero");
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("the request fits in the socket buffer");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap_or_else(|error| panic!("{url}{path}: {error}"));
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    (code.unwrap_or_else(|| panic!("no status in {head:?}")), body.to_owned())
+    let response = crate::http::get(url, path);
+    (response.head.status, response.text())
 }

@@ -6,17 +6,17 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::wait;
 
 /// The log message that signals readiness. etcd prints it, and tools that start etcd wait for it.
 pub const READY: &str = "ready to serve client requests";
 
-/// Startup timeout, generous enough for a busy machine with a slow disk.
-pub const START_TIMEOUT: Duration = Duration::from_secs(60);
-
-const POLL: Duration = Duration::from_millis(10);
+/// How long a process may take to start.
+pub const START_TIMEOUT: Duration = wait::DEADLINE;
 
 /// The command line, environment and working directory of a server process.
 #[derive(Clone, Debug)]
@@ -132,19 +132,19 @@ impl Server {
     /// # Errors
     /// If the process exits first or the wait times out.
     pub fn wait_log(&mut self, text: &str, within: Duration) -> Result<(), String> {
-        let deadline = Instant::now() + within;
-        loop {
+        let ended = wait::within(within, || {
             let status = self.try_exit();
             if self.log_text().contains(text) {
-                return Ok(());
+                return Ok(None);
             }
-            if let Some(status) = status {
-                return Err(format!("ended ({status}) without {text:?}\n{}", self.log_tail()));
+            status.map(Some).ok_or(())
+        });
+        match ended {
+            Ok(None) => Ok(()),
+            Ok(Some(status)) => {
+                Err(format!("ended ({status}) without {text:?}\n{}", self.log_tail()))
             }
-            if Instant::now() > deadline {
-                return Err(format!("no {text:?} within {within:?}\n{}", self.log_tail()));
-            }
-            std::thread::sleep(POLL);
+            Err(()) => Err(format!("no {text:?} within {within:?}\n{}", self.log_tail())),
         }
     }
 
@@ -180,11 +180,9 @@ impl Server {
             // The state follows the thread's name, which is in parentheses.
             stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['T', 't', 'Z', 'X']))
         };
-        let deadline = Instant::now() + START_TIMEOUT;
-        while std::fs::read_dir(&tasks).into_iter().flatten().flatten().any(is_running) {
-            assert!(Instant::now() < deadline, "SIGSTOP had no effect");
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        wait::until("SIGSTOP takes effect", || {
+            !std::fs::read_dir(&tasks).into_iter().flatten().flatten().any(is_running)
+        });
     }
 
     /// Sends SIGKILL and waits until the process exits.
@@ -193,7 +191,7 @@ impl Server {
     /// If the process does not exit in time.
     pub fn kill(&mut self) {
         self.signal(Signal::KILL);
-        assert!(self.wait_exit(Duration::from_secs(30)).is_some(), "SIGKILL had no effect");
+        assert!(self.wait_exit(wait::DEADLINE).is_some(), "SIGKILL had no effect");
     }
 
     /// Sends SIGTERM and returns the exit status.
@@ -208,14 +206,7 @@ impl Server {
 
     /// Waits for the process to exit. Returns `None` on timeout.
     pub fn wait_exit(&mut self, within: Duration) -> Option<ExitStatus> {
-        let deadline = Instant::now() + within;
-        loop {
-            let status = self.try_exit();
-            if status.is_some() || Instant::now() > deadline {
-                return status;
-            }
-            std::thread::sleep(POLL);
-        }
+        wait::within(within, || self.try_exit().ok_or(())).ok()
     }
 
     /// Returns the exit status if the process has exited, without blocking.
@@ -252,7 +243,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
-        if self.wait_exit(Duration::from_secs(30)).is_none() {
+        if self.wait_exit(wait::DEADLINE).is_none() {
             eprintln!("process {} outlives its test", self.child.id());
         }
         if std::thread::panicking() {
@@ -280,14 +271,5 @@ fn new_log(launch: &Launch) -> PathBuf {
     names.find(|path| !path.exists()).expect("the sequence of names is infinite")
 }
 
-/// Polls `is_done` until it returns true.
-///
-/// # Panics
-/// If that takes longer than [`START_TIMEOUT`].
-pub fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + START_TIMEOUT;
-    while !is_done() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
+/// Polls until `is_done` returns true.
+pub use crate::wait::until as wait_until;

@@ -8,8 +8,9 @@ use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
-use quoin_tests::restores::{Backup, TIMEOUT, wait, word_after};
+use quoin_tests::restores::{Backup, TIMEOUT, word_after};
 use quoin_tests::server::{Launch, Server};
+use quoin_tests::wait;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -216,7 +217,7 @@ fn an_etcd_is_backed_up_and_restored_into_etcd() {
         .args(&["--user=root", "--password-file=password"])
         .args(&["--log-interval=50ms", "--scratch-dir=."]);
     let shipper = Server::spawn(&launch);
-    wait("a test restore", || shipper.log_text().contains("passed a test restore"));
+    wait::until("a test restore", || shipper.log_text().contains("passed a test restore"));
     site.root(member).ok(&["put", "k", "from etcd"]);
     site.backup.wait_for(2, 1);
     drop((shipper, server));

@@ -9,8 +9,9 @@ use std::{fs, thread};
 use quoin_tests::cluster::Member;
 use quoin_tests::metrics;
 use quoin_tests::programs::subject_etcd;
-use quoin_tests::restores::{Backup, Model, TIMEOUT, wait};
+use quoin_tests::restores::{Backup, Model, TIMEOUT};
 use quoin_tests::server::{Launch, Server};
+use quoin_tests::wait;
 
 /// A mock bucket named `b` that does not support `DeleteObjects`.
 #[derive(Default)]
@@ -121,7 +122,7 @@ fn back_up_prune_and_restore(needs_checksum: bool, busy: usize) {
     let (mut backup, mut model) = (Backup::new("quirks"), Model::new("quirks"));
     let member = Member::single_member(backup.dir.path(), "m1");
     let mut server = Server::start(&configure(&mut backup, &member, &endpoint)).unwrap();
-    wait("pruning", || {
+    wait::until("pruning", || {
         model.write(&member.client_url, 2);
         bucket.lock().unwrap().deleted > 0
     });

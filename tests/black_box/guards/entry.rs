@@ -1,18 +1,15 @@
 //! Makes calls through each entry point (gRPC, JSON gateway, WebSocket, and so on). A call returns
 //! its first response or its error as text.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use prost::bytes::Bytes;
 use quoin_api::BytesCodec;
+use quoin_tests::http;
 use quoin_tests::http::{Connection, Framing, Request};
 use tokio_stream::StreamExt as _;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
-use tungstenite::WebSocket;
-use tungstenite::protocol::Role;
 
 use super::table::Row;
 
@@ -137,23 +134,12 @@ pub(crate) fn http(url: &str, request: Request, token: Option<&str>) -> String {
 }
 
 pub(crate) fn websocket(url: &str, path: &str, json: &str, token: Option<&str>) -> String {
-    let address = url.strip_prefix("http://").expect("a plain URL");
-    let mut stream = TcpStream::connect(address).expect("the member listens");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("a nonzero timeout");
-    let cookie = token.map(|token| format!("Cookie: token={token}\r\n")).unwrap_or_default();
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n{cookie}\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).expect("the member is up");
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        let mut byte = [0];
-        stream.read_exact(&mut byte).expect("a response");
-        head.extend(byte);
+    let mut request = Request::new("GET", path).header("Connection", "Upgrade");
+    if let Some(token) = token {
+        request = request.header("Cookie", &format!("token={token}"));
     }
-    assert!(head.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&head));
-    let mut socket = WebSocket::from_raw_socket(stream, Role::Client, None);
+
+    let mut socket = http::websocket(url, request);
     socket.send(tungstenite::Message::text(json)).expect("the socket is open");
     match socket.read().unwrap_or_else(|error| panic!("{path}: {error}")) {
         tungstenite::Message::Close(_) => EMPTY_STREAM.to_owned(),

@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use crate::http::Request;
 use crate::rng::Rng;
 use crate::v2::keys::{EXPIRING, KEYS};
-use crate::v2::server_pair::{AGREEMENT_TIMEOUT, V2ServerPair};
+use crate::v2::server_pair::V2ServerPair;
+use crate::wait;
 
 /// The shortest TTL in seconds, apart from keys that expire immediately.
 const SHORTEST_TTL_S: u64 = 2;
 /// Time limit for creating the keys; beyond it, some may already have expired.
 const STALL: Duration = Duration::from_millis(1_500);
-const POLL: Duration = Duration::from_millis(100);
 
 /// The result of an expiry episode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,18 +74,11 @@ pub fn episode(twins: &mut V2ServerPair, rng: &mut Rng) -> Result<Episode, Strin
 /// their statistics.
 fn wait_until_expired(twins: &mut V2ServerPair, root: &str) -> Result<(), String> {
     let request = Request::new("GET", &format!("{root}?recursive=true"));
-    let deadline = Instant::now() + AGREEMENT_TIMEOUT;
-    loop {
+    wait::try_until_ok("the keys have expired", || {
         let (one, two) = twins.send_both(&request)?;
-        let (one, two) = (one.text(), two.text());
-        if !one.contains("\"expiration\"") && !two.contains("\"expiration\"") {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            return Err(format!("keys did not expire\nreference: {one}\nsubject:   {two}"));
-        }
-        std::thread::sleep(POLL);
-    }
+        let texts = format!("\nreference: {}\nsubject:   {}", one.text(), two.text());
+        if texts.contains("\"expiration\"") { Err(texts) } else { Ok(()) }
+    })
 }
 
 fn name(rng: &mut Rng) -> String {

@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use crate::cluster::Member;
 use crate::http::{Connection, Request, Response};
@@ -14,16 +13,14 @@ use crate::temp_dir::TempDir;
 use crate::v2::compare::Judge;
 use crate::v2::json::Json;
 use crate::v2::watches::Watches;
+use crate::wait;
 
 /// Placeholder for a server's client URL.
 const CLIENT_URL: &str = "http://client-url";
-/// Timeout for both servers to converge after an asynchronous event.
-pub const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of preceding requests to include in a mismatch report.
 const SHOWN: usize = 12;
 /// Maximum length of a body in a mismatch report.
 const SHOWN_BYTES: usize = 600;
-const POLL: Duration = Duration::from_millis(20);
 
 /// One of the two servers.
 #[derive(Debug)]
@@ -124,22 +121,17 @@ impl V2ServerPair {
     /// Waits until the cluster version is set, which consumes a v2 index, and both servers report
     /// the same index.
     fn wait_until_equal(&mut self, root: &Request) {
-        let deadline = Instant::now() + AGREEMENT_TIMEOUT;
         let version = Request::new("GET", "/version");
-        loop {
-            let decided = [&mut self.reference, &mut self.subject].map(|twin| {
+        let read = || {
+            [&mut self.reference, &mut self.subject].map(|twin| {
                 let answer = twin.send(&version).expect("the server responds").text();
                 let index = twin.send(root).expect("the server responds");
-                let index = index.head.number("X-Etcd-Index");
-                (!answer.contains("not_decided"), index)
-            });
-            let [(one, index), (two, other)] = decided;
-            if one && two && index == other {
-                return;
-            }
-            assert!(Instant::now() < deadline, "the first indexes are {index:?} and {other:?}");
-            std::thread::sleep(POLL);
-        }
+                (!answer.contains("not_decided"), index.head.number("X-Etcd-Index"))
+            })
+        };
+        wait::until_value("both servers have a version and the same index", read, |[one, two]| {
+            one.0 && one == two
+        });
     }
 
     /// Sends a request to both servers and compares the responses. Returns the reference's
@@ -221,19 +213,16 @@ impl V2ServerPair {
     /// disconnected watcher only after a delay.
     fn agree(&mut self, path: &str, view: impl Fn(&str, usize) -> String) -> Result<(), String> {
         let request = Request::new("GET", path);
-        let deadline = Instant::now() + AGREEMENT_TIMEOUT;
-        loop {
+        let agreed = wait::try_until_ok("the servers agree", || {
             let (expected, found) = self.send_both(&request)?;
-            let (expected, found) = (view(&expected.text(), 0), view(&found.text(), 1));
+            let expected = view(&expected.text(), 0);
+            let found = view(&found.text(), 1);
             if expected == found {
                 return Ok(());
             }
-            if Instant::now() > deadline {
-                let text = format!("reference: {expected}\nsubject:   {found}");
-                return Err(self.report(&request, &text));
-            }
-            std::thread::sleep(POLL);
-        }
+            Err(format!("\nreference: {expected}\nsubject:   {found}"))
+        });
+        agreed.map_err(|text| self.report(&request, &text))
     }
 
     fn note(&mut self, request: &Request, response: &Response) {

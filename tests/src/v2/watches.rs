@@ -4,16 +4,14 @@
 //! Each watch has its own connection, which is read only when the caller asks for a comparison. A
 //! server then has [`DELIVERY_TIMEOUT`] to catch up with the other.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::http::{Connection, Framing, RESPONSE_TIMEOUT, Request, Response};
 use crate::v2::compare::{Judge, compare_events};
+use crate::wait;
 
-/// Timeout for the delivery of an event.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of open watches. The oldest is closed when this is exceeded.
 const MAX_PAIRS: usize = 16;
-const POLL: Duration = Duration::from_millis(2);
 
 /// One watch request, open on both servers.
 #[derive(Debug)]
@@ -142,19 +140,15 @@ impl Watches {
 }
 
 fn settle(pair: &mut Pair) -> Result<usize, String> {
-    let deadline = Instant::now() + DELIVERY_TIMEOUT;
-    loop {
+    wait::try_until_ok("both watches have the same events", || {
         pair.reference.poll().map_err(|text| format!("reference: {text}"))?;
         pair.subject.poll().map_err(|text| format!("subject: {text}"))?;
-        let (reference, subject) = (&pair.reference, &pair.subject);
-        if (reference.events(), reference.end_reason) == (subject.events(), subject.end_reason) {
-            break;
+        let Pair { reference, subject, .. } = &*pair;
+        if reference.events() == subject.events() && reference.end_reason == subject.end_reason {
+            return Ok(());
         }
-        if Instant::now() > deadline {
-            return Err(format!("the events differ:\n{reference:?}\n{subject:?}"));
-        }
-        std::thread::sleep(POLL);
-    }
+        Err(format!("\n{reference:?}\n{subject:?}"))
+    })?;
     let (expected, found) = (pair.reference.take_events(), pair.subject.take_events());
     for (expected, found) in expected.iter().zip(&found) {
         // Ignore node order: a quorum read returns a listing immediately, even with `wait=true`.
