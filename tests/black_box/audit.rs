@@ -14,7 +14,7 @@ use quoin_tests::metrics::page;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::users::Script;
-use quoin_tests::{load, programs, rpc};
+use quoin_tests::{load, programs, rpc, wait};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -162,11 +162,8 @@ fn kill_loses_only_the_latest_records() {
         let client = |number| put_until_killed(url.clone(), format!("{number:0500}"));
         load::runtime().block_on(async { JoinSet::from_iter((0..16).map(client)).join_all().await })
     });
-    let deadline = Instant::now() + PATIENCE;
-    while fs::read_dir(dir.path()).expect("a directory").count() < 3 {
-        assert!(Instant::now() < deadline, "the file is not rotated");
-        std::thread::sleep(PAUSE);
-    }
+    let files = || fs::read_dir(dir.path()).expect("a directory").count();
+    wait::until_value("the file is rotated twice", files, |files| *files >= 3);
     // Avoid killing the member right after it flushed the file.
     std::thread::sleep(4 * PAUSE);
     cluster.kill(0);
@@ -195,12 +192,10 @@ fn kill_loses_only_the_latest_records() {
     let file = fs::OpenOptions::new().append(true).create(true).open(dir.join("audit.log"));
     file.expect("a file").write_all(b"{\"ts").expect("room");
     cluster.start_all().expect("the member restarts");
-    let deadline = Instant::now() + PATIENCE;
     let last = || read(&dir).lines().last()?.parse::<Value>().ok();
-    while last().is_none_or(|record| record["op"] != "AuditStart") {
-        assert!(Instant::now() < deadline, "the start is not recorded");
-        std::thread::sleep(PAUSE);
-    }
+    wait::until_value("the start is recorded", last, |last| {
+        last.as_ref().is_some_and(|record| record["op"] == "AuditStart")
+    });
 }
 
 #[test]

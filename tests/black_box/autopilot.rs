@@ -17,7 +17,7 @@ use quoin_tests::load::runtime;
 use quoin_tests::programs::{repetitions, subject_etcdctl};
 use quoin_tests::rng::Rng;
 use quoin_tests::rpc;
-use quoin_tests::server::wait_until;
+use quoin_tests::wait;
 
 const SIZE_MAX: u64 = 7;
 
@@ -70,7 +70,7 @@ fn start_partitioned(fleet: &mut Fleet) {
     std::fs::write(fleet.dir.join("hosts"), stale.map(|it| format!("{it} etcd.test\n")).concat())
         .expect("a writable file");
     fleet.restart_all();
-    wait_until("all wait", || (0..6).all(|at| fleet.log(at).contains("does not respond")));
+    wait::until("all wait", || (0..6).all(|at| fleet.log(at).contains("does not respond")));
     shell("nft delete table ip split");
     std::thread::sleep(Duration::from_secs(1));
     assert!((0..6).all(|at| !fleet.log(at).contains("founds a cluster")));
@@ -222,7 +222,7 @@ fn dns_name_finds_all_members_over_tls() {
         let outsider = add(&mut fleet, &theirs);
         fleet.update_dns();
         fleet.restart(outsider);
-        wait_until("the outsider waits", || fleet.log(outsider).contains("does not respond"));
+        wait::until("the outsider waits", || fleet.log(outsider).contains("does not respond"));
         fleet.wipe(1);
         fleet.restart(1);
         let outsider = fleet.machines.remove(outsider);
@@ -247,7 +247,7 @@ fn lost_majority_waits_for_the_command_that_it_names() {
         (0..2).for_each(|at| fleet.restart(at));
         let advice =
             "restart only m3, which has the newest data of those that respond, with --force";
-        wait_until("all name the command", || (0..3).all(|at| fleet.log(at).contains(advice)));
+        wait::until("all name the command", || (0..3).all(|at| fleet.log(at).contains(advice)));
         let report = ctl(&fleet, 2).run(&["diagnose"]).stdout;
         assert!(report.contains("2 of 3 voters have lost their data"), "{report}");
 
@@ -257,7 +257,7 @@ fn lost_majority_waits_for_the_command_that_it_names() {
         let (survivor, new) = (fleet.machines.remove(2), 2);
         fleet.update_dns();
         fleet.restart(new);
-        wait_until("the new node waits", || fleet.log(new).contains("autopilot is waiting"));
+        wait::until("the new node waits", || fleet.log(new).contains("autopilot is waiting"));
         assert!(!fleet.log(new).contains("founds a cluster"));
 
         fleet.machines.push(survivor);
@@ -282,7 +282,7 @@ fn forced_standby_does_not_dissolve_a_working_cluster() {
         ctl(&fleet, 0).ok(&["put", "k", "v"]);
         fleet.machines[3].flags.push("--force-new-cluster".to_owned());
         fleet.restart(3);
-        wait_until("all warn", || {
+        wait::until("all warn", || {
             (0..3).all(|at| fleet.log(at).contains("m4 leads another cluster"))
         });
         // Longer than a removed member takes to set its data aside.

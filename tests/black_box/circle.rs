@@ -9,7 +9,7 @@
 //! pinned etcd.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::HashKvRequest;
 use quoin_tests::certificates::CertificateAuthority;
@@ -24,10 +24,10 @@ use quoin_tests::rng::Rng;
 use quoin_tests::rpc;
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 /// Timeout for asynchronous cluster events, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(100);
 /// The first etcd version that configures corruption checks without `experimental-` flags.
 const WITH_GATES: Version = Version { major: 3, minor: 6 };
 const FOUNDERS: [&str; 3] = ["o1", "o2", "o3"];
@@ -170,31 +170,22 @@ fn remove(cluster: &mut ResizableCluster, name: &str) {
 fn check_same(cluster: &ResizableCluster, step: &str) {
     let urls = cluster.urls();
     let (revision, hashes) = runtime().block_on(async {
-        let revision = patiently(async || {
+        let revision = wait::until_ok_async("the member responds", async || {
             current_revision(&mut rpc::kv(rpc::channel(&urls[0], PATIENCE))).await
         });
         let revision = revision.await;
         let mut hashes = Vec::new();
         for url in &urls {
-            hashes.push(patiently(async || hash(url, revision).await).await);
+            hashes.push(
+                wait::until_ok_async("the member responds", async || hash(url, revision).await)
+                    .await,
+            );
         }
         (revision, hashes)
     });
     println!("{step}: {} members, revision {revision}, hashes {hashes:?}", urls.len());
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{step}: {hashes:?}");
     assert_eq!(retry_until_ready(&cluster.ctl(0), &["alarm", "list"]), "", "{step}");
-}
-
-/// Retries `ask` until it succeeds, since a member may lag or have no leader.
-async fn patiently<T>(ask: impl AsyncFn() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match ask().await {
-            Ok(answer) => return answer,
-            Err(text) => assert!(Instant::now() < deadline, "{text}"),
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
 }
 
 /// Returns a member's KV hash at `revision`.

@@ -9,8 +9,9 @@ use std::process::Command;
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::ports::free_port;
 use quoin_tests::programs;
-use quoin_tests::server::{Launch, START_TIMEOUT, Server, wait_until};
+use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 /// The output of `cluster init`, in the directory `prod`.
 struct Site {
@@ -181,7 +182,7 @@ fn one_member_recovers_from_a_lost_quorum() {
 
     // An old member that reaches the recovered one learns of its removal, and exits.
     let mut old = site.spawn(1);
-    wait_until("the old member exits", || old.try_exit().is_some());
+    wait::until("the old member exits", || old.try_exit().is_some());
     assert!(old.log_text().contains("removed"), "{}", old.log_tail());
     assert_eq!(ctl("get key"), "key\nvalue\n");
 }

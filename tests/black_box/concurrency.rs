@@ -2,7 +2,7 @@
 //! quoin's stronger guarantees for clients that disconnect or lose their lease.
 
 use std::future::Future;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, RangeRequest,
@@ -12,7 +12,7 @@ use quoin_api::v3electionpb::{
 };
 use quoin_api::v3lockpb::{LockRequest, UnlockRequest};
 use quoin_tests::cluster::Cluster;
-use quoin_tests::{programs, rpc};
+use quoin_tests::{programs, rpc, wait};
 use tonic::{Response, Status};
 
 /// Timeout for an RPC that is not expected to block.
@@ -65,11 +65,11 @@ impl Session {
 
     /// Waits until there are exactly `count` keys under `name/`.
     async fn keys_become(&self, name: &str, count: usize) {
-        let started = Instant::now();
-        while self.keys(name).await.len() != count {
-            assert!(started.elapsed() < SOON, "{name}: {:?}", self.keys(name).await);
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait::until_ok_async(&format!("{name} has {count} keys"), async || {
+            let keys = self.keys(name).await;
+            if keys.len() == count { Ok(()) } else { Err(format!("{keys:?}")) }
+        })
+        .await;
     }
 
     /// Appends a response to the transcript, without server-specific IDs.

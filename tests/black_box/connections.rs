@@ -16,8 +16,9 @@ use quoin_tests::programs;
 use quoin_tests::rpc;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = wait::DEADLINE;
 
 fn start(program: &Path, dir: &TempDir, role: &str, settings: &[(&'static str, &str)]) -> Running {
     let home = dir.join(role);
@@ -131,11 +132,11 @@ fn unfinished_requests_hold_a_bounded_amount_of_memory() {
     assert!(subject.metric("quoin_unfinished_requests_bytes") > 0.0);
     assert!(subject.metric("quoin_unfinished_requests_refused_total") > 0.0);
     drop(calls);
-    let begun = Instant::now();
-    while subject.metric("quoin_unfinished_requests_bytes") > 0.0 {
-        assert!(begun.elapsed() < SOON, "the memory is freed after the client disconnects");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait::until_value(
+        "the memory is freed",
+        || subject.metric("quoin_unfinished_requests_bytes"),
+        |bytes| *bytes == 0.0,
+    );
 }
 
 /// A client keeps its flow-control windows closed and requests the same large value repeatedly.
@@ -195,21 +196,20 @@ fn open_rpcs_are_bounded_across_connections() {
     for _ in 0..OPENED {
         calls.send_headers_only("/etcdserverpb.Watch/Watch").expect("the connection stays open");
     }
-    let begun = Instant::now();
-    while subject.metric("quoin_client_calls_refused_total") < f64::from(OPENED - TAKEN) {
-        assert!(begun.elapsed() < SOON, "{} calls refused", calls.refused());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let refused = || subject.metric("quoin_client_calls_refused_total");
+    wait::until_value("the excess RPCs are refused", refused, |refused| {
+        *refused >= f64::from(OPENED - TAKEN)
+    });
     let grown = subject.resident_bytes().saturating_sub(before);
     println!("{} MiB for {} streams", grown >> 20, subject.metric("quoin_client_calls"));
     assert_eq!(subject.metric("quoin_client_calls"), f64::from(TAKEN));
     println!("{:?} for a put of another client", subject.put());
     drop(calls);
-    let begun = Instant::now();
-    while subject.metric("quoin_client_calls") > 0.0 {
-        assert!(begun.elapsed() < SOON, "the RPCs are released after the client disconnects");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait::until_value(
+        "the RPCs are released",
+        || subject.metric("quoin_client_calls"),
+        |calls| *calls == 0.0,
+    );
 }
 
 /// Most clients send an RPC's headers, message and END_STREAM together, which takes the fast path
@@ -287,11 +287,11 @@ fn connections_with_no_or_partial_preface_are_closed() {
         assert!(!is_timeout, "{opening:?} is still open");
     }
     // The server releases a connection shortly after the client has seen it close.
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while subject.metric("quoin_client_connections") > 1.0 {
-        assert!(Instant::now() < deadline, "closed connections are still counted");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait::until_value(
+        "closed connections are not counted",
+        || subject.metric("quoin_client_connections"),
+        |open| *open <= 1.0,
+    );
 }
 
 /// `/metrics` is rendered on a bounded number of threads. With a thread per request, 200 clients

@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::rng::Rng;
-use quoin_tests::{load, programs, rpc};
+use quoin_tests::{load, programs, rpc, wait};
 
 const MEMBERS: usize = 3;
 const KEYS: usize = 120;
@@ -365,7 +365,7 @@ fn diverged_member_is_rebuilt() {
 fn write(url: &str, entries: usize) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     runtime.block_on(async {
-        let mut kv = rpc::kv(rpc::channel(url, Duration::from_secs(10)));
+        let mut kv = rpc::kv(rpc::channel(url, wait::DEADLINE));
         for _ in 0..entries {
             let (key, value) = ("last".into(), "one".into());
             drop(kv.put(PutRequest { key, value, ..PutRequest::default() }).await);

@@ -13,7 +13,6 @@ use std::path::Path;
 use std::process::Command;
 
 use quoin_tests::links::isolated;
-use quoin_tests::server::wait_until;
 
 /// Runs a script that must succeed, and returns its standard output.
 fn bash(dir: &Path, script: &str) -> String {

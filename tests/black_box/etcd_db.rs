@@ -5,7 +5,6 @@ mod rollback;
 
 use std::path::{Path, PathBuf};
 use std::slice::from_ref;
-use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
@@ -16,6 +15,7 @@ use quoin_tests::programs::{
 };
 use quoin_tests::server::{READY, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 fn spawn(program: &Path, member: &Member, dir: &Path) -> Server {
     Server::spawn(&member.launch_by_flags(program, dir))
@@ -36,15 +36,6 @@ fn refusal(mut server: Server) -> String {
     let log = server.log_text();
     assert!(status.is_some_and(|status| !status.success()) && !log.contains(READY), "{log}");
     log
-}
-
-#[track_caller]
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + START_TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 fn with(member: &Member, flag: &'static str, value: &str) -> Member {
@@ -76,7 +67,7 @@ fn gauge(member: &Member, name: &str) -> f64 {
 }
 
 fn wait_until_current(member: &Member) {
-    wait_until("the database is current", || gauge(member, "quoin_snap_db_age_seconds") <= 0.0);
+    wait::until("the database is current", || gauge(member, "quoin_snap_db_age_seconds") <= 0.0);
 }
 
 fn first_segment(member: &Member) -> Vec<u8> {
@@ -135,7 +126,7 @@ fn etcd_refuses_a_data_dir_locked_by_quoin() {
             Member { data_dir: member.data_dir.clone(), ..Member::single_member(dir.path(), "m3") };
         let mut waiting = spawn(&etcd, &other, dir.path());
         let descriptors = format!("/proc/{}/fd", waiting.pid().as_raw_nonzero());
-        wait_until("etcd has opened the database", || {
+        wait::until("etcd has opened the database", || {
             let open = std::fs::read_dir(&descriptors).into_iter().flatten().flatten();
             let mut files = open.filter_map(|fd| std::fs::read_link(fd.path()).ok());
             files.any(|file| file.ends_with("snap/db")) || waiting.try_exit().is_some()
@@ -159,7 +150,7 @@ fn etcd_sees_every_write_or_refuses_to_start() {
         let (ctl, dir) = (ctl(&member), dir.path());
         let mut quoin = start(&subject_etcd(), &member, dir);
         let guard = database(&member).with_file_name("0000000000000000-0000000000000000.snap");
-        wait_until("etcd 3.4 can see the cluster version", || guard.exists());
+        wait::until("etcd 3.4 can see the cluster version", || guard.exists());
         put_keys(&ctl, "a", 20);
         quoin.kill();
         let log = first_segment(&member);
@@ -254,7 +245,7 @@ fn database_file_exists_across_twenty_restarts() {
     for round in 0..20 {
         let position = round % 3;
         let key = format!("key/{round}");
-        wait_until("a write succeeds", || all.run(&["put", &key, "value"]).code == 0);
+        wait::until("a write succeeds", || all.run(&["put", &key, "value"]).code == 0);
         if round % 2 == 1 {
             stop(cluster.server(position));
         }

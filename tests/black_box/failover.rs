@@ -17,7 +17,7 @@ use quoin_tests::load::runtime;
 use quoin_tests::metrics::page;
 use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd, subject_etcdctl};
 use quoin_tests::resizable::retry_until_ready;
-use quoin_tests::server::wait_until;
+use quoin_tests::wait;
 use serde_json::Value;
 
 /// How long the load runs before the leader is killed.
@@ -176,7 +176,7 @@ fn leadership_returns_to_the_preferred_member() {
         member.settings.extend(settings.map(|(key, value)| (key, value.to_owned())));
     }
     let wait_for = |cluster: &Cluster, leader| {
-        wait_until("the leader is right", || runtime().block_on(cluster.leader()) == leader);
+        wait::until("the leader is right", || runtime().block_on(cluster.leader()) == leader);
     };
     cluster.start_all().unwrap();
     wait_for(&cluster, 2);

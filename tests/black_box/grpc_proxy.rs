@@ -2,7 +2,7 @@
 //! load that many clients put on the cluster, and startup errors.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::WatchCreateRequest;
 use quoin_tests::certificates::CertificateAuthority;
@@ -15,9 +15,10 @@ use quoin_tests::rpc::{self, http_get};
 use quoin_tests::server::{Launch, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::users::Script;
+use quoin_tests::wait;
 use quoin_tests::watch::WatchStream;
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = wait::DEADLINE;
 
 fn both() -> [(&'static str, PathBuf); 2] {
     [("reference", programs::reference_etcd()), ("subject", programs::subject_etcd())]
@@ -33,6 +34,15 @@ fn metric(url: &str, path: &str, name: &str) -> f64 {
     assert_eq!(code, 200, "{page}");
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.unwrap_or_else(|| panic!("no {name} in {page}"))
+}
+
+/// Waits until the member at `url` has exactly `count` watchers.
+async fn wait_for_watchers(url: &str, count: f64) {
+    wait::until_ok_async(&format!("the member has {count} watchers"), async || {
+        let watchers = metric(url, "/metrics", "etcd_debugging_mvcc_watcher_total");
+        if watchers == count { Ok(()) } else { Err(watchers) }
+    })
+    .await;
 }
 
 /// `etcdctl` commands that must print the same output through both proxies, run in this order.
@@ -133,12 +143,8 @@ async fn watches_are_coalesced_into_one_upstream_watch() {
     for stream in &mut streams {
         assert_eq!(revisions(stream, 2).await, [3, 5]);
     }
-    let began = Instant::now();
     let url = &cluster.endpoints()[0];
-    while metric(url, "/metrics", "etcd_debugging_mvcc_watcher_total") != 1.0 {
-        assert!(began.elapsed() < SOON, "the cluster has more than one watch");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_for_watchers(url, 1.0).await;
     let name = "etcd_grpc_proxy_watchers_coalescing_total";
     assert_eq!(metric(&proxy.url(), "/proxy/metrics", name), CLIENTS as f64);
 
@@ -149,10 +155,7 @@ async fn watches_are_coalesced_into_one_upstream_watch() {
     first.cancel(0).await;
     assert!(first.next(SOON).await.unwrap().expect("in time").canceled);
     streams.clear();
-    while metric(url, "/metrics", "etcd_debugging_mvcc_watcher_total") != 0.0 {
-        assert!(began.elapsed() < SOON, "the upstream watch was not canceled");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_for_watchers(url, 0.0).await;
     proxy.stop();
 }
 
@@ -167,11 +170,7 @@ async fn future_revision_watch_does_not_starve_other_watches() {
     let later = watch("k", 1 << 60);
     let mut later = WatchStream::open(rpc::streams(&proxy.url()), later).await.unwrap();
     assert!(later.next(SOON).await.unwrap().expect("in time").created);
-    let began = Instant::now();
-    while metric(&cluster.endpoints()[0], "/metrics", "etcd_debugging_mvcc_watcher_total") != 1.0 {
-        assert!(began.elapsed() < SOON, "the cluster has no watch");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_for_watchers(&cluster.endpoints()[0], 1.0).await;
     let mut now = WatchStream::open(rpc::streams(&proxy.url()), watch("k", 0)).await.unwrap();
     assert!(now.next(SOON).await.unwrap().expect("in time").created);
     ctl.ok(&["put", "k", "1"]);
@@ -294,15 +293,11 @@ fn proxies_with_the_same_prefix_are_listed_as_members() {
         .collect();
     for proxy in &proxies {
         let ctl = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&proxy.address));
-        let began = Instant::now();
-        loop {
-            let members = ctl.ok(&["member", "list"]);
-            if proxies.iter().all(|proxy| members.contains(&proxy.address)) {
-                break;
-            }
-            assert!(began.elapsed() < SOON, "{members}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        wait::until_value(
+            "all proxies are listed",
+            || ctl.ok(&["member", "list"]),
+            |members| proxies.iter().all(|proxy| members.contains(&proxy.address)),
+        );
     }
     proxies.into_iter().for_each(Proxy::stop);
 }

@@ -4,12 +4,12 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::Duration;
 
 use quoin_tests::cluster::Member;
 use quoin_tests::programs::{reference_v2_etcd, subject_etcd};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 /// Raw requests. Each is followed by `LAST`, so the response also shows how the server delimited
 /// the first request, and whether it keeps the connection open.
@@ -84,7 +84,7 @@ fn start(program: &Path, dir: &TempDir, role: &str) -> (Server, String) {
 fn exchange(url: &str, request: &str) -> Vec<String> {
     let address = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{url}: {error}"));
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a nonzero timeout");
+    stream.set_read_timeout(Some(wait::DEADLINE)).expect("a nonzero timeout");
     let request = request.replace("FORM", FORM) + LAST;
     stream.write_all(request.as_bytes()).expect("the request fits in the socket buffer");
     let mut answer = Vec::new();
@@ -137,7 +137,7 @@ fn fast_path_response_matches_slow_path() {
     let exchange = |request: &str| -> String {
         let address = url.strip_prefix("http://").expect("a plain URL");
         let mut stream = TcpStream::connect(address).expect("the server listens");
-        stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+        stream.set_read_timeout(Some(wait::DEADLINE)).expect("a timeout");
         stream.write_all((request.to_owned() + LAST).as_bytes()).expect("the request fits");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("a complete response");

@@ -18,6 +18,7 @@ use quoin_tests::load::runtime;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl};
 use quoin_tests::rpc;
 use quoin_tests::server::{Launch, Server};
+use quoin_tests::wait;
 
 /// Puts per transaction. `WRITERS` transactions are in flight at a time.
 const BATCH: u64 = 128;
@@ -146,15 +147,12 @@ fn watchers_are_summed_across_endpoints() {
         let launch = launch.args(&["--endpoints", &urls[member], "watch"]);
         Server::spawn(&launch.args(&range.split(' ').collect::<Vec<_>>()))
     });
-    let (ctl, began) = (tool(&cluster), Instant::now());
-    loop {
-        let shown = ctl.ok(&["top", "--watched"]);
-        if shown == "3\tp/ --prefix\n1\ta c\n1\tk\n" {
-            break;
-        }
-        assert!(began.elapsed() < COMMAND_TIMEOUT, "{shown}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let ctl = tool(&cluster);
+    wait::until_value(
+        "all watchers are shown",
+        || ctl.ok(&["top", "--watched"]),
+        |shown| shown == "3\tp/ --prefix\n1\ta c\n1\tk\n",
+    );
     assert_eq!(ctl.ok(&["top", "--watched", "p"]), "3\tp/ --prefix\n");
 }
 

@@ -7,7 +7,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::install::{from_conda_forge, succeed};
@@ -15,10 +14,9 @@ use quoin_tests::links::{address, isolated};
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use serde_json::{Value, json};
 
-/// Timeout for any Kubernetes operation, allowing for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(90);
 const NODES: usize = 3;
 /// The version in `tests/kubernetes/packages.txt`. Without it, kubeadm looks up the latest release.
 const VERSION: &str = "v1.34.3";
@@ -120,7 +118,7 @@ impl<'a> Node<'a> {
             let [scheme, host, path] = ["scheme", "host", "path"].map(|field| text(&get[field]));
             let url = format!("{scheme}://{host}:{port}{path}");
             let timeout = container[probe]["timeoutSeconds"].to_string();
-            wait(&format!("{probe} of {}", self.name), || {
+            wait::until(&format!("{probe} of {}", self.name), || {
                 self.run(Path::new("curl"), &["--fail", "--max-time", &timeout, &url]).code == 0
             });
         }
@@ -147,19 +145,19 @@ fn kill_each_member(nodes: &[Node<'_>]) {
     (0..NODES).for_each(|at| nodes[at].wait_for_probes(&etcds[at]));
     let (first, kubectl) = (&nodes[0], nodes[0].kubectl());
     let _api = first.start(&first.container("kube-apiserver"));
-    wait("ready", || kubectl.run(&["get", "--raw", "/readyz"]).code == 0);
+    wait::until("ready", || kubectl.run(&["get", "--raw", "/readyz"]).code == 0);
     let _controllers = first.start(&first.container("kube-controller-manager"));
     let pods = || kubectl.run(&["get", "pods", "--output=name"]).stdout.lines().count();
 
     kubectl.ok(&["config", "set-context", "--current", "--namespace=shop"]);
     kubectl.ok(&["create", "namespace", "shop"]);
     kubectl.ok(&["create", "deployment", "web", "--image=none", "--replicas=5"]);
-    wait("5 pods", || pods() == 5);
+    wait::until("5 pods", || pods() == 5);
     for (position, node) in nodes.iter().enumerate() {
         members[position].kill();
         let name = format!("map-{position}");
         // An in-flight request may report failure even though it was applied.
-        wait("a write without one member", || {
+        wait::until("a write without one member", || {
             let made = kubectl.run(&["create", "configmap", &name, "--from-literal=a=b"]);
             made.code == 0 || made.stderr.contains("already exists")
         });
@@ -167,8 +165,10 @@ fn kill_each_member(nodes: &[Node<'_>]) {
         node.wait_for_probes(&etcds[position]);
     }
     // The controllers see this change through watches that have failed over between members.
-    wait("scaled", || kubectl.run(&["scale", "deployment", "web", "--replicas=2"]).code == 0);
-    wait("2 pods", || pods() == 2);
+    wait::until("scaled", || {
+        kubectl.run(&["scale", "deployment", "web", "--replicas=2"]).code == 0
+    });
+    wait::until("2 pods", || pods() == 2);
     let maps = kubectl.ok(&["get", "configmaps", "--output=name"]);
     (0..NODES).for_each(|at| assert!(maps.contains(&format!("configmap/map-{at}\n")), "{maps}"));
 
@@ -259,14 +259,4 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 
 fn text(value: &Value) -> &str {
     value.as_str().expect("the manifest has a string here")
-}
-
-/// Polls `done` until it returns true, and panics after `PATIENCE`.
-#[track_caller]
-fn wait(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !done() {
-        assert!(Instant::now() < deadline, "timed out after {PATIENCE:?}: {what}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
 }

@@ -1,13 +1,10 @@
 //! `--max-learners` is checked before a change is proposed, and never affects what apply accepts.
 
-use std::time::{Duration, Instant};
-
 use quoin_tests::cluster::Member;
 use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::resizable::{ResizableCluster, retry_until_ready};
 use quoin_tests::server::Server;
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use quoin_tests::wait;
 
 fn member(cluster: &ResizableCluster, name: &str, max_learners: &str) -> Member {
     let mut member = Member::single_member(cluster.dir(), name);
@@ -17,16 +14,12 @@ fn member(cluster: &ResizableCluster, name: &str, max_learners: &str) -> Member 
 
 /// Waits until all members list the same `count` members, and returns that list.
 fn agreed_list(cluster: &ResizableCluster, count: usize) -> String {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let list = |position| cluster.ctl(position).run(&["member", "list"]).stdout;
-        let lists: Vec<String> = (0..cluster.members.len()).map(list).collect();
-        if lists.iter().all(|list| *list == lists[0] && list.lines().count() == count) {
-            return lists[0].clone();
-        }
-        assert!(Instant::now() < deadline, "{lists:#?}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let list = |position| cluster.ctl(position).run(&["member", "list"]).stdout;
+    let read = || (0..cluster.members.len()).map(list).collect::<Vec<_>>();
+    let mut lists = wait::until_value(&format!("all list {count} members"), read, |lists| {
+        lists.iter().all(|list| *list == lists[0] && list.lines().count() == count)
+    });
+    lists.remove(0)
 }
 
 /// If apply enforced the limit, a member that replays its log under the default limit would drop a

@@ -11,6 +11,7 @@ use quoin_client::{
 use quoin_tests::cluster::Cluster;
 use quoin_tests::programs;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -38,10 +39,11 @@ async fn keys(mut scan: Scan) -> Result<Vec<Vec<u8>>, Error> {
 }
 
 async fn wait_for_keys(kv: &Kv, prefix: &str, count: usize) {
-    let read = async || keys(kv.scan(prefix).await?).await;
-    soon(async {
-        while !read().await.is_ok_and(|keys| keys.len() == count) {
-            sleep(Duration::from_millis(10)).await;
+    wait::until_ok_async(&format!("{prefix} has {count} keys"), async || {
+        let found = async { keys(kv.scan(prefix).await?).await }.await;
+        match found {
+            Ok(keys) if keys.len() == count => Ok(()),
+            other => Err(format!("{other:?}")),
         }
     })
     .await;

@@ -11,7 +11,7 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::metrics::page;
 use quoin_tests::users::Script;
-use quoin_tests::{load, programs, rpc};
+use quoin_tests::{load, programs, rpc, wait};
 use tokio::task::JoinSet;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -118,12 +118,9 @@ fn all_members_enforce_a_limit_within_its_bound() {
     }
     let stored = burst(&urls, "a/");
     assert!((20..=60).contains(&stored), "{stored}");
-    let deadline = Instant::now() + PATIENCE;
     for url in &urls {
-        while page(url).value("quoin_limit_used", &[("resource", "keys")]) < 20.0 {
-            assert!(Instant::now() < deadline, "{url} does not see the keys");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let used = || page(url).value("quoin_limit_used", &[("resource", "keys")]);
+        wait::until_value(&format!("{url} sees the keys"), used, |used| *used >= 20.0);
     }
     assert_eq!(burst(&urls, "a/more/"), 0);
 }
@@ -239,11 +236,8 @@ fn rate_limit_does_not_leak_a_lock_waiter_key() {
         let refused = lock.lock(LockRequest { name: "a".into(), lease: 7 }).await;
         assert!(refused.expect_err("waiting requires a read").message().contains(TOO_MANY));
     });
-    let is_gone = |_| {
-        std::thread::sleep(Duration::from_millis(100));
-        !ctl.ok(&["get", "", "--from-key", "--keys-only"]).contains("a/7\n")
-    };
-    assert!((0..100).any(is_gone));
+    let keys = || ctl.ok(&["get", "", "--from-key", "--keys-only"]);
+    wait::until_value("the key of the waiter is gone", keys, |keys| !keys.contains("a/7\n"));
 }
 
 /// Puts at a fixed rate (open loop), and returns the latencies of the successful puts.

@@ -1,7 +1,7 @@
 //! Tests log output in the capnslog (etcd 3.4) and JSON formats, mainly when one of two members
 //! fails and returns.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::PutRequest;
 use quoin_tests::cluster::Cluster;
@@ -9,11 +9,11 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs;
 use quoin_tests::rpc;
 use quoin_tests::users::Script;
+use quoin_tests::wait;
 use serde_json::Value;
 
 /// A member detects a lost peer within two election timeouts, but a busy machine takes longer.
-const SOON: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(50);
+const SOON: Duration = wait::DEADLINE;
 /// More entries than the Raft log retains for an absent member, which forces a snapshot.
 const WRITES_MISSED: usize = 400;
 /// The length of `2020-10-19 20:37:26.303167`.
@@ -121,10 +121,11 @@ fn capnslog_reports_a_lost_member() {
         campaigns,
     ];
     pair.wait(&alone[..5]);
-    let deadline = Instant::now() + SOON;
-    while pair.leader_log().matches(&alone[5]).count() < 3 && Instant::now() < deadline {
-        std::thread::sleep(POLL);
-    }
+    wait::until_value(
+        &format!("{:?} is logged three times", alone[5]),
+        || pair.leader_log().matches(&alone[5]).count(),
+        |count| *count >= 3,
+    );
     assert_order(&pair.leader_log(), &alone);
 
     pair.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));

@@ -5,7 +5,7 @@ use std::slice::from_ref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quoin_api::etcdserverpb::{DowngradeRequest, PutRequest, StatusRequest};
@@ -15,11 +15,10 @@ use quoin_tests::load::runtime;
 use quoin_tests::resizable::{ResizableCluster, retry_until_ready};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::{programs, rpc};
+use quoin_tests::{programs, rpc, wait};
 
 /// Timeout for background effects, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(200);
 /// Timeout for one write attempt. A cluster that is waiting for a new member does not respond.
 const TRY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -219,22 +218,18 @@ fn corruption_checks_pass_in_a_mixed_cluster() {
     }
     ctl.ok(&["compact", "3"]);
     let urls = cluster.endpoints();
-    let deadline = Instant::now() + PATIENCE;
-    let leader = loop {
-        match runtime().block_on(leader_known_to(&urls, 0)) {
-            Some(2) => {
-                // A quoin member must lead, because only they have the checks enabled.
-                let id = ctl.ok(&["member", "list"]);
-                let id = id.lines().find(|line| line.contains(&cluster.members[0].peer_url));
-                let id = id.and_then(|line| line.split(',').next()).expect("the member");
-                Etcdctl::new(&programs::reference_etcdctl(), &urls[2..]).run(&["move-leader", id]);
-            }
-            Some(leader) => break leader,
-            None => {}
+    let leader = wait::until_ok("a quoin member leads", || {
+        let leader = runtime().block_on(leader_known_to(&urls, 0)).ok_or("no leader")?;
+        if leader != 2 {
+            return Ok(leader);
         }
-        assert!(Instant::now() < deadline, "no leader");
-        std::thread::sleep(PAUSE);
-    };
+        // Only the quoin members have the checks enabled.
+        let id = ctl.ok(&["member", "list"]);
+        let id = id.lines().find(|line| line.contains(&cluster.members[0].peer_url));
+        let id = id.and_then(|line| line.split(',').next()).expect("the member");
+        Etcdctl::new(&programs::reference_etcdctl(), &urls[2..]).run(&["move-leader", id]);
+        Err("etcd leads")
+    });
     let server = cluster.server(leader);
     for line in [
         "initial corruption checking passed; no corruption",
@@ -273,12 +268,12 @@ fn downgrade_is_validated_enabled_and_canceled() {
         })
     };
     let reaches = |position: usize, version: &str, target: &str| {
-        let deadline = Instant::now() + PATIENCE;
         let expected = (version.to_owned(), target.to_owned());
-        while status(position) != expected {
-            assert!(Instant::now() < deadline, "got {:?}, expected {expected:?}", status(position));
-            std::thread::sleep(PAUSE);
-        }
+        wait::until_value(
+            &format!("the versions are {expected:?}"),
+            || status(position),
+            |found| *found == expected,
+        );
     };
     reaches(0, "3.7.0", "");
     assert_eq!(downgrade(0, Validate, "x"), Err(WRONG.to_owned()));

@@ -1,12 +1,11 @@
 //! Tests `etcdctl make-mirror` from quoin to etcd, and verifies the copy with `etcdctl diff
 //! --dest`.
 
-use std::time::{Duration, Instant};
-
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::{COMMAND_TIMEOUT, Etcdctl};
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl};
 use quoin_tests::server::{Launch, Server};
+use quoin_tests::wait;
 
 /// Flags for a resumable mirror. Each transaction has space for only one data key, so multi-key
 /// revisions are split.
@@ -50,15 +49,6 @@ impl Pair {
 }
 
 #[track_caller]
-fn wait(is_done: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !is_done() {
-        assert!(began.elapsed() < COMMAND_TIMEOUT, "timed out waiting for the mirror");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
-#[track_caller]
 fn fails(mut mirror: Server, text: &str) {
     assert_eq!(mirror.wait_exit(COMMAND_TIMEOUT).and_then(|status| status.code()), Some(1));
     assert!(mirror.log_text().contains(text), "{}", mirror.log_tail());
@@ -68,9 +58,9 @@ fn fails(mut mirror: Server, text: &str) {
 fn plain_mirror_writes_only_the_keys() {
     let pair = Pair::start();
     let _mirror = pair.mirror(&[]);
-    wait(|| pair.diff().is_empty());
+    wait::until("the mirror has caught up", || pair.diff().is_empty());
     pair.source.ok(&["del", "m/1", "m/5"]);
-    wait(|| pair.diff().is_empty());
+    wait::until("the mirror has caught up", || pair.diff().is_empty());
     assert_eq!(pair.target.ok(&["get", "--prefix", ""]), pair.source.ok(&["get", "--prefix", ""]));
 }
 
@@ -82,13 +72,13 @@ fn mirror_resumes_during_the_initial_copy_and_after_a_kill() {
     assert_eq!(pair.diff(), "- m/5\n- m/6\n- m/7\n- m/8\n- m/9\n");
     pair.source.ok(&["del", "m/1", "m/4"]);
     let mut mirror = pair.mirror(RESUMING);
-    wait(|| pair.position().ends_with("watch 14"));
+    wait::until("the mirror has caught up", || pair.position().ends_with("watch 14"));
     assert_eq!(pair.diff(), "");
 
     // The saved position advances even when the prefix is idle, so compaction does not overtake it.
     pair.source.ok(&["put", "other", "1"]);
     pair.source.ok(&["put", "other", "2"]);
-    wait(|| pair.position().ends_with("watch 16"));
+    wait::until("the mirror has caught up", || pair.position().ends_with("watch 16"));
     pair.source.ok(&["compaction", "15"]);
     mirror.kill();
     pair.source.ok(&["del", "m/6"]);
@@ -96,7 +86,7 @@ fn mirror_resumes_during_the_initial_copy_and_after_a_kill() {
     pair.source.ok(&["put", "m/new", "second"]);
     assert_eq!(pair.diff(), "+ m/6\n~ m/7\n- m/new\n");
     let _mirror = pair.mirror(RESUMING);
-    wait(|| pair.diff().is_empty());
+    wait::until("the mirror has caught up", || pair.diff().is_empty());
     let untouched = pair.target.ok(&["get", "m/0", "-w", "fields"]);
     assert!(untouched.contains("\"Version\" : 1\n"), "copied again: {untouched}");
 }
@@ -105,7 +95,7 @@ fn mirror_resumes_during_the_initial_copy_and_after_a_kill() {
 fn untrusted_resume_position_is_rejected() {
     let pair = Pair::start();
     let mirror = pair.mirror(RESUMING);
-    wait(|| pair.position().ends_with("watch 12"));
+    wait::until("the mirror has caught up", || pair.position().ends_with("watch 12"));
     let position = pair.position();
     pair.target.ok(&["put", "position", &position.replace("watch 12", "watch 99")]);
     pair.source.ok(&["del", "m/0"]);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
@@ -24,6 +24,7 @@ use quoin_tests::programs;
 use quoin_tests::rpc::{self, http_get};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use rustix::net::{AddressFamily, SocketType};
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
@@ -59,17 +60,14 @@ fn log_file_is_rotated() {
         let (mut server, _) = start(&program, &dir, &settings);
         let text = fs::read_to_string(&log).unwrap();
         assert!(text.contains(READY), "{program:?}: {text}");
-        let began = Instant::now();
         let is_old = |name: &str| name.starts_with("etcd-2") && name.ends_with(".log.gz");
-        loop {
+        let names = || -> Vec<String> {
             let files = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
-            let names: Vec<String> = files.map(|name| name.into_string().unwrap()).collect();
-            if names.iter().any(|name| is_old(name)) {
-                break;
-            }
-            assert!(began.elapsed() < SOON, "{program:?}: {names:?}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            files.map(|name| name.into_string().unwrap()).collect()
+        };
+        wait::until_value(&format!("{program:?} rotates its log"), names, |names| {
+            names.iter().any(|name| is_old(name))
+        });
         server.terminate(SOON).unwrap_or_else(|error| panic!("{error}"));
     }
 }

@@ -5,9 +5,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::http::{Connection, Request};
-use quoin_tests::server::{START_TIMEOUT, wait_until};
+use quoin_tests::server::START_TIMEOUT;
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::{programs, rpc};
+use quoin_tests::{programs, rpc, wait};
 use serde_json::{Value, json};
 
 const SETTINGS: [(&str, &str); 3] =
@@ -79,7 +79,7 @@ fn members_report_their_states_while_the_quorum_is_lost() {
     let token = local_token(&urls[0], "old");
     let revision = ok(call_as(&urls[0], "kv/put", &token, &put))["header"]["revision"].clone();
     assert_eq!(call_as(&urls[1], "kv/put", &token, &put)["message"], INVALID_TOKEN);
-    wait_until("all members report the write", || {
+    wait::until("all members report the write", || {
         let states = ok(states_by_password(&urls[0], "old"));
         ["m1", "m2", "m3"].iter().all(|name| state_of(&states, name)["revision"] == revision)
     });
@@ -92,7 +92,7 @@ fn members_report_their_states_while_the_quorum_is_lost() {
 
     cluster.kill(1);
     cluster.kill(2);
-    wait_until("the member responds without a quorum", || {
+    wait::until("the member responds without a quorum", || {
         states_by_password(&urls[0], "old")["message"].is_null()
     });
     let token = local_token(&urls[0], "old");
@@ -106,7 +106,7 @@ fn members_report_their_states_while_the_quorum_is_lost() {
 
     // The token stays read-only, because no quorum has confirmed its password.
     cluster.start_all().unwrap();
-    wait_until("the member has a leader", || {
+    wait::until("the member has a leader", || {
         call_as(&urls[0], "kv/put", &token, &put)["message"] != NO_LEADER
     });
     ok(call_as(&urls[0], "kv/range", &token, &range));
@@ -140,7 +140,7 @@ fn a_replaced_password_gains_nothing_from_a_member_that_restarted_alone() {
     cluster.kill(1);
 
     cluster.spawn(2);
-    wait_until("the port opens", || log_in_locally(&urls[2], "old")["token"].is_string());
+    wait::until("the port opens", || log_in_locally(&urls[2], "old")["token"].is_string());
     let token = local_token(&urls[2], "old");
     let states = ok(call_as(&urls[2], "quoin/member-states", &token, &json!({})));
     assert_eq!(state_of(&states, "m3")["revision"], "2");
@@ -180,14 +180,14 @@ fn a_member_reports_its_backup_and_recent_metrics() {
     let settings = [&SETTINGS[..], &shipping].concat();
     let cluster = Cluster::start_with(&programs::subject_etcd(), 1, "outage-recent", &settings);
     let url = &cluster.endpoints()[0];
-    wait_until("the backup has a time", || {
+    wait::until("the backup has a time", || {
         let states = ok(call(url, "quoin/member-states", &[], &json!({})));
         assert_eq!(state_of(&states, "m1")["has_backup"], true);
         state_of(&states, "m1")["backup_unix_ms"].is_string()
     });
     let recent =
         || serde_json::from_str::<Value>(&rpc::http_get(url, "/metrics/recent").1).unwrap();
-    wait_until("there is a sample", || recent()["samples"][0].is_object());
+    wait::until("there is a sample", || recent()["samples"][0].is_object());
     let recent = recent();
     assert!(recent["samples"][0]["unix_ms"].as_u64() <= recent["now_unix_ms"].as_u64());
     let text = recent["samples"][0]["text"].as_str().unwrap();

@@ -9,8 +9,9 @@ use quoin_tests::ports::free_port;
 use quoin_tests::programs;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = wait::DEADLINE;
 
 fn both() -> [(&'static str, PathBuf); 2] {
     [("reference", programs::reference_etcd()), ("subject", programs::subject_etcd())]

@@ -4,7 +4,7 @@
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Cluster;
@@ -12,6 +12,7 @@ use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
 use quoin_tests::rng::Rng;
 use quoin_tests::server::Server;
+use quoin_tests::wait;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const KEYS: usize = 12;
@@ -70,14 +71,8 @@ impl Secure {
 
     /// Retries a command until it succeeds, as the docs do, because there may be no leader yet.
     fn retry(&self, position: usize, args: &[&str]) -> String {
-        let mut outcome = self.root(position).run(args);
-        wait(&format!("{args:?}: {outcome:?}"), || {
-            if outcome.code != 0 {
-                outcome = self.root(position).run(args);
-            }
-            outcome.code == 0
-        });
-        outcome.stdout
+        let run = || self.root(position).run(args);
+        wait::until_value(&format!("{args:?} succeeds"), run, |outcome| outcome.code == 0).stdout
     }
 
     fn write(&self, prefix: &str, count: usize) {
@@ -182,14 +177,6 @@ impl Secure {
     }
 }
 
-fn wait(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
 fn run(command: &mut Command) {
     let output = command.output().expect("the tool starts");
     assert!(output.status.success(), "{command:?}: {output:?}");
@@ -255,7 +242,7 @@ fn member_with_a_stuck_rebuild_can_revert_to_its_old_files() {
         Some((file.clone(), bytes.windows(7).position(|window| window == b"MARKER-")?))
     };
     secure.write("later/", 2 * KEYS);
-    wait("a checkpoint", || secure.files(0, "segment-").iter().any(|it| find(it).is_some()));
+    wait::until("a checkpoint", || secure.files(0, "segment-").iter().any(|it| find(it).is_some()));
     (0..3).for_each(|position| secure.stop_after_checkpoint(position));
     for (file, offset) in secure.files(0, "segment-").iter().filter_map(find) {
         let file = std::fs::File::options().write(true).open(file).unwrap();
@@ -347,7 +334,7 @@ fn outvoted_member_raises_corrupt_and_keeps_its_files() {
     secure.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
     // Members compare their state only every so many entries, so keep writing. Once raised, the
     // alarm rejects these writes.
-    wait("the rebuild", || {
+    wait::until("the rebuild", || {
         secure.root(1).run(&["put", "filler", "value"]);
         secure.cluster.server(0).log_text().contains("moved the corrupt files aside")
     });

@@ -10,7 +10,8 @@ use quoin_tests::metrics::page;
 use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd, subject_etcdctl};
 use quoin_tests::resizable::{ResizableCluster, retry_until_ready};
 use quoin_tests::rng::Rng;
-use quoin_tests::server::{Server, wait_until};
+use quoin_tests::server::Server;
+use quoin_tests::wait;
 use quoin_tests::witness::Witnesses;
 
 const VOTERS: usize = 3;
@@ -77,7 +78,7 @@ fn replicas_serve_clients_and_never_vote() {
         let metrics = page(&urls[leader]);
         metrics.value("etcd_network_peer_sent_bytes_total", &[("To", to)])
     };
-    wait_until("a follower feeds the replica", || {
+    wait::until("a follower feeds the replica", || {
         let before = sent(&ids[0]);
         replica.ok(&["put", "k-large", &"v".repeat(50_000)]);
         sent(&ids[0]) - before < 25_000.0

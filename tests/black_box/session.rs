@@ -7,10 +7,11 @@
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_tests::cluster::Cluster;
 use quoin_tests::programs;
+use quoin_tests::wait;
 
 const MEMBERS: usize = 2;
 /// The endpoints that v2 `etcdctl` uses by default.
@@ -126,16 +127,13 @@ fn both_orders(errors: [String; 2]) -> [String; 2] {
 }
 
 fn wait_for_log(cluster: &mut Cluster, position: usize, wanted: &[&[&str]]) -> String {
-    let deadline = Instant::now() + NOTICE_TIMEOUT;
-    loop {
-        let log = cluster.server(position).log_text();
-        let missing = wanted.iter().find(|texts| !texts.iter().any(|text| log.contains(text)));
-        match missing {
-            None => return log,
-            Some(texts) => assert!(Instant::now() < deadline, "none of {texts:?} in\n{log}"),
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let has_all =
+        |log: &String| wanted.iter().all(|texts| texts.iter().any(|text| log.contains(text)));
+    wait::until_value(
+        &format!("the log has {wanted:?}"),
+        || cluster.server(position).log_text(),
+        has_all,
+    )
 }
 
 struct Tool {
@@ -161,28 +159,17 @@ impl Tool {
 
     /// Retries a command until it prints `wanted`, because a lagging member may serve the read.
     fn until(&self, member: usize, args: &[&str], wanted: &str) {
-        let deadline = Instant::now() + NOTICE_TIMEOUT;
-        loop {
-            let stdout = self.ok(member, args);
-            if stdout == wanted {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{args:?} prints {stdout:?}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let what = format!("{args:?} prints {wanted:?}");
+        wait::until_value(&what, || self.ok(member, args), |stdout| stdout == wanted);
     }
 
     /// Polls `member list` until it shows a leader, and returns the leader's index.
     fn leader(&self, cluster: &Cluster, member: usize) -> usize {
-        let deadline = Instant::now() + NOTICE_TIMEOUT;
-        loop {
-            let (stdout, stderr, code) = self.run(member, &["member", "list"]);
-            if code == Some(0) && stdout.contains("isLeader=true") {
-                return leader_in(&stdout, cluster);
-            }
-            assert!(Instant::now() < deadline, "{stdout}{stderr}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let list = || self.run(member, &["member", "list"]);
+        let (stdout, _, _) = wait::until_value("a leader is listed", list, |(stdout, _, code)| {
+            *code == Some(0) && stdout.contains("isLeader=true")
+        });
+        leader_in(&stdout, cluster)
     }
 
     fn set_fails(&self, member: usize, dead: usize) {

@@ -1,7 +1,7 @@
 //! Guards against side effects that would surprise an operator: of in-flight writes on the quota
 //! and limits, of `etcdctl` commands on limits and leases, and of lost responses on the audit log.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
@@ -27,13 +27,4 @@ fn run(ctl: &Etcdctl, line: &str) -> (String, String) {
     let outcome = ctl.run(&line.split(' ').collect::<Vec<_>>());
     assert_eq!(outcome.code, 0, "{line}: {outcome:?}");
     (outcome.stdout, outcome.stderr)
-}
-
-#[track_caller]
-fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_done() {
-        assert!(began.elapsed() < PATIENCE, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }

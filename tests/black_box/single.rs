@@ -11,10 +11,11 @@ use quoin_tests::programs;
 use quoin_tests::rpc::http_get;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use serde_json::Value;
 
 /// How long a member may take to exit after SIGTERM.
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = wait::DEADLINE;
 
 fn alone(label: &str) -> (Cluster, Etcdctl) {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, label);

@@ -1,7 +1,7 @@
 //! Tests the storage quota, the NOSPACE alarm and automatic compaction.
 
 use std::io::Write as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use prost::Message as _;
 use quoin_api::etcdserverpb::kv_client::KvClient;
@@ -11,7 +11,7 @@ use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::frames::{DATA, END_STREAM, Frame, RawConnection, SETTINGS, WINDOW_UPDATE};
 use quoin_tests::metrics::page;
-use quoin_tests::{programs, rpc};
+use quoin_tests::{programs, rpc, wait};
 
 /// Timeout for background effects, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -85,12 +85,10 @@ fn writes_complete_even_if_the_client_does_not_read() {
     }
     let mut connection = RawConnection::open(url);
     connection.stream.write_all(&bytes).expect("the requests are sent");
-    let deadline = Instant::now() + PATIENCE;
     let value = |name| page(url).value(name, &[]);
-    while value("etcd_mvcc_put_total") < 2.0 || value("etcd_server_proposals_pending") > 0.0 {
-        assert!(Instant::now() < deadline, "writes are still pending");
-        std::thread::sleep(PAUSE);
-    }
+    wait::until("no write is pending", || {
+        value("etcd_mvcc_put_total") >= 2.0 && value("etcd_server_proposals_pending") == 0.0
+    });
 }
 
 #[test]
@@ -129,11 +127,8 @@ fn history_is_compacted_by_age() {
     let (_cluster, ctl) = start("periodic", &settings);
     ctl.ok(&["put", "key", "old"]);
     ctl.ok(&["put", "key", "new"]);
-    let deadline = Instant::now() + PATIENCE;
-    while complaint(&ctl, &["get", "key", "--rev=2"]).as_deref() != Some(COMPACTED) {
-        assert!(Instant::now() < deadline, "revision 2 is not compacted");
-        std::thread::sleep(PAUSE);
-    }
+    let read = || complaint(&ctl, &["get", "key", "--rev=2"]);
+    wait::until_value("revision 2 is compacted", read, |error| error.as_deref() == Some(COMPACTED));
     assert_eq!(ctl.ok(&["get", "key"]), "key\nnew\n");
 }
 

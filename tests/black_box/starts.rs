@@ -6,15 +6,12 @@
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use quoin_tests::ports::free_port;
 use quoin_tests::programs;
 use quoin_tests::server::{Launch, READY, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
-
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(10);
+use quoin_tests::wait;
 
 /// The result of a startup: the member serves, or exits with a code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -352,17 +349,12 @@ fn outcome(program: &Path, start: &Start) -> (StartupResult, String) {
     launch.args.extend(args);
     launch = start.variables.iter().fold(launch, |launch, (name, value)| launch.env(name, value));
     let mut server = Server::spawn(&launch);
-    let deadline = Instant::now() + PATIENCE;
-    let end = loop {
-        if let Some(status) = server.try_exit() {
-            break Code(shell_code(status));
-        }
-        if server.log_text().contains(READY) {
-            break Serves;
-        }
-        assert!(Instant::now() < deadline, "{:?} neither serves nor exits", start.flags);
-        std::thread::sleep(PAUSE);
-    };
+    let end =
+        wait::until_ok(&format!("{:?} serves or exits", start.flags), || match server.try_exit() {
+            Some(status) => Ok(Code(shell_code(status))),
+            None if server.log_text().contains(READY) => Ok(Serves),
+            None => Err(server.log_tail()),
+        });
     server.kill();
     let log = server.log_text().replace(&dir.path().display().to_string(), "DIR");
     (end, log)

@@ -5,7 +5,7 @@ use std::path::Path;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::programs;
-use quoin_tests::server::wait_until;
+use quoin_tests::wait;
 use serde_json::Value;
 
 fn ctl(cluster: &Cluster, position: usize) -> Etcdctl {
@@ -48,7 +48,7 @@ fn replace_lost_member(program: &Path, label: &str) {
     let mut cluster = Cluster::start(program, 3, label);
     let ctl = ctl(&cluster, 0);
     ctl.ok(&["put", "key", "value"]);
-    wait_until("the cluster is healthy", || status(&ctl)["healthy"] == true);
+    wait::until("the cluster is healthy", || status(&ctl)["healthy"] == true);
     let report = status(&ctl);
     let old = member(&report, "m3");
     assert_eq!(report["failure_tolerance"], 1, "{report}");
@@ -59,7 +59,7 @@ fn replace_lost_member(program: &Path, label: &str) {
 
     cluster.kill(2);
     std::fs::remove_dir_all(&cluster.members[2].data_dir).expect("the directory exists");
-    wait_until("a survivor leads", || ctl.run(&["put", "key", "value"]).code == 0);
+    wait::until("a survivor leads", || ctl.run(&["put", "key", "value"]).code == 0);
     let table = ctl.run(&["status"]);
     assert!(table.code == 1 && table.stdout.contains("\nDown:     m3: "), "{table:?}");
     assert_fails(&ctl.run(&["member", "replace", "m33"]), "the members are m1, m2, m3");
@@ -82,7 +82,7 @@ fn replace_lost_member(program: &Path, label: &str) {
 
     cluster.members[2].settings.push(("initial-cluster-state", "existing".to_owned()));
     cluster.spawn(2);
-    wait_until("the learner has a name", || ctl.ok(&["member", "list"]).contains(" m3, "));
+    wait::until("the learner has a name", || ctl.ok(&["member", "list"]).contains(" m3, "));
     for expected in ["m3 is replaced and is a voter", "Nothing changed: m3"] {
         let outcome = resume("--wait-timeout=60s");
         let last = outcome.stderr.lines().last().unwrap_or_default();
@@ -123,7 +123,7 @@ fn names_select_members_and_a_password_works_without_a_quorum() {
     cluster.kill(1);
     cluster.kill(2);
     let root = ctl(&cluster, 0).env("ETCDCTL_USER", "root:secret");
-    wait_until("the quorum is lost", || root.run(&["status"]).stdout.contains("LOST, 1 of 3"));
+    wait::until("the quorum is lost", || root.run(&["status"]).stdout.contains("LOST, 1 of 3"));
     assert_eq!(member(&status(&root), "m1")["reachable"], true);
     assert_fails(&root.run(&["member", "replace", "m3"]), "no quorum");
     let report = root.run(&["diagnose"]).stdout;

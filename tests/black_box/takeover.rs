@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::slice::from_ref;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::{HashKvRequest, PutRequest};
 use quoin_tests::cluster::{Member, make_leader};
@@ -19,6 +19,7 @@ use quoin_tests::rng::Rng;
 use quoin_tests::rpc;
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 /// The number of log entries that etcd before 3.6 retains for lagging followers.
 const KEPT_BY_OLD_ETCD: u32 = 5000;
@@ -247,29 +248,18 @@ fn ready(server: &mut Server) {
 
 /// Waits until all members are at the same revision, and compares their hashes.
 fn check_same_hash(members: &[Member]) {
-    let deadline = Instant::now() + START_TIMEOUT;
-    loop {
-        let hashes: Vec<(u32, i64)> = members.iter().map(hash).collect();
-        if hashes.iter().all(|hash| hash.1 == hashes[0].1) {
-            assert!(hashes.iter().all(|hash| hash.0 == hashes[0].0), "{hashes:?}");
-            return;
-        }
-        assert!(Instant::now() < deadline, "the members do not converge: {hashes:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let read = || members.iter().map(hash).collect::<Vec<_>>();
+    let hashes = wait::until_value("the members are at the same revision", read, |hashes| {
+        hashes.iter().all(|hash| hash.1 == hashes[0].1)
+    });
+    assert!(hashes.iter().all(|hash| hash.0 == hashes[0].0), "{hashes:?}");
 }
 
 /// Retries a put until it succeeds. A write forwarded to a killed leader is lost, and its client
 /// only sees a timeout.
 fn wait_writable(ctl: &Etcdctl) {
-    let deadline = Instant::now() + START_TIMEOUT;
-    loop {
-        let outcome = ctl.run(&["--command-timeout=1s", "put", "writable", "yes"]);
-        if outcome.code == 0 {
-            return;
-        }
-        assert!(Instant::now() < deadline, "no write succeeds: {outcome:?}");
-    }
+    let put = || ctl.run(&["--command-timeout=1s", "put", "writable", "yes"]);
+    wait::until_value("a write succeeds", put, |outcome| outcome.code == 0);
 }
 
 /// Transfers leadership to `to`. All members must be running.

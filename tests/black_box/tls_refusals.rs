@@ -5,7 +5,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member};
@@ -16,6 +16,7 @@ use quoin_tests::programs::subject_etcd;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::tunnel::Tunnel;
+use quoin_tests::wait;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The SANs of a valid client certificate: the allowed hostname and the source address.
@@ -175,11 +176,11 @@ impl Fixture {
                 let rejected = format!("rejected connection on {port} endpoint");
                 let says_why = |line: &str| line.contains(&rejected) && line.contains(reason);
                 // The client may see the rejection before it is logged.
-                let deadline = Instant::now() + PATIENCE;
-                while !server.log_text()[seen..].lines().any(says_why) {
-                    assert!(Instant::now() < deadline, "no {reason:?} for {request:?}");
-                    std::thread::sleep(Duration::from_millis(10));
-                }
+                wait::until_value(
+                    &format!("the log has {reason:?} for {request:?}"),
+                    || server.log_text().split_off(seen),
+                    |log| log.lines().any(says_why),
+                );
             }
         }
     }

@@ -16,10 +16,11 @@ use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::rpc;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = wait::DEADLINE;
 
 /// Starts quoin and etcd, and returns each server with its client URL and directory.
 fn servers(label: &str) -> Vec<(Server, String, TempDir)> {

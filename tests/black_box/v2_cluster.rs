@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_tests::cluster::Cluster;
 use quoin_tests::http::{Connection, Request, Response};
 use quoin_tests::programs;
 use quoin_tests::rng::Rng;
 use quoin_tests::v2::json::Json;
+use quoin_tests::wait;
 
 const MEMBERS: usize = 3;
 const CLIENTS: usize = 6;
@@ -209,23 +210,21 @@ type Tree = BTreeMap<String, (String, u64)>;
 /// Reads the tree from every member, until all return the same tree at the same index.
 fn read_everywhere(endpoints: &[String]) -> Result<Tree, String> {
     let request = Request::new("GET", "/v2/keys/?recursive=true&sorted=true");
-    let deadline = Instant::now() + RESTART_TIMEOUT;
-    loop {
+    let text = wait::try_until_ok("the members agree", || {
         let answers = endpoints.iter().map(|url| {
             let response = Connection::new(url).send(&request)?;
             Ok((response.head.number("X-Etcd-Index"), response.text()))
         });
-        let answers: Vec<(Option<u64>, String)> = answers.collect::<Result<_, String>>()?;
+        let mut answers: Vec<(Option<u64>, String)> = answers.collect::<Result<_, String>>()?;
         if answers.iter().all(|answer| *answer == answers[0]) {
-            let mut tree = Tree::new();
-            collect(&Json::parse(&answers[0].1)?, &mut tree);
-            return Ok(tree);
+            return Ok(answers.swap_remove(0).1);
         }
-        if Instant::now() > deadline {
-            return Err(format!("the members differ: {answers:#?}"));
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        Err(format!("{answers:#?}"))
+    })?;
+
+    let mut tree = Tree::new();
+    collect(&Json::parse(&text)?, &mut tree);
+    Ok(tree)
 }
 
 fn collect(json: &Json, tree: &mut Tree) {

@@ -2,18 +2,14 @@
 //! added, updated and removed. IDs and URLs differ between clusters, so placeholders replace them.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::Cluster;
 use quoin_tests::http::{Connection, Request, Response};
 use quoin_tests::programs;
 use quoin_tests::v2::json::Json;
+use quoin_tests::wait;
 
 const MEMBERS: usize = 3;
-/// How long a follower may take to apply what the leader has applied.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for a new cluster to consider itself healthy, which takes a little over five seconds.
-const HEALTHY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Peer URLs of members that are never started.
 const NEW_URL: &str = "http://127.0.0.1:1";
 const CHANGED_URL: &str = "http://127.0.0.1:2";
@@ -96,12 +92,11 @@ impl MembersScenario {
     fn add(&mut self, body: &str) -> String {
         let request = Request::new("POST", "/v2/members").body("application/json", body);
         // The cluster rejects additions until its members have been connected for a few seconds.
-        let deadline = Instant::now() + HEALTHY_TIMEOUT;
-        let mut response = self.ask(0, &request);
-        while response.head.status != 201 && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(500));
-            response = self.ask(0, &request);
-        }
+        let response = wait::until_value(
+            "the member is added",
+            || self.ask(0, &request),
+            |response| response.head.status == 201,
+        );
         let json = Json::parse(&response.text()).unwrap_or_else(|_| panic!("{response:?}"));
         let id = json.member("id").and_then(Json::as_plain).map(str::to_owned);
         let id = id.unwrap_or_else(|| panic!("{response:?}"));
@@ -124,20 +119,18 @@ impl MembersScenario {
     /// Sends the request to every member until all responses agree, and records that response.
     fn everywhere(&mut self, method: &str, target: &str) {
         let request = Request::new(method, target);
-        let deadline = Instant::now() + APPLY_TIMEOUT;
-        loop {
+        let read = || {
             let mut answers = Vec::new();
             for member in 0..self.connections.len() {
                 let response = self.ask(member, &request);
                 answers.push(self.show(&request, &response));
             }
-            if answers.iter().all(|answer| *answer == answers[0]) {
-                self.transcript.push(answers.swap_remove(0));
-                return;
-            }
-            assert!(Instant::now() < deadline, "{answers:#?}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            answers
+        };
+        let mut answers = wait::until_value("the members agree", read, |answers| {
+            answers.iter().all(|answer| *answer == answers[0])
+        });
+        self.transcript.push(answers.swap_remove(0));
     }
 
     /// Records the shape of each member's statistics: the leader lists two followers, and the

@@ -12,7 +12,8 @@ use quoin_tests::links::isolated;
 use quoin_tests::load::runtime;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::subject_etcd;
-use quoin_tests::server::{Launch, Server, wait_until};
+use quoin_tests::server::{Launch, Server};
+use quoin_tests::wait;
 use serde_json::{Value, json};
 
 const SECRETS: usize = 20;
@@ -97,13 +98,13 @@ fn vault_standby_takes_over_with_every_secret() {
         let [mut first, mut second] =
             ["first", "second"].map(|name| Vault::spawn(&program, &cluster, name));
         for vault in [&first, &second] {
-            wait_until("Vault listens", || vault.request("sys/seal-status", None).is_ok());
+            wait::until("Vault listens", || vault.request("sys/seal-status", None).is_ok());
         }
         let keys = first.post("sys/init", &json!({"secret_shares": 1, "secret_threshold": 1}));
         first.unseal(&keys);
-        wait_until("the first server is active", || first.is_active());
+        wait::until("the first server is active", || first.is_active());
         second.unseal(&keys);
-        wait_until("the second server follows the first", || {
+        wait::until("the second server follows the first", || {
             second.get("sys/leader")["leader_address"] == first.url
         });
 
@@ -117,7 +118,7 @@ fn vault_standby_takes_over_with_every_secret() {
         let leader = runtime().block_on(cluster.leader());
         first.process.kill();
         cluster.kill(leader);
-        wait_until("the second server is active", || second.is_active());
+        wait::until("the second server is active", || second.is_active());
         second.post(&format!("secret/{SECRETS}"), &secret(SECRETS));
         for number in 0..=SECRETS {
             assert_eq!(second.get(&format!("secret/{number}"))["data"], secret(number));

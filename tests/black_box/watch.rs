@@ -16,12 +16,13 @@ use quoin_tests::programs;
 use quoin_tests::rpc::{self, Kv};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use quoin_tests::watch::WatchStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
 /// Timeout for an expected response.
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = wait::DEADLINE;
 /// How long to wait to confirm that no response arrives.
 const SILENCE: Duration = Duration::from_millis(200);
 

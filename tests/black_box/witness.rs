@@ -16,7 +16,7 @@ use quoin_tests::links::{self, isolated};
 use quoin_tests::load::{Load, read_everywhere, runtime};
 use quoin_tests::programs::{reference_etcd, repetitions, subject_etcd, subject_etcdctl};
 use quoin_tests::rng::Rng;
-use quoin_tests::server::wait_until;
+use quoin_tests::wait;
 use rustix::process::Signal;
 use site::{Site, WITNESS};
 
@@ -55,12 +55,11 @@ fn survive(site: &mut Site, fault: Fault, victim: usize) -> Duration {
         _ => cuts.iter().for_each(|&(from, to)| links::cut(from, to)),
     }
     let candidates = if cuts.is_empty() { vec![other] } else { vec![other, victim] };
-    let mut writer = None;
-    wait_until("a member accepts writes", || {
-        writer = candidates.iter().copied().find(|member| site.accepts_write(*member, ATTEMPT));
-        writer.is_some()
+    let writer = wait::until_ok("a member accepts writes", || {
+        let writer = candidates.iter().copied().find(|member| site.accepts_write(*member, ATTEMPT));
+        writer.ok_or("none does")
     });
-    let (gap, writer) = (start.elapsed(), writer.expect("the wait succeeded"));
+    let gap = start.elapsed();
     assert!(!site.accepts_write(1 - writer, REFUSAL), "both sides write after {fault:?}");
     match fault {
         Fault::Kill => site.restart(victim),
@@ -84,12 +83,10 @@ fn run_faults(s3: Option<&Path>, default_count: usize) {
         gaps.push((fault, survive(&mut site, fault, victim)));
     }
     let operations = load.stop();
-    let mut history = None;
-    wait_until("both members have the same history", || {
-        history = runtime().block_on(read_everywhere(&site.cluster.endpoints())).ok();
-        history.is_some()
+    let history = wait::until_ok("both members have the same history", || {
+        runtime().block_on(read_everywhere(&site.cluster.endpoints()))
     });
-    let summary = check(&operations, &history.expect("the wait succeeded"));
+    let summary = check(&operations, &history);
     let summary = summary.unwrap_or_else(|found| panic!("QUOIN_SEED={seed}\n{}", found.join("\n")));
     assert!(summary.answered > 10 * gaps.len(), "too few operations: {summary:?}");
     for kind in FAULTS {
@@ -117,9 +114,9 @@ fn member_that_missed_writes_cannot_lead() {
         let mut site = Site::start(None, true);
         site.wait_for_redundancy();
         site.cluster.kill(1);
-        wait_until("the survivor writes", || site.accepts_write(0, ATTEMPT));
+        wait::until("the survivor writes", || site.accepts_write(0, ATTEMPT));
         site.ctl(0).ok(&["put", "k", "on one disk"]);
-        wait_until("the metric shows it", || {
+        wait::until("the metric shows it", || {
             site.metric(0, "quoin_witness_excluded_voters") == 1.0
         });
         let refused = site.ctl(0).run(&["witness", "remove"]);
@@ -130,12 +127,12 @@ fn member_that_missed_writes_cannot_lead() {
         site.restart(0);
         assert_eq!(site.ctl(0).ok(&["get", "k", "--print-value-only"]), "on one disk\n");
         site.kill_witness();
-        wait_until("writes stop", || !site.accepts_write(0, REFUSAL));
+        wait::until("writes stop", || !site.accepts_write(0, REFUSAL));
         let local = site.ctl(0).ok(&["get", "k", "--print-value-only", "--consistency=s"]);
         assert_eq!(local, "on one disk\n");
         assert_eq!(site.metric(0, "quoin_witness_ready"), 0.0);
         site.restart(1);
-        wait_until("a majority needs no witness", || site.accepts_write(1, REFUSAL));
+        wait::until("a majority needs no witness", || site.accepts_write(1, REFUSAL));
     });
 }
 
@@ -151,7 +148,7 @@ fn witness_and_members_are_replaced_online() {
         site.kill_witness();
         std::fs::remove_dir_all(site.witness_dir()).unwrap();
         site.start_witness();
-        wait_until("the witness has a new record", || {
+        wait::until("the witness has a new record", || {
             site.cluster.server(0).log_text().matches("witness changed").count() >= 2
         });
         site.wait_for_redundancy();
@@ -159,7 +156,7 @@ fn witness_and_members_are_replaced_online() {
         let list = site.ctl(0).ok(&["member", "list"]);
         let lost = list.lines().find(|line| line.contains(" m2,")).expect("m2 is listed");
         site.cluster.kill(1);
-        wait_until("the survivor writes", || site.accepts_write(0, ATTEMPT));
+        wait::until("the survivor writes", || site.accepts_write(0, ATTEMPT));
         site.ctl(0).ok(&["member", "remove", lost.split(',').next().expect("an ID")]);
         let Member { peer_url, data_dir, settings, .. } = &mut site.cluster.members[1];
         let add = ["member", "add", "m2", "--peer-urls", &peer_url.clone()].map(str::to_owned);
@@ -185,7 +182,7 @@ fn restored_or_forced_member_causes_no_second_history() {
             (site.cluster.members[0].data_dir.clone(), site.cluster.dir().join("copy"));
         site.cluster.kill(0);
         succeed(Command::new("cp").arg("-a").arg(&data).arg(&copy));
-        wait_until("the survivor writes", || site.accepts_write(1, ATTEMPT));
+        wait::until("the survivor writes", || site.accepts_write(1, ATTEMPT));
         site.restart(0);
         site.wait_for_redundancy();
         (0..2).for_each(|member| site.cluster.kill(member));
@@ -201,7 +198,7 @@ fn restored_or_forced_member_causes_no_second_history() {
         assert_eq!(records(&site), 1);
         site.cluster.members[0].settings.push(("force-new-cluster", "true".to_owned()));
         site.restart(0);
-        wait_until("the record is deleted", || records(&site) == 0);
+        wait::until("the record is deleted", || records(&site) == 0);
         site.assert_cannot_lead(1);
     });
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::cluster_client::ClusterClient;
 use quoin_api::etcdserverpb::{Member, MemberListRequest};
@@ -13,11 +13,11 @@ use quoin_tests::programs::subject_etcd;
 use quoin_tests::rpc;
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 /// The number of client ports. A new machine takes a free one, so that clients keep their
 /// endpoints.
 pub(crate) const SLOTS: usize = 10;
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Machine {
     pub(crate) name: String,
@@ -135,10 +135,10 @@ impl Fleet {
     /// Waits until the members are exactly the machines, at their addresses and with the right
     /// number of voters, and all voters serve linearizable requests.
     pub(crate) fn settle(&mut self, after: &str) {
-        let (deadline, runtime) = (Instant::now() + SETTLE_TIMEOUT, runtime());
+        let runtime = runtime();
         let wanted = self.machines.iter().map(|it| (it.name.clone(), vec![self.peer_url(it)]));
         let wanted: BTreeSet<_> = wanted.collect();
-        loop {
+        self.members = wait::until_ok(&format!("the cluster settles after {after}"), || {
             let lists = self.machines.iter().filter_map(|it| runtime.block_on(list(it.slot)));
             let is_right = |members: &Vec<Member>| {
                 let found = members.iter().map(|it| (it.name.clone(), it.peer_ur_ls.clone()));
@@ -149,17 +149,11 @@ impl Fleet {
             };
             let mut lists: Vec<Vec<Member>> = lists.collect();
             if lists.len() >= self.size && lists.iter().all(is_right) {
-                self.members = lists.remove(0);
-                return;
+                return Ok(lists.remove(0));
             }
             let tails = self.machines.iter().flat_map(|it| &it.server).map(Server::log_tail);
-            assert!(
-                Instant::now() < deadline,
-                "{after}: {lists:#?}\n{}",
-                tails.collect::<String>()
-            );
-            std::thread::sleep(Duration::from_millis(100));
-        }
+            Err(format!("{lists:#?}\n{}", tails.collect::<String>()))
+        });
     }
 
     fn peer_url(&self, machine: &Machine) -> String {

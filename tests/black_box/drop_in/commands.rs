@@ -12,8 +12,7 @@ use quoin_tests::programs::{reference_v2_etcd, subject_etcd, subject_etcdctl, su
 use quoin_tests::rpc::{self, http_get};
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
-
-use super::wait_until;
+use quoin_tests::wait;
 
 #[track_caller]
 fn assert_fails(outcome: &Outcome, texts: &[&str]) {
@@ -92,8 +91,10 @@ fn member_without_quorum_reports_status_across_restarts() {
     for _ in 0..2 {
         // The socket is bound early, and a request waits in its backlog until the member starts
         // accepting.
-        wait_until("the port is bound", || TcpStream::connect(&url["http://".len()..]).is_ok());
-        wait_until("there is no leader", || http_get(&url, "/health").1.contains("RAFT NO LEADER"));
+        wait::until("the port is bound", || TcpStream::connect(&url["http://".len()..]).is_ok());
+        wait::until("there is no leader", || {
+            http_get(&url, "/health").1.contains("RAFT NO LEADER")
+        });
         assert!(root.ok(&["endpoint", "status"]).contains("etcdserver: no leader"));
         assert_fails(&anonymous.run(&["endpoint", "status"]), &["user name is empty"]);
         let wrong = anonymous.run(&["--user=root:wrong", "endpoint", "status"]);

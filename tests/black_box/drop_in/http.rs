@@ -10,8 +10,7 @@ use quoin_tests::frames::{DATA, END_STREAM, Frame, HEADERS, RST_STREAM, RawConne
 use quoin_tests::metrics::page;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 use quoin_tests::server::START_TIMEOUT;
-
-use super::wait_until;
+use quoin_tests::wait;
 
 fn connect(url: &str, request: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
@@ -46,12 +45,12 @@ fn deadline_cancels_an_unread_watch() {
     call.payload.extend(b"\0\x0cgrpc-timeout\x024S");
     grpc.send(&call).unwrap();
     grpc.send(&Frame::new(DATA, 1, b"\0\0\0\0\x05\x0a\x03\x0a\x01w")).unwrap();
-    wait_until("both watchers are registered", || watchers() > 1.5);
+    wait::until("both watchers are registered", || watchers() > 1.5);
     let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
     for _ in 0..12 {
         assert_eq!(ctl.run_with_input(&["put", "w"], &"x".repeat(900_000)).code, 0);
     }
-    wait_until("both watchers are gone", || watchers() < 0.5);
+    wait::until("both watchers are gone", || watchers() < 0.5);
 }
 
 /// curl 7.88 discards a response that is followed by `RST_STREAM`.

@@ -11,9 +11,10 @@ use quoin_tests::metrics::page;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl, subject_etcdutl};
 use quoin_tests::server::{Launch, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use rustix::process::Signal;
 
-use super::{bash, isolated, wait_until};
+use super::{bash, isolated};
 
 #[test]
 fn long_running_commands_exit_on_signals_as_pid_1() {
@@ -33,7 +34,7 @@ fn long_running_commands_exit_on_signals_as_pid_1() {
                 let pid = server.pid().as_raw_nonzero();
                 let child = format!("$(cat /proc/{pid}/task/{pid}/children)");
                 // The kernel discards signals that arrive before `main`.
-                wait_until("the process exits", || {
+                wait::until("the process exits", || {
                     bash(dir.path(), &format!("kill -{signal} {child} || true"));
                     server.try_exit().is_some()
                 });
@@ -126,7 +127,7 @@ fn in_flight_write_survives_sigterm() {
     let ctl = Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&url));
     let put = std::thread::spawn(move || ctl.run(&["--command-timeout=20s", "put", "k", "v"]));
     let pending = || page(&url).value("etcd_server_proposals_pending", &[]) > 0.0;
-    wait_until("the write is proposed", pending);
+    wait::until("the write is proposed", pending);
     cluster.server(0).signal(Signal::TERM);
     cluster.server(0).wait_log("closing etcd server", Duration::from_secs(30)).unwrap();
     cluster.server(1).signal(Signal::CONT);

@@ -13,8 +13,9 @@ use quoin_tests::programs::{
 };
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
-use super::{key_count, put_keys, restore, restore_tools, spawn, stop, wait_until};
+use super::{key_count, put_keys, restore, restore_tools, spawn, stop};
 
 /// A cluster with client and peer TLS and authentication enabled.
 struct Secured {
@@ -109,14 +110,14 @@ impl Secured {
             String::from_utf8_lossy(&output.stdout)
                 .contains(&format!(r#""etcdcluster":"{version}"#))
         };
-        wait_until("the cluster has the version", || self.members.iter().all(shows));
+        wait::until("the cluster has the version", || self.members.iter().all(shows));
     }
 
     /// Writes enough to trigger a checkpoint, then checks that all keys exist and that reads
     /// require the password.
     fn write_and_check(&mut self, position: usize) {
         let root = self.root(position);
-        wait_until("a write succeeds", || root.run(&["put", "probe", "1"]).code == 0);
+        wait::until("a write succeeds", || root.run(&["put", "probe", "1"]).code == 0);
         put_keys(&root, &format!("{}/", self.keys), 3);
         self.keys += 3;
         assert_eq!(key_count(&root), self.keys);

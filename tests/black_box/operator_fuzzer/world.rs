@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::{Etcdctl, Outcome};
@@ -10,6 +10,7 @@ use quoin_tests::programs;
 use quoin_tests::rng::Rng;
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 use tonic::{Code, Status};
 
 use super::client::Client;
@@ -350,18 +351,6 @@ fn draw_flags(rng: &mut Rng, flags: &[(&'static str, &[&str])]) -> Vec<(&'static
 }
 
 /// Polls until `attempt` succeeds.
-pub(crate) fn wait_for<T>(
-    what: &str,
-    mut attempt: impl FnMut() -> Result<T, Status>,
-) -> Verdict<T> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match attempt() {
-            Ok(value) => return Ok(value),
-            Err(status) if Instant::now() > deadline => {
-                return Err(format!("{what} still fails after {TIMEOUT:?}: {}", status.message()));
-            }
-            Err(_) => std::thread::sleep(POLL),
-        }
-    }
+pub(crate) fn wait_for<T>(what: &str, attempt: impl FnMut() -> Result<T, Status>) -> Verdict<T> {
+    wait::try_until_ok(&format!("{what} succeeds"), attempt)
 }

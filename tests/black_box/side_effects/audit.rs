@@ -13,10 +13,10 @@ use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::metrics::page;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::users::Script;
-use quoin_tests::{load, programs, rpc};
+use quoin_tests::{load, programs, rpc, wait};
 use serde_json::{Value, json};
 
-use super::{PATIENCE, start, wait_until};
+use super::{PATIENCE, start};
 
 struct AuditFile(TempDir);
 
@@ -36,7 +36,7 @@ impl AuditFile {
             fields.as_object().expect("an object").iter().all(|(name, it)| record[name] == *it)
         };
         let mut found = None;
-        wait_until(&fields.to_string(), || {
+        wait::until(&fields.to_string(), || {
             let text = std::fs::read_to_string(self.path()).expect("the audit log");
             found = text.lines().filter_map(|line| line.parse().ok()).find(has_fields);
             found.is_some()
@@ -86,7 +86,7 @@ fn abandoned_call_is_recorded_with_its_outcome() {
         let url = url.clone();
         runtime.spawn(async move { Script::new(&url).run(line).await });
     }
-    wait_until("the proposals", || {
+    wait::until("the proposals", || {
         runtime.block_on(async { tokio::time::sleep(Duration::from_millis(20)).await });
         page(&url).value("etcd_server_proposals_pending", &[]) >= 3.0
     });
@@ -95,7 +95,7 @@ fn abandoned_call_is_recorded_with_its_outcome() {
     for method in ["RoleAdd", "RoleDelete"] {
         let labels = [("grpc_code", "Canceled"), ("grpc_method", method)];
         let canceled = || page(&url).values("grpc_server_handled_total", &labels);
-        wait_until("the cancellation", || canceled().contains(&1.0));
+        wait::until("the cancellation", || canceled().contains(&1.0));
     }
     drop(disk);
     file.find(&json!({"op": "RoleAdd", "role": "r", "abandoned": true, "result": "OK"}));

@@ -2,8 +2,9 @@
 
 use quoin_tests::programs::subject_etcdctl;
 use quoin_tests::server::{Launch, Server};
+use quoin_tests::wait;
 
-use super::{PATIENCE, run, start, wait_until};
+use super::{PATIENCE, run, start};
 
 /// A mirror that copied a rate limit would throttle itself, and one that exited when throttled
 /// would leave most keys missing.
@@ -19,10 +20,12 @@ fn mirror_skips_limits_and_retries_when_throttled() {
     let arguments = ["--endpoints", &from, "make-mirror", "--max-txn-ops=25", &to];
     let mut mirror = Server::spawn(&launch.args(&arguments));
     let keys = || run(&target, "get --from-key --keys-only 0").0;
-    wait_until("the first copy", || keys().lines().filter(|it| it.starts_with("a/")).count() == 60);
+    wait::until("the first copy", || {
+        keys().lines().filter(|it| it.starts_with("a/")).count() == 60
+    });
     run(&source, "limit remove prefix a/");
     run(&source, "put last v");
-    wait_until("the changes", || keys().contains("last"));
+    wait::until("the changes", || keys().contains("last"));
     assert_eq!(run(&target, "limit list").0, "prefix a/\trate=20\n");
     mirror.wait_log("limits are not mirrored", PATIENCE).expect("a warning");
 }

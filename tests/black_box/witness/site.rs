@@ -9,8 +9,8 @@ use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::load::runtime;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
-use quoin_tests::server::{Launch, Server, wait_until};
-use quoin_tests::{links, metrics, rpc};
+use quoin_tests::server::{Launch, Server};
+use quoin_tests::{links, metrics, rpc, wait};
 
 /// The witness's position among the parties of the network.
 pub(crate) const WITNESS: usize = 2;
@@ -80,11 +80,11 @@ impl Site {
             }
         };
         self.witness = Some(Server::spawn(&launch));
-        wait_until("the witness listens", || std::net::TcpStream::connect(&ready).is_ok());
+        wait::until("the witness listens", || std::net::TcpStream::connect(&ready).is_ok());
         if self.s3.is_some() {
             // The first object takes long, because the server allocates volumes for it.
-            wait_until("the bucket exists", || s3_put("bucket"));
-            wait_until("the bucket accepts objects", || s3_put("bucket/first"));
+            wait::until("the bucket exists", || s3_put("bucket"));
+            wait::until("the bucket accepts objects", || s3_put("bucket/first"));
         }
     }
 
@@ -104,7 +104,7 @@ impl Site {
         links::cut(peer, member);
         self.cluster.spawn(member);
         self.cluster.server(member).wait_log("newRaft", START_TIMEOUT).expect("the member starts");
-        wait_until("it has campaigned", || {
+        wait::until("it has campaigned", || {
             let log = self.cluster.server(member).log_text();
             let since_start = log.rsplit("newRaft").next().expect("the member has started");
             assert!(!since_start.contains("became leader"), "{log}");
@@ -126,7 +126,7 @@ impl Site {
     /// Waits until both members write, and know that the witness is ready and excludes neither.
     pub(crate) fn wait_for_redundancy(&self) {
         let mut since = None;
-        wait_until("redundancy is back", || {
+        wait::until("redundancy is back", || {
             let is_redundant = (0..2).all(|member| {
                 self.accepts_write(member, PROMPT_WRITE)
                     && self.metric(member, "quoin_witness_ready") == 1.0
