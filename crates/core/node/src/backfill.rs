@@ -12,7 +12,8 @@
 //! - No entry is read twice for the same follower, so a follower that backfill does not help
 //!   receives a snapshot.
 
-use litemap::LiteMap;
+use std::collections::BTreeMap;
+
 use quoin_raft::{Entry, Index, NodeId};
 use quoin_wal::EntrySpan;
 
@@ -24,7 +25,7 @@ use crate::{ClientWaiters, NodeEvent, Turn};
 pub(crate) struct Backfill {
     is_reading: bool,
     /// The last index of the most recent span requested for each follower.
-    tried: LiteMap<NodeId, Index>,
+    tried: BTreeMap<NodeId, Index>,
 }
 
 impl<C: ClientWaiters> Node<C> {

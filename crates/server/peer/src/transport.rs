@@ -3,10 +3,10 @@
 //! The methods can be called from any thread. Background tasks run on the runtime in which the
 //! transport was created. Sending takes only a read lock to look up the peer.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Instant;
 
-use litemap::LiteMap;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb::Message;
 use quoin_log::record;
@@ -37,8 +37,8 @@ pub struct Transport {
 /// All possible message destinations: members, and remotes (senders not yet known as members).
 #[derive(Default)]
 struct PeerTable {
-    members: LiteMap<u64, Arc<Routes>>,
-    remotes: LiteMap<u64, Arc<Remote>>,
+    members: BTreeMap<u64, Arc<Routes>>,
+    remotes: BTreeMap<u64, Arc<Remote>>,
     stopped: bool,
 }
 

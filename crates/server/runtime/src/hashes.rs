@@ -3,13 +3,13 @@
 //!
 //! A dedicated thread computes them in order. A compaction that finds the queue full gets no hash.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, SyncSender, TrySendError};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use litemap::LiteMap;
 use quoin_critical_task::spawn_thread;
 use quoin_gocompat::size;
 use quoin_log::{self as log, record};
@@ -28,7 +28,7 @@ const PAGE_BYTES: usize = 4096;
 /// The hashes of recent compactions, by revision.
 #[derive(Debug, Default)]
 pub struct CompactionHashes {
-    known: Mutex<LiteMap<i64, HashKv>>,
+    known: Mutex<BTreeMap<i64, HashKv>>,
     queue: Mutex<Option<SyncSender<HashJob>>>,
     /// Number of hashes that are queued or being computed.
     in_flight: AtomicUsize,
@@ -131,10 +131,8 @@ impl CompactionHashes {
             "revision" => hash.hash_revision, "compact-revision" => hash.compact_revision);
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.insert(hash.hash_revision, hash);
-        if known.len() > KEPT_MAX
-            && let Some((&oldest, _)) = known.first()
-        {
-            known.remove(&oldest);
+        if known.len() > KEPT_MAX {
+            known.pop_first();
         }
     }
 }

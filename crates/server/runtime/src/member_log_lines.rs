@@ -3,7 +3,8 @@
 //! Changes are found by comparing the membership before and after a turn, so they are logged
 //! whether they came from an entry or from a snapshot.
 
-use litemap::LiteMap;
+use std::collections::BTreeMap;
+
 use quoin_log::{LogRecord, record};
 use quoin_store::{ClusterVersion, Member, View};
 
@@ -12,7 +13,7 @@ use quoin_store::{ClusterVersion, Member, View};
 pub(super) struct KnownMembers {
     cluster: String,
     local: String,
-    members: LiteMap<u64, Member>,
+    members: BTreeMap<u64, Member>,
     version: Option<ClusterVersion>,
 }
 
@@ -20,7 +21,7 @@ impl KnownMembers {
     /// Initializes from a recovered view, and returns the log records that describe it.
     pub(super) fn recovered(cluster_id: u64, id: u64, view: &View) -> (Self, Vec<LogRecord>) {
         let (cluster, local) = (format!("{cluster_id:x}"), format!("{id:x}"));
-        let mut known = Self { cluster, local, members: LiteMap::new(), version: None };
+        let mut known = Self { cluster, local, members: BTreeMap::new(), version: None };
         let mut lines = Vec::new();
         for member in view.membership().members() {
             let line = known
@@ -68,7 +69,9 @@ impl KnownMembers {
     }
 
     fn update_members(&mut self, view: &View, lines: &mut Vec<LogRecord>) {
-        let now = view.membership().members.clone();
+        let members = view.membership().members();
+        let now: BTreeMap<u64, Member> =
+            members.map(|member| (member.id, member.clone())).collect();
         for removed in self.members.values().filter(|member| !now.contains_key(&member.id)) {
             lines.push(
                 self.member_record("removed member")
@@ -138,7 +141,7 @@ mod tests {
         let known = KnownMembers {
             cluster: "c".to_owned(),
             local: "1".to_owned(),
-            members: LiteMap::new(),
+            members: BTreeMap::new(),
             version: None,
         };
         let learner = member(0xab, "http://a:1", true);
