@@ -10,11 +10,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_node::{LeaseCall, RequestFailure};
-use quoin_peer::{LeaseCallError, LeaseRejection, LeaseRequest, Transport};
+use quoin_peer::{LeaseRejection, LeaseRequest, Transport};
 use quoin_runtime::{NodeHandle, error_of};
 use tokio::time::{Instant, sleep};
 
@@ -59,7 +58,7 @@ impl LeaseRouter {
             } else if leader != 0 {
                 tokio::select! {
                     biased;
-                    reply = self.forward(leader, request) => {
+                    reply = self.transport.forward_lease_request(leader, request) => {
                         if let Ok(reply) = reply {
                             return Ok(reply);
                         }
@@ -77,15 +76,6 @@ impl LeaseRouter {
             }
             sleep(RETRY_DELAY).await;
         }
-    }
-
-    /// Forwards a request to `leader`. Boxed, so that callers do not compile the HTTP client.
-    fn forward(
-        &self,
-        leader: u64,
-        request: LeaseRequest,
-    ) -> BoxFuture<'_, Result<Option<LeaseTimeToLiveResponse>, LeaseCallError>> {
-        Box::pin(self.transport.forward_lease_request(leader, request))
     }
 
     /// Completes once another leader than `leader` is known.

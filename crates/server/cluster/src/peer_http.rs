@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use http::header::{HOST, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -83,19 +82,15 @@ pub(crate) fn empty_request(method: Method, path: &str) -> Request<Full<Bytes>> 
 }
 
 /// Sends `request` to `url`. If `address` is given, it is dialed in place of the URL's host.
-///
-/// The future is boxed, so that the crates that await it do not each compile an HTTP client.
-pub(crate) fn exchange_with_timeout<'a>(
-    dialer: &'a Dialer,
-    url: &'a str,
+pub(crate) async fn exchange_with_timeout(
+    dialer: &Dialer,
+    url: &str,
     address: Option<SocketAddr>,
     request: Request<Full<Bytes>>,
     within: Duration,
-) -> BoxFuture<'a, Result<(StatusCode, PeerResponse), String>> {
-    Box::pin(async move {
-        let reply = tokio::time::timeout(within, exchange(dialer, url, address, request)).await;
-        reply.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
-    })
+) -> Result<(StatusCode, PeerResponse), String> {
+    let reply = tokio::time::timeout(within, exchange(dialer, url, address, request)).await;
+    reply.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
 }
 
 async fn exchange(

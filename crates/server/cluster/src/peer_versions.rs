@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quoin_config::version;
 use quoin_log as log;
@@ -143,11 +143,7 @@ impl PeerVersions {
     pub async fn rejection_after_poll(&self) -> Option<String> {
         // Fast path: nothing blocks the request, so skip the timer.
         self.rejection()?;
-        self.poll_until_known().await
-    }
 
-    /// The slow path of [`Self::rejection_after_poll`]. Boxed, to keep the callers' futures small.
-    fn poll_until_known(&self) -> BoxFuture<'_, Option<String>> {
         let resolved = async {
             loop {
                 let rejection = self.rejection()?;
@@ -157,12 +153,10 @@ impl PeerVersions {
                 self.poll_throttled().await;
             }
         };
-        Box::pin(async {
-            match tokio::time::timeout(VERSION_WAIT_MAX, resolved).await {
-                Ok(reason) => reason,
-                Err(_) => self.rejection().map(|rejection| rejection.reason),
-            }
-        })
+        match tokio::time::timeout(VERSION_WAIT_MAX, resolved).await {
+            Ok(reason) => reason,
+            Err(_) => self.rejection().map(|rejection| rejection.reason),
+        }
     }
 }
 

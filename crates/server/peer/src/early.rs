@@ -8,7 +8,6 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
 use futures_util::future::{OptionFuture, join_all};
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderValue};
@@ -45,8 +44,7 @@ async fn accept_loop(listener: &PeerListener, handler: Option<&StartupHandler>) 
         while connections.try_join_next().is_some() {}
         match listener.socket.accept().await {
             Ok(stream) if connections.len() < limits::CONNECTIONS => {
-                connections
-                    .spawn(serve_one(stream, listener.tls.clone(), handler.cloned()).boxed());
+                connections.spawn(serve_one(stream, listener.tls.clone(), handler.cloned()));
             }
             // Drop connections over the limit, as the transport does.
             Ok(_) => {}

@@ -5,11 +5,10 @@
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -35,27 +34,12 @@ pub struct PeerListener {
 
 /// Serves the peers that connect to `listener` until `shutdown` resolves, then closes their
 /// connections.
-pub fn serve(
+pub async fn serve(
     listener: PeerListener,
     transport: Arc<Transport>,
-    shutdown: impl Future<Output = ()> + Send + 'static,
-) -> BoxedTask {
-    serve_boxed(listener, transport, Box::pin(shutdown))
-}
-
-/// A future that is compiled, and optimized, in this crate instead of the caller's.
-type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-#[inline(never)]
-fn serve_boxed(
-    listener: PeerListener,
-    transport: Arc<Transport>,
-    shutdown: BoxedTask,
-) -> BoxedTask {
-    Box::pin(accept(listener, transport, shutdown))
-}
-
-async fn accept(listener: PeerListener, transport: Arc<Transport>, mut shutdown: BoxedTask) {
+    shutdown: impl Future<Output = ()>,
+) {
+    let mut shutdown = pin!(shutdown);
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -71,14 +55,13 @@ async fn accept(listener: PeerListener, transport: Arc<Transport>, mut shutdown:
                 stream.set_nodelay().ok();
                 let (tls, transport) = (listener.tls.clone(), Arc::clone(&transport));
                 // Run the handshake in the connection's task, so that it does not block accepting.
-                let task = async move {
+                connections.spawn(async move {
                     let log = |record: &LogRecord| transport.shared.log(record);
                     let opened = open(stream, tls.as_deref(), log).await;
                     if let Some(stream) = opened {
                         serve_connection(stream, transport).await;
                     }
-                };
-                connections.spawn(task.boxed());
+                });
             }
             // Drop the connection. Members need only a few each, so other clients must be filling
             // the port.

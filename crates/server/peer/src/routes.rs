@@ -9,7 +9,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use futures_util::FutureExt as _;
 use quoin_api::peer_extensions;
 use quoin_api::raftpb::Message;
 use quoin_log::record;
@@ -129,7 +128,7 @@ impl Routes {
         let mut tasks = locked(&self.tasks);
         // Reap finished uploads, which otherwise stay in the `JoinSet`.
         while tasks.try_join_next().is_some() {}
-        tasks.spawn_on(upload.boxed(), &self.link.shared.runtime);
+        tasks.spawn_on(upload, &self.link.shared.runtime);
     }
 
     /// Attaches a stream that the peer requested, and returns the response body.

@@ -120,16 +120,7 @@ impl Client {
         Req: Message,
         Resp: Message + Default,
     {
-        decode(self.unary_encoded(pool, method, request.encode_to_vec().into()).await?)
-    }
-
-    /// Works on encoded messages, so that a program has one copy of the RPC code for all methods.
-    async fn unary_encoded(
-        &self,
-        pool: &Pool,
-        method: Method,
-        request: Bytes,
-    ) -> Result<Bytes, Error> {
+        let request = Bytes::from(request.encode_to_vec());
         let deadline = self.deadline();
         let mut attempt = 0;
         loop {
@@ -137,7 +128,7 @@ impl Client {
                 Err(error) if attempt < MAX_ATTEMPTS && self.needs_token(&error) => {
                     self.renew_token(deadline).await?;
                 }
-                result => return result,
+                result => return decode(result?),
             }
         }
     }

@@ -57,7 +57,6 @@ mod witness;
 mod tests;
 
 use std::future::Future;
-use std::pin::{Pin, pin};
 
 use crate::v2;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
@@ -294,8 +293,6 @@ pub(crate) fn parses_as_v3(arguments: &[Argument]) -> bool {
 fn block_on<T>(work: impl Future<Output = Result<T, Exit>>) -> Result<T, Exit> {
     // Commands mostly wait for the network, so one thread is enough.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // Erase the type, so that all commands share the runtime's code.
-    let work: Pin<&mut dyn Future<Output = Result<T, Exit>>> = pin!(work);
     let done = runtime.block_on(work);
     // Do not wait for a pending DNS lookup, which would delay the exit.
     runtime.shutdown_background();
