@@ -14,8 +14,8 @@ use quoin_log as log;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
 use quoin_node::{DataDir, LeaderLink, SnapshotToSend};
 use quoin_peer::{
-    BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, LinkState, MessageRejected,
-    SnapshotBody, SnapshotOffer, Transport, TransportSlot, entry_bytes,
+    BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
+    SnapshotOffer, Transport, entry_bytes,
 };
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, ReceiveError};
 use quoin_store::Witness;
@@ -43,7 +43,7 @@ pub struct Peers {
     pub(crate) fs: Arc<dyn FileSystem>,
     pub(crate) dir: DataDir,
     /// Set once the transport exists. No message is sent before the consensus thread first runs.
-    transport: TransportSlot,
+    transport: Mutex<Option<Arc<Transport>>>,
     /// Serves forwarded learner promotions. Set together with `transport`.
     changes: Mutex<Option<MemberChanges>>,
     /// Serves probes. Set together with `transport`.
@@ -77,13 +77,12 @@ impl Peers {
         let removed = Arc::new(Notify::new());
         let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&fs), dir.store()));
         let unknown_senders = UnknownSenders::new(seed_urls, dialer, runtime.clone());
-        let (transport, changes) = (TransportSlot::default(), Mutex::new(None));
         Self {
             member,
             fs,
             dir,
-            transport,
-            changes,
+            transport: Mutex::default(),
+            changes: Mutex::default(),
             autopilot: OnceLock::new(),
             states: OnceLock::new(),
             snapshot_rate,
@@ -100,14 +99,14 @@ impl Peers {
     pub fn connect(&self, transport: Arc<Transport>, changes: MemberChanges, autopilot: Autopilot) {
         *self.changes.lock().unwrap_or_else(PoisonError::into_inner) = Some(changes);
         self.autopilot.get_or_init(|| Arc::new(autopilot));
-        self.transport.replace(Some(transport));
+        *self.transport.lock().unwrap_or_else(PoisonError::into_inner) = Some(transport);
         self.members_changed();
     }
 
     /// Stops and detaches the transport. It refers to this adapter, so neither is freed before.
     pub fn disconnect(&self) {
         let changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let transport = self.transport.replace(None);
+        let transport = self.transport.lock().unwrap_or_else(PoisonError::into_inner).take();
         transport.inspect(|transport| transport.stop());
         drop(changes);
     }
@@ -119,9 +118,13 @@ impl Peers {
 
     /// Runs the rounds of the autopilot, if [`Self::connect`] has been called.
     pub async fn run_autopilot(self: Arc<Self>) {
-        if let (Some(autopilot), Some(transport)) = (self.autopilot.get(), self.transport.get()) {
+        if let (Some(autopilot), Some(transport)) = (self.autopilot.get(), self.transport()) {
             autopilot.run(&transport, &*self).await;
         }
+    }
+
+    fn transport(&self) -> Option<Arc<Transport>> {
+        self.transport.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn changes(&self) -> Option<MemberChanges> {
@@ -131,7 +134,7 @@ impl Peers {
 
 impl PilotEffects for Peers {
     fn route(&self, id: u64, urls: &[String]) {
-        let Some(transport) = self.transport.get() else { return };
+        let Some(transport) = self.transport() else { return };
         let view = self.member.view();
         if view.membership().member(id).is_none() && !view.membership().is_removed(id) {
             // This member lags, and may know none of the members that could confirm the sender.
@@ -149,7 +152,9 @@ impl PilotEffects for Peers {
 
 impl PeerNetwork for Peers {
     fn send(&self, messages: Vec<Message>) {
-        self.transport.send(self.member.encode_messages(messages));
+        if let Some(transport) = self.transport() {
+            transport.send(self.member.encode_messages(messages));
+        }
     }
 
     fn ask_witness(&self, request: WitnessRequest) {
@@ -165,17 +170,17 @@ impl PeerNetwork for Peers {
     }
 
     fn send_snapshot(&self, snapshot: SnapshotToSend) {
-        let Some(transport) = self.transport.get() else { return };
+        let Some(transport) = self.transport() else { return };
         let (member, runtime) = (Arc::clone(&self.member), self.runtime.clone());
         let (rate, run_id) = (self.snapshot_rate, self.run_id);
         SnapshotSender { member, transport, runtime, rate, run_id }.start(snapshot);
     }
 
     fn leader_link(&self, leader: NodeId) -> LeaderLink {
-        match self.transport.link_state(leader.0) {
-            LinkState::Extended => LeaderLink::Extended,
-            LinkState::Basic => LeaderLink::Basic,
-            LinkState::Down => LeaderLink::Down,
+        match self.transport().filter(|transport| transport.is_open(leader.0)) {
+            Some(transport) if transport.has_extensions(leader.0) => LeaderLink::Extended,
+            Some(_) => LeaderLink::Basic,
+            None => LeaderLink::Down,
         }
     }
 
@@ -187,7 +192,7 @@ impl PeerNetwork for Peers {
     }
 
     fn members_changed(&self) {
-        let Some(transport) = self.transport.get() else { return };
+        let Some(transport) = self.transport() else { return };
         let view = self.member.view();
         let wanted: Vec<_> =
             view.membership().members().filter(|other| other.id != self.member.id).collect();

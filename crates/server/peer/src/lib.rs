@@ -44,7 +44,6 @@ mod reader;
 mod response;
 mod routes;
 mod shared;
-mod slot;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -66,7 +65,6 @@ pub use lease::{LeaseCallError, LeaseRejection, LeaseRequest};
 pub use listen::{PeerListener, serve};
 pub use queue::entry_bytes;
 pub use response::{plain_text, wrong_method};
-pub use slot::{LinkState, TransportSlot};
 pub use snapshot::{SnapshotBody, SnapshotForm, SnapshotOffer, SnapshotSource};
 pub use traffic::{FollowerStats, PeerReport};
 pub use transport::Transport;

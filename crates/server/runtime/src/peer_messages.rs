@@ -1,6 +1,4 @@
 //! Checks, converts and counts the Raft messages between the consensus thread and the transport.
-//!
-//! This runs for every message, so it belongs in a crate that the `release` profile optimizes.
 
 use prost::Message as _;
 use quoin_api::{peer_extensions, raftpb};
