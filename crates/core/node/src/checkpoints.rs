@@ -315,7 +315,8 @@ impl CheckpointScheduler {
     /// Estimates the bytes of index that the next checkpoint costs.
     fn index_cost(&self, store: &Store) -> u64 {
         let (key_bytes, is_replaced) = store.key_files();
-        self.last_bytes + if is_replaced { key_bytes } else { key_bytes / INCREMENT_DIVISOR }
+        let rewritten = if is_replaced { key_bytes } else { key_bytes / INCREMENT_DIVISOR };
+        self.last_bytes.saturating_add(rewritten)
     }
 
     /// Returns the number of unflushed bytes that triggers a checkpoint.

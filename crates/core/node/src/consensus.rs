@@ -27,7 +27,7 @@ impl<C: ClientWaiters> Node<C> {
         self.propose_for_leases();
         // Start the read round after the lease proposals, so that it can also confirm leadership
         // for the lessor.
-        let retry_at = self.now + self.options.read_retry_ticks;
+        let retry_at = self.now.saturating_add(self.options.read_retry_ticks);
         let retried = self.reads.retry_rounds(self.now, retry_at);
         let started = self.reads.start_round(retry_at);
         for context in retried.into_iter().chain(started) {

@@ -54,7 +54,7 @@ impl Housekeeping {
     pub(crate) fn slice(&mut self, store: &mut Store, backlog_factor: usize) {
         let collects = store.collect(GARBAGE_PER_SLICE);
         // Records can be evicted only once their file location is known, so scale with the backlog.
-        let chunks = RELOCATED_PER_SLICE.saturating_mul(1 + backlog_factor);
+        let chunks = RELOCATED_PER_SLICE.saturating_mul(backlog_factor.saturating_add(1));
         let is_pending = store.continue_install(chunks) || collects;
         // The last published view still references everything freed since. An idle store would
         // never replace that view, so request a new one.

@@ -170,7 +170,8 @@ impl RefreshPolicy {
 #[must_use]
 pub fn has_space(available: u64, written: u64, total: u64, replaces_marker: bool) -> bool {
     let second = if replaces_marker { total } else { 0 };
-    available >= total.saturating_sub(written) + second + reserve(total)
+    let unwritten = total.saturating_sub(written);
+    available >= unwritten.saturating_add(second).saturating_add(reserve(total))
 }
 
 /// Returns true if free space is so low that a database of `bytes` bytes should be replaced by a

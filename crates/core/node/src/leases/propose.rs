@@ -107,7 +107,7 @@ impl<C: ClientWaiters> Node<C> {
         let Some((_, lessor)) = &mut self.leases.lessor else { return };
         for (offset, (id, keys)) in (0..).zip(batch) {
             lessor.revoking(id);
-            self.leases.revokes.push_back((Index(first.0 + offset), id, keys));
+            self.leases.revokes.push_back((first + offset, id, keys));
         }
     }
 
@@ -152,7 +152,7 @@ impl<C: ClientWaiters> Node<C> {
         let last = entries.len() as u64 - 1;
         if let Some(first) = self.propose_locally(entries) {
             let parked = std::mem::take(&mut self.leases.to_clear);
-            self.leases.clearing.push_back((Index(first.0 + last), parked));
+            self.leases.clearing.push_back((first + last, parked));
         }
     }
 
@@ -174,7 +174,7 @@ impl<C: ClientWaiters> Node<C> {
         }
         // A leader appends proposals immediately and in order, so these are the last entries in its
         // log.
-        Some(Index(self.raft.last_entry().index.0 + 1 - count))
+        Some(Index(self.raft.last_entry().index.next().0 - count))
     }
 
     /// Completes the checkpoint, revocation or clear that this leader proposed at `index`, if any.

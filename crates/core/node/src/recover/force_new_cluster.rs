@@ -107,7 +107,7 @@ pub(super) fn remove_others(
         index,
         data: change.encode(0),
     };
-    let indexes = (last.index.0 + 1..).map(Index);
+    let indexes = (1..).map(|offset| last.index + offset);
     let entries: Vec<Entry> = indexes.zip(changes).map(entry).collect();
     replay.hard_state.term = term;
     replay.hard_state.commit = entries.last().map_or(last.index, |entry| entry.index);
