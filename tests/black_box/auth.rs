@@ -358,16 +358,16 @@ fn leases_expire_with_auth_enabled() {
 fn unused_token_expires() {
     let dir = TempDir::new("auth-ttl");
     let program = programs::subject_etcd();
-    let (_server, member) = start(&program, &dir, "m", &[CHEAP, "--auth-token-ttl=2"]);
+    let (_server, member) = start(&program, &dir, "m", &[CHEAP, "--auth-token-ttl=5"]);
     block_on(async {
         let mut script = Script::new(&member.client_url);
         prepare(&mut script).await;
         script.run("- login alice wonder").await;
         for _ in 0..3 {
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(Duration::from_secs(2)).await;
             assert!(script.run("alice get a").await.contains("header"));
         }
-        tokio::time::sleep(Duration::from_millis(2500)).await;
+        tokio::time::sleep(Duration::from_millis(5500)).await;
         assert!(script.run("alice get a").await.starts_with("Unauthenticated"));
     });
 }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_tests::checker::check;
 use quoin_tests::cluster::Cluster;
@@ -20,7 +20,7 @@ use quoin_tests::rng::Rng;
 use quoin_tests::server::Server;
 use quoin_tests::tenants::Tenants;
 use quoin_tests::witness::Witnesses;
-use quoin_tests::{links, programs};
+use quoin_tests::{links, programs, wait};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, prlimit};
 
 const MEMBERS: usize = 3;
@@ -86,10 +86,11 @@ impl ChaosFault {
 
 #[test]
 fn guarantees_hold_under_faults() {
-    if !links::is_inside() && links::run_inside("chaos::guarantees_hold_under_faults") {
-        return;
-    }
-    let cycles = number_of_cycles();
+    links::isolated(run_faults);
+}
+
+fn run_faults() {
+    let cycles = programs::repetitions("CHAOS_CYCLES", 14, 360);
     let seed = Rng::seed_of_run("chaos");
     let mut rng = Rng::new(seed);
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), MEMBERS, "chaos");
@@ -97,9 +98,7 @@ fn guarantees_hold_under_faults() {
         member.settings.push(("snapshot-count", SNAPSHOT_COUNT.to_owned()));
         member.settings.push(("scrub-interval", SCRUB_INTERVAL.to_owned()));
     }
-    if links::is_inside() {
-        links::connect(&mut cluster.members);
-    }
+    links::connect(&mut cluster.members);
     cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
     let load = Load::start(&cluster.endpoints(), &mut rng);
     let witnesses = Witnesses::start(&cluster.endpoints());
@@ -107,10 +106,6 @@ fn guarantees_hold_under_faults() {
     let mut met: BTreeMap<ChaosFault, usize> = BTreeMap::new();
     for cycle in 0..cycles {
         let fault = FAULT_SCHEDULE[cycle % FAULT_SCHEDULE.len()];
-        let changes_network = fault == ChaosFault::Lossy || !fault.links(0).is_empty();
-        if changes_network && !links::is_inside() {
-            continue;
-        }
         let victim = usize::try_from(rng.below(3)).expect("small");
         inject(&mut cluster, fault, victim, &mut rng)
             .unwrap_or_else(|text| panic!("QUOIN_SEED={seed} cycle {cycle}: {text}"));
@@ -132,14 +127,6 @@ fn guarantees_hold_under_faults() {
             assert!(summary.answered > cycles * 20, "too few operations for a meaningful check");
         }
         Err(violations) => panic!("QUOIN_SEED={seed}\n{}", violations.join("\n")),
-    }
-}
-
-fn number_of_cycles() -> usize {
-    match std::env::var("CHAOS_CYCLES") {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("CHAOS_CYCLES={text:?}")),
-        Err(_) if programs::slow_tests() => 360,
-        Err(_) => 14,
     }
 }
 
@@ -205,16 +192,11 @@ fn inject(
 /// Waits until the member is free of corruption. If the next fault corrupted a second member first,
 /// data could be lost for good.
 fn wait_until_intact(server: &mut Server) -> Result<(), String> {
-    let began = Instant::now();
-    while !INTACT_MESSAGES.iter().any(|text| server.log_text().contains(text)) {
-        if began.elapsed() > RETURN_TIMEOUT {
-            return Err(format!(
-                "the member logged neither a clean scrub nor a rebuild\n{}",
-                server.log_tail()
-            ));
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait::try_until_ok("the member logs a clean scrub or a rebuild", || {
+        let log = server.log_text();
+        let is_intact = INTACT_MESSAGES.iter().any(|text| log.contains(text));
+        is_intact.then_some(()).ok_or_else(|| server.log_tail())
+    })?;
     // The member may have detected the corruption only now and still be restarting.
     server.wait_ready(RETURN_TIMEOUT)
 }
@@ -244,14 +226,7 @@ fn corrupt_random_byte(data_dir: &Path, rng: &mut Rng) -> PathBuf {
 /// Reads the history from all members, retrying while a member that detects corruption late is
 /// rebuilt.
 fn read_in_time(cluster: &mut Cluster) -> Result<History, String> {
-    let began = Instant::now();
-    loop {
-        match runtime().block_on(read_everywhere(&cluster.endpoints())) {
-            Err(text) if began.elapsed() > RETURN_TIMEOUT => {
-                return Err(format!("{text}\n{}", cluster.logs()));
-            }
-            Err(_) => std::thread::sleep(Duration::from_secs(1)),
-            Ok(history) => return Ok(history),
-        }
-    }
+    let read = || runtime().block_on(read_everywhere(&cluster.endpoints()));
+    wait::try_until_ok("all members have the same history", read)
+        .map_err(|text| format!("{text}\n{}", cluster.logs()))
 }

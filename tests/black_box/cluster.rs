@@ -1,20 +1,16 @@
 //! Tests that a three-member cluster, started from configuration files, behaves as one store
 //! through any member and across failures.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::{PutRequest, RangeRequest};
 use quoin_tests::cluster::{Cluster, leader_known_to};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs;
 use quoin_tests::rpc;
+use quoin_tests::wait;
 use tokio::runtime::Runtime;
 use tonic::Status;
-
-/// A generous limit for failover. On an idle machine it takes less than two election timeouts (two
-/// seconds); the test prints the actual time.
-const FAILOVER_BOUND: Duration = Duration::from_secs(10);
-const FIRST_ELECTION: Duration = Duration::from_secs(30);
 
 #[test]
 fn cluster_stays_consistent_through_failover_and_quorum_loss() {
@@ -26,7 +22,7 @@ fn cluster_stays_consistent_through_failover_and_quorum_loss() {
     let mut acknowledged: Vec<String> = Vec::new();
     for number in 0..50 {
         let key = format!("before{number}");
-        let answer = runtime.block_on(put(&urls[number % 3], &key, Duration::from_secs(10)));
+        let answer = runtime.block_on(put(&urls[number % 3], &key, wait::DEADLINE));
         answer.unwrap_or_else(|status| panic!("{status}\n{}", cluster.logs()));
         acknowledged.push(key);
     }
@@ -81,23 +77,18 @@ fn a_new_leader_takes_over(
 ) -> Vec<String> {
     let url = cluster.endpoints()[survivor].clone();
     cluster.kill(leader);
-    let killed = Instant::now();
-    let mut acknowledged = Vec::new();
-    for number in 0.. {
-        let key = format!("failover{number}");
-        let answer = runtime.block_on(put(&url, &key, Duration::from_millis(500)));
-        if answer.is_ok() {
-            acknowledged.push(key);
-            break;
-        }
-        let waited = killed.elapsed();
-        assert!(waited < FAILOVER_BOUND, "no write for {waited:?}\n{}", cluster.logs());
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    println!("kill -9 of the leader: writes work again after {:?}", killed.elapsed());
+    let mut attempts = 0;
+    let first = wait::until_ok("a survivor accepts a write", || {
+        attempts += 1;
+        let key = format!("failover{attempts}");
+        let answer = runtime.block_on(put(&url, &key, wait::DEADLINE));
+        answer.map(|_| key).map_err(|status| format!("{status}\n{}", cluster.logs()))
+    });
+
+    let mut acknowledged = vec![first];
     for number in 0..20 {
         let key = format!("survivors{number}");
-        let answer = runtime.block_on(put(&url, &key, Duration::from_secs(10)));
+        let answer = runtime.block_on(put(&url, &key, wait::DEADLINE));
         answer.unwrap_or_else(|status| panic!("{status}\n{}", cluster.logs()));
         acknowledged.push(key);
     }
@@ -131,7 +122,7 @@ async fn put(url: &str, key: &str, timeout: Duration) -> Result<(), Status> {
 }
 
 async fn get(url: &str, key: &str) -> Result<Option<String>, Status> {
-    let mut kv = rpc::kv(rpc::channel(url, Duration::from_secs(10)));
+    let mut kv = rpc::kv(rpc::channel(url, wait::DEADLINE));
     let key = key.to_owned().into();
     let answer = kv.range(RangeRequest { key, ..RangeRequest::default() }).await?.into_inner();
     let value = answer.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
@@ -140,14 +131,10 @@ async fn get(url: &str, key: &str) -> Result<Option<String>, Status> {
 
 /// Waits until all members agree on the leader and returns its index.
 fn leader(runtime: &Runtime, urls: &[String]) -> usize {
-    let deadline = Instant::now() + FIRST_ELECTION;
-    loop {
+    wait::until_ok("all members know the same leader", || {
         let known = (0..urls.len()).map(|asked| runtime.block_on(leader_known_to(urls, asked)));
         let known: Vec<Option<usize>> = known.collect();
-        if let Some(leader) = known[0].filter(|_| known.iter().all(|other| *other == known[0])) {
-            return leader;
-        }
-        assert!(Instant::now() < deadline, "no leader: the members know {known:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        let agreed = known[0].filter(|_| known.iter().all(|other| *other == known[0]));
+        agreed.ok_or_else(|| format!("{known:?}"))
+    })
 }

@@ -20,6 +20,7 @@ use quoin_api::healthpb::health_client::HealthClient;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::programs::{self, etcd_version, reference_etcd, subject_etcd};
 use quoin_tests::rpc;
+use quoin_tests::wait;
 use rustix::process::Signal;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -229,7 +230,7 @@ fn check(program: &Path, leads_at_first: bool) {
     let runtime = runtime();
     let _guard = runtime.enter();
     let status = |url: &String| {
-        let mut client = rpc::maintenance(rpc::channel(url, PATIENCE));
+        let mut client = rpc::maintenance(rpc::channel(url, wait::DEADLINE));
         runtime.block_on(async { client.status(StatusRequest {}).await }).expect("a status")
     };
     let statuses: Vec<_> = urls.iter().map(|url| status(url).into_inner()).collect();
@@ -241,16 +242,13 @@ fn check(program: &Path, leads_at_first: bool) {
     let others = [(lagging + 1) % 3, (lagging + 2) % 3];
     let write = |at: usize, value: &'static str| {
         let put = || PutRequest { key: "key".into(), value: value.into(), ..Default::default() };
-        let written = async {
-            let mut kv = rpc::kv(rpc::channel(&urls[at], PATIENCE));
-            // Retry while the remaining members elect a leader.
-            while kv.put(put()).await.is_err() {}
-        };
-        runtime
-            .block_on(async { tokio::time::timeout(PATIENCE * 5, written).await })
-            .expect("a quorum");
+        let mut kv = rpc::kv(rpc::channel(&urls[at], PATIENCE));
+        // Retry while the remaining members elect a leader.
+        runtime.block_on(wait::until_ok_async("a quorum accepts a write", async || {
+            kv.put(put()).await
+        }));
     };
-    let mut lease = rpc::lease(rpc::channel(&urls[leader], PATIENCE));
+    let mut lease = rpc::lease(rpc::channel(&urls[leader], wait::DEADLINE));
     let grant = LeaseGrantRequest { id: LEASE, ttl: 600 };
     runtime.block_on(async { lease.lease_grant(grant).await }).expect("a quorum");
     write(leader, "old");
@@ -277,16 +275,10 @@ fn check(program: &Path, leads_at_first: bool) {
         assert_eq!(found, code, "{}: {path}: {body}", program.display());
     }
     others.iter().for_each(|&other| cluster.server(other).signal(Signal::CONT));
-    let fresh = async {
-        loop {
-            let mut kv = rpc::kv(rpc::channel(&urls[lagging], PATIENCE));
-            if let Ok(answer) = kv.range(range(false)).await {
-                break answer.into_inner();
-            }
-        }
-    };
-    let fresh = runtime.block_on(async { tokio::time::timeout(PATIENCE * 10, fresh).await });
-    assert_eq!(fresh.expect("the quorum is back").kvs[0].value, "new", "{}", program.display());
+    let fresh = runtime.block_on(wait::until_ok_async("the quorum is back", async || {
+        rpc::kv(rpc::channel(&urls[lagging], PATIENCE)).range(range(false)).await
+    }));
+    assert_eq!(fresh.into_inner().kvs[0].value, "new", "{}", program.display());
 }
 
 /// `alarm list` and the other reads that etcd sends through Raft must not be served from the local

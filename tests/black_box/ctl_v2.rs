@@ -7,7 +7,6 @@
 //! wording of help texts.
 
 use std::path::Path;
-use std::time::Duration;
 
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::{Etcdctl, Outcome};
@@ -15,6 +14,7 @@ use quoin_tests::ports::free_port;
 use quoin_tests::programs;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
+use quoin_tests::wait;
 
 /// One command line and its stdin. `''` denotes an empty argument, `~` a space, and `ENDPOINT` the
 /// server's URL.
@@ -545,8 +545,8 @@ fn leaderless_reads_succeed_and_other_commands_fail_as_upstream() {
     let ctl = v2(&programs::subject_etcdctl()).env("ETCDCTL_ENDPOINTS", &url);
     assert_eq!(ctl.ok(&["set", "/ts/test/name", "ts1"]), "ts1\n");
     cluster.kill(1);
-    let lost = Duration::from_secs(10);
-    cluster.server(0).wait_log("lost leader", lost).expect("the remaining member loses its leader");
+    let lost = cluster.server(0).wait_log("lost leader", wait::DEADLINE);
+    lost.expect("the remaining member loses its leader");
     let lines = [
         "get /ts/test/name",
         "get -q /ts/test/name",

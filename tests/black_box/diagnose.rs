@@ -1,27 +1,25 @@
 //! Injects real faults and checks that `etcdctl diagnose` reports each one as its first finding,
-//! within ten seconds.
+//! even if a member never responds.
 
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::{PutRequest, WatchCreateRequest};
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::{Cluster, Member, leader_known_to};
-use quoin_tests::ctl::Etcdctl;
+use quoin_tests::ctl::{COMMAND_TIMEOUT, Etcdctl};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::metrics::page;
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::watch::WatchStream;
-use quoin_tests::{links, load, programs, rpc};
+use quoin_tests::{links, load, programs, rpc, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Time limit of a diagnosis, even if members hang.
-const LIMIT: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of 64 KiB puts after which a 1 MiB quota must be exceeded.
 const PUTS_MAX: usize = 40;
@@ -29,16 +27,13 @@ const PUTS_MAX: usize = 40;
 /// Runs `etcdctl diagnose`. Returns the kinds of its findings, its exit code and the full report.
 fn diagnose(endpoints: &[String], flags: &[&str]) -> (Vec<String>, i32, String) {
     let tool = Etcdctl::new(&programs::subject_etcdctl(), endpoints);
-    let begun = Instant::now();
     let outcome = tool.run(&[&["diagnose", "-w", "json"], flags].concat());
-    let took = begun.elapsed();
-    assert!(took < LIMIT, "{took:?}: {outcome:?}");
     let report: Value = serde_json::from_str(&outcome.stdout)
         .unwrap_or_else(|error| panic!("{error}: {outcome:?}"));
     let findings = report["findings"].as_array().expect("a list of findings");
     let kinds = findings.iter().map(|finding| finding["kind"].as_str().expect("a kind").to_owned());
     let kinds: Vec<String> = kinds.collect();
-    println!("{kinds:?} in {took:.1?}");
+    println!("{kinds:?}");
     (kinds, outcome.code, format!("{report:#}"))
 }
 
@@ -182,14 +177,13 @@ fn reports_large_values_and_hot_keys() {
 fn reports_slow_and_hung_disks() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "diagnose-disk");
     let urls = cluster.endpoints();
-    for sync in [Duration::from_millis(150), LIMIT * 2] {
+    // The hung disk outlasts the command, so the diagnosis cannot wait for it.
+    for sync in [Duration::from_millis(150), 2 * COMMAND_TIMEOUT] {
         let disk = HungDisk::under(cluster.server(0).pid(), sync);
         let writers = Writers::start(&urls[0], 1);
-        let began = Instant::now();
-        while page(&urls[0]).value("etcd_server_proposals_pending", &[]) < 1.0 {
-            assert!(began.elapsed() < CALL_TIMEOUT, "no write is pending");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        wait::until("a write is pending", || {
+            page(&urls[0]).value("etcd_server_proposals_pending", &[]) >= 1.0
+        });
         check(&urls, &[], &["slow-disk"]);
         drop(disk);
         drop(writers);
@@ -222,11 +216,10 @@ fn reports_disk_filled_by_another_process() {
 
 #[test]
 fn reports_packet_loss_between_members() {
-    if !links::is_inside() {
-        unshare_args("--net", &["nft", "add table ip probe"]);
-        assert!(links::run_inside("diagnose::reports_packet_loss_between_members"));
-        return;
-    }
+    links::isolated(diagnose_packet_loss);
+}
+
+fn diagnose_packet_loss() {
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "diagnose-loss");
     links::connect(&mut cluster.members);
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));

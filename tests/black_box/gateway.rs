@@ -21,8 +21,6 @@ use serde_json::Value;
 use tungstenite::{Message, WebSocket};
 
 const REQUESTS: usize = 600;
-/// Timeout when polling for a background effect, such as connection cleanup.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A single-member cluster and an HTTP connection to it.
 struct SingleMember {
@@ -510,9 +508,7 @@ fn http_can_use_separate_listeners() {
         let refused = member.connection.send(&Request::new("GET", "/version"));
         assert!(refused.is_err(), "{refused:?}");
         // The client URL still serves gRPC, which etcd's gateway needs as its backend.
-        let deadline = Instant::now() + PATIENCE;
-        while !curl(&["--http2-prior-knowledge"], &member.url, "{}").ends_with(" 415 2") {
-            assert!(Instant::now() < deadline, "the client URL does not serve gRPC");
-        }
+        let ask = || curl(&["--http2-prior-knowledge"], &member.url, "{}");
+        wait::until_value("the client URL serves gRPC", ask, |answer| answer.ends_with(" 415 2"));
     }
 }

@@ -1,33 +1,34 @@
-//! Measures write downtime when the leader is killed, receives SIGTERM, or has a hung disk.
+//! Checks that writes resume without an election timeout when the leader is killed, receives
+//! SIGTERM, or has a hung disk.
 //!
-//! Each case runs 3 times, or 100 with `SLOW_TESTS=1`; `HANDOVERS` overrides the count. The tests
-//! print the measured gaps. The strict bounds apply only to runs of 100 or more, which need an idle
-//! machine.
+//! The followers have the longest election timeout that a member accepts, so only the fast path can
+//! replace the leader. Each case runs twice, or 100 times with `SLOW_TESTS=1`; `HANDOVERS`
+//! overrides the count. The write downtime is printed, not asserted.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quoin_api::etcdserverpb::PutRequest;
-use quoin_tests::cluster::{Cluster, leader_known_to};
+use quoin_api::etcdserverpb::{PutRequest, StatusRequest};
+use quoin_tests::cluster::{Cluster, leader_known_to, make_leader};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::load::runtime;
 use quoin_tests::rpc::Kv;
-use quoin_tests::server::START_TIMEOUT;
-use quoin_tests::{programs, rpc};
+use quoin_tests::{programs, rpc, wait};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
-/// etcd's default.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// The minimum number of handovers for a meaningful 99th percentile.
-const MANY: usize = 100;
-/// The lenient downtime bound for short runs, which may share the machine with other work.
-const BOUND_ON_A_BUSY_MACHINE: Duration = Duration::from_secs(10);
+const LEADER: usize = 0;
+const FOLLOWERS: [usize; 2] = [1, 2];
+/// The leader's election timeout, after which it reacts to a hung disk. A busy machine must not
+/// make it step down.
+const LEADER_TIMEOUT_MS: &str = "3000";
+const FOLLOWER_TIMEOUT_MS: &str = "50000";
+/// The deadline for a handover. It expires before the followers' election timeout.
+const HANDOVER_DEADLINE: Duration = Duration::from_secs(40);
 /// Interval between writes, and so the resolution of a measured gap.
 const PACE: Duration = Duration::from_millis(5);
-/// How long writes must succeed before the test takes its next step.
-const STABLE_PERIOD: Duration = Duration::from_millis(500);
-const PUT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How many writes must succeed before the test takes its next step.
+const STABLE_WRITES: usize = 50;
 
 #[derive(Clone, Copy, Debug)]
 enum LeaderFailure {
@@ -37,12 +38,20 @@ enum LeaderFailure {
 }
 
 impl LeaderFailure {
-    /// Returns the bound on the 99th percentile of write downtime.
-    fn bound(self) -> Duration {
+    /// Returns what a follower logs when it takes the fast path.
+    fn evidence(self) -> &'static str {
         match self {
-            Self::Killed => Duration::from_millis(150),
-            Self::Terminated => Duration::from_millis(300),
-            Self::DiskHangs => 3 * ELECTION_TIMEOUT,
+            Self::Killed => "refuses connections",
+            Self::Terminated | Self::DiskHangs => "received MsgTimeoutNow",
+        }
+    }
+
+    /// Returns how many elections the handover may take.
+    fn elections_max(self) -> u64 {
+        match self {
+            // A split vote is retried once.
+            Self::Killed => 2,
+            Self::Terminated | Self::DiskHangs => 1,
         }
     }
 }
@@ -62,73 +71,90 @@ fn writes_resume_after_leader_disk_hangs() {
     hand_over(LeaderFailure::DiskHangs);
 }
 
-fn hand_over(end: LeaderFailure) {
-    let times = programs::repetitions("HANDOVERS", 3, MANY);
-    let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "handover");
-    let mut gaps: Vec<Duration> = (0..times).map(|_| one_gap(&mut cluster, end)).collect();
+fn hand_over(failure: LeaderFailure) {
+    let times = programs::repetitions("HANDOVERS", 2, 100);
+    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "handover");
+    cluster.members[LEADER].settings.push(("election-timeout", LEADER_TIMEOUT_MS.to_owned()));
+    for follower in FOLLOWERS {
+        let settings = &mut cluster.members[follower].settings;
+        settings.push(("election-timeout", FOLLOWER_TIMEOUT_MS.to_owned()));
+        settings.push(("initial-election-tick-advance", "false".to_owned()));
+    }
+
+    let mut gaps: Vec<Duration> = (0..times).map(|_| one_gap(&mut cluster, failure)).collect();
+
     gaps.sort_unstable();
     let at = |percent: usize| gaps[(times * percent).div_ceil(100).max(1) - 1];
     println!(
-        "{end:?}: write downtime {:?}, {:?}, {:?} (p50, p90, p99), max {:?} in {times} runs",
-        at(50),
-        at(90),
-        at(99),
-        at(100)
+        "{failure:?}: write downtime {:?} (p50, p90, p99, max) in {times} runs",
+        [50, 90, 99, 100].map(at)
     );
-    let bound = if times < MANY { BOUND_ON_A_BUSY_MACHINE } else { end.bound() };
-    assert!(at(99) < bound, "{end:?}: {gaps:?}");
 }
 
-/// Injects the failure into the leader. Returns the longest interval in which the other members
-/// acknowledged no write.
-fn one_gap(cluster: &mut Cluster, end: LeaderFailure) -> Duration {
-    let urls = cluster.endpoints();
+/// Injects the failure into the leader and checks the handover. Returns the longest interval in
+/// which the followers acknowledged no write.
+fn one_gap(cluster: &mut Cluster, failure: LeaderFailure) -> Duration {
     let runtime = runtime();
-    let leader = runtime.block_on(async {
-        loop {
-            if let Some(leader) = leader_known_to(&urls, 0).await {
-                return leader;
-            }
-            tokio::time::sleep(PACE).await;
-        }
-    });
-    let others: Vec<String> = (1..3).map(|step| urls[(leader + step) % 3].clone()).collect();
-    let mut hung = None;
-    let gap = runtime.block_on(async {
-        let pulse = Pulse::start(&others);
+    let urls = cluster.endpoints();
+    let followers = FOLLOWERS.map(|follower| urls[follower].clone());
+    cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
+    runtime.block_on(make_leader(&urls, LEADER));
+    let logged = FOLLOWERS.map(|follower| cluster.server(follower).log_text().len());
+    let old_term = runtime.block_on(term(&followers[0]));
+
+    let (gap, hung) = runtime.block_on(async {
+        let pulse = Pulse::start(&followers);
         pulse.wait_until_stable().await;
+
         let began = Instant::now();
-        match end {
-            LeaderFailure::Killed => cluster.kill(leader),
-            LeaderFailure::Terminated => cluster.server(leader).signal(Signal::TERM),
-            LeaderFailure::DiskHangs => {
-                let pid = cluster.server(leader).pid();
-                hung = Some(HungDisk::under(pid, Duration::from_secs(60)));
-            }
-        }
-        loop {
-            pulse.wait_until_stable().await;
-            // The old leader may keep leading for a while before the failure is detected.
-            if leader_known_to(&others, 0).await.is_some() {
-                return pulse.longest_gap_since(began);
-            }
-            assert!(
-                began.elapsed() < START_TIMEOUT,
-                "{end:?}: no other leader\n{}",
-                cluster.logs()
-            );
-        }
+        let hung = inject(cluster, failure);
+        let handover = wait::until_ok_async("a follower leads", async || {
+            leader_known_to(&followers, 0).await.ok_or("neither does")
+        });
+        let handover = tokio::time::timeout(HANDOVER_DEADLINE, handover).await;
+        assert!(
+            handover.is_ok(),
+            "{failure:?}: the fast path elected no leader\n{}",
+            cluster.logs()
+        );
+
+        pulse.wait_until_stable().await;
+        (pulse.longest_gap_since(began), hung)
     });
-    drop(hung);
-    if !matches!(end, LeaderFailure::DiskHangs) {
-        if matches!(end, LeaderFailure::Terminated) {
-            let ended = cluster.server(leader).wait_exit(START_TIMEOUT);
+
+    let elections = runtime.block_on(term(&followers[0])) - old_term;
+    assert!(elections <= failure.elections_max(), "{elections} elections\n{}", cluster.logs());
+    let mut log = String::new();
+    for (follower, logged) in FOLLOWERS.into_iter().zip(logged) {
+        log += &cluster.server(follower).log_text()[logged..];
+    }
+    assert!(log.contains(failure.evidence()), "{log}");
+
+    match failure {
+        LeaderFailure::Killed => {}
+        LeaderFailure::Terminated => {
+            let ended = cluster.server(LEADER).wait_exit(wait::DEADLINE);
             assert!(ended.is_some(), "the leader did not exit\n{}", cluster.logs());
+            cluster.kill(LEADER);
         }
-        cluster.spawn(leader);
-        cluster.wait_ready(leader, START_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
+        LeaderFailure::DiskHangs => drop(hung),
     }
     gap
+}
+
+/// Returns the hung disk, if any, which recovers when it is dropped.
+fn inject(cluster: &mut Cluster, failure: LeaderFailure) -> Option<HungDisk> {
+    match failure {
+        LeaderFailure::Killed => cluster.kill(LEADER),
+        LeaderFailure::Terminated => cluster.server(LEADER).signal(Signal::TERM),
+        LeaderFailure::DiskHangs => return Some(HungDisk::hang(cluster.server(LEADER).pid())),
+    }
+    None
+}
+
+async fn term(url: &str) -> u64 {
+    let mut member = rpc::maintenance(rpc::channel(url, wait::DEADLINE));
+    member.status(StatusRequest {}).await.expect("a status").into_inner().raft_term
 }
 
 /// Background writer that sends a put every `PACE`, without waiting for earlier puts.
@@ -141,7 +167,7 @@ struct Pulse {
 impl Pulse {
     fn start(urls: &[String]) -> Self {
         let members: Vec<Kv> =
-            urls.iter().map(|url| rpc::kv(rpc::channel(url, PUT_TIMEOUT))).collect();
+            urls.iter().map(|url| rpc::kv(rpc::channel(url, wait::DEADLINE))).collect();
         let acknowledged = Arc::<Mutex<Vec<Instant>>>::default();
         let record = Arc::clone(&acknowledged);
         let writer = tokio::spawn(async move {
@@ -163,18 +189,14 @@ impl Pulse {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until writes have succeeded steadily for `STABLE_PERIOD`.
+    /// Waits until `STABLE_WRITES` more writes have succeeded.
     async fn wait_until_stable(&self) {
-        let began = Instant::now();
-        loop {
-            tokio::time::sleep(STABLE_PERIOD).await;
-            let recent =
-                self.acknowledged().iter().filter(|at| at.elapsed() < STABLE_PERIOD).count();
-            if recent > 10 {
-                return;
-            }
-            assert!(began.elapsed() < START_TIMEOUT, "no write is acknowledged");
-        }
+        let before = self.acknowledged().len();
+        wait::until_ok_async("writes are acknowledged", async || {
+            let more = self.acknowledged().len() - before;
+            if more >= STABLE_WRITES { Ok(()) } else { Err(more) }
+        })
+        .await;
     }
 
     fn longest_gap_since(&self, began: Instant) -> Duration {

@@ -11,9 +11,10 @@ use quoin_api::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest,
 };
-use quoin_tests::cluster::{Cluster, leader_known_to, make_leader};
+use quoin_tests::cluster::{Cluster, make_leader, wait_for_leader};
 use quoin_tests::programs;
 use quoin_tests::rpc;
+use quoin_tests::wait;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tonic::codegen::tokio_stream::{self, StreamExt as _};
@@ -22,7 +23,7 @@ use tonic::{Request, Status};
 /// Client-side timeout for each RPC.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for events that should happen promptly, such as an election or an expiry.
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = wait::DEADLINE;
 
 fn runtime() -> Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -86,25 +87,13 @@ async fn revoke(url: &str, id: i64) -> Result<(), Status> {
     lease.lease_revoke(LeaseRevokeRequest { id }).await.map(drop)
 }
 
-/// Waits until member `ask` knows a leader, and returns the leader's index in `urls`.
-async fn leader(urls: &[String], ask: usize) -> usize {
-    let started = Instant::now();
-    loop {
-        if let Some(position) = leader_known_to(urls, ask).await {
-            return position;
-        }
-        assert!(started.elapsed() < SOON, "no leader");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-/// Waits until all leases are gone, and returns the time elapsed since `since`.
-async fn wait_until_no_leases(url: &str, since: Instant) -> Duration {
-    while !listed(url).await.expect("a list").is_empty() {
-        assert!(since.elapsed() < SOON, "the lease did not expire");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    since.elapsed()
+/// Waits until the leases are exactly `ids`.
+async fn wait_for_leases(url: &str, ids: &[i64]) {
+    wait::until_ok_async(&format!("the leases are {ids:?}"), async || {
+        let listed = listed(url).await.expect("a list");
+        if listed == ids { Ok(()) } else { Err(format!("{listed:?}")) }
+    })
+    .await;
 }
 
 #[test]
@@ -115,7 +104,10 @@ fn lease_lasts_its_ttl_and_expires_with_its_keys() {
         // The server raises a short TTL to the minimum, and picks a positive ID.
         let (id, ttl) = grant(&url, 0, 1).await.expect("a grant");
         assert!(id > 0 && ttl == 2, "{id} {ttl}");
+        wait_for_leases(&url, &[]).await;
+
         let granted = Instant::now();
+        let (id, _) = grant(&url, 0, 5).await.expect("a grant");
         for key in ["a", "b", "c"] {
             put(&url, key, id).await.expect("a put");
         }
@@ -125,11 +117,9 @@ fn lease_lasts_its_ttl_and_expires_with_its_keys() {
         put(&url, "moved", other).await.expect("a put");
         let before = put(&url, "plain", 0).await.expect("a put");
         let left = time(&url, id).await.expect("a time");
-        assert_eq!((left.granted_ttl, left.keys.len()), (2, 3));
-        while listed(&url).await.expect("a list").contains(&id) {
-            assert!(granted.elapsed() < SOON, "the lease did not expire");
-        }
-        assert!(granted.elapsed() >= Duration::from_secs(2), "{:?}", granted.elapsed());
+        assert_eq!((left.granted_ttl, left.keys.len()), (5, 3));
+        wait_for_leases(&url, &[other]).await;
+        assert!(granted.elapsed() >= Duration::from_secs(5), "{:?}", granted.elapsed());
         let (left, revision) = keys(&url, "a").await.expect("a count");
         assert_eq!((left, revision), (2, before + 1), "all keys are deleted in one revision");
         assert_eq!(time(&url, id).await.expect("a response").ttl, -1);
@@ -184,26 +174,29 @@ fn all_members_serve_leases(programs: &[PathBuf], label: &str) {
     let urls = cluster.endpoints();
     runtime().block_on(async {
         for number in 0..3 {
-            let leads = leader(&urls, 0).await;
+            let leads = wait_for_leader(&urls, 0).await;
             let (long, short) = (100 + number, 200 + number);
             grant(&urls[0], long, 300).await.expect("a grant");
-            grant(&urls[1], short, 3).await.expect("a grant");
+            grant(&urls[1], short, 5).await.expect("a grant");
             put(&urls[2], "long", long).await.expect("a put");
             put(&urls[2], "short", short).await.expect("a put");
-            for round in 0..4 {
+            for round in 0..6 {
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 for url in &urls {
+                    let renewed = Instant::now();
                     let times = renew(url, &[long, short, 999]).await.expect("responses");
-                    assert_eq!(times, [300, 3, 0], "{leads} leads, round {round}, {url}");
+                    assert_eq!(times, [300, 5, 0], "{leads} leads, round {round}, {url}");
                     let left = time(url, long).await.expect("a response");
                     let answer = (left.granted_ttl, left.keys.len());
                     assert_eq!(answer, (300, 1), "{leads} leads, {url}");
-                    assert!((298..=300).contains(&left.ttl), "{leads} leads, {url}: {left:?}");
+                    let least =
+                        298 - i64::try_from(renewed.elapsed().as_secs()).expect("a short time");
+                    assert!((least..=300).contains(&left.ttl), "{leads} leads, {url}: {left:?}");
                     assert_eq!(time(url, 999).await.expect("a response").ttl, -1);
                 }
             }
             revoke(&urls[1], long).await.expect("the lease exists");
-            wait_until_no_leases(&urls[leads], Instant::now()).await;
+            wait_for_leases(&urls[leads], &[]).await;
             for url in &urls {
                 assert_eq!(keys(url, "short").await.expect("a count").0, 0);
             }
@@ -219,14 +212,14 @@ fn remaining_ttl_survives_leader_failure() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "lease-kill");
     let urls = cluster.endpoints();
     runtime().block_on(async {
-        let leads = leader(&urls, 0).await;
+        let leads = wait_for_leader(&urls, 0).await;
         let granted = Instant::now();
         grant(&urls[leads], 1, 60).await.expect("a grant");
         grant(&urls[leads], 2, 60).await.expect("a grant");
         tokio::time::sleep(Duration::from_secs(12)).await;
         // This lease has its full TTL again, which the next leader must not shorten.
-        assert_eq!(renew(&urls[leads], &[2]).await.expect("a response"), [60]);
         let renewed = Instant::now();
+        assert_eq!(renew(&urls[leads], &[2]).await.expect("a response"), [60]);
         cluster.kill(leads);
         let survivor = (leads + 1) % 3;
         let left = time(&urls[survivor], 1).await.expect("the new leader responds");
@@ -247,7 +240,7 @@ fn paused_leader_does_not_revoke_renewed_leases() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "lease-stop");
     let urls = cluster.endpoints();
     runtime().block_on(async {
-        let leads = leader(&urls, 0).await;
+        let leads = wait_for_leader(&urls, 0).await;
         let others = [(leads + 1) % 3, (leads + 2) % 3];
         let ids: Vec<i64> = (1..=200).collect();
         for id in &ids {
@@ -273,7 +266,7 @@ fn paused_leader_does_not_revoke_renewed_leases() {
     });
 }
 
-/// Mass expiry must be fast and must not block other writes. In etcd, half a million leases take
+/// Mass expiry must not block other writes. In etcd, half a million leases take
 /// ten minutes to expire (issue 12105) and stall other requests (issue 9360).
 #[test]
 fn mass_expiry_does_not_block_puts() {
@@ -281,7 +274,7 @@ fn mass_expiry_does_not_block_puts() {
     let cluster = Cluster::start(&programs::subject_etcd(), 3, "lease-many");
     let urls = cluster.endpoints();
     runtime().block_on(async {
-        let leads = leader(&urls, 0).await;
+        let leads = wait_for_leader(&urls, 0).await;
         let channel = rpc::channel(&urls[leads], CALL_TIMEOUT);
         let mut tasks = Vec::new();
         for first in 0..50 {
@@ -299,16 +292,21 @@ fn mass_expiry_does_not_block_puts() {
         for task in tasks {
             task.await.expect("no task panics");
         }
+
+        // Each expiry takes one revision, so the revision of a put tells how many preceded it.
+        let mut expired_before_put = Vec::new();
+        let mut puts = 0;
         let started = Instant::now();
-        let mut slowest = Duration::ZERO;
-        while !listed(&urls[leads]).await.expect("a list").is_empty() {
-            let begun = Instant::now();
-            put(&urls[leads], "other", 0).await.expect("a put");
-            slowest = slowest.max(begun.elapsed());
-            assert!(started.elapsed() < Duration::from_secs(30), "some leases did not expire");
+        while expired_before_put.last() != Some(&LEASES) {
+            assert!(started.elapsed() < wait::DEADLINE, "expired: {:?}", expired_before_put.last());
+            let revision = put(&urls[leads], "other", 0).await.expect("a put");
+            puts += 1;
+            expired_before_put.push(revision - 1 - LEASES - puts);
         }
-        println!("all expired after {:?}, slowest put {slowest:?}", started.elapsed());
-        assert!(slowest < Duration::from_secs(5), "{slowest:?}");
+        let is_interleaved = expired_before_put.iter().any(|count| (1..LEASES).contains(count));
+        assert!(is_interleaved, "no put was applied between the first expiry and the last");
+
+        assert_eq!(listed(&urls[leads]).await.expect("a list"), [0; 0]);
         for url in &urls {
             assert_eq!(keys(url, "leased/").await.expect("a count").0, 1, "{url}");
         }

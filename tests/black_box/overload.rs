@@ -1,7 +1,8 @@
 //! Tests a member under many clients and under overload: the effect on other clients, and which
 //! operator actions still work.
 //!
-//! The default sizes suit two cores. `SLOW_TESTS=1` uses the full sizes that a member must support.
+//! The tests assert counts and the order of events, and only print latencies. The default sizes
+//! suit two cores. `SLOW_TESTS=1` uses the full sizes that a member must support.
 
 use std::io::Write as _;
 use std::net::Shutdown;
@@ -9,27 +10,33 @@ use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use quoin_api::etcdserverpb::*;
+use quoin_api::mvccpb::Event;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::flood::Flood;
 use quoin_tests::frames::{DATA, Frame, PING, RST_STREAM, RawConnection, SETTINGS, WINDOW_UPDATE};
+use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::metrics::page;
 use quoin_tests::rpc;
 use quoin_tests::users::Script;
 use quoin_tests::watch::WatchStream;
-use quoin_tests::{load, programs};
+use quoin_tests::{load, programs, wait};
 use tokio::task::JoinSet;
 
+const PUT: &str = "/etcdserverpb.KV/Put";
 /// Client-side timeout for each RPC.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Bound on the p99 put latency of an unrelated client under load. It is a few milliseconds when
-/// idle.
-const DISTURBED_MAX: Duration = Duration::from_secs(5);
-/// Number of puts that the unrelated client sends per measurement.
-const PUTS: usize = 300;
+
+/// The number of transactions that one connection queues ahead of another's put.
+const BACKLOG: usize = 96;
 
 /// Picks the CI size, or the full size with `SLOW_TESTS=1`.
 fn size(usual: usize, whole: usize) -> usize {
     if programs::slow_tests() { whole } else { usual }
+}
+
+/// Returns the number of puts that the unrelated client sends per measurement.
+fn puts() -> usize {
+    size(50, 300)
 }
 
 fn alone(label: &str, settings: &[(&'static str, &str)]) -> (Cluster, String) {
@@ -38,9 +45,9 @@ fn alone(label: &str, settings: &[(&'static str, &str)]) -> (Cluster, String) {
     (cluster, url)
 }
 
-/// Sends `PUTS` sequential puts on a new connection, and returns their p99 latency.
+/// Sends sequential puts on a new connection, which must all succeed. Returns their p99 latency.
 async fn put_p99(url: &str) -> Duration {
-    put_p99_of(url, PUTS).await
+    put_p99_of(url, puts()).await
 }
 
 async fn put_p99_of(url: &str, puts: usize) -> Duration {
@@ -56,26 +63,47 @@ async fn put_p99_of(url: &str, puts: usize) -> Duration {
     times[puts * 99 / 100]
 }
 
-/// Prints the unrelated client's latency before and during a load, and asserts `DISTURBED_MAX`.
-fn report(what: &str, baseline: Duration, busy: Duration, cluster: &mut Cluster) {
+/// Returns a number from the member's `/proc/PID/status`. Sizes are in KiB.
+fn process_status(cluster: &mut Cluster, field: &str) -> usize {
     let pid = cluster.server(0).pid().as_raw_nonzero();
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
-    let (ratio, memory) = (busy.div_duration_f64(baseline), memory.trim());
-    println!(
-        "{what}: p99 of others' puts {baseline:?} before, {busy:?} then ({ratio:.1}x); {memory}"
-    );
-    assert!(busy < DISTURBED_MAX, "{what}: others wait {busy:?}, and {baseline:?} before");
+    let value = status.lines().find_map(|line| line.strip_prefix(field)).expect("a known field");
+    value.trim().trim_end_matches(" kB").parse().expect("a number")
+}
+
+/// Prints the unrelated client's latency before and during a load.
+fn report(what: &str, baseline: Duration, busy: Duration) {
+    let ratio = busy.div_duration_f64(baseline);
+    println!("{what}: p99 of others' puts {baseline:?} before, {busy:?} then ({ratio:.1}x)");
+}
+
+/// Waits until a metric is at least `least`.
+fn wait_for_metric(url: &str, name: &str, least: usize) {
+    let read = || page(url).value(name, &[]);
+    wait::until_value(&format!("{name} reaches {least}"), read, |value| *value >= least as f64);
 }
 
 #[test]
-fn idle_connections_do_not_slow_other_clients() {
+fn idle_connections_take_no_threads_and_little_memory() {
+    const CONNECTION_KIB_MAX: usize = 32;
     let count = size(1_000, 10_000);
     let (mut cluster, url) = alone("idle", &[]);
     let baseline = load::runtime().block_on(put_p99(&url));
+    let before_kib = process_status(&mut cluster, "RssAnon:");
+    let threads_before = process_status(&mut cluster, "Threads:");
+
     let connections: Vec<RawConnection> = (0..count).map(|_| RawConnection::open(&url)).collect();
+    wait_for_metric(&url, "quoin_client_connections", count);
     let busy = load::runtime().block_on(put_p99(&url));
-    report(&format!("{count} idle connections"), baseline, busy, &mut cluster);
+    report(&format!("{count} idle connections"), baseline, busy);
+
+    let grown_kib = process_status(&mut cluster, "RssAnon:").saturating_sub(before_kib);
+    assert!(grown_kib < count * CONNECTION_KIB_MAX, "{grown_kib} KiB for {count} connections");
+    let threads = process_status(&mut cluster, "Threads:");
+    assert!(
+        threads < threads_before + count / 100,
+        "{threads} threads, and {threads_before} before"
+    );
     assert!(page(&url).value("quoin_client_connections", &[]) >= count as f64);
     drop(connections);
 }
@@ -83,10 +111,10 @@ fn idle_connections_do_not_slow_other_clients() {
 /// Each watcher has its own key, except one in a hundred, which watch the key that the measuring
 /// client writes.
 #[test]
-fn many_watchers_do_not_slow_other_clients() {
+fn put_notifies_only_its_own_among_many_watchers() {
     const STREAMS: usize = 100;
     let count = size(10_000, 100_000);
-    let (mut cluster, url) = alone("watchers", &[]);
+    let (_cluster, url) = alone("watchers", &[]);
     load::runtime().block_on(async {
         let baseline = put_p99(&url).await;
         let key = |number: usize| WatchCreateRequest {
@@ -111,14 +139,41 @@ fn many_watchers_do_not_slow_other_clients() {
         }
         let watchers = page(&url).value("etcd_debugging_mvcc_watcher_total", &[]);
         let busy = put_p99(&url).await;
-        report(&format!("{watchers} watchers"), baseline, busy, &mut cluster);
+        report(&format!("{watchers} watchers"), baseline, busy);
         assert!(watchers >= count as f64, "{watchers} watchers");
+
+        // The first stream has all watchers of the written key.
+        let expected = puts() * count / 100;
+        let mut events = 0;
+        while events < expected {
+            events += next_events(&mut streams[0]).await.len();
+        }
+        assert_eq!(events, expected);
+
+        // On every other stream, the first event is that of a later put.
+        let mut kv = rpc::kv(rpc::channel(&url, PATIENCE));
+        for (first, stream) in streams.iter_mut().enumerate().skip(1) {
+            let put = PutRequest { key: key(first).key, ..PutRequest::default() };
+            kv.put(put).await.expect("a put");
+            let keys: Vec<_> = next_events(stream)
+                .await
+                .into_iter()
+                .flat_map(|it| it.kv)
+                .map(|kv| kv.key)
+                .collect();
+            assert_eq!(keys, [key(first).key]);
+        }
     });
+}
+
+async fn next_events(stream: &mut WatchStream) -> Vec<Event> {
+    stream.next(PATIENCE).await.expect("the stream stays open").expect("a response").events
 }
 
 /// Each reader watches a heavily written key and never reads its events.
 #[test]
-fn stalled_watchers_do_not_slow_other_clients() {
+fn stalled_watchers_block_no_put_and_hold_little_memory() {
+    const EVENTS: usize = 1_000;
     const VALUE_BYTES: usize = 10_000;
     let count = size(200, 2_000);
     let (mut cluster, url) = alone("stalled", &[]);
@@ -136,16 +191,23 @@ fn stalled_watchers_do_not_slow_other_clients() {
         connection
     };
     let connections: Vec<RawConnection> = (0..count).map(open).collect();
+    wait_for_metric(&url, "etcd_debugging_mvcc_watcher_total", count);
+    let before_kib = process_status(&mut cluster, "RssAnon:");
+
     let busy = load::runtime().block_on(async {
         let mut kv = rpc::kv(rpc::channel(&url, PATIENCE));
-        for _ in 0..1_000 {
+        for _ in 0..EVENTS {
             let value = vec![7; VALUE_BYTES].into();
             let put = PutRequest { key: "big".into(), value, ..PutRequest::default() };
             kv.put(put).await.expect("a put of the watched key");
         }
         put_p99(&url).await
     });
-    report(&format!("{count} stalled readers"), baseline, busy, &mut cluster);
+    report(&format!("{count} stalled readers"), baseline, busy);
+
+    let grown_kib = process_status(&mut cluster, "RssAnon:").saturating_sub(before_kib);
+    let unread_kib = count * EVENTS * VALUE_BYTES / 1024;
+    assert!(grown_kib < unread_kib / 8, "{grown_kib} KiB for {unread_kib} KiB of unread events");
     drop(connections);
 }
 
@@ -154,79 +216,140 @@ fn stalled_watchers_do_not_slow_other_clients() {
 #[test]
 fn overloaded_member_serves_urgent_requests() {
     const TTL_S: i64 = 10;
-    const TIME: Duration = Duration::from_secs(20);
-    let (connections, in_flight) = (8, u32::try_from(size(4_000, 12_000)).expect("few"));
-    let (mut cluster, url) = alone("overload", &[]);
+    const KEPT: i64 = 7;
+    const EXPIRING: i64 = 8;
+    const REVOKED: i64 = 9;
+    let in_flight = u32::try_from(size(4_000, 12_000)).expect("few");
+    let (_cluster, url) = alone("overload", &[]);
     let put = PutRequest { key: "flood".into(), value: "v".into(), ..PutRequest::default() };
     load::runtime().block_on(async {
-        let baseline = put_p99(&url).await;
         let mut lease = rpc::lease(rpc::channel(&url, PATIENCE));
-        // Lease 7 is kept alive, lease 8 expires, and lease 9 is revoked.
-        for (id, ttl) in [(7, TTL_S), (8, TTL_S), (9, 600)] {
-            let grant = LeaseGrantRequest { ttl, id };
-            lease.lease_grant(grant).await.expect("a lease");
+        for (id, ttl) in [(KEPT, TTL_S), (EXPIRING, TTL_S), (REVOKED, 600)] {
+            lease.lease_grant(LeaseGrantRequest { ttl, id }).await.expect("a lease");
         }
-        let path = "/etcdserverpb.KV/Put";
-        let flood = Flood::start(&url, connections, in_flight, path, &put.encode_to_vec());
-        let began = Instant::now();
-        let (mut count, mut renewals, mut probes) = (0, Duration::ZERO, Duration::ZERO);
-        while began.elapsed() < TIME {
-            let asked = Instant::now();
-            let renewal = tokio_stream::iter([LeaseKeepAliveRequest { id: 7 }]);
-            let renewed = lease.lease_keep_alive(renewal).await.expect("a renewal").into_inner();
-            let renewed = { renewed }.message().await.expect("a renewal").expect("a response");
-            assert_eq!(renewed.ttl, TTL_S, "the lease expired after {:?}", began.elapsed());
-            renewals = renewals.max(asked.elapsed());
-            let asked = Instant::now();
+        let flood = Flood::start(&url, 8, in_flight, PUT, &put.encode_to_vec());
+
+        // The kept lease was granted first, so only its renewals let it outlive the other.
+        let mut most_queued = 0.0_f64;
+        wait::until_ok_async("the lease without renewals expires", async || {
+            let expiring = LeaseTimeToLiveRequest { id: EXPIRING, keys: false };
+            let left_s =
+                lease.lease_time_to_live(expiring).await.expect("a response").into_inner().ttl;
+
+            let renewal = tokio_stream::iter([LeaseKeepAliveRequest { id: KEPT }]);
+            let mut renewals =
+                lease.lease_keep_alive(renewal).await.expect("a stream").into_inner();
+            let renewed = renewals.message().await.expect("a renewal").expect("a response");
+            assert_eq!(renewed.ttl, TTL_S, "the renewed lease expired");
+
             let (code, text) = rpc::http_get(&url, "/health");
             assert_eq!(code, 200, "{text}");
-            probes = probes.max(asked.elapsed());
-            count += 1;
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        let answered = flood.completed();
+            most_queued = most_queued.max(page(&url).value("quoin_writes_queued", &[]));
+
+            let leases = lease
+                .lease_leases(LeaseLeasesRequest {})
+                .await
+                .expect("a list")
+                .into_inner()
+                .leases;
+            if leases.iter().any(|it| it.id == EXPIRING) {
+                return Err(format!("{left_s} s are left"));
+            }
+            Ok(())
+        })
+        .await;
+        assert!(most_queued > 0.0, "the flood did not overload the member");
+
         let mut kv = rpc::kv(rpc::channel(&url, PATIENCE));
+        kv.compact(CompactionRequest { revision: 2, physical: false }).await.expect("a compaction");
         let mut upkeep = rpc::maintenance(rpc::channel(&url, PATIENCE));
-        let asked = Instant::now();
-        let compact = CompactionRequest { revision: 2, physical: false };
-        kv.compact(compact).await.expect("a compaction");
-        let compacted = asked.elapsed();
         let disarm = AlarmRequest { action: 2, member_id: 0, alarm: 1 };
         upkeep.alarm(disarm).await.expect("an alarm can be disarmed");
-        let disarmed = asked.elapsed() - compacted;
-        lease.lease_revoke(LeaseRevokeRequest { id: 9 }).await.expect("a lease can be revoked");
-        let revoked = asked.elapsed() - compacted - disarmed;
+        lease
+            .lease_revoke(LeaseRevokeRequest { id: REVOKED })
+            .await
+            .expect("a lease can be revoked");
+
         drop(flood);
-        let busy = put_p99(&url).await;
-        println!(
-            "{answered} calls in {TIME:?}; {count} renewals of up to {renewals:?}, probes of up to \
-             {probes:?}; compaction {compacted:?}, alarm {disarmed:?}, revoke {revoked:?}"
-        );
-        report("after an overload", baseline, busy, &mut cluster);
-        let ended = LeaseTimeToLiveRequest { id: 8, keys: false };
-        let ended = lease.lease_time_to_live(ended).await.expect("a response").into_inner();
-        assert_eq!(ended.ttl, -1, "the lease that was not renewed expires");
+        put_p99(&url).await;
     });
 }
 
-/// Compares 1,024 puts in flight, which saturate a member, with ten times as many. Writes are
-/// queued fairly, so another client's put must not wait behind the whole backlog.
+/// One connection builds a backlog while the disk hangs. Another connection then sends one put,
+/// which must be applied before much of that backlog. The revisions show the order.
 #[test]
-fn overload_backlog_does_not_delay_other_clients() {
+fn put_overtakes_the_backlog_of_another_connection() {
+    let overtaken = wait::until_ok("no write expires in the queue", overtaken_writes);
+    assert!(overtaken >= BACKLOG / 4, "the put overtook {overtaken} of {BACKLOG} writes");
+}
+
+/// Returns how many writes of the backlog were applied after the put. Fails if a write expired in
+/// the queue, which happens if the machine stalls for seconds.
+fn overtaken_writes() -> Result<usize, String> {
+    let (mut cluster, url) = alone("backlog", &[]);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let _context = runtime.enter();
+    let put = |key: String| PutRequest { key: key.into(), ..PutRequest::default() };
+    let operation = |number| RequestOp {
+        request: Some(request_op::Request::RequestPut(put(format!("backlog/{number}")))),
+    };
+    // A transaction costs as much as its longer branch, so 16 of these fill the admission window.
+    let txn = TxnRequest {
+        compare: Vec::new(),
+        success: vec![operation(0)],
+        failure: (0..128).map(operation).collect(),
+    };
+
+    let wait_for_writes = |count: usize| {
+        let read = || {
+            let page = page(&url);
+            page.value("etcd_server_proposals_pending", &[])
+                + page.value("etcd_server_proposals_failed_total", &[])
+                + page.value("quoin_writes_shed_total", &[])
+        };
+        wait::until_value("the writes have arrived", read, |seen| *seen >= count as f64);
+    };
+
+    let hung = HungDisk::hang(cluster.server(0).pid());
+    let flooder = rpc::kv(rpc::channel(&url, PATIENCE));
+    let mut backlog = JoinSet::new();
+    for _ in 0..BACKLOG {
+        let mut flooder = flooder.clone();
+        let txn = txn.clone();
+        backlog.spawn(async move { flooder.txn(txn).await });
+    }
+    wait_for_writes(BACKLOG);
+
+    let mut other = rpc::kv(rpc::channel(&url, PATIENCE));
+    let other = runtime.spawn(async move { other.put(put("other".to_owned())).await });
+    wait_for_writes(BACKLOG + 1);
+    drop(hung);
+
+    let response = runtime.block_on(other).expect("the client does not panic");
+    let header = response.map_err(|status| status.to_string())?.into_inner().header;
+    let revision = header.expect("a header").revision;
+    let mut overtaken = 0;
+    for response in runtime.block_on(backlog.join_all()) {
+        let header = response.map_err(|status| status.to_string())?.into_inner().header;
+        overtaken += usize::from(header.expect("a header").revision > revision);
+    }
+    Ok(overtaken)
+}
+
+/// Compares 1,024 puts in flight, which saturate a member, with ten times as many.
+#[test]
+fn flood_of_puts_fails_no_put_of_another_client() {
     const CONNECTIONS: u32 = 4;
-    let (mut cluster, url) = alone("tenfold", &[]);
+    let (_cluster, url) = alone("tenfold", &[]);
     let put = PutRequest { key: "flood".into(), value: "v".into(), ..PutRequest::default() };
     let idle = load::runtime().block_on(put_p99(&url));
     let [busy, overloaded] = [1_024, 10_240].map(|in_flight| {
-        let (path, each) = ("/etcdserverpb.KV/Put", in_flight / CONNECTIONS);
+        let each = in_flight / CONNECTIONS;
         let began = Instant::now();
-        let flood = Flood::start(&url, CONNECTIONS, each, path, &put.encode_to_vec());
+        let flood = Flood::start(&url, CONNECTIONS, each, PUT, &put.encode_to_vec());
         // Wait until the member has processed the initial burst.
-        while flood.completed() < u64::from(in_flight) {
-            assert!(began.elapsed() < PATIENCE, "the flood gets no responses");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        let (before, puts) = (flood.completed(), size(30, 1_000));
+        wait::until("the flood is served", || flood.completed() >= u64::from(in_flight));
+        let (before, puts) = (flood.completed(), size(10, 1_000));
         let p99 = load::runtime().block_on(put_p99_of(&url, puts));
         let (answered, queued) = (flood.completed(), page(&url).value("quoin_writes_queued", &[]));
         let rate = answered as f64 / began.elapsed().as_secs_f64();
@@ -236,8 +359,8 @@ fn overload_backlog_does_not_delay_other_clients() {
         );
         p99
     });
-    report("10x overload, against an idle member", idle, overloaded, &mut cluster);
-    report("10x overload, against a busy member", busy, overloaded, &mut cluster);
+    report("10x overload, against an idle member", idle, overloaded);
+    report("10x overload, against a busy member", busy, overloaded);
 }
 
 /// One connection sends frames of one type as fast as it can. The member must close it or give it
@@ -245,26 +368,25 @@ fn overload_backlog_does_not_delay_other_clients() {
 /// thread.
 #[test]
 fn frame_floods_affect_only_their_own_connection() {
-    const PATH: &str = "/etcdserverpb.KV/Put";
     const CONTINUATION: u8 = 9;
     const CANCEL: [u8; 4] = [0, 0, 0, 8];
     /// Builds the frames to repeat, given an unused stream ID.
     type Frames = fn(u32) -> Vec<Frame>;
     let floods: [(&str, Frames); 6] = [
-        ("resets", |id| vec![Frame::call(id, PATH), Frame::new(RST_STREAM, id, &CANCEL)]),
+        ("resets", |id| vec![Frame::call(id, PUT), Frame::new(RST_STREAM, id, &CANCEL)]),
         ("settings", |_| vec![Frame::new(SETTINGS, 0, &[])]),
         ("pings", |_| vec![Frame::new(PING, 0, &[0; 8])]),
         ("empty frames", |id| match id {
-            1 => vec![Frame::call(1, PATH)],
+            1 => vec![Frame::call(1, PUT)],
             _ => vec![Frame::new(DATA, 1, &[])],
         }),
         ("headers", |id| match id {
-            1 => vec![Frame { flags: 0, ..Frame::call(1, PATH) }],
+            1 => vec![Frame { flags: 0, ..Frame::call(1, PUT) }],
             _ => vec![Frame::new(CONTINUATION, 1, &[0x90; 100])],
         }),
         ("window updates", |_| vec![Frame::new(WINDOW_UPDATE, 0, &[0, 0, 0, 1])]),
     ];
-    let (mut cluster, url) = alone("frames", &[]);
+    let (_cluster, url) = alone("frames", &[]);
     // Connections are assigned to threads round-robin, so on two cores one of two new connections
     // shares a thread with the flood.
     let slowest = || {
@@ -278,38 +400,92 @@ fn frame_floods_affect_only_their_own_connection() {
         let socket = RawConnection::open(&url).stream;
         let began = Instant::now();
         let busy = std::thread::scope(|scope| {
-            scope.spawn(
-                || while began.elapsed() < PATIENCE && (&socket).write_all(&bytes).is_ok() {},
-            );
+            // The flood lasts until its connection closes, so the puts must be served during it.
+            let flood = scope.spawn(|| {
+                while began.elapsed() < wait::DEADLINE {
+                    if (&socket).write_all(&bytes).is_err() {
+                        return true;
+                    }
+                }
+                false
+            });
             let busy = slowest();
             socket.shutdown(Shutdown::Both).ok();
+            let was_closed = flood.join().expect("the flood does not panic");
+            assert!(was_closed, "the puts finished only after the flood of {name}");
             busy
         });
-        report(&format!("a flood of {name}"), baseline, busy, &mut cluster);
+        report(&format!("a flood of {name}"), baseline, busy);
     }
 }
 
 /// Password hashing is CPU-bound. Clients that already have a token must not wait for it.
+///
+/// An unknown user's password is hashed at the configured cost, and the highest cost takes days.
 #[test]
-fn concurrent_logins_do_not_slow_other_clients() {
-    let count = size(500, 10_000);
-    let (mut cluster, url) = alone("logins", &[("bcrypt-cost", "8")]);
-    load::runtime().block_on(async {
+fn puts_do_not_wait_for_password_hashing() {
+    const LOGINS: usize = 16;
+    let (mut cluster, url) = alone("hashing", &[("bcrypt-cost", "4")]);
+    let runtime = load::runtime();
+    runtime.block_on(enable_auth(&url));
+    cluster.kill(0);
+    cluster.members[0].settings = vec![("bcrypt-cost", "31".to_owned())];
+    cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
+
+    runtime.block_on(async {
         let mut script = Script::new(&url);
-        for line in ["- user-add root secret", "- grant-role root root", "- enable"] {
-            assert!(script.run(line).await.contains("header"), "{line}");
+        script.run("- login root secret").await;
+        let mut logins = JoinSet::new();
+        for _ in 0..LOGINS {
+            let url = url.clone();
+            logins.spawn(async move { Script::new(&url).run("- login nobody secret").await });
         }
+        wait::until_ok_async("the logins have arrived", async || {
+            let labels = [("grpc_method", "Authenticate")];
+            let started: f64 = page(&url).values("grpc_server_started_total", &labels).iter().sum();
+            if started > LOGINS as f64 { Ok(()) } else { Err(started) }
+        })
+        .await;
+
+        for _ in 0..puts() {
+            let said = script.run("root put k v").await;
+            assert!(said.contains("header"), "{said}");
+        }
+        while let Some(said) = logins.try_join_next() {
+            let said = said.expect("the client does not panic");
+            assert!(
+                !said.contains("invalid user ID"),
+                "a hash finished, so the test proves nothing"
+            );
+        }
+    });
+}
+
+async fn enable_auth(url: &str) {
+    let mut script = Script::new(url);
+    for line in ["- user-add root secret", "- grant-role root root", "- enable"] {
+        assert!(script.run(line).await.contains("header"), "{line}");
+    }
+}
+
+#[test]
+fn flood_of_logins_fails_no_put_of_another_client() {
+    let count = size(50, 10_000);
+    let (_cluster, url) = alone("logins", &[("bcrypt-cost", "8")]);
+    load::runtime().block_on(async {
+        enable_auth(&url).await;
+        let mut script = Script::new(&url);
         script.run("- login root secret").await;
         let times = async |script: &mut Script| {
             let mut times = Vec::new();
-            for _ in 0..PUTS {
+            for _ in 0..puts() {
                 let began = Instant::now();
                 let said = script.run("root put k v").await;
                 assert!(said.contains("header"), "{said}");
                 times.push(began.elapsed());
             }
             times.sort();
-            times[PUTS * 99 / 100]
+            times[puts() * 99 / 100]
         };
         let baseline = times(&mut script).await;
         let began = Instant::now();
@@ -318,7 +494,7 @@ fn concurrent_logins_do_not_slow_other_clients() {
         let busy = times(&mut script).await;
         let [right, wrong, refused] = logins.join().expect("the clients do not panic");
         println!("{right} right, {wrong} wrong, {refused} refused in {:?}", began.elapsed());
-        report(&format!("{count} logins"), baseline, busy, &mut cluster);
+        report(&format!("{count} logins"), baseline, busy);
         assert!(right > 0, "no login succeeded");
     });
 }

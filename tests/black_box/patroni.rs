@@ -11,7 +11,6 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use quoin_tests::cluster::{Cluster, make_leader};
@@ -21,14 +20,12 @@ use quoin_tests::load::runtime;
 use quoin_tests::ports::free_port;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
+use quoin_tests::wait;
 use serde_json::Value;
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/patroni");
 /// `ttl` in `patroni.yml`.
 const TTL: Duration = Duration::from_secs(20);
-/// Timeout of each step, generous enough for a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(180);
-const POLL: Duration = Duration::from_millis(250);
 const LEADER_KEY: &str = "/service/pair/leader";
 /// A member logs these when the witness's record gains and loses a grant.
 const DEGRADED: &str = "witness lets half of the voters commit";
@@ -123,7 +120,7 @@ impl Site {
         }
         let mut site = Self { databases, _witness: witness, cluster, primary: 0, rows: 0 };
         site.databases[0].start();
-        wait_for("the first host is the primary", || site.key(0, LEADER_KEY).is_some());
+        wait::until("the first host is the primary", || site.key(0, LEADER_KEY).is_some());
         site.databases[0].sql("CREATE TABLE numbers (n bigint PRIMARY KEY)").expect("a primary");
         site.databases[1].start();
         site.wait_for_replica();
@@ -135,7 +132,7 @@ impl Site {
         let (lost, survivor) = (self.primary, 1 - self.primary);
         let killed = self.lose(lost, has_quoin_leader);
         let database = &self.databases[survivor];
-        wait_for("the promotion", || database.returns("SELECT pg_is_in_recovery()", "f"));
+        wait::until("the promotion", || database.returns("SELECT pg_is_in_recovery()", "f"));
         assert!(self.has_all_rows(survivor), "the new primary lacks replicated rows");
         self.primary = survivor;
         self.insert();
@@ -156,7 +153,7 @@ impl Site {
         let killed = self.lose(lost, has_quoin_leader);
         // The replica's key shows that leases expire, so the primary must have renewed its own.
         let replica_key = format!("/service/pair/members/host{lost}");
-        wait_for("the replica's key expires", || {
+        wait::until("the replica's key expires", || {
             self.insert();
             killed.elapsed() > 2 * TTL && self.key(survivor, &replica_key).is_none()
         });
@@ -178,19 +175,19 @@ impl Site {
         self.databases[host].process = None;
         assert!(self.databases[host].sql("SELECT 1").is_err(), "PostgreSQL survived its host");
         let ctl = self.ctl(1 - host);
-        wait_for("quoin accepts a write", || ctl.run(&["put", "probe", "1"]).code == 0);
+        wait::until("quoin accepts a write", || ctl.run(&["put", "probe", "1"]).code == 0);
         println!("  quoin accepts a write after {:.1?}", killed.elapsed());
         killed
     }
 
     /// Restarts a lost host, and waits until both quoin and PostgreSQL are redundant again.
     fn rejoin(&mut self, host: usize) {
-        wait_for("the survivor reports its grant", || self.is_degraded(1 - host));
+        wait::until("the survivor reports its grant", || self.is_degraded(1 - host));
         let started = Instant::now();
         self.cluster.spawn(host);
         self.databases[host].start();
         self.cluster.wait_ready(host, START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
-        wait_for("the survivor releases its grant", || !self.is_degraded(1 - host));
+        wait::until("the survivor releases its grant", || !self.is_degraded(1 - host));
         self.wait_for_replica();
         println!("  host {host} is a replica {:.1?} after its restart", started.elapsed());
     }
@@ -199,11 +196,13 @@ impl Site {
     fn wait_for_replica(&mut self) {
         let replica = 1 - self.primary;
         let query = "SELECT pg_is_in_recovery(), status FROM pg_stat_wal_receiver";
-        wait_for("the replica streams", || self.databases[replica].returns(query, "t|streaming"));
+        wait::until("the replica streams", || {
+            self.databases[replica].returns(query, "t|streaming")
+        });
         self.insert();
-        wait_for("the replica has all rows", || self.has_all_rows(replica));
+        wait::until("the replica has all rows", || self.has_all_rows(replica));
         let key = format!("/service/pair/members/host{replica}");
-        wait_for("the replica registers", || self.key(replica, &key).is_some());
+        wait::until("the replica registers", || self.key(replica, &key).is_some());
     }
 
     fn insert(&mut self) {
@@ -256,13 +255,5 @@ fn in_pid_namespace(dir: &Path) -> Launch {
         unshare.args(&["setpriv"]).args(&nobody)
     } else {
         unshare.args(&["--map-current-user"])
-    }
-}
-
-fn wait_for(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_done() {
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
-        sleep(POLL);
     }
 }

@@ -15,7 +15,7 @@ use quoin_tests::metrics::page;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::watch::WatchStream;
-use quoin_tests::{programs, rpc};
+use quoin_tests::{programs, rpc, wait};
 
 /// Timeout for background effects, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -107,11 +107,11 @@ fn max_wals_zero_keeps_all_segments() {
                 tokio::time::sleep(PAUSE / 5).await;
             }
         });
-        let deadline = Instant::now() + PATIENCE;
-        while !stays && first.exists() {
-            assert!(Instant::now() < deadline, "{first:?} stays");
-            std::thread::sleep(PAUSE);
-            alone.ctl().ok(&["put", "other", "value"]);
+        if !stays {
+            wait::until(&format!("{first:?} is removed"), || {
+                alone.ctl().ok(&["put", "other", "value"]);
+                !first.exists()
+            });
         }
         alone.restart();
         assert_eq!(first.exists(), stays, "--max-wals={kept}");
@@ -183,10 +183,10 @@ fn idle_connections_are_pinged() {
         [("grpc-keepalive-interval", "1000000000"), ("grpc-keepalive-timeout", "1000000000")];
     let alone = StandaloneMember::subject(&settings);
     let host = alone.member.client_url.strip_prefix("http://").expect("a plain URL");
+    let began = Instant::now();
     let mut stream = TcpStream::connect(host).expect("the member listens");
     stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
     stream.write_all(PREFACE).and_then(|()| stream.write_all(&EMPTY_SETTINGS)).expect("a packet");
-    let began = Instant::now();
     let mut pinged_after = None;
     loop {
         let mut head = [0; 9];
@@ -235,14 +235,12 @@ fn heartbeat_interval_sets_the_heartbeat_rate() {
 fn quorum_loss_is_detected_after_the_election_timeout() {
     const STEPPED_DOWN: &str = "stepped down to follower since quorum is not active";
     let (mut cluster, leader, follower) = pair(&[("election-timeout", "4000")]);
+    let killed = Instant::now();
     cluster.kill(follower);
-    std::thread::sleep(Duration::from_secs(1));
-    assert!(
-        !cluster.server(leader).log_text().contains(STEPPED_DOWN),
-        "stepped down before the timeout"
-    );
     let waited = cluster.server(leader).wait_log(STEPPED_DOWN, PATIENCE);
     waited.unwrap_or_else(|error| panic!("{error}"));
+    // With the default timeout, the leader would step down within two seconds.
+    assert!(killed.elapsed() > Duration::from_secs(3), "stepped down after {:?}", killed.elapsed());
 }
 
 #[test]
@@ -255,13 +253,10 @@ fn pre_vote_keeps_an_isolated_member_from_campaigning() {
         let before = cluster.server(follower).log_text().len();
         // A closed port would start a pre-vote regardless of the flag.
         cluster.server(leader).signal(rustix::process::Signal::STOP);
-        let deadline = Instant::now() + PATIENCE;
-        let mut said = String::new();
-        while !said.contains(becomes) {
-            assert!(Instant::now() < deadline, "never {becomes}: {said}");
-            std::thread::sleep(PAUSE);
-            said = cluster.server(follower).log_text().split_off(before);
-        }
+        let log = || cluster.server(follower).log_text().split_off(before);
+        let said = wait::until_value(&format!("the log has {becomes:?}"), log, |log| {
+            log.contains(becomes)
+        });
         assert!(!said.contains(never), "{said}");
     }
 }
@@ -273,13 +268,13 @@ fn initial_election_tick_advance_can_be_disabled() {
     let (mut cluster, one, other) = pair(&settings);
     cluster.kill(one);
     cluster.kill(other);
+    let started = Instant::now();
     cluster.spawn(one);
     cluster.spawn(other);
-    std::thread::sleep(Duration::from_secs(2));
-    assert!(
-        !cluster.server(one).log_text().contains(ELECTED),
-        "elected before one election timeout"
-    );
+    let elected = cluster.server(one).wait_log(ELECTED, PATIENCE);
+    elected.unwrap_or_else(|error| panic!("{error}"));
+    assert!(started.elapsed() > Duration::from_secs(3), "elected after {:?}", started.elapsed());
+
     cluster.wait_ready(one, PATIENCE).unwrap_or_else(|error| panic!("{error}"));
     let log = cluster.server(one).log_text();
     assert!(log.contains("skipping initial election tick advance"), "{log}");
@@ -331,13 +326,8 @@ fn log_format_level_and_outputs_are_applied() {
     // At level `warn` the ready line is not logged, so `Server::start` cannot be used.
     let launch = member.launch(&programs::subject_etcd(), dir.path()).args(&[]);
     let mut server = Server::spawn(&launch);
-    let deadline = Instant::now() + PATIENCE;
-    let mut text = String::new();
-    while !text.contains("\twarn\t") {
-        assert!(Instant::now() < deadline, "no warning in {text:?}");
-        std::thread::sleep(PAUSE);
-        text = fs::read_to_string(&file).unwrap_or_default();
-    }
+    let read = || fs::read_to_string(&file).unwrap_or_default();
+    let text = wait::until_value("a warning is logged", read, |text| text.contains("\twarn\t"));
     assert!(!text.contains("\tinfo\t") && !text.contains("{\"level\""), "{text}");
     server.wait_log("\twarn\t", PATIENCE).expect("the warning is also on stderr");
 }

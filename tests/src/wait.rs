@@ -1,6 +1,6 @@
 //! Polls until a condition holds.
 //!
-//! All waits share one deadline, which only ends a test that is stuck. A failure names what was
+//! All waits share one deadline, which only stops a test that is stuck. A failure names what was
 //! awaited and what the last attempt saw.
 
 use std::fmt::{Debug, Display};
@@ -93,7 +93,7 @@ pub fn within<T, E>(limit: Duration, mut attempt: impl FnMut() -> Result<T, E>) 
     }
 }
 
-/// The pause grows with the wait, so that a short wait ends promptly and a long one costs little CPU.
+/// The pause grows with the wait, so that a short wait is prompt and a long one is cheap.
 fn pause_after(waited: Duration) -> Duration {
     (waited / 10).clamp(PAUSE_MIN, PAUSE_MAX)
 }

@@ -1,14 +1,14 @@
 //! Steps that start a program on a member's directory: with other flags, as the other program, on
 //! an old copy, or while the directory is in use (`docs/guides/moving.md`).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quoin_tests::cluster::Member;
 use quoin_tests::server::{READY, Server};
 
 use super::client::Client;
 use super::files::{self, text};
-use super::world::{Archive, POLL, Program, World};
+use super::world::{Archive, Program, World};
 use super::{Verdict, check, members, workload};
 
 /// How long to observe a second process on a locked directory. etcd waits for the lock instead of
@@ -149,10 +149,7 @@ pub(crate) fn start_second_process(world: &mut World) -> Verdict {
     let data_dir = world.nodes[at].data_dir().to_owned();
     let config = Member { data_dir, ..Member::single_member(world.dir.path(), "intruder") };
     let mut intruder = Server::spawn(&world.launch(&config, program));
-    let deadline = Instant::now() + SECOND_PROCESS_TIME;
-    while intruder.try_exit().is_none() && Instant::now() < deadline {
-        std::thread::sleep(POLL);
-    }
+    intruder.wait_exit(SECOND_PROCESS_TIME);
     let log = intruder.log_text();
     // Without peers the process may never become ready, but Raft still writes to the WAL.
     let runs = log.contains(READY) || log.contains("became follower");
