@@ -3,6 +3,9 @@
 //! If a member returns `DeadlineExceeded` slightly before the client's deadline, clientv3 resends
 //! the write to another endpoint, and both copies can commit.
 
+mod abandoned;
+mod lost_response;
+
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
