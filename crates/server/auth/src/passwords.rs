@@ -83,7 +83,7 @@ impl Passwords {
         let hash = match expected {
             Some(Password::None) => return Err(Error::NoPasswordUser),
             Some(Password::Hash(hash)) => hash.to_vec(),
-            None => format!("$2a${:02}${DUMMY_HASH}", self.cost).into_bytes(),
+            None => self.dummy_hash().into_bytes(),
         };
         let is_cached =
             || self.cache.as_ref().is_some_and(|cache| cache.has(name, &hash, password));
@@ -119,6 +119,11 @@ impl Passwords {
         let hashed = run_blocking(&permit, move || bcrypt::hash_with_result(given, cost)).await?;
         let parts = hashed.map_err(|_| Error::AuthFailed)?;
         Ok(STANDARD.encode(parts.format_for_version(bcrypt::Version::TwoA)))
+    }
+
+    /// Returns the hash that an unknown user's password is verified against.
+    fn dummy_hash(&self) -> String {
+        format!("$2a${:02}${DUMMY_HASH}", self.cost)
     }
 
     async fn permit(&self) -> Result<HashPermit, Error> {
@@ -165,6 +170,27 @@ impl PasswordCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Rejecting unknown users faster would let any client enumerate user names by timing.
+    #[tokio::test]
+    async fn unknown_user_costs_as_much_hashing_as_wrong_password() {
+        let passwords = Passwords { permits: Arc::new(Semaphore::new(0)), ..Passwords::new(5) };
+
+        // bcrypt rejects a malformed hash without hashing.
+        let dummy = passwords.dummy_hash();
+        assert!(!bcrypt::verify("x", &dummy).unwrap());
+        assert_eq!(dummy.parse::<bcrypt::HashParts>().unwrap().get_cost(), 5);
+
+        let mut check = std::pin::pin!(passwords.check(None, "nobody", "x"));
+        let first = tokio::select! {
+            biased;
+            checked = &mut check => Some(checked),
+            () = std::future::ready(()) => None,
+        };
+        assert_eq!(first, None, "the check waits for its turn to hash");
+        passwords.permits.add_permits(1);
+        assert_eq!(check.await, Err(Error::AuthFailed));
+    }
 
     /// Requests that queue for a permit while their password gets cached must skip bcrypt.
     /// Otherwise most of a thousand clients that reconnect at once time out.
