@@ -270,6 +270,3 @@ fn new_log(launch: &Launch) -> PathBuf {
     let mut names = (1..).map(|number| launch.dir.join(format!("{}.{number}.log", launch.name)));
     names.find(|path| !path.exists()).expect("the sequence of names is infinite")
 }
-
-/// Polls until `is_done` returns true.
-pub use crate::wait::until as wait_until;

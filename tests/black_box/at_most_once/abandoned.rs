@@ -10,8 +10,8 @@ use quoin_api::v3lockpb::LockRequest;
 use quoin_tests::cluster::{Cluster, make_leader};
 use quoin_tests::frames::{DATA, END_STREAM, Frame, HEADERS, PING, RST_STREAM, RawConnection};
 use quoin_tests::programs::subject_etcd;
-use quoin_tests::server::{START_TIMEOUT, wait_until};
-use quoin_tests::{metrics, rpc};
+use quoin_tests::server::START_TIMEOUT;
+use quoin_tests::{metrics, rpc, wait};
 use rustix::process::Signal;
 
 /// Long enough that a busy machine neither starts an election nor lets a request time out.
@@ -76,7 +76,7 @@ fn start_and_abandon_writes(url: &str) -> [RawConnection; 3] {
         send(url, "PUT /v2/keys/abandoned-fast", "keep-alive", "value=old"),
         send(url, "PUT /v2/keys/abandoned-slow", "close", "value=old"),
     ];
-    wait_until("the member holds all nine writes", || {
+    wait::until("the member holds all nine writes", || {
         metrics::page(url).value("etcd_server_proposals_pending", &[]) >= 9.0
     });
 

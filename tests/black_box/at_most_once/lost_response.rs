@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use quoin_api::etcdserverpb::{PutRequest, RangeRequest};
 use quoin_tests::cluster::{Cluster, make_leader};
 use quoin_tests::programs::subject_etcd;
-use quoin_tests::server::{START_TIMEOUT, wait_until};
-use quoin_tests::{metrics, rpc};
+use quoin_tests::server::START_TIMEOUT;
+use quoin_tests::{metrics, rpc, wait};
 
 const KEY: &[u8] = b"counted-key";
 /// The first POST of each pipeline worker uses a new connection, so a few writes may be needed.
@@ -126,7 +126,7 @@ async fn forwarded_write_is_applied_once_if_its_response_is_lost() {
     for socket in &relays[1].lock().unwrap().sockets {
         socket.shutdown(Shutdown::Both).ok();
     }
-    wait_until("the follower loses its stream", || lost_streams(&mut cluster) > lost_before);
+    wait::until("the follower loses its stream", || lost_streams(&mut cluster) > lost_before);
 
     let mut kv = rpc::kv(rpc::channel(&urls[1], START_TIMEOUT));
     let mut writes = 0;
@@ -139,7 +139,7 @@ async fn forwarded_write_is_applied_once_if_its_response_is_lost() {
     }
 
     let posts = || relays[0].lock().unwrap().posts;
-    wait_until("the follower gives up or posts again", || {
+    wait::until("the follower gives up or posts again", || {
         sent_failures() > failures_before || posts() > writes
     });
     assert!(posts() <= writes, "{writes} writes were posted {} times", posts());
