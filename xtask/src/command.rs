@@ -1,6 +1,6 @@
 //! Helpers for running cargo and other subprocesses.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Returns a cargo command that runs in the workspace root, using the cargo that launched xtask.
@@ -15,6 +15,12 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
 pub(crate) fn root() -> &'static Path {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.parent().expect("xtask is inside the workspace")
+}
+
+/// Returns Cargo's target directory for this workspace.
+pub(crate) fn target_dir() -> PathBuf {
+    let configured = std::env::var_os("CARGO_TARGET_DIR");
+    root().join(configured.unwrap_or_else(|| "target".into()))
 }
 
 /// Runs `command` with inherited standard streams. Returns an error unless it exits successfully.

@@ -1,8 +1,8 @@
 //! `cargo xtask fuzz`: builds and runs the targets in `fuzz/`, a separate workspace.
 //!
 //! The targets use the stable compiler and no sanitizer: quoin has no unsafe code, and overflow
-//! checks and assertions are enabled. libFuzzer needs a C++ compiler, so `cargo xtask ci` only runs
-//! the targets on their seeds, and `.ci/run` does the fuzzing.
+//! checks and assertions are enabled. libFuzzer needs a C++ compiler; `cargo xtask fuzz seeds` does
+//! not.
 //!
 //! cargo-fuzz would replace only the instrumentation flags below, not the seeds or the CI check,
 //! and would be one more tool to install. `fuzz/` follows its layout, so it still works for
@@ -12,12 +12,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::command::{capture, cargo, root, succeed};
+use crate::command::{capture, cargo, root, succeed, target_dir};
 
 const MANIFEST: &[&str] = &["--manifest-path", "fuzz/Cargo.toml"];
-/// Cargo arguments that build the targets as plain functions, without libFuzzer. They use the main
-/// target directory to share compiled dependencies.
-const WITHOUT_LIBFUZZER: &[&str] = &["--locked", "--no-default-features", "--target-dir", "target"];
 
 /// Compiler flags that add libFuzzer's coverage counters and comparison tracing.
 const INSTRUMENTATION: &str = "--cfg fuzzing -Cpasses=sancov-module \
@@ -88,8 +85,8 @@ struct Fuzzers {
 impl Fuzzers {
     /// Builds all targets, and adds the seeds and the archived inputs to each corpus.
     fn build() -> Result<Self, String> {
-        let mut seeds = cargo(&["run", "--quiet", "--example", "seeds"]);
-        let names = capture(seeds.args(MANIFEST).args(WITHOUT_LIBFUZZER).args(["--", CORPUS]))?;
+        let mut seeds = without_libfuzzer("run");
+        let names = capture(seeds.args(["--quiet", "--example", "seeds", "--", CORPUS]))?;
         let targets: Vec<String> = names.lines().map(str::to_owned).collect();
         for target in targets.iter().filter(|it| root().join(archive_of(it)).exists()) {
             succeed(tar().args(["-xzmf", &archive_of(target), "-C", &corpus_of(target)]))?;
@@ -97,9 +94,10 @@ impl Fuzzers {
         make_dir(ARTIFACTS)?;
         let host = host()?;
         let mut build = cargo(&["build", "--locked", "--release", "--bins", "--target", &host]);
-        build.args(MANIFEST).args(["--target-dir", "fuzz/target"]);
+        let output = target_dir().join("fuzz");
+        build.args(MANIFEST).arg("--target-dir").arg(&output);
         succeed(build.env("RUSTFLAGS", INSTRUMENTATION))?;
-        Ok(Self { dir: root().join(format!("fuzz/target/{host}/release")), targets })
+        Ok(Self { dir: output.join(host).join("release"), targets })
     }
 
     fn command(&self, target: &str) -> Command {
@@ -141,13 +139,23 @@ fn make_dir(path: &str) -> Result<(), String> {
     fs::create_dir_all(root().join(path)).map_err(|error| format!("{path}: {error}"))
 }
 
-/// Checks formatting, lints the code that builds without libFuzzer, and runs the targets on their
-/// seeds.
-pub(crate) fn check(test_args: &[&str]) -> Result<(), String> {
+/// Checks formatting, and lints the code that builds without libFuzzer.
+pub(crate) fn lint() -> Result<(), String> {
     succeed(cargo(&["fmt"]).args(MANIFEST).arg("--check"))?;
-    let lints = ["--lib", "--", "-D", "warnings"];
-    succeed(cargo(&["clippy"]).args(MANIFEST).args(WITHOUT_LIBFUZZER).args(lints))?;
-    succeed(cargo(&["test"]).args(MANIFEST).args(WITHOUT_LIBFUZZER).args(test_args))
+    succeed(without_libfuzzer("clippy").args(["--lib", "--", "-D", "warnings"]))
+}
+
+/// Runs every target on its seeds.
+pub(crate) fn run_seeds() -> Result<(), String> {
+    succeed(&mut without_libfuzzer("test"))
+}
+
+/// Returns a cargo command that builds the targets as plain functions. It uses the main target
+/// directory to share compiled dependencies.
+fn without_libfuzzer(subcommand: &str) -> Command {
+    let mut command = cargo(&[subcommand, "--locked", "--no-default-features"]);
+    command.args(MANIFEST).arg("--target-dir").arg(target_dir());
+    command
 }
 
 /// Returns rustc's host triple. Passing it as `--target` keeps the instrumentation out of build

@@ -1,6 +1,7 @@
 //! Development tasks, shared by developers and CI:
 //!
-//! - `cargo xtask ci`: runs all checks that a change must pass.
+//! - `cargo xtask lint`: checks formatting, conventions, generated code and Clippy's lints.
+//! - `cargo xtask ci`: runs `lint`, and the tests that need no other program.
 //! - `cargo xtask tidy`: checks project conventions that the compiler and clippy do not cover.
 //! - `cargo xtask codegen [--check]`: generates code from the `.proto` files.
 //! - `cargo xtask dist ...`: builds the tarballs, packages and images of a release.
@@ -9,11 +10,11 @@
 //! - `cargo xtask fuzz TARGET ...`: runs one or all fuzz targets.
 //! - `cargo xtask kubernetes`: regenerates the table of Kubernetes types and their fields.
 
-mod ci;
 mod codegen;
 mod command;
 mod dist;
 mod fuzz;
+mod lint;
 mod tidy;
 
 use std::process::{Command, ExitCode};
@@ -22,7 +23,8 @@ use command::{capture, cargo, root, succeed};
 
 const USAGE: &str = "usage: cargo xtask <command>
 
-  ci [ARGS]          run all checks, stop at the first failure; ARGS go to cargo test
+  lint               check formatting, tidy, generated code and Clippy
+  ci [ARGS]          run lint, then cargo test --workspace with ARGS
   tidy               check project conventions in all files of the working tree
   codegen [--check]  regenerate code, or only check that it is up to date
   dist [OPTIONS]     build a release in target/dist-release; --help lists the options
@@ -30,6 +32,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   sim [ARGS]         build quoin-sim with optimizations and run it with ARGS
   fuzz TARGET [ARGS] build a fuzz target and run it; ARGS go to libFuzzer
   fuzz all ARGS      run every target; ARGS must set a limit, such as -max_total_time=15
+  fuzz seeds         run every target on its seeds, without libFuzzer
   fuzz keep          minimize and archive each corpus, to be committed
   kubernetes         regenerate the table of Kubernetes types (needs Go)";
 
@@ -37,14 +40,16 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match args.as_slice() {
-        ["ci", rest @ ..] => ci::run(rest),
+        ["lint"] => lint::run(),
+        ["ci", rest @ ..] => ci(rest),
         ["tidy"] => tidy::run(),
         ["codegen"] => codegen::run(false),
         ["codegen", "--check"] => codegen::run(true),
         ["dist", rest @ ..] => dist::run(rest),
-        ["bench", rest @ ..] => run_tool("release", "quoin-bench", rest),
-        ["sim", rest @ ..] => run_tool("release", "quoin-sim", rest),
+        ["bench", rest @ ..] => run_tool("quoin-bench", rest),
+        ["sim", rest @ ..] => run_tool("quoin-sim", rest),
         ["fuzz", "all", rest @ ..] if !rest.is_empty() => fuzz::run_all(rest),
+        ["fuzz", "seeds"] => fuzz::run_seeds(),
         ["fuzz", "keep"] => fuzz::keep(),
         ["fuzz", target, rest @ ..] => fuzz::run(target, rest),
         ["kubernetes"] => kubernetes(),
@@ -59,6 +64,11 @@ fn main() -> ExitCode {
     }
 }
 
+fn ci(test_args: &[&str]) -> Result<(), String> {
+    lint::run()?;
+    succeed(cargo(&["test", "--workspace"]).args(test_args))
+}
+
 /// Regenerates the table of Kubernetes types and fields from Kubernetes' Go types.
 fn kubernetes() -> Result<(), String> {
     let mut go = Command::new("go");
@@ -69,9 +79,9 @@ fn kubernetes() -> Result<(), String> {
     std::fs::write(&path, table).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Builds a development tool of this workspace with a Cargo profile, and runs it.
-fn run_tool(profile: &str, program: &str, args: &[&str]) -> Result<(), String> {
-    let mut command = cargo(&["run", "--profile", profile, "--quiet", "--package", program, "--"]);
+/// Builds a development tool of this workspace for release, and runs it.
+fn run_tool(program: &str, args: &[&str]) -> Result<(), String> {
+    let mut command = cargo(&["run", "--release", "--quiet", "--package", program, "--"]);
     command.args(args);
     succeed(&mut command)
 }

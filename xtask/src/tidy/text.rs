@@ -79,7 +79,7 @@ pub(super) fn check_columns(path: &str, text: &str) -> Vec<Finding> {
 
 /// Returns true if the file at `path` contains only tests.
 pub(super) fn is_test_file(path: &str) -> bool {
-    path.ends_with("/tests.rs") || path.contains("/tests/")
+    path.ends_with("/tests.rs") || path.contains("/tests/") || path.starts_with("tests/black_box/")
 }
 
 fn length(path: &str, text: &str) -> Option<Finding> {
