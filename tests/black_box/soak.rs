@@ -6,7 +6,7 @@
 //! takes seconds in CI. To run it manually:
 //!
 //! ```text
-//! QUOIN_SOAK_S=600 QUOIN_SOAK_VALUES=64 cargo test -p quoin-tests --test soak -- --nocapture
+//! QUOIN_SOAK_S=600 QUOIN_SOAK_VALUES=64 tests/run --no-capture soak::
 //! QUOIN_SOAK_LOADS=txns,writes ...       run only these loads
 //! QUOIN_SOAK_MIB=4096 ...                use another memory bound
 //! ```

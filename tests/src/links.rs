@@ -16,54 +16,31 @@ const INSIDE: &str = "QUOIN_OWN_NETWORK";
 const CUT: &str = "1";
 const LOCAL: &str = "100";
 
-/// Returns whether this process runs in its own network namespace, and so may cut links.
-pub fn is_inside() -> bool {
-    std::env::var_os(INSIDE).is_some()
-}
-
-/// Re-runs the named test of this binary in a new network namespace. Returns false if this machine
-/// does not allow creating one.
-///
-/// # Panics
-/// If the re-executed test fails.
-pub fn run_inside(test: &str) -> bool {
-    let program = std::env::current_exe().expect("the test binary has a path");
-    // The test harness succeeds if a filter matches nothing.
-    let listed = Command::new(&program).args([test, "--exact", "--list"]).output();
-    let listed = listed.expect("the test binary can be started").stdout;
-    assert!(listed.starts_with(test.as_bytes()), "no test is named {test}");
-    for own_network in
-        [&["--net", "--mount"][..], &["--user", "--map-root-user", "--net", "--mount"]]
-    {
-        let command = || {
-            let mut command = Command::new("unshare");
-            command.args(own_network);
-            command
-        };
-        if !command().arg("true").output().is_ok_and(|output| output.status.success()) {
-            continue;
-        }
-        let mut inside = command();
-        inside.arg(&program).args([test, "--exact", "--nocapture"]).env(INSIDE, "1");
-        let status = inside.status().expect("the test binary can be started");
-        assert!(status.success(), "{test} in its own network namespace: {status}");
-        return true;
-    }
-    false
-}
-
 /// Re-executes the calling test in its own network and mount namespaces, and runs `test` there.
 ///
 /// # Panics
-/// If this machine does not allow namespaces.
+/// If this machine does not allow namespaces, or the re-executed test fails.
 pub fn isolated(test: impl FnOnce()) {
-    if is_inside() {
+    if std::env::var_os(INSIDE).is_some() {
         ip(&["link", "set", "lo", "up"]);
-        test();
-    } else {
-        let name = std::thread::current().name().expect("the test's name").to_owned();
-        assert!(run_inside(&name), "this machine does not allow namespaces");
+        return test();
     }
+
+    let name = std::thread::current().name().expect("the test's name").to_owned();
+    let program = std::env::current_exe().expect("the test binary has a path");
+    // The test harness succeeds if a filter matches nothing.
+    let listed = Command::new(&program).args([&name, "--exact", "--list"]).output();
+    let listed = listed.expect("the test binary can be started").stdout;
+    assert!(listed.starts_with(name.as_bytes()), "no test is named {name}");
+
+    let mut inside = Command::new("unshare");
+    if !rustix::process::geteuid().is_root() {
+        inside.args(["--user", "--map-root-user"]);
+    }
+    inside.args(["--net", "--mount"]).arg(&program);
+    inside.args([&name, "--exact", "--nocapture"]).env(INSIDE, "1");
+    let status = inside.status().expect("unshare is installed");
+    assert!(status.success(), "{name} in its own network namespace: {status}");
 }
 
 /// Sets up the network and gives each member its own peer IP address.

@@ -2,13 +2,13 @@
 //! network namespace.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{BufRead, BufReader, PipeReader, Write};
 use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -53,7 +53,7 @@ pub struct Session {
     lines: Receiver<String>,
     dir: TempDir,
     steps: usize,
-    _ports: Option<MutexGuard<'static, ()>>,
+    _ports: Option<File>,
 }
 
 impl Session {
@@ -67,10 +67,7 @@ impl Session {
         lay_out(dir.path(), programs).map_err(failed)?;
         let is_isolated = can_be_isolated();
         // Without isolation, sessions run one at a time, because pages use the same fixed ports.
-        let ports = (!is_isolated).then(|| {
-            static PORTS: Mutex<()> = Mutex::new(());
-            PORTS.lock().unwrap_or_else(PoisonError::into_inner)
-        });
+        let ports = if is_isolated { None } else { Some(lock_fixed_ports().map_err(failed)?) };
         let (reader, writer) = std::io::pipe().map_err(failed)?;
         let bash = bash(is_isolated)
             .current_dir(dir.path())
@@ -138,6 +135,14 @@ impl Drop for Session {
         }
         self.bash.wait().ok();
     }
+}
+
+/// Waits until no other session of this user uses the pages' ports. Closing the file releases them.
+fn lock_fixed_ports() -> std::io::Result<File> {
+    let user = rustix::process::geteuid().as_raw();
+    let file = File::create(std::env::temp_dir().join(format!("quoin-pages-{user}.lock")))?;
+    file.lock()?;
+    Ok(file)
 }
 
 /// Lays out `dir` like a built checkout, with symlinks in `target/release`.
