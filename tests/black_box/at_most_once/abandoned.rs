@@ -32,17 +32,19 @@ fn grant(id: i64) -> LeaseGrantRequest {
 /// Starts an RPC on a new connection. A request in one write takes the KV fast path.
 fn call(url: &str, head: &Frame, request: &impl Message) -> RawConnection {
     let message = request.encode_to_vec();
-    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+    let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
     let body = Frame::new(DATA, 1, &[&[0], &length[..], &message].concat());
     let bytes = [head.bytes(), Frame { flags: END_STREAM, ..body }.bytes()].concat();
 
     let mut connection = RawConnection::open(url);
-    connection.stream.write_all(&bytes).unwrap();
+    connection.stream.write_all(&bytes).expect("the member is up");
     connection
 }
 
 fn wait_for_frame(connection: &mut RawConnection, kind: u8) {
-    while connection.next(START_TIMEOUT).unwrap().expect("the connection is open").kind != kind {}
+    while connection.next(START_TIMEOUT).expect("a frame").expect("the connection is open").kind
+        != kind
+    {}
 }
 
 /// Sends an HTTP/1 request on a new connection.
@@ -53,7 +55,7 @@ fn send(url: &str, target: &str, connection: &str, body: &str) -> TcpStream {
          Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    stream.write_all(request.as_bytes()).unwrap();
+    stream.write_all(request.as_bytes()).expect("the member is up");
     stream
 }
 
@@ -81,8 +83,8 @@ fn start_and_abandon_writes(url: &str) -> [RawConnection; 3] {
     });
 
     drop(closed);
-    canceled.send(&Frame::new(RST_STREAM, 1, &CANCEL)).unwrap();
-    canceled.send(&Frame::new(PING, 0, &[0; 8])).unwrap();
+    canceled.send(&Frame::new(RST_STREAM, 1, &CANCEL)).expect("the member is up");
+    canceled.send(&Frame::new(PING, 0, &[0; 8])).expect("the member is up");
     wait_for_frame(&mut canceled, PING);
     wait_for_frame(&mut expiring, HEADERS);
     [waiting, expiring, canceled]

@@ -31,21 +31,23 @@ type SharedRelay = Arc<Mutex<Relay>>;
 /// Starts a relay to `url`, and returns it with its own URL.
 fn start_relay(url: &str) -> (SharedRelay, String) {
     let target = url.trim_start_matches("http://").to_owned();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let own_url = format!("http://{}", listener.local_addr().unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let own_url = format!("http://{}", listener.local_addr().expect("an address"));
     let relay = SharedRelay::default();
     let shared = Arc::clone(&relay);
     std::thread::spawn(move || {
         for near in listener.incoming().flatten() {
-            let mut state = shared.lock().unwrap();
+            let mut state = shared.lock().expect("no thread panicked");
             if !state.is_refusing
                 && let Ok(far) = TcpStream::connect(&target)
             {
                 let number = state.sockets.len();
-                state.sockets.push(near.try_clone().unwrap());
+                state.sockets.push(near.try_clone().expect("a socket"));
                 carry_requests(&shared, number, &near, &far);
                 let shared = Arc::clone(&shared);
-                carry(&far, &near, move |_| shared.lock().unwrap().doomed != Some(number));
+                carry(&far, &near, move |_| {
+                    shared.lock().expect("no thread panicked").doomed != Some(number)
+                });
             }
         }
     });
@@ -59,7 +61,7 @@ fn carry_requests(relay: &SharedRelay, number: usize, near: &TcpStream, far: &Tc
     carry(near, far, move |bytes| {
         requests += usize::from(bytes.starts_with(b"POST /raft "));
         if requests > 0 && bytes.windows(KEY.len()).any(|window| window == KEY) {
-            let mut relay = relay.lock().unwrap();
+            let mut relay = relay.lock().expect("no thread panicked");
             relay.posts += 1;
             if requests > 1 {
                 relay.doomed.get_or_insert(number);
@@ -71,8 +73,8 @@ fn carry_requests(relay: &SharedRelay, number: usize, near: &TcpStream, far: &Tc
 
 /// Copies bytes on a new thread. Closes both sockets once `passes` returns false.
 fn carry(from: &TcpStream, to: &TcpStream, mut passes: impl FnMut(&[u8]) -> bool + Send + 'static) {
-    let mut from = from.try_clone().unwrap();
-    let mut to = to.try_clone().unwrap();
+    let mut from = from.try_clone().expect("a socket");
+    let mut to = to.try_clone().expect("a socket");
     to.set_nodelay(true).ok();
     std::thread::spawn(move || {
         let mut buffer = vec![0; 1 << 16];
