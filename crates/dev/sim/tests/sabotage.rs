@@ -10,14 +10,14 @@ const SEEDS: u64 = 1000;
 /// changes can shift these seeds; `cargo xtask sim --planted 1000` prints the current ones.
 const FOUND_BY: &[(Sabotage, u64)] = &[
     (Sabotage::MinorityConfirmsRead, 35),
-    (Sabotage::StaysSoleMember, 137),
-    (Sabotage::StaleVoteCounted, 218),
-    (Sabotage::GhostTail, 466),
-    (Sabotage::ReadBeforeFirstCommit, 27),
-    (Sabotage::LogReleasedEarly, 10),
-    (Sabotage::ExLeaderRevokes, 23),
-    (Sabotage::ResumeAfterCompaction, 167),
-    (Sabotage::WitnessIgnoresSerial, 129),
+    (Sabotage::StaysSoleMember, 26),
+    (Sabotage::StaleVoteCounted, 411),
+    (Sabotage::GhostTail, 23),
+    (Sabotage::ReadBeforeFirstCommit, 39),
+    (Sabotage::LogReleasedEarly, 1),
+    (Sabotage::ExLeaderRevokes, 43),
+    (Sabotage::ResumeAfterCompaction, 327),
+    (Sabotage::WitnessIgnoresSerial, 110),
 ];
 
 fn check(sabotage: Sabotage, only_consequences: bool) {
