@@ -125,3 +125,21 @@ async fn lost_writes_are_retried_only_for_waiting_clients() {
     let (_, v2_keys) = rpc::http_get(url, "/v2/keys/");
     assert!(v2_keys.contains("/first") && !v2_keys.contains("abandoned"), "{v2_keys}");
 }
+
+/// A member stalls. A client sends it a put and cancels the put, and the member then reads both.
+#[tokio::test]
+async fn write_that_arrives_with_its_cancellation_is_dropped() {
+    let mut cluster = Cluster::start(&subject_etcd(), 1, "canceled");
+    let url = cluster.endpoints().remove(0);
+
+    cluster.server(0).signal(Signal::STOP);
+    let mut canceled = call(&url, &Frame::call(1, PUT), &put("canceled", ""));
+    canceled.send(&Frame::new(RST_STREAM, 1, &CANCEL)).unwrap();
+    canceled.send(&Frame::new(PING, 0, &[0; 8])).unwrap();
+    cluster.server(0).signal(Signal::CONT);
+    wait_for_frame(&mut canceled, PING);
+
+    let mut kv = rpc::kv(rpc::channel(&url, START_TIMEOUT));
+    let header = kv.put(put("later", "")).await.unwrap().into_inner().header;
+    assert_eq!(header.unwrap().revision, 2, "no write precedes this one");
+}

@@ -7,6 +7,8 @@
 //! | 4 | flags |
 //! | 5..9 | stream ID, big endian, highest bit reserved |
 
+use std::collections::BTreeSet;
+
 use crate::ProtocolError;
 
 /// Size of a frame header.
@@ -130,6 +132,19 @@ impl FrameHeader {
     pub fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
+}
+
+/// Returns the streams that the complete frames in `input` reset. `input` starts with a frame.
+pub fn reset_streams(mut input: &[u8]) -> BTreeSet<u32> {
+    let mut streams = BTreeSet::new();
+    while let Some(header) = FrameHeader::parse(input) {
+        let Some(rest) = input.get(HEADER_LEN + header.length as usize..) else { break };
+        if header.kind == FrameType::ResetStream {
+            streams.insert(header.stream);
+        }
+        input = rest;
+    }
+    streams
 }
 
 /// Appends a frame to `out`.

@@ -35,6 +35,7 @@ use quoin_api::rpc::Rpc;
 use quoin_grpc::call::is_grpc_type;
 use quoin_grpc::partial_requests::ConnectionBudget;
 use quoin_grpc::yielding::yield_to_sockets;
+use quoin_http_codec::frame::reset_streams;
 use quoin_http_codec::{
     ConnectionError, Http2ErrorCode, Http2Event, Http2Head, Http2Limits, Http2ServerConnection,
     TOO_MANY_PINGS,
@@ -344,6 +345,7 @@ impl Http2Connection {
     fn process_frames<'a>(&mut self, input: &'a [u8]) -> Result<&'a [u8], ConnectionError> {
         let now_ms = now_ms(self.started);
         let mut rest = input;
+        let mut resets = None;
         self.has_complete_frames = false;
         loop {
             let mut state = self.shared.lock();
@@ -365,7 +367,19 @@ impl Http2Connection {
                     // Only one fast-path RPC can be pending, so move the previous one to the slow
                     // path.
                     self.demote_pending_kv();
-                    self.start_rpc(stream, head, is_end);
+                    if *debug::LOGS_HEADERS {
+                        debug::log_headers(&head);
+                    }
+
+                    // A request that waited in the socket may be followed by its cancellation, and
+                    // its client may have made a newer write since. The slow path runs only after
+                    // these frames, so it drops such a request.
+                    let resets = resets.get_or_insert_with(|| reset_streams(rest));
+                    if resets.contains(&stream) {
+                        self.start_slow_path(RpcSlot::new(&self.shared, stream), &head, is_end);
+                    } else {
+                        self.start_rpc(stream, head, is_end);
+                    }
                 }
                 Http2Event::Data { stream, bytes, is_end } => {
                     if self
@@ -393,9 +407,6 @@ impl Http2Connection {
 
     /// Starts an RPC whose headers have arrived, on the KV fast path if it qualifies.
     fn start_rpc(&mut self, stream: u32, head: Arc<Http2Head>, is_end: bool) {
-        if *debug::LOGS_HEADERS {
-            debug::log_headers(&head);
-        }
         let slot = RpcSlot::new(&self.shared, stream);
         let keys = self.heads.read(&head, &self.router, &self.shared.caller);
         let keys = keys.filter(|keys| keys.is_admitted(&self.router));
