@@ -4,7 +4,7 @@
 //! The tests assert counts and the order of events, and only print latencies. The default sizes
 //! suit two cores. `SLOW_TESTS=1` uses the full sizes that a member must support.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
@@ -106,6 +106,27 @@ fn idle_connections_take_no_threads_and_little_memory() {
     );
     assert!(page(&url).value("quoin_client_connections", &[]) >= count as f64);
     drop(connections);
+}
+
+/// The task of an HTTP/1 connection has room for its largest request handler.
+#[test]
+fn idle_http1_connections_take_little_memory() {
+    const CONNECTIONS: usize = 1_000;
+    const CONNECTION_KIB_MAX: usize = 12;
+    let (mut cluster, url) = alone("idle-http1", &[]);
+    let open = || {
+        let mut stream = RawConnection::silent(&url).stream;
+        stream.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("it is open");
+        stream.read_exact(&mut [0]).expect("a response");
+        stream
+    };
+    let _first = open();
+    let before_kib = process_status(&mut cluster, "RssAnon:");
+
+    let _connections: Vec<_> = (0..CONNECTIONS).map(|_| open()).collect();
+
+    let grown_kib = process_status(&mut cluster, "RssAnon:").saturating_sub(before_kib);
+    assert!(grown_kib < CONNECTIONS * CONNECTION_KIB_MAX, "{grown_kib} KiB");
 }
 
 /// Each watcher has its own key, except one in a hundred, which watch the key that the measuring

@@ -278,8 +278,10 @@ impl Http1Connection {
         body: &[u8],
     ) -> Option<FastPathResponse> {
         let Router { v2, services, .. } = &*self.router;
+        // Pinned here, because every future that took the handler by value would hold a copy of it.
+        let caller = &self.caller;
         let handler =
-            endpoints::try_v2_fast_path(v2, services, &self.caller, method, target, headers, body);
+            pin!(endpoints::try_v2_fast_path(v2, services, caller, method, target, headers, body));
         if method == Method::GET {
             return handler.await;
         }
@@ -457,7 +459,7 @@ impl Http1Connection {
 async fn outlive_client<T>(
     socket: &mut ClientSocket,
     input: &mut Vec<u8>,
-    handler: impl Future<Output = T>,
+    handler: Pin<&mut impl Future<Output = T>>,
 ) -> T {
     let presence = ClientPresence::default();
     let mut handler = pin!(presence.scope(handler));
