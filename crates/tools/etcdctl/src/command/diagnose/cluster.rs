@@ -254,3 +254,14 @@ async fn search(client: &Client, values: &mut ValueStats) -> Result<bool, Exit> 
     }
     Ok(false)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_add_up_to_the_documented_limit() {
+        // The member list is requested twice at most, and then all probes run concurrently.
+        assert!(2 * MEMBER_LIST_TIMEOUT + PROBE_TIMEOUT < Duration::from_secs(11));
+    }
+}
