@@ -23,7 +23,6 @@ use quoin_tests::load::{Load, read_everywhere, runtime};
 use quoin_tests::programs;
 use quoin_tests::rng::Rng;
 use quoin_tests::rpc;
-use quoin_tests::wait;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -77,15 +76,12 @@ async fn change(
     outcomes
 }
 
-/// Waits until the cluster commits a write, before a later change can restore a lost quorum. The
-/// write deletes a key that does not exist, so it leaves the history alone.
+/// Checks that the first write after a change succeeds. The write deletes a key that does not
+/// exist, so it leaves the history alone.
 async fn commit_an_entry(channel: &Channel, change: &str) {
-    let mut kv = rpc::kv(channel.clone());
     let request = DeleteRangeRequest { key: "absent".into(), ..DeleteRangeRequest::default() };
-    wait::until_ok_async(&format!("a write commits after {change:?}"), async || {
-        kv.delete_range(request.clone()).await
-    })
-    .await;
+    let deleted = rpc::kv(channel.clone()).delete_range(request).await;
+    assert!(deleted.is_ok(), "the first write after {change:?} failed: {deleted:?}");
 }
 
 async fn change_one(
