@@ -234,7 +234,7 @@ fn compare(protocol: Protocol) {
         Protocol::Grpc => ("table.txt", "InvalidArgument"),
         Protocol::Json => ("json.txt", "400"),
     };
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/every_rpc").join(file);
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("black_box/every_rpc").join(file);
     if std::env::var_os("RPC_TABLE").is_some_and(|value| value == "write") {
         let table = load::runtime().block_on(table_of(&programs::reference_etcd(), protocol, ""));
         std::fs::write(&path, table).expect("the table can be written");

@@ -133,7 +133,7 @@ fn flag_validation_matches_etcd() {
     assert_eq!(programs::etcd_version(&reference), TABLE_OF, "the table requires etcd 3.7");
     if std::env::var("FLAGS_TABLE").is_ok_and(|value| value == "write") {
         let rows = table_of(&reference, &flags_of(&reference));
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/flags/table.txt");
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("black_box/flags/table.txt");
         std::fs::write(file, rows.join("\n") + "\n").expect("the table is writable");
         return;
     }

@@ -378,7 +378,7 @@ fn permissions_match_etcd() {
     if std::env::var("RIGHTS_TABLE").is_ok_and(|value| value == "write") {
         assert!(version >= ALL_SINCE, "the table requires etcd 3.7");
         let seen = runtime.block_on(table_of(&reference));
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/rights/table.txt");
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("black_box/rights/table.txt");
         std::fs::write(file, seen.join("\n") + "\n").expect("the table is writable");
         return;
     }
