@@ -95,7 +95,8 @@ pub fn go_program(module: &str, package: &str) -> PathBuf {
     }
     let sources: Vec<&Path> = sources.iter().map(PathBuf::as_path).collect();
 
-    let root = once(&format!("{module}/{package}"), &sources, |root| {
+    let name = Path::new(package).file_name().unwrap_or(OsStr::new("main"));
+    let root = once(&format!("{module}-{}", name.display()), &sources, |root| {
         let mut go = online("go");
         go.env("CGO_ENABLED", "0").current_dir(&dir).args(["build", "-o"]);
         succeed(go.arg(root.join("program")).arg(package));
