@@ -2,7 +2,7 @@
 //! same order.
 //!
 //! Each watch has its own connection, which is read only when the caller asks for a comparison. A
-//! server then has [`DELIVERY_TIMEOUT`] to catch up with the other.
+//! server then has [`wait::DEADLINE`] to catch up with the other.
 
 use std::time::Instant;
 
