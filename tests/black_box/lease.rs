@@ -293,7 +293,7 @@ fn mass_expiry_does_not_block_puts() {
             task.await.expect("no task panics");
         }
 
-        // Each expiry takes one revision, so the revision of a put tells how many preceded it.
+        // Each expiry takes one revision, so the revision of a put shows how many preceded it.
         let mut expired_before_put = Vec::new();
         let mut puts = 0;
         let started = Instant::now();

@@ -108,7 +108,7 @@ fn idle_connections_take_no_threads_and_little_memory() {
     drop(connections);
 }
 
-/// The task of an HTTP/1 connection has room for its largest request handler.
+/// The task of an HTTP/1 connection is as large as its largest request handler.
 #[test]
 fn idle_http1_connections_take_little_memory() {
     const CONNECTIONS: usize = 1_000;

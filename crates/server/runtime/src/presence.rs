@@ -1,4 +1,4 @@
-//! Tells the node that a client has left, for handlers that outlive their client.
+//! Notifies the node that a client has left, for handlers that outlive their client.
 //!
 //! Most handlers are dropped when their client leaves, which abandons their writes. A handler that
 //! must learn the outcome of its writes keeps running, inside the scope of a [`ClientPresence`].
@@ -10,7 +10,7 @@ tokio::task_local! {
     static CURRENT: Weak<()>;
 }
 
-/// Stands for a waiting client. Drop it when the client leaves.
+/// Represents a waiting client. Drop it when the client leaves.
 #[derive(Debug, Default)]
 pub struct ClientPresence(Arc<()>);
 

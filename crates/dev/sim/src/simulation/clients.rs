@@ -76,7 +76,7 @@ impl Simulation {
         }
     }
 
-    /// Tells a request's member that the client has left.
+    /// Notifies a request's member that the client has left.
     fn abandon(&mut self, number: u64) {
         let Some(request) = self.requests.get(&number) else { return };
         self.attempts.client_left(request.id);

@@ -95,7 +95,7 @@ impl Simulation {
         self.attempts.turn_ended(incarnation, term);
     }
 
-    /// Returns whether some members stand for etcd or an older release, as in a quarter of the
+    /// Returns whether some members model etcd or an older release, as in a quarter of the
     /// runs. Proposals to such a leader have no fence.
     fn has_old_members(&self) -> bool {
         self.seed % 4 == 3

@@ -27,7 +27,7 @@ static FLAGS: &[Flag] =
 const HELP: &str = "\
 Finds problems in the cluster, shows the evidence, and suggests fixes.
 
-The command checks all members within eleven seconds and lists the most urgent problem first. It covers
+The command checks all members within 11 seconds and lists the most urgent problem first. It covers
 reachability, versions, clocks, disks, networks, space, alarms, slow and failing requests, large
 values, hot keys, history, leases, watchers, certificates and backups. It changes nothing.
 
