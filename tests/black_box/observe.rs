@@ -87,7 +87,10 @@ fn go_tool_pprof_reads_profiles() {
     ] {
         let page = format!("{url}/debug/pprof/{page}");
         let mut pprof = Command::new("go");
-        pprof.args(["tool", "pprof", "-top", &page]).env("PPROF_TMPDIR", dir.path());
+        // By default the tool waits about 6 s, which is too short to resolve symbols on a busy
+        // machine.
+        pprof.args(["tool", "pprof", "-top", "-timeout=120", &page]);
+        pprof.env("PPROF_TMPDIR", dir.path());
         let output = pprof.output().expect("go is installed");
         let shown = String::from_utf8_lossy(&output.stdout).into_owned();
         let complaint = String::from_utf8_lossy(&output.stderr);
