@@ -353,7 +353,8 @@ impl EventBatch {
 /// Returns the key-value pair that the event replaced, or `None` if the key was new or the previous
 /// revision is compacted.
 fn previous(view: &View, event: &HistoryEvent) -> Result<Option<KeyValue>, Error> {
-    let (pair, before) = (&event.pair, previous_main(event.revision.main));
+    let pair = &event.pair;
+    let before = previous_main(event.revision.main);
     // If the previous revision is compacted, etcd omits the previous value instead of failing.
     let is_create = !event.is_delete && pair.create_revision == pair.mod_revision;
     if is_create || before < view.compact_revision() {
