@@ -433,9 +433,7 @@ impl Http1Connection {
     }
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let length = ready!(self.socket.poll_read(context))?;
-        with_read(length, |bytes| self.input.extend_from_slice(bytes));
-        Poll::Ready(Ok(length))
+        poll_read(&mut self.socket, &mut self.input, context)
     }
 
     async fn flush(&mut self) -> io::Result<()> {
@@ -491,13 +489,24 @@ fn poll_disconnect(
     context: &mut Context<'_>,
 ) -> Poll<io::Error> {
     while input.len() < PIPELINED_BYTES_MAX {
-        match ready!(socket.poll_read(context)) {
+        match ready!(poll_read(socket, input, context)) {
             Ok(0) => return Poll::Ready(io::ErrorKind::UnexpectedEof.into()),
-            Ok(length) => with_read(length, |bytes| input.extend_from_slice(bytes)),
+            Ok(_) => {}
             Err(error) => return Poll::Ready(error),
         }
     }
     Poll::Pending
+}
+
+/// Appends the available bytes to `input`. Returns their number, or 0 at EOF.
+fn poll_read(
+    socket: &mut ClientSocket,
+    input: &mut Vec<u8>,
+    context: &mut Context<'_>,
+) -> Poll<io::Result<usize>> {
+    let length = ready!(socket.poll_read(context))?;
+    with_read(length, |bytes| input.extend_from_slice(bytes));
+    Poll::Ready(Ok(length))
 }
 
 /// Calls `write` with the current `Date` header value, which each thread formats once per second.
