@@ -44,7 +44,11 @@ fn attempt(case: &Path, etcd: &Path, etcdctl: &Path) -> Result<(), String> {
     let mut outcome = ctl.run(&["--command-timeout=500ms", "put", "k", "v"]);
     // A timeout on a slow machine looks like a rejection, so retry unless the error mentions TLS.
     if outcome.code == 1 && !["x509:", "tls:"].iter().any(|it| outcome.stderr.contains(it)) {
-        outcome = ctl.run(&["put", "k", "v"]);
+        // With the largest RSA keys, each of etcd's handshakes needs seconds of CPU time.
+        let seconds = if slow_tests() { 45 } else { 5 };
+        let dial = format!("--dial-timeout={seconds}s");
+        let command = format!("--command-timeout={seconds}s");
+        outcome = ctl.run(&[&dial, &command, "put", "k", "v"]);
     }
     drop(server);
     if outcome.code == 0 { Ok(()) } else { Err(outcome.stderr) }
