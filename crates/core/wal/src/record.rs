@@ -60,9 +60,44 @@ impl<'a> WalRecord<'a> {
         let checksum = checksum.and_then(|checksum| u32::try_from(checksum).ok());
         let checksum = checksum.ok_or(DecodeError("a record has no checksum"))?;
         let payload = payload.unwrap_or(&bytes[..0]);
+        check_kind(kind, payload)?;
         let payload_at = payload.as_ptr().addr() - bytes.as_ptr().addr();
         Ok(Self { kind, checksum, payload, payload_at })
     }
+}
+
+/// Rejects a hard state that is labeled as an entry, and the reverse.
+///
+/// Their kinds differ in one bit, and a hard state has the same fields as an entry without data.
+/// The first field tells them apart: such an entry has type 0, and a vote needs a term above 0.
+fn check_kind(kind: WalRecordKind, payload: &[u8]) -> Result<(), DecodeError> {
+    let Some([type_or_term, term_or_vote]) = leading_numbers(payload) else {
+        return Ok(());
+    };
+    match kind {
+        WalRecordKind::Entry if type_or_term != 0 => {
+            Err(DecodeError("a membership change has no data"))
+        }
+        WalRecordKind::State if type_or_term == 0 && term_or_vote != 0 => {
+            Err(DecodeError("a hard state has a vote, but no term"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns fields 1 and 2 of a payload, unless it is malformed or has a field beyond 3.
+fn leading_numbers(payload: &[u8]) -> Option<[u64; 2]> {
+    let mut numbers = [0; 2];
+    let mut fields = WireFields::new(payload);
+    while let Some((field, value)) = fields.next().ok()? {
+        match field {
+            1 => numbers[0] = value.number().ok()?,
+            2 => numbers[1] = value.number().ok()?,
+            3 => {}
+            _ => return None,
+        }
+    }
+    Some(numbers)
 }
 
 /// Encodes framed records into a buffer and maintains the running checksum.

@@ -51,28 +51,57 @@ fn flip(fs: &MemFs, path: &Path, offset: u64, bit: u32) {
     file.write_at(&byte, offset).unwrap();
 }
 
+/// Returns the offset after the last record of a segment, including its padding.
+fn end_of_records(fs: &MemFs, path: &Path) -> u64 {
+    let file = fs.open(path, OpenMode::Read).unwrap();
+    let end = reader::end_of_nonzero_bytes(&*file, path, 0, file.len().unwrap()).unwrap();
+    end.unwrap().next_multiple_of(8)
+}
+
+/// Flips a bit, checks that the error names its record or an earlier one, and restores the bit.
+fn assert_flip_is_reported(fs: &MemFs, path: &Path, offset: u64, bit: u32) {
+    flip(fs, path, offset, bit);
+    let read = crate::read(fs, dir(), None);
+    let is_named = match &read {
+        Err(WalError::Corrupt { path: named, offset: at, .. }) => named == path && *at <= offset,
+        _ => false,
+    };
+    assert!(is_named, "{} {offset} {bit}: {read:?}", path.display());
+    flip(fs, path, offset, bit);
+}
+
 #[test]
 fn bit_flip_in_a_synced_record_is_always_reported() {
     let (fs, _) = build();
     let mut random = Rng::with_seed(1);
     for name in segments(&fs) {
         let path = name.path(dir());
-        let file = fs.open(&path, OpenMode::Read).unwrap();
-        let end = reader::end_of_nonzero_bytes(&*file, &path, 0, file.len().unwrap()).unwrap();
-        // Round up to include trailing zeros and padding, which are verified too.
-        let end = end.unwrap().next_multiple_of(8);
+        let end = end_of_records(&fs, &path);
         for _ in 0..cases(300) {
-            let (offset, bit) = (random.u64(..end), random.u32(..8));
-            flip(&fs, &path, offset, bit);
-            let error = crate::read(&fs, dir(), None).expect_err("the bit flip was not detected");
-            let named = match &error {
-                WalError::Corrupt { path: named, offset: at, .. } => {
-                    *named == path && *at <= offset
-                }
-                _ => false,
-            };
-            assert!(named, "{name} {offset} {bit}: {error}");
-            flip(&fs, &path, offset, bit);
+            assert_flip_is_reported(&fs, &path, random.u64(..end), random.u32(..8));
+        }
+    }
+}
+
+/// No checksum covers the kind of a record. In terms 1 and 2, a hard state looks like a membership
+/// change that replaces the committed entry, and a leader's empty entry always looks like a hard
+/// state.
+#[test]
+fn every_bit_flip_in_a_short_log_is_reported() {
+    for term in 1..=3 {
+        let fs = new_fs();
+        let mut wal = create(&fs);
+        wal.append(Some(&state(term, 3, 1)), &[entry(1, term, 4), entry(2, term, 4)]).unwrap();
+        wal.append_snapshot(&snapshot(1, term)).unwrap();
+        wal.append(Some(&state(term, 3, 2)), &[entry(3, term, 0)]).unwrap();
+        wal.sync().unwrap();
+        drop(wal);
+
+        let path = segments(&fs)[0].path(dir());
+        for offset in 0..end_of_records(&fs, &path) {
+            for bit in 0..8 {
+                assert_flip_is_reported(&fs, &path, offset, bit);
+            }
         }
     }
 }
