@@ -113,9 +113,10 @@ impl<'a> WalSegmentReader<'a> {
 
     fn next_body(&mut self, size: FrameSize) -> Result<ReadStep<'_>, WalError> {
         let checksum = self.checksum;
-        let start = self.offset + WORD as u64;
+        let offset = self.offset;
+        let start = offset + WORD as u64;
         let body = self.bytes(start, size.body() as usize)?;
-        if let Err(reason) = check(body, size, checksum) {
+        if let Err(reason) = check(body, size, offset, checksum) {
             let torn = has_empty_sector(body, start);
             return Ok(ReadStep::Stop(if torn { Stop::Torn } else { Stop::Corrupt(reason) }));
         }
@@ -124,7 +125,7 @@ impl<'a> WalSegmentReader<'a> {
         let range = self.range(start, size.record as usize);
         // Parse again, because the first result borrowed the reader, which had to be mutated.
         let record =
-            WalRecord::parse(&self.window[range]).expect("the record was checked just now");
+            WalRecord::parse(&self.window[range], offset).expect("the record was checked just now");
         self.checksum = Some(record.checksum);
         Ok(ReadStep::Record(record))
     }
@@ -152,13 +153,18 @@ impl<'a> WalSegmentReader<'a> {
 }
 
 /// Validates a frame body: its padding, its record encoding and the running checksum.
-fn check(body: &[u8], size: FrameSize, checksum: Option<u32>) -> Result<(), &'static str> {
+fn check(
+    body: &[u8],
+    size: FrameSize,
+    offset: u64,
+    checksum: Option<u32>,
+) -> Result<(), &'static str> {
     let (record, padding) = body.split_at(size.record as usize);
     // No checksum covers the padding.
     if padding.iter().any(|byte| *byte != 0) {
         return Err("a record has nonzero padding");
     }
-    let record = WalRecord::parse(record).map_err(|error| error.0)?;
+    let record = WalRecord::parse(record, offset).map_err(|error| error.0)?;
     let expected = match (record.kind, checksum) {
         // When reading starts in the middle of the log, the segment's first record seeds the
         // running checksum.

@@ -11,6 +11,10 @@ use crate::wire::{self, DecodeError, WireFields};
 /// Field number of the restored state's digest in a snapshot record. etcd ignores the field.
 const DIGEST_FIELD: u8 = 15;
 
+/// The offset of the metadata in every segment. The checksum record before it has at most eight
+/// bytes, after its length word.
+const METADATA_OFFSET: u64 = 16;
+
 /// The type of a WAL record. The discriminants are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WalRecordKind {
@@ -32,9 +36,9 @@ pub(crate) struct WalRecord<'a> {
 }
 
 impl<'a> WalRecord<'a> {
-    /// Parses a record. The checksum covers only the payload, so the other fields are validated
-    /// strictly.
-    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+    /// Parses the record whose frame begins at `offset` of its segment. The checksum covers only
+    /// the payload, so the other fields are validated strictly.
+    pub(crate) fn parse(bytes: &'a [u8], offset: u64) -> Result<Self, DecodeError> {
         let (mut kind, mut checksum, mut payload) = (0, None, None);
         let mut fields = WireFields::new(bytes);
         while let Some((field, value)) = fields.next()? {
@@ -60,17 +64,33 @@ impl<'a> WalRecord<'a> {
         let checksum = checksum.and_then(|checksum| u32::try_from(checksum).ok());
         let checksum = checksum.ok_or(DecodeError("a record has no checksum"))?;
         let payload = payload.unwrap_or(&bytes[..0]);
-        check_kind(kind, payload)?;
+        check_position(kind, offset)?;
+        check_fields(kind, payload)?;
         let payload_at = payload.as_ptr().addr() - bytes.as_ptr().addr();
         Ok(Self { kind, checksum, payload, payload_at })
     }
+}
+
+/// Checks that a segment begins with a checksum and the metadata, and has no other metadata.
+///
+/// With a corrupt kind, the member ID in the metadata would pass for a term or a snapshot's index.
+fn check_position(kind: WalRecordKind, offset: u64) -> Result<(), DecodeError> {
+    // Reading could continue from the previous segment's checksum, but this segment would become
+    // unreadable once the earlier ones are released.
+    if offset == 0 && kind != WalRecordKind::Checksum {
+        return Err(DecodeError("the segment does not begin with a checksum"));
+    }
+    if (kind == WalRecordKind::Metadata) != (offset == METADATA_OFFSET) {
+        return Err(DecodeError("the metadata is missing or misplaced"));
+    }
+    Ok(())
 }
 
 /// Rejects a hard state that is labeled as an entry, and the reverse.
 ///
 /// Their kinds differ in one bit, and a hard state has the same fields as an entry without data.
 /// The first field tells them apart: such an entry has type 0, and a vote needs a term above 0.
-fn check_kind(kind: WalRecordKind, payload: &[u8]) -> Result<(), DecodeError> {
+fn check_fields(kind: WalRecordKind, payload: &[u8]) -> Result<(), DecodeError> {
     let Some([type_or_term, term_or_vote]) = leading_numbers(payload) else {
         return Ok(());
     };
@@ -78,6 +98,7 @@ fn check_kind(kind: WalRecordKind, payload: &[u8]) -> Result<(), DecodeError> {
         WalRecordKind::Entry if type_or_term != 0 => {
             Err(DecodeError("a membership change has no data"))
         }
+        WalRecordKind::Entry if term_or_vote == 0 => Err(DecodeError("an entry has no term")),
         WalRecordKind::State if type_or_term == 0 && term_or_vote != 0 => {
             Err(DecodeError("a hard state has a vote, but no term"))
         }

@@ -77,7 +77,7 @@ impl SalvagedLog {
         let mut running: Vec<u32> = Vec::new();
         let (mut at, mut follows_record) = (0, true);
         while at + WORD <= bytes.len() {
-            let Some((record, length)) = frame(&bytes[at..]) else {
+            let Some((record, length)) = frame(bytes, at) else {
                 if std::mem::take(&mut follows_record) {
                     running = checksums_after(&bytes[at..], running.first().copied());
                 }
@@ -102,11 +102,7 @@ impl SalvagedLog {
     fn add(&mut self, record: &WalRecord<'_>) {
         match record.kind {
             WalRecordKind::Entry => {
-                // The kind is not checksummed, so this could be a hard state with a corrupt kind.
-                // That would decode as an empty entry at or below the commit index, and must not
-                // overwrite a real entry.
-                let is_new = |entry: &Entry| entry.index > self.commit || !entry.data.is_empty();
-                if let Some(entry) = entry_of(record).filter(is_new) {
+                if let Some(entry) = entry_of(record) {
                     self.entries.split_off(&entry.index);
                     self.entries.insert(entry.index, entry);
                 }
@@ -134,12 +130,13 @@ fn entry_of(record: &WalRecord<'_>) -> Option<Entry> {
     decode_entry(&payload).ok()
 }
 
-/// Parses the frame at the start of `bytes`, without verifying its checksum. Returns the record and
+/// Parses the frame at `at` in a segment, without verifying its checksum. Returns the record and
 /// the frame length.
-fn frame(bytes: &[u8]) -> Option<(WalRecord<'_>, usize)> {
-    let (word, body) = bytes.split_first_chunk()?;
+fn frame(segment: &[u8], at: usize) -> Option<(WalRecord<'_>, usize)> {
+    let (word, body) = segment[at..].split_first_chunk()?;
     let size = FrameSize::from_word(u64::from_le_bytes(*word))?;
-    let record = WalRecord::parse(body.get(..usize::try_from(size.record).ok()?)?).ok()?;
+    let bytes = body.get(..usize::try_from(size.record).ok()?)?;
+    let record = WalRecord::parse(bytes, at as u64).ok()?;
     Some((record, WORD + size.body() as usize))
 }
 

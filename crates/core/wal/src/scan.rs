@@ -151,16 +151,7 @@ fn read_segment<'a>(
         let location = RecordLocation { path, offset: reader.offset() };
         match reader.next()? {
             ReadStep::Record(record) => {
-                // The scan could continue from the previous segment's checksum, but this segment
-                // would become unreadable once the earlier ones are released.
-                if location.offset == 0 && record.kind != WalRecordKind::Checksum {
-                    return Err(location.corrupt("the segment does not begin with a checksum"));
-                }
-                // With a corrupt kind, the metadata would pass for a hard state or a snapshot.
                 has_header |= record.kind == WalRecordKind::Metadata;
-                if location.offset > 0 && !has_header {
-                    return Err(location.corrupt("the segment header is incomplete"));
-                }
                 visit(&record, location)?;
             }
             ReadStep::Stop(stop) => {

@@ -58,16 +58,14 @@ fn end_of_records(fs: &MemFs, path: &Path) -> u64 {
     end.unwrap().next_multiple_of(8)
 }
 
-/// Flips a bit, checks that the error names its record or an earlier one, and restores the bit.
+/// Checks that the error for a flipped bit names its record or an earlier one.
 fn assert_flip_is_reported(fs: &MemFs, path: &Path, offset: u64, bit: u32) {
-    flip(fs, path, offset, bit);
     let read = crate::read(fs, dir(), None);
     let is_named = match &read {
         Err(WalError::Corrupt { path: named, offset: at, .. }) => named == path && *at <= offset,
         _ => false,
     };
     assert!(is_named, "{} {offset} {bit}: {read:?}", path.display());
-    flip(fs, path, offset, bit);
 }
 
 #[test]
@@ -78,29 +76,47 @@ fn bit_flip_in_a_synced_record_is_always_reported() {
         let path = name.path(dir());
         let end = end_of_records(&fs, &path);
         for _ in 0..cases(300) {
-            assert_flip_is_reported(&fs, &path, random.u64(..end), random.u32(..8));
+            let (offset, bit) = (random.u64(..end), random.u32(..8));
+            flip(&fs, &path, offset, bit);
+            assert_flip_is_reported(&fs, &path, offset, bit);
+            flip(&fs, &path, offset, bit);
         }
     }
 }
 
 /// No checksum covers the kind of a record. In terms 1 and 2, a hard state looks like a membership
 /// change that replaces the committed entry, and a leader's empty entry always looks like a hard
-/// state.
+/// state. So does the metadata, with the member ID as its term.
 #[test]
 fn every_bit_flip_in_a_short_log_is_reported() {
     for term in 1..=3 {
         let fs = new_fs();
         let mut wal = create(&fs);
-        wal.append(Some(&state(term, 3, 1)), &[entry(1, term, 4), entry(2, term, 4)]).unwrap();
+        let entries = [entry(1, term, 4), entry(2, term, 4), entry(3, term, 0)];
+        wal.append(Some(&state(term, 7, 1)), &entries[..2]).unwrap();
         wal.append_snapshot(&snapshot(1, term)).unwrap();
-        wal.append(Some(&state(term, 3, 2)), &[entry(3, term, 0)]).unwrap();
+        wal.append(Some(&state(term, 7, 2)), &entries[2..]).unwrap();
         wal.sync().unwrap();
         drop(wal);
 
         let path = segments(&fs)[0].path(dir());
         for offset in 0..end_of_records(&fs, &path) {
             for bit in 0..8 {
+                flip(&fs, &path, offset, bit);
                 assert_flip_is_reported(&fs, &path, offset, bit);
+                assert!(crate::snapshots(&fs, dir()).is_err(), "the scrub missed {offset} {bit}");
+
+                // A rebuilt member announces this term to its peers.
+                let summary = crate::summarize_corrupt_log(&fs, dir());
+                assert!(summary.term.0 <= term, "{offset} {bit}: {summary:?}");
+                assert!(summary.last.0 <= 3 && !summary.is_mixed, "{offset} {bit}: {summary:?}");
+
+                let salvaged = crate::salvage(&fs, dir()).unwrap();
+                let is_written = |entry| entries.contains(entry);
+                assert!(salvaged.entries.values().all(is_written), "{offset} {bit}: {salvaged:?}");
+                assert!(salvaged.commit.0 <= 2, "{offset} {bit}: {salvaged:?}");
+                assert!(salvaged.snapshots.iter().all(|it| it.index.0 <= 1), "{offset} {bit}");
+                flip(&fs, &path, offset, bit);
             }
         }
     }
