@@ -36,7 +36,7 @@ pub(crate) struct WalRecord<'a> {
 }
 
 impl<'a> WalRecord<'a> {
-    /// Parses the record whose frame begins at `offset` of its segment. The checksum covers only
+    /// Parses the record whose frame starts at `offset` of its segment. The checksum covers only
     /// the payload, so the other fields are validated strictly.
     pub(crate) fn parse(bytes: &'a [u8], offset: u64) -> Result<Self, DecodeError> {
         let (mut kind, mut checksum, mut payload) = (0, None, None);
@@ -71,7 +71,7 @@ impl<'a> WalRecord<'a> {
     }
 }
 
-/// Checks that a segment begins with a checksum and the metadata, and has no other metadata.
+/// Checks that a segment starts with a checksum and the metadata, and has no other metadata.
 ///
 /// With a corrupt kind, the member ID in the metadata would pass for a term or a snapshot's index.
 fn check_position(kind: WalRecordKind, offset: u64) -> Result<(), DecodeError> {
@@ -89,7 +89,7 @@ fn check_position(kind: WalRecordKind, offset: u64) -> Result<(), DecodeError> {
 /// Rejects a hard state that is labeled as an entry, and the reverse.
 ///
 /// Their kinds differ in one bit, and a hard state has the same fields as an entry without data.
-/// The first field tells them apart: such an entry has type 0, and a vote needs a term above 0.
+/// The first field distinguishes them: such an entry has type 0, and a vote needs a term above 0.
 fn check_fields(kind: WalRecordKind, payload: &[u8]) -> Result<(), DecodeError> {
     let Some([type_or_term, term_or_vote]) = leading_numbers(payload) else {
         return Ok(());
