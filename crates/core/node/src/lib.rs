@@ -12,14 +12,13 @@
 //! - [`Turn`]: the effects of a turn.
 //! - `writes`, `reads`, `leases`, `members`: pending client requests.
 //! - `attempts`: proposing a write again after its leader failed.
-//! - [`MemberChange`]: membership changes as log entries.
 //! - `lessor`: lease expiry.
 //! - `leadership`, `senders`: the current leader, and which peers' messages are accepted.
 //! - `received_snapshots`: snapshots from the leader.
 //! - `checkpoints`, `housekeeping`: checkpoint scheduling and background work in the store.
 //! - `retention`: log entries kept in memory for followers.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
-//! - [`recover`], [`export`]: loading a data directory, and converting one for etcd.
+//! - [`recover`]: building a node from a data directory.
 //! - [`request_id`], [`wire`]: request IDs, and the raftpb encoding of messages.
 
 #![warn(clippy::wildcard_enum_match_arm)]
@@ -30,17 +29,13 @@ mod backfill;
 mod by_id;
 mod checkpoints;
 mod consensus;
-mod data_dir;
 pub mod driver;
-pub mod etcd_db;
-pub mod export;
 mod forwarded;
 mod housekeeping;
 mod leadership;
 mod leases;
 mod lessor;
 pub mod log_work;
-mod member_change;
 mod members;
 mod node;
 mod options;
@@ -49,7 +44,6 @@ mod received_snapshots;
 pub mod recover;
 pub mod request_id;
 mod retention;
-pub mod salvage;
 mod senders;
 mod snapshot_to_send;
 mod turn;
@@ -63,16 +57,14 @@ pub use quoin_raft as raft;
 pub use quoin_wal as wal;
 
 pub use checkpoints::Backlog;
-pub use data_dir::DataDir;
 pub use driver::{Environment, NodeInput};
 pub use leadership::LeaderLink;
 pub use leases::LeaseCall;
 pub use lessor::LeaseTime;
 pub use log_work::{HELD_SEGMENTS, LogWork};
-pub use member_change::MemberChange;
 pub use node::Node;
 pub use options::NodeOptions;
-pub use recover::{RecoverError, Recovered};
+pub use recover::Recovered;
 pub use request_id::RequestIds;
 pub use retention::RETAINED_BYTES_MAX;
 pub use snapshot_to_send::SnapshotToSend;

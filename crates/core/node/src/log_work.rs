@@ -8,12 +8,11 @@
 use std::path::Path;
 use std::sync::OnceLock;
 
+use quoin_datadir::lineage;
 use quoin_raft::{Entry, HardState, Index, Message, SnapshotMeta};
 use quoin_store::{CheckpointError, ReceivedId};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalPosition};
-
-use crate::recover::lineage;
 
 /// The number of WAL segments that a member with corrupt store files retains. etcd retains as many
 /// by default, so operators have the space.

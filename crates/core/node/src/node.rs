@@ -316,6 +316,16 @@ impl<C: ClientWaiters> Node<C> {
         }
     }
 
+    /// See [`NodeInput::HoldLog`](crate::NodeInput::HoldLog).
+    pub fn hold_log(&mut self, holds: bool) {
+        self.holds_log = holds;
+    }
+
+    /// See [`NodeInput::RepairCheckpoint`](crate::NodeInput::RepairCheckpoint).
+    pub fn repair_checkpoint(&mut self) {
+        self.checkpoints.request_repair(&self.store);
+    }
+
     /// Returns true if background work needs another turn even without new input.
     pub fn wants_turn(&self) -> bool {
         self.housekeeping.wants_turn()

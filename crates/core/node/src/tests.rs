@@ -11,21 +11,21 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_api::membershippb::ClusterVersionSetRequest;
 use quoin_api::raftpb;
+use quoin_datadir::{Bootstrap, DataDir, RecoverError};
 use quoin_raft::{
     Body, ConfState, Entry, EntryKind, Index, Message, NodeId, Proposal, RaftSnapshot, Rejection,
     Role, SnapshotMeta, StepError, Term,
 };
+use quoin_store::{EntryData, Member, MemberChange, Store};
 
 use crate::{
-    Completion, DataDir, MemberChange, Node, NodeEvent, NodeFatal, NodeOptions, RequestFailure,
-    RequestIds, Turn, Urgency,
+    Completion, Node, NodeEvent, NodeFatal, NodeOptions, RequestFailure, RequestIds, Turn, Urgency,
 };
-use quoin_store::{EntryData, Member, Store};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs};
 use quoin_wal::{Wal, WalMetadata};
 
 use crate::reads::PendingReads;
-use crate::recover::{Bootstrap, RecoverError, Recovered, recover};
+use crate::recover::{Recovered, recover};
 use crate::waiters::Waiters;
 use crate::wire::{self, WireError};
 

@@ -46,7 +46,7 @@ pub enum NodeEvent {
     /// The state hash at a log index where members compare their states.
     StateHashed(StatePoint),
     /// A rebuilt member has recovered its log from the leader. Call
-    /// [`finish`](crate::recover::rebuild::finish).
+    /// [`finish`](quoin_datadir::rebuild::finish).
     Refilled,
     /// Users or roles changed, or a user was issued a token.
     Auth(AuthChange),

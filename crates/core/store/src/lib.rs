@@ -80,8 +80,8 @@ pub use file_error::CheckpointError;
 pub use kv::{RangeRead, ReadBudget, SelectedRange};
 pub use lease::{Lease, LeaseChange, MAX_LEASE_TTL_S};
 pub use membership::{
-    ClusterVersion, DEFAULT_MAX_LEARNERS, Downgrade, MalformedConfChange, Member, Membership,
-    StoredConfState, Witness, WitnessChange, cluster_id, member_id,
+    ClusterVersion, DEFAULT_MAX_LEARNERS, Downgrade, MalformedConfChange, Member, MemberChange,
+    Membership, StoredConfState, Witness, WitnessChange, cluster_id, member_id,
 };
 pub use pending::{Effect, EntryReply, PendingReply};
 pub use revision::Revision;

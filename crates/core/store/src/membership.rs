@@ -13,6 +13,7 @@ use quoin_api::error::Error;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_api::replica::is_replica_id;
 
+mod change;
 mod identity;
 mod json;
 mod learners;
@@ -20,6 +21,7 @@ mod learners;
 mod tests;
 mod witness;
 
+pub use change::MemberChange;
 pub use identity::{cluster_id, member_id};
 pub(crate) use json::{read_attributes, read_member};
 pub use learners::DEFAULT_MAX_LEARNERS;

@@ -2,7 +2,7 @@
 //!
 //! A [`Salvage`] starts from the best readable state, applies the remaining log entries, and
 //! produces a store in which every record is readable. It never guesses a value.
-//! `quoin_node::salvage` chooses the files to start from.
+//! `quoin_datadir::salvage` chooses the files to start from.
 //!
 //! Invariant: unless [`SalvageReport::losses`] states otherwise, every key that is not in
 //! [`SalvageReport::keys`] has the same state as on the member.

@@ -22,13 +22,14 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{
     Compare, InternalRaftRequest, PutRequest, RequestHeader, RequestOp, TxnRequest,
 };
+use quoin_datadir::{Bootstrap, DataDir};
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
-use quoin_node::recover::{Bootstrap, recover};
+use quoin_node::recover::recover;
 use quoin_node::wal::{self, Wal, WalMetadata};
 use quoin_node::{
-    ClientWaiters, Completion, DataDir, Environment, LeaderLink, LogWork, Node, NodeEvent,
-    NodeFatal, NodeOptions, NodeStatus, Recovered, RequestIds, TurnCounts, Urgency,
+    ClientWaiters, Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal,
+    NodeOptions, NodeStatus, Recovered, RequestIds, TurnCounts, Urgency,
 };
 use quoin_store::{Checkpoint, Member, V2Changes, View, WriteOptions};
 use quoin_vfs::{FileSystem, OsFs};

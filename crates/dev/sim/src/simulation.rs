@@ -44,8 +44,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_node::DataDir;
-use quoin_node::recover::Bootstrap;
+use quoin_datadir::{Bootstrap, DataDir};
 use quoin_raft::NodeId;
 use quoin_store::{cluster_id, member_id};
 use quoin_vfs::{FaultFs, MemFs, OpKind};

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quoin_node::recover::scrub_checkpoint;
+use quoin_datadir::scrub_checkpoint;
 use quoin_store::Checkpoint;
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
 

@@ -12,8 +12,8 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use quoin_api::mvccpb::KeyValue;
-use quoin_node::{LeaseCall, MemberChange};
-use quoin_store::V2Node;
+use quoin_node::LeaseCall;
+use quoin_store::{MemberChange, V2Node};
 
 use crate::plan::WorkloadPlan;
 use crate::queue::Time;

@@ -10,8 +10,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_node::recover::{Bootstrap, recover};
-use quoin_node::{DataDir, Node, NodeOptions, RecoverError};
+use quoin_datadir::{Bootstrap, DataDir, RecoverError};
+use quoin_node::recover::recover;
+use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Index, NodeId};
 use quoin_store::Member;
 use quoin_vfs::{CrashMode, FileSystem, MemFs};

@@ -6,8 +6,8 @@
 
 use std::path::PathBuf;
 
+use quoin_datadir::data_of;
 use quoin_log as log;
-use quoin_node::recover::data_of;
 use quoin_raft::Entry;
 use quoin_store::{Checkpoint, Store};
 use quoin_vfs::{FileSystem, OsFs};

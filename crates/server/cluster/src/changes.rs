@@ -13,11 +13,11 @@ use quoin_api::replica::replica_id;
 use quoin_autopilot::SeatRole;
 use quoin_config::Config;
 use quoin_log::{self as log, record};
+use quoin_node::RequestFailure;
 use quoin_node::raft::NodeId;
-use quoin_node::{MemberChange, RequestFailure};
 use quoin_peer::Transport;
 use quoin_runtime::{Input, NodeHandle, error_of};
-use quoin_store::{self as store, DEFAULT_MAX_LEARNERS, EntryReply, member_id};
+use quoin_store::{self as store, DEFAULT_MAX_LEARNERS, EntryReply, MemberChange, member_id};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::promotion;

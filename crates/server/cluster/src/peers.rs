@@ -10,9 +10,10 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb;
+use quoin_datadir::DataDir;
 use quoin_log as log;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
-use quoin_node::{DataDir, LeaderLink, SnapshotToSend};
+use quoin_node::{LeaderLink, SnapshotToSend};
 use quoin_peer::{
     BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
     SnapshotOffer, Transport, entry_bytes,

@@ -6,14 +6,14 @@
 //! neither rebuilding nor about to. Two members that want to rebuild at the same time do not count
 //! each other as healthy.
 //!
-//! See `quoin_node::recover::rebuild` for the rebuild itself.
+//! See `quoin_datadir::rebuild` for the rebuild itself.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use quoin_datadir::rebuild::clear_alarm_marker;
 use quoin_log as log;
 use quoin_node::raft::NodeId;
-use quoin_node::recover::rebuild::clear_alarm_marker;
 use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
 use quoin_runtime::{Halted, Input, restart_for_rebuild};

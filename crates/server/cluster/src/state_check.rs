@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::{Method, Response, StatusCode};
+use quoin_datadir::rebuild::DIVERGED;
 use quoin_log as log;
-use quoin_node::recover::rebuild::DIVERGED;
 use quoin_peer::{CLUSTER_ID, Dialer, SERVER_FROM, plain_text, wrong_method};
 use quoin_runtime::NodeHandle;
 use quoin_store::{Member as StoredMember, STATE_HASH_VERSION, StatePoint};

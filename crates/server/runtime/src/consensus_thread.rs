@@ -15,14 +15,14 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
+use quoin_datadir::{DataDir, etcd_db, rebuild, write_checkpoint};
 use quoin_log as log;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
-use quoin_node::recover::{rebuild, write_checkpoint};
 use quoin_node::wal::{EntrySpan, Wal, WalMetadata};
 use quoin_node::{
-    Completion, DataDir, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
-    TurnCounts, etcd_db,
+    Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
+    TurnCounts,
 };
 use quoin_store::{AuthChange, Checkpoint, V2Changes, View, WriteOptions};
 use quoin_vfs::FileSystem;

@@ -5,15 +5,14 @@
 //! rebuilt from its peers. Otherwise it keeps running: it never serves corrupt data, and all other
 //! data stays available.
 //!
-//! See `quoin_cluster::rebuild` for that decision and `quoin_node::recover::rebuild` for the
+//! See `quoin_cluster::rebuild` for that decision and `quoin_datadir::rebuild` for the
 //! rebuild.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use quoin_datadir::{DataDir, rebuild};
 use quoin_log as log;
-use quoin_node::DataDir;
-use quoin_node::recover::rebuild;
 use quoin_store::CheckpointId;
 use quoin_vfs::FileSystem;
 

@@ -20,9 +20,9 @@ use quoin_api::replica::is_replica_id;
 use quoin_metrics::Metrics;
 use quoin_node::raft::NodeId;
 use quoin_node::{
-    LeaseCall, LeaseTime, MemberChange, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
+    LeaseCall, LeaseTime, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
 };
-use quoin_store::{Applied, RequestUser, View};
+use quoin_store::{Applied, MemberChange, RequestUser, View};
 use tokio::sync::oneshot;
 
 use crate::admission::WriteDemand;
@@ -379,7 +379,7 @@ impl NodeHandle {
     /// # Errors
     /// Fails immediately if Raft cannot accept the change now; see [`RequestFailure`].
     pub async fn change_members(&self, change: &MemberChange) -> Result<Applied, RequestFailure> {
-        self.submit_change(change, change.promotes()).await
+        self.submit_change(change, change.promotes().map(NodeId)).await
     }
 
     /// Like [`Self::change_members`], but never forwards the change. Use this for a change that is
@@ -389,7 +389,7 @@ impl NodeHandle {
     /// Also fails if this member is not the leader.
     pub async fn change_as_leader(&self, change: &MemberChange) -> Result<Applied, RequestFailure> {
         // Only a leader can check a member's progress, and its own always passes.
-        self.submit_change(change, change.promotes().or(Some(NodeId(self.id)))).await
+        self.submit_change(change, Some(NodeId(change.promotes().unwrap_or(self.id)))).await
     }
 
     async fn submit_change(

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quoin_critical_task::{sleep, spawn_thread};
+use quoin_datadir::{DataDir, scrub_checkpoint};
 use quoin_log as log;
-use quoin_node::recover::scrub_checkpoint;
-use quoin_node::{DataDir, wal};
+use quoin_node::wal;
 use quoin_store::{Checkpoint, CheckpointError};
 use quoin_vfs::FileSystem;
 

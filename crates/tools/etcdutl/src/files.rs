@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{self, SHA256};
 use quoin_cli::output::eprint;
+use quoin_datadir::export::ExportDirError;
 use quoin_gocompat::system_error;
 use quoin_log::capnslog_line;
-use quoin_node::export::ExportDirError;
 use quoin_vfs::{File, FileSystem, Lock, OpenMode};
 
 /// The length of the SHA-256 checksum, in bytes.

@@ -9,19 +9,18 @@
 //! The WAL is written last and appears atomically, so an incomplete directory is not a valid
 //! member.
 //!
-//! See `quoin_node::recover::restored` for the file contents.
+//! See `quoin_datadir::restored` for the file contents.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quoin_datadir::etcd_db::EtcdDbError;
+#[cfg(test)]
+pub(crate) use quoin_datadir::restored::addition;
+use quoin_datadir::{DataDir, RecoverError, etcd_db, restored};
 use quoin_gocompat::quote;
 use quoin_log::info;
-use quoin_node::etcd_db::EtcdDbError;
-use quoin_node::recover::restored;
-#[cfg(test)]
-pub(crate) use quoin_node::recover::restored::addition;
-use quoin_node::{DataDir, RecoverError, etcd_db};
 use quoin_raft::{NodeId, Term};
 use quoin_store::Store;
 use quoin_vfs::FileSystem;

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest};
 use quoin_api::membershippb::ClusterVersionSetRequest;
+use quoin_datadir::{Bootstrap, DataDir};
 use quoin_raft::NodeId;
 use quoin_store::Member;
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::WalMetadata;
 
-use crate::recover::{Bootstrap, recover};
-use crate::{DataDir, Node, NodeOptions, Urgency};
+use crate::recover::recover;
+use crate::{Node, NodeOptions, Urgency};
 
 /// Returns the number of entries that an otherwise idle leader appends while one lease is alive.
 fn background_entries(lease_checkpoints: bool) -> u64 {

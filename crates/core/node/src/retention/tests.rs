@@ -6,14 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
+use quoin_datadir::{Bootstrap, DataDir};
 use quoin_raft::{Body, Message, Term};
 use quoin_store::Member;
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{EntrySpan, Wal, WalMetadata};
 
 use super::*;
-use crate::recover::{Bootstrap, recover};
-use crate::{DataDir, Node, NodeEvent, NodeOptions, Urgency};
+use crate::recover::recover;
+use crate::{Node, NodeEvent, NodeOptions, Urgency};
 
 /// The `catchup_entries` setting for these tests.
 const CATCHUP: u64 = 10;

@@ -6,12 +6,13 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 
+use quoin_datadir::{Bootstrap, DataDir, RecoverError};
 use quoin_node::driver::{self, PublishedView};
-use quoin_node::recover::{Bootstrap, recover};
+use quoin_node::recover::recover;
 use quoin_node::wal::{self, Wal, WalMetadata};
 use quoin_node::{
-    Completion, DataDir, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeOptions,
-    NodeStatus, RecoverError, Recovered, TurnCounts,
+    Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeOptions,
+    NodeStatus, Recovered, TurnCounts,
 };
 use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_store::{Checkpoint, Member, V2Changes};

@@ -14,9 +14,9 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{
     CompactionRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use quoin_node::recover::write_checkpoint;
+use quoin_datadir::{DataDir, write_checkpoint};
 use quoin_node::wal;
-use quoin_node::{DataDir, Node, Urgency};
+use quoin_node::{Node, Urgency};
 use quoin_raft::SnapshotMeta;
 use quoin_store::{Checkpoint, Store, WriteOptions};
 use quoin_vfs::{FileSystem, MemFs, OpenMode, OsFs};

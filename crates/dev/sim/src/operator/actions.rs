@@ -3,12 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_node::export::export;
-use quoin_node::recover::forced_path;
-use quoin_node::recover::restored::{write_log, write_store};
-use quoin_node::{MemberChange, etcd_db};
+use quoin_datadir::export::export;
+use quoin_datadir::restored::{write_log, write_store};
+use quoin_datadir::{etcd_db, forced_path};
 use quoin_raft::{Index, NodeId};
-use quoin_store::{DEFAULT_MAX_LEARNERS, Member};
+use quoin_store::{DEFAULT_MAX_LEARNERS, Member, MemberChange};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::WalMetadata;
 
@@ -242,7 +241,7 @@ impl OperatorRun {
 
     fn change_members(&mut self, leader: NodeId, change: MemberChange) -> CheckResult {
         self.note(&format!("{change:?}"));
-        let promotes = change.promotes();
+        let promotes = change.promotes().map(NodeId);
         let data = self.encode(&ClientRequest::Change(Box::new(change)));
         let id = self.last_request;
         self.submit(

@@ -3,9 +3,9 @@
 use quoin_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quoin_api::etcdserverpb::{Compare, TxnRequest};
 use quoin_api::mvccpb::KeyValue;
+use quoin_datadir::rebuild;
+use quoin_datadir::salvage::salvage;
 use quoin_node::HELD_SEGMENTS;
-use quoin_node::recover::rebuild;
-use quoin_node::salvage::salvage;
 use quoin_raft::NodeId;
 use quoin_store::View;
 use quoin_vfs::{FileSystem as _, OpenMode};

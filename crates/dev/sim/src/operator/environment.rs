@@ -1,9 +1,9 @@
 //! The environment of a node in an operator run. Log writes and checkpoints complete instantly.
 
 use bytes::Bytes;
+use quoin_datadir::etcd_db::write_snap_file;
+use quoin_datadir::{rebuild, write_checkpoint};
 use quoin_node::driver::{self, PublishedView};
-use quoin_node::etcd_db::write_snap_file;
-use quoin_node::recover::{rebuild, write_checkpoint};
 use quoin_node::{
     Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
     TurnCounts,

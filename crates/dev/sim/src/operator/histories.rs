@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::RangeRequest;
-use quoin_node::recover::data_of;
+use quoin_datadir::data_of;
 use quoin_raft::{Entry, Index};
 use quoin_store::{DbExport, DbImport, Member, Store, View};
 use quoin_vfs::{FileSystem, MemFs};

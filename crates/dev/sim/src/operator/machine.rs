@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quoin_node::etcd_db::EtcdDb;
+use quoin_datadir::etcd_db::EtcdDb;
 use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Entry, Index, NodeId, Raft, Term};
 use quoin_store::Member;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
-use quoin_node::recover::MismatchError;
-use quoin_node::{Completion, MemberChange, Node, NodeOptions, RecoverError};
+use quoin_datadir::{MismatchError, RecoverError};
+use quoin_node::{Completion, Node, NodeOptions};
 use quoin_raft::{Body, Config, EntryKind, Message, Raft, Restored, SnapshotMeta};
-use quoin_store::{DEFAULT_MAX_LEARNERS, Store};
+use quoin_store::{DEFAULT_MAX_LEARNERS, MemberChange, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalMetadata};
 

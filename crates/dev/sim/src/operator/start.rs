@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use quoin_node::etcd_db::{EtcdDb, EtcdDbError, MarkerReason};
-use quoin_node::recover::{Bootstrap, OtherMembers, recover_with};
-use quoin_node::{Node, RecoverError};
+use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError, MarkerReason};
+use quoin_datadir::{Bootstrap, OtherMembers, RecoverError};
+use quoin_node::Node;
+use quoin_node::recover::recover_with;
 use quoin_raft::{Index, NodeId};
 use quoin_store::View;
 use quoin_vfs::FileSystem;

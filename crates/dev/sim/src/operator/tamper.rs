@@ -3,9 +3,8 @@
 //! `undetectable` lists the edits that a member cannot detect. Raft guarantees nothing for a
 //! cluster with such a member, so the operator restores its files before it contacts its peers.
 
-use quoin_node::RecoverError;
-use quoin_node::recover::forced_path;
-use quoin_node::recover::rebuild::{Rebuild, SurvivingState};
+use quoin_datadir::rebuild::{Rebuild, SurvivingState};
+use quoin_datadir::{RecoverError, forced_path};
 use quoin_raft::NodeId;
 
 use super::files::{DirectoryImage, EditKind};

@@ -14,7 +14,7 @@
 
 use std::path::Path;
 
-use quoin_node::etcd_db::Origin;
+use quoin_datadir::etcd_db::Origin;
 
 use super::files::{DirectoryImage, is_wal_segment};
 use crate::simulation::data_dir;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use quoin_api::error::Error;
+use quoin_datadir::rebuild;
 use quoin_node::driver::{self, PublishedView};
-use quoin_node::recover::rebuild;
 use quoin_node::{
     Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
     TurnCounts,

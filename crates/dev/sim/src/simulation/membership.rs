@@ -7,10 +7,9 @@
 //! See `forgery` for learners that never start, and `model::members` for the effect of a change.
 
 use quoin_api::replica::{is_replica_id, replica_id};
-use quoin_node::MemberChange;
-use quoin_node::recover::rebuild::Rebuild;
+use quoin_datadir::rebuild::Rebuild;
 use quoin_raft::{EntryKind, NodeId};
-use quoin_store::member_id;
+use quoin_store::{MemberChange, member_id};
 
 use super::request::PendingRequest;
 use super::{SimEvent, Simulation, TraceEvent, data_dir, machine, peer_urls};

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quoin_node::recover::rebuild::{Rebuild, SurvivingState};
-use quoin_node::recover::write_checkpoint;
+use quoin_datadir::rebuild::{Rebuild, SurvivingState};
+use quoin_datadir::{RecoverError, write_checkpoint};
 use quoin_node::recover::{Recovered, recover};
-use quoin_node::{LogWork, NodeOptions, RecoverError, RequestIds};
+use quoin_node::{LogWork, NodeOptions, RequestIds};
 use quoin_raft::{Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, TransferReceiver, View, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem};

@@ -6,9 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use quoin_node::MemberChange;
 use quoin_raft::{WitnessCall, WitnessRecord, WitnessRequest, WitnessResponse};
-use quoin_store::{Membership, Witness, WitnessChange};
+use quoin_store::{MemberChange, Membership, Witness, WitnessChange};
 
 use super::{ProcessEvent, SimEvent, Simulation, TraceEvent};
 use crate::coverage::Mark;

@@ -10,11 +10,10 @@ use quoin_api::error::Error;
 use quoin_autopilot::{Action, Decision, Hello, MemberState, Pilot, Seat, SeatRole};
 use quoin_config::Config;
 use quoin_log as log;
-use quoin_node::MemberChange;
 use quoin_node::raft::NodeId;
 use quoin_peer::Transport;
 use quoin_runtime::{Input, NodeHandle, error_of};
-use quoin_store::Member;
+use quoin_store::{Member, MemberChange};
 
 use super::probe::{self, Prober};
 use super::{WaitLog, ms_since, profile, settings};

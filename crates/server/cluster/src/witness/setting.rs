@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use quoin_api::error::Error;
 use quoin_log as log;
-use quoin_node::MemberChange;
 use quoin_node::raft::WitnessRecord;
-use quoin_store::{Membership, Witness, WitnessChange};
+use quoin_store::{MemberChange, Membership, Witness, WitnessChange};
 use tokio::time::{sleep, timeout};
 
 use super::status::UNUSABLE;

@@ -3,10 +3,9 @@
 
 use quoin_cluster::autopilot::NewcomerRounds;
 use quoin_config::Config;
+use quoin_datadir::autopilot::{is_marked_removed, mark_removed, set_aside_if_removed};
+use quoin_datadir::{Bootstrap, DataDir};
 use quoin_log as log;
-use quoin_node::DataDir;
-use quoin_node::recover::Bootstrap;
-use quoin_node::recover::autopilot::{is_marked_removed, mark_removed, set_aside_if_removed};
 use quoin_peer::serve_starting;
 use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::FileSystem;

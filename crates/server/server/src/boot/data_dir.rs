@@ -9,11 +9,10 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 
 use quoin_config::Config;
+use quoin_datadir::{DataDir, Rebuild, RecoverError};
 use quoin_gocompat::system_error;
 use quoin_log as log;
-use quoin_node::recover::Rebuild;
 use quoin_node::wal::Wal;
-use quoin_node::{DataDir, RecoverError};
 use quoin_vfs::{FileSystem, OsFs};
 use rustix::fs::{Access, access};
 

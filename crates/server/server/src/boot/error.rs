@@ -2,8 +2,8 @@
 
 use std::io;
 
-use quoin_node::RecoverError;
-use quoin_node::etcd_db::EtcdDbError;
+use quoin_datadir::RecoverError;
+use quoin_datadir::etcd_db::EtcdDbError;
 use thiserror::Error;
 
 /// An error that prevents a member from starting. Its message is meant for the operator.

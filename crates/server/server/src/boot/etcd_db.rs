@@ -1,6 +1,6 @@
 //! The background thread that keeps `member/snap/db` up to date.
 //!
-//! `quoin_node::etcd_db` decides when to refresh the file and writes it. This module supplies the
+//! `quoin_datadir::etcd_db` decides when to refresh the file and writes it. This module supplies the
 //! clock, free-space checks, throttling and logging.
 
 use std::io;
@@ -11,13 +11,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
-use quoin_log as log;
-use quoin_node::DataDir;
-use quoin_node::etcd_db::{
+use quoin_datadir::etcd_db::{
     self, EtcdDb, EtcdDbError, MarkerReason, Origin, RefreshAction, RefreshInputs, RefreshPolicy,
     RefreshProgress,
 };
-use quoin_node::recover::Rebuild;
+use quoin_datadir::{DataDir, Rebuild};
+use quoin_log as log;
 use quoin_runtime::{BACKGROUND_BYTES_PER_US, NodeHandle};
 use quoin_store::View;
 use quoin_vfs::FileSystem;

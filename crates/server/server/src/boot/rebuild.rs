@@ -1,14 +1,13 @@
 //! Decides at startup whether a member with corrupt files can be rebuilt from its peers, which
 //! requires that they have a quorum without it.
 //!
-//! See `quoin_node::recover::rebuild` for what happens to the files.
+//! See `quoin_datadir::rebuild` for what happens to the files.
 
 use quoin_cluster::{join, rebuild::wait_for_peer_quorum};
 use quoin_config::{Config, url_strings};
+use quoin_datadir::rebuild::{DIVERGED, Rebuild, SurvivingState, mark_corrupt};
+use quoin_datadir::{DataDir, MismatchError, RecoverError, forced_path, kept_directories};
 use quoin_log as log;
-use quoin_node::recover::rebuild::{DIVERGED, Rebuild, SurvivingState, mark_corrupt};
-use quoin_node::recover::{MismatchError, forced_path, kept_directories};
-use quoin_node::{DataDir, RecoverError};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use quoin_cluster::autopilot::stored_bootstrap;
 use quoin_config::{Config, Feature};
+use quoin_datadir::etcd_db::EtcdDb;
+use quoin_datadir::{DataDir, OtherMembers, check_no_log_lost};
 use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
 use quoin_log as log;
-use quoin_node::etcd_db::EtcdDb;
+use quoin_node::NodeOptions;
 use quoin_node::raft::NodeId;
-use quoin_node::recover::{OtherMembers, Recovered, check_no_log_lost, recover_with};
-use quoin_node::{DataDir, NodeOptions};
+use quoin_node::recover::{Recovered, recover_with};
 use quoin_runtime::RuntimeWaiters;
 use tokio::runtime::Runtime;
 

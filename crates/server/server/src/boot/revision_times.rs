@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quoin_datadir::DataDir;
 use quoin_grpc::RevisionSampler;
 use quoin_log as log;
-use quoin_node::DataDir;
 use quoin_revision_times::{RevisionTimeline, TimesFile};
 use quoin_runtime::NodeHandle;
 use quoin_vfs::FileSystem;

@@ -9,11 +9,12 @@ use quoin_cluster::autopilot::Autopilot;
 use quoin_cluster::witness::WitnessClient;
 use quoin_cluster::{MemberChanges, Peers, SendRate, join};
 use quoin_config::{Config, Url, version};
+use quoin_datadir::etcd_db::EtcdDb;
+use quoin_datadir::{DataDir, Rebuild};
 use quoin_log::{self as log, record};
 use quoin_metrics::Metrics;
-use quoin_node::etcd_db::EtcdDb;
-use quoin_node::recover::{Rebuild, Recovered};
-use quoin_node::{DataDir, RequestIds};
+use quoin_node::RequestIds;
+use quoin_node::recover::Recovered;
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
     Dependencies, InputSender, NodeHandle, NodeThreads, PeerNetwork, QueuedInput, RequestLimits,

@@ -32,9 +32,9 @@ use std::time::Duration;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
+use quoin_datadir::DataDir;
 use quoin_gocompat::quote;
 use quoin_log::capnslog_line;
-use quoin_node::DataDir;
 use quoin_store::SnapFile;
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalOptions};

@@ -1,13 +1,13 @@
 //! `export`: converts the data directory of a stopped quoin member to etcd's format.
 //!
-//! The implementation is in `quoin_node::export`, because it reads the member as recovery does: the
-//! checkpoint, then the WAL after it.
+//! The implementation is in `quoin_datadir::export`, because it reads the member as recovery does:
+//! the checkpoint, then the WAL after it.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_node::DataDir;
-use quoin_node::export::{Exported, export};
+use quoin_datadir::DataDir;
+use quoin_datadir::export::{Exported, export};
 use quoin_store::ClusterVersion;
 
 use super::salvage::with_salvage_hint;

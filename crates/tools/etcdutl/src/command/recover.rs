@@ -19,10 +19,11 @@ use std::sync::Arc;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::{output, progress};
-use quoin_node::etcd_db::{EtcdDb, EtcdDbError};
-use quoin_node::export::ExportDirError;
-use quoin_node::recover::{Bootstrap, OtherMembers, forced_path, recover_with};
-use quoin_node::{DataDir, NodeOptions};
+use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError};
+use quoin_datadir::export::ExportDirError;
+use quoin_datadir::{Bootstrap, DataDir, OtherMembers, forced_path};
+use quoin_node::NodeOptions;
+use quoin_node::recover::recover_with;
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalMetadata, WalOptions};
 

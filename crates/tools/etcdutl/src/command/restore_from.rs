@@ -15,7 +15,7 @@ use quoin_backup::{Point, RESTORE_SCRATCH, RestorePlan, RestoreTarget, Scratch};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
-use quoin_node::DataDir;
+use quoin_datadir::DataDir;
 use quoin_store::Store;
 use quoin_vfs::FileSystem;
 

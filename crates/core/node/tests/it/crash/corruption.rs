@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use fastrand::Rng;
-use quoin_node::recover::rebuild::SurvivingState;
+use quoin_datadir::rebuild::SurvivingState;
 use quoin_vfs::OpenMode;
 
 use super::*;

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use quoin_bbolt::Origin;
 use quoin_cli::output::eprint;
+use quoin_datadir::DataDir;
+use quoin_datadir::export::{CommittedState, committed_state, committed_v2_state};
 use quoin_log::capnslog_line;
-use quoin_node::DataDir;
-use quoin_node::export::{CommittedState, committed_state, committed_v2_state};
 use quoin_raft::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, SnapFile};
 use quoin_vfs::{FileSystem, Lock};

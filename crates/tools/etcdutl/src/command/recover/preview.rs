@@ -3,11 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use quoin_datadir::autopilot::is_marked_removed;
+use quoin_datadir::export::ExportDirError;
+use quoin_datadir::{DataDir, Rebuild, RecoverError, data_of, newest_state};
 use quoin_gocompat::one_line;
-use quoin_node::DataDir;
-use quoin_node::export::ExportDirError;
-use quoin_node::recover::autopilot::is_marked_removed;
-use quoin_node::recover::{Rebuild, RecoverError, data_of, newest_state};
 use quoin_store::{Member, Membership, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::WalMetadata;

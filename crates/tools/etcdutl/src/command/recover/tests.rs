@@ -3,10 +3,10 @@ use std::path::Path;
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
-use quoin_node::MemberChange;
-use quoin_node::recover::{autopilot, rebuild, recover};
+use quoin_datadir::{autopilot, rebuild};
+use quoin_node::recover::recover;
 use quoin_raft::{Entry, EntryKind, HardState, Index, NodeId, Term};
-use quoin_store::Member;
+use quoin_store::{Member, MemberChange};
 use quoin_vfs::{CrashMode, MemFs};
 
 use super::*;

@@ -1,14 +1,17 @@
 //! Tests rebuilding a corrupted member, including a crash at every disk operation.
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_vfs::{CrashMode, MemFs, OpenMode};
+use quoin_datadir::rebuild::*;
+use quoin_datadir::{Bootstrap, OtherMembers, RecoverError, kept_directories};
+use quoin_raft::{Index, NodeId, Term};
+use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
+use quoin_wal::WalMetadata;
 
-use super::*;
-use crate::recover::tests::{METADATA, OPTIONS, TERM, dir, entries, store_at, write_log};
-use crate::recover::{
-    Bootstrap, OtherMembers, RecoverError, Recovered, kept_directories, recover_with,
-};
+use crate::fixtures::{METADATA, OPTIONS, TERM, dir, entries, store_at, write_log};
+use quoin_node::recover::{Recovered, recover_with};
 
 const ENTRIES: u64 = 12;
 
@@ -34,7 +37,15 @@ fn start_with(fs: &MemFs, others: OtherMembers) -> Result<Recovered<()>, Recover
     let metadata = WalMetadata { node: NodeId::NONE, cluster: 0 };
     let bootstrap = Bootstrap { metadata, members: Vec::new() };
     let fs: Arc<dyn FileSystem> = Arc::new(fs.clone());
-    recover_with(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap, others)
+    recover_with(&fs, &dir(), &OPTIONS, crate::fixtures::options(), &bootstrap, others)
+}
+
+fn marker_path() -> PathBuf {
+    dir().store().with_file_name("rebuild")
+}
+
+fn quarantine_path(path: &Path) -> PathBuf {
+    path.with_extension("damaged")
 }
 
 fn rebuild() -> Rebuild {
@@ -101,10 +112,10 @@ fn all_members_are_known_wherever_wal_is_corrupt() {
 fn rebuild_marker_round_trips() {
     let fs = prepared();
     assert_eq!(Rebuild::read(&fs, &dir()).unwrap(), None);
-    rebuild().write_marker(&fs, &marker_path(&dir())).unwrap();
+    rebuild().start(&fs, &dir()).unwrap();
     assert_eq!(Rebuild::read(&fs, &dir()).unwrap(), Some(rebuild()));
     // With a corrupt marker, the identity comes from the WAL.
-    corrupt(&fs, &marker_path(&dir()), 12);
+    corrupt(&fs, &marker_path(), 12);
     let read = Rebuild::read(&fs, &dir()).unwrap();
     assert_eq!(read, Some(Rebuild { contacts: Vec::new(), ..rebuild() }));
 }
@@ -211,11 +222,11 @@ fn force_new_cluster_is_rejected_during_rebuild() {
     assert!(refused.to_string().contains("store.damaged"), "{refused}");
     assert!(!refused.is_corruption());
     // Following the advice in the error message makes the forced startup succeed.
-    for path in directories(&dir()) {
-        discard(&fs, &path).unwrap();
+    for path in [dir().wal(), dir().store(), dir().snap()] {
+        fs.rename(&path, &path.with_extension("partial")).ok();
         fs.rename(&quarantine_path(&path), &path).unwrap();
     }
-    fs.remove(&marker_path(&dir())).unwrap();
+    fs.remove(&marker_path()).unwrap();
     let alone = start_with(&fs, OtherMembers::Removed).unwrap();
     assert!(alone.node.raft().last_entry().index.0 >= ENTRIES);
     assert!(!alone.node.raft().is_refilling());
@@ -255,7 +266,7 @@ fn rebuild_continues_if_marker_is_deleted() {
     let fs = prepared();
     rebuild().start(&fs, &dir()).unwrap();
     refill(&fs, 3);
-    fs.remove(&marker_path(&dir())).unwrap();
+    fs.remove(&marker_path()).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
     assert_eq!(
         quoin_wal::summarize_corrupt_log(&fs, &quarantine_path(&dir().wal())).last,

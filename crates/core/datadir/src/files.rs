@@ -8,7 +8,7 @@ use quoin_vfs::{FileSystem, OpenMode};
 use crate::DataDir;
 
 /// Name of the empty marker file that records that the member has created a WAL.
-pub(super) const WAL_CREATED_MARKER: &str = "log-begun";
+pub(crate) const WAL_CREATED_MARKER: &str = "log-begun";
 
 /// Maximum number of bytes read from a text file.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
@@ -32,7 +32,7 @@ pub fn kept_directories(fs: &dyn FileSystem, dir: &DataDir) -> Vec<PathBuf> {
 }
 
 /// Renames `from` to `<name>.kept-<n>` with the first free number.
-pub(super) fn keep(fs: &dyn FileSystem, from: &Path, name: &Path) -> io::Result<()> {
+pub(crate) fn keep(fs: &dyn FileSystem, from: &Path, name: &Path) -> io::Result<()> {
     for number in 1..=KEPT_MAX {
         let to = with_suffix(name, &format!("{KEPT}{number}"));
         if !fs.exists(&to)? {
@@ -44,19 +44,19 @@ pub(super) fn keep(fs: &dyn FileSystem, from: &Path, name: &Path) -> io::Result<
 }
 
 /// Returns `text` preceded by a line with its CRC-32C.
-pub(super) fn with_checksum(text: &str) -> String {
+pub(crate) fn with_checksum(text: &str) -> String {
     format!("{:08x}\n{text}", crc32c::crc32c(text.as_bytes()))
 }
 
 /// Verifies and strips the checksum line added by [`with_checksum`]. Returns `None` if the data is
 /// corrupt.
-pub(super) fn checked(bytes: &[u8]) -> Option<&str> {
+pub(crate) fn checked(bytes: &[u8]) -> Option<&str> {
     let (checksum, text) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
     (u32::from_str_radix(checksum, 16).ok()? == crc32c::crc32c(text.as_bytes())).then_some(text)
 }
 
 /// Reads a small file, if it exists.
-pub(super) fn read_text(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_text(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match fs.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => other?,
@@ -68,7 +68,7 @@ pub(super) fn read_text(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<V
 }
 
 /// Writes a small file atomically and durably.
-pub(super) fn write_text(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Result<()> {
+pub(crate) fn write_text(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Result<()> {
     let unfinished = with_suffix(path, ".tmp");
     let file = fs.create(&unfinished)?;
     file.write_at(text.as_bytes(), 0)?;
@@ -78,7 +78,7 @@ pub(super) fn write_text(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Re
 }
 
 /// Creates an empty file durably, unless it exists.
-pub(super) fn touch(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+pub(crate) fn touch(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     if !fs.exists(path)? {
         fs.create(path)?.sync_all()?;
     }
@@ -86,7 +86,7 @@ pub(super) fn touch(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
 }
 
 /// Removes a file durably, if it exists.
-pub(super) fn remove_file(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+pub(crate) fn remove_file(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     if fs.exists(path)? {
         fs.remove(path)?;
         sync_parent(fs, path)?;
@@ -96,7 +96,7 @@ pub(super) fn remove_file(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
 
 /// Durably creates a directory and its missing parents. Synced files inside it would still be lost
 /// in a crash if any directory entry on the path were not durable.
-pub(super) fn create_durably(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+pub(crate) fn create_durably(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     // A directory is durable once its parent is synced, so collect every level that may be new.
     let mut unsynced = Vec::new();
     for (depth, dir) in path.ancestors().enumerate() {
@@ -111,13 +111,13 @@ pub(super) fn create_durably(fs: &dyn FileSystem, path: &Path) -> io::Result<()>
     unsynced.into_iter().rev().try_for_each(|dir| sync_parent(fs, dir))
 }
 
-pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
 }
 
-pub(super) fn sync_parent(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     fs.sync_dir(parent(path))
 }
 

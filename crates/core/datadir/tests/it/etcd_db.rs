@@ -1,8 +1,14 @@
-use quoin_store::{DbImport, SnapFile};
-use quoin_vfs::{CrashMode, Fault, FaultFs, MemFs, OpKind};
+//! Tests the lock on `member/snap/db`, its refresh and the policy that schedules it.
 
-use super::*;
-use crate::recover::tests::{check_same, entries, store_at};
+use std::path::Path;
+use std::sync::Arc;
+
+use quoin_datadir::DataDir;
+use quoin_datadir::etcd_db::*;
+use quoin_store::{DbImport, SnapFile, View};
+use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs, OpKind};
+
+use crate::fixtures::{check_same, entries, store_at};
 
 const TEN_MINUTES: u64 = 600_000;
 
@@ -34,7 +40,7 @@ fn checked_index(db: &EtcdDb) -> Option<u64> {
     match db.origin().expect("the file exists") {
         Origin::Marker => None,
         Origin::Copy(stamp) => {
-            let import = DbImport::read(db.fs.as_ref(), &db.path()).unwrap();
+            let import = DbImport::read(db.fs().as_ref(), &db.path()).unwrap();
             assert_eq!(import.index(), stamp.index);
             if stamp.index > 0 {
                 let expected = view_at(stamp.index);

@@ -1,114 +1,19 @@
 //! Tests importing etcd data directories, which are built from a WAL and a store exported as a
 //! database.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
-use quoin_api::membershippb::ClusterVersionSetRequest;
 use quoin_api::raftpb;
-use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{Checkpoint, EntryData, Member, SnapFile, Store, View};
+use quoin_datadir::{Bootstrap, OtherMembers, TakeoverError, import};
+use quoin_node::recover::{Recovered, recover, recover_with};
+use quoin_raft::{ConfState, Entry, EntryKind, Index, NodeId, SnapshotMeta};
+use quoin_store::{Checkpoint, EntryData, Member, MemberChange, SnapFile, Store, StoredConfState};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
-use quoin_wal::{Wal, WalMetadata, WalOptions};
+use quoin_wal::Wal;
 
-use super::convert::addition;
-use super::import::import;
-use super::{Bootstrap, OtherMembers, TakeoverError, recover, recover_with};
-use crate::{DataDir, MemberChange};
-
-pub(crate) const OPTIONS: WalOptions =
-    WalOptions { segment_bytes: 16 * 1024, fill_bytes: 4 * 1024 };
-pub(crate) const METADATA: WalMetadata = WalMetadata { node: NodeId(1), cluster: 7 };
-pub(crate) const TERM: Term = Term(2);
-
-pub(crate) fn fs() -> Arc<dyn FileSystem> {
-    let fs = MemFs::new();
-    let dir = dir();
-    for path in [dir.snap(), dir.store()] {
-        fs.create_dir_all(&path).unwrap();
-    }
-    Arc::new(fs)
-}
-
-pub(crate) fn dir() -> DataDir {
-    DataDir::new(Path::new("/d"))
-}
-
-pub(crate) fn database() -> PathBuf {
-    dir().snap().join("db")
-}
-
-fn member(id: u64) -> Member {
-    Member { id, peer_urls: vec![format!("http://h{id}:1")], ..Member::default() }
-}
-
-/// Returns entries that add two members, optionally set the cluster version, and put keys.
-pub(crate) fn entries(version: Option<&str>, puts: u64) -> Vec<Entry> {
-    entries_of(version, puts, 0)
-}
-
-/// Like `entries`, with values padded to at least `value_bytes`.
-fn entries_of(version: Option<&str>, puts: u64, value_bytes: usize) -> Vec<Entry> {
-    let mut payloads = vec![
-        (EntryKind::ConfChange, addition(&member(1))),
-        (EntryKind::ConfChange, addition(&member(2))),
-    ];
-    let mut request = |request: InternalRaftRequest| {
-        payloads.push((EntryKind::Normal, Bytes::from(request.encode_to_vec())));
-    };
-    if let Some(version) = version {
-        let cluster_version_set = Some(ClusterVersionSetRequest { ver: version.to_owned() });
-        request(InternalRaftRequest { cluster_version_set, ..Default::default() });
-    }
-    for n in 0..puts {
-        let key = Bytes::from(format!("k{}", n % 5));
-        // Pad with incompressible bytes, so that large values also make large segments.
-        let mut random = fastrand::Rng::with_seed(n);
-        let padding = (n.to_string().len()..value_bytes).map(|_| random.u8(..));
-        let value: Bytes = padding.chain(n.to_string().bytes()).collect();
-        let put = Some(PutRequest { key, value, ..Default::default() });
-        request(InternalRaftRequest { put, ..Default::default() });
-    }
-    let entry = |(index, (kind, data))| Entry { kind, term: TERM, index: Index(index), data };
-    (1..).zip(payloads).map(entry).collect()
-}
-
-pub(crate) fn store_at(entries: &[Entry], index: u64) -> Store {
-    let mut store = Store::new();
-    for entry in entries.iter().take_while(|entry| entry.index.0 <= index) {
-        let data = match entry.kind {
-            EntryKind::Normal => EntryData::Normal(&entry.data),
-            EntryKind::ConfChange | EntryKind::ConfChangeV2 => EntryData::ConfChange(&entry.data),
-        };
-        store.apply(entry.index.0, entry.term.0, data).unwrap();
-    }
-    store
-}
-
-fn write(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) {
-    let file = fs.create(path).unwrap();
-    file.write_at(bytes, 0).unwrap();
-    file.sync_all().unwrap();
-    fs.sync_dir(path.parent().unwrap()).unwrap();
-}
-
-pub(crate) fn write_database(fs: &dyn FileSystem, path: &Path, store: &Store) {
-    // Write an empty `ConfState`, which is wrong, as it is after restoring a backup.
-    let export =
-        quoin_store::DbExport::new(store.view(), &quoin_store::StoredConfState::default()).unwrap();
-    write(fs, path, &export.map(Result::unwrap).collect::<Vec<_>>().concat());
-}
-
-/// Writes a WAL with `entries` and the commit index `commit`.
-pub(crate) fn write_log(fs: &Arc<dyn FileSystem>, entries: &[Entry], commit: u64) {
-    let mut wal = Wal::create(Arc::clone(fs), &dir().wal(), &METADATA, &OPTIONS).unwrap();
-    let state = HardState { term: TERM, vote: NodeId(1), commit: Index(commit) };
-    wal.append(Some(&state), entries).unwrap();
-    wal.sync().unwrap();
-}
+use crate::fixtures::*;
 
 fn add_snapshot_record(fs: &Arc<dyn FileSystem>, index: u64) {
     let (mut wal, _) = Wal::open(Arc::clone(fs), &dir().wal(), None, &OPTIONS).unwrap();
@@ -129,12 +34,6 @@ fn check_imported(fs: &Arc<dyn FileSystem>, expected: &Store) -> Vec<u64> {
     check_same(&loaded.store.view(), &expected.view());
     assert_eq!(import(fs, &dir()).unwrap(), None, "the database is not used again");
     loaded.conf.voters
-}
-
-#[track_caller]
-pub(crate) fn check_same(found: &View, expected: &View) {
-    assert_eq!(found.hash_kv(0).unwrap(), expected.hash_kv(0).unwrap());
-    assert_eq!(found.membership(), expected.membership());
 }
 
 #[test]
@@ -165,7 +64,7 @@ fn membership_comes_from_wal_or_snap_file() {
         write_database(fs.as_ref(), &database(), &expected);
         add_snapshot_record(&fs, 9);
         if with_snap_file {
-            let conf = quoin_store::StoredConfState::default();
+            let conf = StoredConfState::default();
             let file = store_at(&entries, 9).checkpoint(conf).snap_file();
             let path = dir().snap().join(SnapFile::name(9, TERM.0));
             write(fs.as_ref(), &path, &file.encode());
@@ -240,7 +139,7 @@ fn voters_after(changes: impl Iterator<Item = MemberChange>) -> Vec<u64> {
     let entries: Vec<Entry> = (1..).zip(changes).map(entry).collect();
     write_log(&fs, &entries, entries.len() as u64);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
-    let recovered = recover::<()>(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap);
+    let recovered = recover::<()>(&fs, &dir(), &OPTIONS, options(), &bootstrap);
     let mut node = recovered.unwrap().node;
     while !node.turn().idle {}
     let voters = node.store().view().conf().voters;
@@ -256,8 +155,7 @@ fn force_new_cluster_removes_other_members() {
     write_log(&fs, &entries, 4);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
     for others in [OtherMembers::Removed, OtherMembers::Removed, OtherMembers::Kept] {
-        let options = crate::tests::options();
-        let recovered = recover_with::<()>(&fs, &dir(), &OPTIONS, options, &bootstrap, others);
+        let recovered = recover_with::<()>(&fs, &dir(), &OPTIONS, options(), &bootstrap, others);
         let mut node = recovered.unwrap().node;
         while !node.turn().idle {}
         let view = node.store().view();
@@ -281,9 +179,8 @@ fn force_new_cluster_promotes_learner() {
     let entry = |(index, data)| Entry { kind, term: TERM, index: Index(index), data };
     write_log(&fs, &(1..).zip(changes).map(entry).collect::<Vec<_>>(), 2);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
-    let options = crate::tests::options();
     let recovered =
-        recover_with::<()>(&fs, &dir(), &OPTIONS, options, &bootstrap, OtherMembers::Removed);
+        recover_with::<()>(&fs, &dir(), &OPTIONS, options(), &bootstrap, OtherMembers::Removed);
     let mut node = recovered.unwrap().node;
     while !node.turn().idle {}
     let members: Vec<Member> = node.store().membership().members().cloned().collect();
@@ -426,12 +323,12 @@ fn unrecorded_checkpoint_is_recorded_after_a_restart() {
     let mut store = store_at(&entries, 6);
     let checkpoint = store.checkpoint(store.view().conf());
     let options = quoin_store::WriteOptions::default();
-    super::lineage::write_checkpoint(fs.as_ref(), &dir(), &checkpoint, &options, &mut |_| ())
+    quoin_datadir::write_checkpoint(fs.as_ref(), &dir(), &checkpoint, &options, &mut |_| ())
         .unwrap();
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
     for expected in [Some(Index(6)), None] {
-        let recovered = recover::<()>(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap);
-        let super::Recovered { mut node, mut wal, .. } = recovered.unwrap();
+        let recovered = recover::<()>(&fs, &dir(), &OPTIONS, options, &bootstrap);
+        let Recovered { mut node, mut wal, .. } = recovered.unwrap();
         assert!(fs.exists(&dir().snap().join(SnapFile::name(6, TERM.0))).unwrap());
         assert_eq!(node.prepare_stop(), expected.is_none());
         let work = node.turn().log;
@@ -447,12 +344,12 @@ fn repair_is_recorded_and_holds_the_log() {
     let fs = fs();
     write_log(&fs, &entries(Some("3.6.0"), 5), 8);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
-    let recovered = recover::<()>(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap);
+    let recovered = recover::<()>(&fs, &dir(), &OPTIONS, options(), &bootstrap);
     let mut node = recovered.unwrap().node;
     node.turn();
-    node.holds_log = true;
-    node.checkpoints.request_repair(&node.store);
-    let Some(crate::NodeEvent::Checkpoint(meta, checkpoint)) = node.turn().events.pop() else {
+    node.hold_log(true);
+    node.repair_checkpoint();
+    let Some(quoin_node::NodeEvent::Checkpoint(meta, checkpoint)) = node.turn().events.pop() else {
         panic!("no checkpoint starts");
     };
     node.checkpointed(Some((meta, checkpoint.write(fs.as_ref(), &dir().store()).unwrap())));

@@ -25,9 +25,9 @@ use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{Wal, WalError};
 use thiserror::Error;
 
-use super::convert::data_of;
-use super::files::{create_durably, keep};
 use crate::DataDir;
+use crate::convert::data_of;
+use crate::files::{create_durably, keep};
 
 /// Maximum size of a `.snap` file, which holds the membership and the v2 keys.
 const SNAP_FILE_BYTES_MAX: u64 = 1 << 30;
@@ -116,10 +116,7 @@ pub enum TakeoverError {
 ///
 /// # Errors
 /// See `TakeoverError`. etcd's files are unchanged on failure.
-pub(super) fn import(
-    fs: &Arc<dyn FileSystem>,
-    dir: &DataDir,
-) -> Result<Option<Imported>, TakeoverError> {
+pub fn import(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Option<Imported>, TakeoverError> {
     let (fs, database) = (fs.as_ref(), dir.snap().join("db"));
     if !Checkpoint::list(fs, &dir.store())?.is_empty()
         || !fs.exists(&database).map_err(io_error("look for", &database))?
@@ -136,7 +133,7 @@ pub(super) fn import(
 ///
 /// # Errors
 /// See `TakeoverError`.
-pub(super) fn reimport(
+pub(crate) fn reimport(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
 ) -> Result<Option<Imported>, TakeoverError> {

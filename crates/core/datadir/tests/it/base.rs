@@ -1,21 +1,26 @@
 //! Tests recovery when files are deleted, rolled back or mixed with those of another history.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_bbolt::Stamp;
-use quoin_raft::{Entry, EntryKind, HardState, NodeId};
-use quoin_store::Member;
-use quoin_vfs::{CrashMode, MemFs, OpenMode};
-
-use super::*;
-use crate::recover::tests::{METADATA, OPTIONS, check_same, database, dir, write_database};
-use crate::recover::{
-    Bootstrap, OtherMembers, forced_path, kept_directories, recover_with, restored,
+use quoin_datadir::{
+    Bootstrap, MismatchError, OtherMembers, RecoverError, forced_path, kept_directories, lineage,
+    newest_state, restored,
 };
-use crate::{MemberChange, NodeEvent, NodeOptions, Recovered, Urgency};
+use quoin_raft::{Entry, EntryKind, HardState, NodeId};
+use quoin_raft::{Index, SnapshotMeta};
+use quoin_store::{Checkpoint, Member, MemberChange, Store};
+use quoin_vfs::FileSystem;
+use quoin_vfs::{CrashMode, MemFs, OpenMode};
+use quoin_wal::Wal;
+
+use crate::fixtures::{METADATA, OPTIONS, check_same, database, dir, write_database};
+use quoin_node::recover::recover_with;
+use quoin_node::{NodeEvent, NodeOptions, Recovered, Urgency};
 
 const CHECKPOINT_ENTRIES: u64 = 10;
 
@@ -34,7 +39,7 @@ fn shared(fs: &MemFs) -> Arc<dyn FileSystem> {
 
 fn start_with(fs: &MemFs, others: OtherMembers) -> Result<Recovered<()>, RecoverError> {
     let bootstrap = Bootstrap { metadata: METADATA, members: vec![member(1)] };
-    let options = NodeOptions { snapshot_count: CHECKPOINT_ENTRIES, ..crate::tests::options() };
+    let options = NodeOptions { snapshot_count: CHECKPOINT_ENTRIES, ..crate::fixtures::options() };
     let mut recovered = recover_with(&shared(fs), &dir(), &OPTIONS, options, &bootstrap, others)?;
     settle(fs, &mut recovered);
     Ok(recovered)
@@ -93,7 +98,7 @@ fn serve_as_etcd(fs: &MemFs, prefix: &str, puts: u64) -> Store {
     wal.append(Some(&HardState { term, vote: NodeId(1), commit: last + puts }), &entries).unwrap();
     wal.sync().unwrap();
     replay.entries.extend(entries);
-    let store = crate::recover::tests::store_at(&replay.entries, u64::MAX);
+    let store = crate::fixtures::store_at(&replay.entries, u64::MAX);
     fs.create_dir_all(&dir().snap()).unwrap();
     write_database(fs, &database(), &store);
     store
@@ -209,7 +214,7 @@ fn interrupted_reimport_is_repeated() {
     for operations in 0..1000 {
         let fs = prepared.crash(CrashMode::KeepAll);
         fs.stop_after(operations);
-        let options = crate::tests::options();
+        let options = crate::fixtures::options();
         drop(recover_with::<()>(
             &shared(&fs),
             &dir(),

@@ -24,10 +24,7 @@ use quoin_wal::{Replay, Wal, WalError, WalMetadata};
 use thiserror::Error;
 
 use crate::DataDir;
-use crate::recover::{RecoverError, data_of, newest_state};
-
-#[cfg(test)]
-mod tests;
+use crate::{RecoverError, data_of, newest_state};
 
 /// Summary of a completed export.
 #[derive(Clone, Debug, PartialEq, Eq)]

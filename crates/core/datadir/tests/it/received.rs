@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quoin_datadir::Bootstrap;
+use quoin_raft::SnapshotMeta;
 use quoin_raft::{Body, ConfState, Index, Message, NodeId, RaftSnapshot, Term};
-use quoin_store::{ReceivedDatabase, Store};
-use quoin_vfs::{CrashMode, MemFs};
+use quoin_store::{ReceivedDatabase, ReceivedId, Store};
+use quoin_vfs::{CrashMode, FileSystem, MemFs};
 
-use super::*;
-use crate::recover::tests::{
-    METADATA, OPTIONS, TERM, check_same, dir, entries, store_at, write_log,
-};
-use crate::recover::{Bootstrap, Recovered, recover};
+use crate::fixtures::{METADATA, OPTIONS, TERM, check_same, dir, entries, store_at, write_log};
+use quoin_node::recover::{Recovered, recover};
 
 /// Index of the member's last entry.
 const OWN: u64 = 12;
@@ -49,7 +48,7 @@ fn sent(term: Term) -> (Store, Vec<u8>, Message) {
 fn start(fs: &MemFs) -> Result<Recovered<()>, String> {
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
     let fs: Arc<dyn FileSystem> = Arc::new(fs.clone());
-    let recovered = recover(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap);
+    let recovered = recover(&fs, &dir(), &OPTIONS, crate::fixtures::options(), &bootstrap);
     let mut recovered = recovered.map_err(|error| error.to_string())?;
     while !recovered.node.turn().idle {}
     Ok(recovered)
@@ -64,7 +63,7 @@ fn receive(fs: &MemFs, bytes: &[u8], message: Message) -> Result<(), String> {
     let mut received = received.map_err(|error| text(&error))?;
     received.push(bytes).map_err(|error| text(&error))?;
     let Body::Snapshot(snapshot) = &message.body else { panic!("expected a snapshot message") };
-    let announced = crate::wire::announced(snapshot);
+    let announced = quoin_node::wire::announced(snapshot);
     let loaded = received.finish(&announced).map_err(|error| text(&error))?;
     // A rejected message is not fatal.
     node.step_snapshot(message, loaded.store).ok();
@@ -139,7 +138,7 @@ fn accepted_snapshot_is_installed_atomically() {
         for mode in modes(stop) {
             let what = format!("{stop} {mode:?}");
             let after = fs.crash(mode);
-            let exported = crate::recover::newest_state(
+            let exported = quoin_datadir::newest_state(
                 &(Arc::new(after.clone()) as Arc<dyn FileSystem>),
                 &dir(),
             );
@@ -181,7 +180,7 @@ fn own_checkpoint_is_not_replaced_by_snapshot_at_same_index() {
     // Leave a foreign snapshot at that index on disk, as a crash before its rejection would.
     let mut foreign = Store::new();
     for entry in entries(None, 30).iter().take(usize::try_from(OWN).unwrap()) {
-        let data = crate::recover::data_of(entry).unwrap();
+        let data = quoin_datadir::data_of(entry).unwrap();
         foreign.apply(entry.index.0, entry.term.0, data).unwrap();
     }
     let conf = quoin_store::StoredConfState::default();

@@ -41,11 +41,11 @@ use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalMetadata};
 use thiserror::Error;
 
-use super::files::{
+use crate::DataDir;
+use crate::files::{
     checked, keep, read_text, remove_file, sync_parent, touch, with_checksum, with_suffix,
     write_text,
 };
-use crate::DataDir;
 
 /// Suffix of the corruption reason when the files are intact but disagree with each other or with
 /// the other members. [`finish`] then keeps the files, because it may be the majority that lost
@@ -236,7 +236,7 @@ pub fn save_member_list<'a>(
     if is_known || list.contacts.is_empty() { Ok(()) } else { list.write_marker(fs, &path) }
 }
 
-pub(super) fn read_members(
+pub(crate) fn read_members(
     fs: &dyn FileSystem,
     dir: &DataDir,
 ) -> Option<(WalMetadata, BTreeMap<u64, Vec<String>>)> {
@@ -251,7 +251,7 @@ pub(super) fn read_members(
 
 /// Completes a quarantine or a post-rebuild cleanup that a crash interrupted. Returns the rebuild
 /// in progress, if any.
-pub(super) fn resume(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuild>, RebuildError> {
+pub(crate) fn resume(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuild>, RebuildError> {
     clean_up(fs, dir)?;
     let Some(rebuild) = Rebuild::read(fs, dir)? else { return Ok(None) };
     let marker = marker_path(dir);
@@ -298,7 +298,7 @@ pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
 }
 
 /// Aborts any rebuild in progress, and keeps its quarantined files.
-pub(super) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
+pub(crate) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     clean_up(fs, dir)?;
     keep_quarantined(fs, dir)?;
     let markers = [alarm_path(dir), marker_path(dir)];
@@ -353,7 +353,7 @@ pub fn mark_corrupt(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Result<
 }
 
 /// Returns the path and text of the corruption marker, if it exists.
-pub(super) fn read_corruption_marker(
+pub(crate) fn read_corruption_marker(
     fs: &dyn FileSystem,
     dir: &DataDir,
 ) -> Result<Option<(PathBuf, String)>, RebuildError> {
@@ -371,7 +371,7 @@ const MEMBERS: &str = "members";
 /// checkpoints.
 const CORRUPTION_MARKER: &str = "damage";
 
-pub(super) fn marker_path(dir: &DataDir) -> PathBuf {
+pub(crate) fn marker_path(dir: &DataDir) -> PathBuf {
     dir.store().with_file_name("rebuild")
 }
 
@@ -472,6 +472,3 @@ fn remove_directory(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     }
     fs.remove(path)
 }
-
-#[cfg(test)]
-mod tests;

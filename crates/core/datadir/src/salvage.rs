@@ -28,11 +28,8 @@ use quoin_wal::{Repair, Replay, SalvagedLog, WalError};
 use thiserror::Error;
 
 use crate::DataDir;
-use crate::recover::data_of;
-use crate::recover::lineage::{self, Lineage};
-
-#[cfg(test)]
-mod tests;
+use crate::data_of;
+use crate::lineage::{self, Lineage};
 
 const DATABASE: &str = "member/snap/db";
 const FOREIGN_LOG: &str = "ignored the log, which does not continue the checkpoint; to recover \

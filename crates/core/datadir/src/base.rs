@@ -25,33 +25,30 @@ use quoin_store::{Checkpoint, CheckpointId, DbImport, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Replay, Wal};
 
-use super::convert::with_meta;
-use super::error::{MismatchError, RecoverError, io_error};
-use super::files::WAL_CREATED_MARKER;
-use super::import::{self, Imported, TakeoverError};
-use super::lineage::{self, Lineage};
-use super::{rebuild, received};
 use crate::DataDir;
-
-#[cfg(test)]
-mod tests;
+use crate::convert::with_meta;
+use crate::error::{MismatchError, RecoverError, io_error};
+use crate::files::WAL_CREATED_MARKER;
+use crate::import::{self, Imported, TakeoverError};
+use crate::lineage::{self, Lineage};
+use crate::{rebuild, received};
 
 /// The first checkpoint format version that is written with a lineage file.
 const LINEAGE_SINCE: u32 = 7;
 
 /// The base state on which the log is replayed.
-pub(super) struct ReplayBase {
+pub(crate) struct ReplayBase {
     /// The loaded checkpoint, or `None` for the empty state.
-    pub(super) state: Option<(Store, SnapshotMeta)>,
+    pub(crate) state: Option<(Store, SnapshotMeta)>,
     /// The etcd database that this startup imported as the checkpoint, if any.
-    pub(super) imported: Option<Imported>,
+    pub(crate) imported: Option<Imported>,
     /// The applied index of `member/snap/db`. The log must reach at least this index.
     database_index: Index,
 }
 
 impl ReplayBase {
     /// Chooses the base state for an existing WAL, importing etcd's database if necessary.
-    pub(super) fn choose(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, RecoverError> {
+    pub(crate) fn choose(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, RecoverError> {
         let disk = fs.as_ref();
         let newest = || Checkpoint::load_newest(disk, &dir.store()).map(|it| it.map(with_meta));
         check_tail(disk, dir)?;
@@ -102,7 +99,7 @@ impl ReplayBase {
 
     /// Runs the checks that need the opened WAL, records the checkpoint's lineage, and removes
     /// files that the base state does not use.
-    pub(super) fn confirm(
+    pub(crate) fn confirm(
         &self,
         fs: &dyn FileSystem,
         dir: &DataDir,
@@ -176,7 +173,7 @@ pub fn newest_state(
 ///
 /// The files do not show whether the operator meant to discard the entries, so startup still fails.
 /// The new error explains how to continue with etcd's data.
-pub(super) fn detect_rollback(
+pub(crate) fn detect_rollback(
     fs: &dyn FileSystem,
     dir: &DataDir,
     error: RecoverError,
@@ -196,7 +193,7 @@ pub(super) fn detect_rollback(
 }
 
 /// Fails if the WAL and the store were written by different members.
-pub(super) fn check_same_member(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), MismatchError> {
+pub(crate) fn check_same_member(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), MismatchError> {
     let (wal, store) = (dir.wal(), dir.store());
     match (quoin_wal::metadata(fs, &wal), rebuild::read_members(fs, dir)) {
         (Some(of_log), Some((of_store, _))) if of_log != of_store => {
@@ -207,7 +204,7 @@ pub(super) fn check_same_member(fs: &dyn FileSystem, dir: &DataDir) -> Result<()
 }
 
 /// Returns true if `member/snap/db` was written by a member that had a WAL.
-pub(super) fn database_proves_log(fs: &dyn FileSystem, dir: &DataDir) -> bool {
+pub(crate) fn database_proves_log(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     let is_marker = matches!(Origin::read(fs, &dir.snap().join("db")), Ok(Origin::Marker));
     is_marker || copy_index(fs, dir) > Index::ZERO
 }

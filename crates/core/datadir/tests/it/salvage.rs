@@ -12,14 +12,20 @@ use quoin_api::etcdserverpb::{
     AuthRoleAddRequest, CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest,
     LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use quoin_raft::{ConfState, HardState, NodeId};
-use quoin_store::{DbExport, EntryData};
+use quoin_datadir::etcd_db::write_snap_file;
+use quoin_datadir::lineage;
+use quoin_datadir::salvage::*;
+use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
+use quoin_store::{DbExport, DbImport, EntryData, Store};
+use quoin_vfs::FileSystem;
 use quoin_vfs::{Fault, FaultFs, MemFs, OpKind, OpenMode};
 use quoin_wal::Wal;
 
-use super::*;
-use crate::etcd_db::write_snap_file;
-use crate::recover::tests::{METADATA, OPTIONS, TERM, dir, entries, store_at, write_log};
+use crate::fixtures::{METADATA, OPTIONS, TERM, dir, entries, store_at, write_log};
+
+const NO_USERS: &str = "users, roles and leases are lost, except those in the log; check \
+                        `etcdctl auth status` before clients connect";
+const NO_V2: &str = "keys of the v2 API, if there were any, are lost, except those in the log";
 
 type Keys = BTreeMap<Vec<u8>, Bytes>;
 

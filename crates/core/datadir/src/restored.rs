@@ -15,10 +15,10 @@ use quoin_store::{CheckpointId, Member, Store};
 use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{Wal, WalMetadata, WalOptions};
 
-use super::error::{RecoverError, io_error};
-use super::files::create_durably;
-use super::lineage;
 use crate::DataDir;
+use crate::error::{RecoverError, io_error};
+use crate::files::create_durably;
+use crate::lineage;
 
 /// Buffer size for checksumming the checkpoint.
 const READ_BYTES: usize = 256 << 10;
@@ -70,7 +70,7 @@ pub fn write_log(
 
 /// Returns the initial entries of a new or restored cluster, one addition per member, and the hard
 /// state that commits them in term 1.
-pub(super) fn first_entries(members: &[Member]) -> (HardState, Vec<Entry>) {
+pub(crate) fn first_entries(members: &[Member]) -> (HardState, Vec<Entry>) {
     // Sort the members: each member's flags may list them in a different order, but all logs must
     // start with the same entries.
     let mut members: Vec<&Member> = members.iter().collect();
@@ -83,7 +83,7 @@ pub(super) fn first_entries(members: &[Member]) -> (HardState, Vec<Entry>) {
 /// Returns a term 1 entry at `index` that adds `member` as a voter.
 #[must_use]
 pub fn addition(index: u64, member: &Member) -> Entry {
-    let data = super::convert::addition(member);
+    let data = crate::convert::addition(member);
     Entry { kind: EntryKind::ConfChange, term: Term(1), index: Index(index), data }
 }
 

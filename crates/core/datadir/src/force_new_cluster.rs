@@ -18,13 +18,13 @@ use std::path::PathBuf;
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::Member;
+use quoin_store::{Member, MemberChange};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Replay, Wal, WalError};
 
-use super::error::{RecoverError, io_error};
-use super::files::{remove_file, touch};
-use crate::{DataDir, MemberChange};
+use crate::DataDir;
+use crate::error::{RecoverError, io_error};
+use crate::files::{remove_file, touch};
 
 /// Whether recovery keeps or removes the other members of an existing cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub fn forced_path(dir: &DataDir) -> PathBuf {
 
 /// Returns true if this startup must remove the other members. Deletes the marker file if the flag
 /// is not set.
-pub(super) fn is_forced(
+pub(crate) fn is_forced(
     fs: &dyn FileSystem,
     dir: &DataDir,
     others: OtherMembers,
@@ -67,7 +67,7 @@ pub(super) fn is_forced(
 ///
 /// Also deletes the corruption marker at `corruption_marker`, if given, because a rebuild is no
 /// longer possible.
-pub(super) fn record(
+pub(crate) fn record(
     fs: &dyn FileSystem,
     dir: &DataDir,
     corruption_marker: Option<PathBuf>,
@@ -81,7 +81,7 @@ pub(super) fn record(
 
 /// Appends and commits entries that make this member the only member. `start` is the checkpoint
 /// that `replay` continues.
-pub(super) fn remove_others(
+pub(crate) fn remove_others(
     wal: &mut Wal,
     replay: &mut Replay,
     start: &SnapshotMeta,

@@ -23,8 +23,8 @@ use quoin_store::{
 use quoin_vfs::FileSystem;
 use quoin_wal::WalPosition;
 
-use super::files::{checked, read_text, with_checksum, write_text};
 use crate::DataDir;
+use crate::files::{checked, read_text, with_checksum, write_text};
 
 const PREFIX: &str = "lineage-";
 const VERSION: u64 = 1;
@@ -100,7 +100,9 @@ impl SealedLog for SealedWal<'_> {
     }
 }
 
-pub(super) fn path(store: &Path, index: Index) -> PathBuf {
+/// Returns the path of the lineage file for the checkpoint at `index`.
+#[must_use]
+pub fn path(store: &Path, index: Index) -> PathBuf {
     store.join(format!("{PREFIX}{:016x}", index.0))
 }
 
@@ -110,7 +112,10 @@ pub(crate) fn read(fs: &dyn FileSystem, store: &Path, index: Index) -> io::Resul
 }
 
 /// Records the lineage of a checkpoint durably.
-pub(crate) fn write(
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn write(
     fs: &dyn FileSystem,
     store: &Path,
     index: Index,
@@ -120,7 +125,10 @@ pub(crate) fn write(
 }
 
 /// Removes the lineage files whose checkpoint index satisfies `is_unused`.
-pub(crate) fn remove(
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn remove(
     fs: &dyn FileSystem,
     store: &Path,
     is_unused: impl Fn(Index) -> bool,

@@ -16,8 +16,8 @@ use quoin_raft::SnapshotMeta;
 use quoin_store::{Checkpoint, ReceivedDatabase, ReceivedId, TransferReceiver};
 use quoin_vfs::FileSystem;
 
-use super::error::RecoverError;
 use crate::DataDir;
+use crate::error::RecoverError;
 
 /// The received snapshots that recovery adopted or deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct RecoveredSnapshots {
 }
 
 /// Adopts the received snapshot that the WAL records and deletes all others. The WAL must exist.
-pub(super) fn resolve(
+pub(crate) fn resolve(
     fs: &dyn FileSystem,
     dir: &DataDir,
 ) -> Result<RecoveredSnapshots, RecoverError> {
@@ -50,7 +50,7 @@ pub(super) fn resolve(
 }
 
 /// Returns the received snapshot that the WAL records but that is not yet a checkpoint, if any.
-pub(super) fn find_recorded(
+pub(crate) fn find_recorded(
     fs: &dyn FileSystem,
     dir: &DataDir,
 ) -> Result<Option<ReceivedId>, RecoverError> {
@@ -67,6 +67,3 @@ pub(super) fn find_recorded(
     let recorded = quoin_wal::snapshots(fs, &dir.wal())?;
     Ok(received.into_iter().find(|id| recorded.iter().any(|meta| names(meta, id))))
 }
-
-#[cfg(test)]
-mod tests;

@@ -19,7 +19,7 @@ pub fn data_of(entry: &Entry) -> Result<EntryData<'_>, Fatal> {
     }
 }
 
-pub(super) fn with_meta(loaded: LoadedStore) -> (Store, SnapshotMeta) {
+pub(crate) fn with_meta(loaded: LoadedStore) -> (Store, SnapshotMeta) {
     let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId).collect();
     let meta = SnapshotMeta {
         index: Index(loaded.index),
@@ -29,7 +29,7 @@ pub(super) fn with_meta(loaded: LoadedStore) -> (Store, SnapshotMeta) {
     (loaded.store, meta)
 }
 
-pub(super) fn addition(member: &Member) -> Bytes {
+pub(crate) fn addition(member: &Member) -> Bytes {
     let change = raftpb::ConfChange {
         r#type: raftpb::ConfChangeType::ConfChangeAddNode.into(),
         node_id: member.id,

@@ -68,7 +68,7 @@ fn write(
     create_snap_dir(fs, dir)?;
     let (draft, path) =
         (snap.join(format!("{TEMP_PREFIX}.{index:x}")), SnapFile::name(index, term));
-    publish(fs, &draft, &snap.join(path), |file, path| {
+    publish(fs, &draft, &snap.join(path), &mut None, |file, path| {
         file.write_at(&bytes, 0).map_err(failed(path))
     })?;
     fs.sync_dir(&snap).map_err(failed(&snap))

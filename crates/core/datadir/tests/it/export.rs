@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quoin_datadir::export::{ExportDirError, Exported, export};
+use quoin_datadir::{DataDir, RecoverError};
 use quoin_raft::{Entry, HardState, Index, NodeId};
 use quoin_store::{Checkpoint, Store};
 use quoin_vfs::FileSystem;
 
-use super::{ExportDirError, Exported, export};
-use crate::DataDir;
-use crate::recover::tests::{TERM, check_same, dir, entries, fs, store_at, write_log};
-use crate::recover::{RecoverError, Recovered, recover};
+use crate::fixtures::{TERM, check_same, dir, entries, fs, store_at, write_log};
+use quoin_node::recover::{Recovered, recover};
 
 fn target() -> &'static Path {
     Path::new("/for-etcd")
@@ -23,9 +23,9 @@ fn export_at(fs: &Arc<dyn FileSystem>, version: Option<&str>) -> Result<Exported
 
 /// Recovers a member from the exported directory.
 fn start(fs: &Arc<dyn FileSystem>) -> Result<Recovered<()>, RecoverError> {
-    let options = crate::tests::options();
+    let options = crate::fixtures::options();
     let (dir, wal) = (DataDir::new(target()), quoin_wal::WalOptions::default());
-    let bootstrap = crate::recover::Bootstrap {
+    let bootstrap = quoin_datadir::Bootstrap {
         metadata: quoin_wal::WalMetadata::default(),
         members: Vec::new(),
     };

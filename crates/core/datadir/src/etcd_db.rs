@@ -23,12 +23,10 @@ use quoin_wal::{Wal, WalError};
 use thiserror::Error;
 
 use crate::DataDir;
-use crate::recover::Rebuild;
+use crate::Rebuild;
 
 mod policy;
 mod snap_files;
-#[cfg(test)]
-mod tests;
 
 pub use policy::{
     MarkerReason, RefreshAction, RefreshInputs, RefreshPolicy, has_space, should_release,

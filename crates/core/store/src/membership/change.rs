@@ -1,12 +1,12 @@
 //! Encodes membership changes as etcd-compatible log entries.
 //!
-//! `quoin_store` validates a change when it applies the entry.
+//! The store validates a change when it applies the entry.
 
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
-use quoin_raft::NodeId;
-use quoin_store::{Member, WitnessChange};
+
+use super::{Member, WitnessChange};
 
 /// A change to one member of the cluster, or to its witness.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,9 +34,9 @@ pub enum MemberChange {
 impl MemberChange {
     /// Returns the learner's ID if this change is a promotion.
     #[must_use]
-    pub fn promotes(&self) -> Option<NodeId> {
+    pub fn promotes(&self) -> Option<u64> {
         match self {
-            Self::Promote(id) => Some(NodeId(*id)),
+            Self::Promote(id) => Some(*id),
             Self::Add(_)
             | Self::AddCheckedLearner(_)
             | Self::Remove(_)

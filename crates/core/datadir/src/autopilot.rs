@@ -17,12 +17,12 @@ use std::path::PathBuf;
 use quoin_vfs::FileSystem;
 use quoin_wal::Wal;
 
-use super::error::{RecoverError, io_error};
-use super::files::{
+use crate::DataDir;
+use crate::error::{RecoverError, io_error};
+use crate::files::{
     checked, create_durably, keep, read_text, remove_file, touch, with_checksum, write_text,
 };
-use super::rebuild;
-use crate::DataDir;
+use crate::rebuild;
 
 /// Returns the text that [`save_newcomer`] wrote, if any.
 ///
@@ -46,7 +46,7 @@ pub fn save_newcomer(fs: &dyn FileSystem, dir: &DataDir, text: &str) -> Result<(
 }
 
 /// Deletes the stored identity. Recovery calls this once the WAL has it.
-pub(super) fn forget_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
+pub(crate) fn forget_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
     let path = newcomer_path(dir);
     remove_file(fs, &path).map_err(io_error(&path))
 }
@@ -105,7 +105,7 @@ mod tests {
     use quoin_vfs::{CrashMode, MemFs};
 
     use super::*;
-    use crate::recover::kept_directories;
+    use crate::kept_directories;
 
     #[test]
     fn data_is_kept_whole_after_a_crash_at_any_point() {

@@ -7,8 +7,8 @@ use quoin_store::CheckpointError;
 use quoin_wal::{WalError, WalMetadata};
 use thiserror::Error;
 
-use super::import::TakeoverError;
-use super::rebuild::RebuildError;
+use crate::import::TakeoverError;
+use crate::rebuild::RebuildError;
 
 /// An error that prevents recovering a member from its data directory.
 #[derive(Debug, Error)]
@@ -81,7 +81,7 @@ pub enum RecoverError {
 
 impl RecoverError {
     /// Returns true if the error indicates corruption that the other members may be able to repair.
-    /// See [`rebuild`](super::rebuild).
+    /// See [`rebuild`](crate::rebuild).
     #[must_use]
     pub fn is_corruption(&self) -> bool {
         match self {
@@ -215,6 +215,6 @@ pub enum MismatchError {
     },
 }
 
-pub(super) fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> RecoverError {
+pub(crate) fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> RecoverError {
     move |source| RecoverError::Io { path: path.to_owned(), source }
 }
