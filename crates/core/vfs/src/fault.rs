@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::{File, FileSystem, Lock, OpenMode};
+use crate::{File, FileSystem, HeldSpace, Lock, OpenMode};
 
 /// The operations that can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +71,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    fn error(self) -> io::Error {
+    pub(crate) fn error(self) -> io::Error {
         match self {
             // Use raw OS error numbers, so that callers see the same kind and message as with a
             // real disk.
@@ -241,6 +241,14 @@ impl FileSystem for FaultFs {
 
     fn available_bytes(&self, path: &Path) -> u64 {
         self.plan().available_bytes.unwrap_or_else(|| self.inner.available_bytes(path))
+    }
+
+    fn volume(&self, path: &Path) -> u64 {
+        self.inner.volume(path)
+    }
+
+    fn hold_space(&self, dir: &Path) -> io::Result<Box<dyn HeldSpace>> {
+        self.inner.hold_space(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {

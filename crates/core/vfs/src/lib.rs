@@ -100,6 +100,20 @@ pub trait FileSystem: Send + Sync + fmt::Debug {
         u64::MAX
     }
 
+    /// Returns a number that is the same for all paths on one volume.
+    fn volume(&self, _path: &Path) -> u64 {
+        0
+    }
+
+    /// Returns an empty holder of space on the volume of `dir`. It has no name, so copies of the
+    /// directory omit it, and its space returns when the process exits.
+    ///
+    /// # Errors
+    /// Fails if the file system cannot hold space.
+    fn hold_space(&self, _dir: &Path) -> io::Result<Box<dyn HeldSpace>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Takes an exclusive lock on a file or directory without blocking, creating the file if it is
     /// missing. The lock follows the file through renames, and is released when the guard is
     /// dropped or the process exits.
@@ -181,6 +195,21 @@ pub trait File: Send + Sync + fmt::Debug {
         }
         Ok(())
     }
+}
+
+/// Allocated space that no other process can take, until it is dropped.
+pub trait HeldSpace: Send + Sync + fmt::Debug {
+    /// Allocates or frees space, so that `bytes` bytes are held.
+    ///
+    /// # Errors
+    /// Fails if the volume is full. The amount held is then unchanged.
+    fn resize(&mut self, bytes: u64) -> io::Result<()>;
+}
+
+/// Returns true if `error` means that the volume, or the user's quota on it, is full.
+#[must_use]
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// A lock taken by [`FileSystem::lock`], held until it is dropped.

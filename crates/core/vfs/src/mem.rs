@@ -18,11 +18,14 @@
 //! [`MemFs::fail_sync`] fails a sync the way Linux does: the dirty data stays readable and is
 //! marked clean, so a crash loses it even if a later sync succeeds.
 //!
+//! [`MemFs::set_capacity`] makes the volume finite.
+//!
 //! [`MemFs::stop_after`] halts the file system after a number of mutating operations, so that a
 //! test can crash a scenario at each of its steps.
 
 mod content;
 mod directory;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -32,9 +35,10 @@ use std::io;
 use std::path::{Component, Path};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::{File, FileSystem, Lock, OpenMode};
+use crate::{Fault, File, FileSystem, HeldSpace, Lock, OpenMode};
 use content::FileContent;
 use directory::{Inode, MemDirectory, lock};
+use space::{MemHeldSpace, MemSpace, OpenContent};
 
 pub use content::CrashMode;
 
@@ -60,6 +64,7 @@ struct MemFsState {
     /// Countdown of file syncs until an injected failure.
     failing_sync: Option<u64>,
     is_volatile: bool,
+    space: MemSpace,
 }
 
 impl MemFs {
@@ -88,6 +93,7 @@ impl MemFs {
             stopped: false,
             failing_sync: None,
             is_volatile: false,
+            space: MemSpace::default(),
         };
         Self { state: Arc::new(Mutex::new(state)) }
     }
@@ -96,7 +102,10 @@ impl MemFs {
     /// files are unaffected. The new file system has no locks and an operation count of 0.
     #[must_use]
     pub fn crash(&self, mode: CrashMode) -> Self {
-        Self::with_root(directory::after_crash(&self.state().root, mode))
+        let state = self.state();
+        let after = Self::with_root(directory::after_crash(&state.root, mode));
+        after.state().space.capacity = state.space.capacity;
+        after
     }
 
     /// Returns the number of mutating operations so far.
@@ -286,13 +295,15 @@ impl FileSystem for MemFs {
         state.count_op()?;
         let content = state.create_file(path)?;
         lock(&content).set_len(0);
+        let content = state.space.open(content);
         Ok(Box::new(MemFile { fs: self.clone(), content, mode: OpenMode::ReadWrite }))
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        let state = self.state();
+        let mut state = self.state();
         state.check_running()?;
         let content = Arc::clone(state.find(path)?.file()?);
+        let content = state.space.open(content);
         Ok(Box::new(MemFile { fs: self.clone(), content, mode }))
     }
 
@@ -355,6 +366,14 @@ impl FileSystem for MemFs {
         }
     }
 
+    fn available_bytes(&self, _: &Path) -> u64 {
+        self.state().available_bytes()
+    }
+
+    fn hold_space(&self, _: &Path) -> io::Result<Box<dyn HeldSpace>> {
+        Ok(Box::new(MemHeldSpace { fs: self.clone(), bytes: 0 }))
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         let mut state = self.state();
         state.check_running()?;
@@ -377,7 +396,7 @@ impl FileSystem for MemFs {
 #[derive(Debug)]
 struct MemFile {
     fs: MemFs,
-    content: Arc<Mutex<FileContent>>,
+    content: OpenContent,
     mode: OpenMode,
 }
 
@@ -406,7 +425,9 @@ impl File for MemFile {
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        self.change()?.write(data, offset)
+        let fitting = self.fs.state().fitting(&self.content, offset, data.len());
+        self.change()?.write(&data[..fitting], offset)?;
+        if fitting < data.len() { Err(Fault::NoSpace.error()) } else { Ok(()) }
     }
 
     fn sync_data(&self) -> io::Result<()> {

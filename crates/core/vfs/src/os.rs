@@ -4,10 +4,10 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use crate::{File, FileSystem, Lock, OpenMode};
+use crate::{File, FileSystem, HeldSpace, Lock, OpenMode};
 
 mod lock;
 mod reclaim;
@@ -88,8 +88,38 @@ impl FileSystem for OsFs {
         space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize))
     }
 
+    fn volume(&self, path: &Path) -> u64 {
+        fs::metadata(path).map_or(0, |metadata| metadata.dev())
+    }
+
+    fn hold_space(&self, dir: &Path) -> io::Result<Box<dyn HeldSpace>> {
+        Ok(Box::new(OsHeldSpace { file: quoin_platform::unnamed_file(dir)?, bytes: 0 }))
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         Ok(Box::new(lock::OsLock::acquire(path)?))
+    }
+}
+
+#[derive(Debug)]
+struct OsHeldSpace {
+    file: fs::File,
+    bytes: u64,
+}
+
+impl HeldSpace for OsHeldSpace {
+    fn resize(&mut self, bytes: u64) -> io::Result<()> {
+        if bytes <= self.bytes {
+            self.file.set_len(bytes)?;
+        } else if let Err(errno) =
+            rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, bytes)
+        {
+            // A failed allocation can leave a part of the range allocated.
+            self.file.set_len(self.bytes)?;
+            return Err(errno.into());
+        }
+        self.bytes = bytes;
+        Ok(())
     }
 }
 

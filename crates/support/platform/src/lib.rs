@@ -62,6 +62,14 @@ pub fn release_pages(file: &File, offset: u64, len: u64) {
     system::release_pages(file, offset, len);
 }
 
+/// Creates a file without a name on the volume of `dir`. Closing it frees its space.
+///
+/// # Errors
+/// Fails on macOS, and on file systems without such files, such as NFS and SMB.
+pub fn unnamed_file(dir: &Path) -> io::Result<File> {
+    system::unnamed_file(dir)
+}
+
 /// Returns whether `dir` is a mount point, which cannot be renamed.
 pub fn is_mount_point(dir: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();

@@ -26,6 +26,10 @@ pub(crate) fn unlock(file: &File) {
 
 pub(crate) fn release_pages(_: &File, _: u64, _: u64) {}
 
+pub(crate) fn unnamed_file(_: &Path) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// macOS has no bind mounts, so the caller's comparison of devices finds every mount point.
 pub(crate) fn is_mount_root(_: &Path) -> bool {
     false

@@ -7,7 +7,7 @@ use std::io;
 use fastrand::Rng;
 
 /// The sector size: the unit of atomic writes.
-const BLOCK: usize = 512;
+pub(super) const BLOCK: usize = 512;
 
 /// Maximum file length. Larger than any test needs, and keeps offsets within `usize`.
 const MAX_LEN: u64 = 1 << 36;
@@ -34,6 +34,8 @@ pub(super) struct FileContent {
     versions: BTreeMap<usize, Vec<BlockVersion>>,
     /// The lengths that the file has had since the last sync, oldest first.
     lengths: Vec<usize>,
+    /// The length of the hole at the end of the file.
+    hole: usize,
     /// Whether only `current` is kept, so that a crash loses everything.
     is_volatile: bool,
 }
@@ -54,6 +56,11 @@ impl FileContent {
         self.current.len() as u64
     }
 
+    /// Returns the space that the file takes, in whole blocks.
+    pub(super) fn allocated(&self) -> u64 {
+        (self.current.len() - self.hole).next_multiple_of(BLOCK) as u64
+    }
+
     pub(super) fn read(&self, buf: &mut [u8], offset: u64) -> usize {
         let Ok(offset) = usize::try_from(offset) else { return 0 };
         let rest = self.current.get(offset..).unwrap_or(&[]);
@@ -70,6 +77,7 @@ impl FileContent {
             return Ok(());
         }
         let start = end - data.len();
+        self.hole = self.hole.min(self.current.len().saturating_sub(end));
         if end > self.current.len() {
             self.current.resize(end, 0);
             // Record the length first, because each version below stores the number of length
@@ -92,6 +100,7 @@ impl FileContent {
     pub(super) fn set_len(&mut self, len: u64) {
         let len = usize::try_from(len.min(MAX_LEN)).expect("MAX_LEN fits in a usize");
         if len != self.current.len() {
+            self.hole = len.saturating_sub(self.current.len() - self.hole);
             self.current.resize(len, 0);
             self.lengths.push(len);
         }
@@ -128,7 +137,8 @@ impl FileContent {
             CrashMode::KeepAll => self.current.clone(),
             CrashMode::Subset { .. } => self.subset(random),
         };
-        Self { synced: bytes.clone(), current: bytes, ..Self::default() }
+        let hole = bytes.len().saturating_sub(self.current.len() - self.hole);
+        Self { synced: bytes.clone(), current: bytes, hole, ..Self::default() }
     }
 
     fn subset(&self, random: &mut Rng) -> Vec<u8> {

@@ -65,6 +65,10 @@ impl MemDirectory {
         self.names.keys().cloned().collect()
     }
 
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Inode> {
+        self.names.values()
+    }
+
     pub(super) fn check_empty(&self) -> io::Result<()> {
         if self.names.is_empty() { Ok(()) } else { Err(io::ErrorKind::DirectoryNotEmpty.into()) }
     }

@@ -1,0 +1,134 @@
+//! Counts the space that the files of a [`MemFs`] take, so that it can fill up.
+//!
+//! As on a real volume, a hole takes no space, and a removed file keeps its space while it is open.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, Weak};
+
+use super::content::{BLOCK, FileContent};
+use super::directory::{Inode, lock};
+use super::{MemFs, MemFsState};
+use crate::{Fault, HeldSpace};
+
+/// A handle that keeps a file's space allocated.
+pub(super) type OpenContent = Arc<Arc<Mutex<FileContent>>>;
+
+/// The capacity of a volume, and its users other than the named files.
+#[derive(Default)]
+pub(super) struct MemSpace {
+    /// `None` if the volume is unlimited.
+    pub(super) capacity: Option<u64>,
+    open: Vec<Weak<Arc<Mutex<FileContent>>>>,
+    held: u64,
+}
+
+impl MemSpace {
+    /// Registers a new handle of `content`.
+    pub(super) fn open(&mut self, content: Arc<Mutex<FileContent>>) -> OpenContent {
+        let handle = Arc::new(content);
+        self.open.retain(|handle| handle.strong_count() > 0);
+        self.open.push(Arc::downgrade(&handle));
+        handle
+    }
+}
+
+impl MemFs {
+    /// Limits the volume to `bytes`, which may be less than it holds. The limit survives crashes.
+    pub fn set_capacity(&self, bytes: u64) {
+        self.state().space.capacity = Some(bytes);
+    }
+
+    /// Returns the space that files and [`HeldSpace`] take.
+    #[must_use]
+    pub fn used_bytes(&self) -> u64 {
+        self.state().used_bytes()
+    }
+}
+
+impl MemFsState {
+    fn used_bytes(&self) -> u64 {
+        let open = self.space.open.iter().filter_map(Weak::upgrade);
+        let mut pending: Vec<Inode> = open.map(|file| Inode::File(Arc::clone(&file))).collect();
+        pending.push(Inode::MemDirectory(Arc::clone(&self.root)));
+
+        let mut by_file = BTreeMap::new();
+        while let Some(node) = pending.pop() {
+            match &node {
+                Inode::File(content) => {
+                    by_file.insert(node.identity(), lock(content).allocated());
+                }
+                Inode::MemDirectory(directory) => pending.extend(lock(directory).nodes().cloned()),
+            }
+        }
+        by_file.values().sum::<u64>() + self.space.held
+    }
+
+    pub(super) fn available_bytes(&self) -> u64 {
+        self.space.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used_bytes()))
+    }
+
+    /// Returns how many of `len` bytes at `offset` of `content` fit on the volume.
+    pub(super) fn fitting(&self, content: &Mutex<FileContent>, offset: u64, len: usize) -> usize {
+        let allocated = lock(content).allocated();
+        if offset.saturating_add(len as u64) <= allocated {
+            return len;
+        }
+        let end = allocated.saturating_add(self.available_bytes());
+        let end = end - end % BLOCK as u64;
+        usize::try_from(end.saturating_sub(offset)).map_or(len, |fitting| fitting.min(len))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct MemHeldSpace {
+    pub(super) fs: MemFs,
+    pub(super) bytes: u64,
+}
+
+impl HeldSpace for MemHeldSpace {
+    fn resize(&mut self, bytes: u64) -> io::Result<()> {
+        let mut state = self.fs.state();
+        if bytes.saturating_sub(self.bytes) > state.available_bytes() {
+            return Err(Fault::NoSpace.error());
+        }
+        state.space.held = state.space.held - self.bytes + bytes;
+        self.bytes = bytes;
+        Ok(())
+    }
+}
+
+impl Drop for MemHeldSpace {
+    fn drop(&mut self) {
+        self.fs.state().space.held -= self.bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{FileSystem, is_full};
+
+    #[test]
+    fn volume_fills_up_and_frees_a_removed_file_when_it_is_closed() {
+        let (fs, path) = (MemFs::new(), Path::new("/file"));
+        fs.set_capacity(4096);
+        let mut held = fs.hold_space(Path::new("/")).unwrap();
+        held.resize(1024).unwrap();
+
+        let file = fs.create(path).unwrap();
+        file.set_len(8192).unwrap();
+        assert_eq!(fs.available_bytes(path), 3072, "a hole takes no space");
+        assert!(is_full(&file.write_at(&[1; 4096], 0).unwrap_err()));
+        assert_eq!(fs.available_bytes(path), 0, "the part that fits is written");
+        assert!(is_full(&held.resize(2048).unwrap_err()));
+
+        fs.remove(path).unwrap();
+        drop(held);
+        assert_eq!(fs.available_bytes(path), 1024);
+        drop(file);
+        assert_eq!(fs.available_bytes(path), 4096);
+    }
+}
