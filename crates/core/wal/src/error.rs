@@ -21,6 +21,14 @@ pub enum WalError {
         /// The underlying I/O error.
         source: io::Error,
     },
+    /// The disk has no space for a write. The records stay buffered, and the call can be repeated.
+    #[error("cannot write {path:?}: {source}")]
+    Full {
+        /// Path of the segment.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
     /// An earlier write or sync failed, so the on-disk state is unknown until the log is reopened.
     #[error("the log rejects writes after an earlier failure; restart the member")]
     Failed,
@@ -153,9 +161,11 @@ impl WalError {
             | Self::StaleSnapshot { .. }
             | Self::CommitBeyondLog { .. } => true,
             Self::Io { source, .. } => source.raw_os_error() == Some(EIO),
-            Self::Failed | Self::Locked { .. } | Self::Exists { .. } | Self::TooLarge { .. } => {
-                false
-            }
+            Self::Full { .. }
+            | Self::Failed
+            | Self::Locked { .. }
+            | Self::Exists { .. }
+            | Self::TooLarge { .. } => false,
         }
     }
 }
@@ -163,10 +173,22 @@ impl WalError {
 /// Adds the operation and the path to an I/O error.
 pub(crate) trait IoContext<T> {
     fn context(self, action: &'static str, path: &Path) -> Result<T, WalError>;
+
+    /// Like `context`, for an operation that is safe to repeat if the disk was full.
+    fn repeatable(self, action: &'static str, path: &Path) -> Result<T, WalError>;
 }
 
 impl<T> IoContext<T> for io::Result<T> {
     fn context(self, action: &'static str, path: &Path) -> Result<T, WalError> {
         self.map_err(|source| WalError::Io { action, path: path.to_owned(), source })
+    }
+
+    fn repeatable(self, action: &'static str, path: &Path) -> Result<T, WalError> {
+        match self {
+            Err(source) if quoin_vfs::is_full(&source) => {
+                Err(WalError::Full { path: path.to_owned(), source })
+            }
+            other => other.context(action, path),
+        }
     }
 }

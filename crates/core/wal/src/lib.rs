@@ -36,7 +36,7 @@
 //!   crash. `scan.rs` explains how torn writes are distinguished from corruption.
 //! - A segment gets its final name only after its header and all earlier segments are durable.
 //! - The last segment contains only zeros after its last record.
-//! - A failed write or sync is never retried.
+//! - A failed sync is never retried. A write is retried only if the disk was full.
 //!
 //! The directory also contains `synced`, which records how far the log is known to be durable
 //! (`mark.rs`). It helps to distinguish corruption from a torn write. etcd ignores the file, and

@@ -113,7 +113,11 @@ impl MarkFile {
 
     pub(crate) fn write(&self, mark: SyncedMark) -> Result<(), WalError> {
         // A single write within one sector is atomic: a crash leaves the old or the new mark.
-        self.file.write_at(&mark.encode(), 0).context("write", &self.path)
+        match self.file.write_at(&mark.encode(), 0) {
+            // The old mark is still a lower bound.
+            Err(error) if quoin_vfs::is_full(&error) => Ok(()),
+            other => other.context("write", &self.path),
+        }
     }
 }
 

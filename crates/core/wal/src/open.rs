@@ -67,7 +67,7 @@ impl Wal {
         let ValidatedLog { segments, payload, end, replay, mark: _ } = opened;
         let mark = match MarkFile::open(&*fs, dir) {
             // The mark is optional, and a full disk must not prevent startup.
-            Err(WalError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => None,
+            Err(WalError::Io { source, .. }) if quoin_vfs::is_full(&source) => None,
             other => Some(other?),
         };
         let start = from.map_or(Index::ZERO, |from| from.index);

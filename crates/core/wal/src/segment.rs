@@ -102,20 +102,27 @@ impl Growth {
 
 impl Tail {
     /// Appends `bytes`, extending the file first if needed. The bytes are not durable until the
-    /// next sync.
+    /// next sync. After [`WalError::Full`], the next call must start with the same bytes.
     pub(crate) fn write(&mut self, bytes: &[u8], growth: Growth) -> Result<(), WalError> {
         let end = self.end.saturating_add(bytes.len() as u64);
         if end > self.zeroed {
-            self.grow(end, growth)?;
-        }
-        // The device writes each piece of a large batch while the next one is copied.
-        for piece in bytes.chunks(PIECE_BYTES) {
-            self.file.write_at(piece, self.end).context("write", &self.path)?;
-            if piece.len() == PIECE_BYTES {
-                self.file.start_writeback(self.end, PIECE_BYTES as u64);
+            match self.grow(end, growth) {
+                // The last free bytes must not go to zeros that are not needed yet.
+                Err(WalError::Full { .. }) => self.grow(end, Growth { fill_bytes: 1, ..growth })?,
+                other => other?,
             }
-            self.end += piece.len() as u64;
         }
+
+        // The device writes each piece of a large batch while the next one is copied.
+        let mut offset = self.end;
+        for piece in bytes.chunks(PIECE_BYTES) {
+            self.file.write_at(piece, offset).repeatable("write", &self.path)?;
+            if piece.len() == PIECE_BYTES {
+                self.file.start_writeback(offset, PIECE_BYTES as u64);
+            }
+            offset += piece.len() as u64;
+        }
+        self.end = end;
         Ok(())
     }
 
@@ -124,9 +131,9 @@ impl Tail {
         let ahead = self.zeroed.saturating_add(growth.fill_bytes).min(growth.segment_bytes);
         let target = ahead.max(needed).next_multiple_of(PAGE);
         if growth.is_bulk() {
-            self.file.set_len(target).context("extend", &self.path)?;
+            self.file.set_len(target).repeatable("extend", &self.path)?;
         } else {
-            write_zeros(&*self.file, self.zeroed, target).context("extend", &self.path)?;
+            write_zeros(&*self.file, self.zeroed, target).repeatable("extend", &self.path)?;
             // Sync the new size and blocks now, so that later syncs only write data.
             self.file.sync_data().context("sync", &self.path)?;
         }

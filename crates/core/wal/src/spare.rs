@@ -13,7 +13,7 @@ use crate::error::{IoContext, WalError};
 use crate::segment::write_zeros;
 
 /// File name of the preallocated segment. etcd ignores `.tmp` files.
-const FILE_NAME: &str = "spare.tmp";
+pub(crate) const FILE_NAME: &str = "spare.tmp";
 
 /// Bytes written between syncs. The log's own syncs can queue behind this much I/O: 2 ms at 500
 /// MB/s.
@@ -48,23 +48,22 @@ impl SpareJob {
     /// Zero-fills and syncs a full segment. Blocks for as long as writing a segment takes.
     ///
     /// # Errors
-    /// Fails on an I/O error, or if less than a segment would stay free. It then removes the file,
-    /// so that the tail can use the space. The log creates the next segment on demand and issues
-    /// another job later.
-    pub fn run(self) -> Result<Spare, WalError> {
+    /// Fails on an I/O error, or if `fits` rejects the number of bytes that are still to be
+    /// written. It then removes the file, so that the tail can use the space. The log creates the
+    /// next segment on demand and issues another job later.
+    pub fn run(self, fits: &dyn Fn(u64) -> bool) -> Result<Spare, WalError> {
         let path = self.dir.join(FILE_NAME);
-        let file = self.fill(&path).inspect_err(|_| drop(self.fs.remove(&path)))?;
+        let file = self.fill(&path, fits).inspect_err(|_| drop(self.fs.remove(&path)))?;
         Ok(Spare { path, file, len: self.bytes, token: self.token })
     }
 
-    fn fill(&self, path: &Path) -> Result<Box<dyn File>, WalError> {
+    fn fill(&self, path: &Path, fits: &dyn Fn(u64) -> bool) -> Result<Box<dyn File>, WalError> {
         // Truncate any old spare file, because it is unknown how much of it is durably zeroed.
         let file = self.fs.create(path).context("create", path)?;
         let mut offset = 0;
         while offset < self.bytes {
-            // The tail may still grow to a full segment, and a failed write there stops the member.
             // Check at each step, because other files grow too.
-            if self.fs.available_bytes(&self.dir) < self.bytes - offset + self.bytes {
+            if !fits(self.bytes - offset) {
                 let full = io::Error::new(io::ErrorKind::StorageFull, "too little free disk space");
                 return Err(full).context("extend", path);
             }

@@ -18,7 +18,8 @@ use crate::spare::{Spare, SpareJob, SpareToken};
 /// A member's write-ahead log, open for appending.
 ///
 /// Appended records are encoded into a buffer, written by [`Wal::flush`] or [`Wal::sync`], and
-/// durable once [`Wal::sync`] returns. After a failed write or sync, all further writes fail.
+/// durable once [`Wal::sync`] returns. After a failed write or sync, all further writes fail,
+/// unless the error is [`WalError::Full`].
 pub struct Wal {
     pub(crate) fs: Arc<dyn FileSystem>,
     pub(crate) dir: PathBuf,
@@ -219,7 +220,10 @@ impl Wal {
             }
             // Not wrapped in `poison_on_error`: a failed removal wastes space, but the log stays
             // usable.
-            self.fs.remove(&path).context("remove", &path)?;
+            match self.fs.remove(&path) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                other => other.context("remove", &path)?,
+            }
             self.segments.remove(0);
         }
         if self.segments.len() == 1 {
@@ -266,6 +270,22 @@ impl Wal {
         self.spare.ready = Some(spare);
     }
 
+    /// Removes the preallocated segment, so that other files can use its space. Does nothing while
+    /// a job is preallocating one.
+    pub fn discard_spare(&mut self) {
+        self.spare.ready = None;
+        if self.spare.job.strong_count() == 0 {
+            // An earlier process may have left the file. An error only wastes space.
+            self.fs.remove(&self.dir.join(crate::spare::FILE_NAME)).ok();
+        }
+    }
+
+    /// Returns true if a write or sync has failed, so that the log rejects all further writes.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.failed
+    }
+
     /// Returns the index of the last entry, or of the snapshot that the log continues from.
     #[must_use]
     pub fn last_index(&self) -> Index {
@@ -295,22 +315,27 @@ impl Wal {
     }
 
     /// Runs an I/O operation and permanently fails the log if it fails. The on-disk state is then
-    /// unknown, and a retry could report success without writing the lost bytes.
+    /// unknown, and a retry could report success without writing the lost bytes. A write to a full
+    /// disk is the exception: no page was dropped, and the buffer still has the records.
     fn poison_on_error(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), WalError>,
     ) -> Result<(), WalError> {
         self.failed = true;
-        work(self)?;
-        self.failed = false;
-        Ok(())
+        let result = work(self);
+        self.failed = !matches!(result, Ok(()) | Err(WalError::Full { .. }));
+        result
     }
 
     fn write_if_large(&mut self) -> Result<(), WalError> {
         if self.encoder.buffer.len() < BUFFER_BYTES {
             return Ok(());
         }
-        self.poison_on_error(Self::write_buffer)
+        match self.poison_on_error(Self::write_buffer) {
+            // The next flush reports this, when the whole batch is in the buffer.
+            Err(WalError::Full { .. }) => Ok(()),
+            other => other,
+        }
     }
 
     fn write_buffer(&mut self) -> Result<(), WalError> {
@@ -355,18 +380,11 @@ impl Wal {
         let sequence = self.tail_name().sequence.checked_add(1).expect("sequences are exhausted");
         let name = SegmentName { sequence, first: self.last.next() };
         // Until the rename below, a crash only leaves a temporary file, which readers ignore.
-        let mut tail = self.next_tail()?;
-        // The header makes the segment self-contained, so that earlier ones can be released. In
-        // etcd's order, it has the running checksum, the metadata and the latest hard state.
-        self.encoder.put_checksum();
-        self.encoder.put_metadata(&self.metadata);
-        // Like etcd, omit the empty hard state that precedes the first election.
-        if self.hard_state != HardState::default() {
-            self.encoder.put_state(&self.hard_state);
-        }
-        tail.write(&self.encoder.buffer, self.growth)?;
-        self.written = self.written.saturating_add(self.encoder.buffer.len() as u64);
-        self.encoder.buffer.clear();
+        let mut tail = match self.next_tail().and_then(|tail| self.write_header(tail)) {
+            // The current segment grows beyond its size instead, and the next sync tries again.
+            Err(WalError::Full { .. }) => return Ok(()),
+            other => other?,
+        };
         tail.file.sync_data().context("sync", &tail.path)?;
         let path = name.path(&self.dir);
         // Lock before the rename, so that the last segment is never unlocked.
@@ -382,6 +400,25 @@ impl Wal {
         self.write_mark()
     }
 
+    /// Writes the records that make a segment self-contained, so that earlier ones can be released.
+    /// After an error, the running checksum is unchanged.
+    fn write_header(&mut self, mut tail: Tail) -> Result<Tail, WalError> {
+        assert!(self.encoder.buffer.is_empty(), "a segment is cut only after a sync");
+        let mut header = WalRecordEncoder::new(self.encoder.checksum());
+        header.put_checksum();
+        header.put_metadata(&self.metadata);
+        // Like etcd, omit the empty hard state that precedes the first election.
+        if self.hard_state != HardState::default() {
+            header.put_state(&self.hard_state);
+        }
+
+        tail.write(&header.buffer, self.growth)?;
+        self.written = self.written.saturating_add(header.buffer.len() as u64);
+        header.buffer = std::mem::take(&mut self.encoder.buffer);
+        self.encoder = header;
+        Ok(tail)
+    }
+
     /// Returns the preallocated segment, or else a new empty file that grows on demand.
     fn next_tail(&mut self) -> Result<Tail, WalError> {
         // Reset the backoff for the following segment's job.
@@ -392,7 +429,7 @@ impl Wal {
         // No spare is ready. Writers will wait for zero-filling as the file grows, which is slower
         // but equally safe.
         let path = self.dir.join(NEXT_FILE_NAME);
-        let file = self.fs.create(&path).context("create", &path)?;
+        let file = self.fs.create(&path).repeatable("create", &path)?;
         Ok(Tail { path, file, end: 0, zeroed: 0 })
     }
 }

@@ -135,7 +135,7 @@ impl LogThread {
         let Some(job) = self.wal.spare_job() else { return };
         let sender = self.spare.0.clone();
         let spawned = spawn_thread("log-segment", move || {
-            let spare = job.run().inspect_err(|error| {
+            let spare = job.run(&|_| true).inspect_err(|error| {
                 log::warn!("failed to prepare a log segment", "error" => error.to_string());
             });
             // The log thread may have exited.

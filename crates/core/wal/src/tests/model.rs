@@ -256,7 +256,7 @@ impl ModelMember {
 
 fn prepare_spare(wal: &mut Wal) -> Result<(), WalError> {
     if let Some(job) = wal.spare_job() {
-        wal.install_spare(job.run()?);
+        wal.install_spare(job.run(&|_| true)?);
     }
     Ok(())
 }

@@ -77,7 +77,7 @@ fn spare_segment_is_used_and_requested_again() {
     let mut wal = create(&fs);
     let job = wal.spare_job().unwrap();
     assert!(wal.spare_job().is_none(), "only one job runs at a time");
-    wal.install_spare(job.run().unwrap());
+    wal.install_spare(job.run(&|_| true).unwrap());
     assert!(wal.spare_job().is_none(), "a spare is already installed");
     let big: Vec<_> = (1..=8).map(|index| entry(index, 1, 900)).collect();
     wal.append(None, &big).unwrap();
@@ -97,15 +97,14 @@ fn spare_segment_is_used_and_requested_again() {
 }
 
 #[test]
-fn preallocation_leaves_a_segment_of_free_space() {
+fn preallocation_asks_before_it_takes_space() {
     let segment = options().segment_bytes;
-    for (available, fits) in [(segment, false), (2 * segment - 1, false), (2 * segment, true)] {
+    for (room, fits) in [(0, false), (segment - 1, false), (segment, true)] {
         let fs = new_fs();
         let small = FaultFs::new(handle(&fs));
         let mut wal = Wal::create(Arc::new(small.clone()), dir(), &METADATA, &options()).unwrap();
-        small.set_available_bytes(available);
         small.count_only(&[OpKind::Write]);
-        assert_eq!(wal.spare_job().unwrap().run().is_ok(), fits);
+        assert_eq!(wal.spare_job().unwrap().run(&|bytes| bytes <= room).is_ok(), fits);
         assert_eq!(small.count() > 0, fits, "only a spare that fits is written");
         assert_eq!(fs.exists(&dir().join("spare.tmp")).unwrap(), fits);
     }
@@ -119,7 +118,7 @@ fn failed_preallocation_removes_its_file() {
     let mut wal = Wal::create(Arc::new(full.clone()), dir(), &METADATA, &options()).unwrap();
     full.count_only(&[OpKind::Write]);
     full.fail_after(0, Fault::NoSpace);
-    wal.spare_job().unwrap().run().unwrap_err();
+    wal.spare_job().unwrap().run(&|_| true).unwrap_err();
     assert!(!fs.exists(&dir().join("spare.tmp")).unwrap());
 }
 
@@ -250,7 +249,7 @@ fn log_opens_on_a_full_disk() {
     assert_eq!((replay.entries.len(), full.failed()), (1, 1));
     wal.append(None, &[entry(2, 1, 10)]).unwrap();
     wal.sync().unwrap();
-    wal.spare_job().unwrap().run().unwrap_err();
+    wal.spare_job().unwrap().run(&|_| true).unwrap_err();
     wal.append(None, &[entry(3, 1, 10)]).unwrap();
     wal.sync().unwrap();
 }

@@ -190,7 +190,7 @@ impl Simulation {
     }
 
     pub(super) fn prepare_segment(&mut self, member: usize, job: SpareJob) -> CheckResult {
-        match job.run() {
+        match job.run(&|_| true) {
             Ok(spare) => {
                 self.coverage.hit(Mark::SpareSegment);
                 self.process(member).wal.install_spare(spare);
