@@ -71,7 +71,7 @@ impl Sample {
         let ranges = ranges.collect();
         let fs = with_files(Path::new(DIR), []);
         let checkpoint = store.checkpoint(view.conf());
-        let options = WriteOptions { segment_bytes: 400 };
+        let options = WriteOptions::new(400);
         let written = checkpoint.write_paced(&fs, Path::new(DIR), &options, &mut |_| ());
         let checkpoint = written.expect("in-memory I/O succeeds").id;
         Self { files: files_of(&fs, Path::new(DIR)), checkpoint, ranges }

@@ -82,8 +82,8 @@
 //!
 //! Suggested reading order: `format` (constants and lists), `blocks` (framing), `state`, `encode`
 //! (the common header and whole states), `encode_index` and `rows` (the index form), `auth`, `v2`,
-//! `job`, `flush` and `links` (writing), `decode`, `decode_index` and `decode_rows` (reading),
-//! `files` (names and cleanup), `received` (staged snapshots).
+//! `job`, `flush`, `collect` and `links` (writing), `decode`, `decode_index` and `decode_rows`
+//! (reading), `files` (names and cleanup), `received` (staged snapshots).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -97,6 +97,7 @@ use crate::view::View;
 
 mod auth;
 mod blocks;
+mod collect;
 mod decode;
 mod decode_index;
 mod decode_rows;

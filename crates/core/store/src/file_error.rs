@@ -46,6 +46,12 @@ impl CheckpointError {
         path
     }
 
+    /// Returns true if the disk had no space for a write.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if quoin_vfs::is_full(source))
+    }
+
     /// Returns true if the error indicates data loss: a corrupt file, a missing file or `EIO`.
     #[must_use]
     pub fn is_corruption(&self) -> bool {

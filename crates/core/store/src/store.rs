@@ -321,6 +321,12 @@ impl Store {
         })
     }
 
+    /// Returns the most space that collecting one segment can take.
+    pub fn collection_bytes(&self) -> u64 {
+        let listed = self.kv.history.segments().by_number.values();
+        listed.map(|listed| listed.live_bytes).max().unwrap_or(0)
+    }
+
     /// Returns the size in bytes of the key files, and whether the next checkpoint must replace
     /// them because of a compaction.
     pub fn key_files(&self) -> (u64, bool) {

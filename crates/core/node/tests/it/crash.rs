@@ -33,7 +33,7 @@ const SETTINGS: Settings = Settings {
     catchup_entries: 10,
     memory_budget: 0,
 };
-const SEGMENTS: WriteOptions = WriteOptions { segment_bytes: 8 * 1024 };
+const SEGMENTS: WriteOptions = WriteOptions::new(8 * 1024);
 /// Number of random subsets of unsynced data to try at each crash point.
 const SUBSETS: u64 = 3;
 /// Once per this many recoveries, the member serves more requests and is restarted a second time.

@@ -43,7 +43,7 @@ struct Disk {
 
 impl Observer for Disk {
     fn checkpoint(&mut self, node: &mut Node<()>, meta: SnapshotMeta, checkpoint: Checkpoint) {
-        let options = WriteOptions { segment_bytes: self.segment_bytes };
+        let options = WriteOptions::new(self.segment_bytes);
         let written =
             write_checkpoint(self.fs.as_ref(), &self.dir, &checkpoint, &options, &mut |_| ());
         node.checkpointed(Some((meta, written.expect("the checkpoint can be written"))));

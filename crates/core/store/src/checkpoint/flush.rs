@@ -11,27 +11,20 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use quoin_vfs::FileSystem;
 
+use super::collect;
 use super::links::{Candidates, LinkedFile, SealedLog, ValueLink};
 use super::rows::WrittenChange;
 use super::state::Checkpoint;
 use crate::file_error::CheckpointError;
 use crate::history::segment::{self, SegmentLocation, SegmentWriter};
 use crate::history::{
-    CachedRecords, Chunk, HistoryView, ListedSegment, Locations, LocationsBuilder, MovedChunk,
-    Records, SegmentList, filled, read_locations,
+    CachedRecords, Chunk, HistoryView, Locations, LocationsBuilder, MovedChunk, Records,
+    SegmentList, filled, read_locations,
 };
 use crate::record::Record;
 use crate::revision::Revision;
 use crate::view::KeptRevisions;
 
-/// One job copies about this many full segments' worth of uncompressed records out of old segments.
-/// This bounds the extra disk usage, and the time during which new records pile up.
-const COPIED_SEGMENTS_MAX: u64 = 4;
-/// A segment is short if it is smaller than the full segment size divided by this value, and its
-/// uncompressed records would not fill a segment either.
-const SHORT_SEGMENT_DIVISOR: u64 = 4;
-/// Short segments are merged when there are more than this many.
-const SHORT_SEGMENTS_MAX: usize = 8;
 /// Read batch size, in bytes, for copying records.
 const COPY_BYTES: usize = 1 << 20;
 /// The search for values stops after this many WAL segments that cannot be linked.
@@ -51,6 +44,8 @@ pub(super) struct Flush<'a> {
     pub(super) segments: SegmentList,
     /// The changes written so far, if the checkpoint is incremental.
     pub(super) changes: Option<Vec<WrittenChange>>,
+    /// Whether a mostly dead segment stays only for lack of space.
+    pub(super) is_collection_blocked: bool,
     writer: Option<SegmentWriter>,
     /// One segment for each value file.
     linked: Vec<SegmentWriter>,
@@ -82,6 +77,7 @@ impl<'a> Flush<'a> {
             present: present.map(|(number, _)| *number).collect(),
             segments: checkpoint.segments.clone(),
             changes: None,
+            is_collection_blocked: false,
             writer: None,
             linked: Vec::new(),
             links: BTreeMap::new(),
@@ -119,8 +115,10 @@ impl<'a> Flush<'a> {
     /// moved.
     pub(super) fn move_records(
         &mut self,
+        room_bytes: u64,
     ) -> Result<(HistoryView, Vec<MovedChunk>), CheckpointError> {
-        let rewritten = self.segments_to_rewrite();
+        let (rewritten, is_blocked) = self.segments_to_rewrite(room_bytes);
+        self.is_collection_blocked = is_blocked;
         let (mut chunks, mut moved) = (Vec::new(), Vec::new());
         let (view, cache_budget) = (&self.checkpoint.view.history, self.checkpoint.cache_budget);
         // Copy new records into the cache here, because the thread that installs the result also
@@ -174,29 +172,18 @@ impl<'a> Flush<'a> {
     ///   dropped while the history still referenced them.
     /// - Segments whose file was removed when a snapshot from the leader was written but not
     ///   adopted.
-    /// - Mostly dead segments, and short segments if there are too many.
-    fn segments_to_rewrite(&self) -> BTreeSet<u64> {
+    /// - The garbage collection that fits in `room_bytes`.
+    ///
+    /// Also returns [`Collection::is_blocked`](collect::Collection::is_blocked).
+    fn segments_to_rewrite(&self, room_bytes: u64) -> (BTreeSet<u64>, bool) {
         let listed = &self.segments.by_number;
         let mut rewritten = self.checkpoint.view.history.segment_numbers();
         rewritten.retain(|number| !listed.contains_key(number));
         rewritten.extend(listed.keys().filter(|number| !self.present.contains(number)));
-        let mostly_dead = listed.values().filter(|listed| listed.is_mostly_dead()).collect();
-        let mut budget = COPIED_SEGMENTS_MAX * self.full_segment_bytes;
-        // Always rewrite at least one, or a segment above the limit would never be reclaimed.
-        rewritten.extend(take_within(mostly_dead, 1, &mut budget));
-        // With few writes, every checkpoint adds a short segment. Each costs a file descriptor and
-        // a read at startup.
-        let is_short = |listed: &ListedSegment| {
-            listed.disk_bytes() < self.full_segment_bytes / SHORT_SEGMENT_DIVISOR
-                && listed.unpacked_bytes < self.full_segment_bytes
-        };
         let others = listed.values().filter(|it| !rewritten.contains(&it.segment.number()));
-        let short: Vec<_> = others.filter(|listed| is_short(listed)).collect();
-        if short.len() > SHORT_SEGMENTS_MAX {
-            // This checkpoint adds one, so merging three reduces their number.
-            rewritten.extend(take_within(short, 3, &mut budget));
-        }
-        rewritten
+        let collection = collect::select(others, self.full_segment_bytes, room_bytes);
+        rewritten.extend(collection.segments);
+        (rewritten, collection.is_blocked)
     }
 
     /// Writes an unflushed chunk to segments. Returns `None` if compaction dropped all its records.
@@ -337,20 +324,4 @@ impl<'a> Flush<'a> {
         self.segments.by_number.insert(listed.segment.number(), listed);
         Ok(())
     }
-}
-
-/// Returns the numbers of the segments that fit into `budget`, but at least `count_min` of them,
-/// and charges their live records to it. The emptiest come first, because they cost the least.
-fn take_within(mut segments: Vec<&ListedSegment>, count_min: usize, budget: &mut u64) -> Vec<u64> {
-    let cost = |listed: &ListedSegment| listed.live_bytes.max(listed.unpacked_bytes);
-    segments.sort_by_key(|listed| cost(listed));
-    let mut taken = Vec::new();
-    for listed in segments {
-        if cost(listed) > *budget && taken.len() >= count_min {
-            break;
-        }
-        *budget = budget.saturating_sub(cost(listed));
-        taken.push(listed.segment.number());
-    }
-    taken
 }

@@ -41,11 +41,21 @@ const INCREMENTS_DIVISOR: u64 = 2;
 pub struct WriteOptions {
     /// Target size of a segment file, in bytes.
     pub segment_bytes: u64,
+    /// The disk space that garbage collection may use for copies of live records.
+    pub collection_bytes: u64,
+}
+
+impl WriteOptions {
+    /// Returns options that do not limit the space for garbage collection.
+    #[must_use]
+    pub const fn new(segment_bytes: u64) -> Self {
+        Self { segment_bytes, collection_bytes: u64::MAX }
+    }
 }
 
 impl Default for WriteOptions {
     fn default() -> Self {
-        Self { segment_bytes: 32 << 20 }
+        Self::new(32 << 20)
     }
 }
 
@@ -56,6 +66,8 @@ pub struct WrittenCheckpoint {
     pub id: CheckpointId,
     /// Size of the checkpoint file, in bytes. Key files do not count.
     pub index_bytes: u64,
+    /// Whether garbage collection had work, but no space for any of it.
+    pub is_collection_blocked: bool,
     /// Identifies, by pointer, the store instance that produced the checkpoint.
     pub(crate) lineage: Arc<()>,
     pub(crate) flushed: FlushedSegments,
@@ -104,7 +116,8 @@ pub(super) fn write(
     };
     let unfinished = files::unfinished(&path);
     let job = CheckpointJob { fs, dir, checkpoint, target, segment_bytes, existing };
-    let built = job.build(&mut flush, &unfinished);
+    let built = job.build(&mut flush, &unfinished, options.collection_bytes);
+    let is_collection_blocked = flush.is_collection_blocked;
     let segments = flush.segments;
     let BuildOutput { view, moved, index_bytes } = match built {
         Ok(built) => built,
@@ -131,6 +144,7 @@ pub(super) fn write(
     Ok(WrittenCheckpoint {
         id: checkpoint.id(),
         index_bytes,
+        is_collection_blocked,
         lineage: Arc::clone(&checkpoint.lineage),
         flushed: FlushedSegments::new(view, moved, segments),
     })
@@ -156,7 +170,12 @@ struct CheckpointJob<'a> {
 
 impl CheckpointJob<'_> {
     /// Writes the segments, a key file if one is needed, and the checkpoint file.
-    fn build(&self, flush: &mut Flush<'_>, path: &Path) -> Result<BuildOutput, CheckpointError> {
+    fn build(
+        &self,
+        flush: &mut Flush<'_>,
+        path: &Path,
+        collection_bytes: u64,
+    ) -> Result<BuildOutput, CheckpointError> {
         let Self { fs, dir, checkpoint, .. } = *self;
         match self.is_incremental() {
             true => flush.changes = Some(Vec::new()),
@@ -166,7 +185,7 @@ impl CheckpointJob<'_> {
         if let WriteTarget::Checkpoint(Some(log)) = self.target {
             flush.link_values(log)?;
         }
-        let (view, moved) = flush.move_records()?;
+        let (view, moved) = flush.move_records(collection_bytes)?;
         let records: usize = view.chunks().map(|(_, len)| len).sum();
         let needs_key_file = match &flush.changes {
             Some(changes) => !changes.is_empty(),

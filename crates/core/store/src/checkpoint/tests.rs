@@ -164,7 +164,7 @@ fn load_newest(fs: &dyn FileSystem) -> Result<Option<LoadedStore>, CheckpointErr
 }
 
 /// A small segment size, so that the tests produce several segments.
-const OPTIONS: WriteOptions = WriteOptions { segment_bytes: 150 };
+const OPTIONS: WriteOptions = WriteOptions::new(150);
 
 fn write(fs: &dyn FileSystem, store: &mut Store) -> Result<CheckpointId, CheckpointError> {
     let checkpoint = store.checkpoint(conf());

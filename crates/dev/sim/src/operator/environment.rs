@@ -163,7 +163,7 @@ impl Environment for OperatorEnvironment<'_> {
         let disk = self.process().disk.clone();
         let input = match event {
             NodeEvent::Checkpoint(meta, checkpoint) => {
-                let options = WriteOptions { segment_bytes: self.process().segment_bytes };
+                let options = WriteOptions::new(self.process().segment_bytes);
                 let written =
                     write_checkpoint(&disk, &data_dir(), &checkpoint, &options, &mut |_| ());
                 let written = written.map_err(unexpected)?;

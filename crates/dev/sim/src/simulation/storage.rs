@@ -221,7 +221,7 @@ impl Simulation {
     ) -> CheckResult {
         let disk = self.failing_disk(member);
         let after = self.rng.around(20 * MS);
-        let options = WriteOptions { segment_bytes: self.settings(member).segment_bytes / 16 };
+        let options = WriteOptions::new(self.settings(member).segment_bytes / 16);
         let written = write_checkpoint(&disk, &data_dir(), &checkpoint, &options, &mut |_| ());
         let failed = disk.failed() > 0;
         // Stop injecting errors: later reads of the checkpoint use the same file handles.

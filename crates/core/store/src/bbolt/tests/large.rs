@@ -13,7 +13,7 @@ use crate::{View, WriteOptions};
 const VALUE_BYTES: usize = 48 << 10;
 const BUDGET: usize = 256 << 10;
 /// A small segment size, so that the tests produce several segments.
-const OPTIONS: WriteOptions = WriteOptions { segment_bytes: 300 << 10 };
+const OPTIONS: WriteOptions = WriteOptions::new(300 << 10);
 
 fn dir() -> &'static Path {
     Path::new("store")

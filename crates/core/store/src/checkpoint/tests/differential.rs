@@ -77,7 +77,7 @@ impl DiskBackedStore {
 
     fn write(&mut self) {
         let Some(checkpoint) = self.taken.take() else { return };
-        let options = WriteOptions { segment_bytes: 8 * 1024 };
+        let options = WriteOptions::new(8 * 1024);
         let dir = Path::new(DIR);
         let written = checkpoint.write_linked(&self.fs, dir, &self.log, &options, &mut |_| ());
         self.written = Some(written.unwrap());

@@ -64,7 +64,7 @@ fn mostly_dead_segments_are_removed() {
     let fs = new_fs();
     let mut store = full_store();
     let write = |store: &mut Store| {
-        let options = WriteOptions { segment_bytes: 4096 };
+        let options = WriteOptions::new(4096);
         let checkpoint = store.checkpoint(conf());
         let written = checkpoint.write_paced(&fs, Path::new(DIR), &options, &mut |_| ());
         store.install_checkpoint(written.unwrap());
@@ -141,7 +141,7 @@ fn store_with_overwritten_keys(fs: &MemFs) -> Store {
 
 /// Writes a checkpoint and starts, but does not finish, installing it.
 fn write_and_start_install(fs: &MemFs, store: &mut Store) {
-    let options = WriteOptions { segment_bytes: 16 * 1024 };
+    let options = WriteOptions::new(16 * 1024);
     let written = store.checkpoint(conf()).write_paced(fs, Path::new(DIR), &options, &mut |_| ());
     store.install_checkpoint(written.unwrap());
 }
@@ -570,7 +570,7 @@ fn compaction_reads_no_records() {
     assert_eq!(records, 1);
     assert!(view.size() < before);
     let live: usize = view.range(&everything()).unwrap().kvs.iter().map(Message::encoded_len).sum();
-    assert_eq!(view.size(), live, "nothing else is left");
+    assert_eq!(view.size(), live + view.lease_bytes(), "nothing else is left");
 }
 
 /// Crashes at every file operation while checkpoints are written and segments rewritten. Recovery

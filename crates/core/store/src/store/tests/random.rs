@@ -239,7 +239,7 @@ impl Files {
         let Some(checkpoint) = self.taken.take() else { return };
         // Finish installing the previous checkpoint before writing the next.
         self.install(store, usize::MAX);
-        let options = WriteOptions { segment_bytes: 200 };
+        let options = WriteOptions::new(200);
         let written = checkpoint.write_paced(&self.fs, Path::new(DIR), &options, &mut |_| ());
         self.written = Some(written.unwrap());
     }

@@ -1,0 +1,84 @@
+//! Selects the segments that garbage collection replaces by a copy of their live records.
+//!
+//! Collection is optional work. It shares the index that a checkpoint writes, but takes only the
+//! space that is granted to it, so it never keeps a checkpoint from fitting.
+//!
+//! Invariant: collection makes progress with space for the live records of one segment, and a
+//! segment without live records needs no space at all.
+
+use crate::history::ListedSegment;
+
+/// One job copies about this many full segments' worth of uncompressed records. This bounds the
+/// time during which new records pile up.
+const COPIED_SEGMENTS_MAX: u64 = 4;
+/// A segment is short if it is smaller than the full segment size divided by this value, and its
+/// uncompressed records would not fill a segment either.
+const SHORT_SEGMENT_DIVISOR: u64 = 4;
+/// Short segments are merged when there are more than this many.
+const SHORT_SEGMENTS_MAX: usize = 8;
+
+/// The work of one collection.
+pub(super) struct Collection {
+    /// The numbers of the segments to replace.
+    pub(super) segments: Vec<u64>,
+    /// Whether there are mostly dead segments, but none of them fits.
+    pub(super) is_blocked: bool,
+}
+
+/// The remaining limits of a collection.
+struct CopyLimits {
+    /// Uncompressed bytes, which determine the duration.
+    work_bytes: u64,
+    disk_bytes: u64,
+}
+
+/// Selects from `listed` the segments whose copies fit in `room_bytes`.
+pub(super) fn select<'a>(
+    listed: impl Iterator<Item = &'a ListedSegment>,
+    full_segment_bytes: u64,
+    room_bytes: u64,
+) -> Collection {
+    let work_bytes = COPIED_SEGMENTS_MAX * full_segment_bytes;
+    let mut limits = CopyLimits { work_bytes, disk_bytes: room_bytes };
+    let mut short: Vec<_> = listed.collect();
+    let mostly_dead: Vec<_> = short.iter().copied().filter(|it| it.is_mostly_dead()).collect();
+
+    // Ignore the work limit for one, or a segment above it would never be reclaimed.
+    let has_garbage = !mostly_dead.is_empty();
+    let mut segments = limits.take(mostly_dead, 1);
+    let is_blocked = has_garbage && segments.is_empty();
+
+    // With few writes, every checkpoint adds a short segment. Each costs a file descriptor and a
+    // read at startup.
+    short.retain(|listed| {
+        !segments.contains(&listed.segment.number())
+            && listed.disk_bytes() < full_segment_bytes / SHORT_SEGMENT_DIVISOR
+            && listed.unpacked_bytes < full_segment_bytes
+    });
+    if short.len() > SHORT_SEGMENTS_MAX {
+        // This checkpoint adds one, so merging three reduces their number.
+        segments.extend(limits.take(short, 3));
+    }
+    Collection { segments, is_blocked }
+}
+
+impl CopyLimits {
+    /// Returns the numbers of the segments that fit, and charges their live records. The emptiest
+    /// come first, because they cost the least. The first `count_min` ignore the work limit.
+    fn take(&mut self, mut segments: Vec<&ListedSegment>, count_min: usize) -> Vec<u64> {
+        let work = |listed: &ListedSegment| listed.live_bytes.max(listed.unpacked_bytes);
+        segments.sort_by_key(|listed| work(listed));
+
+        let mut taken = Vec::new();
+        for listed in segments {
+            if work(listed) > self.work_bytes && taken.len() >= count_min {
+                break;
+            }
+            let Some(disk_bytes) = self.disk_bytes.checked_sub(listed.live_bytes) else { continue };
+            self.disk_bytes = disk_bytes;
+            self.work_bytes = self.work_bytes.saturating_sub(work(listed));
+            taken.push(listed.segment.number());
+        }
+        taken
+    }
+}
