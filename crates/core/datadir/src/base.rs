@@ -16,7 +16,6 @@
 //!
 //! A database written by etcd has no lineage. As in etcd, it is matched to the log by its index.
 
-use std::io;
 use std::sync::Arc;
 
 use quoin_bbolt::Origin;
@@ -133,7 +132,7 @@ impl ReplayBase {
         }
         match lineage::write(fs, &path, meta.index, wal.position()) {
             // A full disk must not keep a member from starting.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            Err(error) if quoin_vfs::is_full(&error) => Ok(()),
             other => other.map_err(io_error(&file)),
         }
     }

@@ -340,7 +340,7 @@ fn create_snap_dir(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), EtcdDbError
 
 fn failed(path: &Path) -> impl Fn(io::Error) -> EtcdDbError {
     move |source| {
-        if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+        if quoin_vfs::is_full(&source) {
             EtcdDbError::NoSpace
         } else {
             EtcdDbError::Io { path: path.to_owned(), source }

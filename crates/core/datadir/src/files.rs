@@ -111,6 +111,12 @@ pub(crate) fn create_durably(fs: &dyn FileSystem, path: &Path) -> io::Result<()>
     unsynced.into_iter().rev().try_for_each(|dir| sync_parent(fs, dir))
 }
 
+/// Returns the total size of the files in `dir`. Ignores files that cannot be measured.
+pub(crate) fn directory_bytes(fs: &dyn FileSystem, dir: &Path) -> u64 {
+    let measure = |name: &String| fs.open(&dir.join(name), OpenMode::Read)?.len();
+    fs.list(dir).unwrap_or_default().iter().filter_map(|name| measure(name).ok()).sum()
+}
+
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);

@@ -4,6 +4,7 @@
 
 pub mod autopilot;
 mod base;
+pub mod budget;
 mod convert;
 mod data_dir;
 mod error;
@@ -13,6 +14,7 @@ mod files;
 mod force_new_cluster;
 mod import;
 pub mod lineage;
+mod marker;
 mod open;
 pub mod rebuild;
 mod received;
@@ -20,6 +22,7 @@ pub mod restored;
 pub mod salvage;
 
 pub use base::newest_state;
+pub use budget::Budget;
 pub use convert::data_of;
 pub use data_dir::DataDir;
 pub use error::{MismatchError, RecoverError};
@@ -27,6 +30,7 @@ pub use files::kept_directories;
 pub use force_new_cluster::{OtherMembers, forced_path};
 pub use import::{Imported, TakeoverError, import};
 pub use lineage::{scrub_checkpoint, write_checkpoint};
+pub use marker::Marker;
 pub use open::{Bootstrap, Opened, check_no_log_lost, open};
 pub use rebuild::{Rebuild, RebuildError};
 pub use received::RecoveredSnapshots;

@@ -59,7 +59,19 @@ pub fn write_checkpoint(
     if let Some(position) = synced.map_err(|error| failed(io::Error::other(error)))? {
         write(fs, &store, index, position).map_err(failed)?;
     }
-    checkpoint.write_linked(fs, &store, &SealedWal { fs, dir: dir.wal(), index }, options, pace)
+
+    let log = SealedWal { fs, dir: dir.wal(), index };
+    let mut written = checkpoint.write_linked(fs, &store, &log, options, pace);
+    if written.as_ref().is_err_and(CheckpointError::is_full) && options.collection_bytes > 0 {
+        // The grant rests on an estimate, and a neighbor may have taken space since.
+        let options = WriteOptions { collection_bytes: 0, ..*options };
+        written = checkpoint.write_linked(fs, &store, &log, &options, pace);
+    }
+    if written.is_err() && matches!(fs.exists(&checkpoint.id().path(&store)), Ok(false)) {
+        // Otherwise each failed attempt would leave a file.
+        remove(fs, &store, |of| of == index).ok();
+    }
+    written
 }
 
 /// Verifies a checkpoint, its segments and its lineage file, like [`Checkpoint::scrub`].

@@ -31,6 +31,7 @@ use quoin_vfs::FileSystem;
 use quoin_wal::{Replay, Wal, WalError, WalMetadata, WalOptions};
 
 use crate::base::{self, ReplayBase};
+use crate::budget::{Budget, Writer};
 use crate::error::io_error;
 use crate::files::{self, WAL_CREATED_MARKER};
 use crate::{DataDir, Imported, OtherMembers, Rebuild, RecoverError, RecoveredSnapshots};
@@ -57,6 +58,8 @@ pub struct Opened {
     pub replay: Replay,
     /// The WAL, open for appending.
     pub wal: Wal,
+    /// The disk budget, which `wal` already uses.
+    pub budget: Arc<Budget>,
     /// The etcd database that this startup imported, if any.
     pub imported: Option<Imported>,
     /// The received snapshots that recovery adopted or deleted.
@@ -79,6 +82,7 @@ pub fn open(
     bootstrap: &Bootstrap,
     others: OtherMembers,
 ) -> Result<Opened, RecoverError> {
+    let budget = Budget::new(fs, dir, wal_options);
     // Resume any rebuild first, because it determines which files are the member's current ones.
     let rebuild = rebuild::resume(fs.as_ref(), dir)?;
     let is_forced = force_new_cluster::is_forced(fs.as_ref(), dir, others)?;
@@ -113,7 +117,7 @@ pub fn open(
     drop(lock);
     // Opening the WAL at the checkpoint also verifies that the WAL continues from that entry.
     let mark = base.state.as_ref().map(|(_, meta)| meta);
-    let opened = Wal::open(Arc::clone(fs), &dir.wal(), mark, wal_options);
+    let opened = Wal::open(budget.fs(Writer::Log), &dir.wal(), mark, wal_options);
     let (mut wal, mut replay) = opened.map_err(|error| explain(error.into()))?;
     base.confirm(fs.as_ref(), dir, &mut wal, &mut replay)?;
     // Write the marker after the WAL is durable, and before the member votes or acknowledges.
@@ -140,7 +144,7 @@ pub fn open(
     autopilot::forget_newcomer(fs.as_ref(), dir)?;
     let (store, base) = loaded.unwrap_or_else(|| (Store::new(), SnapshotMeta::default()));
     save_member_list(fs.as_ref(), dir, replay.metadata, &store, &bootstrap.members)?;
-    Ok(Opened { store, base, replay, wal, imported, received, forced_from, rebuild })
+    Ok(Opened { store, base, replay, wal, budget, imported, received, forced_from, rebuild })
 }
 
 /// Rejects a WAL from before the rebuild, which would be mistaken for a fully restored log. A log
@@ -173,7 +177,7 @@ fn save_member_list(
     let initial_members = initial_members.iter().filter(|_| membership.members().next().is_none());
     match rebuild::save_member_list(fs, dir, metadata, membership.members().chain(initial_members))
     {
-        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
+        Err(error) if quoin_vfs::is_full(&error) => Ok(()),
         other => other.map_err(io_error(&dir.store())),
     }
 }

@@ -1,7 +1,7 @@
 //! Decides when to write a checkpoint and when to apply backpressure to proposals.
 //!
 //! There are three main triggers:
-//! - The log has become long or expensive to replay.
+//! - The log has become long, large or expensive to replay.
 //! - Unflushed records (those not yet in a segment file) use too much memory.
 //! - The segment files hold many dead bytes, which a checkpoint reclaims by rewriting them.
 //!
@@ -10,10 +10,14 @@
 //! checkpoint can refer to the values there. The third trigger also fires on an idle store, and
 //! after a received snapshot, where the checkpoint removes the files of the replaced state.
 //!
+//! A member that is short of disk space does not wait for much to accumulate, and a failed
+//! checkpoint is repeated until it succeeds.
+//!
 //! If clients write faster than checkpoints can flush, proposals are held back once the unflushed
 //! bytes exceed [`BACKLOG_MULTIPLE`] times the checkpoint threshold. They are held only while a
 //! checkpoint or its follow-up work is in progress, so they never wait indefinitely.
 
+use quoin_datadir::budget::{Demand, LogBacklog};
 use quoin_raft::{Index, SnapshotMeta};
 use quoin_store::Store;
 
@@ -22,8 +26,14 @@ use crate::NodeOptions;
 #[cfg(test)]
 mod tests;
 
-/// Lower bound on the unflushed bytes that trigger a checkpoint, regardless of the memory budget.
-const UNFLUSHED_MIN: usize = 8 << 20;
+/// The unflushed bytes that trigger a checkpoint are at least this fraction of a segment,
+/// regardless of the memory budget.
+const UNFLUSHED_DIVISOR: u64 = 4;
+/// A checkpoint is due once the log has grown by this many segments, or as many times the unflushed
+/// bytes that trigger one. Entries that store nothing, such as failed compares, count only here.
+const LOG_MULTIPLE: u64 = 2;
+/// A log of this many times that size is no longer bounded by checkpoints.
+const LOG_BACKLOG_MULTIPLE: u64 = 2;
 /// Replay work that triggers a checkpoint, in changed keys beyond one per entry. For a large store,
 /// the threshold rises to one unit per [`INDEX_BYTES_PER_WORK`] bytes of its index.
 const REPLAY_WORK_MIN: u64 = 250_000;
@@ -41,9 +51,9 @@ const COOLDOWN_INDEX_BYTES: u64 = 64 << 10;
 /// The cooldown is cut short when the unflushed bytes reach this multiple of the checkpoint
 /// threshold. This leaves time for the next checkpoint before proposals are held back.
 const COOLDOWN_MULTIPLE: usize = 3;
-/// Segment files are rewritten only if that frees at least this many bytes, and at least `1 /
-/// DEAD_PART` of their total size.
-const DEAD_MIN: u64 = 1 << 20;
+/// Segment files are rewritten only if that frees at least this fraction of a segment and, unless
+/// space is short, the next fraction of their total size.
+const WORTHWHILE_DIVISOR: u64 = 32;
 const DEAD_DIVISOR: u64 = 16;
 /// Minimum delay between a checkpoint and the next checkpoint that only reclaims disk space.
 const REWRITE_TICKS: u64 = 20;
@@ -65,6 +75,7 @@ const SEAL_SLACK_BYTES: u64 = 6 << 20;
 pub(crate) struct CheckpointScheduler {
     snapshot_count: u64,
     unflushed_max: usize,
+    segment_bytes: u64,
     /// Log index of the most recently started checkpoint, or of the state loaded at startup.
     last_index: Index,
     /// Log index of the newest checkpoint passed to the WAL for recording.
@@ -79,6 +90,11 @@ pub(crate) struct CheckpointScheduler {
     awaits_seal_since: Option<u64>,
     /// Bytes of entries applied since the last checkpoint started.
     log_bytes: u64,
+    /// Bytes of the earlier entries that no finished checkpoint covers.
+    uncovered_bytes: u64,
+    /// Whether the last checkpoint failed.
+    has_failed: bool,
+    is_short_of_space: bool,
     /// Value of [`Store::replay_work`] when the last checkpoint started.
     last_work: u64,
     in_progress: bool,
@@ -111,9 +127,11 @@ pub(crate) struct CheckpointScheduler {
 impl CheckpointScheduler {
     /// Creates the scheduler for a member whose initial state is at `last_index`.
     pub(crate) fn new(last_index: Index, options: &NodeOptions) -> Self {
+        let unflushed_min = usize::try_from(options.segment_bytes / UNFLUSHED_DIVISOR);
         Self {
             snapshot_count: options.snapshot_count,
-            unflushed_max: UNFLUSHED_MIN.max(options.memory_budget / 2),
+            unflushed_max: unflushed_min.unwrap_or(usize::MAX).max(options.memory_budget / 2),
+            segment_bytes: options.segment_bytes,
             last_index,
             logged: last_index,
             last_bytes: 0,
@@ -121,6 +139,9 @@ impl CheckpointScheduler {
             log_bytes_at_seal: None,
             awaits_seal_since: None,
             log_bytes: 0,
+            uncovered_bytes: 0,
+            has_failed: false,
+            is_short_of_space: false,
             last_work: 0,
             in_progress: false,
             memory_not_before: 0,
@@ -148,6 +169,16 @@ impl CheckpointScheduler {
     /// Records that the WAL sealed a segment whose last entry is `index`.
     pub(crate) fn log_sealed(&mut self, index: Index) {
         self.sealed = Some(index);
+    }
+
+    /// Sets whether the disk budget is short of space.
+    pub(crate) fn set_short_of_space(&mut self, is_short: bool) {
+        self.is_short_of_space = is_short;
+    }
+
+    /// Postpones garbage collection, because the last checkpoint had no space for it.
+    pub(crate) fn collection_blocked(&mut self) {
+        self.files_not_before = self.now.saturating_add(RETRY_TICKS);
     }
 
     /// Records that a v2 request was applied.
@@ -190,6 +221,7 @@ impl CheckpointScheduler {
     /// its own WAL record.
     pub(crate) fn installed(&mut self, index: Index) {
         (self.last_index, self.logged, self.last_work) = (index, index, 0);
+        self.uncovered_bytes = 0;
     }
 
     /// Schedules a checkpoint after a received snapshot was installed or rejected. The delay lets
@@ -207,13 +239,18 @@ impl CheckpointScheduler {
         // The cost of a rewrite is proportional to the live bytes, so a large store waits until a
         // significant fraction is dead.
         let (all, dead) = store.file_bytes();
-        self.rewrites = !is_collecting && dead >= DEAD_MIN.max(all / DEAD_DIVISOR);
+        let share = if self.is_short_of_space { 0 } else { all / DEAD_DIVISOR };
+        self.rewrites = !is_collecting && dead >= self.worthwhile_bytes().max(share);
     }
 
     /// Records that a checkpoint finished. `index_bytes` is the size of its file, or `None` if the
     /// write failed.
     pub(crate) fn finished(&mut self, now: u64, index_bytes: Option<u64>) {
         self.in_progress = false;
+        self.has_failed = index_bytes.is_none();
+        if !self.has_failed {
+            self.uncovered_bytes = 0;
+        }
         self.has_unused_files |= self.removes_unused_files && index_bytes.is_none();
         self.needs_repair |= std::mem::take(&mut self.is_repairing) && index_bytes.is_none();
         if !std::mem::take(&mut self.is_behind) && index_bytes.is_some() {
@@ -269,10 +306,13 @@ impl CheckpointScheduler {
         let is_expensive = work >= REPLAY_WORK_MIN.max(cost / INDEX_BYTES_PER_WORK);
         let is_full = store.unflushed_bytes() > self.due_bytes(store);
         let awaits_seal = self.awaits_seal(store, is_full);
-        let frees_files = self.rewrites || (self.has_unused_files && applied > Index::ZERO);
+        let is_large = self.log_bytes >= self.log_bytes_max(store);
+        let frees_log = self.is_short_of_space && self.log_bytes >= self.worthwhile_bytes();
+        let has_unused_files = self.has_unused_files && applied > Index::ZERO;
+        let frees_files = self.rewrites || frees_log || has_unused_files;
         let is_worthwhile = long_log
             || is_expensive
-            || (self.now >= self.memory_not_before && is_full)
+            || (self.now >= self.memory_not_before && (is_full || is_large || self.has_failed))
             || (self.now >= self.files_not_before && frees_files);
         let due = (is_worthwhile && !awaits_seal)
             || (self.now >= self.memory_not_before && self.needs_repair)
@@ -292,6 +332,7 @@ impl CheckpointScheduler {
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
         self.is_repairing = std::mem::take(&mut self.needs_repair);
         self.last_index = applied;
+        self.uncovered_bytes += self.log_bytes;
         (self.log_bytes, self.log_bytes_at_seal, self.awaits_seal_since) = (0, None, None);
         self.last_work = store.replay_work();
         true
@@ -323,6 +364,43 @@ impl CheckpointScheduler {
     fn due_bytes(&self, store: &Store) -> usize {
         let in_proportion = usize::try_from(self.index_cost(store) / 2).unwrap_or(usize::MAX);
         self.unflushed_max.max(in_proportion)
+    }
+
+    /// Returns the fewest bytes that are worth a checkpoint to free them.
+    fn worthwhile_bytes(&self) -> u64 {
+        self.segment_bytes / WORTHWHILE_DIVISOR
+    }
+
+    /// Returns the growth of the log that triggers a checkpoint.
+    fn log_bytes_max(&self, store: &Store) -> u64 {
+        LOG_MULTIPLE.saturating_mul(self.segment_bytes.max(self.due_bytes(store) as u64))
+    }
+
+    /// Returns the bytes of the applied entries that no finished checkpoint covers.
+    pub(crate) fn uncovered_log_bytes(&self) -> u64 {
+        self.uncovered_bytes + self.log_bytes
+    }
+
+    /// Returns whether the last checkpoint failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    /// Returns what the next checkpoints need from the disk budget.
+    pub(crate) fn demand(&self, store: &Store) -> Demand {
+        let bound = LOG_BACKLOG_MULTIPLE.saturating_mul(self.log_bytes_max(store));
+        let log = match (self.uncovered_log_bytes() > bound, self.has_failed) {
+            (false, _) => LogBacklog::Bounded,
+            (true, false) => LogBacklog::Large,
+            (true, true) => LogBacklog::Stuck,
+        };
+        Demand {
+            unflushed_bytes: store.unflushed_bytes() as u64,
+            index_bytes: self.last_bytes + store.key_files().0,
+            collection_bytes: store.collection_bytes(),
+            stored_bytes: store.view().size() as u64,
+            log,
+        }
     }
 
     /// Returns the unflushed bytes and the thresholds that apply to them.

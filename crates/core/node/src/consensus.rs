@@ -181,6 +181,7 @@ impl<C: ClientWaiters> Node<C> {
         self.retention.clear();
         self.checkpoints.installed(meta.index);
         turn.log.adopt = Some(received_id(&meta));
+        turn.log.installed = Some(self.store.view());
         turn.log.snapshot = Some(meta);
         turn.log.must_sync = true;
         turn.view = Some(self.store.view());

@@ -80,6 +80,8 @@ pub enum NodeInput<C: ClientWaiters> {
     /// A file is corrupt. A new checkpoint replaces the index files with the index in memory.
     /// Startup then skips the WAL segments before the one with the checkpoint's last entry.
     RepairCheckpoint,
+    /// Whether the disk budget is short of space. Checkpoints then free even small amounts.
+    ShortOfSpace(bool),
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
     /// Advance the election timer by this many ticks, so that the first election starts sooner.
@@ -225,6 +227,7 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
         NodeInput::HoldLog(holds) => node.hold_log(holds),
         NodeInput::RepairCheckpoint => node.repair_checkpoint(),
+        NodeInput::ShortOfSpace(is_short) => node.checkpoints.set_short_of_space(is_short),
         NodeInput::TransferLeader(to) => node.transfer_leader(to),
         NodeInput::AdvanceElectionTimer(ticks) => node.advance_election_timer(ticks),
         NodeInput::Campaign => node.campaign(),

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 use quoin_datadir::lineage;
 use quoin_raft::{Entry, HardState, Index, Message, SnapshotMeta};
-use quoin_store::{CheckpointError, ReceivedId};
+use quoin_store::{CheckpointError, ReceivedId, View};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalPosition};
 
@@ -34,6 +34,8 @@ pub struct LogWork {
     /// The received snapshot that the `snapshot` record refers to. It becomes a checkpoint after
     /// the sync.
     pub adopt: Option<ReceivedId>,
+    /// The state of that snapshot, for the `.snap` file that must precede its record.
+    pub installed: Option<View>,
     /// The WAL position after this batch. Set by [`LogWork::append_to`].
     pub position: OnceLock<WalPosition>,
     /// Received snapshots that Raft rejected, whose files must be deleted.

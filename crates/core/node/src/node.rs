@@ -14,6 +14,7 @@
 //!   build the response itself.
 
 use bytes::Bytes;
+use quoin_datadir::budget::Demand;
 use quoin_raft::{
     Body, EntryKind, Index, Message, NodeId, Proposal, Raft, Role, SnapshotMeta, StepError, Term,
 };
@@ -310,6 +311,9 @@ impl<C: ClientWaiters> Node<C> {
         let index_bytes = written.as_ref().map(|(_, written)| written.index_bytes);
         self.checkpoints.finished(self.now, index_bytes);
         if let Some((meta, written)) = written {
+            if written.is_collection_blocked {
+                self.checkpoints.collection_blocked();
+            }
             self.housekeeping.mark_pending();
             self.store.install_checkpoint(written);
             self.checkpoints.announce(meta);
@@ -400,6 +404,24 @@ impl<C: ClientWaiters> Node<C> {
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         self.checkpoints.backlog(&self.store)
+    }
+
+    /// Returns the disk space that the store needs. The cost grows with the number of segments.
+    #[must_use]
+    pub fn disk_demand(&self) -> Demand {
+        self.checkpoints.demand(&self.store)
+    }
+
+    /// Returns whether the last checkpoint failed.
+    #[must_use]
+    pub fn is_checkpoint_failing(&self) -> bool {
+        self.checkpoints.has_failed()
+    }
+
+    /// Returns the bytes of the applied entries that a restart would replay.
+    #[must_use]
+    pub fn uncovered_log_bytes(&self) -> u64 {
+        self.checkpoints.uncovered_log_bytes()
     }
 
     /// Returns the settings.

@@ -25,6 +25,8 @@ pub struct NodeOptions {
     pub snapshot_count: u64,
     /// Bytes of records that may stay cached in memory after they are flushed to disk.
     pub memory_budget: usize,
+    /// The size of the store's segments, with which the thresholds of checkpoints scale.
+    pub segment_bytes: u64,
     /// Number of applied entries kept in memory for lagging followers.
     pub catchup_entries: u64,
     /// Whether to run a pre-vote before starting an election.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quoin_datadir::{
-    Bootstrap, DataDir, Imported, Opened, OtherMembers, Rebuild, RecoverError, RecoveredSnapshots,
-    etcd_db, rebuild,
+    Bootstrap, Budget, DataDir, Imported, Opened, OtherMembers, Rebuild, RecoverError,
+    RecoveredSnapshots, etcd_db, rebuild,
 };
 use quoin_raft::{Config, EntryId, Index, Raft, RestoreError, Restored, SnapshotMeta, Term};
 use quoin_store::Store;
@@ -20,6 +20,8 @@ pub struct Recovered<C: ClientWaiters> {
     pub node: Node<C>,
     /// The WAL, open for appending.
     pub wal: Wal,
+    /// The disk budget, which `wal` already uses.
+    pub budget: Arc<Budget>,
     /// The member and cluster IDs. The IDs in an existing WAL take precedence over the flags.
     pub metadata: WalMetadata,
     /// The torn WAL tail that recovery truncated, if any.
@@ -63,8 +65,17 @@ pub fn recover_with<C: ClientWaiters>(
     bootstrap: &Bootstrap,
     others: OtherMembers,
 ) -> Result<Recovered<C>, RecoverError> {
-    let Opened { store, base, mut replay, wal, imported, received, forced_from, mut rebuild } =
-        quoin_datadir::open(fs, dir, wal_options, bootstrap, others)?;
+    let Opened {
+        store,
+        base,
+        mut replay,
+        wal,
+        budget,
+        imported,
+        received,
+        forced_from,
+        mut rebuild,
+    } = quoin_datadir::open(fs, dir, wal_options, bootstrap, others)?;
 
     // The IDs in the WAL override the flags, because the member voted under those IDs.
     let metadata = replay.metadata;
@@ -73,6 +84,7 @@ pub fn recover_with<C: ClientWaiters>(
     let lost_log = rebuild.as_ref().map(|rebuild| rebuild.term);
     let node = build_node(options, store, base, replay, lost_log)?;
 
+    budget.gauge().set_demand(node.disk_demand());
     if node.checkpoints.has_unlogged() {
         // The file must precede the checkpoint's WAL record. quoin does not need it, so an error
         // must not block startup. The server retries and reports it.
@@ -82,7 +94,17 @@ pub fn recover_with<C: ClientWaiters>(
         // The member stopped after its log was restored but before the rebuild was marked finished.
         rebuild::finish(fs.as_ref(), dir)?;
     }
-    Ok(Recovered { node, wal, metadata, repaired, imported, received, forced_from, rebuild })
+    Ok(Recovered {
+        node,
+        wal,
+        budget,
+        metadata,
+        repaired,
+        imported,
+        received,
+        forced_from,
+        rebuild,
+    })
 }
 
 /// Builds a node from a checkpoint and the WAL entries after it.

@@ -5,6 +5,7 @@
 use quoin_store::ClusterVersion;
 
 use super::Origin;
+use crate::budget::{Space, Writer};
 
 /// Limits refreshes to 1/20 (5%) of the disk's time.
 const DUTY_DIVISOR: u64 = 20;
@@ -14,8 +15,6 @@ const START_DELAY_MS: u64 = 10_000;
 const RETRY_MS: u64 = 30_000;
 /// Refreshes start this much early, to allow for the caller's polling interval.
 const MARGIN_MS: u64 = 2_000;
-/// Free space reserved for upcoming WAL segments and the next checkpoint.
-const RESERVE_BYTES: u64 = 256 << 20;
 /// A database smaller than this is never replaced by a marker to free disk space.
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
 
@@ -162,28 +161,23 @@ impl RefreshPolicy {
     }
 }
 
-/// Returns true if the unwritten part of a `total`-byte database fits in `available` bytes with a
-/// reserve left over.
+/// Returns true if the unwritten part of a `total`-byte database fits.
 ///
 /// Replacing a marker requires space for two copies. Otherwise the next refresh would run out of
 /// space and restore the marker.
 #[must_use]
-pub fn has_space(available: u64, written: u64, total: u64, replaces_marker: bool) -> bool {
+pub fn has_space(space: &Space, written: u64, total: u64, replaces_marker: bool) -> bool {
     let second = if replaces_marker { total } else { 0 };
-    let unwritten = total.saturating_sub(written);
-    available >= unwritten.saturating_add(second).saturating_add(reserve(total))
+    let bytes = total.saturating_sub(written).saturating_add(second);
+    if total < RELEASE_BYTES_MIN {
+        return space.allowance(Writer::Store) >= bytes;
+    }
+    space.fits_optional(bytes)
 }
 
-/// Returns true if free space is so low that a database of `bytes` bytes should be replaced by a
-/// marker, to leave space for the WAL and checkpoints.
+/// Returns true if a database of `bytes` bytes must be replaced by a marker, to leave space for the
+/// WAL and checkpoints.
 #[must_use]
-pub fn should_release(available: u64, bytes: u64) -> bool {
-    bytes >= RELEASE_BYTES_MIN && available < reserve(bytes) / 2
-}
-
-/// Returns the free space to keep for a database of `bytes` bytes. A small database cannot be the
-/// cause of a full disk, so its reserve is small. A large store also needs space to rewrite its
-/// files.
-fn reserve(bytes: u64) -> u64 {
-    bytes.saturating_mul(8).min(RESERVE_BYTES + bytes / 4)
+pub fn should_release(space: &Space, bytes: u64) -> bool {
+    bytes >= RELEASE_BYTES_MIN && space.must_give_way()
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quoin_datadir::DataDir;
+use quoin_datadir::budget::{Demand, Space};
 use quoin_datadir::etcd_db::*;
 use quoin_store::{DbImport, SnapFile, View};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs, OpKind};
@@ -199,10 +200,17 @@ fn file_state_determines_urgency() {
 #[test]
 fn database_leaves_space_for_wal() {
     const MIB: u64 = 1 << 20;
-    assert!(has_space(MIB, 0, 20 << 10, true));
-    assert!(has_space(1536 * MIB, 0, 1024 * MIB, false));
-    assert!(!has_space(1535 * MIB, 0, 1024 * MIB, false));
-    assert!(!has_space(1536 * MIB, 0, 1024 * MIB, true));
-    assert!(should_release(200 * MIB, 1024 * MIB));
-    assert!(!should_release(512 * MIB, 1024 * MIB) && !should_release(0, 20 << 10));
+    let space = |free_bytes, stored_bytes| Space {
+        free_bytes,
+        log_reserve_bytes: 8 * MIB,
+        has_log: true,
+        demand: Demand { stored_bytes, ..Demand::default() },
+    };
+    let large = |free_mib| space(free_mib * MIB, 1024 * MIB);
+    assert!(has_space(&space(9 * MIB, 20 << 10), 0, 20 << 10, true));
+    assert!(has_space(&large(1552), 0, 1024 * MIB, false));
+    assert!(!has_space(&large(1551), 0, 1024 * MIB, false));
+    assert!(!has_space(&large(1552), 0, 1024 * MIB, true));
+    assert!(should_release(&large(200), 1024 * MIB));
+    assert!(!should_release(&large(512), 1024 * MIB) && !should_release(&large(0), 20 << 10));
 }

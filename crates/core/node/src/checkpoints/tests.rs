@@ -8,9 +8,11 @@ use quoin_store::{EntryData, Store};
 use super::{
     Backlog, COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler,
     REPLAY_WORK_MIN, RETRY_TICKS, REWRITE_TICKS, SEAL_SLACK_BYTES, SEAL_WAIT_MULTIPLE,
-    SEAL_WAIT_TICKS, UNFLUSHED_MIN, backlog_limit,
+    SEAL_WAIT_TICKS, backlog_limit,
 };
 use crate::NodeOptions;
+
+const UNFLUSHED_MIN: usize = 8 << 20;
 
 struct SchedulerFixture {
     store: Store,
@@ -28,6 +30,7 @@ impl SchedulerFixture {
             read_retry_ticks: 5,
             snapshot_count,
             memory_budget,
+            segment_bytes: 32 << 20,
             catchup_entries: 5_000,
             pre_vote: true,
             seed: 1,

@@ -557,6 +557,7 @@ impl Simulation {
             read_retry_ticks,
             snapshot_count,
             memory_budget,
+            segment_bytes: 32 << 20,
             catchup_entries,
             pre_vote,
             seed: self.rng.seed(),

@@ -1,7 +1,7 @@
 //! The background thread that keeps `member/snap/db` up to date.
 //!
-//! `quoin_datadir::etcd_db` decides when to refresh the file and writes it. This module supplies the
-//! clock, free-space checks, throttling and logging.
+//! `quoin_datadir::etcd_db` decides when to refresh the file and writes it. This module supplies
+//! the clock, the disk budget, throttling and logging.
 
 use std::io;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
+use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::{
     self, EtcdDb, EtcdDbError, MarkerReason, Origin, RefreshAction, RefreshInputs, RefreshPolicy,
     RefreshProgress,
@@ -47,6 +48,7 @@ impl DbRefresher {
     /// Starts the thread. `checkpoint` is the state that recovery loaded.
     pub(super) fn start(
         db: EtcdDb,
+        budget: Arc<Budget>,
         max_age: Duration,
         checkpoint: View,
         member: Arc<NodeHandle>,
@@ -55,7 +57,8 @@ impl DbRefresher {
         let policy = RefreshPolicy::new(max_age_ms, member.view().membership().version());
         let status = Arc::new(DbStatus::default());
         let mut worker = RefreshWorker {
-            fs: Arc::clone(db.fs()),
+            fs: budget.fs(Writer::Store),
+            budget,
             dir: db.dir().clone(),
             db,
             policy,
@@ -106,6 +109,7 @@ struct RefreshWorker {
     db: EtcdDb,
     policy: RefreshPolicy,
     member: Arc<NodeHandle>,
+    budget: Arc<Budget>,
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
     status: Arc<DbStatus>,
@@ -195,11 +199,11 @@ impl RefreshWorker {
     ) {
         let (started, started_ms, at_ms) = (Instant::now(), self.elapsed_ms(), now_ms());
         let was_marker = facts.origin == Some(Origin::Marker);
-        let (fs, store) = (&self.fs, self.dir.store());
+        let budget = &self.budget;
         let (mut slept, mut writing_since) = (Duration::ZERO, None);
         let (schedule, mut resumed) = (&self.member.background, started);
         let refreshed = self.db.refresh(view, at_ms, &mut |RefreshProgress { written, total }| {
-            if !etcd_db::has_space(fs.available_bytes(&store), written, total, was_marker) {
+            if !etcd_db::has_space(&budget.store_space(), written, total, was_marker) {
                 return Err(EtcdDbError::NoSpace);
             }
             let now = Instant::now();
@@ -235,7 +239,7 @@ impl RefreshWorker {
     }
 
     fn release_space(&mut self) {
-        if etcd_db::should_release(self.fs.available_bytes(&self.dir.store()), self.db.bytes()) {
+        if etcd_db::should_release(&self.budget.store_space(), self.db.bytes()) {
             self.mark(MarkerReason::NoSpace);
         }
     }

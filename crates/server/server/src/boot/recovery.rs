@@ -14,6 +14,7 @@ use quoin_node::NodeOptions;
 use quoin_node::raft::NodeId;
 use quoin_node::recover::{Recovered, recover_with};
 use quoin_runtime::RuntimeWaiters;
+use quoin_store::WriteOptions;
 use tokio::runtime::Runtime;
 
 use super::error::BootError;
@@ -112,6 +113,7 @@ fn node_options(config: &Config, id: NodeId) -> NodeOptions {
         read_retry_ticks: ticks_of(config, READ_RETRY),
         snapshot_count: config.snapshot_count,
         memory_budget: config.memory_budget_bytes,
+        segment_bytes: WriteOptions::default().segment_bytes,
         catchup_entries: config.snapshot_catchup_entries,
         pre_vote: config.pre_vote,
         seed: now_ms(),

@@ -80,7 +80,7 @@ impl RunningMember {
     ) -> Result<Self, BootError> {
         let (inputs, receiver) = input_channel();
         let member = Arc::new(new_member(config, &recovered, inputs.clone()));
-        let Recovered { node, wal, rebuild, imported, .. } = recovered;
+        let Recovered { node, wal, budget, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
         let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
         let (fs, dir, view) = (Arc::clone(db.fs()), db.dir().clone(), node.store().view());
@@ -115,7 +115,13 @@ impl RunningMember {
         };
         let threads = quoin_runtime::start(node, wal, receiver, parts)?;
         Ok(Self {
-            db: DbRefresher::start(db, config.snap_db_max_age.std(), view, Arc::clone(&member))?,
+            db: DbRefresher::start(
+                db,
+                Arc::clone(&budget),
+                config.snap_db_max_age.std(),
+                view,
+                Arc::clone(&member),
+            )?,
             config: Arc::clone(config),
             auth,
             member,

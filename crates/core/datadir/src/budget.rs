@@ -1,0 +1,292 @@
+//! The disk budget: the one owner of a member's free space.
+//!
+//! Writers get their file system from the budget, which checks each write against the band of
+//! their class (`rules`, `metered`). The budget also allocates its reserve, so that a neighbor
+//! that fills the volume cannot take it, and returns a part when a permitted write finds the
+//! volume full. A file system that cannot hold space still gets the bands.
+//!
+//! Invariants:
+//! - Only the WAL writes into the WAL's reserve.
+//! - Optional files never cause a shortage.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quoin_store::WriteOptions;
+use quoin_vfs::{FileSystem, HeldSpace, is_full};
+use quoin_wal::WalOptions;
+
+use crate::DataDir;
+
+mod metered;
+mod rules;
+
+use metered::MeteredFs;
+pub use rules::{AlarmFacts, AlarmStep, Demand, LogBacklog, Pressure, Space, Writer};
+
+/// The WAL's reserve is this fraction of a WAL segment.
+const LOG_RESERVE_DIVISOR: u64 = 8;
+/// The held space changes in steps of this fraction of the WAL's reserve.
+const STEP_DIVISOR: u64 = 8;
+
+/// The space on a member's volumes.
+#[derive(Debug)]
+pub struct Budget {
+    fs: Arc<dyn FileSystem>,
+    dir: DataDir,
+    log_segment_bytes: u64,
+    store: Volume,
+    /// The WAL's volume, if it is another one.
+    log: Option<Volume>,
+    gauge: Arc<SpaceGauge>,
+}
+
+#[derive(Debug)]
+struct Volume {
+    /// A directory on the volume.
+    path: PathBuf,
+    reserve: Mutex<Reserve>,
+}
+
+#[derive(Debug, Default)]
+struct Reserve {
+    holder: Option<Box<dyn HeldSpace>>,
+    bytes: u64,
+}
+
+/// The numbers that the budget shares with threads that must not touch the disk.
+#[derive(Debug, Default)]
+pub struct SpaceGauge {
+    demand: Mutex<Demand>,
+    is_low: AtomicBool,
+    is_short: AtomicBool,
+    /// `u64::MAX` minus the headroom, so that a new gauge is unlimited.
+    scarcity: AtomicU64,
+    held_bytes: AtomicU64,
+}
+
+impl SpaceGauge {
+    /// Sets the store's demand for the next sample.
+    pub fn set_demand(&self, demand: Demand) {
+        *locked(&self.demand) = demand;
+    }
+
+    /// Updates the part of the demand that changes with every write.
+    pub fn set_unflushed_bytes(&self, bytes: u64) {
+        locked(&self.demand).unflushed_bytes = bytes;
+    }
+
+    /// Returns the store's demand.
+    pub fn demand(&self) -> Demand {
+        *locked(&self.demand)
+    }
+
+    /// Returns the pressure at the last sample.
+    pub fn pressure(&self) -> Pressure {
+        if self.is_short.load(Ordering::Relaxed) {
+            Pressure::Short
+        } else if self.is_low.load(Ordering::Relaxed) {
+            Pressure::Low
+        } else {
+            Pressure::Ample
+        }
+    }
+
+    /// Returns the least [`Space::headroom`] at the last sample.
+    pub fn headroom(&self) -> u64 {
+        u64::MAX - self.scarcity.load(Ordering::Relaxed)
+    }
+
+    /// Returns the space that the member holds on all its volumes.
+    pub fn held_bytes(&self) -> u64 {
+        self.held_bytes.load(Ordering::Relaxed)
+    }
+}
+
+impl Budget {
+    /// Creates the budget for `dir`. It holds no space until the first [`Self::poll`].
+    #[must_use]
+    pub fn new(fs: &Arc<dyn FileSystem>, dir: &DataDir, wal: &WalOptions) -> Arc<Self> {
+        let volume = |path: &Path| {
+            let existing = path.ancestors().find(|path| fs.exists(path).unwrap_or(false));
+            let path = existing.unwrap_or(Path::new(".")).to_owned();
+            Volume { path, reserve: Mutex::default() }
+        };
+        let store = volume(&dir.store());
+        let log = volume(&dir.wal());
+        let log = (fs.volume(&log.path) != fs.volume(&store.path)).then_some(log);
+
+        Arc::new(Self {
+            fs: Arc::clone(fs),
+            dir: dir.clone(),
+            log_segment_bytes: wal.segment_bytes,
+            store,
+            log,
+            gauge: Arc::default(),
+        })
+    }
+
+    /// Returns the data directory.
+    pub fn dir(&self) -> &DataDir {
+        &self.dir
+    }
+
+    /// Returns the gauge, which [`Self::sample`] updates.
+    pub fn gauge(&self) -> &Arc<SpaceGauge> {
+        &self.gauge
+    }
+
+    /// Returns a file system that rejects the writes that `writer` has no space for.
+    #[must_use]
+    pub fn fs(self: &Arc<Self>, writer: Writer) -> Arc<dyn FileSystem> {
+        Arc::new(MeteredFs { budget: Arc::clone(self), writer })
+    }
+
+    /// Measures the volume of the store and of `member/snap`.
+    pub fn store_space(&self) -> Space {
+        self.space(&self.store)
+    }
+
+    /// Measures the volume of the WAL.
+    pub fn log_space(&self) -> Space {
+        self.space(self.volume_of(Writer::Log))
+    }
+
+    /// Returns whether `bytes` more of a preallocated WAL segment fit. The current segment may
+    /// still have to grow to its full size.
+    pub fn fits_spare(&self, bytes: u64) -> bool {
+        self.log_space().fits_optional(bytes + self.log_segment_bytes)
+    }
+
+    /// Returns the options of the next checkpoint, which grant its garbage collection the space
+    /// that the checkpoint itself leaves.
+    pub fn checkpoint_options(&self, segment_bytes: u64) -> WriteOptions {
+        WriteOptions { segment_bytes, collection_bytes: self.store_space().collection_allowance() }
+    }
+
+    /// Returns the free space that a rebuild from the other members lacks.
+    pub fn rebuild_shortfall(&self) -> u64 {
+        let store_bytes = crate::files::directory_bytes(self.fs.as_ref(), &self.dir.store());
+        let of_log = self.log.as_ref().map_or(0, |log| self.space(log).rebuild_shortfall(0));
+        self.store_space().rebuild_shortfall(store_bytes) + of_log
+    }
+
+    /// Measures the volumes and updates the gauge.
+    pub fn sample(&self) -> Pressure {
+        let mut pressure = Pressure::Ample;
+        let mut headroom = u64::MAX;
+        let mut held_bytes = 0;
+        for volume in self.volumes() {
+            let space = self.space(volume);
+            pressure = pressure.max(space.pressure());
+            headroom = headroom.min(space.headroom());
+            held_bytes += locked(&volume.reserve).bytes;
+        }
+
+        self.gauge.is_low.store(pressure >= Pressure::Low, Ordering::Relaxed);
+        self.gauge.is_short.store(pressure == Pressure::Short, Ordering::Relaxed);
+        self.gauge.scarcity.store(u64::MAX - headroom, Ordering::Relaxed);
+        self.gauge.held_bytes.store(held_bytes, Ordering::Relaxed);
+        pressure
+    }
+
+    /// Adjusts the held space to the demand, and takes a sample. Call this periodically.
+    pub fn poll(&self) -> Pressure {
+        self.volumes().for_each(|volume| self.hold_reserve(volume));
+        self.sample()
+    }
+
+    fn hold_reserve(&self, volume: &Volume) {
+        let space = self.space(volume);
+        if space.free_bytes == u64::MAX {
+            return;
+        }
+        let step = self.step_bytes();
+        let wanted = space.reserve_bytes().next_multiple_of(step);
+        let bytes = wanted.min(space.free_bytes / step * step);
+
+        // Each change costs a journal commit, so give space back only when much of it is unneeded.
+        let mut reserve = locked(&volume.reserve);
+        if reserve.bytes >= bytes && reserve.bytes <= 2 * wanted {
+            return;
+        }
+        if reserve.holder.is_none() {
+            reserve.holder = self.fs.hold_space(&volume.path).ok();
+        }
+        reserve.resize(bytes);
+    }
+
+    /// Runs `write`, which adds about `bytes` bytes. Repeats it with held space while it finds the
+    /// volume full.
+    fn spend<T>(
+        &self,
+        writer: Writer,
+        bytes: u64,
+        mut write: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        // The WAL may use everything, so its hot path measures nothing.
+        let volume = self.volume_of(writer);
+        if writer != Writer::Log && bytes > 0 && self.space(volume).allowance(writer) < bytes {
+            let reason = "no space left on device; the rest is reserved for the WAL";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
+        }
+        let mut result = write();
+        if !result.as_ref().is_err_and(is_full) {
+            return result;
+        }
+
+        // The lock keeps `poll` from taking the space back before the write has it.
+        let floor = self.space(volume).floor(writer);
+        let mut reserve = locked(&volume.reserve);
+        while result.as_ref().is_err_and(is_full) && reserve.bytes > floor {
+            let kept = reserve.bytes.saturating_sub(bytes.max(self.step_bytes())).max(floor);
+            if !reserve.resize(kept) {
+                break;
+            }
+            result = write();
+        }
+        result
+    }
+
+    fn space(&self, volume: &Volume) -> Space {
+        let has_store = std::ptr::eq(volume, &self.store);
+        let demand = if has_store { self.gauge.demand() } else { Demand::default() };
+        // Measure under the lock, so that no space is counted twice or missed.
+        let reserve = locked(&volume.reserve);
+        Space {
+            free_bytes: self.fs.available_bytes(&volume.path).saturating_add(reserve.bytes),
+            log_reserve_bytes: self.log_segment_bytes / LOG_RESERVE_DIVISOR,
+            has_log: !has_store || self.log.is_none(),
+            demand,
+        }
+    }
+
+    fn step_bytes(&self) -> u64 {
+        (self.log_segment_bytes / LOG_RESERVE_DIVISOR / STEP_DIVISOR).max(1)
+    }
+
+    fn volume_of(&self, writer: Writer) -> &Volume {
+        self.log.as_ref().filter(|_| writer == Writer::Log).unwrap_or(&self.store)
+    }
+
+    fn volumes(&self) -> impl Iterator<Item = &Volume> {
+        [&self.store].into_iter().chain(&self.log)
+    }
+}
+
+impl Reserve {
+    /// Returns false, and changes nothing, if the space cannot be held.
+    fn resize(&mut self, bytes: u64) -> bool {
+        let is_resized = self.holder.as_mut().is_some_and(|holder| holder.resize(bytes).is_ok());
+        if is_resized {
+            self.bytes = bytes;
+        }
+        is_resized
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

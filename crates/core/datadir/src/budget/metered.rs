@@ -1,0 +1,124 @@
+//! A file system whose writes are charged to the budget.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quoin_vfs::{File, FileSystem, Lock, OpenMode};
+
+use super::{Budget, Writer};
+
+#[derive(Clone, Debug)]
+pub(super) struct MeteredFs {
+    pub(super) budget: Arc<Budget>,
+    pub(super) writer: Writer,
+}
+
+#[derive(Debug)]
+struct MeteredFile {
+    fs: MeteredFs,
+    inner: Box<dyn File>,
+    /// Writes beyond this offset take new space.
+    end: AtomicU64,
+}
+
+impl MeteredFs {
+    /// Runs an operation that may need a block for a directory entry.
+    fn add_name<T>(&self, add: impl Fn(&dyn FileSystem) -> io::Result<T>) -> io::Result<T> {
+        self.budget.spend(self.writer, 0, || add(self.budget.fs.as_ref()))
+    }
+
+    fn wrap(&self, inner: Box<dyn File>, end: u64) -> Box<dyn File> {
+        Box::new(MeteredFile { fs: self.clone(), inner, end: AtomicU64::new(end) })
+    }
+}
+
+impl FileSystem for MeteredFs {
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.add_name(|fs| fs.create_dir_all(path))
+    }
+
+    fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
+        Ok(self.wrap(self.add_name(|fs| fs.create(path))?, 0))
+    }
+
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
+        let file = self.budget.fs.open(path, mode)?;
+        match mode {
+            OpenMode::Read => Ok(file),
+            // Only the WAL extends an existing file, and it needs no permission.
+            OpenMode::ReadWrite => Ok(self.wrap(file, u64::MAX)),
+        }
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.add_name(|fs| fs.rename(from, to))
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.add_name(|fs| fs.link(from, to))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.budget.fs.remove(path)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.budget.fs.list(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.budget.fs.sync_dir(dir)
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        self.budget.fs.exists(path)
+    }
+
+    fn available_bytes(&self, path: &Path) -> u64 {
+        self.budget.fs.available_bytes(path)
+    }
+
+    fn volume(&self, path: &Path) -> u64 {
+        self.budget.fs.volume(path)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
+        self.add_name(|fs| fs.lock(path))
+    }
+}
+
+impl File for MeteredFile {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.inner.read_at(buf, offset)
+    }
+
+    fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        let end = offset.saturating_add(data.len() as u64);
+        let added = end.saturating_sub(self.end.load(Ordering::Relaxed));
+        self.fs.budget.spend(self.fs.writer, added, || self.inner.write_at(data, offset))?;
+        self.end.fetch_max(end, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn start_writeback(&self, offset: u64, len: u64) {
+        self.inner.start_writeback(offset, len);
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.inner.sync_data()
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.inner.sync_all()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.fs.budget.spend(self.fs.writer, 0, || self.inner.set_len(len))
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.inner.len()
+    }
+}

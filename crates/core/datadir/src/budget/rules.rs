@@ -1,0 +1,207 @@
+//! The decisions of the disk budget, as functions of the free space and of the store's demand.
+//!
+//! From the last free byte upward, a volume has these bands:
+//!
+//! | band | size | who may use it |
+//! |---|---|---|
+//! | the WAL's reserve | an eighth of a WAL segment | the WAL |
+//! | slack | as much again, for the writes in flight when the alarm is raised | also the store |
+//! | working space | the index, and the live records of the largest segment | also the store |
+//! | the next checkpoint | the records that are only in memory | also the store |
+//! | margin | 128 MiB and an eighth of the store, at most four times the store | also the store |
+//! | the rest | | also optional files |
+//!
+//! The first three bands are the *reserve*. The member is short of space once the whole margin is
+//! used, and optional files give way once part of it is.
+
+/// The margin of a store is this many times the WAL's reserve, plus an eighth of the store.
+const MARGIN_LOG_RESERVES: u64 = 16;
+const MARGIN_STORE_DIVISOR: u64 = 8;
+/// A small store cannot grow fast enough to need that, so its margin is at most this multiple.
+const MARGIN_STORE_MULTIPLE: u64 = 4;
+
+/// A class of writers, by priority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writer {
+    /// The WAL, without which the member can neither vote nor acknowledge.
+    Log,
+    /// Checkpoints, garbage collection, received snapshots, imports and markers.
+    Store,
+    /// Files that the member can do without: the preallocated WAL segment, `member/snap/db` and a
+    /// backup's staging files.
+    Optional,
+}
+
+/// The space that the store needs in order to keep writing checkpoints and to free space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// The records that the next checkpoint writes.
+    pub unflushed_bytes: u64,
+    /// The checkpoint and key files, which a checkpoint may have to write again.
+    pub index_bytes: u64,
+    /// The most space that collecting one segment takes.
+    pub collection_bytes: u64,
+    /// The size of the stored data.
+    pub stored_bytes: u64,
+    /// Whether checkpoints keep the WAL short.
+    pub log: LogBacklog,
+}
+
+/// How much of the WAL no checkpoint has released.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogBacklog {
+    /// No more than accumulates between checkpoints.
+    #[default]
+    Bounded,
+    /// More than that, but no checkpoint has failed.
+    Large,
+    /// More than that, and the last checkpoint failed.
+    Stuck,
+}
+
+/// How scarce space is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pressure {
+    /// More data fits.
+    #[default]
+    Ample,
+    /// There is so little space that an active alarm stays. Otherwise it would return at once.
+    Low,
+    /// The next checkpoint may not fit, or checkpoints fail. Writes that add data must stop.
+    Short,
+}
+
+/// One volume of a member, at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Space {
+    /// The free space, including the space that the member holds.
+    pub free_bytes: u64,
+    /// The size of the WAL's reserve, even if the WAL is on another volume.
+    pub log_reserve_bytes: u64,
+    /// Whether the WAL is on this volume.
+    pub has_log: bool,
+    /// The store's demand, which is zero if the store is on another volume.
+    pub demand: Demand,
+}
+
+impl Space {
+    /// Returns the space that the member keeps from other processes.
+    #[must_use]
+    pub fn reserve_bytes(&self) -> u64 {
+        2 * self.log_bytes() + self.demand.index_bytes + self.demand.collection_bytes
+    }
+
+    /// Returns how much more the member may write before it is short of space.
+    #[must_use]
+    pub fn headroom(&self) -> u64 {
+        self.free_bytes.saturating_sub(self.needed_bytes())
+    }
+
+    /// Returns the free space that `writer` must leave.
+    #[must_use]
+    pub fn floor(&self, writer: Writer) -> u64 {
+        match writer {
+            Writer::Log => 0,
+            Writer::Store => self.log_bytes(),
+            Writer::Optional => self.needed_bytes() + self.margin_bytes(),
+        }
+    }
+
+    /// Returns how many bytes `writer` may add.
+    #[must_use]
+    pub fn allowance(&self, writer: Writer) -> u64 {
+        self.free_bytes.saturating_sub(self.floor(writer))
+    }
+
+    /// Returns whether `bytes` more of an optional file fit. They must leave a second margin, or
+    /// the file would have to give way again soon.
+    #[must_use]
+    pub fn fits_optional(&self, bytes: u64) -> bool {
+        self.allowance(Writer::Optional) >= bytes.saturating_add(self.margin_bytes())
+    }
+
+    /// Returns whether optional files must be removed.
+    #[must_use]
+    pub fn must_give_way(&self) -> bool {
+        self.allowance(Writer::Optional) == 0
+    }
+
+    /// Returns the space for garbage collection: what the next checkpoint leaves.
+    #[must_use]
+    pub fn collection_allowance(&self) -> u64 {
+        let checkpoint = self.demand.unflushed_bytes + self.demand.index_bytes;
+        self.allowance(Writer::Store).saturating_sub(checkpoint)
+    }
+
+    /// Returns the free space that a rebuild lacks, if the store's files take `store_bytes`. The
+    /// old files stay until the new ones are complete.
+    #[must_use]
+    pub fn rebuild_shortfall(&self, store_bytes: u64) -> u64 {
+        (store_bytes + self.needed_bytes()).saturating_sub(self.free_bytes)
+    }
+
+    /// Returns how scarce space is on this volume.
+    #[must_use]
+    pub fn pressure(&self) -> Pressure {
+        let resume_bytes = self.log_reserve_bytes.min(self.reserve_bytes());
+        if self.headroom() == 0 || self.demand.log == LogBacklog::Stuck {
+            Pressure::Short
+        } else if self.headroom() < resume_bytes || self.demand.log == LogBacklog::Large {
+            Pressure::Low
+        } else {
+            Pressure::Ample
+        }
+    }
+
+    fn log_bytes(&self) -> u64 {
+        if self.has_log { self.log_reserve_bytes } else { 0 }
+    }
+
+    fn needed_bytes(&self) -> u64 {
+        self.reserve_bytes() + self.demand.unflushed_bytes
+    }
+
+    fn margin_bytes(&self) -> u64 {
+        let stored = self.demand.stored_bytes;
+        let margin = MARGIN_LOG_RESERVES * self.log_reserve_bytes + stored / MARGIN_STORE_DIVISOR;
+        margin.min(stored.saturating_mul(MARGIN_STORE_MULTIPLE))
+    }
+}
+
+/// The facts about a member's own NOSPACE alarm.
+#[derive(Clone, Copy, Debug)]
+pub struct AlarmFacts {
+    /// The highest pressure on any of its volumes.
+    pub pressure: Pressure,
+    /// Whether the member votes. The cluster does not need a learner, so its disk stops no write.
+    pub is_voter: bool,
+    /// Whether the alarm is active.
+    pub is_raised: bool,
+    /// Whether the member raised it for its disk; see [`Marker::NoSpace`](crate::Marker::NoSpace).
+    /// The alarm of the quota, or of an operator, is not the budget's to disarm.
+    pub is_marked: bool,
+}
+
+/// The next step for a member's NOSPACE alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AlarmStep {
+    /// Set the marker, and then propose the alarm.
+    Raise,
+    /// Propose to disarm it.
+    Disarm,
+    /// Clear the marker.
+    Forget,
+}
+
+impl AlarmFacts {
+    /// Returns the next step, if any. The facts must be current, as after a linearizable read.
+    #[must_use]
+    pub fn next_step(self) -> Option<AlarmStep> {
+        match (self.pressure, self.is_raised) {
+            (Pressure::Short, false) if self.is_voter => Some(AlarmStep::Raise),
+            (Pressure::Ample, true) if self.is_marked => Some(AlarmStep::Disarm),
+            (Pressure::Ample, false) if self.is_marked => Some(AlarmStep::Forget),
+            (Pressure::Ample | Pressure::Low | Pressure::Short, _) => None,
+        }
+    }
+}

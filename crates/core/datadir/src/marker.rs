@@ -1,0 +1,96 @@
+//! The marker files. Each records one fact by its existence, and some have content too.
+
+use std::io;
+use std::path::PathBuf;
+
+use quoin_vfs::FileSystem;
+
+use crate::DataDir;
+use crate::files::{remove_file, touch};
+
+/// A marker file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Marker {
+    /// A durable WAL has existed, so a missing one is lost.
+    LogBegun,
+    /// The member found corruption while it ran. The file names the cause.
+    Corrupt,
+    /// The member is being rebuilt from its peers. The file holds a [`Rebuild`](crate::Rebuild).
+    Rebuild,
+    /// A rebuild is complete, and the quarantined files are to be deleted.
+    RebuildDone,
+    /// A rebuild is complete, and the quarantined files are to be kept.
+    RebuildKeep,
+    /// A CORRUPT alarm from before a rebuild may still be active.
+    Rebuilt,
+    /// The last start had `--force-new-cluster`, so the next one ignores the flag.
+    Forced,
+    /// `--initial-root-password-file` has yet to take effect.
+    InitialAuth,
+    /// The node is blank, and the file holds its future identity under autopilot.
+    Newcomer,
+    /// The cluster removed the member, and its files are being set aside.
+    Removed,
+    /// The member raised NOSPACE for its disk, and disarms it when space returns.
+    NoSpace,
+}
+
+impl Marker {
+    /// All markers.
+    pub const ALL: [Self; 11] = [
+        Self::LogBegun,
+        Self::Corrupt,
+        Self::Rebuild,
+        Self::RebuildDone,
+        Self::RebuildKeep,
+        Self::Rebuilt,
+        Self::Forced,
+        Self::InitialAuth,
+        Self::Newcomer,
+        Self::Removed,
+        Self::NoSpace,
+    ];
+
+    /// Returns the marker's path. A marker in the store directory is quarantined with it.
+    #[must_use]
+    pub fn path(self, dir: &DataDir) -> PathBuf {
+        let store = dir.store();
+        match self {
+            Self::LogBegun => store.join("log-begun"),
+            Self::Corrupt => store.join("damage"),
+            Self::Rebuild => store.with_file_name("rebuild"),
+            Self::RebuildDone => store.with_file_name("rebuild.done"),
+            Self::RebuildKeep => store.with_file_name("rebuild.keep"),
+            Self::Rebuilt => store.with_file_name("rebuilt"),
+            Self::Forced => store.with_file_name("forced"),
+            Self::InitialAuth => store.with_file_name("initial-auth-pending"),
+            Self::Newcomer => store.with_file_name("newcomer"),
+            Self::Removed => store.with_file_name("removed"),
+            Self::NoSpace => store.with_file_name("nospace"),
+        }
+    }
+
+    /// Returns whether the marker exists.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn is_set(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
+        fs.exists(&self.path(dir))
+    }
+
+    /// Durably creates the marker, without content, unless it exists.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn set(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+        touch(fs, &self.path(dir))
+    }
+
+    /// Durably removes the marker, if it exists.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn clear(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+        remove_file(fs, &self.path(dir))
+    }
+}
