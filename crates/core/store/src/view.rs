@@ -108,6 +108,11 @@ impl View {
         self.has_garbage
     }
 
+    /// Returns whether any member's NOSPACE alarm is active.
+    pub fn has_no_space_alarm(&self) -> bool {
+        self.alarms.no_space()
+    }
+
     /// Returns the number of live keys.
     pub fn keys(&self) -> usize {
         self.index.count().live

@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
 use quoin_api::raftpb;
 use quoin_datadir::DataDir;
+use quoin_datadir::budget::{Budget, Writer};
 use quoin_log as log;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
 use quoin_node::{LeaderLink, SnapshotToSend};
@@ -41,6 +42,7 @@ const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Adapter between the consensus thread and the peer transport, in both directions.
 pub struct Peers {
     pub(crate) member: Arc<NodeHandle>,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) fs: Arc<dyn FileSystem>,
     pub(crate) dir: DataDir,
     /// Set once the transport exists. No message is sent before the consensus thread first runs.
@@ -62,26 +64,26 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Creates the adapter for a member whose data directory is `dir`. Messages are dropped until
+    /// Creates the adapter for a member whose files `budget` covers. Messages are dropped until
     /// [`Self::connect`] is called.
     ///
     /// `seed_urls` are the peer URLs that the operator configured, and `dialer` connects to them.
     pub fn new(
         member: Arc<NodeHandle>,
-        fs: Arc<dyn FileSystem>,
-        dir: DataDir,
+        budget: Arc<Budget>,
         seed_urls: Vec<String>,
         dialer: Dialer,
         snapshot_rate: SendRate,
         runtime: Handle,
     ) -> Self {
         let removed = Arc::new(Notify::new());
-        let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&fs), dir.store()));
+        let snapshots = Arc::new(SnapshotReceiver::new(Arc::clone(&budget)));
         let unknown_senders = UnknownSenders::new(seed_urls, dialer, runtime.clone());
         Self {
             member,
-            fs,
-            dir,
+            fs: budget.fs(Writer::Store),
+            dir: budget.dir().clone(),
+            budget,
             transport: Mutex::default(),
             changes: Mutex::default(),
             autopilot: OnceLock::new(),

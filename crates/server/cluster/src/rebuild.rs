@@ -90,9 +90,9 @@ pub async fn wait_for_peer_quorum(
 
 /// Handles corruption that is detected at runtime. Never returns.
 ///
-/// A corrupted leader first transfers leadership. If `can_rebuild` is set and the other voters form
-/// a healthy majority, the member restarts to be rebuilt. Otherwise it keeps serving its intact
-/// data.
+/// A corrupted leader first transfers leadership. If `can_rebuild` is set, the disk has room for a
+/// second copy and the other voters form a healthy majority, the member restarts to be rebuilt.
+/// Otherwise it keeps serving its intact data.
 pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let Peers { member, fs, dir, .. } = &*peers;
     let local = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
@@ -107,8 +107,10 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
         let Some(reason) = member.corruption.found() else { continue };
         let view = member.view();
         let voters: Vec<&StoredMember> = voters(view.membership().members()).collect();
+        let shortfall = peers.budget.rebuild_shortfall();
+        let fits = can_rebuild && shortfall == 0;
         let mut healthy = healthy_peers(&dialer, &voters, &local).await;
-        if can_rebuild && healthy.len() > voters.len() / 2 {
+        if fits && healthy.len() > voters.len() / 2 {
             // Announce the rebuild, then check again: a peer may be running the same check and must
             // not count on this member from now on. Announcing before the first check would let a
             // member that is needed for quorum block the rebuild of another corrupted member that
@@ -124,7 +126,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
                 let target = transfers.next_target(&healthy, Instant::now());
                 member.input(Input::TransferLeader(NodeId(target))).ok();
             }
-            Some(_) if can_rebuild && healthy.len() > voters.len() / 2 => {
+            Some(_) if fits && healthy.len() > voters.len() / 2 => {
                 let Halted = restart_for_rebuild(fs.as_ref(), dir, &reason);
                 return;
             }
@@ -132,6 +134,11 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
             Some(_) | None if !can_rebuild => {
                 has_logged = true;
                 log::error!("found corruption; replace this member", "error" => reason);
+            }
+            Some(_) | None if !fits => {
+                has_logged = true;
+                log::error!("found corruption; the affected data is not served, and the disk has \
+                    no room for a rebuild", "error" => reason, "missing-bytes" => shortfall);
             }
             Some(_) | None => {
                 has_logged = true;

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quoin_api::raftpb;
+use quoin_datadir::budget::{Budget, Writer};
+use quoin_log as log;
 use quoin_metrics::Direction;
 use quoin_node::raft::Body;
 use quoin_node::wire;
@@ -32,9 +34,13 @@ const RESUME_PERIOD: Duration = Duration::from_secs(600);
 /// sender waits five minutes for the response.
 const LOCK_DEADLINE: Duration = Duration::from_secs(120);
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long the member declines snapshots after one did not fit, unless more space becomes free.
+/// The leader's state may shrink, so it cannot decline for good.
+const FULL_PAUSE: Duration = Duration::from_secs(60);
 
 /// The receiving side of all snapshot transfers to one member.
 pub(crate) struct SnapshotReceiver {
+    budget: Arc<Budget>,
     fs: Arc<dyn FileSystem>,
     /// The store directory.
     dir: PathBuf,
@@ -43,6 +49,8 @@ pub(crate) struct SnapshotReceiver {
     transfer: Mutex<TransferReceiver>,
     /// The task that discards an interrupted transfer after [`RESUME_PERIOD`].
     expiry: Mutex<Option<AbortHandle>>,
+    /// When a snapshot last did not fit, and the allowance that it had.
+    full: Mutex<Option<(Instant, u64)>>,
 }
 
 /// An item of an incoming snapshot stream.
@@ -53,15 +61,19 @@ enum SnapshotItem {
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn new(fs: Arc<dyn FileSystem>, dir: PathBuf) -> Self {
+    pub(crate) fn new(budget: Arc<Budget>) -> Self {
+        let (fs, dir) = (budget.fs(Writer::Store), budget.dir().store());
         let transfer = TransferReceiver::new(&dir, WriteOptions::default().segment_bytes);
         let (permit, transfer) = (Arc::new(Semaphore::new(1)), Mutex::new(transfer));
-        Self { fs, dir, permit, transfer, expiry: Mutex::new(None) }
+        Self { budget, fs, dir, permit, transfer, expiry: Mutex::new(None), full: Mutex::new(None) }
     }
 
     /// Returns the response to a leader that is about to send a snapshot.
     pub(crate) fn offer(&self) -> SnapshotOffer {
         let Ok(_permit) = self.permit.try_acquire() else { return SnapshotOffer::Unavailable };
+        if self.lacks_space() {
+            return SnapshotOffer::Unavailable;
+        }
         SnapshotOffer::Transfer(locked(&self.transfer).offer().encode())
     }
 
@@ -81,6 +93,9 @@ impl SnapshotReceiver {
     ) -> Result<(), String> {
         let permit = Arc::clone(&self.permit).try_acquire_owned();
         let permit = permit.map_err(|_| "another snapshot is being received".to_owned())?;
+        if self.lacks_space() {
+            return Err("the disk has no space for a snapshot".to_owned());
+        }
         let message = wire::decode(header).map_err(|error| error.to_string())?;
         let Body::Snapshot(snapshot) = &message.body else {
             return Err("the snapshot transfer has no snapshot message".to_owned());
@@ -119,6 +134,9 @@ impl SnapshotReceiver {
                 SnapshotForm::Database => self.write_database(items, &announced),
                 SnapshotForm::Transfer => self.write_transfer(items, &announced),
             };
+            if written.as_ref().is_err_and(ReceiveError::is_full) {
+                self.give_up_space();
+            }
             self.schedule_expiry();
             written.map(|loaded| loaded.map(|loaded| (loaded.store, permit)))
         });
@@ -176,6 +194,22 @@ impl SnapshotReceiver {
             }
         }
         Ok(None)
+    }
+
+    /// Frees the space of a snapshot that did not fit, and declines the next ones for a while.
+    fn give_up_space(&self) {
+        locked(&self.transfer).discard(self.fs.as_ref());
+        let allowance = self.budget.store_space().allowance(Writer::Store);
+        *locked(&self.full) = Some((Instant::now(), allowance));
+        log::warn!("a snapshot from the leader does not fit on the disk", "free-bytes" => allowance);
+    }
+
+    /// Returns whether another attempt would most likely fill the disk in vain.
+    fn lacks_space(&self) -> bool {
+        let Some((at, allowance)) = *locked(&self.full) else { return false };
+        let space = self.budget.store_space();
+        at.elapsed() < FULL_PAUSE
+            && space.allowance(Writer::Store) < allowance.saturating_add(space.log_reserve_bytes)
     }
 
     /// Restarts the timer that discards whatever the last attempt left. The caller has the permit.

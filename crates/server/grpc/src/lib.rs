@@ -202,14 +202,21 @@ impl Services {
     /// Like [`Services::charge`], but the caller must call [`Quota::release`] itself.
     async fn await_space(&self, cost: i64, request_bytes: usize) -> Result<(), Error> {
         let size = || StoreSize::of(&self.member);
-        if self.has_no_space_alarm() {
-            return self.quota.try_charge(cost, size).map_err(|_| Error::NoSpace);
+        if cost == 0 {
+            return Ok(());
         }
-        let mut charged = self.quota.charge(cost, request_bytes, size).await;
-        // Catch up before raising the alarm: this member may not have applied a compaction that
-        // freed space.
-        if charged == Err(QuotaShortage::Full) && self.member.linearize().await.is_ok() {
-            charged = self.quota.charge(cost, request_bytes, size).await;
+        let mut charged = match self.member.peek().has_no_space_alarm() {
+            true => Err(QuotaShortage::Alarm),
+            false => self.quota.charge(cost, request_bytes, size).await,
+        };
+        // Catch up first: this member may not have applied a compaction that freed space, or the
+        // entry that disarmed the alarm.
+        let is_refused = matches!(charged, Err(QuotaShortage::Full | QuotaShortage::Alarm));
+        if is_refused && self.member.linearize().await.is_ok() {
+            charged = match self.has_no_space_alarm() {
+                true => Err(QuotaShortage::Alarm),
+                false => self.quota.charge(cost, request_bytes, size).await,
+            };
             if charged == Err(QuotaShortage::Full) {
                 self.raise_no_space().await;
             }

@@ -5,6 +5,9 @@
 //! writes on every member. The quota counts the size of the retained records, so space freed by a
 //! compaction is available immediately.
 //!
+//! The same check rejects a write while the alarm is active or the disk budget is short of space,
+//! because even a write that apply rejects takes space in the WAL.
+//!
 //! In-flight writes are charged too, so that a burst cannot exceed the quota. They never trigger
 //! the alarm, because they may end up storing nothing. A write that is blocked only by in-flight
 //! writes waits for their outcome.
@@ -16,9 +19,8 @@ use std::time::Duration;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
-use quoin_api::etcdserverpb::{
-    AlarmRequest, AlarmType, InternalRaftRequest, PutRequest, RequestOp, TxnRequest,
-};
+use quoin_api::etcdserverpb::{AlarmType, PutRequest, RequestOp, TxnRequest};
+use quoin_datadir::budget::Pressure;
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
 use tokio::sync::{Mutex, Semaphore};
@@ -33,6 +35,8 @@ const QUOTA_BYTES_RECOMMENDED_MAX: i64 = 8 << 30;
 const KEY_COST: i64 = 256;
 /// The cost of a lease, as in etcd.
 pub(crate) const LEASE_COST: i64 = 64;
+/// A value is written to the WAL, and then possibly to a segment.
+const DISK_COPIES: u64 = 2;
 /// The usage levels, in percent of the quota, at which a warning is logged.
 const WARNINGS: [i64; 3] = [75, 85, 95];
 /// NOSPACE is disarmed automatically only below this percentage of the quota. Just below the quota,
@@ -84,12 +88,16 @@ pub(crate) struct StoreSize {
     bytes: usize,
     /// Whether a compaction is still freeing records.
     is_shrinking: bool,
+    /// The disk budget's headroom, or `None` if it is short of space or NOSPACE is active.
+    disk_bytes: Option<u64>,
 }
 
 impl StoreSize {
     pub(crate) fn of(member: &NodeHandle) -> Self {
         let view = member.peek();
-        Self { bytes: view.size(), is_shrinking: view.has_garbage() }
+        let is_blocked = view.has_no_space_alarm() || member.space.pressure() == Pressure::Short;
+        let disk_bytes = (!is_blocked).then(|| member.space.headroom());
+        Self { bytes: view.size(), is_shrinking: view.has_garbage(), disk_bytes }
     }
 }
 
@@ -102,13 +110,15 @@ pub(crate) enum QuotaShortage {
     Compacting,
     /// The store is too large. Only this case raises the NOSPACE alarm.
     Full,
+    /// The alarm is active, or the disk budget is about to raise it.
+    Alarm,
 }
 
 impl From<QuotaShortage> for Error {
     fn from(shortage: QuotaShortage) -> Self {
         match shortage {
             QuotaShortage::InFlight => Self::TooManyRequests,
-            QuotaShortage::Compacting | QuotaShortage::Full => Self::NoSpace,
+            QuotaShortage::Compacting | QuotaShortage::Full | QuotaShortage::Alarm => Self::NoSpace,
         }
     }
 }
@@ -149,22 +159,34 @@ impl Quota {
         // Add the cost before checking, so that concurrent writers see each other. `Acquire` pairs
         // with `release`: a write that is no longer pending is visible in the size below.
         let in_flight = self.pending.fetch_add(cost, Ordering::Acquire);
-        let Some(limit) = self.limit.filter(|_| cost > 0) else { return Ok(()) };
-        // Read the size after `pending`, so that a write that completes in between is counted twice
-        // instead of being missed.
-        let StoreSize { bytes, is_shrinking } = size();
-        let stored = i64::try_from(bytes).unwrap_or(i64::MAX);
-        self.warn(stored, limit);
-        let size_after = stored.saturating_add(cost);
-        if size_after.saturating_add(in_flight) < limit {
+        if cost == 0 {
             return Ok(());
         }
-        self.release(cost);
-        Err(match (size_after < limit, is_shrinking) {
-            (true, _) => QuotaShortage::InFlight,
-            (false, true) => QuotaShortage::Compacting,
-            (false, false) => QuotaShortage::Full,
-        })
+        // Read the size after `pending`, so that a write that completes in between is counted twice
+        // instead of being missed.
+        self.check(cost, in_flight, size()).inspect_err(|_| self.release(cost))
+    }
+
+    fn check(&self, cost: i64, in_flight: i64, size: StoreSize) -> Result<(), QuotaShortage> {
+        let limit = self.limit.unwrap_or(i64::MAX);
+        let stored = i64::try_from(size.bytes).unwrap_or(i64::MAX);
+        self.warn(stored, limit);
+        let size_after = stored.saturating_add(cost);
+        if size_after >= limit {
+            return Err(match size.is_shrinking {
+                true => QuotaShortage::Compacting,
+                false => QuotaShortage::Full,
+            });
+        }
+
+        // The budget's slack covers one write, so only a burst must fit into the headroom.
+        let disk_bytes = size.disk_bytes.ok_or(QuotaShortage::Alarm)?;
+        let fits_disk = in_flight.unsigned_abs().saturating_mul(DISK_COPIES) <= disk_bytes;
+        if size_after.saturating_add(in_flight) < limit && fits_disk {
+            Ok(())
+        } else {
+            Err(QuotaShortage::InFlight)
+        }
     }
 
     /// Like [`Quota::try_charge`], but waits for a transient shortage to pass.
@@ -250,25 +272,22 @@ pub async fn monitor(member: Arc<NodeHandle>, quota: Arc<Quota>, auto_disarm: bo
         ticker.tick().await;
         let size = member.view().size();
         quota.check_thresholds(size);
-        if auto_disarm && quota.can_disarm(size) {
+        if auto_disarm && quota.can_disarm(size) && member.space.pressure() == Pressure::Ample {
             disarm(&member).await;
         }
     }
 }
 
-/// Clears the NOSPACE alarms of this member and of removed members. Other members clear their own
-/// alarms, because their quota may be smaller.
+/// Clears the NOSPACE alarms of this member and of former members, which a restored snapshot can
+/// have too. Other members clear their own alarms, because their quota may be smaller.
 async fn disarm(member: &NodeHandle) {
     let raised = member.view().alarms(AlarmType::Nospace);
     for member_id in raised.into_iter().map(|alarm| alarm.member_id) {
-        if member_id != member.id && !member.view().membership().is_removed(member_id) {
+        if member_id != member.id && member.view().membership().member(member_id).is_some() {
             continue;
         }
-        let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());
-        let alarm = Some(AlarmRequest { action, member_id, alarm });
-        let applied = member.propose(InternalRaftRequest { alarm, ..Default::default() }).await;
-        match applied.and_then(|applied| applied.result) {
-            Ok(_) => log::info!("disarmed the NOSPACE alarm; the database is below its quota",
+        match member.set_no_space(member_id, AlarmAction::Deactivate).await {
+            Ok(()) => log::info!("disarmed the NOSPACE alarm; the database is below its quota",
                 "alarm-member-id" => format!("{member_id:x}")),
             Err(error) => log::warn!("failed to clear an alarm", "error" => error.to_string()),
         }

@@ -9,28 +9,27 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
-use quoin_datadir::{DataDir, etcd_db, rebuild, write_checkpoint};
+use quoin_datadir::budget::{Pressure, Writer};
+use quoin_datadir::rebuild;
 use quoin_log as log;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
-use quoin_node::wal::{EntrySpan, Wal, WalMetadata};
+use quoin_node::wal::Wal;
 use quoin_node::{
     Completion, Environment, LeaderLink, LogWork, Node, NodeEvent, NodeFatal, NodeStatus,
     TurnCounts,
 };
-use quoin_store::{AuthChange, Checkpoint, V2Changes, View, WriteOptions};
-use quoin_vfs::FileSystem;
+use quoin_store::{AuthChange, V2Changes, View};
 
 use crate::admission::AdmissionController;
-use crate::background::{self, BackgroundThrottle, yield_to_requests};
 use crate::channel;
-use crate::corruption::restart_for_rebuild;
+use crate::disk_jobs::{DiskJobs, DiskSettings};
 use crate::halt::{Halted, halt};
 use crate::hashes::{CompactionHashes, store_bytes};
 use crate::inputs::{Input, InputReceiver, InputSender, QueuedInput};
@@ -42,7 +41,6 @@ use crate::peer_network::PeerNetwork;
 use crate::raft_log_lines::{leader_record, notice_record};
 use crate::requests::RequestBatch;
 use crate::responses::{ResponseBatch, RuntimeWaiters};
-use crate::scrub::scrub;
 
 mod admit;
 
@@ -74,12 +72,6 @@ pub struct Dependencies {
     pub network: Arc<dyn PeerNetwork>,
     /// The sender of the consensus thread's input channel, for use by other threads.
     pub inputs: InputSender,
-    /// The file system that holds the WAL and the checkpoints.
-    pub fs: Arc<dyn FileSystem>,
-    /// The member's data directory.
-    pub data_dir: DataDir,
-    /// The interval between scrubs of all stored data; `None` disables scrubbing.
-    pub scrub_period: Option<Duration>,
     /// Computes and stores compaction hashes.
     pub hashes: Arc<CompactionHashes>,
     /// Called with a turn's changes to the v2 store, if any, before the view with those changes is
@@ -92,8 +84,6 @@ pub struct Dependencies {
     pub tick: Duration,
     /// The apply duration above which a batch is logged as slow.
     pub slow_apply: Duration,
-    /// Whether to keep WAL segments that are no longer needed.
-    pub keeps_log: bool,
 }
 
 /// The threads of a running member.
@@ -119,15 +109,19 @@ pub fn start(
     wal: Wal,
     receiver: InputReceiver,
     deps: Dependencies,
+    disk: &DiskSettings,
 ) -> std::io::Result<NodeThreads> {
     let durable = Arc::new(AtomicU64::new(0));
+    let is_stopping = Arc::new(AtomicBool::new(false));
     // The channel is unbounded so that a slow disk never blocks the consensus thread.
     let (work_sender, work) = channel::unbounded();
     let log = LogThread {
         wal,
         work,
-        fs: Arc::clone(&deps.fs),
-        checkpoint_dir: deps.data_dir.store(),
+        fs: disk.budget.fs(Writer::Store),
+        budget: Arc::clone(&disk.budget),
+        sampled_at_bytes: 0,
+        is_stopping: Arc::clone(&is_stopping),
         spare: mpsc::sync_channel(1),
         durable: Arc::clone(&durable),
         network: Arc::clone(&deps.network),
@@ -139,15 +133,16 @@ pub fn start(
             election_timeout: deps.tick.saturating_mul(node.options().election_ticks),
             warned_at: None,
         },
-        keeps_all: deps.keeps_log,
+        keeps_all: disk.keeps_log,
     };
     let log = spawn("log", move || log.run())?;
-    let was_rebuilt = rebuild::may_have_alarm(deps.fs.as_ref(), &deps.data_dir);
+    let was_rebuilt =
+        rebuild::may_have_alarm(disk.budget.fs(Writer::Store).as_ref(), disk.budget.dir());
     if was_rebuilt && !node.raft().is_refilling() {
         // The member stopped after its rebuild completed but before its alarm was cleared.
         deps.member.corruption.set_rebuilt();
     }
-    start_maintenance(&deps)?;
+    let jobs = DiskJobs::start(disk, &deps.member, &deps.inputs)?;
     let (known, lines) =
         KnownMembers::recovered(deps.member.cluster_id, deps.member.id, &node.store().view());
     lines.iter().for_each(log::write);
@@ -157,6 +152,9 @@ pub fn start(
         leader: NodeId::NONE,
         known,
         deps,
+        jobs,
+        is_stopping,
+        is_short_of_space: false,
         receiver,
         batch: RequestBatch::default(),
         admission: AdmissionController::new(Instant::now()),
@@ -175,17 +173,6 @@ pub fn start(
     consensus.is_replaying = false;
     let consensus = spawn("consensus", move || consensus.run())?;
     Ok(NodeThreads { consensus, log })
-}
-
-/// Starts the threads that free removed files and scrub the stored data.
-fn start_maintenance(deps: &Dependencies) -> std::io::Result<()> {
-    let schedule = Arc::downgrade(&deps.member.background);
-    spawn("reclaim", move || background::reclaim(&schedule))?;
-    let Some(period) = deps.scrub_period else { return Ok(()) };
-    let (fs, dir) = (Arc::clone(&deps.fs), deps.data_dir.clone());
-    let schedule = Arc::clone(&deps.member.background);
-    let (state, inputs) = (deps.member.corruption.clone(), deps.inputs.clone());
-    scrub(fs, dir, period, state, inputs, schedule)
 }
 
 /// Spawns a thread whose panic aborts the process, because its state may be half applied.
@@ -213,6 +200,10 @@ struct ConsensusThread {
     /// The most recently logged membership.
     known: KnownMembers,
     deps: Dependencies,
+    jobs: DiskJobs,
+    /// Tells a log thread that waits for disk space to give up.
+    is_stopping: Arc<AtomicBool>,
+    is_short_of_space: bool,
     receiver: InputReceiver,
     /// A reusable buffer for draining the request queue.
     batch: RequestBatch,
@@ -232,7 +223,7 @@ struct ConsensusThread {
     is_replaying: bool,
     /// The last log index at startup.
     startup_last_index: u64,
-    /// The speedup factor for background writes; see [`BackgroundThrottle`].
+    /// The speedup factor for background writes.
     backlog_factor: Arc<AtomicU64>,
 }
 
@@ -275,6 +266,7 @@ impl ConsensusThread {
                 self.take_requests(false);
             }
             self.tick(&mut next_tick);
+            self.check_space();
             self.run_until_idle();
         }
     }
@@ -381,6 +373,7 @@ impl ConsensusThread {
     /// Updates slowly changing metrics, and counts late heartbeats on the leader.
     fn measure(&mut self, now: Instant) {
         let metrics = &self.deps.member.metrics;
+        self.deps.member.space.set_demand(self.node.disk_demand());
         record_storage(metrics, self.node.store().segments(), self.node.backlog());
         if !self.deps.member.is_leader() {
             self.last_leader_tick = None;
@@ -394,17 +387,13 @@ impl ConsensusThread {
         self.last_leader_tick = Some(now);
     }
 
-    /// Marks the rebuild as complete and cleans up the corrupt files on a separate thread.
-    fn finish_rebuild(&self) {
-        self.deps.member.corruption.set_rebuilt();
-        let (fs, dir) = (Arc::clone(&self.deps.fs), self.deps.data_dir.clone());
-        let spawned = spawn_thread("rebuilt", move || match rebuild::finish(fs.as_ref(), &dir) {
-            Ok(()) => log::info!("rebuilt this member from its peers"),
-            Err(error) => log::warn!("failed to remove the corrupt files",
-                    "error" => error.to_string()),
-        });
-        if let Err(error) = spawned {
-            log::warn!("failed to remove the corrupt files", "error" => error.to_string());
+    /// Passes a change of the disk budget's verdict to the node and to the task that owns the alarm.
+    fn check_space(&mut self) {
+        let space = &self.deps.member.space;
+        let is_short = space.pressure() == Pressure::Short;
+        if std::mem::replace(&mut self.is_short_of_space, is_short) != is_short {
+            self.deps.member.space_changed.notify_one();
+            self.react(Input::ShortOfSpace(is_short));
         }
     }
 
@@ -440,71 +429,12 @@ impl ConsensusThread {
         // Close the queue first, so that later requests fail instead of waiting forever. Dropping
         // `responses` then sends the failures, and dropping `self.log` lets the log thread exit.
         self.deps.member.close();
+        self.is_stopping.store(true, Ordering::Relaxed);
         let mut responses = ResponseBatch::default();
         for write in self.admission.into_waiting() {
             responses.add(write.fail(quoin_node::RequestFailure::Stopped));
         }
         self.node.stop().into_iter().for_each(|answer| responses.add(answer));
-    }
-
-    /// Reads WAL entries for a lagging follower on a separate thread. If that fails, the follower
-    /// gets a snapshot instead.
-    fn backfill(&mut self, span: EntrySpan) {
-        let (fs, dir) = (Arc::clone(&self.deps.fs), self.deps.data_dir.wal());
-        let inputs = self.deps.inputs.clone();
-        let spawned = spawn("backfill", move || {
-            let entries = span.read(fs.as_ref(), &dir);
-            if entries.is_some() {
-                log::info!("read entries from the log for a follower",
-                    "first-index" => span.first.0, "last-index" => span.last.index.0);
-            }
-            // The send fails only if the member has stopped.
-            drop(inputs.send(Input::Backfilled(entries).into()));
-        });
-        if spawned.is_err() {
-            self.node.backfilled(None);
-        }
-    }
-
-    /// Writes a checkpoint on a separate thread. On failure, the WAL keeps its entries and the next
-    /// attempt follows after another checkpoint interval.
-    fn write_checkpoint(&self, meta: SnapshotMeta, checkpoint: Checkpoint) {
-        let fs = Arc::clone(&self.deps.fs);
-        let (inputs, metrics) = (self.deps.inputs.clone(), Arc::clone(&self.deps.member.metrics));
-        let factor = Arc::clone(&self.backlog_factor);
-        let corruption = self.deps.member.corruption.clone();
-        let (data_dir, member) = (self.deps.data_dir.clone(), &self.deps.member);
-        let metadata = WalMetadata { node: NodeId(member.id), cluster: member.cluster_id };
-        let spawned = spawn_thread("checkpoint", move || {
-            // If this thread died without reporting, no further checkpoint would start and writes
-            // would stall.
-            let _abort = AbortOnPanic;
-            yield_to_requests();
-            let mut pace = BackgroundThrottle::new(metrics, factor);
-            let options = WriteOptions::default();
-            let paced = &mut |bytes| pace.wrote(bytes);
-            let written =
-                match write_checkpoint(fs.as_ref(), &data_dir, &checkpoint, &options, paced) {
-                    Ok(written) => {
-                        log::info!("saved snapshot", "snapshot-index" => meta.index.0);
-                        corruption.expect_checkpoint(written.id);
-                        // Save the member list before the WAL releases the entries that contain it.
-                        let members = checkpoint.view().membership().members();
-                        rebuild::save_member_list(fs.as_ref(), &data_dir, metadata, members).ok();
-                        write_snap_file(fs.as_ref(), &data_dir, checkpoint.view());
-                        Some(Box::new((meta, written)))
-                    }
-                    Err(error) => {
-                        log::warn!("failed to save snapshot", "error" => error.to_string());
-                        None
-                    }
-                };
-            // The send fails only if the member has stopped.
-            drop(inputs.send(Input::Checkpointed(written).into()));
-        });
-        if let Err(error) = spawned {
-            let Halted = halt("failed to start a thread", &error.to_string());
-        }
     }
 }
 
@@ -531,8 +461,9 @@ impl Environment for ConsensusThread {
     }
 
     fn end_turn(&mut self, counts: TurnCounts, events: &[NodeEvent]) {
-        let factor = self.node.backlog().factor() as u64;
-        self.backlog_factor.store(factor, Ordering::Relaxed);
+        let backlog = self.node.backlog();
+        self.backlog_factor.store(backlog.factor() as u64, Ordering::Relaxed);
+        self.deps.member.space.set_unflushed_bytes(backlog.bytes as u64);
         if self.is_replaying {
             return;
         }
@@ -555,8 +486,6 @@ impl Environment for ConsensusThread {
     fn write_log(&mut self, work: LogWork) -> Result<(), Halted> {
         if let (Some(meta), Some(_)) = (&work.snapshot, &work.adopt) {
             log_installed(meta);
-            let view = self.node.store().view();
-            write_snap_file(self.deps.fs.as_ref(), &self.deps.data_dir, &view);
             self.deps.member.state_points.clear();
             // The entries that the snapshot skips may have deleted users.
             (self.deps.auth_changes)(AuthChange::Replaced);
@@ -594,12 +523,22 @@ impl Environment for ConsensusThread {
             }
             NodeEvent::Members => self.deps.network.members_changed(),
             NodeEvent::Removed => self.deps.network.removed(),
-            NodeEvent::Refilled => self.finish_rebuild(),
-            NodeEvent::Checkpoint(meta, checkpoint) => self.write_checkpoint(meta, checkpoint),
+            NodeEvent::Refilled => {
+                self.deps.member.corruption.set_rebuilt();
+                self.jobs.finish_rebuild();
+            }
+            NodeEvent::Checkpoint(meta, checkpoint) => {
+                self.jobs.checkpoint(meta, checkpoint, Arc::clone(&self.backlog_factor));
+            }
             NodeEvent::SendSnapshot(snapshot) => self.deps.network.send_snapshot(snapshot),
             NodeEvent::Witness(request) => self.deps.network.ask_witness(request),
             NodeEvent::WitnessRetired(witness) => self.deps.network.retire_witness(witness),
-            NodeEvent::Backfill(span) => self.backfill(span),
+            NodeEvent::Backfill(span) => {
+                if !self.jobs.backfill(span) {
+                    // The follower gets a snapshot instead.
+                    self.node.backfilled(None);
+                }
+            }
             NodeEvent::Compacted(hash) => {
                 let bytes = store_bytes(&self.node.store().view());
                 self.deps.hashes.compute(hash, bytes, &self.deps.member.background);
@@ -646,31 +585,22 @@ impl Environment for ConsensusThread {
         // The member cannot continue, so it restarts to be rebuilt if the others can form a quorum
         // without it. With two voters they never can.
         let has_others = self.node.raft().conf().voters.len() > 2;
-        let (fs, dir) = (self.deps.fs.as_ref(), &self.deps.data_dir);
         match (fatal, self.node.store().corruption()) {
             (NodeFatal::Apply(_), Some(corruption)) if has_others => {
-                restart_for_rebuild(fs, dir, &corruption)
+                self.jobs.restart_for_rebuild(&corruption)
             }
             (NodeFatal::Apply(reason), _) => halt("failed to apply an entry", &reason),
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other
             // log may be the corrupt one, and this member may hold the last copy of a committed
             // entry.
             (NodeFatal::Log(error @ StepError::LogLost { .. }), _) if has_others => {
-                restart_for_rebuild(fs, dir, &error.to_string())
+                self.jobs.restart_for_rebuild(&error.to_string())
             }
             (NodeFatal::Log(error), _) => halt(
                 "this member's log conflicts with the entries that it acknowledged",
                 &error.to_string(),
             ),
         }
-    }
-}
-
-/// Writes the `.snap` file that etcd before 3.7 expects for each snapshot record. Must be called
-/// before the record is written to the WAL. quoin does not need the file.
-fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) {
-    if let Err(error) = etcd_db::write_snap_file(fs, dir, view) {
-        log::warn!("failed to update member/snap", "error" => error.to_string());
     }
 }
 

@@ -1,20 +1,24 @@
 //! The log thread: writes queued work to the WAL, syncs once per batch, then reports it as durable.
+//!
+//! If the disk is full and the WAL has used up its reserve, the thread waits for space. To the
+//! rest of the member, that is a hung disk.
 
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::{Duration, Instant};
 
 use quoin_critical_task::spawn_thread;
+use quoin_datadir::budget::{Budget, Pressure};
 use quoin_log as log;
 use quoin_metrics::Metrics;
 use quoin_node::LogWork;
-use quoin_node::wal::{ReleasedSegments, Spare, Wal};
+use quoin_node::wal::{ReleasedSegments, Spare, Wal, WalError};
 use quoin_vfs::FileSystem;
 
 use crate::background::{BackgroundSchedule, yield_to_requests};
 use crate::channel;
+use crate::disk_jobs::write_snap_file;
 use crate::halt::{Halted, halt};
 use crate::inputs::{Input, InputSender, QueuedInput};
 use crate::peer_network::PeerNetwork;
@@ -23,15 +27,23 @@ use crate::peer_network::PeerNetwork;
 const WORK_PER_SYNC: usize = 64;
 /// Minimum interval between slow-sync warnings, so that a slow disk does not log on every sync.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// The free space is measured again after this many bytes.
+const SAMPLE_BYTES: u64 = 256 << 10;
+/// The pause before a write to a full disk is repeated.
+const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The state of the log thread, which owns the WAL. The thread exits once the consensus thread has
 /// exited and all queued work is written.
 pub(super) struct LogThread {
     pub(super) wal: Wal,
     pub(super) work: channel::Receiver<LogWork>,
+    /// The file system for files other than the WAL.
     pub(super) fs: Arc<dyn FileSystem>,
-    /// The directory of checkpoints and received snapshots.
-    pub(super) checkpoint_dir: PathBuf,
+    pub(super) budget: Arc<Budget>,
+    /// [`Wal::written_bytes`] when the free space was last measured.
+    pub(super) sampled_at_bytes: u64,
+    /// Set when the consensus thread exits.
+    pub(super) is_stopping: Arc<AtomicBool>,
     /// The `ready` number of the last durable `LogWork`. Read by the consensus thread.
     pub(super) durable: Arc<AtomicU64>,
     pub(super) network: Arc<dyn PeerNetwork>,
@@ -55,9 +67,13 @@ impl LogThread {
                 batch.push(next);
             }
             let sealed = self.wal.sealed_index();
-            if let Err(error) = self.write(&batch) {
-                let Halted = halt("failed to save the Raft log", &error);
-                return;
+            match self.write(&batch) {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => {
+                    let Halted = halt("failed to save the Raft log", &error);
+                    return;
+                }
             }
             if self.wal.sealed_index() != sealed {
                 // Without this hint, the next checkpoint only starts later.
@@ -65,18 +81,26 @@ impl LogThread {
             }
             self.report_durable(batch);
             self.prepare_segment();
+            self.check_space();
         }
     }
 
     /// Appends a batch to the WAL and syncs if required. Then settles received snapshots and
     /// releases old segments, which is safe only after the records are written. Any error is fatal.
-    fn write(&mut self, batch: &[LogWork]) -> Result<(), String> {
-        let disk = &self.metrics.disk;
+    /// Returns false if the member stopped while the batch waited for space.
+    fn write(&mut self, batch: &[LogWork]) -> Result<bool, String> {
+        for view in batch.iter().filter_map(|work| work.installed.as_ref()) {
+            write_snap_file(self.fs.as_ref(), self.budget.dir(), view);
+        }
+
         let started_at = Instant::now();
         for work in batch {
             work.append_to(&mut self.wal).map_err(|error| error.to_string())?;
         }
-        self.wal.flush().map_err(|error| error.to_string())?;
+        if !self.flush().map_err(|error| error.to_string())? {
+            return Ok(false);
+        }
+        let disk = &self.metrics.disk;
         let written = Instant::now();
         disk.log_write.observe(written - started_at);
         if batch.iter().any(|work| work.must_sync) {
@@ -89,18 +113,69 @@ impl LogThread {
         }
         disk.log_bytes.store(self.wal.written_bytes(), Ordering::Relaxed);
         for work in batch {
-            let settled = work.resolve_snapshots(self.fs.as_ref(), &self.checkpoint_dir);
+            let settled = work.resolve_snapshots(self.fs.as_ref(), &self.budget.dir().store());
             let settled = settled.map_err(|error| error.to_string())?;
             self.network.snapshots_settled(settled);
         }
-        match batch.iter().filter_map(|work| work.release).max() {
-            Some(index) if !self.keeps_all => self
-                .wal
-                .release_to(index)
-                .map(free_in_background)
-                .map_err(|error| error.to_string()),
-            Some(_) | None => Ok(()),
+
+        let release = batch.iter().filter_map(|work| work.release).max();
+        match release.filter(|_| !self.keeps_all).map(|index| self.wal.release_to(index)) {
+            Some(Ok(released)) => free_in_background(released),
+            Some(Err(error)) if self.wal.has_failed() => return Err(error.to_string()),
+            // The next checkpoint tries again.
+            Some(Err(error)) => {
+                log::warn!("failed to remove an old log segment", "error" => error.to_string());
+            }
+            None => {}
         }
+        Ok(true)
+    }
+
+    /// Writes the buffered records, and waits while the disk is full. Returns false if the member
+    /// stops first.
+    fn flush(&mut self) -> Result<bool, WalError> {
+        let mut full_since = None;
+        loop {
+            match self.wal.flush() {
+                Ok(()) => break,
+                Err(error @ WalError::Full { .. }) if full_since.is_none() => {
+                    full_since = Some(Instant::now());
+                    log::error!("the disk is full; the log waits for free space",
+                        "error" => error.to_string());
+                }
+                Err(WalError::Full { .. }) => {}
+                Err(error) => return Err(error),
+            }
+            self.discard_spare();
+            self.budget.sample();
+            let is_running = quoin_critical_task::sleep(FULL_RETRY_DELAY);
+            if !is_running || self.is_stopping.load(Ordering::Relaxed) {
+                return Ok(false);
+            }
+        }
+        if let Some(since) = full_since {
+            log::info!("the log has free space again", "took" => since.elapsed());
+        }
+        Ok(true)
+    }
+
+    /// Measures the free space often enough that writes cannot outrun the measurement.
+    fn check_space(&mut self) {
+        let written = self.wal.written_bytes();
+        let is_ample = self.budget.gauge().pressure() == Pressure::Ample;
+        if is_ample && written - self.sampled_at_bytes < SAMPLE_BYTES {
+            return;
+        }
+        self.sampled_at_bytes = written;
+        self.budget.sample();
+        if self.budget.log_space().must_give_way() {
+            self.discard_spare();
+        }
+    }
+
+    fn discard_spare(&mut self) {
+        drop(self.spare.1.try_recv());
+        self.wal.discard_spare();
     }
 
     /// Sends the messages that had to wait for the sync, and reports the batch as durable to the
@@ -134,8 +209,9 @@ impl LogThread {
         }
         let Some(job) = self.wal.spare_job() else { return };
         let sender = self.spare.0.clone();
+        let budget = Arc::clone(&self.budget);
         let spawned = spawn_thread("log-segment", move || {
-            let spare = job.run(&|_| true).inspect_err(|error| {
+            let spare = job.run(&|bytes| budget.fits_spare(bytes)).inspect_err(|error| {
                 log::warn!("failed to prepare a log segment", "error" => error.to_string());
             });
             // The log thread may have exited.

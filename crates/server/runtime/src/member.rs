@@ -14,16 +14,20 @@ use std::sync::mpsc::TrySendError;
 
 use arc_swap::ArcSwap;
 use quoin_api::error::Error;
+use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
-use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request, ResponseHeader};
+use quoin_api::etcdserverpb::{
+    AlarmRequest, AlarmType, InternalRaftRequest, Request as V2Request, ResponseHeader,
+};
 use quoin_api::replica::is_replica_id;
+use quoin_datadir::budget::SpaceGauge;
 use quoin_metrics::Metrics;
 use quoin_node::raft::NodeId;
 use quoin_node::{
     LeaseCall, LeaseTime, NodeStatus, PROPOSALS_BYTES_MAX, RequestFailure, RequestIds,
 };
 use quoin_store::{Applied, MemberChange, RequestUser, View};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
@@ -70,6 +74,10 @@ pub struct NodeHandle {
     pub view_notifiers: ViewNotifiers,
     /// The corruption detected on this member, if any.
     pub corruption: CorruptionState,
+    /// The disk budget's verdict on the free space.
+    pub space: Arc<SpaceGauge>,
+    /// Notified when the member becomes short of space, and when space returns.
+    pub space_changed: Notify,
     /// The schedule of deferrable background jobs.
     pub background: Arc<BackgroundSchedule>,
     /// The member's metrics.
@@ -178,6 +186,8 @@ impl NodeHandle {
             hashes: Arc::default(),
             state_points: StatePoints::default(),
             corruption: CorruptionState::default(),
+            space: Arc::default(),
+            space_changed: Notify::new(),
             background: Arc::new(BackgroundSchedule::new()),
             view_notifiers: ViewNotifiers::default(),
             metrics,
@@ -321,6 +331,14 @@ impl NodeHandle {
     /// Proposes a request and waits until this member has applied it.
     pub async fn propose(&self, request: InternalRaftRequest) -> Result<Applied, Error> {
         self.wait_for(EncodedProposal::new(self.ids.next(), request)).await
+    }
+
+    /// Activates or deactivates the NOSPACE alarm of `member_id`.
+    pub async fn set_no_space(&self, member_id: u64, action: AlarmAction) -> Result<(), Error> {
+        let (action, alarm) = (action.into(), AlarmType::Nospace.into());
+        let alarm = Some(AlarmRequest { action, member_id, alarm });
+        let applied = self.propose(InternalRaftRequest { alarm, ..Default::default() }).await?;
+        applied.result.map(drop)
     }
 
     /// Assigns an ID to a v2 request, proposes it and waits until this member has applied it. The

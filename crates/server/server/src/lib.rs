@@ -16,6 +16,7 @@ pub mod boot;
 mod check;
 mod compactor;
 pub mod configure;
+mod disk_alarm;
 mod memory;
 mod network;
 mod notify;

@@ -67,6 +67,15 @@ pub enum ReceiveError {
     Members(String),
 }
 
+impl ReceiveError {
+    /// Returns true if the disk had no space for the snapshot.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if quoin_vfs::is_full(source))
+            || matches!(self, Self::Checkpoint(error) if error.is_full())
+    }
+}
+
 /// An in-progress snapshot transfer from another member, spooled to a temporary file.
 pub struct ReceivedDatabase {
     fs: Arc<dyn FileSystem>,

@@ -30,7 +30,7 @@ fn costs_match_etcd() {
 }
 
 fn stored(bytes: usize) -> impl Fn() -> StoreSize {
-    move || StoreSize { bytes, is_shrinking: false }
+    move || StoreSize { bytes, is_shrinking: false, disk_bytes: Some(u64::MAX) }
 }
 
 #[test]
@@ -40,6 +40,16 @@ fn write_must_leave_the_store_below_the_quota() {
     assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a rejected write is not charged");
     quota.release(99);
     assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a finished write is not charged");
+}
+
+#[test]
+fn disk_limits_bursts_and_stops_writes_even_without_a_quota() {
+    let quota = Quota::new(-1);
+    let disk = |disk_bytes| move || StoreSize { disk_bytes, ..stored(0)() };
+    assert_eq!(quota.try_charge(600, disk(None)), Err(QuotaShortage::Alarm));
+    assert_eq!(quota.try_charge(0, disk(None)), Ok(()), "a delete is exempt");
+    assert_eq!(quota.try_charge(600, disk(Some(1000))), Ok(()));
+    assert_eq!(quota.try_charge(1, disk(Some(1000))), Err(QuotaShortage::InFlight));
 }
 
 /// In-flight compare-and-swaps that end up storing nothing must not raise NOSPACE on an empty
@@ -67,7 +77,7 @@ async fn waiting_is_bounded_and_never_reports_a_full_store() {
     assert_eq!(quota.charge(600, WAITING_BYTES_MAX, stored(0)).await, Err(QuotaShortage::InFlight));
     assert_eq!(began.elapsed(), Duration::ZERO);
     assert_eq!(quota.charge(600, 600, stored(0)).await, Err(QuotaShortage::InFlight));
-    let compacting = || StoreSize { bytes: 2000, is_shrinking: true };
+    let compacting = || StoreSize { bytes: 2000, is_shrinking: true, ..stored(0)() };
     assert_eq!(quota.charge(1, 1, compacting).await, Err(QuotaShortage::Compacting));
     assert_eq!(quota.pending.load(Ordering::Relaxed), 600);
 }

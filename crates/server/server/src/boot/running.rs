@@ -9,6 +9,7 @@ use quoin_cluster::autopilot::Autopilot;
 use quoin_cluster::witness::WitnessClient;
 use quoin_cluster::{MemberChanges, Peers, SendRate, join};
 use quoin_config::{Config, Url, version};
+use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::EtcdDb;
 use quoin_datadir::{DataDir, Rebuild};
 use quoin_log::{self as log, record};
@@ -17,8 +18,8 @@ use quoin_node::RequestIds;
 use quoin_node::recover::Recovered;
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{
-    Dependencies, InputSender, NodeHandle, NodeThreads, PeerNetwork, QueuedInput, RequestLimits,
-    RuntimeWaiters, input_channel,
+    Dependencies, DiskSettings, InputSender, NodeHandle, NodeThreads, PeerNetwork, QueuedInput,
+    RequestLimits, RuntimeWaiters, input_channel,
 };
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
@@ -52,6 +53,7 @@ pub(super) struct RunningMember {
     pub(super) can_rebuild: bool,
     /// Whether this startup imported an etcd database.
     pub(super) has_imported: bool,
+    pub(super) budget: Arc<Budget>,
     pub(super) fs: Arc<dyn FileSystem>,
     pub(super) dir: DataDir,
     pub(super) _disconnect: Disconnect,
@@ -83,11 +85,10 @@ impl RunningMember {
         let Recovered { node, wal, budget, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
         let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
-        let (fs, dir, view) = (Arc::clone(db.fs()), db.dir().clone(), node.store().view());
+        let (fs, dir, view) = (budget.fs(Writer::Store), db.dir().clone(), node.store().view());
         let peers = Arc::new(Peers::new(
             Arc::clone(&member),
-            Arc::clone(&fs),
-            dir.clone(),
+            Arc::clone(&budget),
             contacts(config, rebuild),
             dialer.clone(),
             SendRate::new(config.snapshot_send_rate_bytes),
@@ -105,15 +106,11 @@ impl RunningMember {
             member: Arc::clone(&member),
             network: Arc::clone(&peers) as Arc<dyn PeerNetwork>,
             inputs: inputs.clone(),
-            fs: Arc::clone(&fs),
-            data_dir: dir.clone(),
-            scrub_period: Some(config.scrub_interval.std()).filter(|period| !period.is_zero()),
             hashes: Arc::clone(&member.hashes),
             tick: config.heartbeat(),
             slow_apply: config.warning_apply_duration.std(),
-            keeps_log: config.max_wals == 0,
         };
-        let threads = quoin_runtime::start(node, wal, receiver, parts)?;
+        let threads = quoin_runtime::start(node, wal, receiver, parts, &disk(config, &budget))?;
         Ok(Self {
             db: DbRefresher::start(
                 db,
@@ -135,6 +132,7 @@ impl RunningMember {
             recovered_commit,
             can_rebuild,
             has_imported: imported.is_some(),
+            budget,
             fs,
             dir,
             _disconnect,
@@ -178,7 +176,18 @@ fn new_member(
     let ids = RequestIds::new(metadata.node, now_ms());
     let metrics = Arc::new(Metrics::new(config.metrics == EXTENSIVE));
     let view = node.store().view();
-    NodeHandle::new(metadata.node.0, metadata.cluster, limits, metrics, ids, inputs, view)
+    let mut member =
+        NodeHandle::new(metadata.node.0, metadata.cluster, limits, metrics, ids, inputs, view);
+    member.space = Arc::clone(recovered.budget.gauge());
+    member
+}
+
+fn disk(config: &Config, budget: &Arc<Budget>) -> DiskSettings {
+    DiskSettings {
+        budget: Arc::clone(budget),
+        scrub_period: Some(config.scrub_interval.std()).filter(|period| !period.is_zero()),
+        keeps_log: config.max_wals == 0,
+    }
 }
 
 /// Returns the peer URLs of other members. The list saved by a rebuild takes precedence, because it

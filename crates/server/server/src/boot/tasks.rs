@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 use super::error::BootError;
 use super::running::RunningMember;
-use crate::{compactor, memory};
+use crate::{compactor, disk_alarm, memory};
 use quoin_api_v2 as v2;
 use quoin_frontend::clock::request_timeout;
 
@@ -31,6 +31,10 @@ impl RunningMember {
             quoin_critical_task::spawn(Arc::clone(&self.watchers).run()),
             quoin_critical_task::spawn(v2::sync::run(Arc::clone(peer_versions))),
             quoin_critical_task::spawn(compactor::run(Arc::clone(&self.member), retention)),
+            quoin_critical_task::spawn(disk_alarm::run(
+                Arc::clone(&self.member),
+                Arc::clone(&self.budget),
+            )),
             quoin_critical_task::spawn(quota::monitor(
                 Arc::clone(&self.member),
                 Arc::clone(quota),

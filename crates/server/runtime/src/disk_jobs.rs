@@ -1,0 +1,180 @@
+//! Runs the consensus thread's work on files, each job on a thread of its own.
+//!
+//! Invariant: the consensus thread has no other way to the data directory, so a slow disk cannot
+//! stop its ticks.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use quoin_critical_task::{AbortOnPanic, spawn_thread};
+use quoin_datadir::budget::{Budget, Writer};
+use quoin_datadir::{DataDir, etcd_db, rebuild, write_checkpoint};
+use quoin_log as log;
+use quoin_node::raft::{NodeId, SnapshotMeta};
+use quoin_node::wal::{EntrySpan, WalMetadata};
+use quoin_store::{Checkpoint, View, WriteOptions, WrittenCheckpoint};
+use quoin_vfs::FileSystem;
+
+use crate::background::{self, BackgroundThrottle, yield_to_requests};
+use crate::corruption::restart_for_rebuild;
+use crate::halt::{Halted, halt};
+use crate::inputs::{Input, InputSender};
+use crate::member::NodeHandle;
+use crate::scrub::scrub;
+
+/// The member's data directory and how it is maintained.
+#[derive(Clone, Debug)]
+pub struct DiskSettings {
+    /// The budget through which all files are written.
+    pub budget: Arc<Budget>,
+    /// The interval between scrubs of all stored data; `None` disables scrubbing.
+    pub scrub_period: Option<Duration>,
+    /// Whether to keep WAL segments that are no longer needed.
+    pub keeps_log: bool,
+}
+
+/// Starts jobs on the data directory. Each reports its result as an input.
+#[derive(Clone)]
+pub(crate) struct DiskJobs {
+    budget: Arc<Budget>,
+    fs: Arc<dyn FileSystem>,
+    member: Arc<NodeHandle>,
+    inputs: InputSender,
+}
+
+impl DiskJobs {
+    /// Starts the threads that free removed files and scrub the stored data.
+    pub(crate) fn start(
+        settings: &DiskSettings,
+        member: &Arc<NodeHandle>,
+        inputs: &InputSender,
+    ) -> std::io::Result<Self> {
+        let jobs = Self {
+            budget: Arc::clone(&settings.budget),
+            fs: settings.budget.fs(Writer::Store),
+            member: Arc::clone(member),
+            inputs: inputs.clone(),
+        };
+
+        let schedule = Arc::downgrade(&member.background);
+        spawn_thread("reclaim", move || {
+            let _abort = AbortOnPanic;
+            background::reclaim(&schedule);
+        })?;
+        if let Some(period) = settings.scrub_period {
+            let (fs, dir) = (Arc::clone(&jobs.fs), jobs.dir().clone());
+            let schedule = Arc::clone(&member.background);
+            scrub(fs, dir, period, member.corruption.clone(), inputs.clone(), schedule)?;
+        }
+        Ok(jobs)
+    }
+
+    /// Reads WAL entries for a lagging follower. Returns false if no result will be reported.
+    pub(crate) fn backfill(&self, span: EntrySpan) -> bool {
+        let spawned = self.spawn("backfill", move |jobs| {
+            let entries = span.read(jobs.fs.as_ref(), &jobs.dir().wal());
+            if entries.is_some() {
+                log::info!("read entries from the log for a follower",
+                    "first-index" => span.first.0, "last-index" => span.last.index.0);
+            }
+            jobs.report(Input::Backfilled(entries));
+        });
+        spawned.is_ok()
+    }
+
+    /// Writes a checkpoint at a rate that grows with `backlog_factor`. On failure, the WAL keeps
+    /// its entries.
+    pub(crate) fn checkpoint(
+        &self,
+        meta: SnapshotMeta,
+        checkpoint: Checkpoint,
+        backlog_factor: Arc<AtomicU64>,
+    ) {
+        let spawned = self.spawn("checkpoint", move |jobs| {
+            yield_to_requests();
+            let written = jobs.write_checkpoint(checkpoint, backlog_factor);
+            jobs.report(Input::Checkpointed(written.map(|written| Box::new((meta, written)))));
+        });
+        if let Err(error) = spawned {
+            let Halted = halt("failed to start a thread", &error.to_string());
+        }
+    }
+
+    fn write_checkpoint(
+        &self,
+        checkpoint: Checkpoint,
+        backlog_factor: Arc<AtomicU64>,
+    ) -> Option<WrittenCheckpoint> {
+        let (fs, dir) = (self.fs.as_ref(), self.dir());
+        let mut pace = BackgroundThrottle::new(Arc::clone(&self.member.metrics), backlog_factor);
+        let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
+        let written = write_checkpoint(fs, dir, &checkpoint, &options, &mut |it| pace.wrote(it));
+        let written = match written {
+            Ok(written) => written,
+            Err(error) => {
+                log::warn!("failed to save snapshot", "error" => error.to_string());
+                return None;
+            }
+        };
+        log::info!("saved snapshot", "snapshot-index" => written.id.index);
+        self.member.corruption.expect_checkpoint(written.id);
+
+        // Save the member list before the WAL releases the entries that contain it.
+        let members = checkpoint.view().membership().members();
+        let metadata =
+            WalMetadata { node: NodeId(self.member.id), cluster: self.member.cluster_id };
+        rebuild::save_member_list(fs, dir, metadata, members).ok();
+        write_snap_file(fs, dir, checkpoint.view());
+        Some(written)
+    }
+
+    /// Marks the rebuild as complete and cleans up the corrupt files.
+    pub(crate) fn finish_rebuild(&self) {
+        let warn =
+            |error: String| log::warn!("failed to remove the corrupt files", "error" => error);
+        let spawned = self.spawn("rebuilt", move |jobs| {
+            match rebuild::finish(jobs.fs.as_ref(), jobs.dir()) {
+                Ok(()) => log::info!("rebuilt this member from its peers"),
+                Err(error) => warn(error.to_string()),
+            }
+        });
+        if let Err(error) = spawned {
+            warn(error.to_string());
+        }
+    }
+
+    /// Restarts a member that cannot continue, so that it is rebuilt. It has stopped serving, so
+    /// this may block.
+    pub(crate) fn restart_for_rebuild(&self, reason: &str) -> Halted {
+        restart_for_rebuild(self.fs.as_ref(), self.dir(), reason)
+    }
+
+    /// Runs `job` on a new thread. A job that died without reporting would never be started again,
+    /// so a panic aborts the process.
+    fn spawn(&self, name: &str, job: impl FnOnce(&Self) + Send + 'static) -> std::io::Result<()> {
+        let jobs = self.clone();
+        let run = move || {
+            let _abort = AbortOnPanic;
+            job(&jobs);
+        };
+        spawn_thread(name, run).map(drop)
+    }
+
+    fn report(&self, input: Input) {
+        // The send fails only if the member has stopped.
+        drop(self.inputs.send(input.into()));
+    }
+
+    fn dir(&self) -> &DataDir {
+        self.budget.dir()
+    }
+}
+
+/// Writes the `.snap` file that etcd before 3.7 expects for each snapshot record. Must be called
+/// before the record is written to the WAL. quoin does not need the file.
+pub(crate) fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) {
+    if let Err(error) = etcd_db::write_snap_file(fs, dir, view) {
+        log::warn!("failed to update member/snap", "error" => error.to_string());
+    }
+}

@@ -1,0 +1,109 @@
+//! Raises NOSPACE while the disk budget is short of space, and disarms it when space returns.
+//!
+//! `quoin_datadir::budget` decides. This task supplies the clock, the proposals and the logging.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quoin_api::etcdserverpb::AlarmType;
+use quoin_api::etcdserverpb::alarm_request::AlarmAction;
+use quoin_datadir::Marker;
+use quoin_datadir::budget::{AlarmFacts, AlarmStep, Budget, LogBacklog, Pressure, Writer};
+use quoin_log as log;
+use quoin_runtime::NodeHandle;
+use tokio::task::spawn_blocking;
+
+/// How often the free space is measured while the member writes little.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+struct DiskAlarm {
+    member: Arc<NodeHandle>,
+    budget: Arc<Budget>,
+    /// Whether [`Marker::NoSpace`] should exist. A full disk may reject even an empty file.
+    is_marked: bool,
+}
+
+/// Maintains the budget's reserve and this member's alarm. Never returns.
+pub(crate) async fn run(member: Arc<NodeHandle>, budget: Arc<Budget>) {
+    let mut alarm = DiskAlarm { member, budget, is_marked: false };
+    let is_marked = |budget: &Arc<Budget>| {
+        Marker::NoSpace.is_set(budget.fs(Writer::Store).as_ref(), budget.dir()).unwrap_or(false)
+    };
+    alarm.is_marked = alarm.on_disk(is_marked).await;
+
+    loop {
+        let pressure = alarm.on_disk(|budget| budget.poll()).await;
+        // A member that lags would act on a stale alarm, and its shortage may be only the snapshot
+        // that it is receiving.
+        if alarm.next_step(pressure).is_some() && alarm.member.linearize().await.is_ok() {
+            let pressure = alarm.on_disk(|budget| budget.sample()).await;
+            if let Some(step) = alarm.next_step(pressure) {
+                alarm.take(step).await;
+            }
+        }
+        tokio::time::timeout(POLL_INTERVAL, alarm.member.space_changed.notified()).await.ok();
+    }
+}
+
+impl DiskAlarm {
+    fn next_step(&self, pressure: Pressure) -> Option<AlarmStep> {
+        let alarms = self.member.view().alarms(AlarmType::Nospace);
+        let facts = AlarmFacts {
+            pressure,
+            is_voter: !self.member.is_learner(),
+            is_raised: alarms.iter().any(|alarm| alarm.member_id == self.member.id),
+            is_marked: self.is_marked,
+        };
+        facts.next_step()
+    }
+
+    async fn take(&mut self, step: AlarmStep) {
+        let id = self.member.id;
+        match step {
+            AlarmStep::Raise => {
+                self.mark(true).await;
+                match self.member.set_no_space(id, AlarmAction::Activate).await {
+                    Ok(()) if self.member.space.demand().log == LogBacklog::Stuck => {
+                        log::error!("raised the NOSPACE alarm; checkpoints keep failing");
+                    }
+                    Ok(()) => log::error!("raised the NOSPACE alarm; the disk is nearly full"),
+                    Err(error) => log::warn!("failed to raise the alarm", "alarm" => "NOSPACE",
+                        "error" => error.message().to_owned()),
+                }
+            }
+            AlarmStep::Disarm => {
+                match self.member.set_no_space(id, AlarmAction::Deactivate).await {
+                    Ok(()) => {
+                        log::info!("disarmed the NOSPACE alarm; the disk has free space again");
+                        self.mark(false).await;
+                    }
+                    Err(error) => {
+                        log::warn!("failed to clear an alarm", "error" => error.to_string())
+                    }
+                }
+            }
+            AlarmStep::Forget => self.mark(false).await,
+        }
+    }
+
+    async fn mark(&mut self, is_marked: bool) {
+        self.is_marked = is_marked;
+        let update = move |budget: &Arc<Budget>| {
+            let update = if is_marked { Marker::set } else { Marker::clear };
+            let updated = update(Marker::NoSpace, budget.fs(Writer::Store).as_ref(), budget.dir());
+            updated.err().map(|error| error.to_string())
+        };
+        if let Some(error) = self.on_disk(update).await {
+            log::warn!("failed to update member/nospace", "error" => error);
+        }
+    }
+
+    /// Runs `work` on a thread that may block. Returns the default during shutdown.
+    async fn on_disk<T: Default + Send + 'static>(
+        &self,
+        work: impl FnOnce(&Arc<Budget>) -> T + Send + 'static,
+    ) -> T {
+        let budget = Arc::clone(&self.budget);
+        spawn_blocking(move || work(&budget)).await.unwrap_or_default()
+    }
+}
