@@ -237,6 +237,16 @@ impl Store {
         }
     }
 
+    /// Makes this the state after entry `index` of `term`, although the entries in between were
+    /// not applied. Only a member that starts a new cluster may do this.
+    ///
+    /// # Panics
+    /// Panics if the store is already beyond `index`.
+    pub fn skip_entries(&mut self, index: u64, term: u64) {
+        assert!(index >= self.applied.0, "the applied index never decreases");
+        self.applied = (index, term);
+    }
+
     /// Returns the v2 API store.
     pub fn v2(&self) -> &V2Store {
         self.cluster.v2()

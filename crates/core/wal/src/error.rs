@@ -146,6 +146,18 @@ pub enum WalError {
 }
 
 impl WalError {
+    /// Returns true if the segments are intact, but do not connect to the requested start.
+    #[must_use]
+    pub fn is_gap(&self) -> bool {
+        matches!(
+            self,
+            Self::MissingSegment { .. }
+                | Self::NoSegment { .. }
+                | Self::SnapshotMissing { .. }
+                | Self::StaleSnapshot { .. }
+        )
+    }
+
     /// Returns true if the error indicates corrupt or inconsistent files, so that retrying will not
     /// help.
     #[must_use]

@@ -42,6 +42,17 @@ impl Wal {
         Ok(Some(Arc::new(LogLock { _dir: lock_dir(fs, dir)?, _tail: lock_tail(fs, dir)? })))
     }
 
+    /// Durably removes the synced mark, so that a log that stops before it opens. The log must not
+    /// be open.
+    ///
+    /// # Errors
+    /// Fails if there is no mark, or on an I/O error.
+    pub fn forget_synced_mark(fs: &dyn FileSystem, dir: &Path) -> Result<(), WalError> {
+        let path = dir.join(crate::mark::FILE_NAME);
+        fs.remove(&path).context("remove", &path)?;
+        fs.sync_dir(dir).context("sync", dir)
+    }
+
     /// Opens a log for writing and reads the entries after snapshot `from`, or all entries.
     ///
     /// A torn tail is removed and reported. All returned state is durable, including records that a
@@ -61,7 +72,8 @@ impl Wal {
         // erased as a torn tail.
         let lock = lock_dir(&*fs, dir)?;
         let tail_lock = lock_tail(&*fs, dir)?;
-        let opened = ValidatedLog::read(&*fs, dir, from, OpenMode::ReadWrite, &|_| true)?;
+        let reader = LogReader::new(&*fs, dir);
+        let opened = ValidatedLog::read(reader, from, OpenMode::ReadWrite, &|_| true)?;
         // This is the first modification, so a rejected log is left untouched.
         opened.make_durable(&*fs, dir)?;
         let ValidatedLog { segments, payload, end, replay, mark: _ } = opened;
@@ -122,8 +134,7 @@ pub fn read_filtered(
     from: Option<&SnapshotMeta>,
     wanted: &dyn Fn(&Entry) -> bool,
 ) -> Result<Replay, WalError> {
-    ensure_exists(fs, dir, from)?;
-    Ok(ValidatedLog::read(fs, dir, from, OpenMode::Read, wanted)?.replay)
+    LogReader::new(fs, dir).read(from, wanted)
 }
 
 /// Returns the committed snapshots recorded in a log, oldest first, so that the caller can choose a
@@ -132,30 +143,79 @@ pub fn read_filtered(
 /// # Errors
 /// Fails if the log is unreadable or corrupt.
 pub fn snapshots(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<SnapshotMeta>, WalError> {
-    ensure_exists(fs, dir, None)?;
-    let mark = SyncedMark::read(fs, dir)?;
-    let segments = segment::list(fs, dir)?;
-    let scan = LogScan { fs, dir, segments: &segments, mark, mode: OpenMode::Read };
-    let mut found = Vec::new();
-    let mut commit = Index::ZERO;
-    scan.run(&mut |record, location| {
-        match record.kind {
-            WalRecordKind::Snapshot => {
-                let snapshot = record::decode_snapshot(record.payload);
-                found.push(snapshot.map_err(|error| location.corrupt(error.0))?);
+    LogReader::new(fs, dir).snapshots(Index::ZERO)
+}
+
+/// Reads a log without locking or modifying it.
+#[derive(Clone, Copy, Debug)]
+pub struct LogReader<'a> {
+    pub(crate) fs: &'a dyn FileSystem,
+    pub(crate) dir: &'a Path,
+    uses_mark: bool,
+}
+
+impl<'a> LogReader<'a> {
+    /// Returns a reader of the log in `dir`.
+    #[must_use]
+    pub fn new(fs: &'a dyn FileSystem, dir: &'a Path) -> Self {
+        Self { fs, dir, uses_mark: true }
+    }
+
+    /// Returns a reader that accepts a log that stops before its synced mark.
+    #[must_use]
+    pub fn without_mark(self) -> Self {
+        Self { uses_mark: false, ..self }
+    }
+
+    pub(crate) fn mark(self) -> Result<Option<SyncedMark>, WalError> {
+        if self.uses_mark { SyncedMark::read(self.fs, self.dir) } else { Ok(None) }
+    }
+
+    /// See [`read_filtered`].
+    ///
+    /// # Errors
+    /// Same as [`Wal::open`].
+    pub fn read(
+        self,
+        from: Option<&SnapshotMeta>,
+        wanted: &dyn Fn(&Entry) -> bool,
+    ) -> Result<Replay, WalError> {
+        ensure_exists(self.fs, self.dir, from)?;
+        Ok(ValidatedLog::read(self, from, OpenMode::Read, wanted)?.replay)
+    }
+
+    /// Like [`snapshots`], but skips the segments that a state at `index` does not need.
+    ///
+    /// # Errors
+    /// Fails if the other segments are unreadable or corrupt.
+    pub fn snapshots(self, index: Index) -> Result<Vec<SnapshotMeta>, WalError> {
+        let Self { fs, dir, .. } = self;
+        ensure_exists(fs, dir, None)?;
+        let mark = self.mark()?;
+        let segments = segment::list(fs, dir)?;
+        let first = segment::position_of(&segments, index).unwrap_or(0);
+        let scan = LogScan { fs, dir, segments: &segments[first..], mark, mode: OpenMode::Read };
+        let mut found = Vec::new();
+        let mut commit = Index::ZERO;
+        scan.run(&mut |record, location| {
+            match record.kind {
+                WalRecordKind::Snapshot => {
+                    let snapshot = record::decode_snapshot(record.payload);
+                    found.push(snapshot.map_err(|error| location.corrupt(error.0))?);
+                }
+                WalRecordKind::State => {
+                    let state = record::decode_state(record.payload);
+                    commit = state.map_err(|error| location.corrupt(error.0))?.commit;
+                }
+                WalRecordKind::Metadata | WalRecordKind::Entry | WalRecordKind::Checksum => {}
             }
-            WalRecordKind::State => {
-                let state = record::decode_state(record.payload);
-                commit = state.map_err(|error| location.corrupt(error.0))?.commit;
-            }
-            WalRecordKind::Metadata | WalRecordKind::Entry | WalRecordKind::Checksum => {}
-        }
-        Ok(())
-    })?;
-    // As in etcd, a snapshot record is valid only if the hard state commits its index, because a
-    // crash may occur between the two writes.
-    found.retain(|snapshot| snapshot.index <= commit);
-    Ok(found)
+            Ok(())
+        })?;
+        // As in etcd, a snapshot record is valid only if the hard state commits its index, because
+        // a crash may occur between the two writes.
+        found.retain(|snapshot| snapshot.index <= commit);
+        Ok(found)
+    }
 }
 
 /// A log that has been read and validated, but not yet repaired.
@@ -169,14 +229,14 @@ struct ValidatedLog {
 
 impl ValidatedLog {
     fn read(
-        fs: &dyn FileSystem,
-        dir: &Path,
+        reader: LogReader<'_>,
         from: Option<&SnapshotMeta>,
         mode: OpenMode,
         wanted: &dyn Fn(&Entry) -> bool,
     ) -> Result<Self, WalError> {
         let from = from.cloned().unwrap_or_default();
-        let mark = SyncedMark::read(fs, dir)?;
+        let LogReader { fs, dir, .. } = reader;
+        let mark = reader.mark()?;
         let segments = segment::list(fs, dir)?;
         let no_segment = || WalError::NoSegment { dir: dir.to_owned(), index: from.index };
         // Skip earlier segments, so that corruption in them does not prevent startup.

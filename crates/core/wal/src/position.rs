@@ -14,7 +14,7 @@ use crate::entry::decode_entry;
 use crate::mark::SyncedMark;
 use crate::record::WalRecordKind;
 use crate::scan::LogScan;
-use crate::{Wal, WalError, segment};
+use crate::{LogReader, Wal, WalError, segment};
 
 /// A record boundary in the log, with the running checksum at that point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,23 +88,66 @@ pub fn continues(
     position: WalPosition,
     index: Index,
 ) -> Result<bool, WalError> {
-    let mark = SyncedMark::read(fs, dir)?;
-    let segments = segment::list(fs, dir)?;
-    let WalPosition { sequence, offset, checksum } = position;
-    let first = segments.iter().position(|name| name.sequence == sequence);
-    let first = first.ok_or_else(|| WalError::MissingSegment { dir: dir.to_owned(), sequence })?;
-    let path = segments[first].path(dir);
-    let scan = LogScan { fs, dir, segments: &segments[first..], mark, mode: OpenMode::Read };
-    let (mut found, mut is_replaced) = (None, false);
-    scan.run(&mut |record, location| {
-        if location.offset < offset && location.path.as_os_str() == path.as_os_str() {
-            found = Some(record.checksum);
-        } else if record.kind == WalRecordKind::Entry {
-            // etcd's `--force-new-cluster` overwrites entries without a new term.
-            let entry = decode_entry(&Bytes::copy_from_slice(record.payload));
-            is_replaced |= entry.map_err(|error| location.corrupt(error.0))?.index <= index;
+    match LogReader::new(fs, dir).passage(position, index)? {
+        Passage::Through => Ok(true),
+        Passage::Elsewhere | Passage::EndsInSegment => Ok(false),
+        Passage::EndsBeforeSegment => Err(missing(dir, position)),
+    }
+}
+
+fn missing(dir: &Path, position: WalPosition) -> WalError {
+    WalError::MissingSegment { dir: dir.to_owned(), sequence: position.sequence }
+}
+
+/// How a log relates to a position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Passage {
+    /// The log passes through the position.
+    Through,
+    /// The log has other records there, or overwrites an earlier entry afterward.
+    Elsewhere,
+    /// The log stops before the position, in the same segment.
+    EndsInSegment,
+    /// The log stops in an earlier segment.
+    EndsBeforeSegment,
+}
+
+impl LogReader<'_> {
+    /// Like [`continues`], but distinguishes a log that is too short.
+    ///
+    /// # Errors
+    /// Fails if the position's segment is gone, or the log from there on is corrupt or unreadable.
+    pub fn passage(self, position: WalPosition, index: Index) -> Result<Passage, WalError> {
+        let Self { fs, dir, .. } = self;
+        let mark = self.mark()?;
+        let segments = segment::list(fs, dir)?;
+        let WalPosition { sequence, offset, checksum } = position;
+        if segments.last().is_some_and(|last| last.sequence < sequence) {
+            return Ok(Passage::EndsBeforeSegment);
         }
-        Ok(())
-    })?;
-    Ok(found == Some(checksum) && !is_replaced)
+
+        let first = segments.iter().position(|name| name.sequence == sequence);
+        let first = first.ok_or_else(|| missing(dir, position))?;
+        let path = segments[first].path(dir);
+        let scan = LogScan { fs, dir, segments: &segments[first..], mark, mode: OpenMode::Read };
+        let (mut found, mut is_replaced) = (None, false);
+        let end = scan.run(&mut |record, location| {
+            if location.offset < offset && location.path.as_os_str() == path.as_os_str() {
+                found = Some(record.checksum);
+            } else if record.kind == WalRecordKind::Entry {
+                // etcd's `--force-new-cluster` overwrites entries without a new term.
+                let entry = decode_entry(&Bytes::copy_from_slice(record.payload));
+                is_replaced |= entry.map_err(|error| location.corrupt(error.0))?.index <= index;
+            }
+            Ok(())
+        })?;
+
+        if end.name.sequence == sequence && end.offset < offset {
+            Ok(Passage::EndsInSegment)
+        } else if found == Some(checksum) && !is_replaced {
+            Ok(Passage::Through)
+        } else {
+            Ok(Passage::Elsewhere)
+        }
+    }
 }
