@@ -31,6 +31,7 @@ use crate::tree::TreeValue;
 const CHANGE_BYTES: usize = 12;
 
 /// A store loaded from disk, with its Raft position.
+#[derive(Debug)]
 pub struct LoadedStore {
     /// The restored store.
     pub store: Store,
