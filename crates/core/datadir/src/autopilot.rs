@@ -12,24 +12,20 @@
 //!   operator forced a new cluster on a stale member.
 
 use std::io;
-use std::path::PathBuf;
 
 use quoin_vfs::FileSystem;
-use quoin_wal::Wal;
 
-use crate::DataDir;
 use crate::error::{RecoverError, io_error};
-use crate::files::{
-    checked, create_durably, keep, read_text, remove_file, touch, with_checksum, write_text,
-};
+use crate::files::{checked, create_durably, keep, read_text, with_checksum, write_text};
 use crate::rebuild;
+use crate::{DataDir, Marker};
 
 /// Returns the text that [`save_newcomer`] wrote, if any.
 ///
 /// # Errors
 /// Fails if the file is corrupt or unreadable.
 pub fn load_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<String>, RecoverError> {
-    let path = newcomer_path(dir);
+    let path = Marker::Newcomer.path(dir);
     let corrupt = || io::Error::other("the checksum is wrong; delete this file");
     let text = |bytes: Vec<u8>| checked(&bytes).map(str::to_owned).ok_or_else(corrupt);
     read_text(fs, &path).and_then(|bytes| bytes.map(text).transpose()).map_err(io_error(&path))
@@ -40,62 +36,21 @@ pub fn load_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<String
 /// # Errors
 /// Fails on an I/O error.
 pub fn save_newcomer(fs: &dyn FileSystem, dir: &DataDir, text: &str) -> Result<(), RecoverError> {
-    let path = newcomer_path(dir);
+    let path = Marker::Newcomer.path(dir);
     path.parent().map_or(Ok(()), |parent| create_durably(fs, parent)).map_err(io_error(&path))?;
     write_text(fs, &path, &with_checksum(text)).map_err(io_error(&path))
 }
 
-/// Deletes the stored identity. Recovery calls this once the WAL has it.
-pub(crate) fn forget_newcomer(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
-    let path = newcomer_path(dir);
-    remove_file(fs, &path).map_err(io_error(&path))
-}
-
-/// Records that the cluster has removed this member, so that [`set_aside_if_removed`] acts.
-///
-/// # Errors
-/// Fails on an I/O error.
-pub fn mark_removed(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
-    let path = removed_path(dir);
-    touch(fs, &path).map_err(io_error(&path))
-}
-
-/// Returns whether [`mark_removed`] was called and the files are not set aside yet.
-///
-/// # Errors
-/// Fails on an I/O error.
-pub fn is_marked_removed(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
-    let path = removed_path(dir);
-    fs.exists(&path).map_err(io_error(&path))
-}
-
-/// Renames the directories of a removed member to `*.kept-<n>`, which leaves a blank node. Returns
-/// false if the member is not marked as removed. Resumes after a crash.
-///
-/// # Errors
-/// Fails if another process uses the files, or on an I/O error.
-pub fn set_aside_if_removed(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
-    let marker = removed_path(dir);
-    if !is_marked_removed(fs, dir)? {
-        return Ok(false);
-    }
-    let _lock = Wal::lock(fs, &dir.wal())?;
+/// Renames the directories of a removed member to `*.kept-<n>`, which leaves a blank node. Resumes
+/// after a crash.
+pub(crate) fn set_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
     rebuild::abandon(fs, dir)?;
     for path in [dir.wal(), dir.store(), dir.snap()] {
         if fs.exists(&path).map_err(io_error(&path))? {
             keep(fs, &path, &path).map_err(io_error(&path))?;
         }
     }
-    remove_file(fs, &marker).map_err(io_error(&marker))?;
-    Ok(true)
-}
-
-fn newcomer_path(dir: &DataDir) -> PathBuf {
-    dir.store().with_file_name("newcomer")
-}
-
-fn removed_path(dir: &DataDir) -> PathBuf {
-    dir.store().with_file_name("removed")
+    Marker::Removed.clear(fs, dir).map_err(io_error(&Marker::Removed.path(dir)))
 }
 
 #[cfg(test)]
@@ -105,7 +60,8 @@ mod tests {
     use quoin_vfs::{CrashMode, MemFs};
 
     use super::*;
-    use crate::kept_directories;
+    use crate::files::touch;
+    use crate::{kept_directories, set_aside_if_removed};
 
     #[test]
     fn data_is_kept_whole_after_a_crash_at_any_point() {
@@ -117,12 +73,12 @@ mod tests {
                 create_durably(&fs, &path).unwrap();
                 touch(&fs, &path.join("file")).unwrap();
             }
-            assert!(!set_aside_if_removed(&fs, &dir).unwrap());
-            mark_removed(&fs, &dir).unwrap();
+            assert!(!set_aside_if_removed(&fs, &dir, true).unwrap());
+            Marker::Removed.set(&fs, &dir).unwrap();
             fs.stop_after(fs.ops() + operations);
-            crashes += u32::from(set_aside_if_removed(&fs, &dir).is_err());
+            crashes += u32::from(set_aside_if_removed(&fs, &dir, true).is_err());
             let fs = fs.crash(CrashMode::Subset { seed });
-            set_aside_if_removed(&fs, &dir).unwrap();
+            set_aside_if_removed(&fs, &dir, true).unwrap();
             let kept = kept_directories(&fs, &dir);
             assert_eq!(kept.len(), 3, "after {operations} operations");
             assert!(kept.iter().all(|path| fs.exists(&path.join("file")).unwrap()));

@@ -19,13 +19,17 @@ pub fn data_of(entry: &Entry) -> Result<EntryData<'_>, Fatal> {
     }
 }
 
-pub(crate) fn with_meta(loaded: LoadedStore) -> (Store, SnapshotMeta) {
-    let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId).collect();
-    let meta = SnapshotMeta {
+pub(crate) fn meta_of(loaded: &LoadedStore) -> SnapshotMeta {
+    let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+    SnapshotMeta {
         index: Index(loaded.index),
         term: Term(loaded.term),
-        conf: ConfState { voters: ids(loaded.conf.voters), learners: ids(loaded.conf.learners) },
-    };
+        conf: ConfState { voters: ids(&loaded.conf.voters), learners: ids(&loaded.conf.learners) },
+    }
+}
+
+pub(crate) fn with_meta(loaded: LoadedStore) -> (Store, SnapshotMeta) {
+    let meta = meta_of(&loaded);
     (loaded.store, meta)
 }
 

@@ -25,6 +25,18 @@ impl DataDir {
         Self { wal: wal.components().collect(), ..self }
     }
 
+    /// Returns the data directory itself.
+    #[must_use]
+    pub fn root(&self) -> PathBuf {
+        self.store.ancestors().nth(2).expect("the store is in `member`").to_owned()
+    }
+
+    /// Returns the path of the etcd database.
+    #[must_use]
+    pub fn database(&self) -> PathBuf {
+        self.snap.join("db")
+    }
+
     /// Returns the WAL directory.
     #[must_use]
     pub fn wal(&self) -> PathBuf {

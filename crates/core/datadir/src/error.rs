@@ -46,12 +46,11 @@ pub enum RecoverError {
         /// A description of the corruption.
         reason: String,
     },
-    /// `--force-new-cluster` was requested, but a rebuild from the other members is still in
-    /// progress.
+    /// The files are the partial ones of a rebuild, so they can be neither forced nor exported.
     #[error(
-        "this member is being rebuilt from its peers and its data is incomplete: to \
-         force a new cluster, move {wal}, {store} and {snap} away, rename {wal}.damaged, \
-         {store}.damaged and {snap}.damaged to these names, and remove {note}"
+        "this member is being rebuilt from its peers and its data is incomplete: to read its old \
+         files or to force a new cluster, move {wal}, {store} and {snap} away, rename \
+         {wal}.damaged, {store}.damaged and {snap}.damaged to these names, and remove {note}"
     )]
     RebuildInProgress {
         /// The WAL directory.
@@ -62,6 +61,15 @@ pub enum RecoverError {
         snap: PathBuf,
         /// The rebuild marker file.
         note: PathBuf,
+    },
+    /// The cluster has removed this member, and autopilot is disabled.
+    #[error(
+        "this member was removed; restart it with --autopilot-size, or empty its data directory \
+         and add it again ({marker} records the removal)"
+    )]
+    Removed {
+        /// The marker file.
+        marker: PathBuf,
     },
     /// The files of a corrupted member cannot be quarantined for a rebuild.
     #[error("cannot rebuild this member: {0}")]
@@ -95,6 +103,7 @@ impl RecoverError {
             Self::Takeover(_)
             | Self::NoLog { .. }
             | Self::RebuildInProgress { .. }
+            | Self::Removed { .. }
             | Self::Rebuild(_)
             | Self::Io { .. } => false,
         }

@@ -7,11 +7,10 @@ use quoin_vfs::{FileSystem, OpenMode};
 
 use crate::DataDir;
 
-/// Name of the empty marker file that records that the member has created a WAL.
-pub(crate) const WAL_CREATED_MARKER: &str = "log-begun";
-
 /// Maximum number of bytes read from a text file.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
+/// Buffer size for copying a file.
+const COPY_BYTES: usize = 1 << 20;
 /// Separates the name of a kept directory from its number.
 const KEPT: &str = ".kept-";
 /// Maximum number of kept directories with the same base name.
@@ -33,11 +32,34 @@ pub fn kept_directories(fs: &dyn FileSystem, dir: &DataDir) -> Vec<PathBuf> {
 
 /// Renames `from` to `<name>.kept-<n>` with the first free number.
 pub(crate) fn keep(fs: &dyn FileSystem, from: &Path, name: &Path) -> io::Result<()> {
+    let to = free_kept_name(fs, name)?;
+    fs.rename(from, &to)?;
+    sync_parent(fs, &to)
+}
+
+/// Durably copies the WAL segments in `dir` to `<dir>.kept-<n>`.
+pub(crate) fn keep_copy(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
+    let kept = free_kept_name(fs, dir)?;
+    create_durably(fs, &kept)?;
+    let mut buffer = vec![0; COPY_BYTES];
+    for name in fs.list(dir)?.iter().filter(|name| name.ends_with(".wal")) {
+        let from = fs.open(&dir.join(name), OpenMode::Read)?;
+        let to = fs.create(&kept.join(name))?;
+        let mut offset = 0;
+        while let count @ 1.. = from.read_at(&mut buffer, offset)? {
+            to.write_at(&buffer[..count], offset)?;
+            offset += count as u64;
+        }
+        to.sync_all()?;
+    }
+    fs.sync_dir(&kept)
+}
+
+fn free_kept_name(fs: &dyn FileSystem, name: &Path) -> io::Result<PathBuf> {
     for number in 1..=KEPT_MAX {
-        let to = with_suffix(name, &format!("{KEPT}{number}"));
-        if !fs.exists(&to)? {
-            fs.rename(from, &to)?;
-            return sync_parent(fs, &to);
+        let path = with_suffix(name, &format!("{KEPT}{number}"));
+        if !fs.exists(&path)? {
+            return Ok(path);
         }
     }
     Err(io::Error::other(format!("{KEPT_MAX} earlier copies exist; delete some of them")))

@@ -13,18 +13,12 @@
 //! operator.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Member, MemberChange};
-use quoin_vfs::FileSystem;
 use quoin_wal::{Replay, Wal, WalError};
-
-use crate::DataDir;
-use crate::error::{RecoverError, io_error};
-use crate::files::{remove_file, touch};
 
 /// Whether recovery keeps or removes the other members of an existing cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,45 +33,6 @@ pub enum OtherMembers {
 /// Placeholder peer URL for this member if the log does not list it, as in etcd. The operator must
 /// update it.
 const PEER_URL: &str = "http://localhost:2380";
-
-/// Returns the path of the marker file that makes startup ignore [`OtherMembers::Removed`].
-#[must_use]
-pub fn forced_path(dir: &DataDir) -> PathBuf {
-    // The marker is outside the store directory, which a rebuild replaces.
-    dir.store().with_file_name("forced")
-}
-
-/// Returns true if this startup must remove the other members. Deletes the marker file if the flag
-/// is not set.
-pub(crate) fn is_forced(
-    fs: &dyn FileSystem,
-    dir: &DataDir,
-    others: OtherMembers,
-) -> Result<bool, RecoverError> {
-    let path = forced_path(dir);
-    let is_forced = match others {
-        OtherMembers::Kept => remove_file(fs, &path).map(|()| false),
-        OtherMembers::Removed => fs.exists(&path).map(|exists| !exists),
-    };
-    is_forced.map_err(io_error(&path))
-}
-
-/// Writes the marker file for a forced startup. A new member needs it too, or its next startup
-/// would remove the other members.
-///
-/// Also deletes the corruption marker at `corruption_marker`, if given, because a rebuild is no
-/// longer possible.
-pub(crate) fn record(
-    fs: &dyn FileSystem,
-    dir: &DataDir,
-    corruption_marker: Option<PathBuf>,
-) -> Result<(), RecoverError> {
-    if let Some(path) = corruption_marker {
-        remove_file(fs, &path).map_err(io_error(&path))?;
-    }
-    let path = forced_path(dir);
-    touch(fs, &path).map_err(io_error(&path))
-}
 
 /// Appends and commits entries that make this member the only member. `start` is the checkpoint
 /// that `replay` continues.

@@ -7,19 +7,17 @@
 //! member/wal/                        the WAL, replayed from the database's applied index
 //! ```
 //!
-//! `base` decides when to import. The import does not modify etcd's database.
+//! `plan` decides when to import. The import does not modify etcd's database.
 //!
 //! Invariant: nothing is written until the database, the membership and the WAL are verified to be
 //! consistent.
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use quoin_bbolt::Origin;
 use quoin_raft::{Entry, Index, SnapshotMeta, Term};
 use quoin_store::{
-    Checkpoint, CheckpointError, ClusterReplay, DbImport, Fatal, ImportError, LoadedStore, SnapFile,
+    CheckpointError, ClusterReplay, DbImport, Fatal, ImportError, LoadedStore, SnapFile,
 };
 use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{Wal, WalError};
@@ -27,7 +25,6 @@ use thiserror::Error;
 
 use crate::DataDir;
 use crate::convert::data_of;
-use crate::files::{create_durably, keep};
 
 /// Maximum size of a `.snap` file, which holds the membership and the v2 keys.
 const SNAP_FILE_BYTES_MAX: u64 = 1 << 30;
@@ -111,63 +108,27 @@ pub enum TakeoverError {
     Members(#[from] Fatal),
 }
 
-/// Imports etcd's database, if there is one and no checkpoint exists yet. The checkpoint directory
-/// must exist.
-///
-/// # Errors
-/// See `TakeoverError`. etcd's files are unchanged on failure.
-pub fn import(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Option<Imported>, TakeoverError> {
-    let (fs, database) = (fs.as_ref(), dir.snap().join("db"));
-    if !Checkpoint::list(fs, &dir.store())?.is_empty()
-        || !fs.exists(&database).map_err(io_error("look for", &database))?
-        || matches!(Origin::read(fs, &database), Ok(Origin::Marker | Origin::Copy(_)))
-    {
-        return Ok(None);
-    }
-    let takeover = Takeover { fs, dir, database };
-    takeover.load()?.map(|(path, loaded)| takeover.write(path, loaded)).transpose()
-}
-
-/// Imports the database of an etcd that ran after the newest checkpoint was written. The old store
-/// directory is renamed and kept.
-///
-/// # Errors
-/// See `TakeoverError`.
-pub(crate) fn reimport(
-    fs: &Arc<dyn FileSystem>,
+/// Validates etcd's database against the WAL, and returns the state that the WAL continues with the
+/// path of its file. Returns `None` if the database is empty, in which case the WAL holds all the
+/// data.
+pub(crate) fn match_log(
+    fs: &dyn FileSystem,
     dir: &DataDir,
-) -> Result<Option<Imported>, TakeoverError> {
-    let (fs, store) = (fs.as_ref(), dir.store());
-    let takeover = Takeover { fs, dir, database: dir.snap().join("db") };
-    let Some((path, loaded)) = takeover.load()? else { return Ok(None) };
-    // After a crash from here on, the next startup performs an ordinary first import.
-    keep(fs, &store, &store).map_err(io_error("rename", &store))?;
-    create_durably(fs, &store).map_err(io_error("create", &store))?;
-    takeover.write(path, loaded).map(Some)
+    import: DbImport,
+) -> Result<Option<(PathBuf, LoadedStore)>, TakeoverError> {
+    Takeover { fs, dir }.load(import)
 }
 
 /// An import of one etcd data directory.
 struct Takeover<'a> {
     fs: &'a dyn FileSystem,
     dir: &'a DataDir,
-    database: PathBuf,
 }
 
 impl Takeover<'_> {
-    /// Writes the checkpoint. etcd's files are not read again once it is durable, so all validation
-    /// must come first.
-    fn write(&self, database: PathBuf, mut loaded: LoadedStore) -> Result<Imported, TakeoverError> {
-        let (index, revision) = (loaded.index, loaded.store.view().revision());
-        loaded.store.checkpoint(loaded.conf).write(self.fs, &self.dir.store())?;
-        Ok(Imported { database, index, revision })
-    }
-
-    /// Loads the database and validates it against the WAL. Returns `None` if the database is
-    /// empty, in which case the WAL holds all the data.
-    fn load(&self) -> Result<Option<(PathBuf, LoadedStore)>, TakeoverError> {
+    fn load(&self, mut import: DbImport) -> Result<Option<(PathBuf, LoadedStore)>, TakeoverError> {
         let wal = self.dir.wal();
-        let mut path = self.database.clone();
-        let mut import = DbImport::read(self.fs, &path)?;
+        let mut path = self.dir.database();
         if !Wal::exists(self.fs, &wal)? {
             // etcd creates its database before its WAL, so a very early crash leaves an empty
             // database and no WAL.

@@ -51,22 +51,30 @@ impl Marker {
         Self::NoSpace,
     ];
 
+    /// Returns the marker's file name.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::LogBegun => "log-begun",
+            Self::Corrupt => "damage",
+            Self::Rebuild => "rebuild",
+            Self::RebuildDone => "rebuild.done",
+            Self::RebuildKeep => "rebuild.keep",
+            Self::Rebuilt => "rebuilt",
+            Self::Forced => "forced",
+            Self::InitialAuth => "initial-auth-pending",
+            Self::Newcomer => "newcomer",
+            Self::Removed => "removed",
+            Self::NoSpace => "nospace",
+        }
+    }
+
     /// Returns the marker's path. A marker in the store directory is quarantined with it.
     #[must_use]
     pub fn path(self, dir: &DataDir) -> PathBuf {
-        let store = dir.store();
-        match self {
-            Self::LogBegun => store.join("log-begun"),
-            Self::Corrupt => store.join("damage"),
-            Self::Rebuild => store.with_file_name("rebuild"),
-            Self::RebuildDone => store.with_file_name("rebuild.done"),
-            Self::RebuildKeep => store.with_file_name("rebuild.keep"),
-            Self::Rebuilt => store.with_file_name("rebuilt"),
-            Self::Forced => store.with_file_name("forced"),
-            Self::InitialAuth => store.with_file_name("initial-auth-pending"),
-            Self::Newcomer => store.with_file_name("newcomer"),
-            Self::Removed => store.with_file_name("removed"),
-            Self::NoSpace => store.with_file_name("nospace"),
+        match matches!(self, Self::LogBegun | Self::Corrupt) {
+            true => dir.store().join(self.name()),
+            false => dir.store().with_file_name(self.name()),
         }
     }
 

@@ -31,7 +31,7 @@
 //! Before starting a rebuild, the caller must verify that the cluster has a quorum without this
 //! member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -41,11 +41,11 @@ use quoin_vfs::FileSystem;
 use quoin_wal::{Wal, WalError, WalMetadata};
 use thiserror::Error;
 
-use crate::DataDir;
 use crate::files::{
-    checked, keep, read_text, remove_file, sync_parent, touch, with_checksum, with_suffix,
-    write_text,
+    checked, keep, read_text, remove_file, sync_parent, with_checksum, with_suffix, write_text,
 };
+use crate::inventory::Phase;
+use crate::{DataDir, Marker};
 
 /// Suffix of the corruption reason when the files are intact but disagree with each other or with
 /// the other members. [`finish`] then keeps the files, because it may be the majority that lost
@@ -143,7 +143,7 @@ impl Rebuild {
     /// # Errors
     /// Fails on an I/O error, or if no file identifies the member.
     pub fn read(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Self>, RebuildError> {
-        let path = marker_path(dir);
+        let path = Marker::Rebuild.path(dir);
         let failed = |source| RebuildError::Io { path: path.clone(), source };
         let bytes = read_text(fs, &path).map_err(failed)?;
         if let Some(marker) = bytes.as_deref().and_then(Self::decode) {
@@ -172,7 +172,7 @@ impl Rebuild {
     pub fn start(&self, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
         // A process running on these files would keep using them after the move.
         let _lock = Wal::lock(fs, &dir.wal())?;
-        let path = marker_path(dir);
+        let path = Marker::Rebuild.path(dir);
         let is_rebuilding = fs.exists(&path).map_err(|source| failed(&path, source))?;
         if is_rebuilding {
             // Corruption occurred during a refill. The original files are already quarantined, so
@@ -186,6 +186,21 @@ impl Rebuild {
         // Directories of unknown origin may already have the quarantine names. Preserve them.
         keep_quarantined(fs, dir)?;
         self.write_marker(fs, &path).map_err(|source| failed(&path, source))?;
+        quarantine(fs, dir)
+    }
+
+    /// Completes a start of this rebuild that a crash interrupted.
+    pub(crate) fn resume(&self, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
+        clean_up(fs, dir)?;
+        let marker = Marker::Rebuild.path(dir);
+        if !fs.exists(&marker).map_err(|source| failed(&marker, source))? {
+            self.write_marker(fs, &marker).map_err(|source| failed(&marker, source))?;
+        }
+        // Write this before the refill completes, because completion may be detected only after
+        // another restart.
+        Marker::Rebuilt
+            .set(fs, dir)
+            .map_err(|source| failed(&Marker::Rebuilt.path(dir), source))?;
         quarantine(fs, dir)
     }
 
@@ -249,38 +264,44 @@ pub(crate) fn read_members(
     Some((list.metadata, members))
 }
 
-/// Completes a quarantine or a post-rebuild cleanup that a crash interrupted. Returns the rebuild
-/// in progress, if any.
-pub(crate) fn resume(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuild>, RebuildError> {
-    clean_up(fs, dir)?;
-    let Some(rebuild) = Rebuild::read(fs, dir)? else { return Ok(None) };
-    let marker = marker_path(dir);
-    if !fs.exists(&marker).map_err(|source| failed(&marker, source))? {
-        rebuild.write_marker(fs, &marker).map_err(|source| failed(&marker, source))?;
-    }
-    // Write this before the refill completes, because completion may be detected only after another
-    // restart.
-    touch(fs, &alarm_path(dir)).map_err(|source| failed(&alarm_path(dir), source))?;
-    quarantine(fs, dir)?;
-    // A crash during the restart of a rebuild can leave checkpoints without a WAL.
-    if !Wal::exists(fs, &dir.wal())? {
-        discard(fs, &dir.store()).map_err(|source| failed(&dir.store(), source))?;
-    }
-    Ok(Some(rebuild))
+/// Returns the phase of a member that has `markers` and was not removed.
+pub(crate) fn phase(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    markers: &BTreeSet<Marker>,
+) -> Result<Phase, RebuildError> {
+    let count = |suffix| {
+        let paths = directories(dir).map(|path| with_suffix(&path, suffix));
+        let exists = |path: &PathBuf| fs.exists(path).map_err(|source| failed(path, source));
+        paths.iter().map(|path| exists(path).map(usize::from)).sum::<Result<usize, _>>()
+    };
+    let has_leftovers = markers.contains(&Marker::RebuildDone)
+        || markers.contains(&Marker::RebuildKeep)
+        || count(REMOVED)? > 0;
+    let Some(rebuild) = Rebuild::read(fs, dir)? else {
+        return Ok(if has_leftovers { Phase::CleaningUp } else { Phase::Normal });
+    };
+
+    let is_quarantined = markers.contains(&Marker::Rebuild)
+        && markers.contains(&Marker::Rebuilt)
+        && count(QUARANTINED)? == directories(dir).len();
+    Ok(match is_quarantined && !has_leftovers {
+        true => Phase::Refilling(rebuild),
+        false => Phase::Quarantining(rebuild),
+    })
 }
 
 /// Returns true if a rebuild is unfinished although its marker is missing. An operator might use
 /// one of these names by chance, so three of the four paths that a rebuild creates must exist.
 fn is_marker_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
-    let mut signs = usize::from(fs.exists(&alarm_path(dir))?);
+    let mut signs = usize::from(fs.exists(&Marker::Rebuilt.path(dir))?);
     for path in directories(dir) {
         signs += usize::from(fs.exists(&quarantine_path(&path))?);
     }
     if signs < 3 {
         return Ok(false);
     }
-    let marker = marker_path(dir);
-    Ok(!fs.exists(&with_suffix(&marker, DONE))? && !fs.exists(&with_suffix(&marker, KEEP))?)
+    Ok(!Marker::RebuildDone.is_set(fs, dir)? && !Marker::RebuildKeep.is_set(fs, dir)?)
 }
 
 /// Marks the rebuild as complete, then deletes or keeps the quarantined files.
@@ -288,11 +309,11 @@ fn is_marker_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
 /// # Errors
 /// Fails on an I/O error. The next startup retries.
 pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
-    let path = marker_path(dir);
-    let outcome = with_suffix(&path, if is_superseded(fs, dir) { DONE } else { KEEP });
+    let path = Marker::Rebuild.path(dir);
+    let outcome = if is_superseded(fs, dir) { Marker::RebuildDone } else { Marker::RebuildKeep };
     // Durably rename the marker first. While it exists, startup would quarantine the current files
     // once the old ones are gone.
-    let renamed = fs.rename(&path, &outcome).and_then(|()| sync_parent(fs, &path));
+    let renamed = fs.rename(&path, &outcome.path(dir)).and_then(|()| sync_parent(fs, &path));
     renamed.map_err(|source| failed(&path, source))?;
     clean_up(fs, dir)
 }
@@ -301,7 +322,7 @@ pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
 pub(crate) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     clean_up(fs, dir)?;
     keep_quarantined(fs, dir)?;
-    let markers = [alarm_path(dir), marker_path(dir)];
+    let markers = [Marker::Rebuilt.path(dir), Marker::Rebuild.path(dir)];
     markers.iter().try_for_each(|path| remove_file(fs, path).map_err(|source| failed(path, source)))
 }
 
@@ -309,7 +330,7 @@ pub(crate) fn abandon(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildE
 /// log reaches their commit index.
 fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     let store = quarantine_path(&dir.store());
-    let Ok(reason) = read_text(fs, &store.join(CORRUPTION_MARKER)) else { return false };
+    let Ok(reason) = read_text(fs, &store.join(Marker::Corrupt.name())) else { return false };
     let checkpoints = Checkpoint::list(fs, &store).unwrap_or_default();
     let applied = checkpoints.last().map_or(Index::ZERO, |id| Index(id.index));
     let committed =
@@ -318,31 +339,12 @@ fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
         && committed <= quoin_wal::summarize_corrupt_log(fs, &dir.wal()).last
 }
 
-/// Returns true if an alarm raised for this member before its rebuild may still be active. Only
-/// this member clears that alarm.
-#[must_use]
-pub fn may_have_alarm(fs: &dyn FileSystem, dir: &DataDir) -> bool {
-    fs.exists(&alarm_path(dir)).unwrap_or(false)
-}
-
-/// Records that no alarm from before the rebuild is active anymore.
-///
-/// # Errors
-/// Fails on an I/O error.
-pub fn clear_alarm_marker(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
-    remove_file(fs, &alarm_path(dir))
-}
-
-fn alarm_path(dir: &DataDir) -> PathBuf {
-    dir.store().with_file_name("rebuilt")
-}
-
 /// Writes the corruption marker, so that the next startup rebuilds this member.
 ///
 /// # Errors
 /// Fails on an I/O error.
 pub fn mark_corrupt(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Result<(), RebuildError> {
-    let path = dir.store().join(CORRUPTION_MARKER);
+    let path = Marker::Corrupt.path(dir);
     let written = || {
         let file = fs.create(&path)?;
         file.write_at(reason.as_bytes(), 0)?;
@@ -352,28 +354,20 @@ pub fn mark_corrupt(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Result<
     written().map_err(|source| failed(&path, source))
 }
 
-/// Returns the path and text of the corruption marker, if it exists.
+/// Returns the text of the corruption marker, if it exists.
 pub(crate) fn read_corruption_marker(
     fs: &dyn FileSystem,
     dir: &DataDir,
-) -> Result<Option<(PathBuf, String)>, RebuildError> {
-    let path = dir.store().join(CORRUPTION_MARKER);
+) -> Result<Option<String>, RebuildError> {
+    let path = Marker::Corrupt.path(dir);
     let bytes = read_text(fs, &path).map_err(|source| failed(&path, source))?;
-    Ok(bytes.map(|bytes| (path, String::from_utf8_lossy(&bytes).into_owned())))
+    Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-/// Suffixes that [`finish`] appends to the name of the rebuild marker.
-const DONE: &str = ".done";
-const KEEP: &str = ".keep";
 /// Name of the member list in the checkpoint directory.
 const MEMBERS: &str = "members";
-/// Name of the corruption marker. It is in the checkpoint directory, so it is quarantined with the
-/// checkpoints.
-const CORRUPTION_MARKER: &str = "damage";
-
-pub(crate) fn marker_path(dir: &DataDir) -> PathBuf {
-    dir.store().with_file_name("rebuild")
-}
+/// Suffix of a quarantined directory.
+const QUARANTINED: &str = ".damaged";
 
 fn failed(path: &Path, source: io::Error) -> RebuildError {
     RebuildError::Io { path: path.to_owned(), source }
@@ -384,7 +378,7 @@ fn directories(dir: &DataDir) -> [PathBuf; 3] {
 }
 
 fn quarantine_path(path: &Path) -> PathBuf {
-    with_suffix(path, ".damaged")
+    with_suffix(path, QUARANTINED)
 }
 
 /// Moves each directory to its `.damaged` name, unless that name already exists.
@@ -410,29 +404,23 @@ fn quarantine(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
 }
 
 /// Deletes or keeps the quarantined directories, if [`finish`] has recorded a decision.
-fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
-    let [done, kept] = [DONE, KEEP].map(|ending| with_suffix(&marker_path(dir), ending));
+pub(crate) fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
+    let [done, kept] = [Marker::RebuildDone, Marker::RebuildKeep].map(|marker| marker.path(dir));
     let exists = |path: &Path| fs.exists(path).map_err(|source| failed(path, source));
     // A new rebuild marker overrides an earlier decision.
-    if !exists(&marker_path(dir))? {
+    if !exists(&Marker::Rebuild.path(dir))? {
         if exists(&kept)? {
             keep_quarantined(fs, dir)?;
         } else if exists(&done)? {
             for name in directories(dir) {
                 let path = quarantine_path(&name);
-                let removed = match remove_directory(fs, &path) {
-                    // A member creates no subdirectories, so this one belongs to the operator.
-                    Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
-                        keep(fs, &path, &name)
-                    }
-                    other => other.and_then(|()| sync_parent(fs, &path)),
-                };
-                removed.map_err(|source| failed(&path, source))?;
+                remove_directory(fs, &path, &name).map_err(|source| failed(&path, source))?;
             }
         }
     }
-    for path in directories(dir).map(|path| with_suffix(&path, REMOVED)) {
-        remove_directory(fs, &path).map_err(|source| failed(&path, source))?;
+    for name in directories(dir) {
+        let path = with_suffix(&name, REMOVED);
+        remove_directory(fs, &path, &name).map_err(|source| failed(&path, source))?;
     }
     [done, kept].iter().try_for_each(|path| remove_file(fs, path).map_err(|why| failed(path, why)))
 }
@@ -451,24 +439,66 @@ fn keep_quarantined(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildErr
 const REMOVED: &str = ".removed";
 
 /// Deletes a directory atomically with respect to crashes, by renaming it first.
-fn discard(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+pub(crate) fn discard(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     let removed = with_suffix(path, REMOVED);
-    remove_directory(fs, &removed)?;
+    remove_directory(fs, &removed, path)?;
     if fs.exists(path)? {
         fs.rename(path, &removed)?;
         sync_parent(fs, &removed)?;
     }
-    remove_directory(fs, &removed)
+    remove_directory(fs, &removed, path)
 }
 
-fn remove_directory(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+/// Durably deletes the member's own files in `path`, and then the directory. If it has others, they
+/// belong to the operator, and the directory becomes `<name>.kept-<n>`.
+fn remove_directory(fs: &dyn FileSystem, path: &Path, name: &Path) -> io::Result<()> {
     if !fs.exists(path)? {
         return Ok(());
     }
     // A store directory has a subdirectory if the member stopped during a state transfer.
     quoin_store::TransferReceiver::remove_unfinished(fs, path);
-    for name in fs.list(path)? {
-        fs.remove(&path.join(name))?;
+    let (own, others): (Vec<_>, Vec<_>) =
+        fs.list(path)?.into_iter().partition(|it| is_own_file(it));
+    for file in own {
+        fs.remove(&path.join(file))?;
     }
-    fs.remove(path)
+
+    if !others.is_empty() {
+        return keep(fs, path, name);
+    }
+    fs.remove(path)?;
+    sync_parent(fs, path)
+}
+
+/// Returns whether quoin or etcd writes a file with this name in one of a member's directories.
+fn is_own_file(name: &str) -> bool {
+    /// `#` matches 16 hexadecimal digits.
+    const PATTERNS: [&str; 20] = [
+        "#-#.wal",
+        "synced",
+        "spare",
+        "next",
+        "first",
+        "0",
+        "1",
+        "checkpoint-#",
+        "segment-#",
+        "values-#",
+        "keys-#",
+        "lineage-#",
+        "received-#-#",
+        "database-received",
+        "times",
+        MEMBERS,
+        "log-begun",
+        "damage",
+        "#-#.snap",
+        "#.snap.db",
+    ];
+    let is_number = |part: &str| part.len() == 16 && part.bytes().all(|it| it.is_ascii_hexdigit());
+    let numbers = name.split(['-', '.']).filter(|part| is_number(part));
+    let pattern = numbers.fold(name.to_owned(), |pattern, number| pattern.replacen(number, "#", 1));
+    name == "db"
+        || name.starts_with("db.tmp")
+        || PATTERNS.contains(&pattern.trim_end_matches(".tmp"))
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quoin_datadir::plan::TornCopy;
 use quoin_datadir::{
     Bootstrap, Budget, DataDir, Imported, Opened, OtherMembers, Rebuild, RecoverError,
     RecoveredSnapshots, etcd_db, rebuild,
@@ -33,6 +34,8 @@ pub struct Recovered<C: ClientWaiters> {
     /// The commit index before `--force-new-cluster` removed the other members, if this startup did
     /// so.
     pub forced_from: Option<Index>,
+    /// The missing entries, if `--force-new-cluster` accepted a torn copy.
+    pub torn: Option<TornCopy>,
     /// The rebuild in progress, if the member is recovering its log from its peers.
     pub rebuild: Option<Rebuild>,
 }
@@ -74,6 +77,7 @@ pub fn recover_with<C: ClientWaiters>(
         imported,
         received,
         forced_from,
+        torn,
         mut rebuild,
     } = quoin_datadir::open(fs, dir, wal_options, bootstrap, others)?;
 
@@ -103,6 +107,7 @@ pub fn recover_with<C: ClientWaiters>(
         imported,
         received,
         forced_from,
+        torn,
         rebuild,
     })
 }

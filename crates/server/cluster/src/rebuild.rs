@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_datadir::rebuild::clear_alarm_marker;
+use quoin_datadir::Marker;
 use quoin_log as log;
 use quoin_node::raft::NodeId;
 use quoin_node::wal::WalMetadata;
@@ -185,7 +185,7 @@ async fn clear_rebuild_alarm(peers: &Peers) -> bool {
     if has_alarm(member, member.id) && !clear_alarm(member, member.id).await {
         return false;
     }
-    if let Err(error) = clear_alarm_marker(fs.as_ref(), dir) {
+    if let Err(error) = Marker::Rebuilt.clear(fs.as_ref(), dir) {
         log::warn!("failed to remove the rebuild marker", "error" => error.to_string());
     }
     true

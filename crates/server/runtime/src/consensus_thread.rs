@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_datadir::budget::{Pressure, Writer};
-use quoin_datadir::rebuild;
+use quoin_datadir::Marker;
 use quoin_log as log;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
@@ -137,7 +137,7 @@ pub fn start(
     };
     let log = spawn("log", move || log.run())?;
     let was_rebuilt =
-        rebuild::may_have_alarm(disk.budget.fs(Writer::Store).as_ref(), disk.budget.dir());
+        Marker::Rebuilt.is_set(disk.budget.fs(Writer::Store).as_ref(), disk.budget.dir()).unwrap_or(false);
     if was_rebuilt && !node.raft().is_refilling() {
         // The member stopped after its rebuild completed but before its alarm was cleared.
         deps.member.corruption.set_rebuilt();

@@ -8,7 +8,7 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_bbolt::Stamp;
 use quoin_datadir::{
-    Bootstrap, MismatchError, OtherMembers, RecoverError, forced_path, kept_directories, lineage,
+    Bootstrap, MismatchError, OtherMembers, RecoverError, Marker, kept_directories, lineage,
     newest_state, restored,
 };
 use quoin_raft::{Entry, EntryKind, HardState, NodeId};
@@ -404,7 +404,7 @@ fn force_new_cluster_takes_effect_once() {
     // The flag may also be set on the very first startup.
     assert_eq!(members(OtherMembers::Removed, Some(2)), 1);
     assert_eq!(members(OtherMembers::Removed, None), 2);
-    fs.remove(&forced_path(&dir())).unwrap();
+    fs.remove(&Marker::Forced.path(&dir())).unwrap();
     assert_eq!(members(OtherMembers::Removed, Some(3)), 1);
     assert_eq!(members(OtherMembers::Removed, None), 2);
     assert_eq!(members(OtherMembers::Kept, None), 2);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::raftpb;
-use quoin_datadir::{Bootstrap, OtherMembers, TakeoverError, import};
+use quoin_datadir::{Bootstrap, Imported, OtherMembers, RecoverError, TakeoverError};
 use quoin_node::recover::{Recovered, recover, recover_with};
 use quoin_raft::{ConfState, Entry, EntryKind, Index, NodeId, SnapshotMeta};
 use quoin_store::{Checkpoint, EntryData, Member, MemberChange, SnapFile, Store, StoredConfState};
@@ -14,6 +14,15 @@ use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use quoin_wal::Wal;
 
 use crate::fixtures::*;
+
+/// Opens the directory, and returns what that imported.
+fn import(
+    fs: &Arc<dyn FileSystem>,
+    dir: &quoin_datadir::DataDir,
+) -> Result<Option<Imported>, RecoverError> {
+    let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
+    Ok(quoin_datadir::open(fs, dir, &OPTIONS, &bootstrap, OtherMembers::Kept)?.imported)
+}
 
 fn add_snapshot_record(fs: &Arc<dyn FileSystem>, index: u64) {
     let (mut wal, _) = Wal::open(Arc::clone(fs), &dir().wal(), None, &OPTIONS).unwrap();
@@ -195,7 +204,13 @@ fn imports_received_snapshot_database() {
     write_database(fs.as_ref(), &database(), &store_at(&entries, 5));
     add_snapshot_record(&fs, 15);
     let refused = import(&fs, &dir()).unwrap_err();
-    assert!(matches!(refused, TakeoverError::Behind { index: 5, needed: 15, .. }), "{refused}");
+    assert!(
+        matches!(
+            refused,
+            RecoverError::Takeover(TakeoverError::Behind { index: 5, needed: 15, .. })
+        ),
+        "{refused}"
+    );
     let received = dir().snap().join("000000000000000f.snap.db");
     write_database(fs.as_ref(), &received, &store_at(&entries, 15));
     check_imported(&fs, &store_at(&entries, 15));
@@ -203,11 +218,14 @@ fn imports_received_snapshot_database() {
 
 #[test]
 fn empty_database_is_not_imported() {
-    let fs = fs();
-    write_database(fs.as_ref(), &database(), &Store::new());
-    assert_eq!(import(&fs, &dir()).unwrap(), None);
-    write_log(&fs, &entries(None, 3), 3);
-    assert_eq!(import(&fs, &dir()).unwrap(), None);
+    for has_log in [false, true] {
+        let fs = fs();
+        write_database(fs.as_ref(), &database(), &Store::new());
+        if has_log {
+            write_log(&fs, &entries(None, 3), 3);
+        }
+        assert_eq!(import(&fs, &dir()).unwrap(), None);
+    }
 }
 
 #[test]
@@ -215,10 +233,13 @@ fn inconsistent_files_are_rejected() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     write_database(fs.as_ref(), &database(), &store_at(&entries, 15));
     let refused = import(&fs, &dir()).unwrap_err();
-    assert!(matches!(refused, TakeoverError::NoLog { .. }), "{refused}");
+    assert!(matches!(refused, RecoverError::Takeover(TakeoverError::NoLog { .. })), "{refused}");
     write_log(&fs, &entries[..10], 10);
     let refused = import(&fs, &dir()).unwrap_err();
-    assert!(matches!(refused, TakeoverError::OutsideLog { index: 15, .. }), "{refused}");
+    assert!(
+        matches!(refused, RecoverError::Takeover(TakeoverError::OutsideLog { index: 15, .. })),
+        "{refused}"
+    );
     write(fs.as_ref(), &database(), b"not a database");
     let refused = import(&fs, &dir()).unwrap_err();
     assert!(refused.to_string().contains("\"/d/member/snap/db\" is not a bbolt file"), "{refused}");
@@ -301,7 +322,8 @@ fn check_interrupted_import(value_bytes: usize, cuts_min: u64) {
             assert!(again.is_some() || !after.list(&dir().store()).unwrap().is_empty());
             let loaded = Checkpoint::load_newest(after.as_ref(), &dir().store()).unwrap().unwrap();
             check_same(&loaded.store.view(), &expected.view());
-            let names = after.list(&dir().store()).unwrap();
+            let mut names = after.list(&dir().store()).unwrap();
+            names.retain(|name| name.starts_with("checkpoint-") || name.starts_with("segment-"));
             assert_eq!(
                 names.len(),
                 1 + loaded.store.segments().files,
@@ -322,12 +344,11 @@ fn unrecorded_checkpoint_is_recorded_after_a_restart() {
     write_log(&fs, &entries, 8);
     let mut store = store_at(&entries, 6);
     let checkpoint = store.checkpoint(store.view().conf());
-    let options = quoin_store::WriteOptions::default();
-    quoin_datadir::write_checkpoint(fs.as_ref(), &dir(), &checkpoint, &options, &mut |_| ())
-        .unwrap();
+    let write = quoin_store::WriteOptions::default();
+    quoin_datadir::write_checkpoint(fs.as_ref(), &dir(), &checkpoint, &write, &mut |_| ()).unwrap();
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
     for expected in [Some(Index(6)), None] {
-        let recovered = recover::<()>(&fs, &dir(), &OPTIONS, options, &bootstrap);
+        let recovered = recover::<()>(&fs, &dir(), &OPTIONS, options(), &bootstrap);
         let Recovered { mut node, mut wal, .. } = recovered.unwrap();
         assert!(fs.exists(&dir().snap().join(SnapFile::name(6, TERM.0))).unwrap());
         assert_eq!(node.prepare_stop(), expected.is_none());

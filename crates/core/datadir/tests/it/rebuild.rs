@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoin_datadir::rebuild::*;
-use quoin_datadir::{Bootstrap, OtherMembers, RecoverError, kept_directories};
+use quoin_datadir::{Bootstrap, Marker, OtherMembers, RecoverError, kept_directories};
 use quoin_raft::{Index, NodeId, Term};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use quoin_wal::WalMetadata;
@@ -157,9 +157,9 @@ fn crash_leaves_original_or_empty_member() {
                 assert_eq!(names, ["rebuilt", "store", "wal"]);
                 // The pending alarm marker survives a crash.
                 let fs = fs.crash(CrashMode::Subset { seed });
-                assert!(may_have_alarm(&fs, &dir()));
-                clear_alarm_marker(&fs, &dir()).unwrap();
-                assert!(!may_have_alarm(&fs, &dir()));
+                assert!(Marker::Rebuilt.is_set(&fs, &dir()).unwrap());
+                Marker::Rebuilt.clear(&fs, &dir()).unwrap();
+                assert!(!Marker::Rebuilt.is_set(&fs, &dir()).unwrap());
             }
         }
         if completed {
@@ -283,6 +283,32 @@ fn operator_subdirectory_is_kept_and_does_not_block_startup() {
     finish(&fs, &dir()).unwrap();
     assert!(start(&fs).unwrap().rebuild.is_none());
     assert!(fs.exists(&kept_directories(&fs, &dir())[0].join("old/copy")).unwrap());
+}
+
+#[test]
+fn operator_file_survives_a_rebuild_without_the_files_next_to_it() {
+    let fs = prepared();
+    fs.create_dir_all(&dir().snap()).unwrap();
+    for name in ["db", "db.bak", "0000000000000002-0000000000000008.snap"] {
+        fs.create(&dir().snap().join(name)).unwrap();
+    }
+    rebuild().start(&fs, &dir()).unwrap();
+    refill(&fs, ENTRIES);
+    finish(&fs, &dir()).unwrap();
+
+    let kept = kept_directories(&fs, &dir());
+    assert_eq!(kept, [Path::new("/d/member/snap.kept-1")]);
+    assert_eq!(fs.list(&kept[0]).unwrap(), ["db.bak"]);
+}
+
+/// The directories hold only what the leader has sent so far.
+#[test]
+fn partial_files_of_a_rebuild_are_not_exported() {
+    let fs = prepared();
+    rebuild().start(&fs, &dir()).unwrap();
+    refill(&fs, 3);
+    let refused = quoin_datadir::newest_state(&(Arc::new(fs) as Arc<dyn FileSystem>), &dir());
+    assert!(matches!(refused, Err(RecoverError::RebuildInProgress { .. })));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quoin_datadir::export::export;
 use quoin_datadir::restored::{write_log, write_store};
-use quoin_datadir::{etcd_db, forced_path};
+use quoin_datadir::{Marker, etcd_db};
 use quoin_raft::{Index, NodeId};
 use quoin_store::{DEFAULT_MAX_LEARNERS, Member, MemberChange};
 use quoin_vfs::{FileSystem, MemFs};
@@ -183,7 +183,7 @@ impl OperatorRun {
         self.machines.retain(|other, _| *other == id);
         let stopped = &mut self.machine(id).stopped;
         stopped.has_force_flag = true;
-        stopped.files = stopped.files.filter(|path| path != forced_path(&data_dir()));
+        stopped.files = stopped.files.filter(|path| path != Marker::Forced.path(&data_dir()));
         let commit = stopped.promises.commit;
         self.histories.fork(self.histories.current_number(), commit)?;
         self.start(id)?;

@@ -4,7 +4,7 @@
 //! cluster with such a member, so the operator restores its files before it contacts its peers.
 
 use quoin_datadir::rebuild::{Rebuild, SurvivingState};
-use quoin_datadir::{RecoverError, forced_path};
+use quoin_datadir::{Marker, RecoverError};
 use quoin_raft::NodeId;
 
 use super::files::{DirectoryImage, EditKind};
@@ -111,7 +111,8 @@ impl OperatorRun {
         let stopped = &mut self.machine(id).stopped;
         stopped.files = edited.clone();
         // Deleting this file with the flag set is the documented way to force a cluster again.
-        stopped.has_force_flag &= edited.contents().any(|it| *it.0 == forced_path(&data_dir()));
+        stopped.has_force_flag &=
+            edited.contents().any(|it| *it.0 == Marker::Forced.path(&data_dir()));
         let mut started = match self.recover(id) {
             Ok(started) => started,
             Err(error) => {

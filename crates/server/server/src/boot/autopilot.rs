@@ -3,8 +3,7 @@
 
 use quoin_cluster::autopilot::NewcomerRounds;
 use quoin_config::Config;
-use quoin_datadir::autopilot::{is_marked_removed, mark_removed, set_aside_if_removed};
-use quoin_datadir::{Bootstrap, DataDir};
+use quoin_datadir::{Bootstrap, DataDir, Marker, set_aside_if_removed};
 use quoin_log as log;
 use quoin_peer::serve_starting;
 use quoin_runtime::{Halted, restart_member};
@@ -45,7 +44,7 @@ pub(super) fn rejoin(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> Res
             "this member was removed and cannot rejoin, because {obstacle}; empty its directories"
         )));
     }
-    mark_removed(fs, dir)?;
+    Marker::Removed.set(fs, dir)?;
     let Halted = restart_member("rejoin the cluster, which has removed it");
     Ok(())
 }
@@ -56,13 +55,7 @@ pub(super) fn set_aside(
     fs: &dyn FileSystem,
     dir: &DataDir,
 ) -> Result<(), BootError> {
-    if config.autopilot_size == 0 && is_marked_removed(fs, dir)? {
-        // On an empty directory, the other flags could bootstrap a second cluster.
-        let reason = "this member was removed; restart it with --autopilot-size, or empty its data \
-                      directory and add it again";
-        return Err(BootError::Bootstrap(reason.to_owned()));
-    }
-    if set_aside_if_removed(fs, dir)? {
+    if set_aside_if_removed(fs, dir, config.autopilot_size > 0)? {
         log::warn!("moved the files of this removed member aside; rejoining as a new member");
     }
     Ok(())

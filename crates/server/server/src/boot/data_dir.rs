@@ -9,10 +9,10 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 
 use quoin_config::Config;
-use quoin_datadir::{DataDir, Rebuild, RecoverError};
+use quoin_datadir::inventory::Overview;
+use quoin_datadir::{DataDir, RecoverError};
 use quoin_gocompat::system_error;
 use quoin_log as log;
-use quoin_node::wal::Wal;
 use quoin_vfs::{FileSystem, OsFs};
 use rustix::fs::{Access, access};
 
@@ -39,10 +39,7 @@ pub(crate) fn holds_member(config: &Config) -> Result<bool, RecoverError> {
 }
 
 pub(super) fn holds_member_in(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
-    let has_log = Wal::exists(fs, &dir.wal())?;
-    // A member that is being rebuilt may briefly have no WAL, but it must not bootstrap as a new
-    // member.
-    Ok(Rebuild::read(fs, dir)?.is_some() || has_log)
+    Ok(Overview::read(fs, dir)?.has_run())
 }
 
 /// Returns whether a member has run with exactly these directories. A WAL in a separate `wal-dir`

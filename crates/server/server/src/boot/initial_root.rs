@@ -14,7 +14,7 @@
 //!   that a client added.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -24,6 +24,7 @@ use quoin_api::etcdserverpb::{
     InternalRaftRequest,
 };
 use quoin_config::{ClusterState, Config};
+use quoin_datadir::{DataDir, Marker};
 use quoin_gocompat::{read_file, system_error};
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
@@ -32,8 +33,6 @@ use quoin_vfs::FileSystem;
 
 use super::error::BootError;
 
-/// The name of the marker in the member directory. The file is empty.
-const MARKER: &str = "initial-auth-pending";
 const ROOT: &str = "root";
 /// The first 6 of the salt's 16 bytes, and the same bytes in bcrypt's base64.
 const SALT_PREFIX: [u8; 6] = [0x92, 0x99, 0x2f, 0xb6, 0xaa, 0xaf];
@@ -106,23 +105,18 @@ pub(super) fn update_marker(fs: &dyn FileSystem, config: &Config, has_run: bool)
     }
     // Autopilot adds members so quickly that they could serve before the founder has finished.
     if is_set && (needs_password(config) || config.autopilot_size > 0) {
-        fs.create(&marker(config))?.sync_all()?;
-        return fs.sync_dir(&config.member_dir());
+        return Marker::InitialAuth.set(fs, &data_dir(config));
     }
     remove_marker(fs, config)
 }
 
 /// Removes the marker, if there is one.
 pub(super) fn remove_marker(fs: &dyn FileSystem, config: &Config) -> io::Result<()> {
-    if !fs.exists(&marker(config))? {
-        return Ok(());
-    }
-    fs.remove(&marker(config))?;
-    fs.sync_dir(&config.member_dir())
+    Marker::InitialAuth.clear(fs, &data_dir(config))
 }
 
-fn marker(config: &Config) -> PathBuf {
-    config.member_dir().join(MARKER)
+fn data_dir(config: &Config) -> DataDir {
+    DataDir::new(Path::new(&config.data_dir))
 }
 
 /// Enables authentication if this member has the marker. Call this before admitting clients.
@@ -131,7 +125,7 @@ pub(super) async fn enable_auth(
     member: &NodeHandle,
     config: &Config,
 ) -> Result<(), BootError> {
-    if !fs.exists(&marker(config))? {
+    if !Marker::InitialAuth.is_set(fs, &data_dir(config))? {
         return Ok(());
     }
     let mut failure = String::new();

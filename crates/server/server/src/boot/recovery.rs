@@ -6,7 +6,9 @@ use std::time::Duration;
 use quoin_cluster::autopilot::stored_bootstrap;
 use quoin_config::{Config, Feature};
 use quoin_datadir::etcd_db::EtcdDb;
-use quoin_datadir::{DataDir, OtherMembers, check_no_log_lost};
+use quoin_datadir::inventory::Overview;
+use quoin_datadir::plan::check_blank;
+use quoin_datadir::{DataDir, OtherMembers};
 use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
 use quoin_log as log;
@@ -50,7 +52,7 @@ pub(super) fn recover_member(
     let fs = &storage.fs();
     if !initialized {
         // Check before contacting the peers, whose response would hide this cause.
-        check_no_log_lost(fs.as_ref(), dir)?;
+        check_blank(&Overview::read(fs.as_ref(), dir)?)?;
     }
     let prepared = match storage.is_on_disk() {
         true => data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap),
@@ -74,10 +76,10 @@ pub(super) fn recover_member(
     let is_forced = rebuild::is_forced(config, fs.as_ref(), dir);
     let recovered = match recover() {
         Err(error) if error.is_corruption() && is_forced => {
-            return Err(rebuild::unrepaired(config, error));
+            return Err(rebuild::unrepaired(config, error, fs.as_ref(), dir));
         }
         Err(error) if error.is_corruption() => {
-            rebuild::prepare(config, error, fs.as_ref(), dir, peer_listeners, runtime)?;
+            rebuild::prepare(config, error, storage, dir, peer_listeners, runtime)?;
             recover()?
         }
         other => other?,
@@ -127,6 +129,10 @@ fn log_recovery(recovered: &Recovered<RuntimeWaiters>) {
         log::info!("imported the existing etcd database",
             "path" => imported.database.display().to_string(),
             "index" => imported.index, "revision" => imported.revision);
+    }
+    if let Some(torn) = recovered.torn {
+        log::warn!("started from an incomplete copy of a data directory",
+            "lacks" => torn.to_string(), "last-index" => torn.kept.0);
     }
     if let Some(repair) = &recovered.repaired {
         log::warn!("cut off the unsynced end of the log",

@@ -21,7 +21,7 @@ use quoin_cli::flags::Flag;
 use quoin_cli::{output, progress};
 use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError};
 use quoin_datadir::export::ExportDirError;
-use quoin_datadir::{Bootstrap, DataDir, OtherMembers, forced_path};
+use quoin_datadir::{Bootstrap, DataDir, Marker, OtherMembers};
 use quoin_node::NodeOptions;
 use quoin_node::recover::recover_with;
 use quoin_vfs::FileSystem;
@@ -170,7 +170,7 @@ fn confirm() -> Result<(), Exit> {
 /// Removes the other members, as a start with `--force-new-cluster` does.
 fn force(fs: &Arc<dyn FileSystem>, dir: &DataDir, metadata: WalMetadata) -> Result<(), String> {
     // The marker of an earlier forced start would make recovery keep the other members.
-    let marker = forced_path(dir);
+    let marker = Marker::Forced.path(dir);
     match fs.remove(&marker) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         other => other.map_err(|error| failed("remove", &marker, &error))?,

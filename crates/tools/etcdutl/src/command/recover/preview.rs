@@ -3,9 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use quoin_datadir::autopilot::is_marked_removed;
 use quoin_datadir::export::ExportDirError;
-use quoin_datadir::{DataDir, Rebuild, RecoverError, data_of, newest_state};
+use quoin_datadir::{DataDir, Marker, data_of, newest_state};
 use quoin_gocompat::one_line;
 use quoin_store::{Member, Membership, Store};
 use quoin_vfs::FileSystem;
@@ -32,7 +31,8 @@ pub(super) struct RecoveryPreview {
 impl RecoveryPreview {
     /// Reads a stopped member. Fails if it cannot be recovered.
     pub(super) fn read(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, String> {
-        let is_marked = is_marked_removed(fs.as_ref(), dir).map_err(|error| error.to_string())?;
+        let is_marked =
+            Marker::Removed.is_set(fs.as_ref(), dir).map_err(|error| error.to_string())?;
         let preview = Self::replay(fs, dir).map_err(|error| with_salvage_hint(&error))?;
         if is_marked || preview.membership.is_removed(preview.metadata.node.0) {
             return Err("this member was removed from its cluster; recover another member, or \
@@ -46,11 +46,6 @@ impl RecoveryPreview {
     }
 
     fn replay(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, ExportDirError> {
-        if Rebuild::read(fs.as_ref(), dir).map_err(RecoverError::from)?.is_some() {
-            let (wal, store, snap) = (dir.wal(), dir.store(), dir.snap());
-            let note = store.with_file_name("rebuild");
-            return Err(RecoverError::RebuildInProgress { wal, store, snap, note }.into());
-        }
         let loaded = newest_state(fs, dir)?;
         let log = quoin_wal::read(fs.as_ref(), &dir.wal(), loaded.as_ref().map(|(_, meta)| meta))?;
         let mut store = loaded.map_or_else(Store::new, |(store, _)| store);
@@ -73,7 +68,7 @@ impl RecoveryPreview {
             uncommitted: uncommitted.len(),
             is_alone_when_committed,
             torn_bytes: log.repaired.map_or(0, |repair| repair.dropped_bytes),
-            is_marked_corrupt: fs.exists(&dir.store().join("damage")).unwrap_or(false),
+            is_marked_corrupt: Marker::Corrupt.is_set(fs.as_ref(), dir).unwrap_or(false),
         })
     }
 

@@ -3,7 +3,7 @@ use std::path::Path;
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
-use quoin_datadir::{autopilot, rebuild};
+use quoin_datadir::rebuild;
 use quoin_node::recover::recover;
 use quoin_raft::{Entry, EntryKind, HardState, Index, NodeId, Term};
 use quoin_store::{Member, MemberChange};
@@ -91,7 +91,7 @@ fn a_second_run_completes_an_interrupted_one() {
 #[test]
 fn the_marker_of_an_earlier_forced_start_is_no_obstacle() {
     let disk = stopped(1);
-    disk.create(&forced_path(&dir())).unwrap();
+    disk.create(&Marker::Forced.path(&dir())).unwrap();
     force(&shared(&disk), &dir(), metadata(1)).unwrap();
     assert_eq!(preview(&disk).membership.members().count(), 1);
 }
@@ -111,7 +111,7 @@ fn a_corruption_marker_is_reported_and_cleared() {
 fn a_removed_or_rebuilding_member_is_rejected() {
     let error = |disk: &MemFs| RecoveryPreview::read(&shared(disk), &dir()).err().unwrap();
     let disk = stopped(1);
-    autopilot::mark_removed(&disk, &dir()).unwrap();
+    Marker::Removed.set(&disk, &dir()).unwrap();
     assert!(error(&disk).contains("was removed from its cluster"));
     let disk = stopped(1);
     let rebuild = rebuild::Rebuild { metadata: metadata(1), term: Term(1), contacts: Vec::new() };
