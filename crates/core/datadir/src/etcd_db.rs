@@ -194,30 +194,19 @@ impl EtcdDb {
     /// Replaces the file with a marker.
     ///
     /// # Errors
-    /// Fails on an I/O error. If the disk is full and the file is missing, a zero-filled file is
-    /// still created.
+    /// Fails on an I/O error. If the disk stays full, the file consists of zeros instead.
     pub fn mark(&mut self, reason: MarkerReason) -> Result<(), EtcdDbError> {
         let marker = Origin::marker(reason.text());
-        match self.replace(|file, path| file.write_at(&marker, 0).map_err(failed(path))) {
+        let write = |file: &dyn File, path: &Path| file.write_at(&marker, 0).map_err(failed(path));
+        match self.replace(write) {
             Err(EtcdDbError::NoSpace) => {}
             other => return other,
         }
-        if !self.exists(&self.path())? {
-            // Installers need the file to exist. A sparse file uses no blocks, and bbolt rejects
-            // its zeros.
-            self.replace(|file, path| file.set_len(marker.len() as u64).map_err(failed(path)))?;
-            return Err(EtcdDbError::NoSpace);
-        }
-        // Overwriting in place needs no free blocks. Overwrite the meta pages before truncating, so
-        // a crash cannot leave a truncated database that looks valid.
-        let overwrite = || {
-            let file = self.fs.open(&self.path(), OpenMode::ReadWrite)?;
-            file.write_at(&marker, 0)?;
-            file.sync_data()?;
-            file.set_len(marker.len() as u64)?;
-            file.sync_all()
-        };
-        overwrite().map_err(failed(&self.path()))
+
+        // A sparse file uses no blocks, and bbolt rejects its zeros. It frees those of the old
+        // file, which is not truncated because a backup may be reading it or have a link to it.
+        self.replace(|file, path| file.set_len(marker.len() as u64).map_err(failed(path)))?;
+        self.replace(write)
     }
 
     fn replace(

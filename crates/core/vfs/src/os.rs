@@ -132,7 +132,7 @@ struct OsFile {
 impl OsFile {
     fn open(options: &fs::OpenOptions, path: &Path) -> io::Result<Box<dyn File>> {
         let file = options.open(path)?;
-        Ok(Box::new(Self { _in_use: InUse::register(&file, path)?, file }))
+        Ok(Box::new(Self { _in_use: InUse::register(&file)?, file }))
     }
 }
 

@@ -117,7 +117,7 @@ impl BackgroundSchedule {
     }
 }
 
-/// Frees the blocks of removed files in small steps, until the schedule is dropped.
+/// Frees the blocks of removed files one by one, until the schedule is dropped.
 pub(crate) fn reclaim(schedule: &Weak<BackgroundSchedule>) {
     let mut reclaimer = Reclaimer::start();
     while let Some(schedule) = schedule.upgrade() {

@@ -1,10 +1,10 @@
-//! Frees the blocks of large removed files a few at a time.
+//! Frees the blocks of large removed files one file at a time, on a background thread.
 //!
 //! The last close of a removed file frees all its blocks at once. On a file system that discards
-//! them, that blocks the device, and with it the WAL, for about a millisecond per megabyte.
-//! [`Reclaimer`] keeps such a file open and truncates it in steps instead.
+//! them, that takes about a millisecond per megabyte. [`Reclaimer`] keeps such a file open, so that
+//! the last close is its own.
 //!
-//! Invariant: a file is truncated only if it has no name left and no [`OsFs`](super::OsFs) handle.
+//! Invariant: a removed file is never changed, because another process may be copying it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,10 +14,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Bytes freed in one step. Files up to this size are freed at once.
-const STEP_BYTES: u64 = 1 << 20;
-/// The step grows by `STEP_BYTES` for each multiple of this that is waiting to be freed.
-const BACKLOG_BYTES: u64 = 1 << 30;
+/// Files up to this size are freed at once.
+const SMALL_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of removed files that are kept open. Further ones are freed at once.
 const FILES_MAX: usize = 256;
 /// Files are freed at once while the file system has less free space than this.
@@ -39,28 +37,22 @@ struct Files {
 
 struct RemovedFile {
     id: FileId,
-    file: fs::File,
-    length: u64,
+    _file: fs::File,
 }
 
 fn files() -> MutexGuard<'static, Files> {
     FILES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps a file from being truncated until it is dropped.
+/// Keeps a reclaimer from closing a file until it is dropped.
 #[derive(Debug)]
 pub(super) struct InUse(FileId);
 
 impl InUse {
-    /// Registers `file`, which was just opened at `path`.
-    pub(super) fn register(file: &fs::File, path: &Path) -> io::Result<Self> {
+    pub(super) fn register(file: &fs::File) -> io::Result<Self> {
         let metadata = file.metadata()?;
         let this = Self((metadata.dev(), metadata.ino()));
         *files().handles.entry(this.0).or_default() += 1;
-        // A file that was removed before the registration may already be truncated.
-        if file.metadata()?.nlink() == 0 && !path.try_exists()? {
-            return Err(io::ErrorKind::NotFound.into());
-        }
         Ok(this)
     }
 }
@@ -84,20 +76,17 @@ fn has_space(file: &fs::File) -> bool {
 
 /// Removes the file at `path`, which has `metadata`, and leaves its blocks to a reclaimer.
 pub(super) fn remove(path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
-    let is_wanted = metadata.is_file() && metadata.len() > STEP_BYTES && files().reclaimers > 0;
-    let file = is_wanted.then(|| fs::OpenOptions::new().write(true).open(path).ok()).flatten();
-    fs::remove_file(path)?;
-    let Some(file) = file.filter(has_space) else { return Ok(()) };
-    let Some(metadata) = file.metadata().ok().filter(|it| it.nlink() == 0) else { return Ok(()) };
-    // Otherwise a crash could bring the name back, with a truncated file behind it.
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    if fs::File::open(parent.unwrap_or(Path::new("."))).and_then(|it| it.sync_all()).is_err() {
-        return Ok(());
+    let is_large = metadata.is_file() && metadata.len() > SMALL_BYTES_MAX;
+    if !is_large || files().reclaimers == 0 {
+        return fs::remove_file(path);
     }
+    let file = fs::File::open(path).ok().filter(has_space);
+    fs::remove_file(path)?;
+
+    let Some(file) = file else { return Ok(()) };
     let mut files = files();
     if files.removed.len() < FILES_MAX && files.reclaimers > 0 {
-        let (id, length) = ((metadata.dev(), metadata.ino()), metadata.len());
-        files.removed.push(RemovedFile { id, file, length });
+        files.removed.push(RemovedFile { id: (metadata.dev(), metadata.ino()), _file: file });
     }
     Ok(())
 }
@@ -115,24 +104,15 @@ impl Reclaimer {
         Self(())
     }
 
-    /// Frees part of one file. Returns false if no file can be freed now.
+    /// Frees one file. Returns false if no file can be freed now.
     pub fn step(&mut self) -> bool {
-        let (mut removed, backlog) = {
+        let unused = {
             let Files { handles, removed, .. } = &mut *files();
-            let is_unused = |file: &RemovedFile| !handles.contains_key(&file.id);
-            let backlog: u64 = removed.iter().filter(|it| is_unused(it)).map(|it| it.length).sum();
-            let Some(at) = removed.iter().position(is_unused) else { return false };
-            (removed.remove(at), backlog)
+            let at = removed.iter().position(|file| !handles.contains_key(&file.id));
+            at.map(|at| removed.remove(at))
         };
-        removed.length = removed.length.saturating_sub(STEP_BYTES * (1 + backlog / BACKLOG_BYTES));
-        // After an error, closing the file frees the rest.
-        if removed.length > 0
-            && has_space(&removed.file)
-            && removed.file.set_len(removed.length).is_ok()
-        {
-            files().removed.insert(0, removed);
-        }
-        true
+        // The file is closed here, outside the lock.
+        unused.is_some()
     }
 }
 
@@ -153,29 +133,23 @@ mod tests {
     use crate::{FileSystem, OpenMode, OsFs};
 
     #[test]
-    fn only_files_without_names_and_handles_are_truncated() {
+    fn removed_file_stays_whole_for_other_readers() {
         let dir = std::env::temp_dir().join(format!("quoin-reclaim-{}", std::process::id()));
         OsFs.create_dir_all(&dir).unwrap();
-        let [first, second] = ["first", "second"].map(|name| dir.join(name));
-        let length = 4 * STEP_BYTES;
-        OsFs.create(&first).unwrap().set_len(length).unwrap();
-        OsFs.link(&first, &second).unwrap();
-        let observer = fs::File::open(&first).unwrap();
+        let path = dir.join("segment");
+        let length = 4 * SMALL_BYTES_MAX;
+        OsFs.create(&path).unwrap().set_len(length).unwrap();
+        let copier = fs::File::open(&path).unwrap();
         let mut reclaimer = Reclaimer::start();
-        let mut length_after = |steps| {
-            (0..steps).for_each(|_| _ = reclaimer.step());
-            observer.metadata().unwrap().len()
-        };
-        OsFs.remove(&first).unwrap();
-        assert_eq!(length_after(10), length, "the file has another name");
-        let handle = OsFs.open(&second, OpenMode::Read).unwrap();
-        OsFs.remove(&second).unwrap();
-        assert_eq!(length_after(10), length, "the file is open");
+
+        let handle = OsFs.open(&path, OpenMode::Read).unwrap();
+        OsFs.remove(&path).unwrap();
+        assert!(!reclaimer.step(), "the last close must be the reclaimer's");
         drop(handle);
-        let freed = if has_space(&observer) { STEP_BYTES } else { 0 };
-        assert_eq!(length_after(1), length - freed);
-        length_after(3);
+        assert_eq!(reclaimer.step(), has_space(&copier));
+
         assert!(files().removed.is_empty());
+        assert_eq!(copier.metadata().unwrap().len(), length);
         OsFs.remove(&dir).unwrap();
     }
 }
