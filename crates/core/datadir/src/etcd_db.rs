@@ -215,7 +215,8 @@ impl EtcdDb {
     ) -> Result<(), EtcdDbError> {
         let (fs, snap) = (self.fs.as_ref(), self.dir.snap());
         create_snap_dir(fs, &self.dir)?;
-        let lock = publish(fs, &snap.join(TEMP_PREFIX), &self.path(), fill)?;
+        let path = self.path();
+        let lock = publish(fs, &snap.join(TEMP_PREFIX), &path, &mut self.lock, fill)?;
         let old = self.lock.replace(lock);
         fs.sync_dir(&snap).map_err(failed(&snap))?;
         // A waiting etcd has the old file open and acquires its lock next, so invalidate that file.
@@ -255,7 +256,7 @@ pub fn write_new(
     write_snap_file(fs, dir, view)?;
     let (snap, (index, term)) = (dir.snap(), view.applied());
     let (export, stamp) = (export_of(view)?, Stamp { index, term, written_ms: now_ms });
-    publish(fs, &snap.join(TEMP_PREFIX), &snap.join("db"), |file, path| {
+    publish(fs, &snap.join(TEMP_PREFIX), &snap.join("db"), &mut None, |file, path| {
         write_database(file, path, export, stamp, &mut |_| Ok(()))
     })?;
     fs.sync_dir(&snap).map_err(failed(&snap))
@@ -288,11 +289,12 @@ fn write_database(
 }
 
 /// Locks, writes and syncs the temporary file `draft`, then renames it to `path`. The caller must
-/// sync the directory.
+/// sync the directory. `old_lock`, the lock on `path`, is released if it prevents the rename.
 fn publish(
     fs: &dyn FileSystem,
     draft: &Path,
     path: &Path,
+    old_lock: &mut Option<Box<dyn Lock>>,
     fill: impl FnOnce(&dyn File, &Path) -> Result<(), EtcdDbError>,
 ) -> Result<Box<dyn Lock>, EtcdDbError> {
     let lock = lock_file(fs, draft)?;
@@ -300,11 +302,28 @@ fn publish(
         let file = fs.create(draft).map_err(failed(draft))?;
         fill(file.as_ref(), draft)?;
         file.sync_all().map_err(failed(draft))?;
-        fs.rename(draft, path).map_err(failed(path))
+        rename_over_locked(fs, draft, path, old_lock).map_err(failed(path))
     };
     // If the removal also fails, the next startup removes the temporary file.
     write().inspect_err(|_| drop(fs.remove(draft)))?;
     Ok(lock)
+}
+
+/// SMB cannot replace a file that is open. The WAL's lock keeps others out in the meantime.
+fn rename_over_locked(
+    fs: &dyn FileSystem,
+    draft: &Path,
+    path: &Path,
+    lock: &mut Option<Box<dyn Lock>>,
+) -> io::Result<()> {
+    use io::ErrorKind::{PermissionDenied, ResourceBusy};
+    match fs.rename(draft, path) {
+        Err(error) if lock.is_some() && matches!(error.kind(), PermissionDenied | ResourceBusy) => {
+        }
+        other => return other,
+    }
+    *lock = None;
+    fs.rename(draft, path).inspect_err(|_| *lock = fs.lock(path).ok())
 }
 
 fn lock_file(fs: &dyn FileSystem, path: &Path) -> Result<Box<dyn Lock>, EtcdDbError> {

@@ -25,7 +25,16 @@ const IGNORED_REAL_TIME: RangeInclusive<i32> = 35..=64;
 /// locks. On a local file system the two kinds do not conflict, so this takes both.
 pub(crate) fn try_lock(file: &File) -> io::Result<()> {
     file.try_lock()?;
-    lock_description(file)
+    match lock_description(file) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+        other => return other,
+    }
+
+    // On SMB they are one kind, so the conflict may be with the first lock. One is enough there.
+    file.unlock()?;
+    lock_description(file)?;
+    file.try_lock().ok();
+    Ok(())
 }
 
 pub(crate) fn unlock(file: &File) {
