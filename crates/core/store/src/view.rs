@@ -92,9 +92,17 @@ impl View {
         state_hash::point(self.applied.0, self.sums, &rest)
     }
 
-    /// Returns the data size in bytes: all records not yet garbage collected, plus the v2 store.
+    /// Returns the data size in bytes: all records not yet garbage collected, the v2 store and the
+    /// leases.
     pub fn size(&self) -> usize {
-        self.size
+        self.size + self.lease_bytes()
+    }
+
+    /// Returns the part of [`Self::size`] that the leases account for.
+    pub fn lease_bytes(&self) -> usize {
+        /// As in etcd's quota check.
+        const LEASE_BYTES: usize = 64;
+        self.leases.len() * LEASE_BYTES
     }
 
     /// Returns the size in bytes of the cache of flushed records, which

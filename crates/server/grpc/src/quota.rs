@@ -23,6 +23,7 @@ use quoin_api::etcdserverpb::{AlarmType, PutRequest, RequestOp, TxnRequest};
 use quoin_datadir::budget::Pressure;
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
+use quoin_store::View;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::MissedTickBehavior;
 
@@ -35,6 +36,9 @@ const QUOTA_BYTES_RECOMMENDED_MAX: i64 = 8 << 30;
 const KEY_COST: i64 = 256;
 /// The cost of a lease, as in etcd.
 pub(crate) const LEASE_COST: i64 = 64;
+/// Leases are free up to this fraction of the quota. Earlier releases did not count them, and an
+/// upgrade must not push a store over its quota.
+const FREE_LEASES_DIVISOR: usize = 8;
 /// A value is written to the WAL, and then possibly to a segment.
 const DISK_COPIES: u64 = 2;
 /// The usage levels, in percent of the quota, at which a warning is logged.
@@ -86,6 +90,8 @@ impl Drop for QuotaGuard {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoreSize {
     bytes: usize,
+    /// The part of `bytes` that is leases.
+    lease_bytes: usize,
     /// Whether a compaction is still freeing records.
     is_shrinking: bool,
     /// The disk budget's headroom, or `None` if it is short of space or NOSPACE is active.
@@ -97,7 +103,12 @@ impl StoreSize {
         let view = member.peek();
         let is_blocked = view.has_no_space_alarm() || member.space.pressure() == Pressure::Short;
         let disk_bytes = (!is_blocked).then(|| member.space.headroom());
-        Self { bytes: view.size(), is_shrinking: view.has_garbage(), disk_bytes }
+        Self {
+            bytes: view.size(),
+            lease_bytes: view.lease_bytes(),
+            is_shrinking: view.has_garbage(),
+            disk_bytes,
+        }
     }
 }
 
@@ -135,6 +146,15 @@ impl Quota {
         }
     }
 
+    /// Returns the size of `view` that counts toward the quota.
+    pub fn counted_bytes(&self, view: &View) -> usize {
+        view.size() - view.lease_bytes().min(self.free_lease_bytes())
+    }
+
+    fn free_lease_bytes(&self) -> usize {
+        self.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0) / FREE_LEASES_DIVISOR
+    }
+
     /// Logs the quota at startup, with etcd's messages.
     pub fn log_config(&self) {
         match self.limit {
@@ -169,10 +189,12 @@ impl Quota {
 
     fn check(&self, cost: i64, in_flight: i64, size: StoreSize) -> Result<(), QuotaShortage> {
         let limit = self.limit.unwrap_or(i64::MAX);
-        let stored = i64::try_from(size.bytes).unwrap_or(i64::MAX);
+        let stored = size.bytes - size.lease_bytes.min(self.free_lease_bytes());
+        let stored = i64::try_from(stored).unwrap_or(i64::MAX);
         self.warn(stored, limit);
         let size_after = stored.saturating_add(cost);
-        if size_after >= limit {
+        let fits = |size: i64| self.limit.is_none_or(|limit| size < limit);
+        if !fits(size_after) {
             return Err(match size.is_shrinking {
                 true => QuotaShortage::Compacting,
                 false => QuotaShortage::Full,
@@ -182,7 +204,7 @@ impl Quota {
         // The budget's slack covers one write, so only a burst must fit into the headroom.
         let disk_bytes = size.disk_bytes.ok_or(QuotaShortage::Alarm)?;
         let fits_disk = in_flight.unsigned_abs().saturating_mul(DISK_COPIES) <= disk_bytes;
-        if size_after.saturating_add(in_flight) < limit && fits_disk {
+        if fits(size_after.saturating_add(in_flight)) && fits_disk {
             Ok(())
         } else {
             Err(QuotaShortage::InFlight)
@@ -270,7 +292,7 @@ pub async fn monitor(member: Arc<NodeHandle>, quota: Arc<Quota>, auto_disarm: bo
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticker.tick().await;
-        let size = member.view().size();
+        let size = quota.counted_bytes(&member.view());
         quota.check_thresholds(size);
         if auto_disarm && quota.can_disarm(size) && member.space.pressure() == Pressure::Ample {
             disarm(&member).await;

@@ -37,7 +37,7 @@ impl Exporter {
     fn write_quota(&self, page: &mut MetricsPage, sample: &ScrapeSample) {
         let help = "Whether the database size has reached this percentage of the quota.";
         let mut family = page.family(MetricKind::Gauge, "quoin_quota_warning", help);
-        for (percent, reached) in self.quota.warnings(sample.view.size()) {
+        for (percent, reached) in self.quota.warnings(self.quota.counted_bytes(&sample.view)) {
             family.sample(&[("percent", &percent.to_string())], flag(reached));
         }
     }

@@ -30,7 +30,7 @@ fn costs_match_etcd() {
 }
 
 fn stored(bytes: usize) -> impl Fn() -> StoreSize {
-    move || StoreSize { bytes, is_shrinking: false, disk_bytes: Some(u64::MAX) }
+    move || StoreSize { bytes, lease_bytes: 0, is_shrinking: false, disk_bytes: Some(u64::MAX) }
 }
 
 #[test]
@@ -114,4 +114,15 @@ fn warning_thresholds_follow_the_store_size() {
 fn auto_disarm_requires_usage_well_below_the_quota() {
     assert_eq!([899, 900].map(|size| Quota::new(1000).can_disarm(size)), [true, false]);
     assert!(Quota::new(-1).can_disarm(usize::MAX));
+}
+
+#[test]
+fn leases_count_beyond_an_eighth_of_the_quota() {
+    let charge = |records: usize, lease_bytes| {
+        let size = || StoreSize { lease_bytes, ..stored(records + lease_bytes)() };
+        Quota::new(8000).try_charge(LEASE_COST, size)
+    };
+    assert_eq!(charge(7900, 1000), Ok(()), "an earlier release accepted this store");
+    assert_eq!(charge(7900, 1064), Err(QuotaShortage::Full));
+    assert_eq!(charge(0, 9000), Err(QuotaShortage::Full));
 }
