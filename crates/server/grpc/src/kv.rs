@@ -30,7 +30,7 @@ pub(super) async fn range_stream(
     _: StreamTerms,
 ) -> Reply<impl Stream<Item = Reply<RangeStreamResponse>> + Send + use<>> {
     let (view, allowance) = pipeline::open_view(services, &request, &caller).await?;
-    let chunks = RangeChunks::new(Arc::clone(&services.member), view, request);
+    let chunks = RangeChunks::new(Arc::clone(&services.member), &view, request);
     let chunks = chunks.stream(Arc::clone(&services.response_budget));
     Ok(chunks.inspect_ok(move |chunk| allowance.charge_response(|| chunk.encoded_len())))
 }

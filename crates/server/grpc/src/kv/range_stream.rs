@@ -4,6 +4,9 @@
 //! the size of the previous chunk. Only one chunk is in memory at a time, and a chunk stops before
 //! the key that would take it past twice the maximum request size. Keys beyond the request's limit
 //! are counted once, for the last chunk.
+//!
+//! Invariant: no view is held between chunks, so a client that stops reading pins no files. As in
+//! etcd, the stream fails if its revision is compacted meanwhile.
 
 use std::sync::Arc;
 
@@ -25,9 +28,8 @@ const FIRST_CHUNK_KEYS: i64 = 10;
 /// Produces the chunks of one range. Only the last chunk carries the header, `count` and `more`.
 pub(super) struct RangeChunks {
     member: Arc<NodeHandle>,
-    /// The view is fixed, so a request for the latest revision reads the same revision in every
-    /// chunk.
-    view: Arc<View>,
+    /// The store's revision when the stream was opened.
+    revision: i64,
     request: RangeRequest,
     /// The number of keys that remain before the request's limit is reached.
     remaining: i64,
@@ -39,12 +41,16 @@ pub(super) struct RangeChunks {
 type Item = Result<RangeStreamResponse, Status>;
 
 impl RangeChunks {
-    /// Prepares to read a validated range request from `view`.
-    pub(super) fn new(member: Arc<NodeHandle>, view: Arc<View>, request: RangeRequest) -> Self {
+    /// Prepares to read a validated range request as of `view`.
+    pub(super) fn new(member: Arc<NodeHandle>, view: &View, mut request: RangeRequest) -> Self {
+        let revision = view.revision();
+        if request.revision <= 0 {
+            request.revision = revision;
+        }
         let remaining = if request.limit > 0 { request.limit } else { i64::MAX };
         Self {
             member,
-            view,
+            revision,
             request,
             remaining,
             chunk_keys: FIRST_CHUNK_KEYS,
@@ -91,7 +97,8 @@ impl RangeChunks {
     /// Reads the next chunk, or returns `None` if that would exceed `bound`. The read can then be
     /// retried with a larger bound.
     fn chunk(&mut self, bound: &mut ReadBudget) -> Result<Option<RangeResponse>, Error> {
-        let Self { view, request, .. } = self;
+        let view = self.member.view();
+        let request = &mut self.request;
         if request.count_only {
             let counted = timed_range(&self.member, || view.range_within(request, bound))?;
             return Ok(counted.map(|counted| self.last(counted)));
@@ -119,6 +126,10 @@ impl RangeChunks {
     fn last(&self, mut response: RangeResponse) -> RangeResponse {
         response.count += self.sent;
         self.member.fill(&mut response.header);
+        if let Some(header) = &mut response.header {
+            // A client watches from here, so this must not be a later view's revision.
+            header.revision = self.revision.max(self.request.revision);
+        }
         response
     }
 
