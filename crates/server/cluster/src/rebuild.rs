@@ -90,7 +90,7 @@ pub async fn wait_for_peer_quorum(
 
 /// Handles corruption that is detected at runtime. Never returns.
 ///
-/// A corrupted leader first transfers leadership. If `can_rebuild` is set, the disk has room for a
+/// A corrupted leader first transfers leadership. If `can_rebuild` is set, the disk has space for a
 /// second copy and the other voters form a healthy majority, the member restarts to be rebuilt.
 /// Otherwise it keeps serving its intact data.
 pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
@@ -104,7 +104,7 @@ pub async fn monitor(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
         if may_have_alarm && member.corruption.was_rebuilt() {
             may_have_alarm = !clear_rebuild_alarm(&peers).await;
         }
-        let Some(reason) = member.corruption.found() else { continue };
+        let Some(reason) = member.corruption.unrepairable() else { continue };
         let view = member.view();
         let voters: Vec<&StoredMember> = voters(view.membership().members()).collect();
         let shortfall = peers.budget.rebuild_shortfall();

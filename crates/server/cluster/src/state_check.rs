@@ -132,10 +132,13 @@ async fn report(member: &NodeHandle, entry: u64, members: Vec<u64>) {
                 raise_alarm(member, id).await;
             }
             if !member.corruption.was_rebuilt() {
-                member.corruption.report(format!(
-                    "the state after entry {entry} differs from that of the majority of \
+                member.corruption.report(
+                    quoin_runtime::FindingKind::Diverged,
+                    format!(
+                        "the state after entry {entry} differs from that of the majority of \
                      members; {DIVERGED}"
-                ));
+                    ),
+                );
             } else if !is_known {
                 // Do not rebuild twice: the cause of the divergence persists, so rebuilds would
                 // loop.

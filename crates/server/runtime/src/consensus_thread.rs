@@ -15,8 +15,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
-use quoin_datadir::budget::{Pressure, Writer};
 use quoin_datadir::Marker;
+use quoin_datadir::budget::{Pressure, Writer};
 use quoin_log as log;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
@@ -29,6 +29,7 @@ use quoin_store::{AuthChange, V2Changes, View};
 
 use crate::admission::AdmissionController;
 use crate::channel;
+use crate::corruption::FindingKind;
 use crate::disk_jobs::{DiskJobs, DiskSettings};
 use crate::halt::{Halted, halt};
 use crate::hashes::{CompactionHashes, store_bytes};
@@ -136,8 +137,9 @@ pub fn start(
         keeps_all: disk.keeps_log,
     };
     let log = spawn("log", move || log.run())?;
-    let was_rebuilt =
-        Marker::Rebuilt.is_set(disk.budget.fs(Writer::Store).as_ref(), disk.budget.dir()).unwrap_or(false);
+    let was_rebuilt = Marker::Rebuilt
+        .is_set(disk.budget.fs(Writer::Store).as_ref(), disk.budget.dir())
+        .unwrap_or(false);
     if was_rebuilt && !node.raft().is_refilling() {
         // The member stopped after its rebuild completed but before its alarm was cleared.
         deps.member.corruption.set_rebuilt();
@@ -201,7 +203,7 @@ struct ConsensusThread {
     known: KnownMembers,
     deps: Dependencies,
     jobs: DiskJobs,
-    /// Tells a log thread that waits for disk space to give up.
+    /// Cancels the log thread's wait for disk space.
     is_stopping: Arc<AtomicBool>,
     is_short_of_space: bool,
     receiver: InputReceiver,
@@ -364,7 +366,7 @@ impl ConsensusThread {
             return;
         };
         log::warn!("a read found corruption; writing a new checkpoint", "error" => reason.clone());
-        self.deps.member.corruption.report(reason.clone());
+        self.deps.member.corruption.report(FindingKind::DataLost, reason.clone());
         self.read_corruptions.insert(reason);
         self.react(Input::HoldLog(true));
         self.react(Input::RepairCheckpoint);
@@ -387,7 +389,8 @@ impl ConsensusThread {
         self.last_leader_tick = Some(now);
     }
 
-    /// Passes a change of the disk budget's verdict to the node and to the task that owns the alarm.
+    /// Passes a change of the disk budget's verdict to the node and to the task that owns the
+    /// alarm.
     fn check_space(&mut self) {
         let space = &self.deps.member.space;
         let is_short = space.pressure() == Pressure::Short;

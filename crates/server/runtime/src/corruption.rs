@@ -9,7 +9,7 @@
 //! rebuild.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quoin_datadir::{DataDir, rebuild};
 use quoin_log as log;
@@ -18,13 +18,13 @@ use quoin_vfs::FileSystem;
 
 use crate::halt::{Halted, halt, restart_member};
 
-/// The member's shared corruption state: the first corruption found, and the progress of a rebuild.
+/// The member's shared corruption state: the corruption found, and the progress of a rebuild.
 #[derive(Clone, Debug, Default)]
 pub struct CorruptionState(Arc<CorruptionStateInner>);
 
 #[derive(Debug, Default)]
 struct CorruptionStateInner {
-    first: Mutex<Option<String>>,
+    found: Mutex<Option<Finding>>,
     reports: AtomicU64,
     /// The newest checkpoint that is known to have existed.
     checkpoint: Mutex<Option<CheckpointId>>,
@@ -32,10 +32,34 @@ struct CorruptionStateInner {
     was_rebuilt: AtomicBool,
 }
 
+#[derive(Debug)]
+struct Finding {
+    kind: FindingKind,
+    reason: String,
+}
+
+/// The kinds of corruption, from least to most severe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FindingKind {
+    /// A file is corrupt, and the next checkpoint may replace it from memory.
+    Repairable,
+    /// A read needed corrupt data, or a new checkpoint did not help.
+    DataLost,
+    /// The state differs from that of the other members, which no scrub can see.
+    Diverged,
+}
+
 impl CorruptionState {
-    /// Returns a description of the first corruption found, with its file and position.
+    /// Returns a description of the corruption found, with its file and position.
     pub fn found(&self) -> Option<String> {
-        self.0.first.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.finding().as_ref().map(|found| found.reason.clone())
+    }
+
+    /// Like [`Self::found`], but only if the member cannot repair the corruption by itself.
+    pub fn unrepairable(&self) -> Option<String> {
+        let finding = self.finding();
+        let found = finding.as_ref().filter(|found| found.kind > FindingKind::Repairable);
+        found.map(|found| found.reason.clone())
     }
 
     /// Sets whether this member is preparing to discard its data for a rebuild. While set, other
@@ -73,10 +97,25 @@ impl CorruptionState {
         self.0.reports.load(Ordering::Acquire)
     }
 
-    /// Records a corruption. Only the first reason is kept.
-    pub fn report(&self, reason: String) {
+    /// Records a corruption. The first reason of the most severe kind is kept.
+    pub fn report(&self, kind: FindingKind, reason: String) {
+        let mut finding = self.finding();
         self.0.reports.fetch_add(1, Ordering::Release);
-        self.0.first.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(reason);
+        if finding.as_ref().is_none_or(|found| found.kind < kind) {
+            *finding = Some(Finding { kind, reason });
+        }
+    }
+
+    /// Forgets corrupt files after a clean scrub that started when there were `reports` reports.
+    pub(crate) fn clear_repaired(&self, reports: u64) {
+        let mut finding = self.finding();
+        if self.reports() == reports {
+            finding.take_if(|found| found.kind != FindingKind::Diverged);
+        }
+    }
+
+    fn finding(&self) -> MutexGuard<'_, Option<Finding>> {
+        self.0.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -89,4 +128,27 @@ pub fn restart_for_rebuild(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> 
         return halt("failed to write the corruption marker", &error.to_string());
     }
     restart_member(&format!("rebuild it from its peers; its data is corrupt: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clean_scrub_clears_everything_but_a_divergence() {
+        let state = CorruptionState::default();
+        state.report(FindingKind::Repairable, "index".to_owned());
+        assert_eq!((state.found(), state.unrepairable()), (Some("index".to_owned()), None));
+
+        let before_read = state.reports();
+        state.report(FindingKind::DataLost, "record".to_owned());
+        state.clear_repaired(before_read);
+        assert_eq!(state.unrepairable().as_deref(), Some("record"));
+        state.clear_repaired(state.reports());
+        assert_eq!(state.found(), None);
+
+        state.report(FindingKind::Diverged, "hash".to_owned());
+        state.clear_repaired(state.reports());
+        assert_eq!(state.unrepairable().as_deref(), Some("hash"));
+    }
 }

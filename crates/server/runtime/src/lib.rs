@@ -55,7 +55,7 @@ mod view_notifier;
 
 pub use background::{BACKGROUND_BYTES_PER_US, BackgroundSchedule, yield_to_requests};
 pub use consensus_thread::{Dependencies, NodeThreads, start};
-pub use corruption::{CorruptionState, restart_for_rebuild};
+pub use corruption::{CorruptionState, FindingKind, restart_for_rebuild};
 pub use disk_jobs::DiskSettings;
 pub use halt::{Halted, restart_member};
 pub use hashes::{CompactionHashes, store_bytes};

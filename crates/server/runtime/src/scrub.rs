@@ -1,7 +1,7 @@
 //! The scrub: a background thread that reads all stored data to find corruption.
 //!
 //! A failed scrub triggers a checkpoint, because the member may be unable to start again, and the
-//! index in memory is intact.
+//! index in memory is intact. Only corruption that outlasts it is a reason for a rebuild.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use quoin_critical_task::{sleep, spawn_thread};
 use quoin_datadir::{DataDir, scrub_checkpoint};
 use quoin_log as log;
-use quoin_node::wal;
+use quoin_node::raft::Index;
+use quoin_node::wal::LogReader;
 use quoin_store::{Checkpoint, CheckpointError};
 use quoin_vfs::FileSystem;
 
 use crate::background::{BackgroundSchedule, yield_to_requests};
-use crate::corruption::CorruptionState;
+use crate::corruption::{CorruptionState, FindingKind};
 use crate::inputs::{Input, InputSender};
 
 /// The read rate of a scrub, in bytes per second.
@@ -65,6 +66,7 @@ pub(crate) fn scrub(
             match result {
                 Ok(_) if is_stale => pause = first_pause,
                 Ok(_) if corruption.found().is_some() => {
+                    corruption.clear_repaired(reports);
                     log::info!("scrub found no remaining corruption");
                     repair_pause = first_pause;
                 }
@@ -77,7 +79,11 @@ pub(crate) fn scrub(
                     drop(inputs.send(Input::RepairCheckpoint.into()));
                     log::warn!("scrub found corruption; writing a new checkpoint",
                         "error" => reason.clone());
-                    corruption.report(reason);
+                    let kind = match corruption.found() {
+                        Some(_) => FindingKind::DataLost,
+                        None => FindingKind::Repairable,
+                    };
+                    corruption.report(kind, reason);
                     // Verify the repair soon, and back off if it does not help.
                     pause = repair_pause;
                     repair_pause = period.min(repair_pause.saturating_mul(2));
@@ -102,7 +108,8 @@ enum ScrubError {
     Incomplete(String),
 }
 
-/// Verifies the newest checkpoint, its segments and the WAL. Returns the number of segments.
+/// Verifies the newest checkpoint, its segments and the WAL after it. Returns the number of
+/// segments.
 fn scrub_once(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -160,10 +167,15 @@ fn retry_if_removed(
 }
 
 fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
-    let Err(first) = wal::snapshots(fs, &dir.wal()) else { return Ok(()) };
+    // Segments before the newest checkpoint are only kept for backups and lagging followers.
+    let read = || {
+        let newest = Checkpoint::list(fs, &dir.store()).unwrap_or_default().pop();
+        LogReader::new(fs, &dir.wal()).snapshots(Index(newest.map_or(0, |id| id.index)))
+    };
+    let Err(first) = read() else { return Ok(()) };
     // Retry: the read may have raced with an append or with the removal of a segment.
     sleep(RECHECK_DELAY);
-    let Err(second) = wal::snapshots(fs, &dir.wal()) else { return Ok(()) };
+    let Err(second) = read() else { return Ok(()) };
     let reason = second.to_string();
     Err(match second.is_corruption() && reason == first.to_string() {
         true => ScrubError::CorruptLog(reason),
@@ -176,6 +188,7 @@ mod tests {
     use bytes::Bytes;
     use prost::Message as _;
     use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
+    use quoin_node::wal;
     use quoin_store::{CheckpointId, EntryData, Store, StoredConfState};
     use quoin_vfs::{Fault, FaultFs, MemFs, OpKind, OpenMode};
 
