@@ -23,8 +23,8 @@ use quoin_store::{
 use quoin_vfs::FileSystem;
 use quoin_wal::WalPosition;
 
-use crate::DataDir;
-use crate::files::{checked, read_text, with_checksum, write_text};
+use crate::files::{checked, create_durably, read_text, with_checksum, write_text};
+use crate::{DataDir, Marker};
 
 const PREFIX: &str = "lineage-";
 const VERSION: u64 = 1;
@@ -54,6 +54,7 @@ pub fn write_checkpoint(
 ) -> Result<WrittenCheckpoint, CheckpointError> {
     let (store, index) = (dir.store(), Index(checkpoint.id().index));
     let failed = |source| CheckpointError::Io { path: path(&store, index), source };
+    restore_store_directory(fs, dir).map_err(failed)?;
     let synced = quoin_wal::synced_position(fs, &dir.wal());
     // A WAL that was opened on a full disk may have no `synced` file.
     if let Some(position) = synced.map_err(|error| failed(io::Error::other(error)))? {
@@ -72,6 +73,18 @@ pub fn write_checkpoint(
         remove(fs, &store, |of| of == index).ok();
     }
     written
+}
+
+/// Creates the store directory again if it alone was removed. The checkpoint then fills it from the
+/// files that the member has open.
+fn restore_store_directory(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    let store = dir.store();
+    let member = store.parent().expect("the store is in `member`");
+    if fs.exists(&store)? || !fs.exists(member)? {
+        return Ok(());
+    }
+    create_durably(fs, &store)?;
+    Marker::LogBegun.set(fs, dir)
 }
 
 /// Verifies a checkpoint, its segments and its lineage file, like [`Checkpoint::scrub`].

@@ -110,7 +110,9 @@ pub(super) fn remove_old(
     let is_newer = |name: &String| {
         parse(name).is_some_and(|id| id > newest) || received::parse(name).is_some()
     };
-    let is_newest = !names.iter().any(is_newer);
+    // A listing can miss both names of a file that is being renamed, but two listings cannot.
+    let Ok(again) = self::names(fs, dir) else { return };
+    let is_newest = !names.iter().chain(&again).any(is_newer);
     let is_old = |name: &str| {
         let final_name = name.strip_suffix(TEMP_SUFFIX);
         let unfinished =

@@ -266,10 +266,11 @@ impl<'a> Flush<'a> {
             if self.kept.contains(location.revision) {
                 // The record can only stay in a segment that startup will be able to open.
                 let number = location.segment.number();
-                let can_stay =
-                    self.present.contains(&number) && self.segments.by_number.contains_key(&number);
-                if !can_stay || !error.is_corruption() {
+                if !self.segments.by_number.contains_key(&number) || !error.is_corruption() {
                     return Err(error);
+                }
+                if self.present.insert(number) {
+                    location.segment.restore_files(self.fs, self.dir)?;
                 }
                 *self.stranded.entry(number).or_default() += location.stored_bytes();
             }

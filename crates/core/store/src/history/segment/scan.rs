@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use quoin_api::mvccpb::KeyValue;
-use quoin_vfs::{FileSystem, MemFs, OpenMode};
+use quoin_vfs::{File, FileSystem, MemFs, OpenMode};
 
 use super::packed::{self, DICTIONARY, PackedPayload, Packing};
 use super::{
@@ -51,7 +51,7 @@ impl Segment {
         self: &Arc<Self>,
         mut visit: impl FnMut(SegmentLocation<'_>, KeyValue),
     ) -> bool {
-        let bytes = self.read_sectors();
+        let bytes = read_sectors(self.file.as_ref());
         let (mut at, mut skipped) = (HEADER_BYTES, 0);
         while at < bytes.len() {
             let Some(found) = self.record_at(&bytes, at) else {
@@ -72,7 +72,7 @@ impl Segment {
         if self.lacks_dictionary.load(Relaxed) {
             return None;
         }
-        let bytes = self.read_sectors();
+        let bytes = read_sectors(self.file.as_ref());
         let is_candidate = |at: &usize| bytes.get(at + RECORD_HEADER_BYTES) == Some(&DICTIONARY);
         let mut candidates = (HEADER_BYTES..bytes.len()).rev().filter(is_candidate);
         let found = candidates.find_map(|at| self.record_at(&bytes, at)?.into_dictionary());
@@ -102,16 +102,24 @@ impl Segment {
         length.map(|length| self.read(offset, offset + length)).transpose()
     }
 
-    /// Reads the whole file, substituting zeros for unreadable sectors.
-    fn read_sectors(&self) -> Bytes {
-        // Record offsets are 32 bits, so ignore anything past 4 GiB.
-        let mut bytes = vec![0; self.file.len().unwrap_or(0).min(u32::MAX.into()) as usize];
-        if self.file.read_exact_at(&mut bytes, 0).is_err() {
-            for (offset, sector) in (0..).step_by(SECTOR).zip(bytes.chunks_mut(SECTOR)) {
-                self.file.read_exact_at(sector, offset).unwrap_or_else(|_| sector.fill(0));
+    /// Writes the segment's missing files again, from the ones that it has open.
+    pub(crate) fn restore_files(
+        &self,
+        fs: &dyn FileSystem,
+        dir: &Path,
+    ) -> Result<(), CheckpointError> {
+        let records = (self.file.as_ref(), path(dir, self.number));
+        let values = self.values.as_deref().map(|file| (file, values_path(dir, self.number)));
+        for (open, path) in [records].into_iter().chain(values) {
+            let io = |source| CheckpointError::Io { path: path.clone(), source };
+            if fs.exists(&path).map_err(io)? {
+                continue;
             }
+            let file = fs.create(&path).map_err(io)?;
+            let written = file.write_at(&read_sectors(open), 0).and_then(|()| file.sync_all());
+            written.inspect_err(|_| drop(fs.remove(&path))).map_err(io)?;
         }
-        bytes.into()
+        Ok(())
     }
 
     fn record_at(self: &Arc<Self>, file: &Bytes, at: usize) -> Option<FoundRecord<'_>> {
@@ -156,6 +164,18 @@ impl Segment {
         let length = u32::try_from(length).ok()?;
         Some(SegmentLocation { segment: self, offset, revision, tombstone, length, packing })
     }
+}
+
+/// Reads a whole file, substituting zeros for unreadable sectors.
+fn read_sectors(file: &dyn File) -> Bytes {
+    // Record offsets are 32 bits, so ignore anything past 4 GiB.
+    let mut bytes = vec![0; file.len().unwrap_or(0).min(u32::MAX.into()) as usize];
+    if file.read_exact_at(&mut bytes, 0).is_err() {
+        for (offset, sector) in (0..).step_by(SECTOR).zip(bytes.chunks_mut(SECTOR)) {
+            file.read_exact_at(sector, offset).unwrap_or_else(|_| sector.fill(0));
+        }
+    }
+    bytes.into()
 }
 
 /// A verified record, with its unpacked payload.
