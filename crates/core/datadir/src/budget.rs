@@ -160,6 +160,17 @@ impl Budget {
         self.log_space().fits_optional(bytes + self.log_segment_bytes)
     }
 
+    /// Returns the free space that optional files in `dir` must leave, if they are written without
+    /// [`Self::fs`]. The space that the member holds is not free, so it does not count.
+    pub fn optional_floor(&self, dir: &Path) -> u64 {
+        let id = self.fs.volume(dir);
+        let volume = self.volumes().find(|volume| self.fs.volume(&volume.path) == id);
+        volume.map_or(0, |volume| {
+            let floor = self.space(volume).floor(Writer::Optional);
+            floor.saturating_sub(locked(&volume.reserve).bytes)
+        })
+    }
+
     /// Returns the options of the next checkpoint, which grant its garbage collection the space
     /// that the checkpoint itself leaves.
     pub fn checkpoint_options(&self, segment_bytes: u64) -> WriteOptions {

@@ -1,7 +1,7 @@
 //! A temporary local directory for staging snapshot uploads and downloads.
 //!
 //! By default, a write fails if it would leave less than [`RESERVED_BYTES`] free. The directory
-//! often shares a disk with a member, which exits if it cannot write its WAL.
+//! often shares a disk with a member, whose disk budget may ask for more.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Write};
@@ -61,6 +61,13 @@ impl Scratch {
     #[must_use]
     pub fn without_reserve(mut self) -> Self {
         self.reserved_bytes = 0;
+        self
+    }
+
+    /// Keeps at least `bytes` free.
+    #[must_use]
+    pub fn with_reserve(mut self, bytes: u64) -> Self {
+        self.reserved_bytes = self.reserved_bytes.max(bytes);
         self
     }
 

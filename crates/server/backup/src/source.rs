@@ -1,5 +1,7 @@
 //! The interface that a backup needs from a server, in addition to its WAL files.
 
+use std::path::Path;
+
 use quoin_raft::EntryId;
 use quoin_wal::WalMetadata;
 
@@ -7,7 +9,7 @@ use crate::error::Error;
 use crate::scratch::Scratch;
 use crate::snapshot::SnapshotFile;
 
-/// The member being backed up: either this process or a remote server. The two methods are called
+/// The member being backed up: either this process or a remote server. The methods are called
 /// from different threads and may block.
 pub trait BackupSource: Send + Sync {
     /// Returns the member's current commit position and revision.
@@ -26,6 +28,11 @@ pub trait BackupSource: Send + Sync {
         scratch: &Scratch,
         begin: &mut dyn FnMut(EntryId),
     ) -> Result<SnapshotFile, Error>;
+
+    /// Returns the free space that the member needs on the volume of `dir`.
+    fn reserved_bytes(&self, _dir: &Path) -> u64 {
+        0
+    }
 }
 
 /// A member's progress at one point in time.

@@ -34,7 +34,8 @@ pub fn verify(repository: &Repository, timeline: &Timeline, scratch: &Path) -> V
     let decoded = read.map(|(name, payload)| LogBatch::decode(&name, payload?));
     problems.extend(decoded.filter_map(Result::err).take(PROBLEMS_MAX));
     for snapshot in snapshots {
-        let problem = test_restore(repository, timeline, scratch, *snapshot).err();
+        let restore = |scratch| test_restore(repository, timeline, &scratch, *snapshot);
+        let problem = Scratch::create(scratch).and_then(restore).err();
         let is_new = |new: &Error| problems.iter().all(|old| old.to_string() != new.to_string());
         problems.extend(problem.filter(is_new));
     }
@@ -46,12 +47,11 @@ pub fn verify(repository: &Repository, timeline: &Timeline, scratch: &Path) -> V
 pub(crate) fn test_restore(
     repository: &Repository,
     timeline: &Timeline,
-    scratch: &Path,
+    scratch: &Scratch,
     snapshot: Point,
 ) -> Result<(), Error> {
-    let scratch = Scratch::create(scratch)?;
     let next = timeline.snapshots.iter().find(|next| **next > snapshot).copied();
-    let mut replay = TimelineReplay::start(repository, timeline, &scratch, snapshot)?;
+    let mut replay = TimelineReplay::start(repository, timeline, scratch, snapshot)?;
     replay.run_to(Goal::Entry(next.unwrap_or_else(|| timeline.end()).index))?;
     let restored = digest(&replay.reload()?.view())?;
     match next {

@@ -11,6 +11,7 @@ use quoin_backup::{
 };
 use quoin_cluster::BackupProgress;
 use quoin_config::Config;
+use quoin_datadir::Budget;
 use quoin_node::raft::{EntryId, Index, NodeId, Term};
 use quoin_node::wal::WalMetadata;
 use quoin_runtime::NodeHandle;
@@ -48,8 +49,12 @@ impl PreparedBackup {
         }))
     }
 
-    pub(crate) fn start(self, member: &Arc<NodeHandle>) -> Result<Shipper, Error> {
-        let source = LocalBackupSource { member: Arc::clone(member) };
+    pub(crate) fn start(
+        self,
+        member: &Arc<NodeHandle>,
+        budget: &Arc<Budget>,
+    ) -> Result<Shipper, Error> {
+        let source = LocalBackupSource { member: Arc::clone(member), budget: Arc::clone(budget) };
         Shipper::start(self.repository, Box::new(source), self.settings)
     }
 }
@@ -62,6 +67,7 @@ pub(crate) fn progress(shipper: &Shipper) -> BackupProgress {
 
 struct LocalBackupSource {
     member: Arc<NodeHandle>,
+    budget: Arc<Budget>,
 }
 
 impl LocalBackupSource {
@@ -84,6 +90,10 @@ impl LocalBackupSource {
 }
 
 impl BackupSource for LocalBackupSource {
+    fn reserved_bytes(&self, dir: &Path) -> u64 {
+        self.budget.optional_floor(dir)
+    }
+
     fn observe(&self) -> Result<Observation, Error> {
         let is_current = self.is_current();
         let view = self.member.view();

@@ -104,7 +104,8 @@ pub fn run_with(
     let dialer = &listeners.peer.tls.dialer;
     let mut running =
         RunningMember::start(&config, auth, recovered, db, storage, dialer, runtime.handle())?;
-    running.backup = backup.map(|backup| backup.start(&running.member)).transpose()?;
+    running.backup =
+        backup.map(|backup| backup.start(&running.member, &running.budget)).transpose()?;
     let reason = runtime.block_on(running.serve(listeners, report))?;
     if reason == StopReason::Removed {
         // Flush the audit log, because a restart runs no destructors.

@@ -3,7 +3,6 @@
 //! The schedule is derived from the object store's listing. It therefore survives restarts, and a
 //! snapshot deleted from the store is replaced.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -93,7 +92,7 @@ impl Snapshots {
         // Clean up parts of interrupted uploads. Ignore errors, so that a store that forbids
         // deletes still receives snapshots.
         delete_orphaned_parts(repository, id, &timeline.snapshots).ok();
-        let scratch = Scratch::create(&self.scratch_dir(id))?;
+        let scratch = self.scratch(id)?;
         // Read the checksum early, because the WAL may drop the entry during a long export.
         let mut checksum = None;
         let mut file = source
@@ -146,7 +145,7 @@ impl Snapshots {
         let timeline = self.list_without_fork(id)?;
         let previous = timeline.snapshots.iter().rfind(|snapshot| **snapshot < newest);
         for snapshot in [&newest].into_iter().chain(previous) {
-            test_restore(repository, &timeline, &self.scratch_dir(id), *snapshot)?;
+            test_restore(repository, &timeline, &self.scratch(id)?, *snapshot)?;
         }
         let now = clock.now();
         repository.put(&id.verified(newest, now), &[])?;
@@ -176,7 +175,9 @@ impl Snapshots {
 
     /// Returns the scratch directory. The path is stable across restarts, so files left by a crash
     /// get removed.
-    fn scratch_dir(&self, id: TimelineId) -> PathBuf {
-        self.shared.settings.scratch_dir.join(format!("backup-{:x}.tmp", id.member))
+    fn scratch(&self, id: TimelineId) -> Result<Scratch, Error> {
+        let path = self.shared.settings.scratch_dir.join(format!("backup-{:x}.tmp", id.member));
+        let scratch = Scratch::create(&path)?;
+        Ok(scratch.with_reserve(self.shared.source.reserved_bytes(&path)))
     }
 }
