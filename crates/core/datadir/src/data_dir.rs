@@ -25,6 +25,13 @@ impl DataDir {
         Self { wal: wal.components().collect(), ..self }
     }
 
+    /// Returns the data directory of which `path` would be `member/snap/db`.
+    #[must_use]
+    pub fn of_database(path: &Path) -> Option<Self> {
+        let root = path.ancestors().nth(3).filter(|_| path.ends_with("member/snap/db"))?;
+        Some(Self::new(if root.as_os_str().is_empty() { Path::new(".") } else { root }))
+    }
+
     /// Returns the data directory itself.
     #[must_use]
     pub fn root(&self) -> PathBuf {

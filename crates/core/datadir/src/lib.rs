@@ -16,8 +16,8 @@
 //! - [`inventory`], [`Marker`], [`plan`]: the facts and the decisions.
 //! - `scan`, `execute`: the I/O.
 //! - [`lineage`], `import`, [`rebuild`], `force_new_cluster`, [`autopilot`]: single steps.
-//! - [`budget`]: disk space.
-//! - [`etcd_db`]: `member/snap/db`.
+//! - [`budget`], for disk space.
+//! - [`etcd_db`], for `member/snap/db`.
 //! - [`export`], [`restored`], [`salvage`]: directories for etcd, from a snapshot, and from corrupt
 //!   files.
 
@@ -55,4 +55,4 @@ pub use lineage::{scrub_checkpoint, write_checkpoint};
 pub use marker::Marker;
 pub use open::{Bootstrap, Opened, RecoveredSnapshots, newest_state, open, set_aside_if_removed};
 pub use rebuild::{Rebuild, RebuildError};
-pub use scan::{Scan, scan};
+pub use scan::{Scan, is_quoin_member, scan};

@@ -27,9 +27,10 @@ mod torn;
 pub use base::Base;
 use base::Choice;
 pub use rebuild::{RebuildObstacle, RebuildSite, plan_rebuild};
+pub use text::salvage_command;
 pub use torn::TornCopy;
 
-/// What the caller wants to do with the directory.
+/// The intended use of the directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Read the member's state, as the offline tools do.
@@ -56,9 +57,9 @@ pub struct StartFlags {
 pub struct StartupPlan {
     /// The steps, in order. A crash between or within them is safe.
     pub steps: Vec<Step>,
-    /// What follows.
+    /// The result after the steps.
     pub outcome: Outcome,
-    /// What the files lack, if the plan accepts an incomplete copy.
+    /// The missing entries, if the plan accepts an incomplete copy.
     pub torn: Option<TornCopy>,
 }
 
@@ -73,7 +74,7 @@ pub enum Step {
     SetAside,
     /// Renames the directories of a corrupt member to `*.damaged`.
     Quarantine(Rebuild),
-    /// Deletes or keeps what a rebuild has left, as its marker says.
+    /// Deletes or keeps what a rebuild has left, as its marker specifies.
     CleanUp,
     /// Deletes the store of a refill that has no log.
     DiscardPartialStore,
@@ -81,7 +82,7 @@ pub enum Step {
     CreateDirectories,
     /// Creates an empty log.
     CreateLog,
-    /// Removes the synced mark of a log that ends before it.
+    /// Removes the synced mark of a log that stops before it.
     ForgetSyncedMark,
     /// Renames a received snapshot to the newest checkpoint.
     AdoptReceived(ReceivedId),
@@ -114,7 +115,7 @@ pub enum Step {
     RemoveOthers,
 }
 
-/// What follows the steps of a plan.
+/// The result of a plan, after its steps.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     /// Scan and plan again.
@@ -130,7 +131,7 @@ pub enum Outcome {
 pub struct Refusal {
     /// The cause, which names the files.
     pub cause: FileFault,
-    /// What the operator can do.
+    /// The action for the operator.
     pub remedy: Remedy,
 }
 
@@ -159,7 +160,8 @@ pub enum Remedy {
 #[must_use]
 pub fn plan(inventory: &Inventory, purpose: &Purpose) -> StartupPlan {
     let Purpose::Start(flags) = purpose else {
-        let outcome = plan_read(inventory).map_or_else(|cause| refuse(inventory, cause), Outcome::Use);
+        let outcome =
+            plan_read(inventory).map_or_else(|cause| refuse(inventory, cause), Outcome::Use);
         return StartupPlan { steps: Vec::new(), outcome, torn: None };
     };
 
@@ -186,7 +188,10 @@ impl StartFlags {
 ///
 /// # Errors
 /// Fails if the member must not start in this phase.
-pub fn unfinished_move(overview: &Overview, flags: &StartFlags) -> Result<Option<Step>, RecoverError> {
+pub fn unfinished_move(
+    overview: &Overview,
+    flags: &StartFlags,
+) -> Result<Option<Step>, RecoverError> {
     // A forced start would treat a partial log as complete, although the quarantined files hold
     // more data.
     if overview.rebuild().is_some() && flags.is_forced(overview) {
@@ -195,10 +200,14 @@ pub fn unfinished_move(overview: &Overview, flags: &StartFlags) -> Result<Option
     Ok(match &overview.phase {
         Phase::Removed if flags.rejoins => Some(Step::SetAside),
         // On an empty directory, the other flags could bootstrap a second cluster.
-        Phase::Removed => return Err(RecoverError::Removed { marker: Marker::Removed.path(&overview.dir) }),
+        Phase::Removed => {
+            return Err(RecoverError::Removed { marker: Marker::Removed.path(&overview.dir) });
+        }
         Phase::Quarantining(rebuild) => Some(Step::Quarantine(rebuild.clone())),
         Phase::CleaningUp => Some(Step::CleanUp),
-        Phase::Refilling(_) if !overview.has_log && overview.has_store => Some(Step::DiscardPartialStore),
+        Phase::Refilling(_) if !overview.has_log && overview.has_store => {
+            Some(Step::DiscardPartialStore)
+        }
         Phase::Refilling(_) | Phase::Normal => None,
     })
 }
@@ -262,11 +271,17 @@ impl StartupPlan {
             self.steps.push(Step::ForgetSyncedMark);
         }
         match torn.link {
-            torn::Link::Replay(replay) => self.add_open(inventory, flags, Choice { base: torn.base, replay }),
+            torn::Link::Replay(replay) => {
+                self.add_open(inventory, flags, Choice { base: torn.base, replay })
+            }
             torn::Link::Gap(log) => {
                 self.steps.push(Step::KeepLog);
                 self.add_store_for(inventory, torn.base);
-                self.steps.push(Step::Rebase { base: torn.base, index: torn.report.known.next(), log });
+                self.steps.push(Step::Rebase {
+                    base: torn.base,
+                    index: torn.report.known.next(),
+                    log,
+                });
             }
         }
     }
@@ -286,12 +301,19 @@ impl StartupPlan {
                 self.steps.extend(received.map(Step::AdoptReceived));
             }
             Base::Database if may_hold_data => self.steps.push(Step::KeepStore),
-            Base::Database | Base::Empty if overview.has_segments => self.steps.push(Step::RemoveLeftovers),
+            Base::Database | Base::Empty if overview.has_segments => {
+                self.steps.push(Step::RemoveLeftovers)
+            }
             Base::Database | Base::Empty => {}
         }
     }
 
-    fn add_open(&mut self, inventory: &Inventory, flags: &StartFlags, Choice { base, replay }: Choice) {
+    fn add_open(
+        &mut self,
+        inventory: &Inventory,
+        flags: &StartFlags,
+        Choice { base, replay }: Choice,
+    ) {
         let overview = &inventory.overview;
         self.add_store_for(inventory, base);
         if base == Base::Database {
@@ -303,7 +325,8 @@ impl StartupPlan {
         // This also covers a crash after the WAL was created but before it had the entries.
         let owner = inventory.log.as_ref().and_then(|log| log.owner);
         let is_founder = owner.is_some_and(|owner| flags.founders.contains(&owner.node.0));
-        if base == Base::Empty && replay.is_untouched && is_founder && overview.rebuild().is_none() {
+        if base == Base::Empty && replay.is_untouched && is_founder && overview.rebuild().is_none()
+        {
             self.steps.push(Step::WriteInitialEntries);
         }
 
@@ -344,10 +367,17 @@ fn check_same_member(overview: &Overview, log: &LogFacts) -> Result<(), RecoverE
 }
 
 /// Fails if the markers say that the files must not be used.
-fn check_not_marked(overview: &Overview, log: &LogFacts, is_forced: bool) -> Result<(), RecoverError> {
+fn check_not_marked(
+    overview: &Overview,
+    log: &LogFacts,
+    is_forced: bool,
+) -> Result<(), RecoverError> {
     // A forced start has no peers to rebuild from, so it serves the data that is intact.
     if let Some(reason) = overview.corruption.clone().filter(|_| !is_forced) {
-        return Err(RecoverError::MarkedCorrupt { path: Marker::Corrupt.path(&overview.dir), reason });
+        return Err(RecoverError::MarkedCorrupt {
+            path: Marker::Corrupt.path(&overview.dir),
+            reason,
+        });
     }
 
     // A WAL from before the rebuild would be mistaken for a complete refill, which always has a
@@ -370,14 +400,18 @@ fn refuse(inventory: &Inventory, cause: FileFault) -> Outcome {
     let may_force = overview.phase == Phase::Normal && !overview.has(Marker::Forced);
     let is_torn = || {
         let log = inventory.log.as_ref();
-        log.is_some_and(|log| base::choose(inventory, log).is_err() && torn::accept(inventory, log).is_some())
+        log.is_some_and(|log| {
+            base::choose(inventory, log).is_err() && torn::accept(inventory, log).is_some()
+        })
     };
     let remedy = match &*cause {
         RecoverError::Removed { .. } => Remedy::Rejoin,
         RecoverError::RebuildInProgress { .. } => Remedy::FinishRebuild,
         RecoverError::Mismatch(MismatchError::RolledBack { .. }) => Remedy::UseEtcdData,
         RecoverError::Mismatch(MismatchError::ForeignLog { .. }) => Remedy::SetWalDir,
-        _ if inventory.log.is_none() && !matches!(inventory.database, Some(Err(_))) => Remedy::SetWalDir,
+        _ if inventory.log.is_none() && !matches!(inventory.database, Some(Err(_))) => {
+            Remedy::SetWalDir
+        }
         RecoverError::Takeover(_) => Remedy::Restore,
         RecoverError::Wal(_)
         | RecoverError::Checkpoint(_)

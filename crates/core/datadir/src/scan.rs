@@ -84,6 +84,20 @@ impl Overview {
     }
 }
 
+/// Returns whether the member's state is in quoin's files rather than in etcd's.
+///
+/// # Errors
+/// Fails if a directory or a marker cannot be read.
+pub fn is_quoin_member(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
+    let store = dir.store();
+    if !fs.exists(&store).map_err(io_error(&store))? {
+        return Ok(false);
+    }
+    // Without a checkpoint, all of quoin's data is in the WAL, unless etcd has run since.
+    let has_checkpoint = !Checkpoint::list(fs, &store)?.is_empty();
+    Ok(has_checkpoint || Overview::read(fs, dir)?.origin != Some(Origin::Other))
+}
+
 /// Reads the inventory of `dir`.
 ///
 /// # Errors
@@ -136,9 +150,10 @@ impl Scanner<'_> {
         let checkpoint = scan.inventory.checkpoint.as_ref();
         let from_start = checkpoint.is_none().then(|| self.replay_from_start());
         let replay = match checkpoint.map(|checkpoint| &checkpoint.state) {
-            Some(Ok(Continuity { lineage: LineageProof::Continued | LineageProof::Unneeded, replay })) => {
-                Some(replay)
-            }
+            Some(Ok(Continuity {
+                lineage: LineageProof::Continued | LineageProof::Unneeded,
+                replay,
+            })) => Some(replay),
             Some(Ok(_) | Err(_)) => None,
             None => from_start.as_ref(),
         };
@@ -227,7 +242,11 @@ impl Scanner<'_> {
         Ok(newer.find(is_recorded).copied())
     }
 
-    fn lineage_proof(&self, meta: &SnapshotMeta, is_received: bool) -> Result<LineageProof, RecoverError> {
+    fn lineage_proof(
+        &self,
+        meta: &SnapshotMeta,
+        is_received: bool,
+    ) -> Result<LineageProof, RecoverError> {
         let store = self.dir.store();
         let file = lineage::path(&store, meta.index);
         Ok(match lineage::read(self.fs, &store, meta.index).map_err(io_error(&file))? {
@@ -236,7 +255,9 @@ impl Scanner<'_> {
                 Passage::Elsewhere => LineageProof::Foreign,
                 Passage::EndsInSegment | Passage::EndsBeforeSegment => LineageProof::BeyondLog,
             },
-            Lineage::Missing if is_received || self.may_lack_lineage(meta)? => LineageProof::Unneeded,
+            Lineage::Missing if is_received || self.may_lack_lineage(meta)? => {
+                LineageProof::Unneeded
+            }
             Lineage::Missing | Lineage::Corrupt => LineageProof::Lost,
         })
     }
@@ -245,7 +266,9 @@ impl Scanner<'_> {
     fn may_lack_lineage(&self, meta: &SnapshotMeta) -> Result<bool, RecoverError> {
         // An import was interrupted, or an earlier release wrote the checkpoint.
         let id = CheckpointId { index: meta.index.0 };
-        if !self.overview.has(Marker::LogBegun) || id.format(self.fs, &self.dir.store())? < LINEAGE_SINCE {
+        if !self.overview.has(Marker::LogBegun)
+            || id.format(self.fs, &self.dir.store())? < LINEAGE_SINCE
+        {
             return Ok(true);
         }
         Ok(self.log.snapshots(meta.index)?.iter().any(|record| record.id() == meta.id()))
@@ -283,24 +306,30 @@ impl Scanner<'_> {
     fn read_etcd_database(&self, scan: &mut Scan) -> Result<DatabaseFacts, FileFault> {
         let import = self.read_database()?;
         let index = Index(import.index());
-        let replay = import::match_log(self.fs, self.dir, import).map_err(fault).and_then(|matched| {
-            scan.database = matched;
-            scan.database.as_ref().map(|(_, loaded)| self.replay(Some(&meta_of(loaded)))).transpose()
-        });
+        let replay =
+            import::match_log(self.fs, self.dir, import).map_err(fault).and_then(|matched| {
+                scan.database = matched;
+                scan.database
+                    .as_ref()
+                    .map(|(_, loaded)| self.replay(Some(&meta_of(loaded))))
+                    .transpose()
+            });
         Ok(DatabaseFacts { index, replay })
     }
 
     fn read_copy(&self, term: u64, scan: &mut Scan) -> Result<DatabaseFacts, FileFault> {
         let path = self.dir.database();
         let loaded = self.read_database()?.into_loaded_with_v2(term);
-        let loaded = loaded.map_err(|reason| fault(TakeoverError::SnapFile { path: path.clone(), reason }))?;
+        let loaded = loaded
+            .map_err(|reason| fault(TakeoverError::SnapFile { path: path.clone(), reason }))?;
         let meta = meta_of(&loaded);
         scan.database = Some((path, loaded));
         Ok(DatabaseFacts { index: meta.index, replay: self.replay(Some(&meta)).map(Some) })
     }
 
     fn read_database(&self) -> Result<DbImport, FileFault> {
-        DbImport::read(self.fs, &self.dir.database()).map_err(|error| fault(TakeoverError::from(error)))
+        DbImport::read(self.fs, &self.dir.database())
+            .map_err(|error| fault(TakeoverError::from(error)))
     }
 }
 

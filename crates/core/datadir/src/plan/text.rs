@@ -11,18 +11,15 @@ impl Remedy {
     #[must_use]
     pub fn text(self, dir: &DataDir) -> String {
         let (root, wal, store) = (dir.root(), dir.wal(), dir.store());
-        let mut flags = format!("--data-dir {}", quoted(&root));
-        if wal != DataDir::new(&root).wal() {
-            flags += &format!(" --wal-dir {}", quoted(&wal));
-        }
+        let flags = path_flags(dir);
         match self {
             Self::ForceNewCluster => format!(
                 "if this is a copy of a running member and its cluster is gone, start once with \
                  `etcd {flags} --force-new-cluster` and the member's other flags"
             ),
-            Self::Salvage => format!(
-                "if no other member has the data, run `etcdutl salvage {flags} --output salvaged.db`"
-            ),
+            Self::Salvage => {
+                format!("if no other member has the data, run `{}`", salvage_command(dir))
+            }
             Self::UseEtcdData => format!(
                 "to continue with etcd's data, run `mv {} {}; rm -f {}`",
                 quoted(&store),
@@ -47,6 +44,21 @@ impl Remedy {
             ),
         }
     }
+}
+
+/// Returns the command that writes what is intact in `dir` to a snapshot.
+#[must_use]
+pub fn salvage_command(dir: &DataDir) -> String {
+    format!("etcdutl salvage {} --output salvaged.db", path_flags(dir))
+}
+
+fn path_flags(dir: &DataDir) -> String {
+    let root = dir.root();
+    let mut flags = format!("--data-dir {}", quoted(&root));
+    if dir.wal() != DataDir::new(&root).wal() {
+        flags += &format!(" --wal-dir {}", quoted(&dir.wal()));
+    }
+    flags
 }
 
 /// Quotes a path for a shell.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
+use quoin_datadir::{DataDir, is_quoin_member};
 use quoin_log::info;
 use quoin_vfs::{FileSystem, OpenMode};
 
@@ -38,11 +39,11 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
 
 fn defragment(fs: &dyn FileSystem, data_dir: &str, timeout: Duration) -> Result<(), String> {
     let (data_dir, begin) = (path_of(data_dir.as_bytes()), Instant::now());
-    let store = data_dir.join("member").join("store");
+    let dir = DataDir::new(&data_dir);
     // Scripts wait for this message, so log it even if there is nothing to do.
     const DONE: &str = "finished defragmenting directory";
-    if check_exists(fs, &store).is_ok() {
-        info!(DONE, "path" => store.to_string_lossy().into_owned(),
+    if is_quoin_member(fs, &dir).map_err(|error| error.to_string())? {
+        info!(DONE, "path" => dir.store().to_string_lossy().into_owned(),
             "current-db-size-bytes-diff" => 0_i64, "took" => begin.elapsed());
         return Ok(());
     }

@@ -9,6 +9,7 @@
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
+use quoin_datadir::{DataDir, is_quoin_member};
 use quoin_log::{error, info, warn};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
@@ -53,7 +54,7 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let target = version::read(&invocation.flags.text("target-version"), OLDEST)?;
     let data_dir = path_of(invocation.flags.text("data-dir").as_bytes());
     let fs = invocation.fs.as_ref();
-    if check_exists(fs, &data_dir.join("member").join("store")).is_ok() {
+    if is_quoin_member(fs, &DataDir::new(&data_dir)).map_err(Exit::failure)? {
         let data_dir = data_dir.display();
         return Err(Exit::failure(format!(
             "{data_dir} has no schema to migrate: a quoin data directory is the same for \

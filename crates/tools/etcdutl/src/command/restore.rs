@@ -9,6 +9,8 @@ use quoin_backup::Timestamp;
 use quoin_bbolt::{Db, Origin};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
+use quoin_datadir::DataDir;
+use quoin_datadir::plan::salvage_command;
 use quoin_log::{info, warn};
 use quoin_store::{DbImport, Store};
 use quoin_vfs::FileSystem;
@@ -153,11 +155,25 @@ impl Restore {
             Err(error) => return Err(error),
         }
         let import = DbImport::read(fs, &self.snapshot).map_err(|error| error.to_string())?;
+        self.warn_of_newer_log(fs, import.index());
+
         // The old cluster's index, term and members are discarded, so any term works here.
         let loaded = import.into_loaded_with_v2(FIRST_TERM.0).map_err(|reason| {
             format!("the v2 store in {} cannot be read: {reason}", self.snapshot.display())
         });
         Ok(loaded?.store)
+    }
+
+    /// Points out a log next to the database that continues after its entry `index`.
+    fn warn_of_newer_log(&self, fs: &dyn FileSystem, index: u64) {
+        let Some(dir) = DataDir::of_database(&self.snapshot) else { return };
+        let last = quoin_wal::summarize_corrupt_log(fs, &dir.wal()).last.0;
+        if last > index {
+            let command = salvage_command(&dir);
+            let remedy = format!("to keep them, run `{command}` and restore that file");
+            warn!("the log next to this database has newer entries, which are not restored",
+                "newer-entries" => last - index, "remedy" => remedy);
+        }
     }
 
     fn log(&self, message: &'static str) {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_datadir::DataDir;
 use quoin_datadir::export::committed_v2_state;
+use quoin_datadir::{DataDir, is_quoin_member};
 use quoin_raft::EntryKind;
 use quoin_store::V2Store;
 use quoin_vfs::FileSystem;
 
-use super::source::{is_quoin_dir, newest_snap};
+use super::source::newest_snap;
 use super::{entries, snap};
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::files::path_of;
@@ -54,7 +54,7 @@ pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
 fn find(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<(bool, bool), String> {
     // For a quoin directory only the store matters: an export applies the WAL, so etcd never
     // replays its entries.
-    if is_quoin_dir(fs.as_ref(), source)? {
+    if is_quoin_member(fs.as_ref(), source).map_err(|error| error.to_string())? {
         let settled = committed_v2_state(fs, source).map_err(|error| error.to_string())?;
         return Ok((settled.view.v2().has_content(), false));
     }

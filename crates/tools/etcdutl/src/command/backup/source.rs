@@ -9,13 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_bbolt::Origin;
 use quoin_cli::output::eprint;
-use quoin_datadir::DataDir;
 use quoin_datadir::export::{CommittedState, committed_state, committed_v2_state};
+use quoin_datadir::{DataDir, is_quoin_member};
 use quoin_log::capnslog_line;
 use quoin_raft::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{Checkpoint, SnapFile};
+use quoin_store::SnapFile;
 use quoin_vfs::{FileSystem, Lock};
 use quoin_wal::{Replay, Wal};
 
@@ -41,7 +40,7 @@ impl CopyContents {
         source: &DataDir,
         backup: &DataDirCopy,
     ) -> Result<Self, String> {
-        if is_quoin_dir(fs.as_ref(), source)? {
+        if is_quoin_member(fs.as_ref(), source).map_err(|error| error.to_string())? {
             let read = if backup.with_v3 { committed_state } else { committed_v2_state };
             let settled = read(fs, source).map_err(|error| with_salvage_hint(&error))?;
             return Self::from_quoin(settled, backup);
@@ -105,21 +104,6 @@ impl CopyContents {
             }),
         })
     }
-}
-
-pub(super) fn is_quoin_dir(fs: &dyn FileSystem, source: &DataDir) -> Result<bool, String> {
-    let exists = |path: &Path| fs.exists(path).map_err(|error| failed("stat", path, &error));
-    if !exists(&source.store())? {
-        return Ok(false);
-    }
-    let checkpoints = Checkpoint::list(fs, &source.store()).map_err(|error| error.to_string())?;
-    let database = source.snap().join("db");
-    if !checkpoints.is_empty() || !exists(&database)? {
-        return Ok(true);
-    }
-    // A quoin member without a checkpoint has all its data in the WAL. Recognize it by the origin
-    // stamp in `member/snap/db`.
-    Ok(Origin::read(fs, &database).map_err(|error| error.to_string())? != Origin::Other)
 }
 
 /// Fails with a Go-style error message if the directory cannot be read.
