@@ -26,6 +26,7 @@ pub(crate) enum UtlAction {
     Export,
     HashKv,
     Help,
+    Inspect,
     Migrate,
     Recover,
     Restore,

@@ -11,6 +11,7 @@ mod cluster_init;
 mod defrag;
 mod export;
 mod hashkv;
+mod inspect;
 mod migrate;
 mod recover;
 mod restore;
@@ -51,6 +52,7 @@ pub(crate) static ROOT: UtlCommand = UtlCommand {
         migrate::COMMAND,
         export::COMMAND,
         restore_from::COMMAND,
+        inspect::COMMAND,
         salvage::COMMAND,
         recover::COMMAND,
         cluster_init::COMMAND,
@@ -91,6 +93,7 @@ pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         UtlAction::Export => export::run(invocation),
         UtlAction::HashKv => hashkv::run(invocation),
         UtlAction::Help => program::help(&ROOT, &invocation.arguments),
+        UtlAction::Inspect => inspect::run(invocation),
         UtlAction::Migrate => migrate::run(invocation),
         UtlAction::Recover => recover::run(invocation),
         UtlAction::Restore => restore_from::run(invocation),
