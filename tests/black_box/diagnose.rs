@@ -55,7 +55,7 @@ fn check_healthy(endpoints: &[String]) {
 }
 
 /// Returns the `unshare` arguments with which `probe` succeeds in a new namespace.
-fn unshare_args(namespace: &'static str, probe: &[&str]) -> Vec<&'static str> {
+pub(crate) fn unshare_args(namespace: &'static str, probe: &[&str]) -> Vec<&'static str> {
     let mut refusal = String::new();
     for args in [vec![namespace], vec!["--user", "--map-root-user", namespace]] {
         let output = Command::new("unshare").args(&args).args(probe).output().expect("unshare");

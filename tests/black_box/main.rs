@@ -39,6 +39,7 @@ mod failover;
 mod faults;
 mod flags;
 mod founding;
+mod full_disk;
 mod gateway;
 mod grpc_proxy;
 mod guards;

@@ -8,7 +8,7 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use quoin_bbolt::Stamp;
 use quoin_datadir::{
-    Bootstrap, MismatchError, OtherMembers, RecoverError, Marker, kept_directories, lineage,
+    Bootstrap, Marker, MismatchError, OtherMembers, RecoverError, kept_directories, lineage,
     newest_state, restored,
 };
 use quoin_raft::{Entry, EntryKind, HardState, NodeId};
@@ -21,6 +21,8 @@ use quoin_wal::Wal;
 use crate::fixtures::{METADATA, OPTIONS, check_same, database, dir, write_database};
 use quoin_node::recover::recover_with;
 use quoin_node::{NodeEvent, NodeOptions, Recovered, Urgency};
+
+mod copies;
 
 const CHECKPOINT_ENTRIES: u64 = 10;
 

@@ -1,10 +1,12 @@
 //! Tests the data directory through its public API, with real nodes.
 
 mod base;
+mod budget;
 mod etcd_db;
 mod export;
 mod fixtures;
 mod import;
+mod plan;
 mod rebuild;
 mod received;
 mod salvage;

@@ -1,0 +1,109 @@
+//! Tests starts from file backups, and starts that are interrupted.
+
+use quoin_datadir::plan::{Outcome, Purpose, Remedy, StartFlags, plan};
+use quoin_datadir::{etcd_db, scan};
+use quoin_store::View;
+
+use super::*;
+
+/// More operations than any start in these tests has.
+const OPERATIONS_MAX: u64 = 2000;
+
+/// Copies each directory from the disk that it is paired with.
+fn copy_of(parts: &[(&MemFs, &Path)]) -> MemFs {
+    let copy = MemFs::new();
+    for (from, part) in parts {
+        unpack(from, &copy, part);
+        for parent in part.ancestors().skip(1) {
+            copy.sync_dir(parent).unwrap();
+        }
+    }
+    copy
+}
+
+/// Returns the disk of a member whose `member/snap/db` lacks the last writes, and its state.
+fn with_stale_database() -> (MemFs, View) {
+    let fs = MemFs::new();
+    let early = serve(&fs, "early", 2 * CHECKPOINT_ENTRIES);
+    etcd_db::write_new(&fs, &dir(), &early, 0).unwrap();
+    let view = serve(&fs, "late", 2 * CHECKPOINT_ENTRIES);
+    (fs, view)
+}
+
+/// Returns a copy whose log was read before its store, and the state of that store.
+fn with_older_log() -> (MemFs, View) {
+    let (fs, older) = with_older_copy();
+    let copy = copy_of(&[(&older, &dir().wal()), (&fs, &dir().store())]);
+    let (store, _) = newest_state(&shared(&fs), &dir()).unwrap().unwrap();
+    (copy, store.view())
+}
+
+fn remedy(fs: &MemFs) -> Option<Remedy> {
+    let inventory = scan(fs, &dir()).unwrap().inventory;
+    match plan(&inventory, &Purpose::Start(StartFlags::default())).outcome {
+        Outcome::Refuse(refusal) => Some(refusal.remedy),
+        Outcome::Rescan | Outcome::Use(_) => None,
+    }
+}
+
+/// Cuts the power at every operation of a start. The start after that must find `expected`.
+fn check_interruptions(disk: &MemFs, others: OtherMembers, expected: &View) {
+    let bootstrap = Bootstrap { metadata: METADATA, members: vec![member(1)] };
+    for operations in 0..OPERATIONS_MAX {
+        let fs = disk.crash(CrashMode::KeepAll);
+        fs.stop_after(operations);
+        drop(quoin_datadir::open(&shared(&fs), &dir(), &OPTIONS, &bootstrap, others));
+
+        let random = CrashMode::Subset { seed: operations };
+        for mode in [CrashMode::KeepSynced, CrashMode::KeepAll, random] {
+            let recovered = start_with(&fs.crash(mode), others);
+            let recovered = recovered.unwrap_or_else(|it| panic!("{operations}, {mode:?}: {it}"));
+            check_same(&recovered.node.store().view(), expected);
+        }
+        if !fs.stopped() {
+            return;
+        }
+    }
+    panic!("the start does not end");
+}
+
+#[test]
+fn copy_of_snap_and_wal_starts_with_every_write() {
+    let (fs, expected) = with_stale_database();
+    let copy = copy_of(&[(&fs, &dir().snap()), (&fs, &dir().wal())]);
+    assert_eq!(remedy(&copy), None);
+    check_interruptions(&copy, OtherMembers::Kept, &expected);
+}
+
+#[test]
+fn torn_copy_starts_only_when_forced() {
+    let (copy, expected) = with_older_log();
+    assert!(start(&copy.crash(CrashMode::KeepAll)).is_err());
+    assert_eq!(remedy(&copy), Some(Remedy::ForceNewCluster));
+
+    let forced = start_with(&copy.crash(CrashMode::KeepAll), OtherMembers::Removed).unwrap();
+    assert_eq!(forced.torn.map(|torn| torn.kept.0), Some(expected.applied().0));
+    check_interruptions(&copy, OtherMembers::Removed, &expected);
+}
+
+#[test]
+fn log_of_another_history_is_not_a_torn_copy() {
+    let (fs, other) = with_older_copy();
+    serve(&other, "other", 3 * CHECKPOINT_ENTRIES);
+    unpack(&other, &fs, &dir().wal());
+    assert_eq!(remedy(&fs), Some(Remedy::Salvage));
+    assert!(start_with(&fs, OtherMembers::Removed).is_err());
+}
+
+#[test]
+fn interrupted_imports_leave_no_segments() {
+    let (fs, expected) = with_stale_database();
+    let copy = copy_of(&[(&fs, &dir().snap()), (&fs, &dir().wal())]);
+    copy.create_dir_all(&dir().store()).unwrap();
+    let leftover = dir().store().join("segment-0000000000000007");
+    crate::fixtures::write(&copy, &leftover, &vec![1; 1 << 20]);
+    copy.set_capacity(copy.used_bytes());
+
+    check_same(&start(&copy).unwrap().node.store().view(), &expected);
+    assert!(!copy.exists(&leftover).unwrap());
+}
