@@ -201,7 +201,8 @@ impl SnapshotReceiver {
         locked(&self.transfer).discard(self.fs.as_ref());
         let allowance = self.budget.store_space().allowance(Writer::Store);
         *locked(&self.full) = Some((Instant::now(), allowance));
-        log::warn!("a snapshot from the leader does not fit on the disk", "free-bytes" => allowance);
+        log::warn!("a snapshot from the leader does not fit on the disk",
+            "free-bytes" => allowance);
     }
 
     /// Returns whether another attempt would most likely fill the disk in vain.
