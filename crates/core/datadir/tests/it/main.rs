@@ -1,5 +1,7 @@
 //! Tests the data directory through its public API, with real nodes.
 
+#![cfg(test)]
+
 mod base;
 mod budget;
 mod etcd_db;
