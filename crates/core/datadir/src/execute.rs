@@ -155,8 +155,7 @@ impl<'a> Executor<'a> {
             Step::RemoveOthers => {
                 let OpenLog { wal, replay, state } = self.log();
                 let commit = replay.hard_state.commit;
-                let start = state.as_ref().map(|(_, meta)| meta.clone()).unwrap_or_default();
-                force_new_cluster::remove_others(wal, replay, &start)?;
+                force_new_cluster::remove_others(wal, replay, state.as_ref())?;
                 self.forced_from = Some(commit);
             }
         }

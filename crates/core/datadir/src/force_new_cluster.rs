@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{Member, MemberChange};
+use quoin_store::{Member, MemberChange, Store};
 use quoin_wal::{Replay, Wal, WalError};
 
 /// Whether recovery keeps or removes the other members of an existing cluster.
@@ -30,26 +30,32 @@ pub enum OtherMembers {
     Removed,
 }
 
-/// Placeholder peer URL for this member if the log does not list it, as in etcd. The operator must
-/// update it.
-const PEER_URL: &str = "http://localhost:2380";
+/// Returns the placeholder peer URL for a member that the log does not list. The operator must
+/// update it. It is etcd's, unless a member in `base` has that one: URLs must be unique.
+fn placeholder_url(base: Option<&Store>) -> String {
+    let members = || base.into_iter().flat_map(|store| store.membership().members());
+    let is_free = |url: &String| !members().any(|member| member.peer_urls.contains(url));
+    let mut urls = (2380..=u16::MAX).map(|port| format!("http://localhost:{port}"));
+    urls.find(is_free).expect("there are more ports than members")
+}
 
-/// Appends and commits entries that make this member the only member. `start` is the checkpoint
+/// Appends and commits entries that make this member the only member. `base` is the checkpoint
 /// that `replay` continues.
 pub(crate) fn remove_others(
     wal: &mut Wal,
     replay: &mut Replay,
-    start: &SnapshotMeta,
+    base: Option<&(Store, SnapshotMeta)>,
 ) -> Result<(), WalError> {
+    let start = base.map(|(_, meta)| meta.clone()).unwrap_or_default();
     let own = replay.metadata.node;
-    let members = members(start, &replay.entries);
+    let members = members(&start, &replay.entries);
     let last = replay.entries.last().map_or(start.id(), |entry| entry.id());
     // Make this member a voter first, because the cluster must always have one.
     let mut changes = match members.get(&own) {
         Some(MemberRole::Voter) => Vec::new(),
         Some(MemberRole::Learner) => vec![MemberChange::Promote(own.0)],
         None => {
-            let peer_urls = vec![PEER_URL.to_owned()];
+            let peer_urls = vec![placeholder_url(base.map(|(store, _)| store))];
             vec![MemberChange::Add(Member { id: own.0, peer_urls, ..Member::default() })]
         }
     };

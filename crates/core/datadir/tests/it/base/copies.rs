@@ -107,3 +107,18 @@ fn interrupted_imports_leave_no_segments() {
     check_same(&start(&copy).unwrap().node.store().view(), &expected);
     assert!(!copy.exists(&leftover).unwrap());
 }
+
+/// `etcdctl backup` gives the log a new member ID, and the database still has the old one.
+#[test]
+fn forced_member_replaces_one_that_has_the_placeholder_url() {
+    let fs = MemFs::new();
+    let old = Member { peer_urls: vec!["http://localhost:2380".to_owned()], ..member(2) };
+    let members = [old];
+    restored::write_store(&fs, &dir(), &mut Store::new().into_new_cluster(members.to_vec()))
+        .unwrap();
+    restored::write_log(&shared(&fs), &dir(), &OPTIONS, METADATA, &members).unwrap();
+
+    let forced = start_with(&fs, OtherMembers::Removed).unwrap();
+    let ids: Vec<u64> = forced.node.store().membership().members().map(|it| it.id).collect();
+    assert_eq!(ids, [METADATA.node.0]);
+}
