@@ -32,7 +32,8 @@ impl SmallMember {
         let dir = TempDir::new("full-disk");
         let member = Member::single_member(dir.path(), "m1");
         let etcd = member.launch_by_flags(&programs::subject_etcd(), dir.path());
-        let (disk, program) = (member.data_dir.to_string_lossy(), etcd.program.to_string_lossy());
+        let disk = member.data_dir.to_string_lossy();
+        let program = etcd.program.to_string_lossy();
         let script = r#"mkdir "$0" && mount -t tmpfs -o size=100m none "$0" && exec "$@""#;
         let launch = Launch::new("unshare".as_ref(), dir.path(), "m1").args(&unshare);
         let mut launch = launch.args(&["sh", "-c", script, &disk, &program]);
@@ -53,7 +54,8 @@ impl SmallMember {
 #[test]
 fn member_survives_a_disk_that_another_process_fills() {
     let mut member = SmallMember::start();
-    let (ctl, other) = (&member.ctl, member.disk.join("other"));
+    let ctl = &member.ctl;
+    let other = member.disk.join("other");
     ctl.ok(&["put", "kept", "value"]);
     for _ in 0..3 {
         ctl.ok(&["put", "deleted", "value"]);

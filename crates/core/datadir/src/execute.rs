@@ -104,8 +104,10 @@ impl<'a> Executor<'a> {
     }
 
     fn take(&mut self, step: &Step, scan: &mut Scan) -> Result<(), RecoverError> {
-        let (fs, dir) = (self.fs.as_ref(), &self.dir);
-        let (store, wal) = (dir.store(), dir.wal());
+        let fs = self.fs.as_ref();
+        let dir = &self.dir;
+        let store = dir.store();
+        let wal = dir.wal();
         match step {
             Step::Set(marker) => marker.set(fs, dir).map_err(io_error(&marker.path(dir)))?,
             Step::Clear(marker) => marker.clear(fs, dir).map_err(io_error(&marker.path(dir)))?,
@@ -164,9 +166,11 @@ impl<'a> Executor<'a> {
 
     /// Writes the database as a checkpoint, and loads that in its place.
     fn import(&mut self, scan: &mut Scan) -> Result<(), RecoverError> {
-        let (fs, store) = (self.fs.as_ref(), self.dir.store());
+        let fs = self.fs.as_ref();
+        let store = self.dir.store();
         let (database, mut loaded) = scan.database.take().expect("the plan chose the database");
-        let (index, revision) = (loaded.index, loaded.store.revision());
+        let index = loaded.index;
+        let revision = loaded.store.revision();
         let checkpoint = loaded.store.checkpoint(loaded.conf);
         let id = checkpoint.write(fs, &store).map_err(TakeoverError::from)?.id;
         drop((checkpoint, loaded.store));
@@ -214,7 +218,8 @@ impl<'a> Executor<'a> {
     }
 
     fn confirm_base(&mut self) -> Result<(), RecoverError> {
-        let (fs, path) = (self.fs.as_ref(), self.dir.store());
+        let fs = self.fs.as_ref();
+        let path = self.dir.store();
         let OpenLog { wal, replay, state } = self.log.as_mut().expect("the log is open");
         ReceivedDatabase::remove_unfinished(fs, &path);
         TransferReceiver::remove_unfinished(fs, &path);

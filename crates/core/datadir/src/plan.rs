@@ -359,7 +359,8 @@ fn plan_read(inventory: &Inventory) -> Result<Base, FileFault> {
 fn check_same_member(overview: &Overview, log: &LogFacts) -> Result<(), RecoverError> {
     match (log.owner, overview.store_owner) {
         (Some(of_log), Some(of_store)) if of_log != of_store => {
-            let (wal, store) = (overview.dir.wal(), overview.dir.store());
+            let wal = overview.dir.wal();
+            let store = overview.dir.store();
             Err(MismatchError::ForeignLog { wal, of_log, store, of_store }.into())
         }
         _ => Ok(()),

@@ -196,7 +196,8 @@ impl Scanner<'_> {
     }
 
     fn read_checkpoint(&self, scan: &mut Scan) -> Result<(), RecoverError> {
-        let (fs, store) = (self.fs, self.dir.store());
+        let fs = self.fs;
+        let store = self.dir.store();
         if !fs.exists(&store).map_err(io_error(&store))? {
             return Ok(());
         }
@@ -287,7 +288,8 @@ impl Scanner<'_> {
         let recorded = self.log.snapshots(Index::ZERO).map_err(fault)?;
         let index = recorded.iter().map(|record| record.index).max().unwrap_or_default();
         if index > Index::ZERO {
-            let (store, wal) = (self.dir.store(), self.dir.wal());
+            let store = self.dir.store();
+            let wal = self.dir.wal();
             return Err(fault(MismatchError::MissingCheckpoint { store, wal, index }));
         }
         self.replay(None)

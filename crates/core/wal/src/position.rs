@@ -130,7 +130,8 @@ impl LogReader<'_> {
         let first = first.ok_or_else(|| missing(dir, position))?;
         let path = segments[first].path(dir);
         let scan = LogScan { fs, dir, segments: &segments[first..], mark, mode: OpenMode::Read };
-        let (mut found, mut is_replaced) = (None, false);
+        let mut found = None;
+        let mut is_replaced = false;
         let end = scan.run(&mut |record, location| {
             if location.offset < offset && location.path.as_os_str() == path.as_os_str() {
                 found = Some(record.checksum);

@@ -62,7 +62,8 @@ enum SnapshotItem {
 
 impl SnapshotReceiver {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
-        let (fs, dir) = (budget.fs(Writer::Store), budget.dir().store());
+        let fs = budget.fs(Writer::Store);
+        let dir = budget.dir().store();
         let transfer = TransferReceiver::new(&dir, WriteOptions::default().segment_bytes);
         let (permit, transfer) = (Arc::new(Semaphore::new(1)), Mutex::new(transfer));
         Self { budget, fs, dir, permit, transfer, expiry: Mutex::new(None), full: Mutex::new(None) }

@@ -63,7 +63,8 @@ impl DiskJobs {
             background::reclaim(&schedule);
         })?;
         if let Some(period) = settings.scrub_period {
-            let (fs, dir) = (Arc::clone(&jobs.fs), jobs.dir().clone());
+            let fs = Arc::clone(&jobs.fs);
+            let dir = jobs.dir().clone();
             let schedule = Arc::clone(&member.background);
             scrub(fs, dir, period, member.corruption.clone(), inputs.clone(), schedule)?;
         }
@@ -106,7 +107,8 @@ impl DiskJobs {
         checkpoint: Checkpoint,
         backlog_factor: Arc<AtomicU64>,
     ) -> Option<WrittenCheckpoint> {
-        let (fs, dir) = (self.fs.as_ref(), self.dir());
+        let fs = self.fs.as_ref();
+        let dir = self.dir();
         let mut pace = BackgroundThrottle::new(Arc::clone(&self.member.metrics), backlog_factor);
         let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
         let written = write_checkpoint(fs, dir, &checkpoint, &options, &mut |it| pace.wrote(it));

@@ -335,7 +335,8 @@ impl NodeHandle {
 
     /// Activates or deactivates the NOSPACE alarm of `member_id`.
     pub async fn set_no_space(&self, member_id: u64, action: AlarmAction) -> Result<(), Error> {
-        let (action, alarm) = (action.into(), AlarmType::Nospace.into());
+        let action = action.into();
+        let alarm = AlarmType::Nospace.into();
         let alarm = Some(AlarmRequest { action, member_id, alarm });
         let applied = self.propose(InternalRaftRequest { alarm, ..Default::default() }).await?;
         applied.result.map(drop)

@@ -104,7 +104,8 @@ fn check_lineage(
     index: Index,
     proof: &LineageProof,
 ) -> Result<(), FileFault> {
-    let (store, wal) = (inventory.overview.dir.store(), inventory.overview.dir.wal());
+    let store = inventory.overview.dir.store();
+    let wal = inventory.overview.dir.wal();
     match proof {
         LineageProof::Continued | LineageProof::Unneeded => Ok(()),
         LineageProof::Unverifiable(cause) => Err(Arc::clone(cause)),

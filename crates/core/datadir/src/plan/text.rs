@@ -10,7 +10,9 @@ impl Remedy {
     /// Returns the remedy for the member in `dir`, with the command to run.
     #[must_use]
     pub fn text(self, dir: &DataDir) -> String {
-        let (root, wal, store) = (dir.root(), dir.wal(), dir.store());
+        let root = dir.root();
+        let wal = dir.wal();
+        let store = dir.store();
         let flags = path_flags(dir);
         match self {
             Self::ForceNewCluster => format!(

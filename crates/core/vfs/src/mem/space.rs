@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn volume_fills_up_and_frees_a_removed_file_when_it_is_closed() {
-        let (fs, path) = (MemFs::new(), Path::new("/file"));
+        let fs = MemFs::new();
+        let path = Path::new("/file");
         fs.set_capacity(4096);
         let mut held = fs.hold_space(Path::new("/")).unwrap();
         held.resize(1024).unwrap();

@@ -136,7 +136,8 @@ impl Simulation {
             ClientRequest::SerializableRead(_) => return self.serve_serializable(member, number),
             ClientRequest::Change(change) => {
                 request.id = process.ids.next();
-                let (id, promotes) = (request.id, change.promotes().map(quoin_raft::NodeId));
+                let id = request.id;
+                let promotes = change.promotes().map(quoin_raft::NodeId);
                 let data = change.encode(id);
                 ("membership change", SimInput::ChangeMembers { id, data, promotes, waiter })
             }

@@ -85,7 +85,9 @@ impl RunningMember {
         let Recovered { node, wal, budget, rebuild, imported, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
         let can_rebuild = storage.is_on_disk() && rebuild::is_possible(db.dir());
-        let (fs, dir, view) = (budget.fs(Writer::Store), db.dir().clone(), node.store().view());
+        let fs = budget.fs(Writer::Store);
+        let dir = db.dir().clone();
+        let view = node.store().view();
         let peers = Arc::new(Peers::new(
             Arc::clone(&member),
             Arc::clone(&budget),

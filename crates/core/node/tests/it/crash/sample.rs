@@ -26,7 +26,8 @@ fn checkpoint(subject: &mut Subject<'_>, segment_bytes: u64) {
         subject.settle();
     }
     let Some((meta, checkpoint)) = subject.job.taken.take() else { return };
-    let (dir, options) = (DataDir::new(Path::new(ROOT)), WriteOptions::new(segment_bytes));
+    let dir = DataDir::new(Path::new(ROOT));
+    let options = WriteOptions::new(segment_bytes);
     let written = write_checkpoint(&*subject.fs, &dir, &checkpoint, &options, &mut |_| ());
     subject.machine.node.checkpointed(Some((meta, written.expect("in-memory writes succeed"))));
     subject.settle();

@@ -87,7 +87,8 @@ impl LoggedStore {
     pub(super) fn new(segment_bytes: u64) -> Self {
         let (fs, mut store) = (new_fs(), Store::new());
         store.set_memory_budget(0);
-        let (log, options) = (TestLog::new(&fs), WriteOptions::new(segment_bytes));
+        let log = TestLog::new(&fs);
+        let options = WriteOptions::new(segment_bytes);
         Self { fs, store, twin: Store::new(), log, options }
     }
 
