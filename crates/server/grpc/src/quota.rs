@@ -148,11 +148,12 @@ impl Quota {
 
     /// Returns the size of `view` that counts toward the quota.
     pub fn counted_bytes(&self, view: &View) -> usize {
-        view.size() - view.lease_bytes().min(self.free_lease_bytes())
+        self.without_free_leases(view.size(), view.lease_bytes())
     }
 
-    fn free_lease_bytes(&self) -> usize {
-        self.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0) / FREE_LEASES_DIVISOR
+    fn without_free_leases(&self, bytes: usize, lease_bytes: usize) -> usize {
+        let limit = self.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0);
+        bytes - lease_bytes.min(limit / FREE_LEASES_DIVISOR)
     }
 
     /// Logs the quota at startup, with etcd's messages.
@@ -189,7 +190,7 @@ impl Quota {
 
     fn check(&self, cost: i64, in_flight: i64, size: StoreSize) -> Result<(), QuotaShortage> {
         let limit = self.limit.unwrap_or(i64::MAX);
-        let stored = size.bytes - size.lease_bytes.min(self.free_lease_bytes());
+        let stored = self.without_free_leases(size.bytes, size.lease_bytes);
         let stored = i64::try_from(stored).unwrap_or(i64::MAX);
         self.warn(stored, limit);
         let size_after = stored.saturating_add(cost);
