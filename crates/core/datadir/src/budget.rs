@@ -64,7 +64,6 @@ pub struct SpaceGauge {
     is_short: AtomicBool,
     /// `u64::MAX` minus the headroom, so that a new gauge is unlimited.
     scarcity: AtomicU64,
-    held_bytes: AtomicU64,
 }
 
 impl SpaceGauge {
@@ -97,11 +96,6 @@ impl SpaceGauge {
     /// Returns the least [`Space::headroom`] at the last sample.
     pub fn headroom(&self) -> u64 {
         u64::MAX - self.scarcity.load(Ordering::Relaxed)
-    }
-
-    /// Returns the space that the member holds on all its volumes.
-    pub fn held_bytes(&self) -> u64 {
-        self.held_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -188,18 +182,15 @@ impl Budget {
     pub fn sample(&self) -> Pressure {
         let mut pressure = Pressure::Ample;
         let mut headroom = u64::MAX;
-        let mut held_bytes = 0;
         for volume in self.volumes() {
             let space = self.space(volume);
             pressure = pressure.max(space.pressure());
             headroom = headroom.min(space.headroom());
-            held_bytes += locked(&volume.reserve).bytes;
         }
 
         self.gauge.is_low.store(pressure >= Pressure::Low, Ordering::Relaxed);
         self.gauge.is_short.store(pressure == Pressure::Short, Ordering::Relaxed);
         self.gauge.scarcity.store(u64::MAX - headroom, Ordering::Relaxed);
-        self.gauge.held_bytes.store(held_bytes, Ordering::Relaxed);
         pressure
     }
 

@@ -1,7 +1,8 @@
 //! Keeps `member/snap/db` a valid etcd database, and holds its lock.
 //!
-//! The member never reads this copy of its state. It exists because installers treat a missing file
-//! as "no data", scripts copy it as a backup, and etcd starts from it after a rollback.
+//! The member reads this copy of its state only to start from a file backup. It exists because
+//! installers treat a missing file as "no data", scripts copy it as a backup, and etcd starts from
+//! it after a rollback.
 //!
 //! Invariants:
 //! - The file is either a complete database or a marker, which etcd and all restore tools reject.

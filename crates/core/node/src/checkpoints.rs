@@ -377,13 +377,8 @@ impl CheckpointScheduler {
     }
 
     /// Returns the bytes of the applied entries that no finished checkpoint covers.
-    pub(crate) fn uncovered_log_bytes(&self) -> u64 {
+    fn uncovered_log_bytes(&self) -> u64 {
         self.uncovered_bytes + self.log_bytes
-    }
-
-    /// Returns whether the last checkpoint failed.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.has_failed
     }
 
     /// Returns what the next checkpoints need from the disk budget.

@@ -412,18 +412,6 @@ impl<C: ClientWaiters> Node<C> {
         self.checkpoints.demand(&self.store)
     }
 
-    /// Returns whether the last checkpoint failed.
-    #[must_use]
-    pub fn is_checkpoint_failing(&self) -> bool {
-        self.checkpoints.has_failed()
-    }
-
-    /// Returns the bytes of the applied entries that a restart would replay.
-    #[must_use]
-    pub fn uncovered_log_bytes(&self) -> u64 {
-        self.checkpoints.uncovered_log_bytes()
-    }
-
     /// Returns the settings.
     #[must_use]
     pub fn options(&self) -> &NodeOptions {
