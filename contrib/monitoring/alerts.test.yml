@@ -12,6 +12,9 @@ tests:
       - {series: 'etcd_debugging_server_alarms{job="etcd",instance="a"}', values: '0x30 1x30'}
       - {series: 'quoin_quota_warning{job="etcd",percent="75"}', values: '1x60'}
       - {series: 'quoin_quota_warning{job="etcd",percent="85"}', values: '0x30 1x30'}
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd",instance="a"}', values: '1000000000x60'}
+      - {series: 'quoin_disk_headroom_bytes{job="etcd",instance="a"}', values: '380000000x30 370000000x30'}
+      - {series: 'quoin_checkpoints_failing{job="etcd",instance="a"}', values: '0x29 1x31'}
       - {series: 'quoin_requests_waiting{job="etcd",instance="a"}', values: '40x30 60x30'}
       - {series: 'quoin_requests_waiting_max{job="etcd",instance="a"}', values: '100x60'}
       - {series: 'quoin_client_connections{job="etcd",instance="a"}', values: '70x30 90x30'}
@@ -32,6 +35,8 @@ tests:
           - {labels: '{alertname="QuoinNoLeader"}', value: 1}
           - {labels: '{alertname="QuoinAlarmRaised"}', value: 1}
           - {labels: '{alertname="QuoinQuotaNearlyFull"}', value: 1}
+          - {labels: '{alertname="QuoinDiskNearlyFull"}', value: 1}
+          - {labels: '{alertname="QuoinCheckpointsFailing"}', value: 1}
           - {labels: '{alertname="QuoinRequestQueueFilling"}', value: 1}
           - {labels: '{alertname="QuoinConnectionsNearLimit"}', value: 1}
           - {labels: '{alertname="QuoinRefusingClients"}', value: 1}

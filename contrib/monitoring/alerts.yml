@@ -31,6 +31,20 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} uses 85% of its quota.'
           description: '`etcdctl du` shows the keys and the history. Compact, delete, or raise --quota-backend-bytes.'
+      - alert: QuoinDiskNearlyFull
+        expr: quoin_disk_headroom_bytes < 128e6 + etcd_mvcc_db_total_size_in_bytes / 4
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} can write only {{ $value | humanize }}B more before its disk is full.'
+          description: 'Enlarge the disk, remove other files, or compact. See "A full disk" in docs/guides/disk.md.'
+      - alert: QuoinCheckpointsFailing
+        expr: quoin_checkpoints_failing == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot write checkpoints, so its WAL grows until it raises NOSPACE.'
+          description: 'Its log line `failed to save snapshot` has the cause. The member retries automatically.'
       - alert: QuoinRequestQueueFilling
         expr: quoin_requests_waiting / quoin_requests_waiting_max > 0.5 or quoin_requests_waiting_bytes / quoin_requests_waiting_max_bytes > 0.5
         for: 5m

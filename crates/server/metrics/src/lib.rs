@@ -28,7 +28,7 @@ mod value;
 
 use std::array;
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -197,6 +197,10 @@ pub struct DiskMetrics {
     pub commit: Histogram,
     /// The total bytes written by background jobs.
     pub background_bytes: Counter,
+    /// The number of checkpoints that could not be written.
+    pub checkpoint_failures: Counter,
+    /// Whether the last checkpoint failed.
+    pub is_checkpoint_failing: AtomicBool,
     /// The duration of sending a snapshot of the whole store.
     pub backup: Histogram,
     /// The duration of defragmentations.
@@ -277,6 +281,8 @@ impl DiskMetrics {
             log_bytes: AtomicU64::new(0),
             commit: disk(),
             background_bytes: Counter::default(),
+            checkpoint_failures: Counter::default(),
+            is_checkpoint_failing: AtomicBool::new(false),
             backup: Histogram::seconds(Duration::from_millis(10), 17),
             defragment: Histogram::seconds(Duration::from_millis(100), 13),
             defragmenting: Gauge::default(),

@@ -4,7 +4,7 @@
 //! stop its ticks.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
@@ -112,6 +112,10 @@ impl DiskJobs {
         let mut pace = BackgroundThrottle::new(Arc::clone(&self.member.metrics), backlog_factor);
         let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
         let written = write_checkpoint(fs, dir, &checkpoint, &options, &mut |it| pace.wrote(it));
+
+        let metrics = &self.member.metrics.disk;
+        metrics.checkpoint_failures.add(u64::from(written.is_err()));
+        metrics.is_checkpoint_failing.store(written.is_err(), Ordering::Relaxed);
         let written = match written {
             Ok(written) => written,
             Err(error) => {

@@ -24,6 +24,7 @@ impl Exporter {
         let help = "The total number of audit records that were lost.";
         page.counter("quoin_audit_records_lost_total", audit.lost, help);
         self.write_disk_space(page);
+        self.write_checkpoints(page);
         let help = "Seconds for which member/snap/db has been stale; 0 if it is current.";
         page.gauge("quoin_snap_db_age_seconds", self.db.age(&sample.view).as_secs_f64(), help);
         let help = "Whether member/snap/db is a marker instead of a database.";
@@ -75,6 +76,24 @@ impl Exporter {
                 family.sample(&[("dir", dir)], space.f_bavail as f64 * space.f_frsize as f64);
             }
         }
+
+        let space = &self.member.space;
+        // The headroom is close to `u64::MAX` if no file system reports its size.
+        if let Ok(headroom) = i64::try_from(space.headroom()) {
+            let help = "The bytes that this member can write before it is short of disk space.";
+            page.gauge("quoin_disk_headroom_bytes", headroom as f64, help);
+        }
+        let help = "The pressure on the disk budget: 0 is ample, 1 is low, and 2 is short.";
+        page.gauge("quoin_disk_pressure", f64::from(space.pressure() as u8), help);
+    }
+
+    fn write_checkpoints(&self, page: &mut MetricsPage) {
+        let disk = &self.member.metrics.disk;
+        let is_failing = disk.is_checkpoint_failing.load(Ordering::Relaxed);
+        let help = "Whether the last checkpoint failed.";
+        page.gauge("quoin_checkpoints_failing", flag(is_failing), help);
+        let help = "The total number of checkpoints that could not be written.";
+        page.counter("quoin_checkpoint_failures_total", disk.checkpoint_failures.load(), help);
     }
 
     fn write_bounds(&self, page: &mut MetricsPage) {
