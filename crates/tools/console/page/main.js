@@ -48,7 +48,7 @@ const ROOT_PAGES = ["#/limits"];
 
 const NO_LEADER = "This member has no leader. It cannot write, and its data may be stale.";
 const ALARMS = {
-  NOSPACE: "The database has reached its quota, so the cluster rejects writes (alarm NOSPACE).",
+  NOSPACE: "The database or a disk is out of space, so the cluster rejects writes (alarm NOSPACE).",
   CORRUPT: "The members' data differs (alarm CORRUPT).",
 };
 

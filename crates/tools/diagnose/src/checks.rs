@@ -5,6 +5,7 @@
 
 mod autopilot;
 mod backups;
+mod disk;
 mod load;
 mod members;
 mod quorum;
@@ -18,7 +19,7 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 28] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 29] = [
         members::foreign,
         members::unresponsive,
         members::lagging,
@@ -31,7 +32,8 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         witness::half,
         space::corrupt,
         space::full,
-        space::disks,
+        disk::free_space,
+        disk::checkpoints,
         space::history,
         space::free,
         space::large_values,

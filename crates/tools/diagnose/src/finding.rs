@@ -46,6 +46,14 @@ impl Finding {
         self.fix.push(RemediationStep { command: command.into(), note: note.into() });
         self
     }
+
+    /// Names a cause of this finding that [`FindingKind::causes`] lacks, because it does not hold
+    /// for every finding of the kind. The cause must be reported too, and be declared first.
+    pub(crate) fn caused_by(mut self, cause: FindingKind) -> Self {
+        assert!(cause < self.kind, "causes are declared before their effects");
+        self.follows_from.push(cause);
+        self
+    }
 }
 
 /// One remediation step.
@@ -89,7 +97,10 @@ pub enum FindingKind {
     Corrupt,
     /// A member's disk lacks space for its next writes.
     DiskFull,
-    /// The database has reached its quota, and the cluster rejects writes.
+    /// A member cannot write checkpoints, so its WAL grows.
+    CheckpointsFailing,
+    /// The cluster rejects writes because of the quota, a full disk or failing checkpoints (a
+    /// NOSPACE alarm is active).
     NoSpace,
     /// The database is close to its quota.
     QuotaNear,
@@ -159,6 +170,7 @@ impl FindingKind {
             Self::ClockSkew
             | Self::MemberUnreachable
             | Self::MemberNotStarted
+            | Self::CheckpointsFailing
             | Self::QuotaNear
             | Self::WatchersBehind
             | Self::HotPrefix
@@ -222,6 +234,7 @@ impl FindingKind {
             | Self::MemberNotStarted
             | Self::Corrupt
             | Self::DiskFull
+            | Self::CheckpointsFailing
             | Self::NoSpace
             | Self::QuotaNear
             | Self::WatchersBehind

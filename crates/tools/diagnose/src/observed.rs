@@ -40,6 +40,11 @@ impl Observed {
     ) -> impl Iterator<Item = (&ObservedMember, &ObservedStatus)> + Clone {
         self.members.iter().filter_map(|member| Some((member, member.status.as_ref()?)))
     }
+
+    /// Returns the highest revision that a member reported.
+    pub(crate) fn revision(&self) -> u64 {
+        self.responding().map(|(_, status)| status.revision).max().unwrap_or(0)
+    }
 }
 
 /// The data collected about one member.

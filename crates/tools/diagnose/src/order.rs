@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use crate::{Finding, FindingKind, Severity};
 
-/// Sorts the findings and fills in `follows_from` for each.
+/// Sorts the findings and completes `follows_from` for each.
 pub(crate) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
     let found: Vec<FindingKind> = findings.iter().map(|finding| finding.kind).collect();
     // A cause is as urgent as its most severe effect. Causes are declared before their effects, so
@@ -13,7 +13,7 @@ pub(crate) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
     let mut urgency: Vec<(FindingKind, Severity)> = Vec::new();
     for finding in &mut findings {
         let causes = finding.kind.causes().iter().filter(|cause| found.contains(cause));
-        finding.follows_from = causes.copied().collect();
+        finding.follows_from.extend(causes);
         let raised = urgency.iter().filter(|(kind, _)| *kind == finding.kind);
         let urgent = raised.map(|(_, urgent)| *urgent).fold(finding.severity, Severity::max);
         urgency.push((finding.kind, urgent));

@@ -322,6 +322,116 @@ fn full_disks_are_reported() {
     check_metrics(&available("wal", 0), &[FindingKind::DiskFull]);
     check_metrics(&available("wal", 128_500_000), &[]);
     check_metrics(&available("data", 128_500_000), &[FindingKind::DiskFull]);
+
+    let without_budget = |it: &mut Observed| it.members[1].metrics = metrics(&available("wal", 9));
+    let text = check(without_budget, &[FindingKind::DiskFull]).to_string();
+    assert!(text.contains("(critical)") && text.contains("m2 exits if a write fails"), "{text}");
+    assert!(!text.contains("compaction"), "{text}");
+}
+
+/// Gives the second member a disk budget in this state.
+fn budget(observed: &mut Observed, headroom: u64, pressure: u8, is_failing: bool) {
+    observed.members[1].metrics = metrics(&format!(
+        "quoin_disk_headroom_bytes {headroom}\nquoin_disk_pressure {pressure}\n\
+         quoin_checkpoints_failing {}\n",
+        u8::from(is_failing)
+    ));
+}
+
+fn no_space(observed: &mut Observed, member_id: u64) {
+    observed.alarms.push(Alarm { member_id, name: "NOSPACE".to_owned() });
+}
+
+const AMPLE_BYTES: u64 = 10_000_000_000;
+
+#[test]
+fn little_headroom_is_a_warning_until_the_disk_is_full() {
+    check(|it| budget(it, 128_250_000, 0, false), &[]);
+    let low = check(|it| budget(it, 128_249_999, 0, false), &[FindingKind::DiskFull]).to_string();
+    assert!(low.contains("(warning)") && low.contains("m2 can write 128 MB"), "{low}");
+    let full = check(|it| budget(it, 0, 2, false), &[FindingKind::DiskFull]).to_string();
+    assert!(full.contains("(critical)") && !full.contains("exits"), "{full}");
+    // A checkpoint that is merely behind also causes pressure.
+    check(|it| budget(it, AMPLE_BYTES, 1, false), &[]);
+}
+
+#[test]
+fn failing_checkpoints_are_reported() {
+    let alone = check(|it| budget(it, AMPLE_BYTES, 0, true), &[FindingKind::CheckpointsFailing]);
+    assert!(alone.to_string().contains("m2 cannot write checkpoints (warning)"), "{alone}");
+    let both = [FindingKind::DiskFull, FindingKind::CheckpointsFailing];
+    let full = check(|it| budget(it, 0, 2, true), &both);
+    assert_eq!(full.findings()[1].follows_from, [FindingKind::DiskFull]);
+    let low = check(|it| budget(it, 100_000_000, 0, true), &both);
+    assert_eq!(low.findings()[1].follows_from, []);
+}
+
+#[test]
+fn alarm_of_the_disk_budget_does_not_blame_the_quota() {
+    for (headroom, pressure, is_failing, cause) in [
+        (0, 2, false, FindingKind::DiskFull),
+        (1_000_000, 1, false, FindingKind::DiskFull),
+        (AMPLE_BYTES, 2, true, FindingKind::CheckpointsFailing),
+    ] {
+        let fault = |it: &mut Observed| {
+            budget(it, headroom, pressure, is_failing);
+            no_space(it, 2);
+            // With an etcd member, the finding of the quota would advise a defragmentation.
+            it.members[2].metrics = ScrapedMetrics::default();
+        };
+        let diagnosis = check(fault, &[cause, FindingKind::NoSpace]);
+        assert_eq!(diagnosis.findings()[1].follows_from, [cause]);
+        let text = diagnosis.to_string();
+        for wrong in ["quota", "defrag", "alarm disarm"] {
+            assert!(!text.contains(wrong), "{text}");
+        }
+    }
+}
+
+#[test]
+fn alarm_of_the_quota_does_not_blame_the_disk() {
+    let nearly_full = |it: &mut Observed| {
+        budget(it, 100_000_000, 0, false);
+        no_space(it, 2);
+    };
+    let text = check(nearly_full, &[FindingKind::NoSpace, FindingKind::DiskFull]).to_string();
+    assert!(text.contains("has reached its quota (critical)"), "{text}");
+
+    let one_of_each = |it: &mut Observed| {
+        budget(it, 0, 2, false);
+        (1..=3).for_each(|id| no_space(it, id));
+    };
+    let kinds = [FindingKind::DiskFull, FindingKind::NoSpace, FindingKind::NoSpace];
+    let text = check(one_of_each, &kinds).to_string();
+    assert!(text.contains("m2 is out of disk space (critical, caused by 1)"), "{text}");
+    assert!(text.contains("has reached its quota (critical)"), "{text}");
+}
+
+/// The console has the metrics of one member only, and a member that is down has none.
+#[test]
+fn alarm_without_metrics_blames_the_quota_only_if_it_is_near() {
+    let relayed = |it: &mut Observed| {
+        it.members[1].metrics = ScrapedMetrics::default();
+        no_space(it, 2);
+    };
+    let of_etcd = check(relayed, &[FindingKind::NoSpace]);
+    assert!(of_etcd.to_string().contains("has reached its quota"), "{of_etcd}");
+    for (db_bytes, expected) in [(1, "was not checked"), (1_999_000_000, "has reached its quota")] {
+        let of_quoin = |it: &mut Observed| {
+            relayed(it);
+            status(it, 1).quoin_version = "1".to_owned();
+            status(it, 1).db_bytes = db_bytes;
+        };
+        let text = check(of_quoin, &[FindingKind::NoSpace]).to_string();
+        assert!(text.contains(expected), "{text}");
+    }
+
+    let stopped = |it: &mut Observed| {
+        down(it, 1, false, 0);
+        no_space(it, 2);
+    };
+    let kinds = [FindingKind::MemberDown, FindingKind::NoSpace, FindingKind::NoRedundancy];
+    assert!(check(stopped, &kinds).to_string().contains("the disk of m2 was not checked"));
 }
 
 #[test]

@@ -1,17 +1,15 @@
-//! Checks of the stored data: consistency, disk space, quota, history, value sizes and leases.
+//! Checks of the stored data: consistency, quota, history, value sizes and leases.
 
 use quoin_gocompat::size;
 
+use super::disk;
 use super::members::{endpoints, replace_command};
 use crate::english::count;
-use crate::metrics::label;
 use crate::shell::shell_quote;
 use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus, Severity};
 
 /// The percentage of the quota that triggers a finding. The server warns at the same level.
 const QUOTA_NEAR_PERCENT: u64 = 75;
-/// The free disk space needed for the next two WAL segments.
-const LOG_RESERVE_BYTES: u64 = 128_000_000;
 /// History is too long if it has at least `HISTORY_MIN` revisions and `HISTORY_PER_KEY` revisions
 /// per key. Kubernetes and automatic compaction keep far fewer.
 const HISTORY_MIN: u64 = 100_000;
@@ -46,65 +44,71 @@ pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
     raised.collect()
 }
 
-/// Reports disks that are full or nearly full.
-pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
-    let short = observed.responding().filter_map(|(member, status)| {
-        member.metrics.labeled("quoin_disk_available_bytes").find_map(|(labels, available)| {
-            let (dir, available) = (label(labels, "dir")?, available as u64);
-            // A snapshot from the leader is stored alongside the state that it replaces.
-            let snapshot_bytes = if dir == "data" { status.db_bytes } else { 0 };
-            let needed = LOG_RESERVE_BYTES.saturating_add(snapshot_bytes);
-            (available < needed).then(|| {
-                let (title, available, needed) = (member.title(), size(available), size(needed));
-                format!("{title} has {available} free in its --{dir}-dir and may need {needed}")
-            })
-        })
-    });
-    let why: Vec<String> = short.collect();
-    if why.is_empty() {
-        return Vec::new();
-    }
-    let what = "a disk is full or nearly full; the member exits if a write fails";
-    vec![
-        Finding::new(FindingKind::DiskFull, what, why)
-            .fix("df -h", "on the member's host: shows which file system is full")
-            .fix(
-                "",
-                "enlarge the file system or delete other files; never delete the member's files",
-            ),
-    ]
-}
-
-/// Reports a database that has reached its quota or is close to it.
+/// Reports NOSPACE alarms by their cause, and a database that is close to its quota.
 pub(super) fn full(observed: &Observed) -> Vec<Finding> {
-    let is_full = observed.alarms.iter().any(|alarm| alarm.name == "NOSPACE");
     let used = observed.responding().filter(|(_, status)| status.quota_bytes > 0);
     let used = used.map(|(member, status)| {
         let percent = status.db_bytes.saturating_mul(100) / status.quota_bytes;
         (percent, member, status)
     });
     let worst = used.max_by_key(|(percent, _, _)| *percent);
+    let is_near = worst.is_some_and(|(percent, _, _)| percent >= QUOTA_NEAR_PERCENT);
+    let usage = worst.map(|(percent, member, status)| usage(percent, member, status));
+
+    let mut findings = Vec::new();
+    let mut has_quota_alarm = false;
+    for alarm in observed.alarms.iter().filter(|alarm| alarm.name == "NOSPACE") {
+        let member = observed.members.iter().find(|member| member.id == alarm.member_id);
+        if let Some(finding) = member.and_then(disk::alarm) {
+            findings.push(finding);
+        } else if let Some(member) = member.filter(|it| !is_near && hides_disk(observed, it)) {
+            findings.push(unexplained_alarm(member, usage.clone()));
+        } else {
+            has_quota_alarm = true;
+        }
+    }
+    if has_quota_alarm || is_near {
+        findings.push(quota(observed, has_quota_alarm, usage));
+    }
+    findings
+}
+
+/// Returns whether `member` may run quoin, but its metrics were not observed.
+fn hides_disk(observed: &Observed, member: &ObservedMember) -> bool {
+    match member.status {
+        Some(_) => member.is_quoin() && member.metrics.is_empty(),
+        None => observed.members.iter().any(ObservedMember::is_quoin),
+    }
+}
+
+/// Reports an alarm that neither the quota nor the observed metrics explain.
+fn unexplained_alarm(member: &ObservedMember, usage: Option<String>) -> Finding {
+    let title = member.title();
+    let what = format!("the cluster rejects writes because {title} has a NOSPACE alarm");
+    let mut why = vec![format!("the disk of {title} was not checked, and may be full or failing")];
+    why.extend(usage);
+    Finding::new(FindingKind::NoSpace, what, why)
+        .fix("journalctl -u etcd | grep NOSPACE; df -h", "on its host: shows the cause")
+        .fix("etcdctl alarm disarm", "if the alarm remains after the cause is fixed")
+}
+
+fn quota(observed: &Observed, is_full: bool, usage: Option<String>) -> Finding {
     let mut why = Vec::new();
     if is_full {
         why.push(
             "the NOSPACE alarm is active: writes are rejected until it is disarmed".to_owned(),
         );
     }
-    let percent = worst.map_or(0, |(percent, _, _)| percent);
-    if let Some((_, member, status)) = worst {
-        why.push(usage(percent, member, status));
-    }
+    why.extend(usage);
     let (kind, what) = match is_full {
         true => (FindingKind::NoSpace, "the database has reached its quota"),
-        false if percent >= QUOTA_NEAR_PERCENT => {
-            (FindingKind::QuotaNear, "the database has nearly reached its quota")
-        }
-        false => return Vec::new(),
+        false => (FindingKind::QuotaNear, "the database has nearly reached its quota"),
     };
-    let revision = observed.responding().map(|(_, status)| status.revision).max().unwrap_or(0);
+
+    let compact = format!("etcdctl compaction --physical {}", observed.revision());
     let mut finding = Finding::new(kind, what, why)
         .fix("etcdctl du", "shows which keys use the space")
-        .fix(format!("etcdctl compaction --physical {revision}"), "discards old revisions");
+        .fix(compact, "discards old revisions");
     // etcd keeps free space in its database file until it is defragmented.
     if observed.responding().any(|(member, _)| !member.is_quoin()) {
         let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
@@ -113,12 +117,8 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     if is_full {
         finding = finding.fix("etcdctl alarm disarm", "allows writes again");
     }
-    vec![
-        finding.fix(
-            "",
-            "if all data is needed, restart the members with a higher --quota-backend-bytes",
-        ),
-    ]
+    finding
+        .fix("", "if all data is needed, restart the members with a higher --quota-backend-bytes")
 }
 
 fn usage(percent: u64, member: &ObservedMember, status: &ObservedStatus) -> String {
