@@ -109,6 +109,21 @@ impl Secure {
         entries.map(|entry| entry.path()).collect()
     }
 
+    fn applied_index(&self, position: usize) -> u64 {
+        let status = self.retry(position, &["endpoint", "status", "-w", "json"]);
+        let status: serde_json::Value = serde_json::from_str(&status).expect("the status is JSON");
+        status[0]["Status"]["raftAppliedIndex"].as_u64().expect("the status has an index")
+    }
+
+    /// Returns the index of a member's newest complete checkpoint, or 0.
+    fn checkpoint_index(&self, position: usize) -> u64 {
+        let index = |path: &PathBuf| {
+            let name = path.file_name()?.to_str()?;
+            u64::from_str_radix(name.strip_prefix("checkpoint-")?, 16).ok()
+        };
+        self.files(position, "checkpoint-").iter().filter_map(index).max().unwrap_or(0)
+    }
+
     fn stop_after_checkpoint(&mut self, position: usize) {
         self.wait_log(position, "saved snapshot");
         self.cluster.server(position).terminate(PATIENCE).expect("the member stops");
@@ -231,6 +246,7 @@ fn forced_cluster_can_grow_and_be_forced_again() {
 fn member_with_a_stuck_rebuild_can_revert_to_its_old_files() {
     let mut secure = Secure::start(&subject_etcd(), 3, "last-resort");
     secure.retry(0, &["put", "victim", "MARKER-MARKER"]);
+    let victim_index = secure.applied_index(0);
     // This value makes the snapshot too large to finish at the send rate set below, even if it
     // is compressed.
     let mut rng = Rng::new(1);
@@ -242,9 +258,12 @@ fn member_with_a_stuck_rebuild_can_revert_to_its_old_files() {
         Some((file.clone(), bytes.windows(7).position(|window| window == b"MARKER-")?))
     };
     secure.write("later/", 2 * KEYS);
-    wait::until("a checkpoint", || secure.files(0, "segment-").iter().any(|it| find(it).is_some()));
+    // A start deletes the segment of an unfinished checkpoint, and replays its entries.
+    wait::until("a checkpoint of the victim", || secure.checkpoint_index(0) >= victim_index);
     (0..3).for_each(|position| secure.stop_after_checkpoint(position));
-    for (file, offset) in secure.files(0, "segment-").iter().filter_map(find) {
+    let copies: Vec<_> = secure.files(0, "segment-").iter().filter_map(find).collect();
+    assert!(!copies.is_empty());
+    for (file, offset) in copies {
         let file = std::fs::File::options().write(true).open(file).unwrap();
         file.write_all_at(b"m", offset as u64).unwrap();
     }
