@@ -20,11 +20,13 @@ use quoin_wal::WalOptions;
 
 use crate::DataDir;
 
+mod alarm;
 mod metered;
 mod rules;
 
+pub use alarm::{AlarmFacts, AlarmStep};
 use metered::MeteredFs;
-pub use rules::{AlarmFacts, AlarmStep, Demand, LogBacklog, Pressure, Space, Writer};
+pub use rules::{Demand, LogBacklog, Pressure, Space, Writer};
 
 /// The WAL's reserve is this fraction of a WAL segment.
 const LOG_RESERVE_DIVISOR: u64 = 8;
@@ -173,9 +175,12 @@ impl Budget {
 
     /// Returns the free space that a rebuild from the other members lacks.
     pub fn rebuild_shortfall(&self) -> u64 {
-        let store_bytes = crate::files::directory_bytes(self.fs.as_ref(), &self.dir.store());
+        let bytes = |dir: &Path| crate::files::directory_bytes(self.fs.as_ref(), dir);
+        // The data since the last checkpoint is only in the WAL, and fills about a segment at most.
+        let logged_bytes = bytes(&self.dir.wal()).min(self.log_segment_bytes);
+        let data_bytes = bytes(&self.dir.store()) + logged_bytes;
         let of_log = self.log.as_ref().map_or(0, |log| self.space(log).rebuild_shortfall(0));
-        self.store_space().rebuild_shortfall(store_bytes) + of_log
+        self.store_space().rebuild_shortfall(data_bytes) + of_log
     }
 
     /// Measures the volumes and updates the gauge.

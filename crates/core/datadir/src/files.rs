@@ -93,8 +93,8 @@ pub(crate) fn read_text(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<V
 pub(crate) fn write_text(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Result<()> {
     let unfinished = with_suffix(path, ".tmp");
     let file = fs.create(&unfinished)?;
-    file.write_at(text.as_bytes(), 0)?;
-    file.sync_all()?;
+    let written = file.write_at(text.as_bytes(), 0).and_then(|()| file.sync_all());
+    written.inspect_err(|_| drop(fs.remove(&unfinished)))?;
     fs.rename(&unfinished, path)?;
     sync_parent(fs, path)
 }

@@ -307,7 +307,9 @@ impl CheckpointScheduler {
         let is_full = store.unflushed_bytes() > self.due_bytes(store);
         let awaits_seal = self.awaits_seal(store, is_full);
         let is_large = self.log_bytes >= self.log_bytes_max(store);
-        let frees_log = self.is_short_of_space && self.log_bytes >= self.worthwhile_bytes();
+        let frees_segment = self.log_bytes_at_seal.is_some_and(|at| self.log_bytes > at);
+        let frees_log =
+            self.is_short_of_space && (frees_segment || self.log_bytes >= self.worthwhile_bytes());
         let has_unused_files = self.has_unused_files && applied > Index::ZERO;
         let frees_files = self.rewrites || frees_log || has_unused_files;
         let is_worthwhile = long_log
@@ -389,11 +391,14 @@ impl CheckpointScheduler {
             (true, false) => LogBacklog::Large,
             (true, true) => LogBacklog::Stuck,
         };
+        let view = store.view();
+        // The leases and the v2 store may have grown since the last checkpoint.
+        let head_bytes = (view.lease_bytes() + view.v2().size()) as u64;
         Demand {
             unflushed_bytes: store.unflushed_bytes() as u64,
-            index_bytes: self.last_bytes + store.key_files().0,
+            index_bytes: store.checkpoint_bytes().max(head_bytes) + store.key_files().0,
             collection_bytes: store.collection_bytes(),
-            stored_bytes: store.view().size() as u64,
+            stored_bytes: view.size() as u64,
             log,
         }
     }

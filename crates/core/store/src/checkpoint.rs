@@ -149,6 +149,7 @@ impl Store {
         // A snapshot from the leader may have replaced the store during the write. The segments
         // then belong to a different history.
         if Arc::ptr_eq(&self.lineage, &written.lineage) {
+            self.checkpoint_bytes = written.index_bytes;
             self.kv.history.begin_install(written.flushed);
         }
     }

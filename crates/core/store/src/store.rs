@@ -46,6 +46,8 @@ pub struct Store {
     pub(crate) applied: (u64, u64),
     /// Identity token that distinguishes this store from one that replaces it.
     pub(crate) lineage: Arc<()>,
+    /// The size of the checkpoint file that was loaded or installed last.
+    pub(crate) checkpoint_bytes: u64,
     /// Views from just before recent compactions, until `take_pre_compaction_views` is called.
     pre_compaction_views: Vec<View>,
     /// The pending hash of the last compaction, until `take_compaction` is called.
@@ -174,6 +176,7 @@ impl Store {
             auth_changes: Vec::new(),
             pre_compaction_views: Vec::new(),
             state_point: None,
+            checkpoint_bytes: 0,
         }
     }
 
@@ -335,6 +338,11 @@ impl Store {
     pub fn collection_bytes(&self) -> u64 {
         let listed = self.kv.history.segments().by_number.values();
         listed.map(|listed| listed.live_bytes).max().unwrap_or(0)
+    }
+
+    /// Returns the size in bytes of the latest checkpoint file, or 0 if there is none.
+    pub fn checkpoint_bytes(&self) -> u64 {
+        self.checkpoint_bytes
     }
 
     /// Returns the size in bytes of the key files, and whether the next checkpoint must replace

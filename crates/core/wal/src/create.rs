@@ -145,6 +145,7 @@ impl Wal {
             last: Index::ZERO,
             unsynced: 0,
             segments_min: 1,
+            space: crate::LogSpace::Ample,
             segments_held: 0,
             failed: false,
             written: 0,

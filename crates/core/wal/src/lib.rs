@@ -82,7 +82,7 @@ pub use sealed::{sealed_segments, visit_payloads};
 pub use span::EntrySpan;
 pub use spare::{Spare, SpareJob};
 pub use tailer::{TailError, TailedEntry, Tailer};
-pub use wal::{ReleasedSegments, Wal};
+pub use wal::{LogSpace, ReleasedSegments, Wal};
 pub use wire::DecodeError;
 
 /// The identity of a log's owner. Every segment repeats it, so that foreign segments are detected.

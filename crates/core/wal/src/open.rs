@@ -99,6 +99,7 @@ impl Wal {
             last: start + replay.entries.len() as u64,
             unsynced: 0,
             segments_min: 1,
+            space: crate::LogSpace::Ample,
             segments_held: 0,
             failed: false,
             written: 0,

@@ -37,6 +37,7 @@ pub struct Wal {
     pub(crate) segments: Vec<SegmentName>,
     /// Minimum number of segments to retain, even if recovery does not need them.
     pub(crate) segments_min: usize,
+    pub(crate) space: LogSpace,
     /// See [`Wal::hold_segments`].
     pub(crate) segments_held: usize,
     pub(crate) tail: Tail,
@@ -51,6 +52,17 @@ pub struct Wal {
     /// Number of record bytes written since the log was opened.
     pub(crate) written: u64,
     pub(crate) spare: SpareState,
+}
+
+/// How far the log gives way to the other files on its volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogSpace {
+    /// Not at all.
+    Ample,
+    /// It has no preallocated segment, and [`Wal::keep_segments`] keeps at most two.
+    Low,
+    /// It also seals segments early, because only a sealed segment can be released.
+    Short,
 }
 
 /// The preallocation state of the next segment.
@@ -81,6 +93,12 @@ impl ReleasedSegments {
 /// Maximum number of files that one release keeps open. A release typically has one or two
 /// segments, but a log that was never truncated may have thousands.
 const RELEASED_MAX: usize = 8;
+
+/// The segments that a tailer needs in order to follow a rotation.
+const KEPT_GIVING_WAY: usize = 2;
+
+/// While space is short, a segment is sealed at this fraction of its size.
+const SHORT_SEGMENT_DIVISOR: u64 = 16;
 
 /// Buffer size at which records are written out, without a sync.
 const BUFFER_BYTES: usize = 4 * 1024 * 1024;
@@ -179,7 +197,7 @@ impl Wal {
             }
             // Rotate only after the sync. Recovery treats any invalid record in a non-final segment
             // as corruption, so this segment must be durable before the next one gets its name.
-            if wal.tail.end >= wal.growth.segment_bytes { wal.cut() } else { Ok(()) }
+            if wal.tail.end >= wal.sealed_bytes() { wal.cut() } else { Ok(()) }
         })
     }
 
@@ -206,7 +224,8 @@ impl Wal {
         self.check_usable()?;
         let mut released = ReleasedSegments::default();
         let needed = segment::position_of(&self.segments, index).unwrap_or(0);
-        let kept = self.segments_min.max(self.segments_held);
+        let kept_max = if self.space == LogSpace::Ample { usize::MAX } else { KEPT_GIVING_WAY };
+        let kept = self.segments_min.min(kept_max).max(self.segments_held);
         let needed = needed.min(self.segments.len().saturating_sub(kept));
         if needed == 0 {
             return Ok(released);
@@ -270,9 +289,18 @@ impl Wal {
         self.spare.ready = Some(spare);
     }
 
-    /// Removes the preallocated segment, so that other files can use its space. Does nothing while
-    /// a job is preallocating one.
-    pub fn discard_spare(&mut self) {
+    /// Returns how far the log gives way.
+    #[must_use]
+    pub fn space(&self) -> LogSpace {
+        self.space
+    }
+
+    /// Sets how far the log gives way. A segment that a job is preallocating is not removed.
+    pub fn set_space(&mut self, space: LogSpace) {
+        self.space = space;
+        if space == LogSpace::Ample {
+            return;
+        }
         self.spare.ready = None;
         if self.spare.job.strong_count() == 0 {
             // An earlier process may have left the file. An error only wastes space.
@@ -308,6 +336,14 @@ impl Wal {
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Returns the size at which the tail is sealed.
+    fn sealed_bytes(&self) -> u64 {
+        match self.space {
+            LogSpace::Ample | LogSpace::Low => self.growth.segment_bytes,
+            LogSpace::Short => self.growth.segment_bytes / SHORT_SEGMENT_DIVISOR,
+        }
     }
 
     fn check_usable(&self) -> Result<(), WalError> {

@@ -13,7 +13,7 @@ use quoin_datadir::budget::{Budget, Pressure};
 use quoin_log as log;
 use quoin_metrics::Metrics;
 use quoin_node::LogWork;
-use quoin_node::wal::{ReleasedSegments, Spare, Wal, WalError};
+use quoin_node::wal::{LogSpace, ReleasedSegments, Spare, Wal, WalError};
 use quoin_vfs::FileSystem;
 
 use crate::background::{BackgroundSchedule, yield_to_requests};
@@ -66,6 +66,7 @@ impl LogThread {
                 let Some(next) = self.work.try_recv() else { break };
                 batch.push(next);
             }
+            self.check_space();
             let sealed = self.wal.sealed_index();
             match self.write(&batch) {
                 Ok(true) => {}
@@ -81,7 +82,6 @@ impl LogThread {
             }
             self.report_durable(batch);
             self.prepare_segment();
-            self.check_space();
         }
     }
 
@@ -146,7 +146,7 @@ impl LogThread {
                 Err(WalError::Full { .. }) => {}
                 Err(error) => return Err(error),
             }
-            self.discard_spare();
+            self.set_space(LogSpace::Short);
             self.budget.sample();
             let is_running = quoin_critical_task::sleep(FULL_RETRY_DELAY);
             if !is_running || self.is_stopping.load(Ordering::Relaxed) {
@@ -162,20 +162,21 @@ impl LogThread {
     /// Measures the free space often enough that writes cannot outrun the measurement.
     fn check_space(&mut self) {
         let written = self.wal.written_bytes();
-        let is_ample = self.budget.gauge().pressure() == Pressure::Ample;
+        let is_ample = self.budget.gauge().pressure() == Pressure::Ample
+            && self.wal.space() != LogSpace::Short;
         if is_ample && written - self.sampled_at_bytes < SAMPLE_BYTES {
             return;
         }
         self.sampled_at_bytes = written;
         self.budget.sample();
-        if self.budget.log_space().must_give_way() {
-            self.discard_spare();
-        }
+        self.set_space(self.budget.log_space().for_log());
     }
 
-    fn discard_spare(&mut self) {
-        drop(self.spare.1.try_recv());
-        self.wal.discard_spare();
+    fn set_space(&mut self, space: LogSpace) {
+        if space != LogSpace::Ample {
+            drop(self.spare.1.try_recv());
+        }
+        self.wal.set_space(space);
     }
 
     /// Sends the messages that had to wait for the sync, and reports the batch as durable to the

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::AlarmType;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_datadir::Marker;
 use quoin_datadir::budget::{AlarmFacts, AlarmStep, Budget, LogBacklog, Pressure, Writer};
@@ -47,14 +46,7 @@ pub(crate) async fn run(member: Arc<NodeHandle>, budget: Arc<Budget>) {
 
 impl DiskAlarm {
     fn next_step(&self, pressure: Pressure) -> Option<AlarmStep> {
-        let alarms = self.member.view().alarms(AlarmType::Nospace);
-        let facts = AlarmFacts {
-            pressure,
-            is_voter: !self.member.is_learner(),
-            is_raised: alarms.iter().any(|alarm| alarm.member_id == self.member.id),
-            is_marked: self.is_marked,
-        };
-        facts.next_step()
+        AlarmFacts::of(&self.member.view(), self.member.id, pressure, self.is_marked).next_step()
     }
 
     async fn take(&mut self, step: AlarmStep) {
@@ -72,18 +64,27 @@ impl DiskAlarm {
                 }
             }
             AlarmStep::Disarm => {
-                match self.member.set_no_space(id, AlarmAction::Deactivate).await {
-                    Ok(()) => {
-                        log::info!("disarmed the NOSPACE alarm; the disk has free space again");
-                        self.mark(false).await;
-                    }
-                    Err(error) => {
-                        log::warn!("failed to clear an alarm", "error" => error.to_string())
-                    }
+                if self.disarm(id).await {
+                    log::info!("disarmed the NOSPACE alarm; the disk has free space again");
+                    self.mark(false).await;
                 }
             }
-            AlarmStep::Forget => self.mark(false).await,
+            AlarmStep::DisarmRemoved(removed) => {
+                if self.disarm(removed).await {
+                    log::info!("disarmed the NOSPACE alarm of a removed member",
+                        "alarm-member-id" => format!("{removed:x}"));
+                }
+            }
         }
+    }
+
+    /// Returns whether the alarm of member `id` was disarmed.
+    async fn disarm(&self, id: u64) -> bool {
+        let disarmed = self.member.set_no_space(id, AlarmAction::Deactivate).await;
+        if let Err(error) = &disarmed {
+            log::warn!("failed to clear an alarm", "error" => error.to_string());
+        }
+        disarmed.is_ok()
     }
 
     async fn mark(&mut self, is_marked: bool) {

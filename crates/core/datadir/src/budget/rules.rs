@@ -8,11 +8,13 @@
 //! | slack | as much again, for the writes in flight when the alarm is raised | also the store |
 //! | working space | the index, and the live records of the largest segment | also the store |
 //! | the next checkpoint | the records that are only in memory | also the store |
-//! | margin | 128 MiB and an eighth of the store, at most four times the store | also the store |
+//! | margin | 128 MB and an eighth of the store, at most four times the store | also the store |
 //! | the rest | | also optional files |
 //!
-//! The first three bands are the *reserve*. The member is short of space once the whole margin is
+//! The first four bands are the *reserve*. The member is short of space once the whole margin is
 //! used, and optional files give way once part of it is.
+
+use quoin_wal::LogSpace;
 
 /// The margin of a store is this many times the WAL's reserve, plus an eighth of the store.
 const MARGIN_LOG_RESERVES: u64 = 16;
@@ -88,13 +90,14 @@ impl Space {
     /// Returns the space that the member keeps from other processes.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
-        2 * self.log_bytes() + self.demand.index_bytes + self.demand.collection_bytes
+        let Demand { unflushed_bytes, index_bytes, collection_bytes, .. } = self.demand;
+        2 * self.log_bytes() + index_bytes + collection_bytes + unflushed_bytes
     }
 
     /// Returns how much more the member may write before it is short of space.
     #[must_use]
     pub fn headroom(&self) -> u64 {
-        self.free_bytes.saturating_sub(self.needed_bytes())
+        self.free_bytes.saturating_sub(self.reserve_bytes())
     }
 
     /// Returns the free space that `writer` must leave.
@@ -103,7 +106,7 @@ impl Space {
         match writer {
             Writer::Log => 0,
             Writer::Store => self.log_bytes(),
-            Writer::Optional => self.needed_bytes() + self.margin_bytes(),
+            Writer::Optional => self.reserve_bytes() + self.margin_bytes(),
         }
     }
 
@@ -126,6 +129,18 @@ impl Space {
         self.allowance(Writer::Optional) == 0
     }
 
+    /// Returns how far the WAL on this volume must give way to other files.
+    #[must_use]
+    pub fn for_log(&self) -> LogSpace {
+        if self.headroom() == 0 {
+            LogSpace::Short
+        } else if self.must_give_way() {
+            LogSpace::Low
+        } else {
+            LogSpace::Ample
+        }
+    }
+
     /// Returns the space for garbage collection: what the next checkpoint leaves.
     #[must_use]
     pub fn collection_allowance(&self) -> u64 {
@@ -133,11 +148,11 @@ impl Space {
         self.allowance(Writer::Store).saturating_sub(checkpoint)
     }
 
-    /// Returns the free space that a rebuild lacks, if the store's files take `store_bytes`. The
+    /// Returns the free space that a rebuild lacks, if the member's data takes `data_bytes`. The
     /// old files stay until the new ones are complete.
     #[must_use]
-    pub fn rebuild_shortfall(&self, store_bytes: u64) -> u64 {
-        (store_bytes + self.needed_bytes()).saturating_sub(self.free_bytes)
+    pub fn rebuild_shortfall(&self, data_bytes: u64) -> u64 {
+        (data_bytes + self.reserve_bytes()).saturating_sub(self.free_bytes)
     }
 
     /// Returns how scarce space is on this volume.
@@ -157,51 +172,9 @@ impl Space {
         if self.has_log { self.log_reserve_bytes } else { 0 }
     }
 
-    fn needed_bytes(&self) -> u64 {
-        self.reserve_bytes() + self.demand.unflushed_bytes
-    }
-
     fn margin_bytes(&self) -> u64 {
         let stored = self.demand.stored_bytes;
         let margin = MARGIN_LOG_RESERVES * self.log_reserve_bytes + stored / MARGIN_STORE_DIVISOR;
         margin.min(stored.saturating_mul(MARGIN_STORE_MULTIPLE))
-    }
-}
-
-/// The facts about a member's own NOSPACE alarm.
-#[derive(Clone, Copy, Debug)]
-pub struct AlarmFacts {
-    /// The highest pressure on any of its volumes.
-    pub pressure: Pressure,
-    /// Whether the member votes. The cluster does not need a learner, so its disk stops no write.
-    pub is_voter: bool,
-    /// Whether the alarm is active.
-    pub is_raised: bool,
-    /// Whether the member raised it for its disk; see [`Marker::NoSpace`](crate::Marker::NoSpace).
-    /// The alarm of the quota, or of an operator, is not the budget's to disarm.
-    pub is_marked: bool,
-}
-
-/// The next step for a member's NOSPACE alarm.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AlarmStep {
-    /// Set the marker, and then propose the alarm.
-    Raise,
-    /// Propose to disarm it.
-    Disarm,
-    /// Clear the marker.
-    Forget,
-}
-
-impl AlarmFacts {
-    /// Returns the next step, if any. The facts must be current, as after a linearizable read.
-    #[must_use]
-    pub fn next_step(self) -> Option<AlarmStep> {
-        match (self.pressure, self.is_raised) {
-            (Pressure::Short, false) if self.is_voter => Some(AlarmStep::Raise),
-            (Pressure::Ample, true) if self.is_marked => Some(AlarmStep::Disarm),
-            (Pressure::Ample, false) if self.is_marked => Some(AlarmStep::Forget),
-            (Pressure::Ample | Pressure::Low | Pressure::Short, _) => None,
-        }
     }
 }

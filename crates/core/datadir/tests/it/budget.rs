@@ -4,7 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quoin_datadir::budget::{AlarmFacts, AlarmStep, Budget, Demand, LogBacklog, Pressure, Writer};
+use quoin_raft::{Entry, EntryKind, Index, Term};
 use quoin_vfs::{FileSystem, MemFs};
+use quoin_wal::{LogSpace, Wal, WalError, WalMetadata};
 
 use crate::fixtures::{OPTIONS, dir};
 
@@ -43,7 +45,10 @@ fn neighbor_cannot_take_the_reserve() {
 
     assert_eq!(fill(budget.fs(Writer::Optional).as_ref(), "/optional"), 0);
     let stored = fill(budget.fs(Writer::Store).as_ref(), "/store");
-    assert!(stored >= DEMAND.index_bytes + DEMAND.collection_bytes, "{stored}");
+    assert!(
+        stored >= DEMAND.index_bytes + DEMAND.collection_bytes + DEMAND.unflushed_bytes,
+        "{stored}"
+    );
     let logged = fill(budget.fs(Writer::Log).as_ref(), "/log");
     assert!(logged >= OPTIONS.segment_bytes / 8, "{logged}");
 
@@ -72,6 +77,7 @@ fn member_disarms_only_the_alarm_of_its_disk() {
         is_voter: true,
         is_raised: false,
         is_marked: false,
+        removed_member: None,
     };
     assert_eq!(short.next_step(), Some(AlarmStep::Raise));
     assert_eq!(AlarmFacts { is_voter: false, ..short }.next_step(), None);
@@ -81,4 +87,70 @@ fn member_disarms_only_the_alarm_of_its_disk() {
     let of_disk = AlarmFacts { is_marked: true, ..of_quota };
     assert_eq!(of_disk.next_step(), Some(AlarmStep::Disarm));
     assert_eq!(AlarmFacts { pressure: Pressure::Low, ..of_disk }.next_step(), None);
+
+    let of_removed = AlarmFacts { is_raised: false, removed_member: Some(7), ..of_quota };
+    assert_eq!(of_removed.next_step(), Some(AlarmStep::DisarmRemoved(7)));
+}
+
+fn create_log(budget: &Arc<Budget>) -> Wal {
+    Wal::create(budget.fs(Writer::Log), &dir().wal(), &WalMetadata::default(), &OPTIONS).unwrap()
+}
+
+/// Appends an entry of one block, and syncs it.
+fn append(wal: &mut Wal) -> Result<(), WalError> {
+    let index = wal.last_index().next();
+    let entry =
+        Entry { kind: EntryKind::Normal, term: Term(1), index, data: vec![1; BLOCK].into() };
+    wal.append(None, &[entry])?;
+    wal.sync()
+}
+
+fn log_segments(disk: &MemFs) -> usize {
+    disk.list(&dir().wal()).unwrap().iter().filter(|name| name.ends_with(".wal")).count()
+}
+
+#[test]
+fn log_that_has_used_its_reserve_continues_when_space_returns() {
+    let (disk, budget) = budget();
+    let mut wal = create_log(&budget);
+    fill(&disk, "/neighbor");
+    let error = (0..CAPACITY).find_map(|_| append(&mut wal).err());
+    assert!(matches!(error, Some(WalError::Full { .. })), "{error:?}");
+    assert!(matches!(wal.sync(), Err(WalError::Full { .. })));
+
+    disk.remove(Path::new("/neighbor")).unwrap();
+    append(&mut wal).unwrap();
+    let last = wal.last_index();
+    drop(wal);
+    let (_, replay) = Wal::open(Arc::new(disk), &dir().wal(), None, &OPTIONS).unwrap();
+    assert_eq!(Index(replay.entries.len() as u64), last);
+}
+
+#[test]
+fn log_on_a_full_disk_runs_indefinitely_if_checkpoints_release_it() {
+    let (disk, budget) = budget();
+    let mut wal = create_log(&budget);
+    fill(&disk, "/neighbor");
+    for _ in 0..CAPACITY / BLOCK as u64 {
+        wal.set_space(budget.log_space().for_log());
+        append(&mut wal).unwrap();
+        wal.release_to(wal.last_index()).unwrap();
+        assert!(budget.store_space().allowance(Writer::Store) >= DEMAND.index_bytes);
+    }
+}
+
+#[test]
+fn segments_kept_for_a_backup_give_way() {
+    let (disk, budget) = budget();
+    let mut wal = create_log(&budget);
+    wal.keep_segments(5);
+    (0..5 * OPTIONS.segment_bytes / BLOCK as u64).for_each(|_| append(&mut wal).unwrap());
+    wal.release_to(wal.last_index()).unwrap();
+    assert_eq!(log_segments(&disk), 5);
+
+    fill(&disk, "/neighbor");
+    assert_eq!(budget.log_space().for_log(), LogSpace::Short);
+    wal.set_space(LogSpace::Short);
+    wal.release_to(wal.last_index()).unwrap();
+    assert_eq!(log_segments(&disk), 2);
 }

@@ -66,6 +66,10 @@ impl BlockReader {
         &self.path
     }
 
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.file_len
+    }
+
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], CheckpointError> {
         let mut bytes = [0; N];
         self.read(&mut bytes)?;

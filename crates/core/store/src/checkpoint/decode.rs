@@ -74,6 +74,7 @@ fn load_with(
     open: fn(&dyn FileSystem, &Path, SegmentEntry) -> Result<Segment, CheckpointError>,
 ) -> Result<LoadedStore, CheckpointError> {
     let mut content = BlockReader::open(fs, path)?;
+    let file_bytes = content.file_bytes();
     let (mut loaded, version) = head(&mut content)?;
     let Store { kv, leases, .. } = &mut loaded.store;
     let (index_of_keys, history) = if version % 2 == 0 {
@@ -89,6 +90,7 @@ fn load_with(
     // Verify the trailer before using any data, because the file may be truncated.
     content.finish()?;
     *kv = Kv::restored(index_of_keys, history, kv.revision, kv.compacted);
+    loaded.store.checkpoint_bytes = file_bytes;
     Ok(loaded)
 }
 

@@ -1,0 +1,65 @@
+//! Decides when a member raises NOSPACE for its disk, and when it disarms the alarm.
+//!
+//! Invariant: a member sets its marker before it proposes the alarm, and clears it only after it
+//! has seen the alarm and disarmed it. A proposal that timed out can still be committed later.
+
+use quoin_api::etcdserverpb::AlarmType;
+use quoin_store::View;
+
+use super::Pressure;
+
+/// The facts about the NOSPACE alarms, as one member sees them.
+#[derive(Clone, Copy, Debug)]
+pub struct AlarmFacts {
+    /// The highest pressure on any of its volumes.
+    pub pressure: Pressure,
+    /// Whether the member votes. The cluster does not need a learner, so its disk stops no write.
+    pub is_voter: bool,
+    /// Whether its alarm is active.
+    pub is_raised: bool,
+    /// Whether the member raised it for its disk; see [`Marker::NoSpace`](crate::Marker::NoSpace).
+    /// The alarm of the quota, or of an operator, is not the budget's to disarm.
+    pub is_marked: bool,
+    /// A removed member whose alarm is active.
+    pub removed_member: Option<u64>,
+}
+
+/// The next step for a NOSPACE alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AlarmStep {
+    /// Set the marker, and then propose this member's alarm.
+    Raise,
+    /// Propose to disarm it, and then clear the marker.
+    Disarm,
+    /// Propose to disarm the alarm of this removed member, whose disk no longer matters. If the
+    /// alarm was that of the quota, the next write raises another.
+    DisarmRemoved(u64),
+}
+
+impl AlarmFacts {
+    /// Collects the facts of member `id` from `view`.
+    #[must_use]
+    pub fn of(view: &View, id: u64, pressure: Pressure, is_marked: bool) -> Self {
+        let membership = view.membership();
+        let alarms = view.alarms(AlarmType::Nospace);
+        let raised_by = || alarms.iter().map(|alarm| alarm.member_id);
+        Self {
+            pressure,
+            is_voter: membership.member(id).is_some_and(|member| !member.is_learner),
+            is_raised: raised_by().any(|member| member == id),
+            is_marked,
+            removed_member: raised_by().find(|member| membership.is_removed(*member)),
+        }
+    }
+
+    /// Returns the next step, if any. The facts must be current, as after a linearizable read.
+    #[must_use]
+    pub fn next_step(self) -> Option<AlarmStep> {
+        match self.pressure {
+            Pressure::Short if self.is_voter && !self.is_raised => Some(AlarmStep::Raise),
+            Pressure::Ample if self.is_raised && self.is_marked => Some(AlarmStep::Disarm),
+            Pressure::Ample if self.is_voter => self.removed_member.map(AlarmStep::DisarmRemoved),
+            Pressure::Ample | Pressure::Low | Pressure::Short => None,
+        }
+    }
+}
