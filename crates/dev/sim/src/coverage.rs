@@ -274,6 +274,24 @@ marks! {
     WitnessDeleted,
     /// A record of the witness was replaced by an older version.
     WitnessRolledBack,
+    /// A member raised NOSPACE because its disk was nearly full.
+    DiskAlarmRaised,
+    /// A member raised NOSPACE because its checkpoints kept failing.
+    LogAlarmRaised,
+    /// A member disarmed that alarm.
+    DiskAlarmDisarmed,
+    /// The WAL had used up its reserve.
+    LogWaitedForSpace,
+    /// A checkpoint failed for lack of space.
+    CheckpointDoesNotFit,
+    /// A leader's snapshot was rejected for lack of space.
+    SnapshotDoesNotFit,
+    /// A corrupt member kept its files for lack of space.
+    RebuildDoesNotFit,
+    /// All members freed their dead bytes on full disks.
+    DeadBytesFreed,
+    /// A crash interrupted an import on a finite disk.
+    ImportInterrupted,
 }
 
 /// Hit counts for all coverage points.

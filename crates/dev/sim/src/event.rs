@@ -64,6 +64,8 @@ pub(crate) enum SimEvent {
     Heal,
     /// The simulator checks whether the cluster has recovered.
     Probe,
+    /// The neighbors act, and the simulator checks the use of each finite disk.
+    Space,
     Witness(Box<WitnessEvent>),
 }
 
@@ -142,6 +144,10 @@ pub(crate) enum FaultKind {
     ChangeMembers,
     /// The witness is cut off, loses data or is replaced.
     Witness,
+    /// A neighbor fills one disk, or all of them.
+    Neighbor,
+    /// All checkpoints of a member fail for a long time.
+    BrokenCheckpoints,
 }
 
 /// The form of a snapshot in transit.

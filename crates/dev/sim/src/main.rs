@@ -1,10 +1,10 @@
 //! `quoin-sim`: runs seeds of the simulator.
 //!
 //! ```text
-//! quoin-sim --seed N [--operator | --witness] [--members M] [--trace] [--minimise]
-//!           [--sabotage NAME [--only-consequences]]
+//! quoin-sim --seed N [--operator | --witness | --finite-disk] [--members M] [--trace]
+//!           [--minimise] [--sabotage NAME [--only-consequences]]
 //!           [--variant V] [--simpler A,B] [--strikes 1,2]
-//! quoin-sim --seeds A..B [--operator | --witness] [--members M] [--twice]
+//! quoin-sim --seeds A..B [--operator | --witness | --finite-disk] [--members M] [--twice]
 //! quoin-sim --planted SEEDS
 //! quoin-sim --autopilot A..B
 //! ```
@@ -13,17 +13,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quoin_sim::minimize::{minimize, script};
-use quoin_sim::suite::{SuiteReport, first_found, operator_members, run_plan, witness_members};
+use quoin_sim::suite::{
+    SuiteReport, finite_disk_members, first_found, operator_members, run_plan, witness_members,
+};
 use quoin_sim::{Plan, Sabotage};
 
 /// With the system allocator, a run spends a seventh of its time allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "usage: quoin-sim --seed N [--operator | --witness] [--members M] [--trace]
-                 [--minimise] [--sabotage NAME [--only-consequences]]
+const USAGE: &str = "usage: quoin-sim --seed N [--operator | --witness | --finite-disk]
+                 [--members M] [--trace] [--minimise] [--sabotage NAME [--only-consequences]]
                  [--variant V] [--simpler A,B] [--strikes 1,2]
-       quoin-sim --seeds A..B [--operator | --witness] [--members M] [--twice]
+       quoin-sim --seeds A..B [--operator | --witness | --finite-disk] [--members M] [--twice]
        quoin-sim --planted SEEDS [--sabotage NAME]
        quoin-sim --autopilot A..B";
 
@@ -50,6 +52,7 @@ struct Arguments {
     twice: bool,
     operator: bool,
     witness: bool,
+    finite_disk: bool,
 }
 
 fn main() -> ExitCode {
@@ -108,6 +111,7 @@ impl Arguments {
                 "--trace" => arguments.trace = true,
                 "--operator" => arguments.operator = true,
                 "--witness" => arguments.witness = true,
+                "--finite-disk" => arguments.finite_disk = true,
                 "--twice" => arguments.twice = true,
                 unknown => return Err(format!("unknown argument {unknown}")),
             }
@@ -119,11 +123,15 @@ impl Arguments {
         let default_members = match (self.operator, self.witness) {
             (true, _) => operator_members(seed),
             (false, true) => witness_members(seed),
+            (false, false) if self.finite_disk => finite_disk_members(seed),
             (false, false) => 3,
         };
         let mut plan = Plan::draw(seed, self.members.unwrap_or(default_members));
         if self.witness {
             plan = plan.with_witness();
+        }
+        if self.finite_disk {
+            plan = plan.with_finite_disk();
         }
         plan.operator = self.operator;
         plan.print = self.trace;
@@ -190,6 +198,8 @@ fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
             report.run_operator(seed, arguments.members, arguments.twice);
         } else if arguments.witness {
             report.run_witness(seed, arguments.members, arguments.twice);
+        } else if arguments.finite_disk {
+            report.run_finite_disk(seed, arguments.members, arguments.twice);
         } else {
             report.run_sizes(seed, arguments.members, arguments.twice);
         }

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quoin_datadir::budget::{AlarmStep, Budget};
 use quoin_node::{ClientWaiters, LogWork, Node, RequestIds};
 use quoin_raft::{Entry, Index, NodeId, Term};
 use quoin_store::{TransferReceiver, View};
@@ -43,6 +44,29 @@ pub(crate) struct SimMachine {
     pub(crate) crash_on_next_write: bool,
     /// Whether the machine crashed while its corrupt files were being moved aside for a rebuild.
     pub(crate) crashed_starting_rebuild: bool,
+    /// The process that is filling the disk, if any.
+    pub(crate) neighbor: Option<Neighbor>,
+    /// Checkpoints fail until this time.
+    pub(crate) checkpoints_fail_until: Time,
+}
+
+/// Another process on a member's volume.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Neighbor {
+    /// When it deletes its files.
+    pub(crate) leaves_at: Time,
+    /// Whether it also takes all the space that the member frees.
+    pub(crate) is_greedy: bool,
+}
+
+/// The state of the task that owns a member's NOSPACE alarm.
+#[derive(Debug, Default)]
+pub(crate) struct AlarmTask {
+    /// The verdict that the node last received.
+    pub(crate) is_short: bool,
+    pub(crate) is_marked: bool,
+    /// The request that the task waits for, and the step that it proposes. A read has no step.
+    pub(crate) request: Option<(u64, Option<AlarmStep>)>,
 }
 
 /// A running member: the state that the server's threads would own.
@@ -50,6 +74,8 @@ pub(crate) struct SimMachine {
 pub(crate) struct SimProcess {
     pub(crate) node: Node<Requests>,
     pub(crate) wal: Wal,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) alarm: AlarmTask,
     pub(crate) ids: RequestIds,
     /// The view published to readers.
     pub(crate) view: View,

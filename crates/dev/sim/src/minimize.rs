@@ -107,6 +107,9 @@ pub fn script(outcome: &RunOutcome) -> String {
     if plan.has_witness() {
         text += " --witness";
     }
+    if plan.has_finite_disk() {
+        text += " --finite-disk";
+    }
     if let Some(sabotage) = plan.sabotage {
         write!(text, " --sabotage {sabotage:?}").ok();
     }

@@ -63,6 +63,8 @@ pub struct Plan {
     pub(crate) network: NetworkPlan,
     pub(crate) disk: DiskPlan,
     pub(crate) faults: FaultPlan,
+    /// The size of the disks, or `None` if they are unlimited.
+    pub(crate) space: Option<SpacePlan>,
 }
 
 /// Parameters of the client workload.
@@ -78,6 +80,8 @@ pub(crate) struct WorkloadPlan {
     pub(crate) alarms: bool,
     /// Probability, in thousandths, that a value is large and incompressible.
     pub(crate) large_values: u64,
+    /// The keys that fill a finite disk, or 0.
+    pub(crate) bulk_keys: u64,
 }
 
 /// The settings shared by all members.
@@ -132,6 +136,26 @@ pub(crate) struct DiskPlan {
     pub(crate) spare: u64,
 }
 
+/// A finite disk. All sizes are the server's, scaled down with the size of a store segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpacePlan {
+    pub(crate) quota_bytes: u64,
+    /// The size of a volume, which a neighbor shares.
+    pub(crate) volume_bytes: u64,
+}
+
+impl SpacePlan {
+    /// Stands for the server's 32 MiB.
+    pub(crate) const SEGMENT_BYTES: u64 = 16 << 10;
+    /// The mean size of a bulk value, which stands for the largest request.
+    pub(crate) const VALUE_BYTES: u64 = Self::SEGMENT_BYTES / 24;
+
+    /// Returns the disk size of `docs/guides/disk.md`: 4 times the quota, plus 512 MiB.
+    pub(crate) fn documented_bytes(self) -> u64 {
+        4 * self.quota_bytes + 16 * Self::SEGMENT_BYTES
+    }
+}
+
 /// Fault rates. Each optional field is the mean time between faults of that kind, or `None` if the
 /// kind is disabled.
 #[derive(Clone, Copy, Debug, Default)]
@@ -161,6 +185,10 @@ pub(crate) struct FaultPlan {
     pub(crate) change_members: Option<Time>,
     /// Mean time between faults of the witness, or `None` if the run has no witness.
     pub(crate) witness: Option<Time>,
+    /// Mean time between arrivals of a neighbor that fills a finite disk.
+    pub(crate) neighbor: Option<Time>,
+    /// Mean time between long periods in which all checkpoints of a member fail.
+    pub(crate) broken_checkpoints: Option<Time>,
     /// Probability, in thousandths, that a start is first attempted without the WAL, which must
     /// fail.
     pub(crate) lost_log: u64,
@@ -195,6 +223,7 @@ impl Plan {
             network: NetworkPlan::draw(&mut rng),
             disk: DiskPlan::draw(&mut rng),
             faults: FaultPlan::draw(&mut rng),
+            space: None,
         }
     }
 
@@ -222,6 +251,51 @@ impl Plan {
         self.faults.witness.is_some()
     }
 
+    /// Gives each member a finite disk, a neighbor, and enough data to fill the quota.
+    #[must_use]
+    pub fn with_finite_disk(mut self) -> Self {
+        const SEGMENT: u64 = SpacePlan::SEGMENT_BYTES;
+        if self.has_finite_disk() {
+            return self;
+        }
+        let mut rng = Rng::new(self.duration ^ self.load.request_timeout ^ self.network.delay);
+
+        let quota_bytes = rng.between(4, 10) * SEGMENT;
+        let mut space = SpacePlan { quota_bytes, volume_bytes: 0 };
+        space.volume_bytes = space.documented_bytes() * rng.between(1, 3);
+        self.space = Some(space);
+
+        self.load.bulk_keys = quota_bytes / SpacePlan::VALUE_BYTES * 3 / 4;
+        self.load.think_time = self.load.think_time.min(20 * MS);
+        self.load.large_values = 0;
+        self.load.alarms = false;
+        for settings in &mut self.settings {
+            settings.segment_bytes = 2 * SEGMENT;
+            settings.fill_bytes = SEGMENT / 32;
+            settings.memory_budget = usize::try_from(rng.between(0, 2) * SEGMENT / 2).unwrap_or(0);
+            settings.snapshot_count = *rng.pick(&[settings.snapshot_count, 100_000]);
+        }
+
+        // Most faults slow the clients so much that they never fill the quota.
+        if rng.chance(600) {
+            let FaultPlan { crash, crash_in_write, corrupt_disk, .. } = self.faults;
+            self.faults = FaultPlan { crash, crash_in_write, corrupt_disk, ..FaultPlan::default() };
+            self.network.delay = self.network.delay.min(5 * MS);
+            self.network.lost = 0;
+            self.network.late = 0;
+            self.duration /= 2;
+        }
+        self.faults.neighbor = rng.chance(900).then(|| rng.between(4, 14) * SECOND);
+        self.faults.broken_checkpoints = rng.chance(300).then(|| rng.between(5, 20) * SECOND);
+        self
+    }
+
+    /// Returns whether the disks are finite.
+    #[must_use]
+    pub fn has_finite_disk(&self) -> bool {
+        self.space.is_some()
+    }
+
     /// Plants a bug and adjusts the plan so that the bug can be triggered.
     #[must_use]
     pub fn sabotaged(mut self, sabotage: Sabotage) -> Self {
@@ -241,6 +315,7 @@ impl WorkloadPlan {
             alarms: rng.chance(300),
             // Large values make a run slower, so few runs have them.
             large_values: sometimes(&mut Rng::new(!rng.clone().seed()), 120, 300, 900),
+            bulk_keys: 0,
         }
     }
 }
@@ -325,6 +400,8 @@ impl FaultPlan {
             change_members: every(400, 1, 6),
             clock_jump: every(400, 2, 8),
             witness: None,
+            neighbor: None,
+            broken_checkpoints: None,
             new_leader_fault,
             crash_at_snapshot,
         }

@@ -133,6 +133,16 @@ sabotages! {
     WitnessBlindWrite,
     /// A record with a grant or a vote is restored from a backup.
     WitnessGrantRolledBack,
+    /// Garbage collection copies as many segments as it likes, whatever the free space.
+    CollectionUnbudgeted,
+    /// A corrupt member is rebuilt although a second copy of its data does not fit.
+    RebuildWithoutSpace,
+    /// A start keeps the files of an interrupted import.
+    ImportLeftoversKept,
+    /// A member accepts writes while its checkpoints keep failing.
+    FailingCheckpointsIgnored,
+    /// Only the number of entries triggers a checkpoint, not their size.
+    LogBytesUncounted,
 }
 
 impl Sabotage {
@@ -140,6 +150,12 @@ impl Sabotage {
     #[must_use]
     pub fn needs_operator(self) -> bool {
         Plan::draw(0, 1).sabotaged(self).operator
+    }
+
+    /// Returns true if the bug is planted in runs with finite disks.
+    #[must_use]
+    pub fn needs_finite_disk(self) -> bool {
+        Plan::draw(0, 1).sabotaged(self).has_finite_disk()
     }
 
     /// Adjusts `plan` so that this bug can be triggered.
@@ -194,6 +210,14 @@ impl Sabotage {
             | Self::WitnessTimeoutIsSuccess
             | Self::WitnessRecordRecreated
             | Self::WitnessGrantRolledBack => disturb_witness(plan, SECOND),
+            Self::CollectionUnbudgeted | Self::RebuildWithoutSpace | Self::ImportLeftoversKept => {
+                *plan = plan.clone().with_finite_disk();
+            }
+            Self::FailingCheckpointsIgnored => {
+                grow_log_quickly(plan);
+                plan.faults.broken_checkpoints = Some(SECOND);
+            }
+            Self::LogBytesUncounted => grow_log_quickly(plan),
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
             Self::ExLeaderRevokes => faults.pause = Some(2 * SECOND),
             Self::LyingDisk
@@ -219,6 +243,15 @@ impl Sabotage {
 fn change_members_often(faults: &mut FaultPlan) {
     (faults.change_members, faults.learner) = (Some(SECOND / 2), None);
     faults.partition = Some(2 * SECOND);
+}
+
+fn grow_log_quickly(plan: &mut Plan) {
+    *plan = plan.clone().with_finite_disk();
+    plan.faults = FaultPlan::default();
+    plan.duration = 30 * SECOND;
+    plan.load.clients = 6;
+    plan.network.delay = MS;
+    plan.settings.iter_mut().for_each(|settings| settings.snapshot_count = 100_000);
 }
 
 fn only_partitions() -> FaultPlan {

@@ -10,11 +10,15 @@
 //! - `faults`: fault scheduling and injection.
 //! - `forgery`: messages that no quoin member would send.
 //! - `hung_disk`: checks that a leader with a hung disk steps down.
+//! - `space`: finite disks, their neighbors, and the checks on their use.
+//! - `disk_alarm`: a member's NOSPACE alarm.
 //! - `membership`: membership changes.
 //! - `witness`: the witness and its faults.
 //! - `snapshot_loop`: checks that a follower is not sent one snapshot after another.
 //! - `misdirected`: disk writes that land in the wrong place.
 //! - `healing`: the final phase, in which faults stop and the cluster must recover.
+//! - `drill`: the recovered cluster must free space on disks that stay full.
+//! - `import`: checks that an interrupted import needs no more space than a whole one.
 //!
 //! Invariants:
 //! - A seed and a plan determine every event of a run.
@@ -23,11 +27,14 @@
 
 mod clients;
 mod consensus;
+mod disk_alarm;
+mod drill;
 mod effects;
 mod faults;
 mod forgery;
 mod healing;
 mod hung_disk;
+mod import;
 mod membership;
 mod misdirected;
 mod planted;
@@ -35,6 +42,7 @@ mod probe;
 mod request;
 mod snapshot_loop;
 mod snapshots;
+mod space;
 mod storage;
 mod transport;
 mod witness;
@@ -94,6 +102,11 @@ pub(crate) enum TraceEvent {
     ClockJump { member: usize, ahead_ms: i64 },
     HungDisk { member: usize },
     DiskWillStop { member: usize },
+    DiskFilled { member: usize, free: u64, is_greedy: bool },
+    DiskFreed { member: usize },
+    LogWaits { member: usize },
+    CheckpointsBroken { member: usize },
+    Alarm { member: usize, step: &'static str },
     CrashOnNextWrite { member: usize },
     Cut { links: usize, hash: u64 },
     Reconnected { links: usize, hash: u64 },
@@ -137,6 +150,10 @@ impl TraceEvent {
             | Self::ClockJump { .. }
             | Self::HungDisk { .. }
             | Self::DiskWillStop { .. }
+            | Self::DiskFilled { .. }
+            | Self::DiskFreed { .. }
+            | Self::CheckpointsBroken { .. }
+            | Self::Alarm { .. }
             | Self::CrashOnNextWrite { .. }
             | Self::Cut { .. }
             | Self::Reconnected { .. }
@@ -156,6 +173,7 @@ impl TraceEvent {
             | Self::Sent { .. }
             | Self::Received { .. }
             | Self::Synced { .. }
+            | Self::LogWaits { .. }
             | Self::CheckpointWritten { .. }
             | Self::SnapshotSent { .. }
             | Self::SnapshotStored { .. }
@@ -229,6 +247,7 @@ pub struct Simulation {
     script: Vec<(Time, TraceEvent)>,
     /// Set once fault injection has stopped.
     healing: Option<HealingPhase>,
+    drill: drill::Drill,
     is_healthy: bool,
 }
 
@@ -270,6 +289,7 @@ impl Simulation {
             fault_count: 0,
             script: Vec::new(),
             healing: None,
+            drill: drill::Drill::default(),
             is_healthy: false,
             rng,
             faults,
@@ -325,6 +345,9 @@ impl Simulation {
         self.schedule_faults();
         if self.plan.faults.witness.is_some() {
             self.schedule_witness(1000 * MS, WitnessEvent::Renew);
+        }
+        if self.plan.has_finite_disk() {
+            self.queue.push(0, SimEvent::Space);
         }
         self.queue.push(self.plan.duration, SimEvent::Heal);
     }
@@ -392,6 +415,7 @@ impl Simulation {
             SimEvent::Start { member } => self.start(member),
             SimEvent::Heal => self.heal(),
             SimEvent::Probe => self.probe(),
+            SimEvent::Space => self.share_disks(),
             SimEvent::Witness(event) => {
                 self.handle_witness_event(*event);
                 Ok(())
@@ -492,6 +516,8 @@ fn machine(id: NodeId, limits: &SharedSettings, rng: &mut Rng) -> SimMachine {
         hung_ticks: 0,
         crash_on_next_write: false,
         crashed_starting_rebuild: false,
+        neighbor: None,
+        checkpoints_fail_until: 0,
     }
 }
 
@@ -543,6 +569,7 @@ fn target_member(event: &SimEvent) -> Option<usize> {
         | SimEvent::Start { .. }
         | SimEvent::Witness(_)
         | SimEvent::Heal
+        | SimEvent::Space
         | SimEvent::Probe => None,
     }
 }

@@ -27,6 +27,13 @@ pub(crate) fn list(disk: &MemFs, prefix: &str) -> Vec<PathBuf> {
     names.filter(|name| name.starts_with(prefix)).map(|name| dir.join(name)).collect()
 }
 
+/// Returns the size of the store's segments and value files.
+pub(crate) fn record_bytes(disk: &MemFs) -> u64 {
+    let paths = [list(disk, "segment-"), list(disk, VALUE_FILE)].concat();
+    let bytes = |path: &PathBuf| disk.open(path, OpenMode::Read).and_then(|file| file.len());
+    paths.iter().filter_map(|path| bytes(path).ok()).sum()
+}
+
 /// Scrubs the newest checkpoint as the server does. Returns the error, if any.
 pub(crate) fn scrub(disk: &dyn FileSystem) -> Option<String> {
     let dir = data_dir().store();

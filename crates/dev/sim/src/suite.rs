@@ -52,6 +52,17 @@ pub fn witness_members(seed: u64) -> usize {
     }
 }
 
+/// Returns the initial cluster size of a seed's run with finite disks.
+#[must_use]
+pub fn finite_disk_members(seed: u64) -> usize {
+    match seed % 8 {
+        1 | 5 => 1,
+        3 => 2,
+        7 => 5,
+        _ => 3,
+    }
+}
+
 /// Runs a seed with the plan drawn from it.
 #[must_use]
 pub fn run(seed: u64, members: usize) -> RunOutcome {
@@ -115,6 +126,12 @@ impl SuiteReport {
     pub fn run_witness(&mut self, seed: u64, members: Option<usize>, twice: bool) {
         let members = members.unwrap_or_else(|| witness_members(seed));
         self.run_repeatably(seed, Plan::draw(seed, members).with_witness(), twice);
+    }
+
+    /// Runs a seed with finite disks.
+    pub fn run_finite_disk(&mut self, seed: u64, members: Option<usize>, twice: bool) {
+        let members = members.unwrap_or_else(|| finite_disk_members(seed));
+        self.run_repeatably(seed, Plan::draw(seed, members).with_finite_disk(), twice);
     }
 
     fn run_repeatably(&mut self, seed: u64, plan: Plan, twice: bool) {

@@ -20,6 +20,7 @@ use crate::queue::Time;
 use crate::rng::Rng;
 use v2::V2Workload;
 
+mod bulk;
 pub(crate) mod v2;
 
 /// Leases with at most this TTL must expire before a run finishes.
@@ -73,6 +74,7 @@ pub(crate) struct Workload {
     has_alarms: bool,
     /// Probability, in thousandths, that a value is large and incompressible.
     large_values: u64,
+    bulk_keys: u64,
     /// Whether the first request, which sets the cluster version, has been generated.
     started: bool,
 }
@@ -89,6 +91,7 @@ impl Workload {
             long_leases: Vec::new(),
             has_alarms: load.alarms,
             large_values: load.large_values,
+            bulk_keys: load.bulk_keys,
             started: false,
         }
     }
@@ -97,6 +100,9 @@ impl Workload {
     pub(crate) fn next(&mut self, knowledge: &ClientKnowledge, now: Time) -> ClientRequest {
         if !std::mem::replace(&mut self.started, true) {
             return cluster_version().into();
+        }
+        if self.bulk_keys > 0 && self.rng.chance(bulk::SHARE) {
+            return self.bulk_request();
         }
         if self.rng.chance(200) {
             return ClientRequest::V2(Box::new(self.v2.next(knowledge.file.as_ref(), now)));
@@ -169,7 +175,8 @@ impl Workload {
     fn put(&mut self) -> PutRequest {
         self.written += 1;
         // Make some values longer than a sector, so that their writes can be torn.
-        let padding = if self.rng.chance(150) { self.rng.below(3000) } else { self.rng.below(40) };
+        let long = if self.bulk_keys > 0 { 700 } else { 3000 };
+        let padding = if self.rng.chance(150) { self.rng.below(long) } else { self.rng.below(40) };
         let mut value = format!("{}{}", self.written, ".".repeat(padding)).into_bytes();
         // Such values can fill a WAL segment, which a checkpoint then links as a value file.
         if self.large_values > 0 && self.rng.chance(self.large_values) {

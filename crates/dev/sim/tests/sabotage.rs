@@ -1,7 +1,7 @@
 //! Tests the checkers: every planted bug must be detected by some seed.
 
 use quoin_sim::Sabotage;
-use quoin_sim::suite::{first_found, operator_members, run_sabotaged};
+use quoin_sim::suite::{first_found, operator_members, run_plan, run_sabotaged};
 
 /// A bug counts as undetectable if this many seeds miss it.
 const SEEDS: u64 = 1000;
@@ -31,8 +31,9 @@ fn check(sabotage: Sabotage, only_consequences: bool) {
 
 #[test]
 fn every_planted_bug_is_found() {
-    // The bugs of operator runs have a stricter test below.
-    for &sabotage in Sabotage::ALL.iter().filter(|it| !it.needs_operator()) {
+    // The bugs of operator runs and of finite disks have stricter tests below.
+    let has_own_test = |it: Sabotage| it.needs_operator() || it.needs_finite_disk();
+    for &sabotage in Sabotage::ALL.iter().filter(|it| !has_own_test(**it)) {
         check(sabotage, false);
     }
 }
@@ -55,6 +56,31 @@ fn operator_bugs_are_found_by_their_symptoms() {
             .map(|seed| run_sabotaged(seed, operator_members(seed), sabotage, false));
         let mut violations = runs.filter_map(|outcome| outcome.violation);
         assert!(violations.any(|violation| violation.message.contains(symptom)), "{sabotage:?}");
+    }
+}
+
+/// Each bug must produce its own symptom, and the same run must be clean without it.
+#[test]
+fn disk_space_bugs_are_found_by_their_symptoms() {
+    let bugs = [
+        (Sabotage::CollectionUnbudgeted, 15, "does not free its dead bytes"),
+        (Sabotage::RebuildWithoutSpace, 1, "for a copy that does not fit"),
+        (Sabotage::ImportLeftoversKept, 6, "an import fails after an interruption"),
+        (Sabotage::FailingCheckpointsIgnored, 0, "are documented"),
+        (Sabotage::LogBytesUncounted, 0, "are documented"),
+    ];
+    assert_eq!(bugs.len(), Sabotage::ALL.iter().filter(|it| it.needs_finite_disk()).count());
+
+    for (sabotage, hint, symptom) in bugs {
+        let found = first_found(sabotage, false, [hint].into_iter().chain(0..SEEDS));
+        let found = found.unwrap_or_else(|| panic!("{sabotage:?} was not found"));
+        let message = found.violation.map(|violation| violation.message).unwrap_or_default();
+        assert!(message.contains(symptom), "{sabotage:?}: {message}");
+
+        let mut plan = found.plan;
+        plan.sabotage = None;
+        let violation = run_plan(found.seed, plan).violation;
+        assert!(violation.is_none(), "{sabotage:?} is not the cause: {violation:?}");
     }
 }
 

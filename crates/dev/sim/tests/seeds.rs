@@ -10,6 +10,8 @@ const SEEDS: u64 = 500;
 const OPERATOR_SEEDS: u64 = 200;
 /// Number of seeds run with a witness.
 const WITNESS_SEEDS: u64 = 100;
+/// Number of seeds run with finite disks.
+const FINITE_DISK_SEEDS: u64 = 60;
 /// Seeds below this are run twice to check determinism.
 const TWICE: u64 = 30;
 
@@ -25,6 +27,9 @@ fn no_fault_violates_an_invariant() {
         }
         for seed in (first..WITNESS_SEEDS).step_by(2) {
             report.run_witness(seed, None, seed < TWICE);
+        }
+        for seed in (first..FINITE_DISK_SEEDS).step_by(2) {
+            report.run_finite_disk(seed, None, seed < TWICE / 5);
         }
         report
     };

@@ -19,7 +19,7 @@ const PREALLOCATED_BYTES_MAX: usize = 8 << 10;
 
 /// Every path below the data directory, with the content of a file or `None` for a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct DirectoryImage(BTreeMap<PathBuf, Option<Bytes>>);
+pub(crate) struct DirectoryImage(BTreeMap<PathBuf, Option<Bytes>>);
 
 /// A kind of edit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(super) enum EditKind {
 
 impl DirectoryImage {
     /// Reads the tree below `root`, as if it were the data directory.
-    pub(super) fn read(disk: &MemFs, root: &str) -> Self {
+    pub(crate) fn read(disk: &MemFs, root: &str) -> Self {
         let mut files = BTreeMap::new();
         let mut pending = vec![PathBuf::new()];
         while let Some(dir) = pending.pop() {
@@ -55,7 +55,7 @@ impl DirectoryImage {
     }
 
     /// Returns a new in-memory disk that durably contains these files.
-    pub(super) fn mount(&self) -> MemFs {
+    pub(crate) fn mount(&self) -> MemFs {
         let disk = MemFs::new();
         let write = |(path, content): (&PathBuf, &Option<Bytes>)| match content {
             None => disk.create_dir_all(path),
@@ -92,7 +92,7 @@ impl DirectoryImage {
         self.write(path, content);
     }
 
-    pub(super) fn write(&mut self, path: PathBuf, content: Bytes) {
+    pub(crate) fn write(&mut self, path: PathBuf, content: Bytes) {
         self.0.insert(path, Some(content));
     }
 
@@ -106,7 +106,7 @@ impl DirectoryImage {
     }
 
     /// Returns a copy with only the paths that satisfy `keep`.
-    pub(super) fn filter(&self, keep: impl Fn(&Path) -> bool) -> Self {
+    pub(crate) fn filter(&self, keep: impl Fn(&Path) -> bool) -> Self {
         let mut files = self.clone();
         files.0.retain(|path, _| keep(path));
         files
@@ -179,7 +179,7 @@ impl DirectoryImage {
     }
 }
 
-pub(super) fn is_wal_segment(path: &Path) -> bool {
+pub(crate) fn is_wal_segment(path: &Path) -> bool {
     path.starts_with(data_dir().wal()) && path.extension().is_some_and(|it| it == "wal")
 }
 

@@ -168,7 +168,7 @@ pub(super) fn snapshot_of(view: &View) -> Result<Bytes, Violation> {
 }
 
 /// Encodes `view` as etcd's `member/snap/db`, which has no v2 keys.
-pub(super) fn database_of(view: &View) -> Result<Bytes, Violation> {
+pub(crate) fn database_of(view: &View) -> Result<Bytes, Violation> {
     collect(DbExport::new(view.clone(), &view.conf()).map_err(unexpected)?)
 }
 

@@ -87,6 +87,10 @@ impl Simulation {
 
     /// Handles a request's arrival at its member.
     pub(super) fn request_arrived(&mut self, member: usize, number: u64) -> CheckResult {
+        if self.lacks_space_for(member, number) {
+            self.reject_for_space(member, number);
+            return Ok(());
+        }
         let incarnation = Incarnation { member, number: self.members[member].incarnation };
         let Some(request) = self.requests.get_mut(&number) else { return Ok(()) };
         let Some(process) = &mut self.members[member].process else {
@@ -151,6 +155,23 @@ impl Simulation {
         self.note(TraceEvent::Requested { member, request: number, what });
         self.input(member, input);
         Ok(())
+    }
+
+    fn reject_for_space(&mut self, member: usize, number: u64) {
+        let request = self.requests.remove(&number).expect("the request has just arrived");
+        self.note(TraceEvent::Responded { member, request: number, what: "no space" });
+        self.request_ended(member, number, false);
+        self.schedule_next_request(request.client, number);
+    }
+
+    /// Reports the result of a request to the probe or task that sent it, if any.
+    fn request_ended(&mut self, member: usize, number: u64, has_succeeded: bool) {
+        if has_succeeded {
+            self.probed(member, number);
+        } else {
+            self.probe_failed(member, number);
+        }
+        self.continue_alarm_task(member, number, has_succeeded);
     }
 
     /// Checks a member's response to a request and passes it to the client.
@@ -242,7 +263,9 @@ impl Simulation {
             Err(Error::NoSpace) => self.coverage.hit(Mark::AlarmRejected),
             Err(_) => self.coverage.hit(Mark::WriteFailed),
         }
-        self.probed(request.member, number);
+        // An alarm of the workload stays until an operator disarms it.
+        let is_blocked = result == Err(Error::NoSpace) && !self.plan.load.alarms;
+        self.request_ended(request.member, number, !is_blocked);
         self.schedule_next_request(request.client, number);
         Ok(())
     }
@@ -308,7 +331,7 @@ impl Simulation {
         }
         self.note(TraceEvent::Responded { member, request: number, what: "read" });
         self.learn_range(request.client, response);
-        self.probed(request.member, number);
+        self.request_ended(request.member, number, true);
         self.schedule_next_request(request.client, number);
         Ok(())
     }
@@ -379,7 +402,7 @@ impl Simulation {
         if let Some(client) = request.client {
             self.clients[client].member = self.rng.below(self.members.len());
         }
-        self.probe_failed(request.member, number);
+        self.request_ended(request.member, number, false);
         self.schedule_next_request(request.client, number);
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::rng::Rng;
 use crate::trace::hash_of;
 
 /// All fault kinds, in scheduling order.
-const KINDS: [FaultKind; 17] = [
+const KINDS: [FaultKind; 19] = [
     FaultKind::Crash,
     FaultKind::CrashAll,
     FaultKind::CrashInWrite,
@@ -31,6 +31,8 @@ const KINDS: [FaultKind; 17] = [
     FaultKind::ChangeMembers,
     FaultKind::ClockJump,
     FaultKind::Witness,
+    FaultKind::Neighbor,
+    FaultKind::BrokenCheckpoints,
 ];
 
 /// Multiplier that turns a fault's sequence number into a seed.
@@ -71,6 +73,8 @@ impl Simulation {
             FaultKind::ChangeMembers => faults.change_members,
             FaultKind::ClockJump => faults.clock_jump,
             FaultKind::Witness => faults.witness,
+            FaultKind::Neighbor => faults.neighbor,
+            FaultKind::BrokenCheckpoints => faults.broken_checkpoints,
         }
     }
 
@@ -116,6 +120,8 @@ impl Simulation {
             FaultKind::ChangeMembers => self.change_members(),
             FaultKind::ClockJump => self.set_clock(victim),
             FaultKind::Witness => self.inject_witness_fault(victim),
+            FaultKind::Neighbor => self.admit_neighbors(victim),
+            FaultKind::BrokenCheckpoints => self.break_checkpoints(victim),
         }
         Ok(())
     }

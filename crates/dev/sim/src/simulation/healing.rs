@@ -3,8 +3,6 @@
 //! The cluster is healthy when a write and a linearizable read succeed on every member, all short
 //! leases have expired, and all members have applied the same log and have the same state.
 
-use std::collections::BTreeMap;
-
 use super::clients::read_everything;
 use super::probe::{HealingPhase, RecoveryProbe};
 use super::{SimEvent, Simulation, TICK, TraceEvent};
@@ -27,7 +25,7 @@ const STEPS: usize = 2;
 impl Simulation {
     pub(super) fn heal(&mut self) -> CheckResult {
         self.note(TraceEvent::Healed);
-        self.healing = Some(HealingPhase { since: self.now, probes: BTreeMap::new() });
+        self.healing = Some(HealingPhase::starting_at(self.now));
         self.network.heal();
         for member in 0..self.members.len() {
             self.members[member].disk.stop_after(u64::MAX);
@@ -35,6 +33,8 @@ impl Simulation {
             self.members[member].hung_until = 0;
             self.members[member].crash_on_next_write = false;
             self.members[member].clock_ahead_ms = 0;
+            self.members[member].checkpoints_fail_until = 0;
+            self.evict_neighbor(member);
             let incarnation = self.members[member].incarnation;
             self.resume(member, incarnation);
         }
@@ -43,6 +43,10 @@ impl Simulation {
     }
 
     pub(super) fn probe(&mut self) -> CheckResult {
+        if self.drill.is_running() {
+            self.queue.push(self.now + PROBE_EVERY, SimEvent::Probe);
+            return self.continue_drill();
+        }
         let Some(healing) = &self.healing else { return Ok(()) };
         let late = self.now - healing.since > HEALING_MAX;
         if late && self.waits_for_removed_leader() {
@@ -57,7 +61,7 @@ impl Simulation {
                 self.retire(member);
             }
         }
-        if self.check_healthy()? {
+        if self.check_healthy()? && !self.start_drill()? {
             self.finish_watches()?;
             self.is_healthy = true;
             self.note(TraceEvent::Healthy);
@@ -164,13 +168,14 @@ impl Simulation {
         Ok(())
     }
 
-    fn diagnosis(&self) -> String {
+    pub(super) fn diagnosis(&self) -> String {
         let (last, due) = (self.agreement.last(), self.leases.due());
         let mut text = format!("committed {last}, unexpired lease: {due:?}");
         for (position, member) in self.members.iter().enumerate() {
             let probe = self.healing.as_ref().and_then(|healing| healing.probes.get(&position));
             let status = member.process.as_ref().map(|process| process.node.raft().status());
             text += &format!("\n{position}: {probe:?} {status:?}");
+            text += &self.describe_disk(position);
         }
         text
     }

@@ -11,6 +11,12 @@ pub(crate) struct HealingPhase {
     pub(super) probes: BTreeMap<usize, RecoveryProbe>,
 }
 
+impl HealingPhase {
+    pub(super) fn starting_at(since: Time) -> Self {
+        Self { since, probes: BTreeMap::new() }
+    }
+}
+
 /// The progress of one member's health probe.
 #[derive(Debug, Default)]
 pub(super) struct RecoveryProbe {

@@ -73,7 +73,8 @@ impl Simulation {
         checkpoint: &Checkpoint,
     ) -> Result<(SentForm, Vec<Bytes>), Violation> {
         let failed = |error: ExportError| error.to_string();
-        if checkpoint.id().index.is_multiple_of(DATABASE_EVERY) {
+        // The pages of a database are too large for the scaled-down reserve of the drill.
+        if checkpoint.id().index.is_multiple_of(DATABASE_EVERY) && !self.drill.is_running() {
             let chunks: Result<_, _> = checkpoint.export().map_err(failed)?.collect();
             return Ok((SentForm::Database, chunks.map_err(failed)?));
         }
@@ -115,8 +116,14 @@ impl Simulation {
         let is_outdated = form.resumes().is_some_and(|offer| offer != receiver.offer());
         let stored = store(Arc::new(disk.clone()), receiver, &transfer, &wire::announced(snapshot));
         // The files of an interrupted transfer stay open, and must not fail the next attempt.
+        let is_full = stored.as_ref().is_err_and(ReceiveError::is_full);
         let failed = disk.failed() > 0;
         disk.heal();
+        if is_full && !failed {
+            self.coverage.hit(Mark::SnapshotDoesNotFit);
+            self.process(to).transfer.discard(&disk);
+        }
+        let failed = failed || is_full;
         let is_stopped = self.members[to].disk.stopped();
         let is_expected = failed || is_outdated || (truncated && form == SentForm::Database);
         match stored {

@@ -3,21 +3,23 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quoin_datadir::rebuild::{Rebuild, SurvivingState};
+use quoin_datadir::budget::{Budget, Writer};
+use quoin_datadir::plan::{RebuildObstacle, RebuildSite, plan_rebuild};
+use quoin_datadir::rebuild::SurvivingState;
 use quoin_datadir::{RecoverError, write_checkpoint};
 use quoin_node::recover::{Recovered, recover};
 use quoin_node::{LogWork, NodeOptions, RequestIds};
 use quoin_raft::{Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, TransferReceiver, View, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem};
-use quoin_wal::{EntrySpan, SpareJob};
+use quoin_wal::{EntrySpan, SpareJob, WalError};
 
 use super::{ProcessEvent, SimEvent, Simulation, TICK, TraceEvent, counting_reads, data_dir};
 use crate::check::shadow::ShadowLog;
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
-use crate::member::{PlantedBugState, Requests, SimInput, SimMachine, SimProcess};
-use crate::plan::{DiskPlan, LocalSettings, SharedSettings};
+use crate::member::{AlarmTask, PlantedBugState, Requests, SimInput, SimMachine, SimProcess};
+use crate::plan::{DiskPlan, LocalSettings, SharedSettings, SpacePlan};
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
 use crate::store_files;
@@ -49,6 +51,7 @@ impl Simulation {
             return Ok(());
         }
         let all = process.work.len().min(WORK_PER_SYNC);
+        self.check_log_space(member);
         let count = if self.rng.chance(700) { all } else { self.rng.below(all) + 1 };
         let mut batch: Vec<LogWork> = self.process(member).work.drain(..count).collect();
         for work in &mut batch {
@@ -69,8 +72,10 @@ impl Simulation {
         let wal = &mut self.process(member).wal;
         let appended = batch.iter().try_for_each(|work| work.append_to(wal));
         let written = appended.and_then(|()| if early { wal.flush() } else { Ok(()) });
-        if let Err(error) = written {
-            return self.disk_failed(member, &error);
+        match written {
+            // The end of the sync repeats the write.
+            Ok(()) | Err(WalError::Full { .. }) => {}
+            Err(error) => return self.disk_failed(member, &error),
         }
         if self.plan.sabotage == Some(Sabotage::AckBeforeSync) {
             self.complete_batch(member, &mut batch)?;
@@ -101,13 +106,21 @@ impl Simulation {
             self.crash(member, CrashMode::Subset { seed });
             return Ok(());
         }
+        match self.process(member).wal.flush() {
+            Ok(()) => {}
+            Err(WalError::Full { .. }) => {
+                self.wait_for_log_space(member);
+                return Ok(());
+            }
+            Err(error) => return self.disk_failed(member, &error),
+        }
         let process = self.process(member);
         let mut batch = process.syncing.take().expect("a sync is in progress");
         let must_sync = batch.iter().any(|work| work.must_sync);
         let lies = self.plan.sabotage == Some(Sabotage::LyingDisk);
         let SimProcess { wal, inbox, .. } = self.process(member);
         let sealed = wal.sealed_index();
-        let synced = if must_sync && !lies { wal.sync() } else { wal.flush() };
+        let synced = if must_sync && !lies { wal.sync() } else { Ok(()) };
         if let Err(error) = synced {
             return self.disk_failed(member, &error);
         }
@@ -152,9 +165,9 @@ impl Simulation {
             self.crash(member, mode);
             return Ok(SettleOutcome::Crashed);
         }
-        let disk = self.members[member].disk.clone();
+        let disk = self.process(member).budget.fs(Writer::Store);
         for work in batch {
-            match work.resolve_snapshots(&disk, &data_dir().store()) {
+            match work.resolve_snapshots(disk.as_ref(), &data_dir().store()) {
                 Ok(0) => {}
                 Ok(_) => self.process(member).receiving = false,
                 Err(error) => {
@@ -190,12 +203,14 @@ impl Simulation {
     }
 
     pub(super) fn prepare_segment(&mut self, member: usize, job: SpareJob) -> CheckResult {
-        match job.run(&|_| true) {
+        let budget = Arc::clone(&self.process(member).budget);
+        match job.run(&|bytes| budget.fits_spare(bytes)) {
             Ok(spare) => {
                 self.coverage.hit(Mark::SpareSegment);
                 self.process(member).wal.install_spare(spare);
                 Ok(())
             }
+            Err(WalError::Io { source, .. }) if quoin_vfs::is_full(&source) => Ok(()),
             Err(error) => self.disk_failed(member, &error),
         }
     }
@@ -221,7 +236,14 @@ impl Simulation {
     ) -> CheckResult {
         let disk = self.failing_disk(member);
         let after = self.rng.around(20 * MS);
-        let options = WriteOptions::new(self.settings(member).segment_bytes / 16);
+        if self.now < self.members[member].checkpoints_fail_until {
+            disk.fail_nth(self.rng.between(1, 4), Fault::Device);
+        }
+        let segment_bytes = self.store_segment_bytes(member);
+        let mut options = self.process(member).budget.checkpoint_options(segment_bytes);
+        if self.has_bug(Sabotage::CollectionUnbudgeted) {
+            options = WriteOptions::new(segment_bytes);
+        }
         let written = write_checkpoint(&disk, &data_dir(), &checkpoint, &options, &mut |_| ());
         let failed = disk.failed() > 0;
         // Stop injecting errors: later reads of the checkpoint use the same file handles.
@@ -238,8 +260,12 @@ impl Simulation {
                 self.schedule_in_process(member, after, ProcessEvent::CheckpointWritten(written));
                 Ok(())
             }
-            Err(_) if failed => {
-                self.coverage.hit(Mark::FileFailed);
+            Err(error) if failed || error.is_full() => {
+                self.coverage.hit(if failed {
+                    Mark::FileFailed
+                } else {
+                    Mark::CheckpointDoesNotFit
+                });
                 self.schedule_in_process(member, after, ProcessEvent::CheckpointWritten(None));
                 Ok(())
             }
@@ -249,7 +275,7 @@ impl Simulation {
 
     /// Returns a handle to the member's disk on which one upcoming operation may fail.
     pub(super) fn failing_disk(&mut self, member: usize) -> FaultFs {
-        let disk = FaultFs::new(Arc::new(self.members[member].files.clone()));
+        let disk = FaultFs::new(self.process(member).budget.fs(Writer::Store));
         let fails = self.rng.chance(self.plan.disk.file_fails) && self.healing.is_none();
         if fails {
             let fault = if self.rng.chance(500) { Fault::Device } else { Fault::NoSpace };
@@ -323,10 +349,11 @@ impl Simulation {
             let operations = self.faults.between(0, 25);
             self.members[member].disk.stop_after(operations);
         }
+        self.size_disk(member);
         self.start_without_log(member)?;
         if self.has_bug(Sabotage::Amnesia) {
             self.wipe_disk(member);
-        } else {
+        } else if self.faults.chance(self.plan.faults.corrupt_disk) && self.may_corrupt(member) {
             self.corrupt_disk(member)?;
         }
         let machine = &self.members[member];
@@ -342,10 +369,17 @@ impl Simulation {
                 self.note(TraceEvent::FailedToStart { member, incarnation });
                 if self.members[member].disk.stopped() {
                     self.coverage.hit(Mark::CrashInRecovery);
+                } else if is_disk_full(&error) && self.has_no_entries(member) {
+                    self.queue.push(self.now + SECOND, SimEvent::Start { member });
+                    return Ok(());
                 }
                 return self.disk_failed(member, &error);
             }
         };
+        if self.members[member].disk.stopped() {
+            // Recovery ignores the errors of its optional writes.
+            return self.disk_failed(member, &"stopped");
+        }
         self.members[member].disk.stop_after(u64::MAX);
         self.count_recovery(&recovered);
         // A rebuilding member does not bootstrap the cluster.
@@ -365,6 +399,8 @@ impl Simulation {
             unrecorded: self.unrecorded_checkpoint(member, &view),
             node: recovered.node,
             wal: recovered.wal,
+            alarm: AlarmTask::load(&recovered.budget),
+            budget: recovered.budget,
             ids: RequestIds::new(self.members[member].id, self.clock_ms(member)),
             view,
             is_sole_and_current: false,
@@ -378,11 +414,17 @@ impl Simulation {
             leader_reachable: true,
             installed: Index::ZERO,
             receiving: false,
-            transfer: TransferReceiver::new(&data_dir().store(), wal_options.segment_bytes / 16),
+            transfer: TransferReceiver::new(&data_dir().store(), self.store_segment_bytes(member)),
             snapshots_sent: BTreeMap::new(),
             bug_state: PlantedBugState::default(),
         };
         self.started(member, process)
+    }
+
+    /// Returns whether the member is new or rebuilding, so that it needs space in order to start.
+    fn has_no_entries(&self, member: usize) -> bool {
+        let machine = &self.members[member];
+        machine.shadow.durable().last().index == Index::ZERO || machine.crashed_starting_rebuild
     }
 
     /// Returns the index of the loaded checkpoint, if the WAL has no record of it.
@@ -434,6 +476,7 @@ impl Simulation {
         for name in names {
             disk.remove(&wal.join(name)).map_err(|error| error.to_string())?;
         }
+        disk.set_capacity(u64::MAX);
         let disk: Arc<dyn FileSystem> = Arc::new(disk);
         let (options, wal_options) = self.options(member);
         let bootstrap = self.bootstrap(member);
@@ -449,18 +492,33 @@ impl Simulation {
         }
     }
 
-    /// Sometimes treats a starting member's disk as corrupt and starts a rebuild, if the cluster
-    /// can spare the member.
-    fn corrupt_disk(&mut self, member: usize) -> CheckResult {
-        if !self.faults.chance(self.plan.faults.corrupt_disk) || !self.can_be_spared(member) {
-            return Ok(());
-        }
+    /// Returns whether a starting member's disk may turn out to be corrupt.
+    fn may_corrupt(&self, member: usize) -> bool {
+        !self.drill.is_running() && self.can_be_spared(member)
+    }
+
+    /// Treats a stopped member's disk as corrupt, and starts a rebuild if the plan allows one.
+    pub(super) fn corrupt_disk(&mut self, member: usize) -> CheckResult {
         let disk = self.members[member].disk.clone();
-        let remains = SurvivingState::read(&disk, &data_dir());
-        let Some(metadata) = remains.metadata else { return Ok(()) };
+        let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
+        let budget = Budget::new(&fs, &data_dir(), &self.wal_options(member));
+        let ignores_space = self.has_bug(Sabotage::RebuildWithoutSpace);
+        let site = RebuildSite {
+            seed_urls: super::peer_urls(0),
+            shortfall_bytes: if ignores_space { 0 } else { budget.rebuild_shortfall() },
+            ..RebuildSite::default()
+        };
+        let rebuild = match plan_rebuild(&SurvivingState::read(&disk, &data_dir()), site) {
+            Ok(rebuild) => rebuild,
+            Err(RebuildObstacle::NoRoom(_)) => {
+                self.coverage.hit(Mark::RebuildDoesNotFit);
+                return Ok(());
+            }
+            Err(_) => return Ok(()),
+        };
+
         self.coverage.hit(Mark::CorruptDisk);
         self.note(TraceEvent::CorruptDisk { member });
-        let rebuild = Rebuild { metadata, term: remains.term, contacts: Vec::new() };
         match rebuild.start(&disk, &data_dir()) {
             Ok(()) => self.members[member].shadow.start_rebuild(),
             // The machine crashed partway. The next start finds either all the old files or only
@@ -472,7 +530,7 @@ impl Simulation {
     }
 
     /// Returns whether the cluster has a leader and a majority without this member.
-    fn can_be_spared(&self, member: usize) -> bool {
+    pub(super) fn can_be_spared(&self, member: usize) -> bool {
         let Some(leader) = self.leader() else { return false };
         let Some(process) = &self.members[leader].process else { return false };
         // A member that is about to be removed cannot count toward the majority.
@@ -529,6 +587,18 @@ impl Simulation {
         self.plan.settings[member % self.plan.members]
     }
 
+    fn store_segment_bytes(&self, member: usize) -> u64 {
+        match self.plan.space {
+            Some(_) => SpacePlan::SEGMENT_BYTES,
+            None => self.settings(member).segment_bytes / 16,
+        }
+    }
+
+    pub(super) fn wal_options(&self, member: usize) -> quoin_wal::WalOptions {
+        let LocalSettings { segment_bytes, fill_bytes, .. } = self.settings(member);
+        quoin_wal::WalOptions { segment_bytes, fill_bytes }
+    }
+
     fn options(&mut self, member: usize) -> (NodeOptions, quoin_wal::WalOptions) {
         let SharedSettings {
             election_ticks,
@@ -539,13 +609,9 @@ impl Simulation {
             pre_vote,
             drift: _,
         } = self.plan.limits;
-        let LocalSettings {
-            lease_checkpoints,
-            snapshot_count,
-            memory_budget,
-            segment_bytes,
-            fill_bytes,
-        } = self.settings(member);
+        let LocalSettings { lease_checkpoints, snapshot_count, memory_budget, .. } =
+            self.settings(member);
+        let is_scaled = self.plan.has_finite_disk() && !self.has_bug(Sabotage::LogBytesUncounted);
         let options = NodeOptions {
             id: self.members[member].id,
             election_ticks,
@@ -557,12 +623,17 @@ impl Simulation {
             read_retry_ticks,
             snapshot_count,
             memory_budget,
-            segment_bytes: 32 << 20,
+            segment_bytes: if is_scaled { SpacePlan::SEGMENT_BYTES } else { 32 << 20 },
             catchup_entries,
             pre_vote,
             seed: self.rng.seed(),
             start_ms: self.clock_ms(member),
         };
-        (options, quoin_wal::WalOptions { segment_bytes, fill_bytes })
+        (options, self.wal_options(member))
     }
+}
+
+/// Returns whether a start failed because the disk is full.
+fn is_disk_full(error: &RecoverError) -> bool {
+    error.to_string().to_lowercase().contains("no space left on device")
 }
