@@ -254,6 +254,27 @@ impl Cluster {
         }
     }
 
+    /// Stops a member with SIGTERM.
+    ///
+    /// # Panics
+    /// If the member is not running, or does not exit in time.
+    pub fn stop(&mut self, position: usize) {
+        let stopped = self.server(position).terminate(wait::DEADLINE);
+        stopped.unwrap_or_else(|error| panic!("{error}"));
+        self.servers[position] = None;
+    }
+
+    /// Waits until the log of a running member contains `text`.
+    ///
+    /// # Panics
+    /// If the member exits first, or the wait times out.
+    #[track_caller]
+    pub fn wait_log(&mut self, position: usize, text: &str) {
+        if let Err(error) = self.server(position).wait_log(text, wait::DEADLINE) {
+            panic!("{error}");
+        }
+    }
+
     /// Returns whether a member has been started and not killed since.
     pub fn is_up(&self, position: usize) -> bool {
         self.servers[position].is_some()

@@ -14,6 +14,7 @@
 //! | `QUOIN_KEEP=1` | keeps the temporary directories |
 //! | `SLOW_TESTS=1` | runs the long variants |
 
+pub mod blocking;
 pub mod certificates;
 pub mod checker;
 pub mod cluster;
@@ -32,6 +33,7 @@ pub mod hung_disk;
 pub mod install;
 pub mod links;
 pub mod load;
+pub mod member_files;
 pub mod metrics;
 pub mod pages;
 pub mod permissions;
@@ -44,6 +46,7 @@ pub mod rng;
 pub mod rpc;
 pub mod search;
 pub mod server;
+pub mod small_disk;
 pub mod temp_dir;
 pub mod tenants;
 pub mod tunnel;

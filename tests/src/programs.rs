@@ -29,6 +29,11 @@ pub fn subject_etcdutl() -> PathBuf {
     chosen("QUOIN_ETCDUTL", built("etcdutl"))
 }
 
+/// Returns the path of the load generator.
+pub fn bench() -> PathBuf {
+    chosen("QUOIN_BENCH", built("quoin-bench"))
+}
+
 /// Returns the path of upstream `etcdutl`.
 pub fn reference_etcdutl() -> PathBuf {
     upstream("QUOIN_REFERENCE_ETCDUTL", "etcdutl")

@@ -43,6 +43,13 @@ impl Rng {
         self.0.i64(low..=high)
     }
 
+    /// Returns `length` bytes that do not compress.
+    pub fn bytes(&mut self, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        self.0.fill(&mut bytes);
+        bytes
+    }
+
     /// Returns true with a probability of `percent` percent.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent

@@ -1,0 +1,107 @@
+//! A real file system of a given size, and a neighbor that fills it.
+//!
+//! The file system is a tmpfs in the mount namespace of a process that does nothing else. Members
+//! and tests reach it through `/proc`, so it outlives a member, and disappears with the test.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use crate::temp_dir::TempDir;
+
+/// The bytes in a mebibyte.
+pub const MIB: u64 = 1 << 20;
+
+/// Root needs no user namespace, and some machines do not allow one.
+const NAMESPACES: [&[&str]; 2] = [&["--mount"], &["--user", "--map-root-user", "--mount"]];
+/// `cat` keeps the namespace until the test closes its input.
+const SCRIPT: &str = r#"mount -t tmpfs -o "size=$1" none "$0" && echo mounted && exec cat"#;
+
+/// An empty file system, which is unmounted on drop.
+#[derive(Debug)]
+pub struct SmallDisk {
+    holder: Child,
+    path: PathBuf,
+    _mount_point: TempDir,
+}
+
+impl SmallDisk {
+    /// Mounts a file system of `bytes` bytes.
+    ///
+    /// # Panics
+    /// If the machine allows no mount namespace.
+    pub fn new(bytes: u64) -> Self {
+        let mount_point = TempDir::new("small-disk");
+        let holder = NAMESPACES.iter().find_map(|flags| mount(flags, mount_point.path(), bytes));
+        let holder = holder.expect("this machine allows a tmpfs in a mount namespace");
+        let path = format!("/proc/{}/root{}", holder.id(), mount_point.path().display());
+        Self { holder, path: path.into(), _mount_point: mount_point }
+    }
+
+    /// Returns the root of the file system.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the used space, as `df` counts it.
+    ///
+    /// # Panics
+    /// If the file system cannot be measured.
+    pub fn used_bytes(&self) -> u64 {
+        let space = rustix::fs::statvfs(&self.path).expect("the file system is mounted");
+        (space.f_blocks - space.f_bfree) * space.f_frsize
+    }
+
+    /// Extends the neighbor's file until no byte is free.
+    ///
+    /// # Panics
+    /// If a write fails for another reason.
+    pub fn fill(&self) {
+        let copied = io::copy(&mut io::repeat(0), &mut self.neighbor());
+        let error = copied.expect_err("the file system is finite");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
+    }
+
+    /// Shortens the neighbor's file by `bytes`, or to nothing if it has fewer.
+    ///
+    /// # Panics
+    /// If the file cannot be truncated.
+    pub fn free(&self, bytes: u64) {
+        let file = self.neighbor();
+        let length = file.metadata().expect("the file is open").len();
+        file.set_len(length.saturating_sub(bytes)).expect("the file can be truncated");
+    }
+
+    /// Frees all space that the neighbor has taken.
+    pub fn free_all(&self) {
+        self.free(u64::MAX);
+    }
+
+    fn neighbor(&self) -> File {
+        let file = File::options().create(true).append(true).open(self.path.join("neighbor"));
+        file.expect("an empty file takes no block")
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        drop(self.holder.kill());
+        drop(self.holder.wait());
+    }
+}
+
+/// Returns the process that holds the new mount, or `None` if `unshare` refuses `flags`.
+fn mount(flags: &[&str], mount_point: &Path, bytes: u64) -> Option<Child> {
+    let mut command = Command::new("unshare");
+    command.args(flags).args(["sh", "-c", SCRIPT]).arg(mount_point).arg(bytes.to_string());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut holder = command.spawn().expect("unshare is installed");
+
+    let output = holder.stdout.take().expect("the output is a pipe");
+    if BufReader::new(output).lines().next().is_some() {
+        return Some(holder);
+    }
+    holder.wait().expect("waiting for a child process succeeds");
+    None
+}
