@@ -1,93 +1,116 @@
-//! Runs a member on a small file system until it is full. It must keep running, and accept writes
-//! again without an operator once there is space.
+//! Runs members on small file systems until they are full. They must keep running, and accept
+//! writes again without an operator once there is space.
 
-use std::path::PathBuf;
+mod cycles;
+mod growth;
+mod sizing;
 
-use quoin_tests::cluster::Member;
+use quoin_tests::blocking::{BlockingClient, NO_SPACE};
+use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::rng::Rng;
-use quoin_tests::server::{Launch, Server};
-use quoin_tests::temp_dir::TempDir;
+use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::{programs, wait};
 
-use crate::diagnose::unshare_args;
-
+const DISK_BYTES: u64 = 100 * MIB;
 const VALUE_BYTES: usize = 1 << 20;
 /// More values than the disk holds.
 const PUTS_MAX: usize = 200;
-const NO_SPACE: &str = "database space exceeded";
 
-/// A member whose data directory is a file system of 100 MiB.
+/// A single member whose data directory is on a file system of its own.
 struct SmallMember {
-    server: Server,
-    ctl: Etcdctl,
-    /// The mount exists only in the member's namespace, so this path goes through `/proc`.
-    disk: PathBuf,
-    _dir: TempDir,
+    cluster: Cluster,
+    client: BlockingClient,
+    disk: SmallDisk,
 }
 
 impl SmallMember {
-    fn start() -> Self {
-        let unshare = unshare_args("--mount", &["mount", "-t", "tmpfs", "none", "/tmp"]);
-        let dir = TempDir::new("full-disk");
-        let member = Member::single_member(dir.path(), "m1");
-        let etcd = member.launch_by_flags(&programs::subject_etcd(), dir.path());
-        let disk = member.data_dir.to_string_lossy();
-        let program = etcd.program.to_string_lossy();
-        let script = r#"mkdir "$0" && mount -t tmpfs -o size=100m none "$0" && exec "$@""#;
-        let launch = Launch::new("unshare".as_ref(), dir.path(), "m1").args(&unshare);
-        let mut launch = launch.args(&["sh", "-c", script, &disk, &program]);
-        launch.args.extend(etcd.args);
-
-        let server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
-        let disk = format!("/proc/{}/root{disk}", server.pid().as_raw_nonzero()).into();
-        let ctl = Etcdctl::new(&programs::subject_etcdctl(), &[member.client_url]);
-        Self { server, ctl, disk, _dir: dir }
+    fn start(disk_bytes: u64, settings: &[(&'static str, String)]) -> Self {
+        let disk = SmallDisk::new(disk_bytes);
+        let mut cluster = Cluster::prepare(&programs::subject_etcd(), 1, "full-disk");
+        cluster.members[0].data_dir = disk.path().join("data");
+        cluster.members[0].settings = settings.to_vec();
+        cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+        let client = BlockingClient::new(&cluster.members[0].client_url);
+        Self { cluster, client, disk }
     }
 
     fn wait_for_alarm(&self, is_raised: bool) {
-        let alarms = || self.ctl.ok(&["alarm", "list"]);
-        wait::until_value("the alarm changes", alarms, |it| it.contains("NOSPACE") == is_raised);
+        let alarms = || self.client.members_without_space().expect("the alarms");
+        wait::until_value("the alarm changes", alarms, |it| it.is_empty() != is_raised);
     }
+}
+
+/// Keeps `disks` full until a put is rejected during an alarm, and returns the members that raised
+/// it. The neighbor takes the space that members give up, and the puts use up their headroom.
+pub(crate) fn fill_until_alarm(disks: &[&SmallDisk], client: &BlockingClient) -> Vec<u64> {
+    let value = Rng::new(1).bytes(VALUE_BYTES);
+    wait::until_ok("NOSPACE rejects a put", || {
+        disks.iter().for_each(|disk| disk.fill());
+        match (client.put("probe", &value), client.members_without_space()) {
+            (Err(error), Ok(raised)) if error.message() == NO_SPACE && !raised.is_empty() => {
+                Ok(raised)
+            }
+            other => Err(format!("{other:?}")),
+        }
+    })
 }
 
 #[test]
 fn member_survives_a_disk_that_another_process_fills() {
-    let mut member = SmallMember::start();
-    let ctl = &member.ctl;
-    let other = member.disk.join("other");
-    ctl.ok(&["put", "kept", "value"]);
+    let mut member = SmallMember::start(DISK_BYTES, &[]);
+    let client = &member.client;
+    client.put("kept", b"value").expect("a put");
     for _ in 0..3 {
-        ctl.ok(&["put", "deleted", "value"]);
-        let mut file = std::fs::File::create(&other).expect("a new file");
-        std::io::copy(&mut std::io::repeat(0), &mut file).expect_err("the disk fills up");
-        member.wait_for_alarm(true);
+        wait::until_ok("writes succeed", || client.put("deleted", b"value"));
+        fill_until_alarm(&[&member.disk], client);
 
-        assert!(ctl.run(&["put", "rejected", "value"]).stderr.contains(NO_SPACE));
-        assert_eq!(ctl.ok(&["get", "kept"]), "kept\nvalue\n");
-        assert_eq!(ctl.ok(&["del", "deleted"]), "1\n");
+        assert_eq!(client.get("kept").expect("a read"), Some(b"value".to_vec()));
+        assert_eq!(client.delete_prefix("deleted").expect("a delete"), 1);
 
-        drop(file);
-        std::fs::remove_file(&other).expect("the file exists");
+        member.disk.free_all();
         member.wait_for_alarm(false);
     }
-    ctl.ok(&["put", "last", "value"]);
-    assert_eq!(member.server.try_exit(), None);
+    wait::until_ok("writes succeed again", || client.put("last", b"value"));
+    assert_eq!(member.cluster.server(0).try_exit(), None);
 }
 
 #[test]
 fn member_that_fills_its_disk_frees_it_by_compaction() {
-    let mut member = SmallMember::start();
-    let ctl = &member.ctl;
-    let mut random = Rng::new(1);
-    let value: String =
-        (0..VALUE_BYTES).map(|_| char::from(b'!' + random.below(90) as u8)).collect();
-    let mut puts = (0..PUTS_MAX).map(|_| ctl.run_with_input(&["put", "key"], &value)).enumerate();
-    let (stored, rejected) = puts.find(|(_, put)| put.code != 0).expect("the disk fills up");
-    assert!(rejected.stderr.contains(NO_SPACE), "{}", rejected.stderr);
+    let mut member = SmallMember::start(DISK_BYTES, &[]);
+    let client = &member.client;
+    let value = Rng::new(1).bytes(VALUE_BYTES);
+    let rejected = (0..PUTS_MAX).find_map(|_| client.put("key", &value).err());
+    assert_eq!(rejected.expect("the disk fills up").message(), NO_SPACE);
 
-    ctl.ok(&["compaction", &(stored + 1).to_string(), "--physical"]);
-    wait::until("writes succeed again", || ctl.run(&["put", "small", "value"]).code == 0);
-    assert!(ctl.ok(&["get", "key", "--print-value-only"]) == value + "\n", "the value differs");
-    assert_eq!(member.server.try_exit(), None);
+    client.compact().expect("a compaction");
+    wait::until_ok("writes succeed again", || client.put("small", b"value"));
+    assert!(client.get("key").expect("a read") == Some(value), "the value differs");
+    assert_eq!(member.cluster.server(0).try_exit(), None);
+}
+
+/// The snapshot has the alarm of a member that the restored cluster lacks.
+#[test]
+fn restored_alarm_of_a_former_member_is_disarmed() {
+    let old = SmallMember::start(DISK_BYTES, &[("quota-backend-bytes", MIB.to_string())]);
+    old.client.put("large", &vec![0; VALUE_BYTES]).expect_err("the quota is too small");
+    old.wait_for_alarm(true);
+    let snapshot = old.cluster.dir().join("snapshot.db").display().to_string();
+    let ctl = Etcdctl::new(&programs::subject_etcdctl(), &old.cluster.endpoints());
+    ctl.ok(&["snapshot", "save", &snapshot]);
+
+    let mut cluster = Cluster::prepare(&programs::subject_etcd(), 1, "restored-alarm");
+    crate::copies::restore(snapshot.as_ref(), &cluster.members[0], &[]);
+    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    let client = BlockingClient::new(&cluster.members[0].client_url);
+    let former = old.client.status().header.unwrap_or_default().member_id;
+    assert_ne!(client.status().header.unwrap_or_default().member_id, former);
+    assert_eq!(client.members_without_space().expect("the alarms"), [former]);
+
+    cluster.stop(0);
+    cluster.members[0].settings.push(("auto-disarm", "true".to_owned()));
+    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    let client = BlockingClient::new(&cluster.members[0].client_url);
+    wait::until_ok("writes succeed", || client.put("key", b"value"));
+    assert!(client.members_without_space().expect("the alarms").is_empty());
 }

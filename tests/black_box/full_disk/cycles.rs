@@ -1,0 +1,246 @@
+//! Runs three members under the Kubernetes workload into a full disk and out of it, 20 times.
+//!
+//! In turn, a neighbor fills one, two and all three disks, and then the cluster fills them itself.
+//! Nobody disarms an alarm or restarts a member. A ledger records the writes that must survive.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use quoin_api::etcdserverpb::RangeRequest;
+use quoin_tests::blocking::{BlockingClient, NO_SPACE, prefix_request};
+use quoin_tests::cluster::Cluster;
+use quoin_tests::rng::Rng;
+use quoin_tests::server::{Launch, READY, Server};
+use quoin_tests::small_disk::{MIB, SmallDisk};
+use quoin_tests::{programs, wait};
+
+use super::fill_until_alarm;
+
+const MEMBERS: usize = 3;
+const ROUNDS: usize = 20;
+const DISK_BYTES: u64 = 256 * MIB;
+
+/// The workload, at rates that unoptimized members sustain. The test compacts, and ends the
+/// workload before the longest duration that the benchmark accepts.
+const WORKLOAD: &str = "kubernetes --members=3 --no-tls --no-compaction --seconds=600 \
+    --pods=1000 --nodes=200 --events=500 --applications=40 --pod-rate=50 --lease-rate=150 \
+    --watchers=3 --list-every=2 --list-pods=500";
+/// The benchmark starts its own servers. This program takes their place and reports their client
+/// URLs, so that the test can run the members.
+const PLACEHOLDER: &str = r#"#!/bin/sh
+name=$2
+while [ "$1" != --listen-client-urls ]; do shift; done
+echo "$2" > "$name.new" && mv "$name.new" "$name.url"
+exec tail --pid="$PPID" -f /dev/null
+"#;
+/// The writes of the workload that each round waits for before the disks fill up.
+const WORKLOAD_WRITES: i64 = 300;
+
+/// Large objects that do not compress, with which the cluster fills its disks.
+const SECRETS: &str = "/registry/secrets/";
+const SECRET_BYTES: usize = 1 << 20;
+/// More secrets than a disk holds.
+const SECRETS_MAX: u64 = 2 * DISK_BYTES / SECRET_BYTES as u64;
+
+const LEDGER: &str = "/ledger/";
+const LEDGER_PAUSE: Duration = Duration::from_millis(10);
+const LEDGER_WRITES_MAX: usize = 1_000_000;
+
+#[test]
+fn cluster_leaves_a_full_disk_twenty_times_and_loses_no_write() {
+    let mut site = TightCluster::start();
+    let urls = site.cluster.endpoints();
+    let (stop, stopped) = mpsc::channel();
+    let ledger = std::thread::spawn(move || write_ledger(&urls, &stopped));
+
+    for round in 0..ROUNDS {
+        let started = Instant::now();
+        site.wait_for_writes();
+        match round % (MEMBERS + 1) {
+            MEMBERS => site.fill_with_secrets(round),
+            others => {
+                let full: Vec<_> = (round..=round + others).map(|it| it % MEMBERS).collect();
+                site.fill_by_neighbor(&full);
+            }
+        }
+        site.wait_for_no_alarm();
+        site.check_running();
+        println!("round {round}: {:.1?}", started.elapsed());
+    }
+    site.wait_for_writes();
+
+    drop(stop);
+    let acknowledged = ledger.join().expect("the ledger writer does not panic");
+    println!("{} acknowledged writes in the ledger", acknowledged.len());
+    assert!(acknowledged.len() > ROUNDS);
+    site.check_running();
+    site.bench.kill();
+    site.check_data(&acknowledged);
+
+    // The files must have the writes too.
+    (0..MEMBERS).for_each(|position| site.cluster.kill(position));
+    site.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    site.clients = clients_of(&site.cluster.endpoints());
+    site.check_data(&acknowledged);
+    site.check_members();
+}
+
+/// A cluster under load, with a small disk for each member.
+struct TightCluster {
+    bench: Server,
+    cluster: Cluster,
+    clients: Vec<BlockingClient>,
+    disks: Vec<SmallDisk>,
+}
+
+impl TightCluster {
+    fn start() -> Self {
+        let disks: Vec<_> = (0..MEMBERS).map(|_| SmallDisk::new(DISK_BYTES)).collect();
+        let mut cluster = Cluster::prepare(&programs::subject_etcd(), MEMBERS, "full-disks");
+        let dir = cluster.dir().to_owned();
+
+        let placeholder = dir.join("placeholder");
+        std::fs::write(&placeholder, PLACEHOLDER).expect("a new file");
+        let executable = std::fs::Permissions::from_mode(0o755);
+        std::fs::set_permissions(&placeholder, executable).expect("the file exists");
+        let launch = Launch::new(&programs::bench(), &dir, "bench");
+        let launch = launch.args(&WORKLOAD.split_whitespace().collect::<Vec<_>>());
+        let bench = Server::spawn(&launch.args(&["--ours=./placeholder", "--dir=."]));
+
+        for (position, member) in cluster.members.iter_mut().enumerate() {
+            let read = || std::fs::read_to_string(dir.join(format!("m{position}.url")));
+            member.client_url = wait::until_ok("the benchmark starts", read).trim().to_owned();
+            member.data_dir = disks[position].path().join("data");
+            // Refreshes of this file compete for the space.
+            member.settings.push(("snap-db-max-age", "5000000000".to_owned()));
+        }
+        cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+        let clients = clients_of(&cluster.endpoints());
+        Self { bench, cluster, clients, disks }
+    }
+
+    /// Waits until pods, node leases and the ledger are being written.
+    fn wait_for_writes(&self) {
+        let client = &self.clients[0];
+        let revision = client.status().header.unwrap_or_default().revision + WORKLOAD_WRITES;
+        for prefix in ["/registry/leases/", LEDGER, "/registry/pods/"] {
+            let request = RangeRequest {
+                min_mod_revision: revision,
+                keys_only: true,
+                ..prefix_request(prefix)
+            };
+            wait::until(&format!("{prefix} is written"), || {
+                client.range(request.clone()).is_ok_and(|found| !found.kvs.is_empty())
+            });
+        }
+    }
+
+    /// Fills the disks at the positions in `full`, including the space that their members give up.
+    fn fill_by_neighbor(&self, full: &[usize]) {
+        let disks: Vec<_> = full.iter().map(|position| &self.disks[*position]).collect();
+        let fill = || disks.iter().for_each(|disk| disk.fill());
+        let id = |at: &usize| self.clients[*at].status().header.unwrap_or_default().member_id;
+        let ids: Vec<u64> = full.iter().map(id).collect();
+        // The first alarm stops the writes, so the other members may keep some headroom.
+        let raised = || fill_until_alarm(&disks, &self.clients[0]);
+        let has_full = |raised: &Vec<u64>| ids.iter().any(|id| raised.contains(id));
+        wait::until_value("a full member raises NOSPACE", raised, has_full);
+
+        for client in &self.clients {
+            wait::until_ok("a read succeeds", || client.list(LEDGER));
+        }
+        let client = &self.clients[full[0]];
+        fill();
+        wait::until_ok("a delete succeeds", || client.delete_prefix("/registry/events/"));
+        fill();
+        self.compact();
+
+        self.disks.iter().for_each(SmallDisk::free_all);
+    }
+
+    /// Writes secrets until the members have no room for more, and then deletes them.
+    fn fill_with_secrets(&self, round: usize) {
+        let client = &self.clients[round % MEMBERS];
+        let mut rng = Rng::new(round as u64);
+        let mut put = |number| client.put(&format!("{SECRETS}{number}"), &rng.bytes(SECRET_BYTES));
+        let is_rejected = |number: &u64| put(*number).is_err_and(|it| it.message() == NO_SPACE);
+        let stored = (0..SECRETS_MAX).find(is_rejected).expect("the disks fill up");
+        println!("round {round}: the disks are full after {stored} secrets");
+        assert!(stored * SECRET_BYTES as u64 > DISK_BYTES / 8, "earlier rounds leaked space");
+
+        wait::until_ok("a delete succeeds", || client.delete_prefix(SECRETS));
+        self.compact();
+    }
+
+    fn compact(&self) {
+        wait::until_ok("a compaction succeeds", || match self.clients[0].compact() {
+            // An earlier attempt has timed out, and was applied later.
+            Err(error) if error.message().ends_with("has been compacted") => Ok(()),
+            result => result,
+        });
+    }
+
+    fn wait_for_no_alarm(&self) {
+        wait::until_ok("all alarms are disarmed", || {
+            match self.clients[0].members_without_space() {
+                Ok(raised) if raised.is_empty() => Ok(()),
+                other => Err(format!("{other:x?}")),
+            }
+        });
+    }
+
+    fn check_running(&mut self) {
+        assert_eq!(self.bench.try_exit(), None, "the workload ended");
+        self.check_members();
+    }
+
+    /// A member that restarts itself keeps its process ID, so this reads the logs too.
+    fn check_members(&mut self) {
+        for position in 0..MEMBERS {
+            let server = self.cluster.server(position);
+            assert_eq!(server.try_exit(), None, "member {position} exited");
+            let log = server.log_text();
+            assert_eq!(log.matches(READY).count(), 1, "member {position} restarted");
+            assert!(!log.contains("found corruption"), "member {position} is corrupt");
+        }
+    }
+
+    /// Checks that every member has the `acknowledged` writes, and that all have the same history.
+    fn check_data(&self, acknowledged: &BTreeMap<String, i64>) {
+        let revision = wait::until_ok("a put succeeds", || self.clients[0].put("/last", b""));
+        let mut hashes = Vec::new();
+        for (position, client) in self.clients.iter().enumerate() {
+            let list = wait::until_ok("a read succeeds", || client.list(LEDGER));
+            let stored: BTreeMap<_, _> = list.kvs.iter().map(|kv| (&kv.key[..], kv)).collect();
+            for (key, revision) in acknowledged {
+                let found = stored.get(key.as_bytes()).map(|kv| (&kv.value[..], kv.mod_revision));
+                assert_eq!(found, Some((key.as_bytes(), *revision)), "{key} on member {position}");
+            }
+            hashes.push(client.hash(revision));
+        }
+        assert_eq!(hashes, [hashes[0]; MEMBERS]);
+    }
+}
+
+fn clients_of(urls: &[String]) -> Vec<BlockingClient> {
+    urls.iter().map(|url| BlockingClient::new(url)).collect()
+}
+
+/// Writes new keys through all members until `stopped` is disconnected. Returns the revision of
+/// each acknowledged key, whose value is its name.
+fn write_ledger(urls: &[String], stopped: &Receiver<()>) -> BTreeMap<String, i64> {
+    let clients = clients_of(urls);
+    let mut acknowledged = BTreeMap::new();
+    for number in 0..LEDGER_WRITES_MAX {
+        if stopped.recv_timeout(LEDGER_PAUSE) == Err(RecvTimeoutError::Disconnected) {
+            break;
+        }
+        let key = format!("{LEDGER}{number:07}");
+        if let Ok(revision) = clients[number % MEMBERS].put(&key, key.as_bytes()) {
+            acknowledged.insert(key, revision);
+        }
+    }
+    acknowledged
+}
