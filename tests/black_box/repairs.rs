@@ -1,5 +1,5 @@
 //! Removes and corrupts files in ways that a member must survive without a rebuild: it repairs the
-//! file, does not need it, or has no room for a second copy. `damage` tests the rebuilds.
+//! file, does not need it, or lacks space for a second copy. `damage` tests the rebuilds.
 
 use std::path::{Path, PathBuf};
 

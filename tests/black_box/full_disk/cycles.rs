@@ -1,7 +1,7 @@
 //! Runs three members under the Kubernetes workload into a full disk and out of it, 20 times.
 //!
 //! In turn, a neighbor fills one, two and all three disks, and then the cluster fills them itself.
-//! Nobody disarms an alarm or restarts a member. A ledger records the writes that must survive.
+//! The test disarms no alarm. A ledger records the writes that must survive.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -22,7 +22,7 @@ const MEMBERS: usize = 3;
 const ROUNDS: usize = 20;
 const DISK_BYTES: u64 = 256 * MIB;
 
-/// The workload, at rates that unoptimized members sustain. The test compacts, and ends the
+/// The workload, at rates that unoptimized members sustain. The test compacts, and kills the
 /// workload before the longest duration that the benchmark accepts.
 const WORKLOAD: &str = "kubernetes --members=3 --no-tls --no-compaction --seconds=600 \
     --pods=1000 --nodes=200 --events=500 --applications=40 --pod-rate=50 --lease-rate=150 \
@@ -160,7 +160,7 @@ impl TightCluster {
         self.disks.iter().for_each(SmallDisk::free_all);
     }
 
-    /// Writes secrets until the members have no room for more, and then deletes them.
+    /// Writes secrets until the members reject one, and then deletes them.
     fn fill_with_secrets(&self, round: usize) {
         let client = &self.clients[round % MEMBERS];
         let mut rng = Rng::new(round as u64);
