@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::report::{MemberState, Probe, Profile, Seat, reports};
+use crate::report::{MemberState, Probe, Profile, Seat, SeatRole, reports};
 
 /// A member's condition in one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +58,10 @@ impl Health {
                 found.filter_map(|it| Some((&it.profile, it.member_of(state.cluster)?)));
             let found = if seat.id == own.id { Some((own, state)) } else { found.next() };
             let condition = match found {
+                // Its promotion would stop all writes. A voter that lacks space still votes.
+                Some((_, it)) if it.lacks_space && seat.role == SeatRole::Learner => {
+                    Condition::Unhealthy
+                }
                 Some((_, it)) if it.leader == own.id && it.is_intact && it.applied >= applied => {
                     Condition::Healthy
                 }

@@ -74,6 +74,9 @@ pub struct MemberState {
     pub last_entry: (u64, u64),
     /// False while the member is corrupt or being rebuilt.
     pub is_intact: bool,
+    /// Whether the member would raise NOSPACE as a voter, or keep it raised.
+    #[serde(default)]
+    pub lacks_space: bool,
     /// The membership as of the applied index.
     pub seats: Vec<Seat>,
     /// Whether the sender of the probe has been removed from this cluster.

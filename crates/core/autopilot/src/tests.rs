@@ -29,12 +29,12 @@ fn lead(members: &str, size: usize, duration_ms: u64) -> String {
 
 /// Runs one round of the leader of `members` and returns its step as text. Each letter is a member,
 /// with IDs from 1: `v` voter, `p` voter with a priority, `o` voter with another size, `l` learner,
-/// `r` replica, `e` etcd voter. An upper-case member is down, and `W` has come back blank. `+` is a
-/// new node, and `=` one with the name of member 2.
+/// `f` learner with a full disk, `r` replica, `e` etcd voter. An upper-case member is down, and `W`
+/// has come back blank. `+` is a new node, and `=` one with the name of member 2.
 fn lead_round(pilot: &mut Pilot, members: &str, size: usize, now_ms: u64) -> String {
     let seat = |(id, letter): (u64, char)| {
         let role = match letter.to_ascii_lowercase() {
-            'l' => SeatRole::Learner,
+            'l' | 'f' => SeatRole::Learner,
             'r' => SeatRole::Replica,
             _ => SeatRole::Voter,
         };
@@ -59,6 +59,10 @@ fn lead_round(pilot: &mut Pilot, members: &str, size: usize, now_ms: u64) -> Str
             '=' => report(Profile { name: "n2".to_owned(), ..profile }, blank),
             'W' => report(Profile { id: 99, ..profile }, blank),
             'o' => report(Profile { size: size + 2, ..profile }, NodeState::Member(state.clone())),
+            'f' => {
+                let state = MemberState { lacks_space: true, ..state.clone() };
+                report(profile, NodeState::Member(state))
+            }
             'v' | 'p' | 'l' | 'r' => report(profile, NodeState::Member(state.clone())),
             _ => Err("refused".to_owned()),
         };
@@ -84,6 +88,8 @@ fn leader_takes_one_safe_step() {
         ("vvVl", 3, stable, "n3 is down; it is replaced after the grace period"),
         ("vvV", 3, GRACE_MS, "n3 is down, and no spare is stable"),
         ("vvVl", 3, GRACE_MS, "remove n3"),
+        ("vvVf", 3, GRACE_MS, "n3 is down, and no spare is stable"),
+        ("vvfl", 3, stable, "promote n4"),
         ("vVVl", 3, GRACE_MS, "too few voters are healthy"),
         ("vvW", 3, soon, "remove n3 (3): it has come back without its data"),
         ("vvvL", 3, stable, ""),

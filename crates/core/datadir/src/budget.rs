@@ -6,7 +6,7 @@
 //! volume full. A file system that cannot hold space still gets the bands.
 //!
 //! Invariants:
-//! - Only the WAL writes into the WAL's reserve.
+//! - The last free bytes are the WAL's.
 //! - Optional files never cause a shortage.
 
 use std::io;
@@ -24,7 +24,7 @@ mod alarm;
 mod metered;
 mod rules;
 
-pub use alarm::{AlarmFacts, AlarmStep};
+pub use alarm::{AlarmFacts, AlarmStep, awaits_marker};
 use metered::MeteredFs;
 pub use rules::{Demand, LogBacklog, Pressure, Space, Writer};
 

@@ -40,8 +40,8 @@ pub(crate) enum Lineage {
 
 /// Writes a running member's checkpoint, preceded by its lineage file.
 ///
-/// The lineage is the WAL's last synced position. Every applied entry is durable, so that position
-/// is at or after the checkpoint's last entry.
+/// `log_position` is that of the WAL's last sync. Every applied entry is durable, so it is at or
+/// after the checkpoint's last entry.
 ///
 /// # Errors
 /// Fails on an I/O error. The previous checkpoint then remains in place.
@@ -49,17 +49,14 @@ pub fn write_checkpoint(
     fs: &dyn FileSystem,
     dir: &DataDir,
     checkpoint: &Checkpoint,
+    log_position: WalPosition,
     options: &WriteOptions,
     pace: &mut dyn FnMut(usize),
 ) -> Result<WrittenCheckpoint, CheckpointError> {
     let (store, index) = (dir.store(), Index(checkpoint.id().index));
     let failed = |source| CheckpointError::Io { path: path(&store, index), source };
     restore_store_directory(fs, dir).map_err(failed)?;
-    let synced = quoin_wal::synced_position(fs, &dir.wal());
-    // A WAL that was opened on a full disk may have no `synced` file.
-    if let Some(position) = synced.map_err(|error| failed(io::Error::other(error)))? {
-        write(fs, &store, index, position).map_err(failed)?;
-    }
+    write(fs, &store, index, log_position).map_err(failed)?;
 
     let log = SealedWal { fs, dir: dir.wal(), index };
     let mut written = checkpoint.write_linked(fs, &store, &log, options, pace);

@@ -140,6 +140,8 @@ pub struct Refusal {
 pub enum Remedy {
     /// Start with `--force-new-cluster`, which accepts this incomplete copy.
     ForceNewCluster,
+    /// Remove the marker of an earlier forced start, and then start with that flag.
+    ForceAgain,
     /// Recover the keys with `etcdutl salvage`.
     Salvage,
     /// Discard quoin's files, and continue with etcd's.
@@ -398,7 +400,7 @@ fn rebuild_in_progress(Overview { dir, .. }: &Overview) -> RecoverError {
 
 fn refuse(inventory: &Inventory, cause: FileFault) -> Outcome {
     let overview = &inventory.overview;
-    let may_force = overview.phase == Phase::Normal && !overview.has(Marker::Forced);
+    let may_force = overview.phase == Phase::Normal;
     let is_torn = || {
         let log = inventory.log.as_ref();
         log.is_some_and(|log| {
@@ -422,7 +424,10 @@ fn refuse(inventory: &Inventory, cause: FileFault) -> Outcome {
         | RecoverError::Rebuild(_)
         | RecoverError::Restore(_)
         | RecoverError::Io { .. } => match cause.is_corruption() {
-            true if may_force && is_torn() => Remedy::ForceNewCluster,
+            true if may_force && is_torn() => match overview.has(Marker::Forced) {
+                true => Remedy::ForceAgain,
+                false => Remedy::ForceNewCluster,
+            },
             true => Remedy::Salvage,
             false => Remedy::FixAccess,
         },

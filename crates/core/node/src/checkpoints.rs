@@ -95,6 +95,8 @@ pub(crate) struct CheckpointScheduler {
     /// Whether the last checkpoint failed.
     has_failed: bool,
     is_short_of_space: bool,
+    /// Whether no checkpoint has released the segments that the WAL gives up in this shortage.
+    is_shortage_new: bool,
     /// Value of [`Store::replay_work`] when the last checkpoint started.
     last_work: u64,
     in_progress: bool,
@@ -142,6 +144,7 @@ impl CheckpointScheduler {
             uncovered_bytes: 0,
             has_failed: false,
             is_short_of_space: false,
+            is_shortage_new: false,
             last_work: 0,
             in_progress: false,
             memory_not_before: 0,
@@ -171,8 +174,14 @@ impl CheckpointScheduler {
         self.sealed = Some(index);
     }
 
-    /// Sets whether the disk budget is short of space.
+    /// Sets whether the disk budget is short of space. A shortage cancels all delays, because the
+    /// WAL uses up the reserve until a checkpoint succeeds.
     pub(crate) fn set_short_of_space(&mut self, is_short: bool) {
+        if is_short && !self.is_short_of_space {
+            self.memory_not_before = 0;
+            self.files_not_before = 0;
+            self.is_shortage_new = true;
+        }
         self.is_short_of_space = is_short;
     }
 
@@ -307,9 +316,7 @@ impl CheckpointScheduler {
         let is_full = store.unflushed_bytes() > self.due_bytes(store);
         let awaits_seal = self.awaits_seal(store, is_full);
         let is_large = self.log_bytes >= self.log_bytes_max(store);
-        let frees_segment = self.log_bytes_at_seal.is_some_and(|at| self.log_bytes > at);
-        let frees_log =
-            self.is_short_of_space && (frees_segment || self.log_bytes >= self.worthwhile_bytes());
+        let frees_log = self.is_short_of_space && self.frees_log();
         let has_unused_files = self.has_unused_files && applied > Index::ZERO;
         let frees_files = self.rewrites || frees_log || has_unused_files;
         let is_worthwhile = long_log
@@ -334,10 +341,19 @@ impl CheckpointScheduler {
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
         self.is_repairing = std::mem::take(&mut self.needs_repair);
         self.last_index = applied;
+        self.is_shortage_new &= self.log_bytes == 0;
         self.uncovered_bytes += self.log_bytes;
         (self.log_bytes, self.log_bytes_at_seal, self.awaits_seal_since) = (0, None, None);
         self.last_work = store.replay_work();
         true
+    }
+
+    /// Returns true if a checkpoint may let the WAL release segments, which needs a new entry.
+    fn frees_log(&self) -> bool {
+        let is_after_seal = self.log_bytes_at_seal.is_some_and(|at| self.log_bytes > at);
+        is_after_seal
+            || (self.is_shortage_new && self.log_bytes > 0)
+            || self.log_bytes >= self.worthwhile_bytes()
     }
 
     /// Returns true if the checkpoint should wait until the WAL seals its next segment.

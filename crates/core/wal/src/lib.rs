@@ -76,7 +76,7 @@ pub use corrupt_log::{CorruptLogSummary, metadata, summarize_corrupt_log};
 pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
 pub use open::{LogReader, read, read_filtered, snapshots};
-pub use position::{Passage, WalPosition, continues, synced_position};
+pub use position::{DurablePosition, Passage, WalPosition, continues, synced_position};
 pub use salvage::{SalvagedLog, salvage};
 pub use sealed::{sealed_segments, visit_payloads};
 pub use span::EntrySpan;

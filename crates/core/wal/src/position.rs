@@ -5,6 +5,7 @@
 //! every record since the log was created.
 
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quoin_raft::{Index, SnapshotMeta};
@@ -17,7 +18,7 @@ use crate::scan::LogScan;
 use crate::{LogReader, Wal, WalError, segment};
 
 /// A record boundary in the log, with the running checksum at that point.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalPosition {
     /// The sequence number of the segment.
     pub sequence: u64,
@@ -27,7 +28,31 @@ pub struct WalPosition {
     pub checksum: u32,
 }
 
+/// The position of an open log's last sync, for other threads.
+///
+/// Unlike the synced mark, it does not depend on a write that a full disk can reject.
+#[derive(Clone, Debug, Default)]
+pub struct DurablePosition(Arc<Mutex<WalPosition>>);
+
+impl DurablePosition {
+    /// Returns the current position.
+    #[must_use]
+    pub fn get(&self) -> WalPosition {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set(&self, position: WalPosition) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = position;
+    }
+}
+
 impl Wal {
+    /// Returns a handle that follows the position of the last sync.
+    #[must_use]
+    pub fn durable_position(&self) -> DurablePosition {
+        self.durable.clone()
+    }
+
     /// Returns the position after the last appended record. It becomes durable with the next sync.
     #[must_use]
     pub fn position(&self) -> WalPosition {

@@ -11,6 +11,7 @@ use crate::WalOptions;
 use crate::error::{IoContext, WalError};
 use crate::frame::MAX_RECORD;
 use crate::mark::{MarkFile, SyncedMark};
+use crate::position::{DurablePosition, WalPosition};
 use crate::record::WalRecordEncoder;
 use crate::segment::{self, Growth, SegmentName, Tail};
 use crate::spare::{Spare, SpareJob, SpareToken};
@@ -38,11 +39,14 @@ pub struct Wal {
     /// Minimum number of segments to retain, even if recovery does not need them.
     pub(crate) segments_min: usize,
     pub(crate) space: LogSpace,
+    /// Whether the segment before the tail was sealed early, and has no preallocated space.
+    pub(crate) is_previous_small: bool,
     /// See [`Wal::hold_segments`].
     pub(crate) segments_held: usize,
     pub(crate) tail: Tail,
     pub(crate) encoder: WalRecordEncoder,
     pub(crate) mark: Option<MarkFile>,
+    pub(crate) durable: DurablePosition,
     pub(crate) hard_state: HardState,
     /// Index of the last entry, or of the snapshot that the log continues from.
     pub(crate) last: Index,
@@ -59,9 +63,10 @@ pub struct Wal {
 pub enum LogSpace {
     /// Not at all.
     Ample,
-    /// It has no preallocated segment, and [`Wal::keep_segments`] keeps at most two.
+    /// It has no preallocated segment, and keeps or holds at most two segments.
     Low,
-    /// It also seals segments early, because only a sealed segment can be released.
+    /// It also seals segments early, because only a sealed segment can be released, and keeps no
+    /// large one.
     Short,
 }
 
@@ -224,9 +229,7 @@ impl Wal {
         self.check_usable()?;
         let mut released = ReleasedSegments::default();
         let needed = segment::position_of(&self.segments, index).unwrap_or(0);
-        let kept_max = if self.space == LogSpace::Ample { usize::MAX } else { KEPT_GIVING_WAY };
-        let kept = self.segments_min.min(kept_max).max(self.segments_held);
-        let needed = needed.min(self.segments.len().saturating_sub(kept));
+        let needed = needed.min(self.segments.len().saturating_sub(self.kept_segments()));
         if needed == 0 {
             return Ok(released);
         }
@@ -338,6 +341,16 @@ impl Wal {
         &self.dir
     }
 
+    /// Returns how many segments stay even if recovery does not need them.
+    fn kept_segments(&self) -> usize {
+        let wanted = self.segments_min.max(self.segments_held);
+        match self.space {
+            LogSpace::Ample => wanted,
+            LogSpace::Short if !self.is_previous_small => 1,
+            LogSpace::Low | LogSpace::Short => wanted.min(KEPT_GIVING_WAY),
+        }
+    }
+
     /// Returns the size at which the tail is sealed.
     fn sealed_bytes(&self) -> u64 {
         match self.space {
@@ -394,16 +407,17 @@ impl Wal {
         self.write_mark()
     }
 
+    /// Publishes the position of a sync, in memory and in the mark.
     pub(crate) fn write_mark(&self) -> Result<(), WalError> {
+        assert!(self.encoder.buffer.is_empty(), "a sync writes all buffered records");
+        let position = self.position();
+        self.durable.set(position);
+
         let Some(file) = &self.mark else { return Ok(()) };
         // Write the mark only after the sync. A mark ahead of the disk would make recovery mistake
         // a torn write for corruption and reject the log.
-        let checksum = self.encoder.buffer.is_empty().then(|| self.encoder.checksum());
-        file.write(SyncedMark {
-            sequence: self.tail_name().sequence,
-            offset: self.tail.end,
-            checksum,
-        })
+        let WalPosition { sequence, offset, checksum } = position;
+        file.write(SyncedMark { sequence, offset, checksum: Some(checksum) })
     }
 
     fn tail_name(&self) -> SegmentName {
@@ -431,6 +445,8 @@ impl Wal {
         // drop the file along with acknowledged entries.
         self.fs.sync_dir(&self.dir).context("sync", &self.dir)?;
         tail.path = path;
+        let previous_bytes = self.tail.zeroed.max(self.tail.end);
+        self.is_previous_small = previous_bytes < self.growth.segment_bytes / 2;
         self.tail = tail;
         self.segments.push(name);
         self.write_mark()

@@ -145,14 +145,14 @@ pub(crate) struct SpacePlan {
 }
 
 impl SpacePlan {
-    /// Stands for the server's 32 MiB.
-    pub(crate) const SEGMENT_BYTES: u64 = 16 << 10;
-    /// The mean size of a bulk value, which stands for the largest request.
-    pub(crate) const VALUE_BYTES: u64 = Self::SEGMENT_BYTES / 24;
+    /// The size of a store segment, which is 32 MiB in the server.
+    pub(crate) const SEGMENT_BYTES: u64 = 32 << 10;
+    /// The mean size of a bulk value, which corresponds to a request of 1 MiB.
+    pub(crate) const VALUE_BYTES: u64 = Self::SEGMENT_BYTES / 32;
 
-    /// Returns the disk size of `docs/guides/disk.md`: 4 times the quota, plus 512 MiB.
+    /// Returns the disk size of `docs/guides/disk.md`: 5 times the quota, plus 512 MiB.
     pub(crate) fn documented_bytes(self) -> u64 {
-        4 * self.quota_bytes + 16 * Self::SEGMENT_BYTES
+        5 * self.quota_bytes + 16 * Self::SEGMENT_BYTES
     }
 }
 
@@ -260,15 +260,12 @@ impl Plan {
         }
         let mut rng = Rng::new(self.duration ^ self.load.request_timeout ^ self.network.delay);
 
-        let quota_bytes = rng.between(4, 10) * SEGMENT;
-        let mut space = SpacePlan { quota_bytes, volume_bytes: 0 };
-        space.volume_bytes = space.documented_bytes() * rng.between(1, 3);
-        self.space = Some(space);
-
-        self.load.bulk_keys = quota_bytes / SpacePlan::VALUE_BYTES * 3 / 4;
+        self.set_quota(rng.between(3, 7) * SEGMENT, rng.between(1, 3));
         self.load.think_time = self.load.think_time.min(20 * MS);
         self.load.large_values = 0;
         self.load.alarms = false;
+        // As in the server, a short outage needs no snapshot, which a full disk could not take.
+        self.limits.catchup_entries += 30;
         for settings in &mut self.settings {
             settings.segment_bytes = 2 * SEGMENT;
             settings.fill_bytes = SEGMENT / 32;
@@ -288,6 +285,14 @@ impl Plan {
         self.faults.neighbor = rng.chance(900).then(|| rng.between(4, 14) * SECOND);
         self.faults.broken_checkpoints = rng.chance(300).then(|| rng.between(5, 20) * SECOND);
         self
+    }
+
+    /// Sets the quota, the keys that fill it, and a volume of `multiple` times the documented size.
+    pub(crate) fn set_quota(&mut self, quota_bytes: u64, multiple: u64) {
+        let mut space = SpacePlan { quota_bytes, volume_bytes: 0 };
+        space.volume_bytes = multiple * space.documented_bytes();
+        self.space = Some(space);
+        self.load.bulk_keys = quota_bytes / SpacePlan::VALUE_BYTES * 3 / 4;
     }
 
     /// Returns whether the disks are finite.

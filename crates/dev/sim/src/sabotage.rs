@@ -4,7 +4,7 @@
 //! issue number. The simulator plants them by altering what a member receives, writes or sends (see
 //! `simulation::planted`). The node code is unchanged, and no shipped binary can enable them.
 
-use crate::plan::{FaultPlan, Plan};
+use crate::plan::{FaultPlan, Plan, SpacePlan};
 use crate::queue::{MS, SECOND, Time};
 
 macro_rules! sabotages {
@@ -210,7 +210,8 @@ impl Sabotage {
             | Self::WitnessTimeoutIsSuccess
             | Self::WitnessRecordRecreated
             | Self::WitnessGrantRolledBack => disturb_witness(plan, SECOND),
-            Self::CollectionUnbudgeted | Self::RebuildWithoutSpace | Self::ImportLeftoversKept => {
+            Self::CollectionUnbudgeted => store_many_segments(plan),
+            Self::RebuildWithoutSpace | Self::ImportLeftoversKept => {
                 *plan = plan.clone().with_finite_disk();
             }
             Self::FailingCheckpointsIgnored => {
@@ -250,8 +251,19 @@ fn grow_log_quickly(plan: &mut Plan) {
     plan.faults = FaultPlan::default();
     plan.duration = 30 * SECOND;
     plan.load.clients = 6;
+    plan.load.think_time = 5 * MS;
     plan.network.delay = MS;
+    plan.network.lost = 0;
+    plan.network.late = 0;
     plan.settings.iter_mut().for_each(|settings| settings.snapshot_count = 100_000);
+}
+
+/// Stores more live records than the WAL and its spare segment can free space for.
+fn store_many_segments(plan: &mut Plan) {
+    grow_log_quickly(plan);
+    plan.duration = 10 * SECOND;
+    plan.disk.spare = 0;
+    plan.set_quota(24 * SpacePlan::SEGMENT_BYTES, 1);
 }
 
 fn only_partitions() -> FaultPlan {

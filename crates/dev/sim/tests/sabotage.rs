@@ -1,7 +1,7 @@
 //! Tests the checkers: every planted bug must be detected by some seed.
 
-use quoin_sim::Sabotage;
 use quoin_sim::suite::{first_found, operator_members, run_plan, run_sabotaged};
+use quoin_sim::{RunOutcome, Sabotage};
 
 /// A bug counts as undetectable if this many seeds miss it.
 const SEEDS: u64 = 1000;
@@ -63,19 +63,21 @@ fn operator_bugs_are_found_by_their_symptoms() {
 #[test]
 fn disk_space_bugs_are_found_by_their_symptoms() {
     let bugs = [
-        (Sabotage::CollectionUnbudgeted, 15, "does not free its dead bytes"),
-        (Sabotage::RebuildWithoutSpace, 1, "for a copy that does not fit"),
-        (Sabotage::ImportLeftoversKept, 6, "an import fails after an interruption"),
+        (Sabotage::CollectionUnbudgeted, 1, "does not free its dead bytes"),
+        (Sabotage::RebuildWithoutSpace, 43, "for a copy that does not fit"),
+        (Sabotage::ImportLeftoversKept, 3, "an import fails after an interruption"),
         (Sabotage::FailingCheckpointsIgnored, 0, "are documented"),
-        (Sabotage::LogBytesUncounted, 0, "are documented"),
+        (Sabotage::LogBytesUncounted, 2, "are documented"),
     ];
     assert_eq!(bugs.len(), Sabotage::ALL.iter().filter(|it| it.needs_finite_disk()).count());
 
     for (sabotage, hint, symptom) in bugs {
-        let found = first_found(sabotage, false, [hint].into_iter().chain(0..SEEDS));
+        let has_symptom = |run: &RunOutcome| {
+            run.violation.as_ref().is_some_and(|violation| violation.message.contains(symptom))
+        };
+        let seeds = [hint].into_iter().chain(0..SEEDS);
+        let found = seeds.filter_map(|seed| first_found(sabotage, false, [seed])).find(has_symptom);
         let found = found.unwrap_or_else(|| panic!("{sabotage:?} was not found"));
-        let message = found.violation.map(|violation| violation.message).unwrap_or_default();
-        assert!(message.contains(symptom), "{sabotage:?}: {message}");
 
         let mut plan = found.plan;
         plan.sabotage = None;

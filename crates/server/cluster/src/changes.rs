@@ -20,6 +20,7 @@ use quoin_runtime::{Input, NodeHandle, error_of};
 use quoin_store::{self as store, DEFAULT_MAX_LEARNERS, EntryReply, MemberChange, member_id};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::member_states;
 use crate::promotion;
 use crate::quorum::{self, Voter};
 use crate::witness::WitnessClient;
@@ -277,7 +278,7 @@ impl MemberChanges {
             for id in self.connected_learners() {
                 // The proposal is rejected while the learner is still behind, which is expected
                 // here.
-                if self.propose(&MemberChange::Promote(id)).await.is_ok() {
+                if self.propose_promotion(id).await.is_ok() {
                     self.member.metrics.consensus.learners_promoted.add(1);
                     log::info!("promoted a learner that has caught up",
                         "member-id" => format!("{id:x}"));
@@ -317,6 +318,17 @@ impl MemberChanges {
         if self.is_strict {
             let safe = quorum::check_promote(&self.voters());
             safe.inspect_err(|error| self.log_rejection(&PROMOTE_REJECTED, id, *error))?;
+        }
+        self.propose_promotion(id).await
+    }
+
+    /// Proposes the promotion, unless the new voter would stop all writes with NOSPACE.
+    async fn propose_promotion(&self, id: u64) -> Result<Vec<store::Member>, Error> {
+        let learner = self.member.view().membership().member(id).cloned();
+        if let Some(learner) = learner.filter(|member| member.is_learner)
+            && member_states::lacks_space(self.transport.dialer(), &learner).await
+        {
+            return Err(Error::LearnerNotReady);
         }
         self.propose(&MemberChange::Promote(id)).await
     }

@@ -13,9 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all, select_ok};
-use http::{Method, Response, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode};
 use quoin_api::quoinpb::MemberState;
 use quoin_config::version;
+use quoin_datadir::budget::Pressure;
 use quoin_peer::{CLUSTER_ID, Dialer, QUOIN_VERSION, SERVER_FROM, wrong_method};
 use quoin_runtime::{NodeHandle, store_bytes};
 use quoin_store::Member;
@@ -27,6 +28,8 @@ use crate::peer_http::{self, PeerResponse};
 use crate::peer_versions::ServerVersionResponse;
 
 pub(crate) const PATH: &str = "/quoin/member-state";
+/// The response has this header while the member's disk budget is under pressure.
+const LACKS_SPACE: &str = "x-quoin-lacks-space";
 
 /// The time that a peer has to respond, including the dial and the fallback to `/version`.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -161,8 +164,21 @@ impl MemberStates {
         if method != Method::GET {
             return wrong_method(Method::GET);
         }
-        respond(self.member.cluster_id, self.member.id, self.local())
+        let mut response = respond(self.member.cluster_id, self.member.id, self.local());
+        if self.member.space.pressure() != Pressure::Ample {
+            response.headers_mut().insert(LACKS_SPACE, HeaderValue::from_static("true"));
+        }
+        response
     }
+}
+
+/// Returns whether `peer` reports that it would raise NOSPACE as a voter, or keep it raised.
+pub(crate) async fn lacks_space(dialer: &Dialer, peer: &Member) -> bool {
+    let asks = peer.peer_urls.iter().map(|url| timeout(PEER_TIMEOUT, get(dialer, url, PATH)));
+    let mut responses = join_all(asks).await.into_iter().filter_map(|it| it.ok()?.ok()?);
+    responses.any(|response| {
+        response.has_id(&SERVER_FROM, peer.id) && response.headers.contains_key(LACKS_SPACE)
+    })
 }
 
 fn respond(cluster_id: u64, member_id: u64, state: MemberState) -> Response<String> {

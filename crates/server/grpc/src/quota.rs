@@ -101,8 +101,17 @@ pub(crate) struct StoreSize {
 impl StoreSize {
     pub(crate) fn of(member: &NodeHandle) -> Self {
         let view = member.peek();
-        let is_blocked = view.has_no_space_alarm() || member.space.pressure() == Pressure::Short;
-        let disk_bytes = (!is_blocked).then(|| member.space.headroom());
+        let is_short = member.space.pressure() == Pressure::Short;
+        let disk_bytes = if view.has_no_space_alarm() {
+            None
+        } else if member.is_learner() {
+            // A replica stores the writes through other members too, so it would save nothing.
+            Some(u64::MAX)
+        } else if is_short {
+            None
+        } else {
+            Some(member.space.headroom())
+        };
         Self {
             bytes: view.size(),
             lease_bytes: view.lease_bytes(),

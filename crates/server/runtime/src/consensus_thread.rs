@@ -116,6 +116,7 @@ pub fn start(
     let is_stopping = Arc::new(AtomicBool::new(false));
     // The channel is unbounded so that a slow disk never blocks the consensus thread.
     let (work_sender, work) = channel::unbounded();
+    let log_position = wal.durable_position();
     let log = LogThread {
         wal,
         work,
@@ -144,7 +145,7 @@ pub fn start(
         // The member stopped after its rebuild completed but before its alarm was cleared.
         deps.member.corruption.set_rebuilt();
     }
-    let jobs = DiskJobs::start(disk, &deps.member, &deps.inputs)?;
+    let jobs = DiskJobs::start(disk, log_position, &deps.member, &deps.inputs)?;
     let (known, lines) =
         KnownMembers::recovered(deps.member.cluster_id, deps.member.id, &node.store().view());
     lines.iter().for_each(log::write);

@@ -12,7 +12,7 @@ use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::{DataDir, etcd_db, rebuild, write_checkpoint};
 use quoin_log as log;
 use quoin_node::raft::{NodeId, SnapshotMeta};
-use quoin_node::wal::{EntrySpan, WalMetadata};
+use quoin_node::wal::{DurablePosition, EntrySpan, WalMetadata};
 use quoin_store::{Checkpoint, View, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::FileSystem;
 
@@ -39,6 +39,7 @@ pub struct DiskSettings {
 pub(crate) struct DiskJobs {
     budget: Arc<Budget>,
     fs: Arc<dyn FileSystem>,
+    log_position: DurablePosition,
     member: Arc<NodeHandle>,
     inputs: InputSender,
 }
@@ -47,12 +48,14 @@ impl DiskJobs {
     /// Starts the threads that free removed files and scrub the stored data.
     pub(crate) fn start(
         settings: &DiskSettings,
+        log_position: DurablePosition,
         member: &Arc<NodeHandle>,
         inputs: &InputSender,
     ) -> std::io::Result<Self> {
         let jobs = Self {
             budget: Arc::clone(&settings.budget),
             fs: settings.budget.fs(Writer::Store),
+            log_position,
             member: Arc::clone(member),
             inputs: inputs.clone(),
         };
@@ -111,7 +114,9 @@ impl DiskJobs {
         let dir = self.dir();
         let mut pace = BackgroundThrottle::new(Arc::clone(&self.member.metrics), backlog_factor);
         let options = self.budget.checkpoint_options(WriteOptions::default().segment_bytes);
-        let written = write_checkpoint(fs, dir, &checkpoint, &options, &mut |it| pace.wrote(it));
+        let position = self.log_position.get();
+        let written =
+            write_checkpoint(fs, dir, &checkpoint, position, &options, &mut |it| pace.wrote(it));
 
         let metrics = &self.member.metrics.disk;
         metrics.checkpoint_failures.add(u64::from(written.is_err()));

@@ -2,23 +2,29 @@
 //!
 //! `quoin_datadir::budget` decides. This task supplies the clock, the proposals and the logging.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
-use quoin_datadir::Marker;
-use quoin_datadir::budget::{AlarmFacts, AlarmStep, Budget, LogBacklog, Pressure, Writer};
+use quoin_datadir::budget::{
+    AlarmFacts, AlarmStep, Budget, LogBacklog, Pressure, Writer, awaits_marker,
+};
+use quoin_datadir::{DataDir, Marker};
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
+use quoin_vfs::FileSystem;
 use tokio::task::spawn_blocking;
 
 /// How often the free space is measured while the member writes little.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+type MarkerUpdate = fn(Marker, &dyn FileSystem, &DataDir) -> io::Result<()>;
+
 struct DiskAlarm {
     member: Arc<NodeHandle>,
     budget: Arc<Budget>,
-    /// Whether [`Marker::NoSpace`] should exist. A full disk may reject even an empty file.
+    /// Whether [`Marker::NoSpace`] should exist.
     is_marked: bool,
 }
 
@@ -53,9 +59,14 @@ impl DiskAlarm {
         let id = self.member.id;
         match step {
             AlarmStep::Raise => {
-                self.mark(true).await;
+                let backlog = self.member.space.demand().log;
+                let error = self.update_marker(Marker::set).await;
+                if error.is_some_and(|error| awaits_marker(&error, backlog)) {
+                    return;
+                }
+                self.is_marked = true;
                 match self.member.set_no_space(id, AlarmAction::Activate).await {
-                    Ok(()) if self.member.space.demand().log == LogBacklog::Stuck => {
+                    Ok(()) if backlog == LogBacklog::Stuck => {
                         log::error!("raised the NOSPACE alarm; checkpoints keep failing");
                     }
                     Ok(()) => log::error!("raised the NOSPACE alarm; the disk is nearly full"),
@@ -63,10 +74,15 @@ impl DiskAlarm {
                         "error" => error.message().to_owned()),
                 }
             }
+            AlarmStep::Mark => {
+                self.update_marker(Marker::set).await;
+                self.is_marked = true;
+            }
             AlarmStep::Disarm => {
                 if self.disarm(id).await {
                     log::info!("disarmed the NOSPACE alarm; the disk has free space again");
-                    self.mark(false).await;
+                    self.update_marker(Marker::clear).await;
+                    self.is_marked = false;
                 }
             }
             AlarmStep::DisarmRemoved(removed) => {
@@ -87,16 +103,17 @@ impl DiskAlarm {
         disarmed.is_ok()
     }
 
-    async fn mark(&mut self, is_marked: bool) {
-        self.is_marked = is_marked;
+    /// Sets or clears the marker. Logs and returns the error, if any.
+    async fn update_marker(&self, update: MarkerUpdate) -> Option<io::Error> {
         let update = move |budget: &Arc<Budget>| {
-            let update = if is_marked { Marker::set } else { Marker::clear };
-            let updated = update(Marker::NoSpace, budget.fs(Writer::Store).as_ref(), budget.dir());
-            updated.err().map(|error| error.to_string())
+            update(Marker::NoSpace, budget.fs(Writer::Store).as_ref(), budget.dir()).err()
         };
-        if let Some(error) = self.on_disk(update).await {
-            log::warn!("failed to update member/nospace", "error" => error);
+        let error = self.on_disk(update).await?;
+        // This is repeated every second while the disk is full.
+        if !quoin_vfs::is_full(&error) {
+            log::warn!("failed to update member/nospace", "error" => error.to_string());
         }
+        Some(error)
     }
 
     /// Runs `work` on a thread that may block. Returns the default during shutdown.

@@ -3,10 +3,12 @@
 //! Invariant: a member sets its marker before it proposes the alarm, and clears it only after it
 //! has seen the alarm and disarmed it. A proposal that timed out can still be committed later.
 
+use std::io;
+
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_store::View;
 
-use super::Pressure;
+use super::{LogBacklog, Pressure};
 
 /// The facts about the NOSPACE alarms, as one member sees them.
 #[derive(Clone, Copy, Debug)]
@@ -29,11 +31,22 @@ pub struct AlarmFacts {
 pub enum AlarmStep {
     /// Set the marker, and then propose this member's alarm.
     Raise,
+    /// Set the marker for the active alarm, which was raised without one.
+    Mark,
     /// Propose to disarm it, and then clear the marker.
     Disarm,
     /// Propose to disarm the alarm of this removed member, whose disk no longer matters. If the
     /// alarm was that of the quota, the next write raises another.
     DisarmRemoved(u64),
+}
+
+/// Returns whether a member must postpone its alarm because setting the marker failed with `error`.
+///
+/// After a restart, only an operator could disarm an alarm without a marker. A disk that cannot
+/// even take the marker bounds the WAL by itself, unless it merely lacks inodes.
+#[must_use]
+pub fn awaits_marker(error: &io::Error, log: LogBacklog) -> bool {
+    quoin_vfs::is_full(error) && log != LogBacklog::Stuck
 }
 
 impl AlarmFacts {
@@ -57,6 +70,7 @@ impl AlarmFacts {
     pub fn next_step(self) -> Option<AlarmStep> {
         match self.pressure {
             Pressure::Short if self.is_voter && !self.is_raised => Some(AlarmStep::Raise),
+            Pressure::Short if self.is_raised && !self.is_marked => Some(AlarmStep::Mark),
             Pressure::Ample if self.is_raised && self.is_marked => Some(AlarmStep::Disarm),
             Pressure::Ample if self.is_voter => self.removed_member.map(AlarmStep::DisarmRemoved),
             Pressure::Ample | Pressure::Low | Pressure::Short => None,

@@ -4,7 +4,7 @@
 //!
 //! | band | size | who may use it |
 //! |---|---|---|
-//! | the WAL's reserve | an eighth of a WAL segment | the WAL |
+//! | the WAL's reserve | an eighth of a WAL segment | the WAL; the store, except the last eighth |
 //! | slack | as much again, for the writes in flight when the alarm is raised | also the store |
 //! | working space | the index, and the live records of the largest segment | also the store |
 //! | the next checkpoint | the records that are only in memory | also the store |
@@ -21,6 +21,10 @@ const MARGIN_LOG_RESERVES: u64 = 16;
 const MARGIN_STORE_DIVISOR: u64 = 8;
 /// A small store cannot grow fast enough to need that, so its margin is at most this multiple.
 const MARGIN_STORE_MULTIPLE: u64 = 4;
+
+/// The store leaves only this fraction of the WAL's reserve. A member that starts on a full disk
+/// has no more than that reserve, and only a checkpoint can free space.
+const LOG_FLOOR_DIVISOR: u64 = 8;
 
 /// A class of writers, by priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +109,7 @@ impl Space {
     pub fn floor(&self, writer: Writer) -> u64 {
         match writer {
             Writer::Log => 0,
-            Writer::Store => self.log_bytes(),
+            Writer::Store => self.log_bytes() / LOG_FLOOR_DIVISOR,
             Writer::Optional => self.reserve_bytes() + self.margin_bytes(),
         }
     }
@@ -141,11 +145,13 @@ impl Space {
         }
     }
 
-    /// Returns the space for garbage collection: what the next checkpoint leaves.
+    /// Returns the space for garbage collection: what the next checkpoint and the WAL leave. The
+    /// WAL gets its whole reserve, or half of the rest if that is less.
     #[must_use]
     pub fn collection_allowance(&self) -> u64 {
         let checkpoint = self.demand.unflushed_bytes + self.demand.index_bytes;
-        self.allowance(Writer::Store).saturating_sub(checkpoint)
+        let rest = self.allowance(Writer::Store).saturating_sub(checkpoint);
+        rest - (rest / 2).min(self.log_bytes() - self.floor(Writer::Store))
     }
 
     /// Returns the free space that a rebuild lacks, if the member's data takes `data_bytes`. The

@@ -62,9 +62,15 @@ fn settle(fs: &MemFs, Recovered { node, wal, .. }: &mut Recovered<()>) {
         for event in turn.events {
             if let NodeEvent::Checkpoint(meta, checkpoint) = event {
                 let options = quoin_store::WriteOptions::default();
-                let written =
-                    lineage::write_checkpoint(fs, &dir(), &checkpoint, &options, &mut |_| ())
-                        .unwrap();
+                let written = lineage::write_checkpoint(
+                    fs,
+                    &dir(),
+                    &checkpoint,
+                    wal.position(),
+                    &options,
+                    &mut |_| (),
+                )
+                .unwrap();
                 node.checkpointed(Some((meta, written)));
             }
         }

@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_datadir::budget::{AlarmFacts, AlarmStep, Budget, Demand, LogBacklog, Pressure, Writer};
+use quoin_datadir::budget::{
+    AlarmFacts, AlarmStep, Budget, Demand, LogBacklog, Pressure, Space, Writer,
+};
 use quoin_raft::{Entry, EntryKind, Index, Term};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{LogSpace, Wal, WalError, WalMetadata};
@@ -50,10 +52,20 @@ fn neighbor_cannot_take_the_reserve() {
         "{stored}"
     );
     let logged = fill(budget.fs(Writer::Log).as_ref(), "/log");
-    assert!(logged >= OPTIONS.segment_bytes / 8, "{logged}");
+    assert!(logged >= OPTIONS.segment_bytes / 64, "{logged}");
 
     disk.remove(Path::new("/neighbor")).unwrap();
     assert_eq!(budget.poll(), Pressure::Ample);
+}
+
+#[test]
+fn member_that_starts_without_its_reserve_can_still_collect() {
+    let (_disk, budget) = budget();
+    let demand = Demand { unflushed_bytes: 0, index_bytes: 0, ..DEMAND };
+    let space = Space { demand, ..budget.store_space() };
+    let space = Space { free_bytes: space.log_reserve_bytes / 2, ..space };
+    assert!(space.collection_allowance() > 0);
+    assert!(space.collection_allowance() < space.free_bytes / 2);
 }
 
 #[test]
@@ -81,6 +93,8 @@ fn member_disarms_only_the_alarm_of_its_disk() {
     };
     assert_eq!(short.next_step(), Some(AlarmStep::Raise));
     assert_eq!(AlarmFacts { is_voter: false, ..short }.next_step(), None);
+
+    assert_eq!(AlarmFacts { is_raised: true, ..short }.next_step(), Some(AlarmStep::Mark));
 
     let of_quota = AlarmFacts { pressure: Pressure::Ample, is_raised: true, ..short };
     assert_eq!(of_quota.next_step(), None);
@@ -140,17 +154,25 @@ fn log_on_a_full_disk_runs_indefinitely_if_checkpoints_release_it() {
 }
 
 #[test]
-fn segments_kept_for_a_backup_give_way() {
+fn kept_and_held_segments_give_way() {
     let (disk, budget) = budget();
     let mut wal = create_log(&budget);
     wal.keep_segments(5);
+    wal.hold_segments(5);
     (0..5 * OPTIONS.segment_bytes / BLOCK as u64).for_each(|_| append(&mut wal).unwrap());
     wal.release_to(wal.last_index()).unwrap();
     assert_eq!(log_segments(&disk), 5);
 
-    fill(&disk, "/neighbor");
-    assert_eq!(budget.log_space().for_log(), LogSpace::Short);
-    wal.set_space(LogSpace::Short);
+    for (space, segments) in [(LogSpace::Low, 2), (LogSpace::Short, 1)] {
+        wal.set_space(space);
+        wal.release_to(wal.last_index()).unwrap();
+        assert_eq!(log_segments(&disk), segments, "{space:?}");
+    }
+
+    // A tailer can still follow the rotations of small segments.
+    for _ in 0..OPTIONS.segment_bytes / BLOCK as u64 {
+        append(&mut wal).unwrap();
+    }
     wal.release_to(wal.last_index()).unwrap();
     assert_eq!(log_segments(&disk), 2);
 }

@@ -345,7 +345,16 @@ fn unrecorded_checkpoint_is_recorded_after_a_restart() {
     let mut store = store_at(&entries, 6);
     let checkpoint = store.checkpoint(store.view().conf());
     let write = quoin_store::WriteOptions::default();
-    quoin_datadir::write_checkpoint(fs.as_ref(), &dir(), &checkpoint, &write, &mut |_| ()).unwrap();
+    let position = quoin_wal::synced_position(fs.as_ref(), &dir().wal()).unwrap().unwrap();
+    quoin_datadir::write_checkpoint(
+        fs.as_ref(),
+        &dir(),
+        &checkpoint,
+        position,
+        &write,
+        &mut |_| (),
+    )
+    .unwrap();
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
     for expected in [Some(Index(6)), None] {
         let recovered = recover::<()>(&fs, &dir(), &OPTIONS, options(), &bootstrap);

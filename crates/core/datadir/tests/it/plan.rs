@@ -194,6 +194,12 @@ fn refusal_changes_no_data_and_names_a_way_out() {
                 outcome(StartFlags { force_new_cluster: true, ..flags.clone() }),
                 Outcome::Refuse(_)
             ),
+            Remedy::ForceAgain => {
+                let mut unmarked = inventory.clone();
+                unmarked.overview.markers.remove(&Marker::Forced);
+                let flags = StartFlags { force_new_cluster: true, ..flags.clone() };
+                !matches!(start(&unmarked, flags).outcome, Outcome::Refuse(_))
+            }
             Remedy::Rejoin => !matches!(
                 outcome(StartFlags { rejoins: true, ..flags.clone() }),
                 Outcome::Refuse(_)

@@ -176,7 +176,8 @@ impl<'a> Subject<'a> {
             self.settle();
         } else if let Some((meta, checkpoint)) = self.job.taken.take() {
             let (fs, dir) = (self.fs.as_ref(), DataDir::new(Path::new(ROOT)));
-            let written = write_checkpoint(fs, &dir, &checkpoint, &SEGMENTS, &mut |_| ());
+            let position = self.machine.wal.durable_position().get();
+            let written = write_checkpoint(fs, &dir, &checkpoint, position, &SEGMENTS, &mut |_| ());
             self.job.written = Some((meta, written.expect("in-memory writes succeed")));
             self.job.checkpoints += 1;
             self.job.value_files = self.job.value_files.max(count_files(fs, "values-"));

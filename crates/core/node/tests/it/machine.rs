@@ -31,7 +31,7 @@ pub(crate) struct Settings {
 /// A node and its WAL.
 pub(crate) struct Machine {
     pub(crate) node: Node<()>,
-    wal: Wal,
+    pub(crate) wal: Wal,
     syncs: bool,
     /// Sequence number of the last completed log work.
     durable: u64,

@@ -44,8 +44,16 @@ struct Disk {
 impl Observer for Disk {
     fn checkpoint(&mut self, node: &mut Node<()>, meta: SnapshotMeta, checkpoint: Checkpoint) {
         let options = WriteOptions::new(self.segment_bytes);
-        let written =
-            write_checkpoint(self.fs.as_ref(), &self.dir, &checkpoint, &options, &mut |_| ());
+        let synced = quoin_wal::synced_position(self.fs.as_ref(), &self.dir.wal());
+        let position = synced.expect("the mark is readable").expect("the log has a mark");
+        let written = write_checkpoint(
+            self.fs.as_ref(),
+            &self.dir,
+            &checkpoint,
+            position,
+            &options,
+            &mut |_| (),
+        );
         node.checkpointed(Some((meta, written.expect("the checkpoint can be written"))));
     }
 }

@@ -195,6 +195,7 @@ impl Machine {
             applied: member.applied,
             last_entry: (member.raft.last_entry().term.0, member.raft.last_entry().index.0),
             is_intact: true,
+            lacks_space: false,
             seats: member.seats.clone(),
             is_caller_removed: false,
         }

@@ -164,8 +164,15 @@ impl Environment for OperatorEnvironment<'_> {
         let input = match event {
             NodeEvent::Checkpoint(meta, checkpoint) => {
                 let options = WriteOptions::new(self.process().segment_bytes);
-                let written =
-                    write_checkpoint(&disk, &data_dir(), &checkpoint, &options, &mut |_| ());
+                let position = self.process().wal.durable_position().get();
+                let written = write_checkpoint(
+                    &disk,
+                    &data_dir(),
+                    &checkpoint,
+                    position,
+                    &options,
+                    &mut |_| (),
+                );
                 let written = written.map_err(unexpected)?;
                 let metadata = self.run.machine(self.id).stopped.promises.metadata;
                 let members = checkpoint.view().membership().members();

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::{AlarmRequest, AlarmType};
 use quoin_datadir::Marker;
-use quoin_datadir::budget::{AlarmFacts, AlarmStep, Budget, LogBacklog, Pressure, Writer};
+use quoin_datadir::budget::{
+    AlarmFacts, AlarmStep, Budget, LogBacklog, Pressure, Writer, awaits_marker,
+};
 
 use super::{Simulation, TraceEvent};
 use crate::coverage::Mark;
@@ -68,7 +70,9 @@ impl Simulation {
                 }
             }
             Some((_, Some(AlarmStep::Disarm))) if has_succeeded => {
-                mark(process, false);
+                let budget = &process.budget;
+                Marker::NoSpace.clear(budget.fs(Writer::Store).as_ref(), budget.dir()).ok();
+                process.alarm.is_marked = false;
                 self.coverage.hit(Mark::DiskAlarmDisarmed);
             }
             Some(_) | None => {}
@@ -77,16 +81,32 @@ impl Simulation {
 
     fn take_alarm_step(&mut self, member: usize, step: AlarmStep) {
         let process = self.process(member);
+        let budget = Arc::clone(&process.budget);
+        let set_marker = || Marker::NoSpace.set(budget.fs(Writer::Store).as_ref(), budget.dir());
+        let own_id = process.id().0;
         let (id, action) = match step {
-            AlarmStep::Raise => (process.id().0, AlarmAction::Activate),
-            AlarmStep::Disarm => (process.id().0, AlarmAction::Deactivate),
+            AlarmStep::Raise => {
+                let backlog = budget.gauge().demand().log;
+                if set_marker().is_err_and(|error| awaits_marker(&error, backlog)) {
+                    return;
+                }
+                process.alarm.is_marked = true;
+                let is_stuck = backlog == LogBacklog::Stuck;
+                self.coverage.hit(if is_stuck {
+                    Mark::LogAlarmRaised
+                } else {
+                    Mark::DiskAlarmRaised
+                });
+                (own_id, AlarmAction::Activate)
+            }
+            AlarmStep::Mark => {
+                set_marker().ok();
+                process.alarm.is_marked = true;
+                return;
+            }
+            AlarmStep::Disarm => (own_id, AlarmAction::Deactivate),
             AlarmStep::DisarmRemoved(id) => (id, AlarmAction::Deactivate),
         };
-        if step == AlarmStep::Raise {
-            mark(process, true);
-            let is_stuck = process.budget.gauge().demand().log == LogBacklog::Stuck;
-            self.coverage.hit(if is_stuck { Mark::LogAlarmRaised } else { Mark::DiskAlarmRaised });
-        }
 
         self.note(TraceEvent::Alarm { member, step: action.as_str_name() });
         let proposal = self.send_request(member, alarm_request(id, action), None);
@@ -96,13 +116,6 @@ impl Simulation {
 
 fn next_step(process: &SimProcess, pressure: Pressure) -> Option<AlarmStep> {
     AlarmFacts::of(&process.view, process.id().0, pressure, process.alarm.is_marked).next_step()
-}
-
-fn mark(process: &mut SimProcess, is_marked: bool) {
-    process.alarm.is_marked = is_marked;
-    let update = if is_marked { Marker::set } else { Marker::clear };
-    let budget = &process.budget;
-    update(Marker::NoSpace, budget.fs(Writer::Store).as_ref(), budget.dir()).ok();
 }
 
 fn alarm_request(member_id: u64, action: AlarmAction) -> ClientRequest {

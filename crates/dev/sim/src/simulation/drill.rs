@@ -128,7 +128,7 @@ impl Simulation {
             let machine = &self.members[member];
             let has_freed = |process: &SimProcess| {
                 // A segment is collected once half of it is dead.
-                let bytes_max = 2 * process.view.size() as u64 + SpacePlan::SEGMENT_BYTES;
+                let bytes_max = 2 * process.view.size() as u64 + SpacePlan::SEGMENT_BYTES / 2;
                 process.view.compact_revision() >= revision
                     && store_files::record_bytes(&machine.disk) <= bytes_max
             };

@@ -244,7 +244,9 @@ impl Simulation {
         if self.has_bug(Sabotage::CollectionUnbudgeted) {
             options = WriteOptions::new(segment_bytes);
         }
-        let written = write_checkpoint(&disk, &data_dir(), &checkpoint, &options, &mut |_| ());
+        let position = self.process(member).wal.durable_position().get();
+        let written =
+            write_checkpoint(&disk, &data_dir(), &checkpoint, position, &options, &mut |_| ());
         let failed = disk.failed() > 0;
         // Stop injecting errors: later reads of the checkpoint use the same file handles.
         disk.heal();

@@ -9,6 +9,7 @@ use hyper::body::Incoming;
 use quoin_api::error::Error;
 use quoin_autopilot::{Action, Decision, Hello, MemberState, Pilot, Seat, SeatRole};
 use quoin_config::Config;
+use quoin_datadir::budget::Pressure;
 use quoin_log as log;
 use quoin_node::raft::NodeId;
 use quoin_peer::Transport;
@@ -130,6 +131,7 @@ impl Autopilot {
             applied: view.applied().0,
             last_entry: member.last_entry(),
             is_intact: member.is_intact() && member.corruption.found().is_none(),
+            lacks_space: member.space.pressure() != Pressure::Ample,
             seats: view.membership().members().map(seat).collect(),
             is_caller_removed: false,
         }

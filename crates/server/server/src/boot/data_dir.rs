@@ -163,7 +163,12 @@ fn touch(dir: &Path) -> Result<(), String> {
     let probe = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(".touch");
     let mut options = fs::OpenOptions::new();
     let opened = options.write(true).create(true).truncate(true).mode(PRIVATE_FILE).open(&probe);
-    opened.map_err(|error| failed("open", &probe, error))?;
+    match opened {
+        Ok(_) => {}
+        // A full disk must not prevent a start.
+        Err(error) if quoin_vfs::is_full(&error) => return Ok(()),
+        Err(error) => return Err(failed("open", &probe, error)),
+    }
     fs::remove_file(&probe).map_err(|error| failed("remove", &probe, error))
 }
 

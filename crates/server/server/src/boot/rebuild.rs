@@ -22,15 +22,15 @@ use super::host::Storage;
 use super::listeners::PeerListeners;
 
 /// Returns true if `--force-new-cluster` takes effect at this start. Warns if it is ignored.
-pub(super) fn is_forced(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> bool {
-    let path = Marker::Forced.path(dir);
-    let is_ignored = config.force_new_cluster && fs.exists(&path).unwrap_or(false);
-    if is_ignored {
+pub(super) fn is_forced(config: &Config, overview: &Overview) -> bool {
+    let flags = StartFlags { force_new_cluster: config.force_new_cluster, ..StartFlags::default() };
+    let is_forced = flags.is_forced(overview);
+    if config.force_new_cluster && !is_forced {
         log::warn!("ignored --force-new-cluster because the previous start had it too; remove the \
                     flag, or delete this file to force a new cluster again",
-            "path" => path.display().to_string());
+            "path" => Marker::Forced.path(&overview.dir).display().to_string());
     }
-    config.force_new_cluster && !is_ignored
+    is_forced
 }
 
 /// Returns whether the directory layout allows an automatic rebuild, and warns if it does not.

@@ -73,7 +73,7 @@ pub(super) fn recover_member(
     let mut db = EtcdDb::lock(fs, dir)?;
     initial_root::update_marker(fs.as_ref(), config, initialized)?;
     let recover = || recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
-    let is_forced = rebuild::is_forced(config, fs.as_ref(), dir);
+    let is_forced = rebuild::is_forced(config, &Overview::read(fs.as_ref(), dir)?);
     let recovered = match recover() {
         Err(error) if error.is_corruption() && is_forced => {
             return Err(rebuild::unrepaired(config, error, fs.as_ref(), dir));

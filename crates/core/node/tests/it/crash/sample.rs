@@ -28,7 +28,9 @@ fn checkpoint(subject: &mut Subject<'_>, segment_bytes: u64) {
     let Some((meta, checkpoint)) = subject.job.taken.take() else { return };
     let dir = DataDir::new(Path::new(ROOT));
     let options = WriteOptions::new(segment_bytes);
-    let written = write_checkpoint(&*subject.fs, &dir, &checkpoint, &options, &mut |_| ());
+    let position = subject.machine.wal.durable_position().get();
+    let written =
+        write_checkpoint(&*subject.fs, &dir, &checkpoint, position, &options, &mut |_| ());
     subject.machine.node.checkpointed(Some((meta, written.expect("in-memory writes succeed"))));
     subject.settle();
 }
