@@ -407,6 +407,12 @@ fn alarm_of_the_quota_does_not_blame_the_disk() {
     assert!(text.contains("has reached its quota (critical)"), "{text}");
 }
 
+#[test]
+fn restored_alarm_does_not_blame_the_quota() {
+    let text = check(|it| no_space(it, 0xabc), &[FindingKind::NoSpace]).to_string();
+    assert!(text.contains("abc, which is not a member") && text.contains("alarm disarm"), "{text}");
+}
+
 /// The console has the metrics of one member only, and a member that is down has none.
 #[test]
 fn alarm_without_metrics_blames_the_quota_only_if_it_is_near() {
@@ -642,6 +648,12 @@ fn missing_backup_is_a_note_only_if_it_is_certain() {
     assert!(unknown.notes().is_empty());
     let present = check(|it| it.members[1].metrics = metrics("quoin_backup_failures_total 0"), &[]);
     assert!(present.notes().is_empty());
+}
+
+#[test]
+fn restored_alarm_does_not_blame_the_quota() {
+    let text = check(|it| no_space(it, 0xabc), &[FindingKind::NoSpace]).to_string();
+    assert!(text.contains("abc, which is not a member") && text.contains("alarm disarm"), "{text}");
 }
 
 /// The console has the metrics of one member, and only the version of an etcd member.

@@ -63,6 +63,8 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
             findings.push(finding);
         } else if let Some(member) = member.filter(|it| !is_near && hides_disk(observed, it)) {
             findings.push(unexplained_alarm(member, usage.clone()));
+        } else if member.is_none() && !is_near {
+            findings.push(former_alarm(alarm.member_id, usage.clone()));
         } else {
             has_quota_alarm = true;
         }
@@ -90,6 +92,14 @@ fn unexplained_alarm(member: &ObservedMember, usage: Option<String>) -> Finding 
     Finding::new(FindingKind::NoSpace, what, why)
         .fix("journalctl -u etcd | grep NOSPACE; df -h", "on its host: shows the cause")
         .fix("etcdctl alarm disarm", "if the alarm remains after the cause is fixed")
+}
+
+/// Reports the alarm of a member that the cluster no longer has, as after a restore.
+fn former_alarm(id: u64, usage: Option<String>) -> Finding {
+    let what = "the cluster rejects writes because of a former member's NOSPACE alarm";
+    let mut why = vec![format!("the alarm belongs to {id:x}, which is not a member")];
+    why.extend(usage);
+    Finding::new(FindingKind::NoSpace, what, why).fix("etcdctl alarm disarm", "allows writes again")
 }
 
 fn quota(observed: &Observed, is_full: bool, usage: Option<String>) -> Finding {

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quoin_api::etcdserverpb::AlarmType;
 use quoin_backup::Timestamp;
 use quoin_bbolt::{Db, Origin};
 use quoin_cli::exit::Exit;
@@ -161,7 +162,12 @@ impl Restore {
         let loaded = import.into_loaded_with_v2(FIRST_TERM.0).map_err(|reason| {
             format!("the v2 store in {} cannot be read: {reason}", self.snapshot.display())
         });
-        Ok(loaded?.store)
+        let store = loaded?.store;
+        if !store.view().alarms(AlarmType::None).is_empty() {
+            warn!("the snapshot has active alarms, which block requests",
+                "remedy" => "run `etcdctl alarm disarm` on the restored cluster");
+        }
+        Ok(store)
     }
 
     /// Points out a log next to the database that continues after its entry `index`.
