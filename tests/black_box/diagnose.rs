@@ -13,7 +13,8 @@ use quoin_tests::cluster::{Cluster, Member, leader_known_to};
 use quoin_tests::ctl::{COMMAND_TIMEOUT, Etcdctl};
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::metrics::page;
-use quoin_tests::server::{Launch, Server};
+use quoin_tests::server::Server;
+use quoin_tests::small_disk::{MIB, SmallDisk};
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::watch::WatchStream;
 use quoin_tests::{links, load, programs, rpc, wait};
@@ -52,20 +53,6 @@ fn check_healthy(endpoints: &[String]) {
     let (kinds, code, report) = diagnose(endpoints, &[]);
     assert_eq!((kinds.len(), code), (0, 0), "{report}");
     assert!(report.contains("\"gaps\": []"), "{report}");
-}
-
-/// Returns the `unshare` arguments with which `probe` succeeds in a new namespace.
-pub(crate) fn unshare_args(namespace: &'static str, probe: &[&str]) -> Vec<&'static str> {
-    let mut refusal = String::new();
-    for args in [vec![namespace], vec!["--user", "--map-root-user", namespace]] {
-        let output = Command::new("unshare").args(&args).args(probe).output().expect("unshare");
-        if output.status.success() {
-            return args;
-        }
-        refusal = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_ne!(output.status.code(), Some(127), "a program is missing: {refusal}");
-    }
-    panic!("this machine does not allow {probe:?}: {refusal}");
 }
 
 /// Clients that write continuously until dropped.
@@ -192,26 +179,66 @@ fn reports_slow_and_hung_disks() {
 
 #[test]
 fn reports_disk_filled_by_another_process() {
-    let unshare = unshare_args("--mount", &["mount", "-t", "tmpfs", "none", "/tmp"]);
+    let disk = SmallDisk::new(300 * MIB);
     let dir = TempDir::new("diagnose-full");
-    let member = Member::single_member(dir.path(), "m1");
-    let etcd = member.launch_by_flags(&programs::subject_etcd(), dir.path());
-    let (disk, program) = (member.data_dir.to_string_lossy(), etcd.program.to_string_lossy());
-    let script = r#"mkdir "$0" && mount -t tmpfs -o size=300m none "$0" && exec "$@""#;
-    let launch = Launch::new("unshare".as_ref(), dir.path(), "m1").args(&unshare);
-    let mut launch = launch.args(&["sh", "-c", script, &disk, &program]);
-    launch.args.extend(etcd.args);
-    let server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
+    let member = Member::single_member(disk.path(), "m1");
+    let server = Server::start(&member.launch_by_flags(&programs::subject_etcd(), dir.path()));
+    let _server = server.unwrap_or_else(|error| panic!("{error}"));
     let urls = [member.client_url];
     check_healthy(&urls);
 
-    // The mount exists only in the member's namespace, so reach it through `/proc`.
-    let other = format!("/proc/{}/root{disk}/other", server.pid().as_raw_nonzero());
-    let mut file = std::fs::File::create(other).expect("a new file");
-    let full = std::io::copy(&mut std::io::repeat(0), &mut file).expect_err("the disk fills up");
-    assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
+    disk.fill();
     let report = check(&urls, &[], &["disk-full"]);
     assert!(report.contains("m1 has 0 B free in its --data-dir"), "{report}");
+
+    // The member holds a little more than its reserve, which these writes use up.
+    let tool = Etcdctl::new(&programs::subject_etcdctl(), &urls);
+    let value = "v".repeat(1 << 20);
+    wait::until("the alarm is raised", || {
+        tool.run_with_input(&["put", "key"], &value);
+        tool.run(&["alarm", "list"]).stdout.contains("NOSPACE")
+    });
+    let report = check(&urls, &[], &["disk-full"]);
+    assert!(report.contains("m1 is out of disk space") && !report.contains("quota"), "{report}");
+    assert!(page(&urls[0]).value("quoin_disk_pressure", &[]) > 0.0);
+
+    disk.free_all();
+    wait::until("the alarm is disarmed", || tool.run(&["put", "key", "value"]).code == 0);
+    check_healthy(&urls);
+}
+
+#[test]
+fn reports_failing_checkpoints_until_one_succeeds() {
+    // Short ticks shorten the delay before a failed checkpoint is repeated.
+    let settings = [("snapshot-count", "20"), ("heartbeat-interval", "20")];
+    let etcd = programs::subject_etcd();
+    let mut cluster = Cluster::start_with(&etcd, 1, "diagnose-checkpoints", &settings);
+    let urls = cluster.endpoints();
+    let tool = Etcdctl::new(&programs::subject_etcdctl(), &urls);
+    let metric = |name| page(&urls[0]).value(name, &[]);
+    assert_eq!(metric("quoin_checkpoints_failing"), 0.0);
+
+    // A file in place of the directory stops root too, which permissions would not.
+    let store = cluster.members[0].data_dir.join("member/store");
+    let aside = cluster.dir().join("aside");
+    std::fs::rename(&store, &aside).expect("the store is moved");
+    std::fs::write(&store, "").expect("a file replaces it");
+    wait::until("a checkpoint fails", || {
+        tool.ok(&["put", "key", "value"]);
+        metric("quoin_checkpoints_failing") == 1.0
+    });
+    let report = check(&urls, &[], &["checkpoints-failing"]);
+    assert!(report.contains("m1 cannot write checkpoints"), "{report}");
+
+    // A checkpoint between these steps would create the directory again, so pause the member.
+    cluster.server(0).signal(Signal::STOP);
+    std::fs::remove_file(&store).expect("the file is removed");
+    std::fs::rename(&aside, &store).expect("the store is moved back");
+    cluster.server(0).signal(Signal::CONT);
+    wait::until("a checkpoint succeeds", || metric("quoin_checkpoints_failing") == 0.0);
+    check_healthy(&urls);
+    assert!(metric("quoin_checkpoint_failures_total") >= 1.0);
+    assert_eq!(metric("quoin_disk_pressure"), 0.0);
 }
 
 #[test]

@@ -650,12 +650,6 @@ fn missing_backup_is_a_note_only_if_it_is_certain() {
     assert!(present.notes().is_empty());
 }
 
-#[test]
-fn restored_alarm_does_not_blame_the_quota() {
-    let text = check(|it| no_space(it, 0xabc), &[FindingKind::NoSpace]).to_string();
-    assert!(text.contains("abc, which is not a member") && text.contains("alarm disarm"), "{text}");
-}
-
 /// The console has the metrics of one member, and only the version of an etcd member.
 #[test]
 fn member_states_without_metrics_cause_no_findings() {
