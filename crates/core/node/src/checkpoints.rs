@@ -95,7 +95,7 @@ pub(crate) struct CheckpointScheduler {
     /// Whether the last checkpoint failed.
     has_failed: bool,
     is_short_of_space: bool,
-    /// Whether no checkpoint has released the segments that the WAL gives up in this shortage.
+    /// Whether no checkpoint has released the segments that the WAL kept before this shortage.
     is_shortage_new: bool,
     /// Value of [`Store::replay_work`] when the last checkpoint started.
     last_work: u64,

@@ -187,11 +187,7 @@ impl Sabotage {
                 limits.pre_vote = false;
                 faults.new_leader_fault = 800;
             }
-            Self::TruncatedTail | Self::GhostTail => {
-                network.broken = network.broken.max(100);
-                network.late = network.late.max(50);
-                faults.crash = Some(SECOND);
-            }
+            Self::TruncatedTail | Self::GhostTail => delay_and_crash(plan),
             Self::IndexWithoutData | Self::DataWithoutIndex | Self::LogReleasedEarly => {
                 faults.crash = Some(2 * SECOND);
             }
@@ -211,13 +207,8 @@ impl Sabotage {
             | Self::WitnessRecordRecreated
             | Self::WitnessGrantRolledBack => disturb_witness(plan, SECOND),
             Self::CollectionUnbudgeted => store_many_segments(plan),
-            Self::RebuildWithoutSpace | Self::ImportLeftoversKept => {
-                *plan = plan.clone().with_finite_disk();
-            }
-            Self::FailingCheckpointsIgnored => {
-                grow_log_quickly(plan);
-                plan.faults.broken_checkpoints = Some(SECOND);
-            }
+            Self::RebuildWithoutSpace | Self::ImportLeftoversKept => limit_disks(plan),
+            Self::FailingCheckpointsIgnored => break_checkpoints(plan),
             Self::LogBytesUncounted => grow_log_quickly(plan),
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
             Self::ExLeaderRevokes => faults.pause = Some(2 * SECOND),
@@ -246,8 +237,17 @@ fn change_members_often(faults: &mut FaultPlan) {
     faults.partition = Some(2 * SECOND);
 }
 
-fn grow_log_quickly(plan: &mut Plan) {
+fn limit_disks(plan: &mut Plan) {
     *plan = plan.clone().with_finite_disk();
+}
+
+fn break_checkpoints(plan: &mut Plan) {
+    grow_log_quickly(plan);
+    plan.faults.broken_checkpoints = Some(SECOND);
+}
+
+fn grow_log_quickly(plan: &mut Plan) {
+    limit_disks(plan);
     plan.faults = FaultPlan::default();
     plan.duration = 30 * SECOND;
     plan.load.clients = 6;
@@ -264,6 +264,12 @@ fn store_many_segments(plan: &mut Plan) {
     plan.duration = 10 * SECOND;
     plan.disk.spare = 0;
     plan.set_quota(24 * SpacePlan::SEGMENT_BYTES, 1);
+}
+
+fn delay_and_crash(plan: &mut Plan) {
+    plan.network.broken = plan.network.broken.max(100);
+    plan.network.late = plan.network.late.max(50);
+    plan.faults.crash = Some(SECOND);
 }
 
 fn only_partitions() -> FaultPlan {

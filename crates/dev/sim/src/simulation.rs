@@ -2,7 +2,8 @@
 //!
 //! This file has the state and the event loop. The submodules, in reading order:
 //! - `consensus`: a member's consensus thread.
-//! - `storage`: a member's log thread, checkpoints, crashes and recovery.
+//! - `storage`: a member's log thread, checkpoints and crashes.
+//! - `start`: a member's recovery.
 //! - `transport`: Raft messages.
 //! - `snapshots`: snapshot transfers.
 //! - `clients`: client requests and the checks on their responses.
@@ -43,6 +44,7 @@ mod request;
 mod snapshot_loop;
 mod snapshots;
 mod space;
+mod start;
 mod storage;
 mod transport;
 mod witness;
@@ -76,7 +78,7 @@ use crate::queue::{MS, Queue, Time};
 use crate::rng::Rng;
 use crate::trace::{Trace, line};
 use crate::workload::Workload;
-use probe::HealingPhase;
+use probe::{Drill, HealingPhase};
 use request::{PendingRequest, SimClient};
 
 /// The tick length on a clock without drift.
@@ -247,7 +249,7 @@ pub struct Simulation {
     script: Vec<(Time, TraceEvent)>,
     /// Set once fault injection has stopped.
     healing: Option<HealingPhase>,
-    drill: drill::Drill,
+    drill: Drill,
     is_healthy: bool,
 }
 
@@ -289,7 +291,7 @@ impl Simulation {
             fault_count: 0,
             script: Vec::new(),
             healing: None,
-            drill: drill::Drill::default(),
+            drill: Drill::default(),
             is_healthy: false,
             rng,
             faults,

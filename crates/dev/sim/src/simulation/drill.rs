@@ -8,7 +8,7 @@ use quoin_api::etcdserverpb::CompactionRequest;
 use quoin_vfs::CrashMode;
 
 use super::Simulation;
-use super::probe::HealingPhase;
+use super::probe::{Drill, DrillStep, HealingPhase};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
 use crate::member::{Neighbor, SimProcess};
@@ -23,37 +23,6 @@ const DRILL_MAX: Time = 90 * SECOND;
 const COMMAND_TIMEOUT: Time = 5 * SECOND;
 /// The time that the members get to adjust their reserves.
 const SETTLE: Time = 2 * SECOND;
-
-/// The progress of the drill.
-#[derive(Debug, Default)]
-pub(super) struct Drill {
-    step: DrillStep,
-    started_at: Time,
-    /// When the current step may act again.
-    acts_at: Time,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum DrillStep {
-    #[default]
-    NotStarted,
-    Fill,
-    Delete,
-    /// Compact up to this revision.
-    Compact(i64),
-    Done,
-}
-
-impl Drill {
-    pub(super) fn is_running(&self) -> bool {
-        !matches!(self.step, DrillStep::NotStarted | DrillStep::Done)
-    }
-
-    fn go_to(&mut self, step: DrillStep) {
-        self.step = step;
-        self.acts_at = 0;
-    }
-}
 
 impl Simulation {
     /// Starts the drill on a healthy cluster. Returns false if the run has none left.

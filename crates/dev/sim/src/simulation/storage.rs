@@ -1,29 +1,23 @@
-//! Simulates a member's storage: the log thread, checkpoints, crashes and recovery.
+//! Simulates a member's storage: the log thread, checkpoints and crashes.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quoin_datadir::budget::{Budget, Writer};
-use quoin_datadir::plan::{RebuildObstacle, RebuildSite, plan_rebuild};
-use quoin_datadir::rebuild::SurvivingState;
-use quoin_datadir::{RecoverError, write_checkpoint};
-use quoin_node::recover::{Recovered, recover};
-use quoin_node::{LogWork, NodeOptions, RequestIds};
-use quoin_raft::{Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{Checkpoint, TransferReceiver, View, WriteOptions};
-use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem};
+use quoin_datadir::budget::Writer;
+use quoin_datadir::write_checkpoint;
+use quoin_node::LogWork;
+use quoin_raft::SnapshotMeta;
+use quoin_store::{Checkpoint, WriteOptions};
+use quoin_vfs::{CrashMode, Fault, FaultFs};
 use quoin_wal::{EntrySpan, SpareJob, WalError};
 
-use super::{ProcessEvent, SimEvent, Simulation, TICK, TraceEvent, counting_reads, data_dir};
-use crate::check::shadow::ShadowLog;
+use super::{ProcessEvent, SimEvent, Simulation, TraceEvent, counting_reads, data_dir};
 use crate::check::{CheckResult, Violation, ensure};
 use crate::coverage::Mark;
-use crate::member::{AlarmTask, PlantedBugState, Requests, SimInput, SimMachine, SimProcess};
-use crate::plan::{DiskPlan, LocalSettings, SharedSettings, SpacePlan};
+use crate::member::{SimInput, SimProcess};
+use crate::plan::{DiskPlan, LocalSettings, SpacePlan};
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
 use crate::store_files;
-use crate::workload::Workload;
 
 /// Maximum number of log work items per sync, as in the server.
 const WORK_PER_SYNC: usize = 64;
@@ -31,8 +25,6 @@ const WORK_PER_SYNC: usize = 64;
 pub(super) const SECTOR_BYTES: usize = 512;
 /// The factor by which a slow disk multiplies sync time.
 const SLOWNESS: u64 = 60;
-/// Wall clock time at the start of a run, in milliseconds since the Unix epoch.
-const EPOCH_MS: u64 = 1_700_000_000_000;
 
 /// Whether the member survived adopting or discarding received snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -339,257 +331,12 @@ impl Simulation {
         self.queue.push(self.now + down, SimEvent::Start { member });
     }
 
-    /// Starts a member and checks the state that it recovers.
-    pub(super) fn start(&mut self, member: usize) -> CheckResult {
-        // A member removed while down does not know it, and still restarts until the healing phase.
-        let id = self.members[member].id.0;
-        if self.healing.is_some() && self.history.model().members().is_removed(id) {
-            return Ok(());
-        }
-        let crash = self.plan.faults.crash_in_write.is_some() && self.healing.is_none();
-        if crash && self.faults.chance(100) {
-            let operations = self.faults.between(0, 25);
-            self.members[member].disk.stop_after(operations);
-        }
-        self.size_disk(member);
-        self.start_without_log(member)?;
-        if self.has_bug(Sabotage::Amnesia) {
-            self.wipe_disk(member);
-        } else if self.faults.chance(self.plan.faults.corrupt_disk) && self.may_corrupt(member) {
-            self.corrupt_disk(member)?;
-        }
-        let machine = &self.members[member];
-        let disk: Arc<dyn FileSystem> = Arc::new(machine.files.clone());
-        let (options, wal_options) = self.options(member);
-        let bootstrap = self.bootstrap(member);
-        let recovered =
-            recover::<Requests>(&disk, &data_dir(), &wal_options, options.clone(), &bootstrap);
-        let recovered = match recovered {
-            Ok(recovered) => recovered,
-            Err(error) => {
-                let incarnation = self.members[member].incarnation;
-                self.note(TraceEvent::FailedToStart { member, incarnation });
-                if self.members[member].disk.stopped() {
-                    self.coverage.hit(Mark::CrashInRecovery);
-                } else if is_disk_full(&error) && self.has_no_entries(member) {
-                    self.queue.push(self.now + SECOND, SimEvent::Start { member });
-                    return Ok(());
-                }
-                return self.disk_failed(member, &error);
-            }
-        };
-        if self.members[member].disk.stopped() {
-            // Recovery ignores the errors of its optional writes.
-            return self.disk_failed(member, &"stopped");
-        }
-        self.members[member].disk.stop_after(u64::MAX);
-        self.count_recovery(&recovered);
-        // A rebuilding member does not bootstrap the cluster.
-        let founders = if recovered.rebuild.is_some() { 0 } else { bootstrap.members.len() };
-        // A member whose earlier rebuild was interrupted may have a term but no entries.
-        let raft = recovered.node.raft();
-        let is_empty = raft.last_entry().index == Index::ZERO && raft.term().0 == 0;
-        let unchecked = self.plan.only_consequences;
-        let shadow = self.shadow_at_start(member, is_empty && recovered.rebuild.is_some());
-        if !unchecked {
-            shadow.recovered(recovered.node.raft(), founders)?;
-        }
-        self.try_misdirected_write(member, options, &wal_options)?;
-        let view = recovered.node.store().view();
-        let process = SimProcess {
-            compared: Index(view.applied().0),
-            unrecorded: self.unrecorded_checkpoint(member, &view),
-            node: recovered.node,
-            wal: recovered.wal,
-            alarm: AlarmTask::load(&recovered.budget),
-            budget: recovered.budget,
-            ids: RequestIds::new(self.members[member].id, self.clock_ms(member)),
-            view,
-            is_sole_and_current: false,
-            inbox: VecDeque::new(),
-            is_scheduled: false,
-            ticks: 0,
-            work: VecDeque::new(),
-            syncing: None,
-            syncing_since: 0,
-            durable: 0,
-            leader_reachable: true,
-            installed: Index::ZERO,
-            receiving: false,
-            transfer: TransferReceiver::new(&data_dir().store(), self.store_segment_bytes(member)),
-            snapshots_sent: BTreeMap::new(),
-            bug_state: PlantedBugState::default(),
-        };
-        self.started(member, process)
-    }
-
-    /// Returns whether the member is new or rebuilding, so that it needs space in order to start.
-    fn has_no_entries(&self, member: usize) -> bool {
-        let machine = &self.members[member];
-        machine.shadow.durable().last().index == Index::ZERO || machine.crashed_starting_rebuild
-    }
-
-    /// Returns the index of the loaded checkpoint, if the WAL has no record of it.
-    fn unrecorded_checkpoint(&self, member: usize, view: &View) -> Option<Index> {
-        let (index, term) = view.applied();
-        let meta = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
-        let (disk, wal) = (&self.members[member].disk, data_dir().wal());
-        let replay = quoin_wal::read_filtered(disk, &wal, Some(&meta), &|_| false);
-        let records = replay.expect("recovery has just read the log").snapshots;
-        (index > 0 && records.iter().all(|it| it.index != meta.index)).then_some(meta.index)
-    }
-
-    fn count_recovery(&mut self, recovered: &Recovered<Requests>) {
-        if recovered.repaired.is_some() {
-            self.coverage.hit(Mark::TornWrite);
-        }
-        if recovered.received.adopted.is_some() {
-            self.coverage.hit(Mark::AdoptedAtStart);
-        }
-        if !recovered.received.discarded.is_empty() {
-            self.coverage.hit(Mark::DiscardedAtStart);
-        }
-    }
-
-    /// Returns the shadow log to check recovery against. After a crash while files were being moved
-    /// aside, the member either starts a rebuild or still has all its files.
-    fn shadow_at_start(&mut self, member: usize, is_rebuilding: bool) -> &mut ShadowLog {
-        let SimMachine { crashed_starting_rebuild: was_emptied, shadow, .. } =
-            &mut self.members[member];
-        if std::mem::take(was_emptied) && is_rebuilding {
-            shadow.start_rebuild();
-        }
-        shadow
-    }
-
-    /// Sometimes attempts recovery on a copy of the disk without the WAL, as if that volume were
-    /// not mounted. The member must refuse to start rather than bootstrap again.
-    fn start_without_log(&mut self, member: usize) -> CheckResult {
-        if !self.faults.chance(self.plan.faults.lost_log) {
-            return Ok(());
-        }
-        let disk = self.members[member].disk.crash(CrashMode::KeepAll);
-        let wal = data_dir().wal();
-        let names = disk.list(&wal).unwrap_or_default();
-        let has_begun = self.members[member].shadow.durable().last().index > Index::ZERO;
-        if names.is_empty() || !has_begun {
-            return Ok(());
-        }
-        for name in names {
-            disk.remove(&wal.join(name)).map_err(|error| error.to_string())?;
-        }
-        disk.set_capacity(u64::MAX);
-        let disk: Arc<dyn FileSystem> = Arc::new(disk);
-        let (options, wal_options) = self.options(member);
-        let bootstrap = self.bootstrap(member);
-        match recover::<Requests>(&disk, &data_dir(), &wal_options, options, &bootstrap) {
-            Err(RecoverError::NoLog { .. }) => {
-                self.coverage.hit(Mark::LostLogRefused);
-                Ok(())
-            }
-            Err(error) => Err(error.to_string().into()),
-            // A rebuilding member cannot vote, so it cannot vote twice.
-            Ok(recovered) if recovered.node.raft().is_refilling() => Ok(()),
-            Ok(_) => Err(format!("member {member} bootstraps again without its log").into()),
-        }
-    }
-
-    /// Returns whether a starting member's disk may turn out to be corrupt.
-    fn may_corrupt(&self, member: usize) -> bool {
-        !self.drill.is_running() && self.can_be_spared(member)
-    }
-
-    /// Treats a stopped member's disk as corrupt, and starts a rebuild if the plan allows one.
-    pub(super) fn corrupt_disk(&mut self, member: usize) -> CheckResult {
-        let disk = self.members[member].disk.clone();
-        let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
-        let budget = Budget::new(&fs, &data_dir(), &self.wal_options(member));
-        let ignores_space = self.has_bug(Sabotage::RebuildWithoutSpace);
-        let site = RebuildSite {
-            seed_urls: super::peer_urls(0),
-            shortfall_bytes: if ignores_space { 0 } else { budget.rebuild_shortfall() },
-            ..RebuildSite::default()
-        };
-        let rebuild = match plan_rebuild(&SurvivingState::read(&disk, &data_dir()), site) {
-            Ok(rebuild) => rebuild,
-            Err(RebuildObstacle::NoRoom(_)) => {
-                self.coverage.hit(Mark::RebuildDoesNotFit);
-                return Ok(());
-            }
-            Err(_) => return Ok(()),
-        };
-
-        self.coverage.hit(Mark::CorruptDisk);
-        self.note(TraceEvent::CorruptDisk { member });
-        match rebuild.start(&disk, &data_dir()) {
-            Ok(()) => self.members[member].shadow.start_rebuild(),
-            // The machine crashed partway. The next start finds either all the old files or only
-            // the rebuild marker.
-            Err(_) if disk.stopped() => self.members[member].crashed_starting_rebuild = true,
-            Err(error) => return Err(error.to_string().into()),
-        }
-        Ok(())
-    }
-
-    /// Returns whether the cluster has a leader and a majority without this member.
-    pub(super) fn can_be_spared(&self, member: usize) -> bool {
-        let Some(leader) = self.leader() else { return false };
-        let Some(process) = &self.members[leader].process else { return false };
-        // A member that is about to be removed cannot count toward the majority.
-        if self.members_are_changing() || !self.members[leader].is_active() {
-            return false;
-        }
-        let voters = &process.node.raft().conf().voters;
-        let is_healthy = |id: &&NodeId| {
-            self.members.iter().enumerate().any(|(position, other)| {
-                let process = other.process.as_ref().filter(|_| other.paused_events.is_none());
-                other.id == **id
-                    && position != member
-                    && process.is_some_and(|process| !process.node.raft().is_refilling())
-            })
-        };
-        voters.iter().filter(is_healthy).count() > voters.len() / 2
-    }
-
-    fn started(&mut self, member: usize, process: SimProcess) -> CheckResult {
-        let (id, incarnation) = (self.members[member].id, self.members[member].incarnation);
-        let applied = process.view.applied().0;
-        if applied > 0 {
-            self.coverage.hit(Mark::CheckpointRestored);
-        }
-        let status = process.node.status();
-        let (term, commit) = (status.term.0, status.commit.0);
-        let last = process.node.raft().last_entry().index.0;
-        self.note(TraceEvent::Started { member, incarnation, term, commit, last, applied });
-        self.states.check_view(id, &process.view, None, self.history.model())?;
-        self.check_content(&process.view)?;
-        self.members[member].process = Some(Box::new(process));
-        self.compare(member)?;
-        let first = self.rng.between(0, self.members[member].tick);
-        self.schedule_in_process(member, first, ProcessEvent::Tick);
-        self.wake(member);
-        Ok(())
-    }
-
-    /// Checks every key of `view` against the model at the view's applied index.
-    pub(super) fn check_content(&self, view: &View) -> CheckResult {
-        let request = Workload::everything();
-        let index = usize::try_from(view.applied().0).expect("a log fits in memory");
-        self.history.check_range(index, &request, &view.range(&request))?;
-        Ok(())
-    }
-
-    /// Returns the member's wall clock time, in milliseconds since the Unix epoch.
-    fn clock_ms(&self, member: usize) -> u64 {
-        (EPOCH_MS + self.now / MS).saturating_add_signed(self.members[member].clock_ahead_ms)
-    }
-
     /// Returns the member's local settings. Added machines reuse those of a founding member.
-    fn settings(&self, member: usize) -> LocalSettings {
+    pub(super) fn settings(&self, member: usize) -> LocalSettings {
         self.plan.settings[member % self.plan.members]
     }
 
-    fn store_segment_bytes(&self, member: usize) -> u64 {
+    pub(super) fn store_segment_bytes(&self, member: usize) -> u64 {
         match self.plan.space {
             Some(_) => SpacePlan::SEGMENT_BYTES,
             None => self.settings(member).segment_bytes / 16,
@@ -600,42 +347,4 @@ impl Simulation {
         let LocalSettings { segment_bytes, fill_bytes, .. } = self.settings(member);
         quoin_wal::WalOptions { segment_bytes, fill_bytes }
     }
-
-    fn options(&mut self, member: usize) -> (NodeOptions, quoin_wal::WalOptions) {
-        let SharedSettings {
-            election_ticks,
-            request_timeout_ticks,
-            read_retry_ticks,
-            lease_checkpoint_ticks,
-            catchup_entries,
-            pre_vote,
-            drift: _,
-        } = self.plan.limits;
-        let LocalSettings { lease_checkpoints, snapshot_count, memory_budget, .. } =
-            self.settings(member);
-        let is_scaled = self.plan.has_finite_disk() && !self.has_bug(Sabotage::LogBytesUncounted);
-        let options = NodeOptions {
-            id: self.members[member].id,
-            election_ticks,
-            heartbeat_ticks: 1,
-            tick_ms: TICK / MS,
-            lease_checkpoint_ticks,
-            lease_checkpoints,
-            request_timeout_ticks,
-            read_retry_ticks,
-            snapshot_count,
-            memory_budget,
-            segment_bytes: if is_scaled { SpacePlan::SEGMENT_BYTES } else { 32 << 20 },
-            catchup_entries,
-            pre_vote,
-            seed: self.rng.seed(),
-            start_ms: self.clock_ms(member),
-        };
-        (options, self.wal_options(member))
-    }
-}
-
-/// Returns whether a start failed because the disk is full.
-fn is_disk_full(error: &RecoverError) -> bool {
-    error.to_string().to_lowercase().contains("no space left on device")
 }
