@@ -200,7 +200,7 @@ fn v2_backup_starts_with_a_current_database() {
 /// The backup's log has no v3 entries, so it adds no v3 key to the database.
 #[test]
 fn v2_backup_starts_with_a_stale_database() {
-    check_v2_backups(&CopiedMember::with_stale_database(), [KEYS, 0], &["early"]);
+    check_v2_backups(&CopiedMember::with_stale_database(), [KEYS, 0], &["early", "late"]);
 }
 
 /// Follows the procedure of etcd 3.4 and older, with either `etcdctl`: runs `etcdctl backup`, adds

@@ -19,7 +19,7 @@ use crate::inventory::LogSuffix;
 use crate::lineage::{self, Lineage};
 use crate::plan::{Base, StartupPlan, Step, TornCopy};
 use crate::{Bootstrap, DataDir, Imported, Opened, RecoverError, RecoveredSnapshots, Scan};
-use crate::{TakeoverError, autopilot, force_new_cluster, rebuild, restored};
+use crate::{TakeoverError, autopilot, force_new_cluster, import, rebuild, restored};
 
 /// Executes the plans of one start, and collects what they did.
 pub(crate) struct Executor<'a> {
@@ -192,6 +192,14 @@ impl<'a> Executor<'a> {
             Base::Checkpoint | Base::Empty => scan.checkpoint.take(),
         };
         let (mut store, meta) = state.expect("the plan chose a state that is loaded");
+        // The `.snap` file is what `etcdctl backup` saves of the v2 store. One that cannot be read
+        // leaves the keys of the base, and the loss is reported either way.
+        if base == Base::Database
+            && let Ok(Some(replayed)) = import::replay_v2(self.fs.as_ref(), &self.dir, &log.from)
+        {
+            replayed.update_v2_keys(&mut store);
+        }
+
         let log_fs = self.budget.fs(Writer::Log);
         let (mut wal, replay) =
             Wal::open(log_fs, &self.dir.wal(), Some(&log.from), self.wal_options)?;

@@ -119,6 +119,20 @@ pub(crate) fn match_log(
     Takeover { fs, dir }.load(import)
 }
 
+/// Returns the v2 store at the end of the log, if the snapshot `from` has a `.snap` file.
+pub(crate) fn replay_v2(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    from: &SnapshotMeta,
+) -> Result<Option<ClusterReplay>, TakeoverError> {
+    let takeover = Takeover { fs, dir };
+    let Some(mut replay) = takeover.snap_file(from)? else { return Ok(None) };
+    for entry in &takeover.start(from.clone())?.entries {
+        replay.apply(entry.index.0, data_of(entry)?)?;
+    }
+    Ok(Some(replay))
+}
+
 /// An import of one etcd data directory.
 struct Takeover<'a> {
     fs: &'a dyn FileSystem,

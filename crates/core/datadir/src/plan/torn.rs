@@ -5,7 +5,8 @@
 //! acknowledged more than the copy holds.
 //!
 //! Invariants:
-//! - The result is a state that the member once had: no entry is applied after a missing one.
+//! - The v3 keys and the v2 keys are each as the member once had them: no entry is applied after a
+//!   missing one. With a stale database, the v2 keys can be the newer ones of a `.snap` file.
 //! - A corrupt file, or a log of another history, is not a torn copy.
 
 use std::io;

@@ -55,6 +55,14 @@ impl ClusterReplay {
         outcome.map(drop).map_err(|reason| Fatal::ConfChange { index, reason })
     }
 
+    /// Replaces the v2 keys of `store` if these are newer, and keeps its membership. Only a member
+    /// that starts a new cluster may do this.
+    pub fn update_v2_keys(self, store: &mut Store) {
+        if self.is_v2_used() && self.cluster.v2().index() > store.v2().index() {
+            store.cluster = self.cluster.with_membership(store.membership().clone());
+        }
+    }
+
     /// Returns the state after the last applied entry.
     pub(super) fn finish(self) -> ClusterMetadata {
         self.cluster
