@@ -203,6 +203,18 @@ fn v2_backup_starts_with_a_stale_database() {
     check_v2_backups(&CopiedMember::with_stale_database(), [KEYS, 0], &["early", "late"]);
 }
 
+/// etcd's `etcdctl` writes these entries before the record of the snapshot that they follow.
+#[test]
+fn v2_backup_starts_with_a_stale_database_and_entries_after_its_snapshot() {
+    let mut source = CopiedMember::with_stale_database();
+    let database = source.data_dir.join(DATABASE);
+    let stale = source.cluster.dir().join("stale.db");
+    source.start().put("last", b"value").expect("a put");
+    source.cluster.kill(0);
+    copy(&stale, &database);
+    check_v2_backups(&source, [KEYS, 0], &["early", "late"]);
+}
+
 /// Follows the procedure of etcd 3.4 and older, with either `etcdctl`: runs `etcdctl backup`, adds
 /// `member/snap/db`, and starts with `--force-new-cluster`.
 fn check_v2_backups(source: &CopiedMember, expected: [usize; 2], v2_keys: &[&str]) {

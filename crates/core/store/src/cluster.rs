@@ -196,6 +196,12 @@ impl ClusterMetadata {
         *self = Self::from_parts(membership, v2);
     }
 
+    /// Takes the v2 keys, users and roles of `other`, and keeps the membership.
+    pub(crate) fn take_v2_of(&mut self, other: Self) {
+        self.v2 = other.v2;
+        paths::mirror_members(&mut self.v2, &self.membership);
+    }
+
     /// Like [`Self::restore`], but keeps the v2 keys, users and roles.
     pub(crate) fn restore_with_v2(&mut self, members: Vec<Member>) {
         let mut v2 = self.v2.clone();

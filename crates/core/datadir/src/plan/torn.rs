@@ -14,6 +14,7 @@ use std::io;
 use quoin_bbolt::Origin;
 use quoin_raft::Index;
 use quoin_store::CheckpointError;
+use quoin_wal::WalError;
 
 use super::Base;
 use crate::RecoverError;
@@ -117,7 +118,12 @@ fn checkpoint_candidate(checkpoint: &CheckpointFacts) -> Result<Option<Candidate
 
 fn copy_candidate(inventory: &Inventory) -> Result<Option<Candidate>, NotTorn> {
     let Some(Ok(database)) = &inventory.database else { return Ok(None) };
-    let replay = unless_gap(database.replay.clone())?.flatten();
+    let replay = match &database.replay {
+        // etcd's `etcdctl backup` writes the entries before the record of the snapshot that they
+        // follow. A gap after that record makes the suffix unreadable too.
+        Err(cause) if matches!(**cause, RecoverError::Wal(WalError::EntryGap { .. })) => None,
+        replay => unless_gap(replay.clone())?.flatten(),
+    };
     Ok(Some(Candidate { base: Base::Database, index: database.index, replay }))
 }
 

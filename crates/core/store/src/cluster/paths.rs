@@ -48,22 +48,33 @@ pub(crate) fn member_of_attributes_path(path: &str) -> Option<u64> {
 /// Builds a v2 store that contains only the membership. Its index equals the number of files.
 pub(super) fn tree_of(membership: &Membership) -> V2Store {
     let mut v2 = V2Store::new();
-    // The order must be deterministic: each file takes a v2 index, and members build this tree
-    // independently.
-    for member in membership.members() {
-        write_new_member(&mut v2, member);
-        if !member.name.is_empty() || !member.client_urls.is_empty() {
-            write_attributes(&mut v2, member);
-        }
-    }
-    for id in membership.removed() {
-        ignore_result(v2.create_file(&format!("{REMOVED}/{id:x}"), ""));
-    }
+    write_members(&mut v2, membership);
     if let Some(version) = membership.version() {
         write_version(&mut v2, version);
     }
     drop(v2.take_notices());
     v2
+}
+
+fn write_members(v2: &mut V2Store, membership: &Membership) {
+    // The order must be deterministic: each file takes a v2 index, and members build this tree
+    // independently.
+    for member in membership.members() {
+        write_new_member(v2, member);
+        if !member.name.is_empty() || !member.client_urls.is_empty() {
+            write_attributes(v2, member);
+        }
+    }
+    for id in membership.removed() {
+        ignore_result(v2.create_file(&format!("{REMOVED}/{id:x}"), ""));
+    }
+}
+
+/// Like [`replace_members`], but also writes the attributes and the removed members.
+pub(super) fn mirror_members(v2: &mut V2Store, membership: &Membership) {
+    ignore_result(v2.remove(MEMBERS));
+    ignore_result(v2.remove(REMOVED));
+    write_members(v2, membership);
 }
 
 /// Replaces all current and removed member entries in `v2` with the members of `membership`.
