@@ -86,6 +86,8 @@ pub(crate) struct CheckpointScheduler {
     sealed: Option<Index>,
     /// Value of `log_bytes` when that entry was applied.
     log_bytes_at_seal: Option<u64>,
+    /// The last entry of a sealed segment, until a checkpoint that releases it starts.
+    unreleased: Option<Index>,
     /// The tick since which a due checkpoint has waited for a seal.
     awaits_seal_since: Option<u64>,
     /// Bytes of entries applied since the last checkpoint started.
@@ -139,6 +141,7 @@ impl CheckpointScheduler {
             last_bytes: 0,
             sealed: None,
             log_bytes_at_seal: None,
+            unreleased: None,
             awaits_seal_since: None,
             log_bytes: 0,
             uncovered_bytes: 0,
@@ -172,6 +175,7 @@ impl CheckpointScheduler {
     /// Records that the WAL sealed a segment whose last entry is `index`.
     pub(crate) fn log_sealed(&mut self, index: Index) {
         self.sealed = Some(index);
+        self.unreleased = Some(index);
     }
 
     /// Sets whether the disk budget is short of space. A shortage cancels all delays, because the
@@ -316,7 +320,7 @@ impl CheckpointScheduler {
         let is_full = store.unflushed_bytes() > self.due_bytes(store);
         let awaits_seal = self.awaits_seal(store, is_full);
         let is_large = self.log_bytes >= self.log_bytes_max(store);
-        let frees_log = self.is_short_of_space && self.frees_log();
+        let frees_log = self.is_short_of_space && self.frees_log(applied);
         let has_unused_files = self.has_unused_files && applied > Index::ZERO;
         let frees_files = self.rewrites || frees_log || has_unused_files;
         let is_worthwhile = long_log
@@ -342,6 +346,7 @@ impl CheckpointScheduler {
         self.is_repairing = std::mem::take(&mut self.needs_repair);
         self.last_index = applied;
         self.is_shortage_new &= self.log_bytes == 0;
+        self.unreleased.take_if(|sealed| applied > *sealed);
         self.uncovered_bytes += self.log_bytes;
         (self.log_bytes, self.log_bytes_at_seal, self.awaits_seal_since) = (0, None, None);
         self.last_work = store.replay_work();
@@ -349,9 +354,8 @@ impl CheckpointScheduler {
     }
 
     /// Returns true if a checkpoint may let the WAL release segments, which needs a new entry.
-    fn frees_log(&self) -> bool {
-        let is_after_seal = self.log_bytes_at_seal.is_some_and(|at| self.log_bytes > at);
-        is_after_seal
+    fn frees_log(&self, applied: Index) -> bool {
+        self.unreleased.is_some_and(|sealed| applied > sealed)
             || (self.is_shortage_new && self.log_bytes > 0)
             || self.log_bytes >= self.worthwhile_bytes()
     }

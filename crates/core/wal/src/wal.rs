@@ -141,6 +141,9 @@ impl Wal {
                 return Err(WalError::TooLarge { index: entry.index, bytes });
             }
         }
+        if !entries.is_empty() {
+            self.seal_if_short()?;
+        }
         for (position, entry) in entries.iter().enumerate() {
             // The first entry may overlap the log: this is how a follower overwrites a failed
             // leader's entries. On replay, the later record wins.
@@ -202,7 +205,7 @@ impl Wal {
             }
             // Rotate only after the sync. Recovery treats any invalid record in a non-final segment
             // as corruption, so this segment must be durable before the next one gets its name.
-            if wal.tail.end >= wal.sealed_bytes() { wal.cut() } else { Ok(()) }
+            if wal.tail.end >= wal.growth.segment_bytes { wal.cut() } else { Ok(()) }
         })
     }
 
@@ -351,12 +354,20 @@ impl Wal {
         }
     }
 
-    /// Returns the size at which the tail is sealed.
-    fn sealed_bytes(&self) -> u64 {
-        match self.space {
-            LogSpace::Ample | LogSpace::Low => self.growth.segment_bytes,
-            LogSpace::Short => self.growth.segment_bytes / SHORT_SEGMENT_DIVISOR,
+    /// Seals a small segment while space is short. This precedes new entries, because a segment is
+    /// released only once a checkpoint covers an entry of the next one.
+    fn seal_if_short(&mut self) -> Result<(), WalError> {
+        let is_due = self.space == LogSpace::Short
+            && self.tail.end >= self.growth.segment_bytes / SHORT_SEGMENT_DIVISOR;
+        if !is_due || !self.encoder.buffer.is_empty() {
+            return Ok(());
         }
+        self.poison_on_error(|wal| {
+            if wal.unsynced > 0 {
+                wal.sync_tail()?;
+            }
+            wal.cut()
+        })
     }
 
     fn check_usable(&self) -> Result<(), WalError> {

@@ -276,9 +276,12 @@ impl MemberChanges {
                 continue;
             }
             for id in self.connected_learners() {
+                if self.learner_lacks_space(id).await {
+                    continue;
+                }
                 // The proposal is rejected while the learner is still behind, which is expected
                 // here.
-                if self.propose_promotion(id).await.is_ok() {
+                if self.propose(&MemberChange::Promote(id)).await.is_ok() {
                     self.member.metrics.consensus.learners_promoted.add(1);
                     log::info!("promoted a learner that has caught up",
                         "member-id" => format!("{id:x}"));
@@ -319,18 +322,19 @@ impl MemberChanges {
             let safe = quorum::check_promote(&self.voters());
             safe.inspect_err(|error| self.log_rejection(&PROMOTE_REJECTED, id, *error))?;
         }
-        self.propose_promotion(id).await
-    }
-
-    /// Proposes the promotion, unless the new voter would stop all writes with NOSPACE.
-    async fn propose_promotion(&self, id: u64) -> Result<Vec<store::Member>, Error> {
-        let learner = self.member.view().membership().member(id).cloned();
-        if let Some(learner) = learner.filter(|member| member.is_learner)
-            && member_states::lacks_space(self.transport.dialer(), &learner).await
-        {
+        if self.learner_lacks_space(id).await {
+            log::warn!("cannot promote a learner that is short of disk space",
+                "member-id" => format!("{id:x}"));
             return Err(Error::LearnerNotReady);
         }
         self.propose(&MemberChange::Promote(id)).await
+    }
+
+    /// Returns whether the learner would stop all writes with NOSPACE once it votes.
+    async fn learner_lacks_space(&self, id: u64) -> bool {
+        let member = self.member.view().membership().member(id).cloned();
+        let Some(learner) = member.filter(|member| member.is_learner) else { return false };
+        member_states::lacks_space(self.transport.dialer(), &learner).await
     }
 
     pub(crate) async fn propose(&self, change: &MemberChange) -> Result<Vec<store::Member>, Error> {

@@ -26,11 +26,13 @@ struct DiskAlarm {
     budget: Arc<Budget>,
     /// Whether [`Marker::NoSpace`] should exist.
     is_marked: bool,
+    /// Whether it should, but could not be written.
+    is_marker_missing: bool,
 }
 
 /// Maintains the budget's reserve and this member's alarm. Never returns.
 pub(crate) async fn run(member: Arc<NodeHandle>, budget: Arc<Budget>) {
-    let mut alarm = DiskAlarm { member, budget, is_marked: false };
+    let mut alarm = DiskAlarm { member, budget, is_marked: false, is_marker_missing: false };
     let is_marked = |budget: &Arc<Budget>| {
         Marker::NoSpace.is_set(budget.fs(Writer::Store).as_ref(), budget.dir()).unwrap_or(false)
     };
@@ -38,6 +40,9 @@ pub(crate) async fn run(member: Arc<NodeHandle>, budget: Arc<Budget>) {
 
     loop {
         let pressure = alarm.on_disk(|budget| budget.poll()).await;
+        if alarm.is_marker_missing {
+            alarm.is_marker_missing = alarm.update_marker(Marker::set).await.is_some();
+        }
         // A member that lags would act on a stale alarm, and its shortage may be only the snapshot
         // that it is receiving.
         if alarm.next_step(pressure).is_some() && alarm.member.linearize().await.is_ok() {
@@ -61,10 +66,10 @@ impl DiskAlarm {
             AlarmStep::Raise => {
                 let backlog = self.member.space.demand().log;
                 let error = self.update_marker(Marker::set).await;
-                if error.is_some_and(|error| awaits_marker(&error, backlog)) {
+                if error.as_ref().is_some_and(|error| awaits_marker(error, backlog)) {
                     return;
                 }
-                self.is_marked = true;
+                self.set_marked(true, error);
                 match self.member.set_no_space(id, AlarmAction::Activate).await {
                     Ok(()) if backlog == LogBacklog::Stuck => {
                         log::error!("raised the NOSPACE alarm; checkpoints keep failing");
@@ -75,14 +80,14 @@ impl DiskAlarm {
                 }
             }
             AlarmStep::Mark => {
-                self.update_marker(Marker::set).await;
-                self.is_marked = true;
+                let error = self.update_marker(Marker::set).await;
+                self.set_marked(true, error);
             }
             AlarmStep::Disarm => {
                 if self.disarm(id).await {
                     log::info!("disarmed the NOSPACE alarm; the disk has free space again");
-                    self.update_marker(Marker::clear).await;
-                    self.is_marked = false;
+                    let error = self.update_marker(Marker::clear).await;
+                    self.set_marked(false, error);
                 }
             }
             AlarmStep::DisarmRemoved(removed) => {
@@ -103,17 +108,21 @@ impl DiskAlarm {
         disarmed.is_ok()
     }
 
-    /// Sets or clears the marker. Logs and returns the error, if any.
+    /// Sets or clears the marker. Returns the error, if any.
     async fn update_marker(&self, update: MarkerUpdate) -> Option<io::Error> {
         let update = move |budget: &Arc<Budget>| {
             update(Marker::NoSpace, budget.fs(Writer::Store).as_ref(), budget.dir()).err()
         };
-        let error = self.on_disk(update).await?;
-        // This is repeated every second while the disk is full.
-        if !quoin_vfs::is_full(&error) {
+        self.on_disk(update).await
+    }
+
+    /// Records the marker's new state, and the `error` of writing it.
+    fn set_marked(&mut self, is_marked: bool, error: Option<io::Error>) {
+        self.is_marked = is_marked;
+        self.is_marker_missing = is_marked && error.is_some();
+        if let Some(error) = error {
             log::warn!("failed to update member/nospace", "error" => error.to_string());
         }
-        Some(error)
     }
 
     /// Runs `work` on a thread that may block. Returns the default during shutdown.

@@ -322,3 +322,23 @@ fn writes_are_not_paced_after_a_large_index_was_replaced() {
     assert_eq!(backlog(250_000_000).bulk_headroom(), None);
     assert!(backlog(1_000_000).throttles_proposals(), "a small index does not raise the limit");
 }
+
+#[test]
+fn shortage_releases_a_sealed_segment_after_the_next_entry() {
+    let mut member = SchedulerFixture::new(10_000, 0);
+    member.put(1);
+    member.checkpoints.set_short_of_space(true);
+    member.checkpoints.log_sealed(Index(1));
+    assert!(member.starts(), "a new shortage releases the segments that were kept");
+    member.checkpoints.finished(member.now, Some(1));
+
+    member.wait(REWRITE_TICKS);
+    assert!(!member.starts(), "only a checkpoint after the sealed entry releases its segment");
+    member.put(1);
+    assert!(member.starts());
+    member.checkpoints.finished(member.now, Some(1));
+
+    member.wait(REWRITE_TICKS);
+    member.put(1);
+    assert!(!member.starts());
+}

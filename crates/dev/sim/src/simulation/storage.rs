@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quoin_datadir::budget::Writer;
 use quoin_datadir::write_checkpoint;
 use quoin_node::LogWork;
-use quoin_raft::SnapshotMeta;
+use quoin_raft::{Index, SnapshotMeta};
 use quoin_store::{Checkpoint, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs};
 use quoin_wal::{EntrySpan, SpareJob, WalError};
@@ -62,6 +62,7 @@ impl Simulation {
         }
         let early = self.rng.chance(written_early) || self.members[member].crash_on_next_write;
         let wal = &mut self.process(member).wal;
+        let sealed = wal.sealed_index();
         let appended = batch.iter().try_for_each(|work| work.append_to(wal));
         let written = appended.and_then(|()| if early { wal.flush() } else { Ok(()) });
         match written {
@@ -69,6 +70,7 @@ impl Simulation {
             Ok(()) | Err(WalError::Full { .. }) => {}
             Err(error) => return self.disk_failed(member, &error),
         }
+        self.report_seal(member, sealed);
         if self.plan.sabotage == Some(Sabotage::AckBeforeSync) {
             self.complete_batch(member, &mut batch)?;
         }
@@ -110,17 +112,13 @@ impl Simulation {
         let mut batch = process.syncing.take().expect("a sync is in progress");
         let must_sync = batch.iter().any(|work| work.must_sync);
         let lies = self.plan.sabotage == Some(Sabotage::LyingDisk);
-        let SimProcess { wal, inbox, .. } = self.process(member);
+        let wal = &mut self.process(member).wal;
         let sealed = wal.sealed_index();
         let synced = if must_sync && !lies { wal.sync() } else { Ok(()) };
         if let Err(error) = synced {
             return self.disk_failed(member, &error);
         }
-        if wal.sealed_index() != sealed {
-            // The completion of the batch wakes the consensus thread.
-            inbox.push_back(SimInput::LogSealed(wal.sealed_index()));
-            self.coverage.hit(Mark::LogSealed);
-        }
+        self.report_seal(member, sealed);
         if must_sync {
             self.members[member].shadow.synced();
         }
@@ -145,6 +143,16 @@ impl Simulation {
             self.schedule_in_process(member, after, ProcessEvent::Spare(job));
         }
         self.start_sync(member)
+    }
+
+    /// Tells the node if the WAL has sealed a segment after entry `before`.
+    fn report_seal(&mut self, member: usize, before: Index) {
+        let SimProcess { wal, inbox, .. } = self.process(member);
+        if wal.sealed_index() != before {
+            // The completion of the batch wakes the consensus thread.
+            inbox.push_back(SimInput::LogSealed(wal.sealed_index()));
+            self.coverage.hit(Mark::LogSealed);
+        }
     }
 
     /// Adopts or discards received snapshots as `batch` directs. The member may crash first.
