@@ -189,9 +189,10 @@ fn reports_disk_filled_by_another_process() {
 
     disk.fill();
     let report = check(&urls, &[], &["disk-full"]);
-    assert!(report.contains("m1 has 0 B free in its --data-dir"), "{report}");
+    // The exact number depends on whether the member has already used part of its reserve.
+    assert!(report.contains("free in its --data-dir and may need 128 MB"), "{report}");
 
-    // The member holds a little more than its reserve, which these writes use up.
+    // The member may hold a little more than its reserve, which these writes use up.
     let tool = Etcdctl::new(&programs::subject_etcdctl(), &urls);
     let value = "v".repeat(1 << 20);
     wait::until("the alarm is raised", || {

@@ -145,7 +145,7 @@ impl Simulation {
         self.start_sync(member)
     }
 
-    /// Tells the node if the WAL has sealed a segment after entry `before`.
+    /// Notifies the node if the WAL has sealed a segment after entry `before`.
     fn report_seal(&mut self, member: usize, before: Index) {
         let SimProcess { wal, inbox, .. } = self.process(member);
         if wal.sealed_index() != before {
