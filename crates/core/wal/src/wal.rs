@@ -443,7 +443,10 @@ impl Wal {
         // Until the rename below, a crash only leaves a temporary file, which readers ignore.
         let mut tail = match self.next_tail().and_then(|tail| self.write_header(tail)) {
             // The current segment grows beyond its size instead, and the next sync tries again.
-            Err(WalError::Full { .. }) => return Ok(()),
+            Err(WalError::Full { .. }) => {
+                self.fs.remove(&self.dir.join(NEXT_FILE_NAME)).ok();
+                return Ok(());
+            }
             other => other?,
         };
         tail.file.sync_data().context("sync", &tail.path)?;

@@ -43,19 +43,41 @@ pub(crate) async fn run(member: Arc<NodeHandle>, budget: Arc<Budget>) {
         if alarm.is_marker_missing {
             alarm.is_marker_missing = alarm.update_marker(Marker::set).await.is_some();
         }
-        // A member that lags would act on a stale alarm, and its shortage may be only the snapshot
-        // that it is receiving.
-        if alarm.next_step(pressure).is_some() && alarm.member.linearize().await.is_ok() {
-            let pressure = alarm.on_disk(|budget| budget.sample()).await;
-            if let Some(step) = alarm.next_step(pressure) {
-                alarm.take(step).await;
+        if alarm.next_step(pressure).is_some() {
+            // A step can wait for a leader until it times out, and the reserve must not.
+            let budget = Arc::clone(&alarm.budget);
+            tokio::select! {
+                () = alarm.confirm_and_take() => {}
+                () = hold_reserve(budget) => {}
             }
         }
         tokio::time::timeout(POLL_INTERVAL, alarm.member.space_changed.notified()).await.ok();
     }
 }
 
+/// Polls the budget. Never returns.
+async fn hold_reserve(budget: Arc<Budget>) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let budget = Arc::clone(&budget);
+        spawn_blocking(move || budget.poll()).await.ok();
+    }
+}
+
 impl DiskAlarm {
+    /// Takes the next step, if there is one on a current view.
+    async fn confirm_and_take(&mut self) {
+        // A member that lags would act on a stale alarm, and its shortage may be only the snapshot
+        // that it is receiving.
+        if self.member.linearize().await.is_err() {
+            return;
+        }
+        let pressure = self.on_disk(|budget| budget.sample()).await;
+        if let Some(step) = self.next_step(pressure) {
+            self.take(step).await;
+        }
+    }
+
     fn next_step(&self, pressure: Pressure) -> Option<AlarmStep> {
         AlarmFacts::of(&self.member.view(), self.member.id, pressure, self.is_marked).next_step()
     }

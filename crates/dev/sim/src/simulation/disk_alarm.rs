@@ -48,11 +48,11 @@ impl Simulation {
         }
 
         let is_due = has_changed || process.ticks.is_multiple_of(POLL_TICKS);
-        if !is_due || process.alarm.request.is_some() {
+        if !is_due {
             return;
         }
         let pressure = process.budget.poll();
-        if next_step(process, pressure).is_some() {
+        if process.alarm.request.is_none() && next_step(process, pressure).is_some() {
             let read = self.send_request(member, ClientRequest::Members, None);
             self.process(member).alarm.request = Some((read, None));
         }
