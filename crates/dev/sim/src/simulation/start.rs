@@ -123,7 +123,8 @@ impl Simulation {
     fn unrecorded_checkpoint(&self, member: usize, view: &View) -> Option<Index> {
         let (index, term) = view.applied();
         let meta = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
-        let (disk, wal) = (&self.members[member].disk, data_dir().wal());
+        let disk = &self.members[member].disk;
+        let wal = data_dir().wal();
         let replay = quoin_wal::read_filtered(disk, &wal, Some(&meta), &|_| false);
         let records = replay.expect("recovery has just read the log").snapshots;
         (index > 0 && records.iter().all(|it| it.index != meta.index)).then_some(meta.index)
@@ -242,13 +243,15 @@ impl Simulation {
     }
 
     fn started(&mut self, member: usize, process: SimProcess) -> CheckResult {
-        let (id, incarnation) = (self.members[member].id, self.members[member].incarnation);
+        let id = self.members[member].id;
+        let incarnation = self.members[member].incarnation;
         let applied = process.view.applied().0;
         if applied > 0 {
             self.coverage.hit(Mark::CheckpointRestored);
         }
         let status = process.node.status();
-        let (term, commit) = (status.term.0, status.commit.0);
+        let term = status.term.0;
+        let commit = status.commit.0;
         let last = process.node.raft().last_entry().index.0;
         self.note(TraceEvent::Started { member, incarnation, term, commit, last, applied });
         self.states.check_view(id, &process.view, None, self.history.model())?;
