@@ -63,3 +63,12 @@ fn crashes_at_rare_moments_cause_no_violation() {
     let scripts: Vec<String> = report.failed.iter().map(script).collect();
     assert!(scripts.is_empty(), "{}", scripts.concat());
 }
+
+/// In this seed, a member becomes idle on a full disk while its watch hub has queued views.
+#[test]
+fn idle_member_frees_the_files_of_old_views() {
+    let mut report = SuiteReport::default();
+    report.run_finite_disk(3917, None, false);
+    let scripts: Vec<String> = report.failed.iter().map(script).collect();
+    assert!(scripts.is_empty(), "{}", scripts.concat());
+}

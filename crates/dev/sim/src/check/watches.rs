@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
 use prost::Message as _;
+use quoin_api::error::Error;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -92,6 +93,13 @@ impl WatchChecker {
             self.step_client(number, incarnation, view, context)?;
         }
         Ok(())
+    }
+
+    /// Dispatches the queued views, as an idle network thread does. They keep removed files open.
+    pub(crate) fn tick(&mut self, incarnation: Incarnation) {
+        if self.is_running(incarnation) {
+            while self.hub(incarnation).dispatch() {}
+        }
     }
 
     /// Drains all watchers at the end of a run and checks that none has missed an event.
@@ -311,6 +319,10 @@ impl SimWatchClient {
             return Ok(());
         }
         let watcher = usize::try_from(response.watch_id).map_err(|error| error.to_string())?;
+        // The caller decides whether the disk was allowed to fail.
+        ensure(response.cancel_reason != Error::Corrupt.message(), || {
+            format!("{}: watcher {watcher} could not read its events", response.cancel_reason)
+        })?;
         if response.canceled {
             let (compacted, next) = (response.compact_revision, self.next[watcher]);
             context.coverage.hit(Mark::WatchCompacted);

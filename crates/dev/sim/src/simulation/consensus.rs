@@ -106,6 +106,7 @@ impl Simulation {
         self.sync_v2(member);
         self.check_hung_leader(member)?;
         self.forget_caught_up(member);
+        self.watches.tick(Incarnation { member, number: self.members[member].incarnation });
         self.measure_space(member);
         self.process(member).ticks += 1;
         Ok(())
