@@ -6,6 +6,8 @@
 //!   (`handshake_limit`).
 //! - Signing can take a millisecond, so each event loop signs for one client per scheduler round.
 //!   Other tasks run in between, however many clients connect at once.
+//! - A client that disconnects leaves the queue for signatures. Otherwise, once the wait exceeds
+//!   the clients' timeout, their retries would keep the queue full and no handshake would succeed.
 
 use std::io;
 use std::net::SocketAddr;
@@ -40,7 +42,7 @@ const READ_BYTES: usize = 4096;
 
 thread_local! {
     /// Allows one handshake signature at a time on this thread.
-    static SIGNING: Arc<Semaphore> = Arc::new(Semaphore::new(1));
+    pub(crate) static SIGNING: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 
 /// Accepts TLS connections for one listener.
@@ -122,7 +124,12 @@ impl Acceptor {
     ) -> io::Result<TlsStream<Socket>> {
         let hello = StartHandshake::from_parts(read_hello(&mut socket).await?, socket);
         *server_name = hello.client_hello().server_name().unwrap_or_default().to_owned();
-        let signing_permit = SIGNING.with(Arc::clone).acquire_owned().await;
+        let signing_permit = tokio::select! {
+            biased;
+            permit = SIGNING.with(Arc::clone).acquire_owned() => permit,
+            () = hello.io.closed() => return Err(io::ErrorKind::UnexpectedEof.into()),
+        };
+
         let groups = hello.client_hello().named_groups().unwrap_or_default();
         let config = self.config.current().for_groups(groups);
         let rest = hello.into_stream(config);

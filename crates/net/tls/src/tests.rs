@@ -13,7 +13,7 @@ use rcgen::{
     SigningKey as _,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, HandshakeKind, NamedGroup, RootCertStore};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, NamedGroup, RootCertStore};
 use time::{Duration, OffsetDateTime};
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,6 +22,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use webpki::EndEntityCert;
 
+use crate::acceptor::SIGNING;
 use crate::certificate::Certificate;
 use crate::der::{INTEGER, SEQUENCE, next, write};
 use crate::files::certificates;
@@ -482,6 +483,37 @@ fn oldest_handshake_is_evicted_at_limit() {
     let _fourth = limiter.acquire();
     assert_eq!(second.evicted.try_recv(), Err(TryRecvError::Closed));
     assert_eq!(third.evicted.try_recv(), Err(TryRecvError::Empty));
+}
+
+/// The client times out while other handshakes are ahead of it.
+#[tokio::test]
+async fn client_that_disconnects_leaves_the_queue_for_signatures() {
+    let fixture = Fixture::new();
+    let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
+    let builder = ClientConfig::builder_with_provider(CipherSuites::default().provider());
+    let builder = builder.with_safe_default_protocol_versions().unwrap();
+    let config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+    let name = ServerName::try_from(SERVER).unwrap();
+    let mut hello = Vec::new();
+    ClientConnection::new(config.into(), name).unwrap().write_tls(&mut hello).unwrap();
+
+    let _other_handshake = SIGNING.with(Arc::clone).acquire_owned().await;
+    // The client leaves before the server reads its hello, and after.
+    for rounds in [0, 10] {
+        let [mut socket, accepted] = sockets().await;
+        socket.write_all(&hello).await.unwrap();
+        let client = async move {
+            for _ in 0..rounds {
+                tokio::task::yield_now().await;
+            }
+            drop(socket);
+        };
+
+        let ((), server) = tokio::join!(client, acceptor.accept(Socket::Tcp(accepted)));
+        let rejected = server.err().unwrap();
+        assert!(rejected.is_eof, "{}", rejected.reason);
+        assert_eq!(rejected.server_name, SERVER);
+    }
 }
 
 /// A TLS write completes once its data is encrypted. If data that did not fit in the socket were
