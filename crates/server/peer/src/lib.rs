@@ -7,7 +7,7 @@
 //!
 //! In reading order, where each module depends only on earlier ones:
 //! 1. [`limits`] (all bounds), [`codec`] (wire format), `urls`, `queue`, `io` (idle timeouts),
-//!    `headers` (identity and compatibility checks);
+//!    `headers` (identity and compatibility checks), `backoff` (pauses between dials);
 //! 2. `lease` and `snapshot` (requests other than Raft messages), `inbound` (callbacks to the
 //!    member);
 //! 3. `dialer` (sockets and TLS), `shared` (state common to all tasks), `link` (per-peer status),
@@ -25,6 +25,7 @@
 //!
 //! The caller interprets messages, tracks membership and stores snapshots.
 
+mod backoff;
 pub mod codec;
 mod dial;
 mod dialer;

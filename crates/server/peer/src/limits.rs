@@ -58,6 +58,8 @@ pub const IO_DEADLINE: Duration = Duration::from_secs(5);
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(5_000 / 3);
 /// Minimum interval between attempts to dial the same stream.
 pub const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum pause after a peer has rejected a stream.
+pub const REJECTION_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Interval between probes of a peer. Shorter than the idle timeout of a connection.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// Timeout of a pipeline POST, from dialing to the response.

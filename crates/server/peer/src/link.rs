@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use hyper::HeaderMap;
 use quoin_api::raftpb::Message;
 use quoin_log::{LogRecord, record};
+use tokio::sync::Notify;
 
 use super::inbound::MessageRejected;
 use super::shared::TransportContext;
@@ -24,6 +25,8 @@ pub(super) struct PeerLink {
     pub(super) shared: Arc<TransportContext>,
     /// Traffic counters. In an `Arc` because an incoming snapshot body also updates them.
     pub(super) traffic: Arc<PeerTraffic>,
+    /// Notified when the peer opens a stream, which shows that it knows this member.
+    pub(super) attached: Notify,
     /// Latency statistics of the appends sent to the peer.
     appends: Mutex<FollowerStats>,
     picker: Mutex<UrlPicker>,
@@ -50,6 +53,7 @@ impl PeerLink {
             id,
             shared,
             traffic: Arc::default(),
+            attached: Notify::new(),
             appends: Mutex::default(),
             picker: Mutex::new(UrlPicker::new(urls)?),
             active_since: Mutex::new(None),

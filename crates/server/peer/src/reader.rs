@@ -3,7 +3,8 @@
 //!
 //! Each stream has one task, which runs until the peer is removed. It redials whenever the stream
 //! closes, normally once per [`limits::REDIAL_INTERVAL`]. If all of the peer's addresses then
-//! refuse the connection, it reports once that the peer's process is gone.
+//! refuse the connection, it reports once that the peer's process is gone. See `backoff` for a peer
+//! that rejects the stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use hyper::{Method, Response, StatusCode};
 use quoin_log::{LogRecord, record};
 use tokio::time::{Instant, sleep_until};
 
+use super::backoff::RejectionBackoff;
 use super::codec::{FrameError, StreamDecoder, StreamFrame, StreamKind};
 use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
 use super::link::PeerLink;
@@ -31,14 +33,18 @@ pub(super) async fn run(link: Arc<PeerLink>, kind: StreamKind) {
     let reader = StreamReader { link, kind };
     // The number of quick dials left after a stream broke, and of refusals in a row among them.
     let (mut quick_dials, mut refusals) = (0, 0);
+    let mut backoff = RejectionBackoff::default();
     loop {
         // Measure from the start of the attempt, so that a long-lived stream is redialed
         // immediately.
         let mut next_dial = Instant::now() + limits::REDIAL_INTERVAL;
-        match reader.attach().await {
+        // Subscribe before the dial, so that a stream that the peer opens meanwhile counts.
+        let peer_attached = reader.link.attached.notified();
+        let attempt = reader.attach().await;
+        match attempt {
             Attempt::Streamed => (quick_dials, refusals) = (QUICK_DIALS_MAX, 0),
             Attempt::Refused => refusals += 1,
-            Attempt::Failed => refusals = 0,
+            Attempt::Rejected | Attempt::Failed => refusals = 0,
         }
         // Each failed dial moves on to the peer's next URL.
         if quick_dials > 0 && refusals >= reader.link.url_count() {
@@ -50,16 +56,25 @@ pub(super) async fn run(link: Arc<PeerLink>, kind: StreamKind) {
             }
             quick_dials -= 1;
         }
+
+        if attempt == Attempt::Rejected && quick_dials == 0 {
+            backoff.wait(peer_attached).await;
+        } else {
+            backoff.reset();
+        }
         sleep_until(next_dial).await;
     }
 }
 
 /// The outcome of one dial.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
     /// The stream was established, and has since closed or failed.
     Streamed,
     /// Nothing listens at the address.
     Refused,
+    /// The peer responded with an error.
+    Rejected,
     Failed,
 }
 
@@ -89,6 +104,22 @@ enum AttachError {
     Status(u16),
 }
 
+impl AttachError {
+    fn outcome(&self) -> Attempt {
+        match self {
+            Self::Dial(PeerRequestError::Connect(error)) if error.is_refused() => Attempt::Refused,
+            Self::Dial(_) => Attempt::Failed,
+            Self::Unsupported
+            | Self::Removed
+            | Self::Unknown { .. }
+            | Self::Version
+            | Self::ClusterId
+            | Self::Precondition(_)
+            | Self::Status(_) => Attempt::Rejected,
+        }
+    }
+}
+
 /// The reason why an established stream stopped.
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
@@ -115,9 +146,7 @@ impl StreamReader {
                 if !matches!(error, AttachError::Unsupported) {
                     self.link.deactivate(self.kind.name(), "dial", &error);
                 }
-                let is_refused = matches!(&error,
-                    AttachError::Dial(PeerRequestError::Connect(error)) if error.is_refused());
-                return if is_refused { Attempt::Refused } else { Attempt::Failed };
+                return error.outcome();
             }
         };
         self.link.activate();

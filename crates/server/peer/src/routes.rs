@@ -133,6 +133,7 @@ impl Routes {
 
     /// Attaches a stream that the peer requested, and returns the response body.
     pub(super) fn attach(&self, kind: StreamKind) -> StreamBody {
+        self.link.attached.notify_waiters();
         match kind {
             StreamKind::Append => self.append.attach(),
             StreamKind::Message => self.message.attach(),
