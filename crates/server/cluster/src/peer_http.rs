@@ -1,5 +1,6 @@
 //! One-off HTTP requests to another member's peer port, outside the Raft transport.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -9,12 +10,16 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use quoin_config::Url;
 use quoin_peer::Dialer;
+use tokio::net::lookup_host;
 
 /// Timeout of a `GET` request, including the dial.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a response body.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of addresses that one host name stands for.
+const ADDRESSES_MAX: usize = 64;
 
 /// Error text for a peer that does not serve the requested path.
 pub(crate) const UNKNOWN_PATH: &str = "unexpected status 404";
@@ -54,14 +59,34 @@ pub(crate) async fn try_get(
     url: &str,
     path: &str,
 ) -> Result<PeerResponse, String> {
-    let reply =
-        exchange_with_timeout(dialer, url, None, empty_request(Method::GET, path), REQUEST_TIMEOUT)
-            .await;
+    try_get_at(dialer, url, None, path).await
+}
+
+/// Like [`try_get`]. If `address` is given, it is dialed in place of the URL's host.
+pub(crate) async fn try_get_at(
+    dialer: &Dialer,
+    url: &str,
+    address: Option<SocketAddr>,
+    path: &str,
+) -> Result<PeerResponse, String> {
+    let request = empty_request(Method::GET, path);
+    let reply = exchange_with_timeout(dialer, url, address, request, REQUEST_TIMEOUT).await;
     let reply = reply.and_then(|(status, reply)| match status.is_success() {
         true => Ok(reply),
         false => Err(format!("unexpected status {status}")),
     });
     reply.map_err(|reason| format!("Get \"{url}{path}\": {reason}"))
+}
+
+/// Resolves the host of `url`. A Unix socket has no addresses.
+pub(crate) async fn addresses(url: &str, within: Duration) -> Result<BTreeSet<SocketAddr>, String> {
+    if !url.starts_with("http") {
+        return Ok(BTreeSet::new());
+    }
+    match tokio::time::timeout(within, lookup_host(Url::parse(url)?.address())).await {
+        Ok(Ok(addresses)) => Ok(addresses.take(ADDRESSES_MAX).collect()),
+        Ok(Err(_)) | Err(_) => Err("its host name does not resolve".to_owned()),
+    }
 }
 
 /// Sends `request` to `url` and returns the response's status and body.
@@ -121,14 +146,13 @@ async fn exchange(
         let body = body.map_err(|error| error.to_string())?.to_bytes();
         Ok((head.status, PeerResponse { headers: head.headers, body }))
     };
-    let mut connection = std::pin::pin!(connection);
     let mut reply = std::pin::pin!(reply);
-    loop {
-        tokio::select! {
-            reply = &mut reply => return reply,
-            closed = &mut connection => closed.map_err(|error| error.to_string())?,
-        }
+    tokio::select! {
+        reply = &mut reply => return reply,
+        closed = connection => closed.map_err(|error| error.to_string())?,
     }
+    // The peer may have closed the connection after its response.
+    reply.await
 }
 
 #[cfg(test)]

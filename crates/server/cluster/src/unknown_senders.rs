@@ -8,14 +8,17 @@
 //! - Only one lookup runs at a time, with a pause between lookups, so a sender cannot amplify its
 //!   messages into many requests.
 //! - Only responses from members' addresses are trusted. A joining member knows none, so it trusts
-//!   the `--initial-cluster` addresses until it has applied its own addition.
+//!   those in `--initial-cluster` and `--autopilot-peers` until it has applied its own addition.
 //!
 //! See `quoin_node` for how Raft messages are filtered by sender.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use quoin_log as log;
 use quoin_node::raft::NodeId;
 use quoin_peer::Dialer;
@@ -121,20 +124,70 @@ async fn is_listed(
     if membership.is_removed(sender) {
         return false;
     }
+
     let others = membership.members().filter(|other| other.id != member.id);
-    let is_joining = membership.member(member.id).is_none();
-    let seed_urls = seed_urls.iter().filter(|_| is_joining);
-    for url in others.flat_map(|other| &other.peer_urls).chain(seed_urls) {
-        let Some(response) = peer_http::get(dialer, url, "/members").await else { continue };
-        let listed = read_members(&response.body).unwrap_or_default();
-        if listed.iter().any(|listed| listed.id == sender) {
+    for url in others.flat_map(|other| &other.peer_urls) {
+        if lists(dialer, url, None, sender).await {
+            return true;
+        }
+    }
+    if membership.member(member.id).is_some() {
+        return false;
+    }
+
+    for url in seed_urls {
+        // A name that does not resolve here may still be reachable through a proxy.
+        let addresses = peer_http::addresses(url, peer_http::REQUEST_TIMEOUT).await;
+        if any_lists(dialer, url, &addresses.unwrap_or_default(), sender).await {
             return true;
         }
     }
     false
 }
 
+/// Returns whether a node at one of the `addresses` of `url` lists `sender`. One name can stand for
+/// all nodes, so its first address may be that of this member, which lists nobody yet.
+async fn any_lists(
+    dialer: &Dialer,
+    url: &str,
+    addresses: &BTreeSet<SocketAddr>,
+    sender: u64,
+) -> bool {
+    if addresses.len() < 2 {
+        return lists(dialer, url, None, sender).await;
+    }
+    let lookups = addresses.iter().map(|address| lists(dialer, url, Some(*address), sender));
+    lookups.collect::<FuturesUnordered<_>>().any(std::future::ready).await
+}
+
+async fn lists(dialer: &Dialer, url: &str, address: Option<SocketAddr>, sender: u64) -> bool {
+    let Ok(response) = peer_http::try_get_at(dialer, url, address, "/members").await else {
+        return false;
+    };
+    read_members(&response.body).unwrap_or_default().iter().any(|listed| listed.id == sender)
+}
+
 /// Locks `state`, ignoring poisoning: no update can leave it inconsistent.
 fn locked(state: &Mutex<SenderLookups>) -> std::sync::MutexGuard<'_, SenderLookups> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Response;
+
+    use super::*;
+    use crate::peer_http::tests::serve;
+
+    /// A name resolves to the joining member first, and then to a member that knows the leader.
+    #[tokio::test]
+    async fn every_address_of_a_name_is_asked() {
+        let joining = serve(&Response::new("[]".to_owned()), 2).await;
+        let informed = serve(&Response::new(r#"[{"id":7}]"#.to_owned()), 2).await;
+        let address = |url: &String| url.trim_start_matches("http://").parse().unwrap();
+        let addresses = BTreeSet::from([&joining, &informed].map(address));
+
+        assert!(!any_lists(&Dialer::default(), &joining, &addresses, 8).await);
+        assert!(any_lists(&Dialer::default(), &joining, &addresses, 7).await);
+    }
 }

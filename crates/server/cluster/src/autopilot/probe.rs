@@ -15,7 +15,6 @@ use hyper::body::Incoming;
 use quoin_autopilot::{Hello, Probe, Report};
 use quoin_config::{Config, Url};
 use quoin_peer::{Dialer, plain_text, wrong_method};
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::peer_http;
@@ -25,8 +24,6 @@ pub(crate) const PATH: &str = "/quoin/autopilot";
 /// Maximum size of a request body, and the time allowed for reading it.
 const HELLO_BYTES_MAX: usize = 8 << 10;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of addresses probed for one name.
-const ADDRESSES_MAX: usize = 64;
 
 /// Sends probes over the peer port.
 #[derive(Debug)]
@@ -74,13 +71,10 @@ impl Prober {
 
     /// Returns the addresses of a configured URL, or none for any other.
     async fn addresses(&self, url: &str) -> Result<BTreeSet<SocketAddr>, String> {
-        let expanded =
-            self.expanded.iter().find(|it| it.as_str() == url && url.starts_with("http"));
-        let Some(expanded) = expanded else { return Ok(BTreeSet::new()) };
-        match timeout(self.timeout, lookup_host(expanded.address())).await {
-            Ok(Ok(addresses)) => Ok(addresses.take(ADDRESSES_MAX).collect()),
-            Ok(Err(_)) | Err(_) => Err("its host name does not resolve".to_owned()),
+        if self.expanded.iter().all(|it| it.as_str() != url) {
+            return Ok(BTreeSet::new());
         }
+        peer_http::addresses(url, self.timeout).await
     }
 
     async fn exchange(
