@@ -3,6 +3,7 @@
 
 mod cycles;
 mod growth;
+mod learners;
 mod sizing;
 
 use quoin_tests::blocking::{BlockingClient, NO_SPACE};
