@@ -9,6 +9,7 @@ use quoin_client::{
     ScanOptions,
 };
 use quoin_tests::cluster::Cluster;
+use quoin_tests::metrics;
 use quoin_tests::programs;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::wait;
@@ -160,6 +161,13 @@ async fn a_session_reports_revocation_and_an_unreachable_cluster() -> Result<(),
     let guard = client.lock("lock", ttl).await?;
     let waiter = spawn_lock(&client, ttl);
     wait_for_keys(&kv, "lock/", 2).await;
+    // The key is visible before the put's response arrives, and losing that is another error.
+    wait::until_ok_async("the waiter watches, besides `changes`", async || {
+        let page = metrics::page(&cluster.members[0].client_url);
+        let watchers = page.value("etcd_debugging_mvcc_watcher_total", &[]);
+        if watchers > 1.0 { Ok(()) } else { Err(watchers) }
+    })
+    .await;
     cluster.kill(0);
     soon(guard.lost()).await;
     assert!(soon(waiter).await.unwrap().unwrap_err().is_session_expired());
