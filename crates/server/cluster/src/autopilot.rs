@@ -1,9 +1,11 @@
 //! Runs the policy of `quoin_autopilot` against real peers.
 //!
 //! - `probe`: the probe protocol on the peer port.
+//! - `connections`: the connections that carry probes.
 //! - `newcomer`: the rounds of a node without data, before it starts Raft.
 //! - `member`: the rounds of a running member.
 
+mod connections;
 mod member;
 mod newcomer;
 mod probe;

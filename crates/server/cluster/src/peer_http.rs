@@ -1,4 +1,4 @@
-//! One-off HTTP requests to another member's peer port, outside the Raft transport.
+//! HTTP requests to another member's peer port, outside the Raft transport.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use quoin_config::Url;
 use quoin_peer::Dialer;
 use tokio::net::lookup_host;
+use tokio::task::AbortHandle;
 
 /// Timeout of a `GET` request, including the dial.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -114,45 +115,82 @@ pub(crate) async fn exchange_with_timeout(
     request: Request<Full<Bytes>>,
     within: Duration,
 ) -> Result<(StatusCode, PeerResponse), String> {
-    let reply = tokio::time::timeout(within, exchange(dialer, url, address, request)).await;
-    reply.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+    let exchanged = async {
+        let mut connection = RequestConnection::open(dialer, url, address).await?;
+        connection.exchange(request).await
+    };
+    with_timeout(within, exchanged).await
 }
 
-async fn exchange(
-    dialer: &Dialer,
-    url: &str,
-    address: Option<SocketAddr>,
-    mut request: Request<Full<Bytes>>,
-) -> Result<(StatusCode, PeerResponse), String> {
-    let stream = match address {
-        Some(address) => dialer.connect_at(url, address).await,
-        None => dialer.connect(url).await,
-    };
-    let stream = stream.map_err(|error| error.to_string())?;
-    let authority = match url.split_once("://") {
-        // A Unix socket path may not be a valid `Host` value.
-        Some(("http" | "https", authority)) => authority,
-        Some(_) | None => "localhost",
-    };
-    let authority = HeaderValue::from_str(authority).map_err(|error| error.to_string())?;
-    request.headers_mut().insert(HOST, authority);
-    dialer.prepare(&mut request, url);
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    let reply = async {
-        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
-        let (head, body) = response.into_parts();
+/// Awaits `work`, or fails with Go's message for a timeout.
+pub(crate) async fn with_timeout<T>(
+    within: Duration,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let result = tokio::time::timeout(within, work).await;
+    result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+}
+
+/// A connection to a peer URL, which closes when it is dropped.
+#[derive(Debug)]
+pub(crate) struct RequestConnection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    dialer: Dialer,
+    url: String,
+    driver: AbortHandle,
+}
+
+impl RequestConnection {
+    /// Connects to `url`. If `address` is given, it is dialed in place of the URL's host.
+    pub(crate) async fn open(
+        dialer: &Dialer,
+        url: &str,
+        address: Option<SocketAddr>,
+    ) -> Result<Self, String> {
+        let stream = match address {
+            Some(address) => dialer.connect_at(url, address).await,
+            None => dialer.connect(url).await,
+        };
+        let stream = stream.map_err(|error| error.to_string())?;
+
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+        // The connection's errors reach the pending request.
+        let driver = tokio::spawn(connection).abort_handle();
+        Ok(Self { sender, dialer: dialer.clone(), url: url.to_owned(), driver })
+    }
+
+    /// Waits until the connection can take another request. Returns false if it has closed.
+    pub(crate) async fn is_reusable(&mut self) -> bool {
+        self.sender.ready().await.is_ok()
+    }
+
+    /// Sends `request`, and reads the whole response.
+    pub(crate) async fn exchange(
+        &mut self,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, PeerResponse), String> {
+        let authority = match self.url.split_once("://") {
+            // A Unix socket path may not be a valid `Host` value.
+            Some(("http" | "https", authority)) => authority,
+            Some(_) | None => "localhost",
+        };
+        let authority = HeaderValue::from_str(authority).map_err(|error| error.to_string())?;
+        request.headers_mut().insert(HOST, authority);
+        self.dialer.prepare(&mut request, &self.url);
+
+        let response = self.sender.send_request(request).await;
+        let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
         Ok((head.status, PeerResponse { headers: head.headers, body }))
-    };
-    let mut reply = std::pin::pin!(reply);
-    tokio::select! {
-        reply = &mut reply => return reply,
-        closed = connection => closed.map_err(|error| error.to_string())?,
     }
-    // The peer may have closed the connection after its response.
-    reply.await
+}
+
+impl Drop for RequestConnection {
+    fn drop(&mut self) {
+        self.driver.abort();
+    }
 }
 
 #[cfg(test)]
@@ -166,13 +204,7 @@ pub(crate) mod tests {
     pub(crate) async fn serve(response: &Response<String>, request_count: usize) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let body = response.body();
-        let mut text =
-            format!("HTTP/1.1 {}\r\ncontent-length: {}\r\n", response.status(), body.len());
-        for (name, value) in response.headers() {
-            text.push_str(&format!("{name}: {}\r\n", value.to_str().unwrap()));
-        }
-        let text = [&text, "\r\n", body].concat();
+        let text = encode(response);
         tokio::spawn(async move {
             for _ in 0..request_count {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -181,5 +213,16 @@ pub(crate) mod tests {
             }
         });
         url
+    }
+
+    /// Returns `response` as it is sent.
+    pub(crate) fn encode(response: &Response<String>) -> String {
+        let body = response.body();
+        let mut text =
+            format!("HTTP/1.1 {}\r\ncontent-length: {}\r\n", response.status(), body.len());
+        for (name, value) in response.headers() {
+            text.push_str(&format!("{name}: {}\r\n", value.to_str().unwrap()));
+        }
+        [&text, "\r\n", body].concat()
     }
 }

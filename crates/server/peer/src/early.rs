@@ -60,7 +60,7 @@ async fn serve_one(stream: Socket, tls: Option<Arc<Acceptor>>, handler: Option<S
         let handled = handler.as_ref().map(|handler| handler(request));
         async move {
             let response = OptionFuture::from(handled).await.flatten();
-            Ok::<_, Infallible>(closing(response.unwrap_or_else(starting)))
+            Ok::<_, Infallible>(response.unwrap_or_else(starting).map(PeerBody::from))
         }
     });
     // Ignore connection errors; the peer retries.
@@ -74,11 +74,8 @@ async fn serve_one(stream: Socket, tls: Option<Arc<Acceptor>>, handler: Option<S
 }
 
 fn starting() -> Response<String> {
-    plain_text(StatusCode::SERVICE_UNAVAILABLE, "this member is starting")
-}
-
-/// Makes `response` close the connection, so that a retry can reach the transport.
-fn closing(mut response: Response<String>) -> Response<PeerBody> {
+    let mut response = plain_text(StatusCode::SERVICE_UNAVAILABLE, "this member is starting");
+    // Close the connection, so that a retry can reach the transport.
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    response.map(PeerBody::from)
+    response
 }

@@ -17,6 +17,7 @@ use quoin_config::{Config, Url};
 use quoin_peer::{Dialer, plain_text, wrong_method};
 use tokio::time::timeout;
 
+use super::connections::{ProbeConnections, ProbeTarget};
 use crate::peer_http;
 
 pub(crate) const PATH: &str = "/quoin/autopilot";
@@ -24,11 +25,13 @@ pub(crate) const PATH: &str = "/quoin/autopilot";
 /// Maximum size of a request body, and the time allowed for reading it.
 const HELLO_BYTES_MAX: usize = 8 << 10;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an exchange continues after its probe has timed out.
+const LATE_RESPONSE_WAIT: Duration = Duration::from_secs(1);
 
 /// Sends probes over the peer port.
 #[derive(Debug)]
 pub(super) struct Prober {
-    dialer: Dialer,
+    connections: ProbeConnections,
     /// The configured URLs, each of which stands for all addresses of its host.
     expanded: Vec<Url>,
     timeout: Duration,
@@ -37,14 +40,17 @@ pub(super) struct Prober {
 impl Prober {
     pub(super) fn new(config: &Config, dialer: &Dialer) -> Self {
         let timeout = Duration::from_millis(config.election_timeout as u64);
-        Self { dialer: dialer.clone(), expanded: config.autopilot_peers.clone(), timeout }
+        let connections = ProbeConnections::new(dialer.clone(), timeout + LATE_RESPONSE_WAIT);
+        Self { connections, expanded: config.autopilot_peers.clone(), timeout }
     }
 
     /// Probes all `urls` concurrently.
     pub(super) async fn probe(&self, hello: &Hello, urls: BTreeSet<String>) -> Vec<Probe> {
         let body = Bytes::from(serde_json::to_vec(hello).expect("a probe serializes to JSON"));
         let probes = urls.iter().map(|url| self.probe_url(url, &body));
-        join_all(probes).await.into_iter().flatten().collect()
+        let probes = join_all(probes).await;
+        self.connections.end_round();
+        probes.into_iter().flatten().collect()
     }
 
     async fn probe_url(&self, url: &str, body: &Bytes) -> Vec<Probe> {
@@ -84,13 +90,8 @@ impl Prober {
         body: &Bytes,
     ) -> Result<Report, String> {
         let request = peer_http::empty_request(Method::POST, PATH).map(|_| Full::new(body.clone()));
-        let (status, response) =
-            peer_http::exchange_with_timeout(&self.dialer, url, address, request, self.timeout)
-                .await?;
-        if !status.is_success() {
-            return Err(format!("unexpected status {status}"));
-        }
-        serde_json::from_slice(&response.body).map_err(|error| error.to_string())
+        let target = ProbeTarget { url: url.to_owned(), address };
+        peer_http::with_timeout(self.timeout, self.connections.send(target, request)).await
     }
 }
 
