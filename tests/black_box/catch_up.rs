@@ -1,6 +1,6 @@
-//! Tests how a restarted follower catches up: from the leader's log, or from a snapshot.
+//! Tests how a new or restarted member catches up: from the leader's log, or from a snapshot.
 
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,10 +8,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::PutRequest;
-use quoin_tests::cluster::{Cluster, leader_known_to};
+use quoin_tests::blocking::BlockingClient;
+use quoin_tests::cluster::{Cluster, Member, leader_known_to};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::load::runtime;
-use quoin_tests::resizable::retry_until_ready;
+use quoin_tests::resizable::{ResizableCluster, retry_until_ready};
 use quoin_tests::{programs, rpc};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -79,8 +80,10 @@ fn snapshot_respects_the_send_rate_limit() {
 #[test]
 fn interrupted_state_transfer_is_resumed() {
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "resume");
-    let (direct, relayed) =
-        (cluster.members[2].peer_url.clone(), relay(&cluster.members[2].peer_url));
+    let direct = cluster.members[2].peer_url.clone();
+    let has_cut = AtomicBool::new(false);
+    let relayed =
+        relay(&direct, move |client, server| cut_first_transfer(client, server, &has_cut));
     cluster.members[2].advertised_peer_url.clone_from(&relayed);
     for member in &mut cluster.members {
         member.initial_cluster = member.initial_cluster.replace(&direct, &relayed);
@@ -108,29 +111,49 @@ fn interrupted_state_transfer_is_resumed() {
     assert_eq!(resumed, [false, true], "{log}");
 }
 
+/// A joining member gets its messages by POST, and each linearizable read causes a heartbeat. The
+/// heartbeats alone are more than the slow link can carry.
+#[test]
+fn distant_member_joins_during_linearizable_reads() {
+    let program = programs::subject_etcd();
+    let mut cluster = ResizableCluster::bootstrap(&program, &[("strict-reconfig-check", "false")]);
+    cluster.grow(&program, "m2", &[]);
+    let reader = BlockingClient::new(&cluster.urls()[0]);
+    reader.put("key", b"value").expect("a put");
+
+    let mut distant = Member::single_member(cluster.dir(), "distant");
+    distant.advertised_peer_url = relay(&distant.peer_url, delay_requests);
+    thread::scope(|scope| {
+        let joining = scope.spawn(|| cluster.join(distant, &program, &["--learner"]));
+        while !joining.is_finished() {
+            reader.get("key").ok();
+        }
+    });
+
+    let read = cluster.ctl(2).ok(&["get", "key", "--consistency=s", "--print-value-only"]);
+    assert_eq!(read, "value\n");
+}
+
 /// Forwards connections to the peer URL `target` until the test process exits, and returns the URL
-/// to use instead. Closes the first state transfer after half of the data.
-fn relay(target: &str) -> String {
+/// to use instead. `forward` gets the client's and the server's end of each.
+fn relay(target: &str, forward: impl Fn(&TcpStream, &TcpStream) + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("the listener has an address"));
     let target = target.trim_start_matches("http://").to_owned();
-    let has_cut = Arc::new(AtomicBool::new(false));
+    let forward = Arc::new(forward);
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let Ok(server) = TcpStream::connect(&target) else { continue };
-            let has_cut = Arc::clone(&has_cut);
-            thread::spawn(move || forward(&client, &server, &has_cut));
+            let forward = Arc::clone(&forward);
+            thread::spawn(move || forward(&client, &server));
         }
     });
     url
 }
 
-fn forward(client: &TcpStream, server: &TcpStream, has_cut: &AtomicBool) {
+/// Closes the first state transfer after half of the data.
+fn cut_first_transfer(client: &TcpStream, server: &TcpStream, has_cut: &AtomicBool) {
     const UPLOAD: &[u8] = b"POST /raft/state-transfer";
-    let copy = |from: &TcpStream, mut to: &TcpStream, limit: usize| {
-        io::copy(&mut from.take(limit as u64), &mut to).ok();
-        to.shutdown(Shutdown::Write).ok();
-    };
     let mut start = [0; UPLOAD.len()];
     let is_upload = client.peek(&mut start).is_ok() && start == UPLOAD;
     let cuts = is_upload && !has_cut.swap(true, Ordering::Relaxed);
@@ -138,4 +161,25 @@ fn forward(client: &TcpStream, server: &TcpStream, has_cut: &AtomicBool) {
         scope.spawn(|| copy(server, client, usize::MAX));
         copy(client, server, if cuts { KEYS * VALUE_BYTES / 2 } else { usize::MAX });
     });
+}
+
+fn delay_requests(client: &TcpStream, server: &TcpStream) {
+    const DELAY: Duration = Duration::from_millis(100);
+    thread::scope(|scope| {
+        scope.spawn(|| copy(server, client, usize::MAX));
+
+        let mut buffer = [0; 16 << 10];
+        while let Ok(count @ 1..) = (&*client).read(&mut buffer) {
+            thread::sleep(DELAY);
+            if (&*server).write_all(&buffer[..count]).is_err() {
+                break;
+            }
+        }
+        server.shutdown(Shutdown::Write).ok();
+    });
+}
+
+fn copy(from: &TcpStream, mut to: &TcpStream, limit: usize) {
+    io::copy(&mut from.take(limit as u64), &mut to).ok();
+    to.shutdown(Shutdown::Write).ok();
 }

@@ -2,6 +2,10 @@
 //!
 //! A few workers share one queue. Each reuses its connection for as long as the peer keeps it open.
 //! If a reused connection fails, [`may_resend`] decides whether the message is posted again.
+//!
+//! Each message takes a worker for a round trip, so heartbeats alone can keep all of them busy: a
+//! leader sends one for every read round. Half of the workers therefore prefer the bulk lane. A
+//! joining member would otherwise get no entries, and it opens its streams only once it has some.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,6 +22,7 @@ use tokio::time::timeout;
 
 use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
 use super::link::PeerLink;
+use super::queue::Lane;
 use super::urls::PeerUrl;
 use super::{codec, headers, id_text, limits, queue};
 
@@ -35,8 +40,10 @@ impl Pipeline {
         let options = &link.shared.options;
         let (queue, messages) = queue::bounded(options.pipeline_queue, limits::PIPELINE_BYTES);
         let messages = Arc::new(Mutex::new(messages));
-        for _ in 0..limits::PIPELINE_WORKERS {
-            let worker = work(Arc::clone(link), Arc::clone(&messages));
+        for preferred in
+            [Lane::Urgent, Lane::Bulk].into_iter().cycle().take(limits::PIPELINE_WORKERS)
+        {
+            let worker = work(Arc::clone(link), Arc::clone(&messages), preferred);
             tasks.spawn_on(quoin_critical_task::guarded(worker), &link.shared.runtime);
         }
         Self { queue }
@@ -73,11 +80,11 @@ struct ConnectionFailure {
     delivery: Delivery,
 }
 
-async fn work(link: Arc<PeerLink>, messages: Arc<Mutex<queue::Receiver>>) {
+async fn work(link: Arc<PeerLink>, messages: Arc<Mutex<queue::Receiver>>, preferred: Lane) {
     let mut kept = None;
     loop {
         // One worker waits on the queue while the others wait for the lock.
-        let Some(message) = messages.lock().await.recv().await else { return };
+        let Some(message) = messages.lock().await.recv(preferred).await else { return };
         let was_snapshot = codec::is_snapshot(&message);
         let was_append = codec::is_append(&message);
         let started = Instant::now();

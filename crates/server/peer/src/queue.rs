@@ -2,8 +2,7 @@
 //!
 //! Appends, proposals and snapshots can be large; all other messages are small and urgent. A
 //! heartbeat delayed behind many MiB of proposals would trigger an election. The queue therefore
-//! has two lanes, and the urgent lane has priority over the bulk lane. Raft tolerates the
-//! reordering.
+//! has two lanes, and a stream serves the urgent lane first. Raft tolerates the reordering.
 //!
 //! Invariants:
 //! - Each lane is FIFO.
@@ -19,6 +18,13 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
 use super::codec;
+
+/// One of a queue's two lanes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    Urgent,
+    Bulk,
+}
 
 /// The sending half of a message queue.
 #[derive(Debug)]
@@ -110,16 +116,23 @@ impl Receiver {
         }
     }
 
-    /// Waits for the next message. Returns `None` once the queue is closed and drained.
-    pub(super) async fn recv(&mut self) -> Option<Message> {
+    /// Waits for the next message, from the `preferred` lane if both have one. Returns `None` once
+    /// the queue is closed and drained.
+    pub(super) async fn recv(&mut self, preferred: Lane) -> Option<Message> {
+        if preferred == Lane::Bulk
+            && let Some(message) = self.try_recv_bulk()
+        {
+            return Some(message);
+        }
         std::future::poll_fn(|context| self.poll_recv(context)).await
     }
 
     /// Returns the next message without waiting, urgent lane first.
     pub(super) fn try_recv(&mut self) -> Option<Message> {
-        if let Ok(message) = self.urgent.try_recv() {
-            return Some(message);
-        }
+        self.urgent.try_recv().ok().or_else(|| self.try_recv_bulk())
+    }
+
+    fn try_recv_bulk(&mut self) -> Option<Message> {
         let (message, bytes) = self.bulk.try_recv().ok()?;
         self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Some(message)

@@ -1,4 +1,4 @@
-//! POST requests over a reused connection that fails, with a scripted peer.
+//! POST requests to a scripted peer that closes a reused connection, or is slow to respond.
 
 use prost::Message as _;
 use quoin_api::peer_extensions::FENCED_PROPOSAL;
@@ -7,8 +7,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::harness::{TestPeer, TransportEvent, message};
-use crate::limits::PIPELINE_WORKERS;
+use super::harness::{TestPeer, TransportEvent, append, message};
+use crate::limits::{PIPELINE_QUEUE, PIPELINE_WORKERS};
 use crate::link::PeerLink;
 use crate::pipeline::Pipeline;
 
@@ -122,5 +122,24 @@ async fn proposal_uses_a_new_connection_if_the_idle_one_was_closed() {
             panic!("the proposal was dropped")
         }
         (_, received) = accept(&warm.listener) => assert_eq!(received, proposal()),
+    }
+}
+
+/// The leader produces one kind of message faster than a joining member responds.
+#[tokio::test]
+async fn backlog_in_one_lane_does_not_starve_the_other() {
+    let entries = append(1, 2, 1, 10);
+    for (frequent, rare) in [(heartbeat(), entries.clone()), (entries, heartbeat())] {
+        let mut warm = WarmPipeline::start().await;
+        for _ in 0..PIPELINE_QUEUE {
+            assert!(warm.pipeline.offer(frequent.clone()));
+        }
+        assert!(warm.pipeline.offer(rare.clone()));
+
+        let mut received = Vec::new();
+        for connection in &mut warm.connections {
+            received.push(read_post(connection).await);
+        }
+        assert!(received.contains(&rare), "{received:?}");
     }
 }
