@@ -234,6 +234,22 @@ fn dns_name_finds_all_members_over_tls() {
     });
 }
 
+/// Nothing listens at the proxy's address, and `NO_PROXY` has the name but not its addresses.
+#[test]
+fn addresses_of_an_exempt_name_are_not_proxied() {
+    isolated(|| {
+        let mut fleet = Fleet::new(3, "http");
+        fleet.env = vec![("HTTP_PROXY", "http://127.0.0.1:1"), ("NO_PROXY", "etcd.test")];
+        fleet.grow_to(2);
+        fleet.update_dns();
+        fleet.restart_all();
+
+        // The advertised URL has no name. A node can learn it only through `etcd.test`.
+        let found = format!("http://{}:2380 does not respond: proxy", fleet.machines[1].address);
+        wait::until_value("m1 finds m2", || fleet.log(0), |log| log.contains(&found));
+    });
+}
+
 #[test]
 fn lost_majority_waits_for_the_command_that_it_names() {
     isolated(|| {

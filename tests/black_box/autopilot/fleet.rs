@@ -31,6 +31,8 @@ pub(crate) struct Fleet {
     pub(crate) machines: Vec<Machine>,
     pub(crate) size: usize,
     pub(crate) scheme: &'static str,
+    /// The environment variables of every machine.
+    pub(crate) env: Vec<(&'static str, &'static str)>,
     /// The IDs of members whose disks were wiped.
     lost: BTreeSet<u64>,
     members: Vec<Member>,
@@ -57,6 +59,7 @@ impl Fleet {
             machines: Vec::new(),
             size,
             scheme,
+            env: Vec::new(),
             lost: BTreeSet::new(),
             members: Vec::new(),
             serial: 0,
@@ -107,6 +110,7 @@ impl Fleet {
             flags.join(" "),
         );
         let launch = Launch::new(&subject_etcd(), self.dir.path(), name);
+        let launch = self.env.iter().fold(launch, |launch, (name, value)| launch.env(name, value));
         let server = Server::spawn(&launch.args(&line.split_whitespace().collect::<Vec<_>>()));
         self.machines[at].server = Some(server);
     }

@@ -37,6 +37,14 @@ pub enum ProxyMode {
     Tunnel,
 }
 
+impl ProxyMode {
+    /// Returns [`Self::Direct`] if `host:port` has no proxy in this mode, and else this mode.
+    #[must_use]
+    pub fn for_address(self, address: &str) -> Self {
+        if select(self, address).is_some() { self } else { Self::Direct }
+    }
+}
+
 struct Proxies {
     http: Option<Result<Proxy, String>>,
     https: Option<Result<Proxy, String>>,

@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a response body.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of addresses that one host name stands for.
+/// Maximum number of addresses used per host name.
 const ADDRESSES_MAX: usize = 64;
 
 /// Error text for a peer that does not serve the requested path.

@@ -145,18 +145,20 @@ async fn is_listed(
     false
 }
 
-/// Returns whether a node at one of the `addresses` of `url` lists `sender`. One name can stand for
-/// all nodes, so its first address may be that of this member, which lists nobody yet.
+/// Returns whether a node at one of the `addresses` of `url` lists `sender`. A name can resolve to
+/// all nodes, so its first address may be that of this member, whose list is still empty.
 async fn any_lists(
     dialer: &Dialer,
     url: &str,
     addresses: &BTreeSet<SocketAddr>,
     sender: u64,
 ) -> bool {
-    if addresses.len() < 2 {
-        return lists(dialer, url, None, sender).await;
+    // A proxy may accept only the name.
+    let mut targets = vec![None];
+    if addresses.len() > 1 {
+        targets.extend(addresses.iter().copied().map(Some));
     }
-    let lookups = addresses.iter().map(|address| lists(dialer, url, Some(*address), sender));
+    let lookups = targets.into_iter().map(|address| lists(dialer, url, address, sender));
     lookups.collect::<FuturesUnordered<_>>().any(std::future::ready).await
 }
 
@@ -182,7 +184,7 @@ mod tests {
     /// A name resolves to the joining member first, and then to a member that knows the leader.
     #[tokio::test]
     async fn every_address_of_a_name_is_asked() {
-        let joining = serve(&Response::new("[]".to_owned()), 2).await;
+        let joining = serve(&Response::new("[]".to_owned()), 4).await;
         let informed = serve(&Response::new(r#"[{"id":7}]"#.to_owned()), 2).await;
         let address = |url: &String| url.trim_start_matches("http://").parse().unwrap();
         let addresses = BTreeSet::from([&joining, &informed].map(address));

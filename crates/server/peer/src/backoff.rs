@@ -1,11 +1,11 @@
 //! Slows down the dials of a stream that the peer rejects.
 //!
-//! A peer rejects streams while it starts or joins. Every dial costs it a TLS handshake, on the
-//! event loop that it needs for joining. At the normal rate, the dials of all members can keep a
-//! slow machine from ever joining.
+//! A peer rejects streams while it starts or joins. With TLS, every dial costs it a handshake, on
+//! the event loop that it needs for joining. At the normal rate, the dials of all members can
+//! saturate a slow machine.
 //!
 //! The backoff delays no stream if the peer can dial this member: a peer that knows this member
-//! opens its own streams, which ends the pause.
+//! opens its own streams, which cancels the pause.
 
 use std::time::Duration;
 

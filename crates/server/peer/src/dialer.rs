@@ -97,8 +97,10 @@ impl Dialer {
         address: SocketAddr,
     ) -> Result<MaybeTlsStream, ConnectError> {
         let url = PeerUrl::parse(url)?;
-        let resolved = PeerUrl { authority: address.to_string(), ..url.clone() };
-        self.handshake(self.open_socket(&resolved).await?, &url).await
+        // `NO_PROXY` may exempt the host by its name, which the address does not match.
+        let route = proxy_mode(&url).for_address(&url.authority);
+        let socket = dial(&address.to_string(), route, self.shared.local_address).await?;
+        self.handshake(Socket::Tcp(socket), &url).await
     }
 
     /// If [`Self::connect`] uses an HTTP proxy for `url`, rewrites `request` for that proxy.
@@ -116,9 +118,7 @@ impl Dialer {
         }
         // The source address matters because peers check it against this member's certificate. On a
         // multihomed host, the OS could pick an address that the certificate does not list.
-        let route =
-            if url.scheme == PeerScheme::Http { ProxyMode::Forward } else { ProxyMode::Tunnel };
-        Ok(Socket::Tcp(dial(&url.authority, route, self.shared.local_address).await?))
+        Ok(Socket::Tcp(dial(&url.authority, proxy_mode(url), self.shared.local_address).await?))
     }
 
     /// Performs the TLS handshake if the URL's scheme requires it.
@@ -148,6 +148,10 @@ impl Dialer {
         let connector = Connector::new(TlsOptions::default()).map_err(ConnectError::TlsSetup)?;
         Ok(self.shared.tls.get_or_init(|| connector))
     }
+}
+
+fn proxy_mode(url: &PeerUrl) -> ProxyMode {
+    if url.scheme == PeerScheme::Http { ProxyMode::Forward } else { ProxyMode::Tunnel }
 }
 
 #[cfg(test)]
