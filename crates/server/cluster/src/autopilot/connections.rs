@@ -5,7 +5,7 @@
 //! a while after its probe has timed out, which saves the connection for the next round.
 //!
 //! Invariants:
-//! - A target has at most one exchange in flight.
+//! - A target has at most one exchange in flight, unless the caller closes all connections.
 //! - A probe gets only the response to its own request, so a round never acts on an older report.
 
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ impl ProbeConnections {
         Self { dialer, exchange_timeout, slots: Mutex::default() }
     }
 
-    /// Sends `request` once the target's previous exchange has ended. Dropping the future does not
+    /// Sends `request` once the target's previous exchange completes. Dropping the future does not
     /// cancel an exchange that has started.
     pub(super) async fn send(
         &self,
@@ -83,6 +83,11 @@ impl ProbeConnections {
     /// Closes the connections that this round has not used.
     pub(super) fn end_round(&self) {
         self.slots().retain(|_, slot| std::mem::take(&mut slot.is_used));
+    }
+
+    /// Makes the next probes open new connections.
+    pub(super) fn close_all(&self) {
+        self.slots().clear();
     }
 
     fn slots(&self) -> MutexGuard<'_, BTreeMap<ProbeTarget, TargetSlot>> {
@@ -226,6 +231,14 @@ mod tests {
         let mut stream = node.probe_on_new_connection().await;
         node.connections.end_round();
         node.connections.end_round();
+        assert!(!has_request(&mut stream).await);
+    }
+
+    #[tokio::test]
+    async fn no_connection_is_reused_after_all_were_closed() {
+        let node = ProbedNode::start().await;
+        let mut stream = node.probe_on_new_connection().await;
+        node.connections.close_all();
         assert!(!has_request(&mut stream).await);
     }
 

@@ -49,7 +49,12 @@ impl Prober {
         let body = Bytes::from(serde_json::to_vec(hello).expect("a probe serializes to JSON"));
         let probes = urls.iter().map(|url| self.probe_url(url, &body));
         let probes = join_all(probes).await;
-        self.connections.end_round();
+        if hello.cluster.is_some() {
+            self.connections.end_round();
+        } else {
+            // A blank node must not found a cluster if a name has just moved to a member.
+            self.connections.close_all();
+        }
         probes.into_iter().flatten().collect()
     }
 
