@@ -90,6 +90,24 @@ fn member_that_fills_its_disk_frees_it_by_compaction() {
     assert_eq!(member.cluster.server(0).try_exit(), None);
 }
 
+/// The operator stops the member, frees the disk and starts the member, twice.
+#[test]
+fn alarm_is_raised_without_free_inodes_and_disarmed_after_a_restart() {
+    let mut member = SmallMember::start(DISK_BYTES, &[]);
+    for _ in 0..2 {
+        let spare = member.cluster.members[0].data_dir.join("member/nospace.spare");
+        wait::until("the marker has its inode", || spare.exists());
+        let inodes = member.disk.take_inodes();
+        fill_until_alarm(&[&member.disk], &member.client);
+
+        member.cluster.kill(0);
+        std::fs::remove_dir_all(inodes).expect("the files exist");
+        member.disk.free_all();
+        member.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+        wait::until_ok("writes succeed again", || member.client.put("key", b"value"));
+    }
+}
+
 /// The snapshot has the alarm of a member that the restored cluster lacks.
 #[test]
 fn restored_alarm_of_a_former_member_is_disarmed() {

@@ -13,10 +13,13 @@ use crate::temp_dir::TempDir;
 /// The bytes in a mebibyte.
 pub const MIB: u64 = 1 << 20;
 
+/// Far more files than a member has.
+const INODES: usize = 4096;
+
 /// Root needs no user namespace, and some machines do not allow one.
 const NAMESPACES: [&[&str]; 2] = [&["--mount"], &["--user", "--map-root-user", "--mount"]];
 /// `cat` keeps the namespace until the test closes its input.
-const SCRIPT: &str = r#"mount -t tmpfs -o "size=$1" none "$0" && echo mounted && exec cat"#;
+const SCRIPT: &str = r#"mount -t tmpfs -o "$1" none "$0" && echo mounted && exec cat"#;
 
 /// An empty file system, which is unmounted on drop.
 #[derive(Debug)]
@@ -78,6 +81,22 @@ impl SmallDisk {
         self.free(u64::MAX);
     }
 
+    /// Creates empty files until no inode is free, and returns their directory.
+    ///
+    /// # Panics
+    /// If a file cannot be created for another reason.
+    pub fn take_inodes(&self) -> PathBuf {
+        // `fill` needs this file.
+        drop(self.neighbor());
+        let dir = self.path.join("inodes");
+        std::fs::create_dir(&dir).expect("a new directory");
+
+        let error = (0..INODES).find_map(|name| File::create(dir.join(name.to_string())).err());
+        let error = error.expect("the inodes are finite");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
+        dir
+    }
+
     fn neighbor(&self) -> File {
         let file = File::options().create(true).append(true).open(self.path.join("neighbor"));
         file.expect("an empty file takes no block")
@@ -94,7 +113,8 @@ impl Drop for SmallDisk {
 /// Returns the process that holds the new mount, or `None` if `unshare` refuses `flags`.
 fn mount(flags: &[&str], mount_point: &Path, bytes: u64) -> Option<Child> {
     let mut command = Command::new("unshare");
-    command.args(flags).args(["sh", "-c", SCRIPT]).arg(mount_point).arg(bytes.to_string());
+    command.args(flags).args(["sh", "-c", SCRIPT]).arg(mount_point);
+    command.arg(format!("size={bytes},nr_inodes={INODES}"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut holder = command.spawn().expect("unshare is installed");
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use quoin_vfs::FileSystem;
 
 use crate::DataDir;
-use crate::files::{remove_file, touch};
+use crate::files::{remove_file, sync_parent, touch};
 
 /// A marker file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +91,11 @@ impl Marker {
     /// # Errors
     /// Fails on an I/O error.
     pub fn set(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+        if let Some(spare) = self.spare_path(dir)
+            && fs.exists(&spare)?
+        {
+            fs.rename(&spare, &self.path(dir))?;
+        }
         touch(fs, &self.path(dir))
     }
 
@@ -99,6 +104,31 @@ impl Marker {
     /// # Errors
     /// Fails on an I/O error.
     pub fn clear(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+        if let Some(spare) = self.spare_path(dir)
+            && self.is_set(fs, dir)?
+        {
+            fs.rename(&self.path(dir), &spare)?;
+            return sync_parent(fs, &spare);
+        }
         remove_file(fs, &self.path(dir))
+    }
+
+    /// Allocates the file of a marker that is set on a full disk, which may have no free inode.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn preallocate(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+        if let Some(spare) = self.spare_path(dir)
+            && !self.is_set(fs, dir)?
+            && !fs.exists(&spare)?
+        {
+            touch(fs, &spare)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the path that a preallocated marker has while it is not set.
+    fn spare_path(self, dir: &DataDir) -> Option<PathBuf> {
+        (self == Self::NoSpace).then(|| self.path(dir).with_extension("spare"))
     }
 }

@@ -37,6 +37,8 @@ pub(crate) async fn run(member: Arc<NodeHandle>, budget: Arc<Budget>) {
         Marker::NoSpace.is_set(budget.fs(Writer::Store).as_ref(), budget.dir()).unwrap_or(false)
     };
     alarm.is_marked = alarm.on_disk(is_marked).await;
+    // If this fails, the marker is created when it is needed, and that reports any error.
+    alarm.update_marker(Marker::preallocate).await;
 
     loop {
         let pressure = alarm.on_disk(|budget| budget.poll()).await;
@@ -130,7 +132,7 @@ impl DiskAlarm {
         disarmed.is_ok()
     }
 
-    /// Sets or clears the marker. Returns the error, if any.
+    /// Sets, clears or preallocates the marker. Returns the error, if any.
     async fn update_marker(&self, update: MarkerUpdate) -> Option<io::Error> {
         let update = move |budget: &Arc<Budget>| {
             update(Marker::NoSpace, budget.fs(Writer::Store).as_ref(), budget.dir()).err()

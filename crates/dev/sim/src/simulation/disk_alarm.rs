@@ -19,8 +19,12 @@ use crate::workload::ClientRequest;
 const POLL_TICKS: u64 = 10;
 
 impl AlarmTask {
-    pub(super) fn load(budget: &Arc<Budget>) -> Self {
-        let is_marked = Marker::NoSpace.is_set(budget.fs(Writer::Store).as_ref(), budget.dir());
+    pub(super) fn load(budget: &Arc<Budget>, has_finite_disk: bool) -> Self {
+        let fs = budget.fs(Writer::Store);
+        let is_marked = Marker::NoSpace.is_set(fs.as_ref(), budget.dir());
+        if has_finite_disk {
+            Marker::NoSpace.preallocate(fs.as_ref(), budget.dir()).ok();
+        }
         Self { is_marked: is_marked.unwrap_or(false), ..Self::default() }
     }
 }

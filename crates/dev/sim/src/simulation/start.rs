@@ -79,7 +79,7 @@ impl Simulation {
             unrecorded: self.unrecorded_checkpoint(member, &view),
             node: recovered.node,
             wal: recovered.wal,
-            alarm: AlarmTask::load(&recovered.budget),
+            alarm: AlarmTask::load(&recovered.budget, self.plan.has_finite_disk()),
             budget: recovered.budget,
             ids: RequestIds::new(self.members[member].id, self.clock_ms(member)),
             view,
