@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use quoin_tests::blocking::BlockingClient;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::member_files::{
-    allocated_bytes, copy, corrupt, inspect, is_freeing_wal, store_files, wait_for_checkpoint,
+    allocated_bytes, copy, corrupt, inspect, reserve_bytes, store_files, wait_for_checkpoint,
     wal_segments,
 };
 use quoin_tests::rng::Rng;
@@ -199,7 +199,9 @@ fn corrupt_member_keeps_voting_until_a_rebuild_fits() {
 
     wait::until("the member has no space left to give up", || {
         let wal_bytes = allocated_bytes(&data_dir.join("member/wal"));
-        let is_freeing = is_freeing_wal(cluster.server(0));
+        // A removed segment takes space until its last `close` returns.
+        let known_bytes = allocated_bytes(disk.path()) + reserve_bytes(cluster.server(0));
+        let is_freeing = disk.used_bytes() > known_bytes + MIB;
         fill_until_alarm(&[&disk], &client);
         wal_bytes < FREE_BYTES && !is_freeing
     });

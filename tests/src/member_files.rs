@@ -14,8 +14,6 @@ use crate::wait;
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
-/// The suffix of a descriptor's target in `/proc`, if the file has been removed.
-const DELETED: &str = " (deleted)";
 
 /// Returns all files under `dir` in name order, or none if it does not exist.
 pub fn files_under(dir: &Path) -> Vec<PathBuf> {
@@ -74,22 +72,24 @@ pub fn allocated_bytes(dir: &Path) -> u64 {
 /// # Panics
 /// If the process has exited.
 pub fn has_open(server: &Server, path: &Path) -> bool {
-    open_files(server).any(|target| name_of(&target).trim_end_matches(DELETED) == name_of(path))
+    let mut targets = descriptors(server).filter_map(|descriptor| descriptor.read_link().ok());
+    targets.any(|target| name_of(&target).trim_end_matches(" (deleted)") == name_of(path))
 }
 
-/// Returns whether `server` has removed a file from `member/wal`, but has yet to free its space.
+/// Returns the space that `server` holds as its reserve, in a file without a name.
 ///
 /// # Panics
 /// If the process has exited.
-pub fn is_freeing_wal(server: &Server) -> bool {
-    let mut removed = open_files(server).filter(|target| name_of(target).ends_with(DELETED));
-    removed.any(|target| target.parent().is_some_and(|dir| dir.ends_with("member/wal")))
+pub fn reserve_bytes(server: &Server) -> u64 {
+    let is_unnamed = |it: &PathBuf| it.read_link().is_ok_and(|it| name_of(&it).starts_with('#'));
+    let files = descriptors(server).filter(is_unnamed).flat_map(std::fs::metadata);
+    files.map(|file| file.blocks() * BLOCK_BYTES).sum()
 }
 
-fn open_files(server: &Server) -> impl Iterator<Item = PathBuf> {
+fn descriptors(server: &Server) -> impl Iterator<Item = PathBuf> {
     let descriptors = format!("/proc/{}/fd", server.pid().as_raw_nonzero());
     let descriptors = std::fs::read_dir(descriptors).expect("the process is running");
-    descriptors.flatten().filter_map(|entry| entry.path().read_link().ok())
+    descriptors.flatten().map(|entry| entry.path())
 }
 
 /// Copies a file or a directory to the new path `to`, and creates its parents.
