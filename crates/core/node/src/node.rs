@@ -194,8 +194,8 @@ impl<C: ClientWaiters> Node<C> {
         {
             return Err(StepError::Malformed("a proposal that no member could apply"));
         }
-        // Buffer the entries and propose them later as this node's own. Raft would forward them
-        // under the original sender's ID, which that sender rejects if it has become the leader.
+        // Buffer the entries and propose them later as this node's own. Raft would drop them while
+        // there is no leader, and an older quoin rejects those that return to their sender.
         if let Body::Propose { entries } = &message.body
             && (self.raft.role() != Role::Leader || self.raft.is_transferring())
             && entries.iter().all(|entry| entry.kind == EntryKind::Normal)

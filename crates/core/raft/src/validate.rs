@@ -64,11 +64,11 @@ pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
     if term.0 > LIMIT {
         return malformed("its term is out of range");
     }
-    // Forwarded requests have no term, because any current leader may handle them. A transfer
-    // request has the transferee as its sender, which may be the receiving leader itself.
-    let (may_lack_term, may_name_self) = match body {
-        Body::Propose { .. } | Body::ReadIndex { .. } => (true, false),
-        Body::TransferLeader { .. } => (true, true),
+    // Forwarded requests have no term, because any current leader may handle them. A former leader
+    // passes them on under the original sender's ID, and a transfer request has the transferee as
+    // its sender. Either may be the receiving leader itself.
+    let is_forwarded = match body {
+        Body::Propose { .. } | Body::ReadIndex { .. } | Body::TransferLeader { .. } => true,
         Body::Append { .. }
         | Body::AppendResponse { .. }
         | Body::Heartbeat { .. }
@@ -81,12 +81,12 @@ pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
         | Body::TimeoutNow
         | Body::Subscribe { .. }
         | Body::Feed { .. }
-        | Body::ReadIndexResponse { .. } => (false, false),
+        | Body::ReadIndexResponse { .. } => false,
     };
-    if *from == id && !may_name_self {
+    if *from == id && !is_forwarded {
         return malformed("its sender and receiver are the same node");
     }
-    if *term == Term::ZERO && !may_lack_term {
+    if *term == Term::ZERO && !is_forwarded {
         return malformed("it has no term");
     }
     self::body(body, *term).map_or(Ok(()), malformed)

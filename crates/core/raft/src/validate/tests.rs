@@ -77,6 +77,9 @@ fn sender_receiver_and_term_are_validated() {
     check(1, 0, 1, Body::TimeoutNow, Some("it has no sender"));
     check(1, 1, 1, Body::TimeoutNow, Some("its sender and receiver are the same node"));
     check(1, 1, 1, transfer(), None);
+    check(1, 1, 0, read(), None);
+    let entries = vec![Proposal { kind: EntryKind::Normal, data: Bytes::new() }];
+    check(1, 1, 0, Body::Propose { entries }, None);
     check(1, 2, 0, Body::TimeoutNow, Some("it has no term"));
     check(1, 2, 0, read(), None);
     check(1, 2, u64::MAX, read(), Some("its term is out of range"));
