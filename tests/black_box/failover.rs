@@ -9,7 +9,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
-use quoin_tests::cluster::Cluster;
+use quoin_tests::cluster::{Cluster, make_leader, wait_for_leader};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::go_client::GoClient;
 use quoin_tests::links::{self, isolated};
@@ -186,4 +186,20 @@ fn leadership_returns_to_the_preferred_member() {
     wait_for(&cluster, 2);
     let log = cluster.server(1).log_text();
     assert!(log.contains("its leader priority is 7, and that of the leader is 1"), "{log}");
+}
+
+/// A closed port may be a failed proxy, behind which etcd renews leases without a quorum.
+#[test]
+fn etcd_leader_is_replaced_only_after_the_election_timeout() {
+    let programs = [reference_etcd(), subject_etcd(), subject_etcd()];
+    let mut cluster = Cluster::start_mixed(&programs, "etcd-leader");
+    let urls = cluster.endpoints();
+    runtime().block_on(make_leader(&urls, 0));
+
+    cluster.kill(0);
+    runtime().block_on(wait_for_leader(&urls, 1));
+    for position in [1, 2] {
+        let log = cluster.server(position).log_text();
+        assert!(!log.contains("refuses connections at term"), "{log}");
+    }
 }

@@ -261,6 +261,11 @@ impl Inbound for Peers {
     }
 
     fn peer_down(&self, peer: u64) {
+        // An etcd leader that is only cut off renews leases until it misses its quorum. An earlier
+        // successor would expire them before their acknowledged TTL.
+        if !self.transport().is_some_and(|transport| transport.has_extensions(peer)) {
+            return;
+        }
         // Best effort: the election timeout still applies.
         self.member.input(Input::PeerDown(NodeId(peer))).ok();
     }
