@@ -125,3 +125,17 @@ fn cluster_with_an_etcd_member_takes_no_replica() {
     let outcome = ctl(&cluster.members[0].0).run(&add);
     assert!(outcome.stderr.contains("does not support read replicas"), "{outcome:?}");
 }
+
+/// etcd would count the replica against `--max-learners`, reject the change and panic.
+#[test]
+fn cluster_with_an_etcd_member_takes_no_learner_beside_a_replica() {
+    let mut cluster = ResizableCluster::bootstrap(&subject_etcd(), &SETTINGS);
+    add_replica(&mut cluster, "r1");
+    let mut etcd = member(&cluster, "m2");
+    etcd.settings.clear();
+    cluster.join(etcd, &reference_etcd(), &[]);
+
+    let add = ["member", "add", "m3", "--learner", "--peer-urls=http://127.0.0.1:1"];
+    let outcome = ctl(&cluster.members[0].0).run(&add);
+    assert!(outcome.stderr.contains("not capable"), "{outcome:?}");
+}

@@ -124,12 +124,12 @@ impl MemberChanges {
             self.member.linearize().await?;
             self.member.view().membership().validate_learner(&new, self.max_learners)?;
         }
-        if role == SeatRole::Replica {
-            self.check_replica_support()?;
-        }
         let has_replicas = self.member.view().membership().members().any(store::Member::is_replica);
-        let needs_mark =
-            self.max_learners > DEFAULT_MAX_LEARNERS || has_replicas || new.is_replica();
+        let needs_replica_support = new.is_replica() || (is_learner && has_replicas);
+        if needs_replica_support {
+            self.check_replica_support(role)?;
+        }
+        let needs_mark = self.max_learners > DEFAULT_MAX_LEARNERS || needs_replica_support;
         let change = if is_learner && needs_mark {
             MemberChange::AddCheckedLearner(new.clone())
         } else {
@@ -140,10 +140,15 @@ impl MemberChanges {
 
     /// Fails unless all other members support replicas. etcd would count them against its own
     /// `--max-learners`, and could reject an addition that the others accept.
-    fn check_replica_support(&self) -> Result<(), Error> {
+    fn check_replica_support(&self, role: SeatRole) -> Result<(), Error> {
         let Some(other) = self.member_without_extensions() else { return Ok(()) };
-        log::warn!("rejecting read replica; a member is not known to support replicas",
-            "member-id" => format!("{other:x}"));
+        if role == SeatRole::Replica {
+            log::warn!("rejecting read replica; a member is not known to support replicas",
+                "member-id" => format!("{other:x}"));
+        } else {
+            log::warn!("rejecting learner; a member may count the read replicas as learners",
+                "member-id" => format!("{other:x}"));
+        }
         Err(Error::NotCapable)
     }
 
