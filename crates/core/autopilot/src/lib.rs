@@ -47,6 +47,12 @@ impl PilotSettings {
         self.election_ms / 2
     }
 
+    /// Returns how long a blank node listens before it founds a cluster. A member that knows its
+    /// address probes it within one timeout and one pause.
+    fn listening_ms(&self) -> u64 {
+        2 * self.election_ms
+    }
+
     /// Returns how long a member must be healthy to count as stable.
     fn stable_ms(&self) -> u64 {
         5 * self.election_ms

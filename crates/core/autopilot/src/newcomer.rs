@@ -3,7 +3,8 @@
 //! A node is ready to found a cluster once *every* address that it knows responds, and none of them
 //! has data or remembers a cluster. It then publishes all these nodes as its plan. It
 //! founds the cluster when all of them publish the same plan. Two groups can therefore found
-//! separate clusters only if no node of one knows an address of the other.
+//! separate clusters only if no node of one knows an address of the other. A member may know this
+//! node without being known to it, so the node also listens for probes first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +26,8 @@ pub struct Newcomer {
     /// The voters of the last plan.
     planned: Vec<Seat>,
     wants: Option<u64>,
+    /// The time of the first round.
+    started_ms: Option<u64>,
 }
 
 /// The result of a newcomer's round.
@@ -59,6 +62,7 @@ impl Newcomer {
             plan: Vec::new(),
             planned: Vec::new(),
             wants: None,
+            started_ms: None,
         }
     }
 
@@ -102,8 +106,10 @@ impl Newcomer {
             self.may_found = false;
             return self.join(&related);
         }
+        let listened_ms = now_ms.saturating_sub(*self.started_ms.get_or_insert(now_ms));
+        let has_listened = listened_ms >= self.settings.listening_ms();
         match self.nodes(probes) {
-            Ok(nodes) => self.found(&nodes, &published),
+            Ok(nodes) => self.found(&nodes, &published, has_listened),
             Err(reason) => NewcomerStep::Wait(reason),
         }
     }
@@ -175,7 +181,12 @@ impl Newcomer {
         }
     }
 
-    fn found(&mut self, nodes: &BTreeMap<u64, &Report>, published: &[Profile]) -> NewcomerStep {
+    fn found(
+        &mut self,
+        nodes: &BTreeMap<u64, &Report>,
+        published: &[Profile],
+        has_listened: bool,
+    ) -> NewcomerStep {
         let profiles = nodes.values().map(|report| &report.profile).chain([&self.profile]);
         let mut founders: Vec<&Profile> = profiles.clone().filter(|it| !it.is_replica).collect();
         let (count, size) = (founders.len(), self.profile.size);
@@ -203,7 +214,7 @@ impl Newcomer {
         };
         self.planned = founders.into_iter().map(seat).collect();
         let is_founder = self.planned.iter().any(|seat| seat.id == self.profile.id);
-        if !is_founder || self.plan != published || !nodes.values().all(agrees) {
+        if !is_founder || !has_listened || self.plan != published || !nodes.values().all(agrees) {
             return NewcomerStep::Wait("the nodes are agreeing on a new cluster".to_owned());
         }
         NewcomerStep::Found(self.planned.clone())

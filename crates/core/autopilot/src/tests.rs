@@ -197,15 +197,16 @@ fn start(size: usize, peers: &[&[u64]]) -> Vec<NewcomerStep> {
     let new = |(id, peers): (u64, &&[u64])| Newcomer::new(profile(id, size), settings(peers), true);
     let mut nodes: Vec<Newcomer> = (1..).zip(peers).map(new).collect();
     let mut steps = Vec::new();
-    for at in (0..nodes.len()).cycle().take(10 * nodes.len()) {
+    for (at, now_ms) in (0..nodes.len()).cycle().take(10 * nodes.len()).zip((0..).step_by(200)) {
         let (hello, urls) = nodes[at].probes();
         let mut probe = |target: String| {
             let node = (1..).zip(&mut nodes).find(|(id, _)| url(*id) == target);
-            let result = node.map(|(_, node)| node.respond(&hello, 0)).ok_or("refused".to_owned());
+            let result =
+                node.map(|(_, node)| node.respond(&hello, now_ms)).ok_or("refused".to_owned());
             Probe { url: target, result }
         };
         let probes: Vec<Probe> = urls.into_iter().map(&mut probe).collect();
-        steps.push(nodes[at].round(&probes, 0));
+        steps.push(nodes[at].round(&probes, now_ms));
     }
     steps.split_off(9 * nodes.len())
 }
@@ -223,6 +224,24 @@ fn cluster_is_founded_only_if_all_known_nodes_agree() {
     let steps = start(2, &[&[2], &[1, 9]]);
     assert!(steps.iter().all(|step| founders(step).is_empty()), "{steps:?}");
     assert_eq!(steps[1], NewcomerStep::Wait("http://h9:1 does not respond: refused".to_owned()));
+}
+
+/// A member whose previous round waited for a silent node probes after 1.5 election timeouts.
+#[test]
+fn blank_node_listens_for_probes_before_it_founds() {
+    for is_probed in [false, true] {
+        let mut node = Newcomer::new(profile(1, 1), settings(&[]), true);
+        for now_ms in [0, 500, 1000, 1500] {
+            assert!(matches!(node.round(&[], now_ms), NewcomerStep::Wait(_)), "{now_ms}");
+        }
+        if is_probed {
+            node.respond(
+                &Hello { profile: profile(2, 1), cluster: Some(7), members: vec![2] },
+                1600,
+            );
+        }
+        assert_eq!(matches!(node.round(&[], 2000), NewcomerStep::Wait(_)), is_probed);
+    }
 }
 
 /// Returns a report from member `id` of a cluster of `ids`.

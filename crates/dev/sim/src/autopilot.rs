@@ -50,6 +50,8 @@ pub enum AutopilotBug {
     PriorityCycle,
     /// The leader takes a member for dead after five election timeouts.
     EarlyRemoval,
+    /// A silent node delays a member's probes of the others.
+    DelayedProbes,
 }
 
 /// The counts of a successful run.
@@ -126,6 +128,7 @@ pub fn run(seed: u64, bug: Option<AutopilotBug>) -> Result<AutopilotCounts, crat
     world.heal();
     world.settle()?;
     world.stay_calm()?;
+    world.wipe_spares()?;
     world.lose_majority()?;
     Ok(AutopilotCounts { entries: world.committed.len() as u64, ..world.counts })
 }
@@ -226,6 +229,28 @@ impl World {
             self.tick()?;
         }
         ensure(term(self) == before, || "a healthy leader was replaced".to_owned())
+    }
+
+    /// Wipes the spares, and lists only them in their DNS. They may be enough for a second cluster,
+    /// and learn of the first one only from its probes.
+    fn wipe_spares(&mut self) -> CheckResult {
+        let leader = self.leader().expect("the cluster has settled");
+        let seats = self.machines[leader].seats().to_vec();
+        let is_spare = |id| seats.iter().any(|it| it.id == id && it.role == SeatRole::Learner);
+        let spares = self.machines.iter().filter(|machine| is_spare(machine.id));
+        let hosts: Vec<u64> = spares.map(|machine| machine.host).collect();
+
+        for at in 0..self.machines.len() {
+            if hosts.contains(&self.machines[at].host) {
+                self.wipe(at);
+                self.machines[at].dns.clone_from(&hosts);
+            } else if self.bug == Some(AutopilotBug::DelayedProbes) {
+                self.machines[at].due_ms += 5 * ELECTION_MS;
+            }
+        }
+        self.settle()?;
+        self.heal();
+        Ok(())
     }
 
     /// Wipes a majority of the voters. The others must neither found a cluster nor commit.

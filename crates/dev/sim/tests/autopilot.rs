@@ -23,6 +23,7 @@ fn cluster_founds_and_repairs_itself() {
 fn planted_bugs_are_found_by_their_symptoms() {
     for (bug, symptom) in [
         (AutopilotBug::FoundsWithoutAll, "a second cluster is founded"),
+        (AutopilotBug::DelayedProbes, "a second cluster is founded"),
         (AutopilotBug::ReusedId, "has lost entries"),
         (AutopilotBug::ReplicaPromoted, "a replica is promoted"),
         (AutopilotBug::LoneDeposal, "a healthy leader was replaced"),

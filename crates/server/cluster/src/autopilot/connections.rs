@@ -18,6 +18,8 @@ use http::Request;
 use http_body_util::Full;
 use quoin_autopilot::Report;
 use quoin_peer::Dialer;
+use tokio::sync::OwnedMutexGuard;
+use tokio::task::JoinHandle;
 
 use crate::peer_http::{self, RequestConnection};
 
@@ -72,12 +74,28 @@ impl ProbeConnections {
             slot.is_used = true;
             Arc::clone(&slot.kept)
         };
-        let mut kept = kept.lock_owned().await;
+        let task = self.start(target, kept.lock_owned().await, request);
+        task.await.map_err(|error| error.to_string())?
+    }
 
+    /// Sends `request` to each target that has no exchange in flight, and ignores the responses.
+    pub(super) fn send_to_idle(&self, request: &Request<Full<Bytes>>) {
+        for (target, slot) in &*self.slots() {
+            if let Ok(kept) = Arc::clone(&slot.kept).try_lock_owned() {
+                self.start(target.clone(), kept, request.clone());
+            }
+        }
+    }
+
+    fn start(
+        &self,
+        target: ProbeTarget,
+        mut kept: OwnedMutexGuard<Option<KeptConnection>>,
+        request: Request<Full<Bytes>>,
+    ) -> JoinHandle<Result<Report, String>> {
         let dialer = self.dialer.clone();
         let exchanged = async move { exchange(&dialer, &target, &mut kept, request).await };
-        let task = tokio::spawn(peer_http::with_timeout(self.exchange_timeout, exchanged));
-        task.await.map_err(|error| error.to_string())?
+        tokio::spawn(peer_http::with_timeout(self.exchange_timeout, exchanged))
     }
 
     /// Closes the connections that this round has not used.

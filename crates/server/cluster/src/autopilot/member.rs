@@ -72,7 +72,8 @@ impl Autopilot {
             let connected: BTreeSet<u64> =
                 ids.filter(|id| transport.active_since(*id).is_some()).collect();
             let (hello, urls) = self.pilot().probes(&state, &connected, ms_since(self.started));
-            let probes = self.prober.probe(&hello, urls).await;
+            let probing = self.prober.probe(&hello, urls);
+            let probes = self.prober.while_probing(&hello, self.pause, probing).await;
             let step = self.pilot().round(&state, &connected, &probes, ms_since(self.started));
             if step.is_removed {
                 log::warn!("this member was removed from the cluster",
@@ -83,7 +84,8 @@ impl Autopilot {
             others.for_each(|(id, urls)| effects.route(*id, urls));
             self.member.metrics.autopilot.set_waiting(waits.update(step.waiting));
             let Some(decision) = step.decision else { continue };
-            match self.carry_out(&decision, &state).await {
+            let change = self.carry_out(&decision, &state);
+            match self.prober.while_probing(&hello, self.pause, change).await {
                 Ok(()) => {
                     let text = decision.to_string();
                     log::info!("autopilot carried out a decision", "decision" => text);

@@ -46,7 +46,7 @@ impl Prober {
 
     /// Probes all `urls` concurrently.
     pub(super) async fn probe(&self, hello: &Hello, urls: BTreeSet<String>) -> Vec<Probe> {
-        let body = Bytes::from(serde_json::to_vec(hello).expect("a probe serializes to JSON"));
+        let body = encode(hello);
         let probes = urls.iter().map(|url| self.probe_url(url, &body));
         let probes = join_all(probes).await;
         if hello.cluster.is_some() {
@@ -56,6 +56,23 @@ impl Prober {
             self.connections.close_all();
         }
         probes.into_iter().flatten().collect()
+    }
+
+    /// Awaits `work`, and meanwhile repeats the probes every `pause`. A blank node learns of this
+    /// member from them, and must not wait for a silent node or a slow membership change.
+    pub(super) async fn while_probing<T>(
+        &self,
+        hello: &Hello,
+        pause: Duration,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            match timeout(pause, &mut work).await {
+                Ok(output) => return output,
+                Err(_) => self.connections.send_to_idle(&request(encode(hello))),
+            }
+        }
     }
 
     async fn probe_url(&self, url: &str, body: &Bytes) -> Vec<Probe> {
@@ -94,10 +111,18 @@ impl Prober {
         address: Option<SocketAddr>,
         body: &Bytes,
     ) -> Result<Report, String> {
-        let request = peer_http::empty_request(Method::POST, PATH).map(|_| Full::new(body.clone()));
+        let request = request(body.clone());
         let target = ProbeTarget { url: url.to_owned(), address };
         peer_http::with_timeout(self.timeout, self.connections.send(target, request)).await
     }
+}
+
+fn encode(hello: &Hello) -> Bytes {
+    serde_json::to_vec(hello).expect("a probe serializes to JSON").into()
+}
+
+fn request(body: Bytes) -> Request<Full<Bytes>> {
+    peer_http::empty_request(Method::POST, PATH).map(|_| Full::new(body))
 }
 
 /// Handles a probe request with the report that `report` builds.
