@@ -11,7 +11,9 @@ mod bytes_codec;
 mod codec;
 mod generated;
 
+pub mod encodings;
 pub mod error;
+pub mod history;
 pub mod keys;
 pub mod metadata;
 pub mod peer_extensions;

@@ -4,3 +4,6 @@
 pub const STATUS_USER: &str = "quoin-user-bin";
 /// The password for `STATUS_USER`. It is not sent as a token because etcd logs invalid tokens.
 pub const STATUS_PASSWORD: &str = "quoin-password-bin";
+
+/// The response metadata of `Watch` with the member's [`HistoryId`](crate::history::HistoryId).
+pub const HISTORY: &str = "quoin-history";

@@ -28,6 +28,7 @@ pub(crate) struct Executor<'a> {
     dir: DataDir,
     wal_options: &'a WalOptions,
     bootstrap: &'a Bootstrap,
+    history_name: u64,
     log: Option<OpenLog>,
     imported: Option<Imported>,
     received: RecoveredSnapshots,
@@ -47,6 +48,7 @@ impl<'a> Executor<'a> {
         budget: Arc<Budget>,
         wal_options: &'a WalOptions,
         bootstrap: &'a Bootstrap,
+        history_name: u64,
     ) -> Self {
         Self {
             fs: budget.fs(Writer::Store),
@@ -54,6 +56,7 @@ impl<'a> Executor<'a> {
             budget,
             wal_options,
             bootstrap,
+            history_name,
             log: None,
             imported: None,
             received: RecoveredSnapshots::default(),
@@ -155,9 +158,10 @@ impl<'a> Executor<'a> {
                 write_initial_entries(wal, replay, members)?;
             }
             Step::RemoveOthers => {
+                let name = self.history_name;
                 let OpenLog { wal, replay, state } = self.log();
                 let commit = replay.hard_state.commit;
-                force_new_cluster::remove_others(wal, replay, state.as_ref())?;
+                force_new_cluster::remove_others(wal, replay, state.as_ref(), name)?;
                 self.forced_from = Some(commit);
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! As in etcd, recovery appends one removal entry for each other member and marks those entries as
 //! committed. The state therefore still follows from the log, and no other code needs a special
-//! case.
+//! case. A last entry gives the new history its name.
 //!
 //! Entries not known to be committed are kept. They may have been acknowledged to a client, and the
 //! members that would know are gone.
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{Member, MemberChange, Store};
+use quoin_store::{HistoryChange, Member, MemberChange, Store};
 use quoin_wal::{Replay, Wal, WalError};
 
 /// Whether recovery keeps or removes the other members of an existing cluster.
@@ -40,11 +40,12 @@ fn placeholder_url(base: Option<&Store>) -> String {
 }
 
 /// Appends and commits entries that make this member the only member. `base` is the checkpoint
-/// that `replay` continues.
+/// that `replay` continues, and `history_name` is a random number.
 pub(crate) fn remove_others(
     wal: &mut Wal,
     replay: &mut Replay,
     base: Option<&(Store, SnapshotMeta)>,
+    history_name: u64,
 ) -> Result<(), WalError> {
     let start = base.map(|(_, meta)| meta.clone()).unwrap_or_default();
     let own = replay.metadata.node;
@@ -61,6 +62,7 @@ pub(crate) fn remove_others(
     };
     let others = members.keys().filter(|id| **id != own);
     changes.extend(others.map(|id| MemberChange::Remove(id.0)));
+    changes.push(MemberChange::History(HistoryChange::Begin(history_name)));
     let term = replay.hard_state.term.max(last.term).max(Term(1));
     let entry = |(index, change): (Index, MemberChange)| Entry {
         kind: EntryKind::ConfChange,

@@ -174,14 +174,19 @@ impl Takeover<'_> {
         let snapshots: Vec<_> = snapshots.into_iter().filter(|meta| meta.index <= index).collect();
         let start = self.start(snapshots.last().cloned().unwrap_or_default())?;
         let term = start.term_at(index).ok_or_else(outside)?;
+        let has_had_leader = start.entries.last().map_or(term, |entry| entry.term) > Term(1);
         let found = self.cluster_at(index, start, &snapshots)?;
         // etcd 3.6 keeps the membership in the database and needs nothing else, but a directory
         // exported by quoin can have v2 keys in its `.snap` file.
-        let loaded = if import.has_authoritative_members(term.0) && !found.is_v2_used() {
+        let mut loaded = if import.has_authoritative_members(term.0) && !found.is_v2_used() {
             import.into_loaded(term.0)
         } else {
             import.into_loaded_with(term.0, found)
         };
+        if !has_had_leader {
+            // etcd's own tool has restored this state.
+            loaded.store.start_history();
+        }
         Ok(Some((path, loaded)))
     }
 

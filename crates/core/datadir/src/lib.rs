@@ -16,6 +16,7 @@
 //! - [`inventory`], [`Marker`], [`plan`]: the facts and the decisions.
 //! - `scan`, `execute`: the I/O.
 //! - [`lineage`], `import`, [`rebuild`], `force_new_cluster`, [`autopilot`]: single steps.
+//! - [`choice`], for the operator's decisions about histories.
 //! - [`budget`], for disk space.
 //! - [`etcd_db`], for `member/snap/db`.
 //! - [`export`], [`restored`], [`salvage`]: directories for etcd, from a snapshot, and from corrupt
@@ -25,6 +26,7 @@
 
 pub mod autopilot;
 pub mod budget;
+pub mod choice;
 mod convert;
 mod data_dir;
 mod error;

@@ -33,11 +33,17 @@ pub enum Marker {
     Removed,
     /// The member raised NOSPACE for its disk, and disarms it when space returns.
     NoSpace,
+    /// The operator has allowed this blank node to found a cluster under `--found-once`.
+    Founding,
+    /// The operator has discarded this node's history, so it joins a cluster and never founds one.
+    Discarded,
+    /// The operator has chosen this member's history. The file lists those to discard.
+    Chosen,
 }
 
 impl Marker {
     /// All markers.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
         Self::LogBegun,
         Self::Corrupt,
         Self::Rebuild,
@@ -49,6 +55,9 @@ impl Marker {
         Self::Newcomer,
         Self::Removed,
         Self::NoSpace,
+        Self::Founding,
+        Self::Discarded,
+        Self::Chosen,
     ];
 
     /// Returns the marker's file name.
@@ -66,6 +75,9 @@ impl Marker {
             Self::Newcomer => "newcomer",
             Self::Removed => "removed",
             Self::NoSpace => "nospace",
+            Self::Founding => "founding",
+            Self::Discarded => "discarded",
+            Self::Chosen => "chosen",
         }
     }
 

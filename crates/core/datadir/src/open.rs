@@ -67,7 +67,8 @@ pub struct RecoveredSnapshots {
     pub discarded: Vec<ReceivedId>,
 }
 
-/// Opens the member in `dir`, or bootstraps a new member if there is none.
+/// Opens the member in `dir`, or bootstraps a new member if there is none. `history_name` is a
+/// random number, which a forced start uses.
 ///
 /// # Errors
 /// Fails if the plan refuses the files, if they are in use, or on an I/O error.
@@ -80,13 +81,15 @@ pub fn open(
     wal_options: &WalOptions,
     bootstrap: &Bootstrap,
     others: OtherMembers,
+    history_name: u64,
 ) -> Result<Opened, RecoverError> {
     let mut flags = StartFlags {
         force_new_cluster: others == OtherMembers::Removed,
         founders: bootstrap.members.iter().map(|member| member.id).collect(),
         ..StartFlags::default()
     };
-    let mut executor = Executor::new(Budget::new(fs, dir, wal_options), wal_options, bootstrap);
+    let mut executor =
+        Executor::new(Budget::new(fs, dir, wal_options), wal_options, bootstrap, history_name);
 
     for _ in 0..PLANS_MAX {
         // No running quoin or etcd may change the files between the scan and the steps.

@@ -200,7 +200,7 @@ pub fn unfinished_move(
         return Err(rebuild_in_progress(overview));
     }
     Ok(match &overview.phase {
-        Phase::Removed if flags.rejoins => Some(Step::SetAside),
+        Phase::Removed if flags.rejoins || overview.has(Marker::Discarded) => Some(Step::SetAside),
         // On an empty directory, the other flags could bootstrap a second cluster.
         Phase::Removed => {
             return Err(RecoverError::Removed { marker: Marker::Removed.path(&overview.dir) });
@@ -340,8 +340,11 @@ impl StartupPlan {
             // start would remove the other members.
             self.steps.extend([Step::Clear(Marker::Corrupt), Step::Set(Marker::Forced)]);
         }
-        if overview.has(Marker::Newcomer) {
-            self.steps.push(Step::Clear(Marker::Newcomer));
+        // These apply only to a blank node.
+        for marker in [Marker::Newcomer, Marker::Founding, Marker::Discarded] {
+            if overview.has(marker) {
+                self.steps.push(Step::Clear(marker));
+            }
         }
         self.outcome = Outcome::Use(base);
     }

@@ -23,7 +23,8 @@ use crate::lineage;
 /// Buffer size for checksumming the checkpoint.
 const READ_BYTES: usize = 256 << 10;
 
-/// Writes the checkpoint for a store returned by [`Store::into_new_cluster`].
+/// Starts a history from a store returned by [`Store::into_new_cluster`], and writes its
+/// checkpoint.
 ///
 /// # Errors
 /// Fails on an I/O error.
@@ -33,6 +34,7 @@ pub fn write_store(
     store: &mut Store,
 ) -> Result<(), RecoverError> {
     create_durably(fs, &dir.store()).map_err(io_error(&dir.store()))?;
+    store.start_history();
     let conf = store.view().conf();
     store.checkpoint(conf).write(fs, &dir.store())?;
     Ok(())

@@ -3,7 +3,7 @@
 
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{ConfChangeKind, Entry, EntryKind, Term};
-use quoin_store::{EntryData, V2Changes};
+use quoin_store::{EntryData, HistoryChange, V2Changes};
 
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
@@ -97,6 +97,11 @@ impl<C: ClientWaiters> Node<C> {
         // Pass rejected changes to Raft too: it tracks pending changes and must see each one
         // complete.
         if let Some(change) = applied.conf_change.take() {
+            if let Some(HistoryChange::Begin(_)) = HistoryChange::read(&change) {
+                // A new member that replayed the earlier entries would pass through the old
+                // history, and be rejected. It gets a snapshot instead.
+                self.retention.clear();
+            }
             self.apply_conf_change(&change, turn);
             // Admitting a deferred learner can evict other members, and Raft must drop them too.
             for id in before.into_iter().flat_map(|conf| [conf.voters, conf.learners].concat()) {

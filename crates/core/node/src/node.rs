@@ -14,6 +14,7 @@
 //!   build the response itself.
 
 use bytes::Bytes;
+use quoin_api::history::{HistoryClaim, HistoryId};
 use quoin_datadir::budget::Demand;
 use quoin_raft::{
     Body, EntryKind, Index, Message, NodeId, Proposal, Raft, Role, SnapshotMeta, StepError, Term,
@@ -398,6 +399,26 @@ impl<C: ClientWaiters> Node<C> {
             && self.raft.term_at(commit) == Some(self.raft.term())
             // A member that was just removed may have applied entries after its removal.
             && self.applied() == commit
+    }
+
+    /// Returns the history that the transport must check before it sends a turn's messages.
+    #[must_use]
+    pub fn history_claim(&self) -> HistoryClaim {
+        // An empty log is the start of every history.
+        if self.raft.last_entry().index == Index::ZERO {
+            return HistoryId::UNKNOWN.into();
+        }
+        let applied = self.store.history_id();
+        if !self.store.awaits_history_name() || self.raft.role() != Role::Leader {
+            return applied.into();
+        }
+
+        // A leader has every committed entry. So a peer that already has a name shares this history
+        // only if the first request in this log gives that name.
+        let entries = self.raft.entries_from(self.applied().next(), u64::MAX);
+        let requests = entries.into_iter().filter(|entry| entry.kind == EntryKind::Normal);
+        let first = requests.map(|entry| entry.data).find(|data| !data.is_empty());
+        HistoryClaim { applied, current: self.store.history_id_after(&first.unwrap_or_default()) }
     }
 
     /// Returns the store's unflushed bytes and the thresholds that apply to them.

@@ -79,7 +79,7 @@ pub fn recover_with<C: ClientWaiters>(
         forced_from,
         torn,
         mut rebuild,
-    } = quoin_datadir::open(fs, dir, wal_options, bootstrap, others)?;
+    } = quoin_datadir::open(fs, dir, wal_options, bootstrap, others, options.seed)?;
 
     // The IDs in the WAL override the flags, because the member voted under those IDs.
     let metadata = replay.metadata;

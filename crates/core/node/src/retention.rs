@@ -58,7 +58,7 @@ impl Retention {
         self.bytes += bytes;
     }
 
-    /// Resets all tracking after a snapshot replaces the log.
+    /// Resets all tracking after a snapshot replaces the log, or when a new history starts.
     pub(crate) fn clear(&mut self) {
         self.sizes.clear();
         self.bytes = 0;

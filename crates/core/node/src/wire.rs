@@ -246,7 +246,7 @@ pub fn announced(snapshot: &RaftSnapshot) -> AnnouncedSnapshot {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     let (voters, learners) = (ids(&conf.voters), ids(&conf.learners));
     let conf = quoin_store::StoredConfState { voters, learners };
-    AnnouncedSnapshot { index: index.0, term: term.0, conf, v2_store: data.clone() }
+    AnnouncedSnapshot { index: index.0, term: term.0, conf, v2_store: data.clone(), local_v2: None }
 }
 
 fn encode_snapshot(snapshot: RaftSnapshot) -> raftpb::Snapshot {

@@ -16,6 +16,7 @@ use quoin_api::raftpb::ConfChange;
 use crate::auth::{Auth, AuthOperation, PermissionChecker, RequestUser};
 use crate::check::is_txn_readonly;
 use crate::cluster::ClusterMetadata;
+use crate::history_id::HistoryChange;
 use crate::kv::{KvError, PendingOp, RecordSource, WriteTxn, run_txn};
 use crate::lease::LeaseChange;
 use crate::membership::{ClusterVersion, Downgrade, MembershipChange};
@@ -54,7 +55,11 @@ impl Store {
             EntryData::Normal(entry) if entry.is_empty() => {
                 Applied::new(0, Ok(PendingReply::default()))
             }
-            EntryData::Normal(entry) => self.apply_normal(index, entry, is_awaited)?,
+            EntryData::Normal(entry) => {
+                let applied = self.apply_normal(index, entry, is_awaited)?;
+                self.history_id = self.history_id_after(entry);
+                applied
+            }
             EntryData::ConfChange(entry) => self.apply_conf_change(index, entry, is_awaited)?,
         };
         // Advance even if the request was rejected. Otherwise a restart would apply it again, to a
@@ -427,6 +432,9 @@ impl Store {
             .map_err(|error| Fatal::Undecodable { index, reason: error.to_string() })?;
         let outcome = self.cluster.apply_conf_change(&change);
         let refused = outcome.map_err(|reason| Fatal::ConfChange { index, reason })?;
+        if let Some(history) = HistoryChange::read(&change) {
+            self.history_id = history.apply(self.history_id);
+        }
         let needs_response = is_awaited(change.id);
         let output = ApplyOutput::Members(Arc::clone(self.cluster.membership()));
         let result = refused.map(|()| PendingReply::of(output, needs_response));

@@ -24,7 +24,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 8 | `QUOINCKP` |
-//! | 4 | format version: 7 for a whole state, 10 for an index |
+//! | 4 | format version: 13 for a whole state, 14 for an index |
 //! | 8 + 8 | index and term of the last applied entry |
 //! | list, list | voter IDs and learner IDs, 8 bytes each |
 //! | 8 + 8 | current revision, compact revision (-1 if never compacted) |
@@ -33,19 +33,23 @@
 //! | 1 [+ 24] | 1 and the cluster version (3 x 8), or 0 |
 //! | 1 [+ text] | 1 and the downgrade target version, or 0 |
 //! | list | deferred learners, encoded like members |
-//! | text, list | versions 11 and 12 only: the witness's URL, and the name of its record (8) if any
-//! | | list | alarms: type 4, member ID 8 | | 1 + 8 | 1 if authentication is enabled, else 0; auth
-//! revision | | list, list | users and roles, encoded as in etcd's database | | n x 25, 1 | leases:
-//! tag 1, ID 8, TTL 8, remaining TTL 8; terminated by 0 | | 8 | index of the v2 store | | 15 x 8 |
-//! v2 store counters, in the order of `V2Stats` | | list | v2 events, oldest first: action 1,
-//! refresh 1, node, 1 and the previous node or 0 | | n x .., 1 | v2 nodes, each directory before
-//! its children: tag 1, node; terminated by 0 |
+//! | list, list | the history's origin and name: 8 bytes each, if known |
+//! | 1 [+ text, list] | 1, the witness's URL and the name of its record (8) if any; or 0 |
+//! | list | alarms: type 4, member ID 8 |
+//! | 1 + 8 | 1 if authentication is enabled, else 0; auth revision |
+//! | list, list | users and roles, encoded as in etcd's database |
+//! | n x 25, 1 | leases: tag 1, ID 8, TTL 8, remaining TTL 8; terminated by 0 |
+//! | 8 | index of the v2 store |
+//! | 15 x 8 | v2 store counters, in the order of `V2Stats` |
+//! | list | v2 events, oldest first: action 1, refresh 1, node, 1 and the previous node or 0 |
+//! | n x .., 1 | v2 nodes, each directory before its children: tag 1, node; terminated by 0 |
 //!
 //! A v2 node consists of: its path; a directory flag (in events only); 1 and its value, or 0; 1 and
 //! its expiration (8, nanoseconds since the epoch), or 0; modified index 8; created index 8.
 //!
 //! Versions 1 and 2 have no v2 store, so its member entries are derived from the membership.
 //! Versions 1 to 4 have no users and roles, and versions 1 to 6 have no deferred learners.
+//! Versions 1 to 12 have no history and no flag for the witness, which 11 and 12 always have.
 //!
 //! A list is a 4-byte element count followed by the elements. Text and byte strings have a 4-byte
 //! length prefix. A whole state continues with:

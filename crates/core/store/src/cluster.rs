@@ -196,9 +196,9 @@ impl ClusterMetadata {
         *self = Self::from_parts(membership, v2);
     }
 
-    /// Takes the v2 keys, users and roles of `other`, and keeps the membership.
-    pub(crate) fn take_v2_of(&mut self, other: Self) {
-        self.v2 = other.v2;
+    /// Takes the v2 keys, users and roles of `v2`, and keeps the membership.
+    pub(crate) fn replace_v2(&mut self, v2: V2Store) {
+        self.v2 = v2;
         paths::mirror_members(&mut self.v2, &self.membership);
     }
 

@@ -19,6 +19,7 @@
 //! - `view`, `store`: the reader's and the writer's interface.
 //! - `request`, `apply`, `pending`: decoding an entry, executing it, and its deferred response.
 //! - `state_hash`: the hash by which members compare their states.
+//! - `history_id`: the founding, restore or forced start that a state descends from.
 //! - `tally`: metric counters.
 //! - `watch`: event delivery to watchers.
 //! - `checkpoint`: saves and loads the state.
@@ -42,12 +43,14 @@ mod checkpoint;
 mod cluster;
 mod file_error;
 mod history;
+mod history_id;
 mod index;
 mod key_loader;
 mod kv;
 mod lease;
 mod membership;
 mod pending;
+mod private_keys;
 mod record;
 mod request;
 mod restore;
@@ -77,6 +80,7 @@ pub use checkpoint::{
 };
 pub use cluster::V2Changes;
 pub use file_error::CheckpointError;
+pub use history_id::HistoryChange;
 pub use kv::{RangeRead, ReadBudget, SelectedRange};
 pub use lease::{Lease, LeaseChange, MAX_LEASE_TTL_S};
 pub use membership::{

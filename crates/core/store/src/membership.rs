@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quoin_api::encodings::CLUSTER_SETTING_MEMBER;
 use quoin_api::error::Error;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_api::replica::is_replica_id;
@@ -22,6 +23,7 @@ mod tests;
 mod witness;
 
 pub use change::MemberChange;
+pub(crate) use identity::first_bytes;
 pub use identity::{cluster_id, member_id};
 pub(crate) use json::{read_attributes, read_member};
 pub use learners::DEFAULT_MAX_LEARNERS;
@@ -346,7 +348,8 @@ impl MembershipChange {
             ConfChangeType::ConfChangeRemoveNode => Ok(Self::Remove { id }),
             ConfChangeType::ConfChangeUpdateNode => {
                 let (member, _) = described()?;
-                if let Some(change) = WitnessChange::from_json(&change.context).filter(|_| id == 0)
+                if id == CLUSTER_SETTING_MEMBER
+                    && let Some(change) = WitnessChange::from_json(&change.context)
                 {
                     return Ok(Self::Witness(change));
                 }
@@ -359,7 +362,7 @@ impl MembershipChange {
         match self {
             Self::Add { member, .. } => member.id,
             Self::Promote { id } | Self::Remove { id } | Self::Update { id, .. } => *id,
-            Self::Witness(_) => 0,
+            Self::Witness(_) => CLUSTER_SETTING_MEMBER,
         }
     }
 }

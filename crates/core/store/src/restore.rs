@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quoin_api::error::Error;
+use quoin_api::history::HistoryId;
 
 use crate::cluster::ClusterMetadata;
 use crate::index::KeyChange;
@@ -36,6 +37,7 @@ impl Store {
     /// trust the checkpoint despite later renewals.
     fn restart_log(&mut self, members: usize) {
         self.applied = (members as u64, 1);
+        self.history_id = HistoryId::UNKNOWN;
         let checkpointed = self.leases().filter(|lease| lease.remaining_ttl_s != 0);
         for id in checkpointed.map(|lease| lease.id).collect::<Vec<_>>() {
             self.leases.checkpoint(id, 0);
@@ -63,7 +65,9 @@ impl Store {
         let main = Revision::first_of(revision);
         // etcd loads this row as a put of a key with no create revision, so do the same.
         self.kv.index.upsert(b"", |state| {
-            state.restore(KeyChange { revision: main, tombstone: false }, 0, 0, 0)
+            let old = state.latest.hash_input();
+            state.restore(KeyChange { revision: main, tombstone: false }, 0, 0, 0);
+            self.kv.sums.replace(old, state.latest.hash_input());
         });
         self.kv.history.append(main, false, Bytes::new());
         // Without the compaction, a client that remembers a lost revision could get different

@@ -14,9 +14,10 @@
 //! differ at the same revision are detected by record checksums, not by this hash.
 //!
 //! The hash excludes state that may legitimately differ on a member that got its state from etcd:
-//! the v2 store, remaining lease TTLs and compaction progress.
+//! remaining lease TTLs and compaction progress. The v2 store has a separate hash, because etcd can
+//! drop it while the rest of the state stays equal.
 //!
-//! See `quoin_cluster` for the comparison between members.
+//! See `quoin_node::agreement` for the comparison between members.
 
 use quoin_api::etcdserverpb::AlarmType;
 
@@ -43,6 +44,8 @@ pub struct StatePoint {
     pub index: u64,
     /// The state hash. Members with different hashes at the same index have diverged.
     pub state: u64,
+    /// The hash of the v2 store, or 0 if no client has used it.
+    pub v2: u64,
 }
 
 /// The wrapping sum of the hashes of all live keys.
@@ -72,6 +75,7 @@ pub(crate) struct NonKeyState<'a> {
     pub(crate) alarms: &'a Alarms,
     pub(crate) auth: &'a Auth,
     pub(crate) membership: &'a Membership,
+    pub(crate) v2: u64,
 }
 
 /// Version of the hash that [`point`] computes. Increment it whenever the inputs or the algorithm
@@ -90,7 +94,7 @@ pub(crate) fn point(index: u64, keys: KeySums, rest: &NonKeyState<'_>) -> StateP
     let auth = mix([rest.auth.revision(), rest.auth.is_enabled().into(), 0, 0, 0]);
     let cluster = alarms.wrapping_add(members).wrapping_add(auth);
     let state = mix([keys.live, rest.revision as u64, rest.leases, cluster, index]);
-    StatePoint { index, state }
+    StatePoint { index, state, v2: rest.v2 }
 }
 
 /// Returns the hash of a lease ID.
@@ -100,7 +104,7 @@ pub(crate) fn lease_hash(id: i64) -> u64 {
 
 /// Hashes five words into one. The multiplications are independent, so the CPU can run them in
 /// parallel; this runs for every put.
-fn mix(words: [u64; 5]) -> u64 {
+pub(crate) fn mix(words: [u64; 5]) -> u64 {
     let sum = words.iter().zip(FACTORS).fold(0, |sum: u64, (word, factor)| {
         let product = word.wrapping_add(factor).wrapping_mul(factor);
         sum.wrapping_add(product ^ (product >> 29))
@@ -140,7 +144,7 @@ mod tests {
     /// test store is unchanged, increment [`STATE_HASH_VERSION`].
     #[test]
     fn hash_is_stable_within_a_version() {
-        let StatePoint { index, state } = full_store().view().state_point();
+        let StatePoint { index, state, .. } = full_store().view().state_point();
         assert_eq!((STATE_HASH_VERSION, index, state), (2, 13, 0x01bf_0ab2_a197_96a3));
     }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoin_api::error::Error;
+use quoin_api::history::HistoryId;
 use quoin_api::raftpb::ConfChange;
 
 use crate::alarm::Alarms;
@@ -44,6 +45,7 @@ pub struct Store {
     pub(crate) auth: Arc<Auth>,
     pub(crate) cluster: ClusterMetadata,
     pub(crate) applied: (u64, u64),
+    pub(crate) history_id: HistoryId,
     /// Identity token that distinguishes this store from one that replaces it.
     pub(crate) lineage: Arc<()>,
     /// The size of the checkpoint file that was loaded or installed last.
@@ -171,6 +173,7 @@ impl Store {
             auth: Arc::default(),
             cluster: ClusterMetadata::default(),
             applied: (0, 0),
+            history_id: HistoryId::FOUNDING,
             lineage: Arc::default(),
             compaction: None,
             auth_changes: Vec::new(),
@@ -191,7 +194,8 @@ impl Store {
         cluster: ClusterMetadata,
     ) -> Self {
         let (applied, alarms, auth) = ((index, term), Arc::new(alarms), Arc::new(auth));
-        Self { kv, leases, alarms, auth, cluster, applied, ..Self::new() }
+        let history_id = HistoryId::UNKNOWN;
+        Self { kv, leases, alarms, auth, cluster, applied, history_id, ..Self::new() }
     }
 
     /// Returns the index and term of the last applied entry.
@@ -236,6 +240,7 @@ impl Store {
             membership: Arc::clone(self.cluster.membership()),
             v2: self.cluster.v2().view(),
             applied: self.applied,
+            history_id: self.history_id,
             sums: self.kv.sums,
         }
     }
@@ -289,7 +294,8 @@ impl Store {
     pub(crate) fn note_state_point(&mut self) {
         let (revision, leases) = (self.kv.revision, self.leases.sum());
         let (alarms, auth, membership) = (&self.alarms, &self.auth, self.cluster.membership());
-        let rest = NonKeyState { revision, leases, alarms, auth, membership };
+        let v2 = self.cluster.v2().hash();
+        let rest = NonKeyState { revision, leases, alarms, auth, membership, v2 };
         self.state_point = Some(state_hash::point(self.applied.0, self.kv.sums, &rest));
     }
 

@@ -40,5 +40,5 @@ pub use resume::{ResumePoint, TransferOffer, TransferOrigin};
 pub use send::{TRANSFER_BATCH_BYTES, TransferStream};
 
 /// Version of the stream. It also fixes the checkpoint version of the head, so that a member never
-/// receives a head that it cannot read, unless an older release joins a cluster with a witness.
-const VERSION: u32 = 1;
+/// receives a head that it cannot read.
+const VERSION: u32 = 2;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{AlarmMember, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use quoin_api::history::HistoryId;
 use quoin_api::mvccpb::KeyValue;
 
 use crate::alarm::Alarms;
@@ -49,6 +50,7 @@ pub struct View {
     pub(crate) membership: Arc<Membership>,
     pub(crate) v2: V2View,
     pub(crate) applied: (u64, u64),
+    pub(crate) history_id: HistoryId,
     pub(crate) sums: KeySums,
 }
 
@@ -84,11 +86,16 @@ impl View {
         self.applied
     }
 
+    /// Returns the history that this state belongs to. An empty log is the start of every history.
+    pub fn history_id(&self) -> HistoryId {
+        if self.applied.0 == 0 { HistoryId::UNKNOWN } else { self.history_id }
+    }
+
     /// Returns the state hash, which is equal on all members at the same applied index.
     pub fn state_point(&self) -> StatePoint {
         let Self { revision, alarms, auth, membership, .. } = self;
         let (revision, leases) = (*revision, self.leases.sum());
-        let rest = NonKeyState { revision, leases, alarms, auth, membership };
+        let rest = NonKeyState { revision, leases, alarms, auth, membership, v2: self.v2.hash() };
         state_hash::point(self.applied.0, self.sums, &rest)
     }
 

@@ -1,15 +1,13 @@
 //! Encodes and decodes WAL records and their non-entry payloads. The crate docs describe the
 //! format.
 
+use quoin_api::encodings::RESTORED_DIGEST_FIELD;
 use quoin_raft::{ConfState, Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 
 use crate::WalMetadata;
 use crate::entry;
 use crate::frame::FrameSize;
 use crate::wire::{self, DecodeError, WireFields};
-
-/// Field number of the restored state's digest in a snapshot record. etcd ignores the field.
-const DIGEST_FIELD: u8 = 15;
 
 /// The offset of the metadata in every segment. The checksum record before it has at most eight
 /// bytes, after its length word.
@@ -172,7 +170,7 @@ impl WalRecordEncoder {
     pub(crate) fn put_restored(&mut self, snapshot: &SnapshotMeta, digest: u32) {
         self.scratch.clear();
         put_snapshot_payload(&mut self.scratch, snapshot);
-        wire::put_field(&mut self.scratch, DIGEST_FIELD, digest.into());
+        wire::put_field(&mut self.scratch, RESTORED_DIGEST_FIELD, digest.into());
         self.put_record(WalRecordKind::Snapshot, Some(&[]));
     }
 

@@ -101,7 +101,8 @@ impl SnapshotReceiver {
         let Body::Snapshot(snapshot) = &message.body else {
             return Err("the snapshot transfer has no snapshot message".to_owned());
         };
-        let announced = wire::announced(snapshot);
+        let local_v2 = Some(member.view().v2().clone());
+        let announced = AnnouncedSnapshot { local_v2, ..wire::announced(snapshot) };
         let (peers, from) = (&member.metrics.peers, message.from.0);
         let started = Instant::now();
         peers.snapshot_started(from, Direction::Received);

@@ -249,7 +249,7 @@ fn respond(cluster: u64, member: u64, points: &[StatePoint]) -> Response<String>
 
 fn write(points: &[StatePoint]) -> String {
     let mut text = String::new();
-    for StatePoint { index, state } in points {
+    for StatePoint { index, state, .. } in points {
         writeln!(text, "{index:x} {state:x}").expect("writing to a String cannot fail");
     }
     text
@@ -264,7 +264,7 @@ fn read(text: &[u8]) -> Option<Vec<StatePoint>> {
     for line in lines {
         let mut numbers = line.split(' ').map(number);
         let mut next = || numbers.next().flatten();
-        let point = StatePoint { index: next()?, state: next()? };
+        let point = StatePoint { index: next()?, state: next()?, v2: 0 };
         // Indexes must be strictly increasing, because lookups use binary search.
         if points.last().is_some_and(|last| last.index >= point.index) {
             return None;
@@ -280,7 +280,7 @@ mod tests {
     use crate::peer_http::tests::serve;
 
     fn points(range: std::ops::Range<u64>, state: u64) -> Vec<StatePoint> {
-        range.map(|index| StatePoint { index, state: state ^ index }).collect()
+        range.map(|index| StatePoint { index, state: state ^ index, v2: 0 }).collect()
     }
 
     fn verdict(lists: &[Vec<StatePoint>]) -> StateComparison {

@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn replayed_entries_are_not_compared() {
         let points = StatePoints::default();
-        let point = |index| StatePoint { index, state: 1 };
+        let point = |index| StatePoint { index, state: 1, v2: 0 };
         (64..=256).step_by(64).for_each(|index| points.push(point(index), 128));
         assert_eq!(points.recent(), [point(192), point(256)]);
     }

@@ -21,7 +21,7 @@ fn import(
     dir: &quoin_datadir::DataDir,
 ) -> Result<Option<Imported>, RecoverError> {
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
-    Ok(quoin_datadir::open(fs, dir, &OPTIONS, &bootstrap, OtherMembers::Kept)?.imported)
+    Ok(quoin_datadir::open(fs, dir, &OPTIONS, &bootstrap, OtherMembers::Kept, 0)?.imported)
 }
 
 fn add_snapshot_record(fs: &Arc<dyn FileSystem>, index: u64) {

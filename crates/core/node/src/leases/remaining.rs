@@ -13,19 +13,18 @@
 //! A new leader trusts only the checkpoints of the term directly before its own in the log. Any
 //! leader in between may have renewed the lease without clearing the checkpoint.
 
+use quoin_api::encodings::LEASE_SECONDS_BITS;
 use quoin_raft::Term;
 
-/// Wide enough for the maximum TTL of 9,000,000,000 s.
-const SECONDS_BITS: u32 = 34;
-const SECONDS_MASK: i64 = (1 << SECONDS_BITS) - 1;
-const TERM_MASK: u64 = (1 << (63 - SECONDS_BITS)) - 1;
+const SECONDS_MASK: i64 = (1 << LEASE_SECONDS_BITS) - 1;
+const TERM_MASK: u64 = (1 << (63 - LEASE_SECONDS_BITS)) - 1;
 
 /// Encodes `left_s` as a checkpoint value for the leader of `term`. Zero seconds clears the
 /// checkpoint.
 pub(super) fn encode(left_s: i64, term: Term) -> i64 {
     match left_s {
         ..=0 => 0,
-        _ => -(tag(term) << SECONDS_BITS | left_s.min(SECONDS_MASK)),
+        _ => -(tag(term) << LEASE_SECONDS_BITS | left_s.min(SECONDS_MASK)),
     }
 }
 
@@ -41,7 +40,7 @@ pub(super) fn seconds(value: i64) -> i64 {
 pub(super) fn inherited(value: i64, previous: Term) -> i64 {
     match value {
         1.. => i64::MAX,
-        _ if value.wrapping_neg() >> SECONDS_BITS == tag(previous) => seconds(value),
+        _ if value.wrapping_neg() >> LEASE_SECONDS_BITS == tag(previous) => seconds(value),
         _ => 0,
     }
 }

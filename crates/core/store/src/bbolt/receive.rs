@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quoin_api::history::HistoryId;
 use quoin_vfs::{File, FileSystem};
 
 use super::import::{DbImport, ImportError};
@@ -13,12 +14,14 @@ use crate::checkpoint::{LoadedStore, ReceivedId};
 use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
 use crate::membership::StoredConfState;
+use crate::store::Store;
+use crate::v2::{V2Store, V2View};
 
 /// Name of the temporary file for an incoming snapshot.
 const RECEIVED: &str = "database-received.tmp";
 
 /// Snapshot metadata from the Raft message that precedes the database bytes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct AnnouncedSnapshot {
     /// Index of the last entry in the snapshot.
     pub index: u64,
@@ -28,6 +31,22 @@ pub struct AnnouncedSnapshot {
     pub conf: StoredConfState,
     /// The v2 store as JSON, including the membership. etcd before 3.8 sends it with the snapshot.
     pub v2_store: Bytes,
+    /// The receiver's v2 store, which it keeps if etcd has dropped the snapshot's.
+    pub local_v2: Option<V2View>,
+}
+
+impl AnnouncedSnapshot {
+    /// Gives the receiver's v2 keys to a state that has passed through etcd and has none. They may
+    /// be the last copy. If they are stale, the comparison of the members' states finds that.
+    pub(crate) fn keep_local_v2(&self, store: &mut Store) {
+        if let Some(local) = &self.local_v2
+            && local.has_content()
+            && store.history_id() == HistoryId::UNKNOWN
+            && !store.v2().is_used()
+        {
+            store.cluster.replace_v2(V2Store::from_view(local.clone()));
+        }
+    }
 }
 
 /// An error from receiving a snapshot from another member.
@@ -147,7 +166,7 @@ fn import_and_stage(
     announced: &AnnouncedSnapshot,
 ) -> Result<LoadedStore, ReceiveError> {
     // The temporary file is never synced: after a crash, the leader resends the snapshot.
-    let AnnouncedSnapshot { index, term, conf, v2_store } = announced;
+    let AnnouncedSnapshot { index, term, conf, v2_store, .. } = announced;
     let import = DbImport::read(fs, path)?;
     let (found, of) = (import.index(), import.term());
     // The log resumes after the announced entry. A state at any other index would skip entries or
@@ -161,6 +180,7 @@ fn import_and_stage(
         let cluster = ClusterMetadata::from_v2_json(v2_store).map_err(ReceiveError::Members)?;
         import.into_loaded_with_cluster(*term, cluster)
     };
+    announced.keep_local_v2(&mut loaded.store);
     // This copies the records from the database into new segments.
     let written = loaded.store.checkpoint(conf.clone()).write_received(fs, dir)?;
     // This store still references the temporary file, which is about to be removed.

@@ -59,7 +59,7 @@ impl ClusterReplay {
     /// that starts a new cluster may do this.
     pub fn update_v2_keys(self, store: &mut Store) {
         if self.is_v2_used() && self.cluster.v2().index() > store.v2().index() {
-            store.cluster.take_v2_of(self.cluster);
+            store.cluster.replace_v2(self.cluster.v2().clone());
         }
     }
 

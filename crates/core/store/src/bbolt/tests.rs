@@ -394,7 +394,8 @@ fn received_database_must_match_its_metadata() {
     let mut store = full_store();
     let bytes = bytes_of(&store.checkpoint(conf()));
     let (index, term) = store.applied();
-    let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new() };
+    let announced =
+        AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new(), local_v2: None };
     let (fs, received) = receive(&bytes, &announced).unwrap();
     let dir = Path::new("store");
     assert!(Checkpoint::load_newest(&fs, dir).unwrap().is_none(), "not a checkpoint until adopted");
@@ -430,7 +431,8 @@ fn stale_term_and_conf_rows_from_etcd_3_4_are_ignored() {
     let bytes = encode(&rows);
     let import = DbImport::read(&file(&bytes), path()).unwrap();
     assert_eq!((import.term(), import.conf()), (None, None));
-    let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new() };
+    let announced =
+        AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new(), local_v2: None };
     let (_, loaded) = receive(&bytes, &announced).unwrap();
     assert_eq!((loaded.index, loaded.term), (index, term));
     check_same(&loaded.store.view(), &store.view());
@@ -445,7 +447,7 @@ fn members_from_an_old_leader_come_from_the_message() {
     let bytes = encode(&rows);
     let (index, term) = full_store().applied();
     let v2_store = Bytes::from(V2_STORE);
-    let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store };
+    let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store, local_v2: None };
     let (_, loaded) = receive(&bytes, &announced).unwrap();
     let members = loaded.store.membership().conf();
     assert_eq!((members.voters, members.learners), (vec![0x6591_da63_e38e_4ef6], vec![10]));
@@ -473,7 +475,7 @@ fn unpublished_members_keep_their_names() {
     let checkpoint = store.checkpoint(conf.clone());
     let v2_store = checkpoint.snap_file().v2_store;
     assert!(!v2_store.is_empty());
-    let announced = AnnouncedSnapshot { index: 2, term: 1, conf, v2_store };
+    let announced = AnnouncedSnapshot { index: 2, term: 1, conf, v2_store, local_v2: None };
     let (_, loaded) = receive(&bytes_of(&checkpoint), &announced).unwrap();
     assert_eq!(loaded.store.membership(), store.membership());
 }

@@ -4,11 +4,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb::AlarmMember;
+use quoin_api::history::HistoryId;
 use quoin_vfs::FileSystem;
 
 use super::blocks::BlockReader;
 use super::format::{
-    AUTH_SINCE, DEFERRED_SINCE, DELETE, END, INDEX_VERSION, LEASE, MAGIC, PUT, V2_SINCE,
+    AUTH_SINCE, DEFERRED_SINCE, DELETE, END, HISTORY_SINCE, LEASE, MAGIC, PUT, V2_SINCE,
     WITNESS_SINCE,
 };
 use super::{auth, decode_index, v2};
@@ -126,7 +127,7 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     }
     let version = content.u32()?;
     // Accept older versions, so that an upgraded member can start from its existing files.
-    if !matches!(version, 1..=8 | INDEX_VERSION | 11 | 12) {
+    if !matches!(version, 1..=8 | 10..=14) {
         return Err(CheckpointError::Version { path: content.path().to_owned(), version });
     }
     let (index, term) = (content.u64()?, content.u64()?);
@@ -145,7 +146,14 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     if version >= DEFERRED_SINCE {
         membership.deferred = content.list(member)?;
     }
-    if version >= WITNESS_SINCE {
+    let mut history_id = HistoryId::UNKNOWN;
+    let mut has_witness = version >= WITNESS_SINCE;
+    if version >= HISTORY_SINCE {
+        history_id.origin = content.list(BlockReader::u64)?.pop();
+        history_id.name = content.list(BlockReader::u64)?.pop();
+        has_witness = content.bool()?;
+    }
+    if has_witness {
         let (url, record) = (content.text()?, content.list(BlockReader::u64)?.pop());
         membership.witness = Some(Witness { url, record });
     }
@@ -166,7 +174,8 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
         ClusterMetadata::from_membership(membership)
     };
     let kv = Kv::restored(LoadedIndex::default(), History::default(), revision, compacted);
-    let store = Store::restored(index, term, kv, leases, alarms, auth, cluster);
+    let mut store = Store::restored(index, term, kv, leases, alarms, auth, cluster);
+    store.history_id = history_id;
     Ok((LoadedStore { store, index, term, conf }, version))
 }
 

@@ -5,8 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::auth;
 use super::blocks::{block, trailer_block};
 use super::format::{
-    BLOCK_BYTES, DELETE, END, LEASE, MAGIC, PUT, WHOLE_STATE_VERSION, WITNESS_SINCE, put_bytes,
-    put_list,
+    BLOCK_BYTES, CheckpointForm, DELETE, END, HISTORY_SINCE, LEASE, MAGIC, PUT, put_bytes, put_list,
 };
 use super::state::Checkpoint;
 use super::v2::V2Encoder;
@@ -39,7 +38,7 @@ enum StreamSection {
 impl CheckpointStream {
     pub(super) fn new(checkpoint: Checkpoint) -> Self {
         let mut content = BytesMut::new();
-        put_head(&mut content, &checkpoint, WHOLE_STATE_VERSION);
+        put_head(&mut content, &checkpoint, CheckpointForm::WholeState);
         let next = StreamSection::Leases(i64::MIN);
         Self { checkpoint, content, next, offset: 0, has_records: true }
     }
@@ -133,11 +132,11 @@ impl Iterator for CheckpointStream {
 }
 
 /// Encodes all checkpoint fields that precede the leases.
-pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, version: u32) {
+pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, form: CheckpointForm) {
     let view = &checkpoint.view;
     out.put_slice(MAGIC);
-    let witness = view.membership.witness();
-    out.put_u32_le(if witness.is_some() { WITNESS_SINCE + 1 - version % 2 } else { version });
+    let version = form.version(view);
+    out.put_u32_le(version);
     out.put_u64_le(view.applied.0);
     out.put_u64_le(view.applied.1);
     put_list(out, &checkpoint.conf.voters, |out, id| out.put_u64_le(*id));
@@ -159,6 +158,13 @@ pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, version: u32
         put_bytes(out, target.as_bytes());
     }
     put_list(out, &view.membership.deferred, put_member);
+    let witness = view.membership.witness();
+    if version >= HISTORY_SINCE {
+        for part in [view.history_id.origin, view.history_id.name] {
+            put_list(out, part.as_slice(), |out, number| out.put_u64_le(*number));
+        }
+        out.put_u8(u8::from(witness.is_some()));
+    }
     if let Some(witness) = witness {
         put_bytes(out, witness.url.as_bytes());
         put_list(out, witness.record.as_slice(), |out, name| out.put_u64_le(*name));

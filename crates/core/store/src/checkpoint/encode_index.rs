@@ -9,7 +9,7 @@ use quoin_vfs::{File, FileSystem};
 use super::blocks::{block, trailer_block};
 use super::encode::{put_head, put_leases};
 use super::format::{
-    BLOCK_BYTES, END, INDEX_VERSION, KEY_FILE_MAGIC, KEY_FILE_VERSION, key_file_path, put_list,
+    BLOCK_BYTES, CheckpointForm, END, KEY_FILE_MAGIC, KEY_FILE_VERSION, key_file_path, put_list,
 };
 use super::rows::{IndexSource, WrittenChange};
 use super::v2::V2Encoder;
@@ -29,7 +29,7 @@ pub(super) fn write_checkpoint(
 ) -> Result<u64, CheckpointError> {
     let IndexSource { checkpoint, segments, .. } = source;
     let mut blocks = BlockWriter::create(fs, path, pace)?;
-    put_head(&mut blocks.content, checkpoint, INDEX_VERSION);
+    put_head(&mut blocks.content, checkpoint, CheckpointForm::Index);
     // Flush full blocks as they fill, so that only a few are buffered even for a large store.
     let mut lease = Some(i64::MIN);
     while let Some(from) = lease {

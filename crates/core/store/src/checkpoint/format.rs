@@ -3,12 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, BytesMut};
+use quoin_api::history::HistoryId;
+
+use crate::view::View;
 
 pub(super) const MAGIC: &[u8; 8] = b"QUOINCKP";
-/// Current version of the whole-state form. Whole-state versions are odd.
-pub(super) const WHOLE_STATE_VERSION: u32 = 7;
-/// Current version of the index form. Index versions are even.
-pub(super) const INDEX_VERSION: u32 = 10;
 /// The first format version with packed records and key files. There is no version 9.
 pub(super) const KEY_FILES_SINCE: u32 = 10;
 pub(super) const KEY_FILE_MAGIC: &[u8; 8] = b"QUOINKEY";
@@ -19,9 +18,11 @@ pub(super) const V2_SINCE: u32 = 3;
 pub(super) const AUTH_SINCE: u32 = 5;
 /// The first format version that includes deferred learners.
 pub(super) const DEFERRED_SINCE: u32 = 7;
-/// The first format version that includes a witness. A cluster without one writes the earlier
-/// versions, which older releases can read.
+/// The first format version that includes a witness.
 pub(super) const WITNESS_SINCE: u32 = 11;
+/// The first format version that includes the history. A member that knows none writes the earlier
+/// versions, which older releases read.
+pub(super) const HISTORY_SINCE: u32 = 13;
 /// Maximum payload size of a block.
 pub(super) const BLOCK_BYTES: usize = 64 * 1024;
 /// Size of a block header: the payload length and the checksum.
@@ -33,6 +34,29 @@ pub(super) const PUT: u8 = 1;
 pub(super) const DELETE: u8 = 2;
 pub(super) const LEASE: u8 = 1;
 pub(super) const ROW: u8 = 1;
+
+/// Whether a checkpoint contains its records or references them.
+#[derive(Clone, Copy)]
+pub(super) enum CheckpointForm {
+    WholeState,
+    Index,
+}
+
+impl CheckpointForm {
+    /// Returns the oldest format version that can hold `view`. Whole-state versions are odd.
+    pub(super) fn version(self, view: &View) -> u32 {
+        let has_history = view.history_id != HistoryId::UNKNOWN;
+        let has_witness = view.membership.witness().is_some();
+        match self {
+            Self::WholeState if has_history => 13,
+            Self::Index if has_history => 14,
+            Self::WholeState if has_witness => 11,
+            Self::Index if has_witness => 12,
+            Self::WholeState => 7,
+            Self::Index => 10,
+        }
+    }
+}
 
 pub(super) fn put_list<T>(out: &mut BytesMut, list: &[T], mut put: impl FnMut(&mut BytesMut, &T)) {
     out.put_u32_le(u32::try_from(list.len()).expect("a list length fits in u32"));

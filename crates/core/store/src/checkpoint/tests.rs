@@ -324,11 +324,15 @@ fn golden_bytes_of_a_whole_state() {
     apply(&mut store, &InternalRaftRequest { lease_grant, ..Default::default() });
     put(&mut store, "k", b"v", 5);
     let conf = StoredConfState { voters: vec![1], learners: vec![] };
-    let bytes = streamed(&store.checkpoint(conf));
-    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let text = |store: &mut Store| -> String {
+        let bytes = streamed(&store.checkpoint(conf.clone()));
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    };
+    // The origin, the name, and no witness.
+    let history = "01000000000000000000000001000000bc916e8abe2db79800";
     let content = [
         "51554f494e434b50", // QUOINCKP
-        "07000000",         // version
+        "0d000000",         // version
         "0200000000000000", // index
         "0200000000000000", // term
         "01000000",         // voters
@@ -341,7 +345,8 @@ fn golden_bytes_of_a_whole_state() {
         "00",               // cluster version
         "00",               // downgrade
         "00000000",         // deferred learners
-        "00000000",         // alarms
+        history,
+        "00000000", // alarms
         NO_USERS,
         "01", // a lease
         "0500000000000000",
@@ -357,8 +362,14 @@ fn golden_bytes_of_a_whole_state() {
         "00",
     ]
     .concat();
+    let expected = format!("81010000e3153107{content}000000002fca553c9901000000000000");
+    assert_eq!(text(&mut store), expected);
+
+    // A state without a history is still written as version 7.
+    let content = content.replacen("0d000000", "07000000", 1).replacen(history, "", 1);
     let expected = format!("68010000fcbb5b9a{content}000000007a060e1b8001000000000000");
-    assert_eq!(text, expected);
+    assert_eq!(text(&mut load_content(&content).store), expected);
+
     // Version 5 lacks the deferred learners, and version 3 also the users.
     let never_compacted = "ffffffffffffffff";
     let fifth = content.replacen("07000000", "05000000", 1);
@@ -426,11 +437,11 @@ fn swapped_blocks_are_detected() {
 fn newer_format_version_is_rejected() {
     let fs = new_fs();
     let mut content = b"QUOINCKP".to_vec();
-    content.extend([13, 0, 0, 0]);
+    content.extend([15, 0, 0, 0]);
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&[0; 8]), &content);
     let block = [&[12, 0, 0, 0], &checksum.to_le_bytes()[..], &content].concat();
     replace(&fs, &CheckpointId { index: 1 }.path(Path::new(DIR)), &block);
-    assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 13, .. })));
+    assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 15, .. })));
 }
 
 /// A snapshot from the leader can be written while a checkpoint job runs. Without the directory

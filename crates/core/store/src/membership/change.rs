@@ -4,11 +4,13 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use quoin_api::encodings::CLUSTER_SETTING_MEMBER;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 
 use super::{Member, WitnessChange};
+use crate::history_id::HistoryChange;
 
-/// A change to one member of the cluster, or to its witness.
+/// A change to one member of the cluster, or to its witness or history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     /// Adds a member that has not started yet.
@@ -29,6 +31,8 @@ pub enum MemberChange {
     Promote(u64),
     /// Changes the witness.
     Witness(WitnessChange),
+    /// Names the history.
+    History(HistoryChange),
 }
 
 impl MemberChange {
@@ -41,7 +45,8 @@ impl MemberChange {
             | Self::AddCheckedLearner(_)
             | Self::Remove(_)
             | Self::Update { .. }
-            | Self::Witness(_) => None,
+            | Self::Witness(_)
+            | Self::History(_) => None,
         }
     }
 
@@ -66,7 +71,12 @@ impl MemberChange {
                 let member = Member { peer_urls: peer_urls.clone(), ..named(*id) };
                 (ConfChangeType::ConfChangeUpdateNode, *id, member.to_json(None))
             }
-            Self::Witness(change) => (ConfChangeType::ConfChangeUpdateNode, 0, change.to_json()),
+            Self::Witness(change) => {
+                (ConfChangeType::ConfChangeUpdateNode, CLUSTER_SETTING_MEMBER, change.to_json())
+            }
+            Self::History(change) => {
+                (ConfChangeType::ConfChangeUpdateNode, CLUSTER_SETTING_MEMBER, change.to_json())
+            }
             // etcd encodes a promotion as adding a voter with the learner's ID and `isPromote` set.
             Self::Promote(id) => {
                 (ConfChangeType::ConfChangeAddNode, *id, named(*id).to_json(Some(true)))

@@ -29,7 +29,7 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
     first_bytes(hash)
 }
 
-fn first_bytes(hash: Sha1) -> u64 {
+pub(crate) fn first_bytes(hash: Sha1) -> u64 {
     let digest = hash.finalize();
     let first = digest.first_chunk().expect("a digest has twenty bytes");
     u64::from_be_bytes(*first)

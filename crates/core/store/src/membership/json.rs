@@ -1,9 +1,11 @@
 //! Encodes and decodes members, Raft's configuration and the downgrade state as etcd's JSON. Fields
 //! are in Go's order and omitted when empty, except that empty peer URLs are `null`.
 
+use quoin_api::encodings::LIMIT_CHECKED_KEY;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Downgrade, MalformedConfChange, Member, StoredConfState};
+use crate::private_keys::read_private;
 
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
@@ -23,6 +25,7 @@ struct MemberJsonRow {
     client_urls: Vec<String>,
     #[serde(rename = "isPromote", skip_serializing_if = "Option::is_none")]
     is_promote: Option<bool>,
+    /// Serde takes only a literal for [`LIMIT_CHECKED_KEY`].
     #[serde(rename = "limitChecked", skip_serializing_if = "is_false")]
     limit_checked: bool,
 }
@@ -114,7 +117,7 @@ pub(crate) fn read_member(json: &[u8]) -> Result<(Member, bool), MalformedConfCh
 
 /// Returns true if the proposer marked a new learner as within its limit.
 pub(super) fn is_limit_checked(json: &[u8]) -> bool {
-    serde_json::from_slice::<MemberJsonRow>(json).is_ok_and(|row| row.limit_checked)
+    read_private(json, LIMIT_CHECKED_KEY) == Some(true)
 }
 
 /// Encodes a member as JSON.

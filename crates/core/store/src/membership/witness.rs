@@ -7,7 +7,10 @@
 //! - Members that have applied the same entries never have different records, even if one of them
 //!   lost the setting in a snapshot from etcd: each entry either sets its record or drops any.
 
+use quoin_api::encodings::WITNESS_KEY;
 use serde::{Deserialize, Serialize};
+
+use crate::private_keys::{read_private, write_private};
 
 /// The witness that decides between two halves of the voters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,20 +32,14 @@ pub struct WitnessChange {
     pub if_url: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Context {
-    witness: WitnessChange,
-}
-
 impl WitnessChange {
     /// Encodes the change as the context of an update of member 0.
     pub fn to_json(&self) -> String {
-        let context = Context { witness: self.clone() };
-        serde_json::to_string(&context).expect("the change has only strings and numbers")
+        write_private(WITNESS_KEY, self)
     }
 
     pub(super) fn from_json(json: &[u8]) -> Option<Self> {
-        serde_json::from_slice::<Context>(json).ok().map(|context| context.witness)
+        read_private(json, WITNESS_KEY)
     }
 }
 

@@ -187,6 +187,7 @@ impl TransferReceiver {
         if self.attempt.hash.is_some_and(|hash| hash != store.view().state_point().state) {
             return Err(ReceiveError::Stream("the state hash differs from the sender's"));
         }
+        announced.keep_local_v2(&mut store);
         let checkpoint = store.checkpoint(announced.conf.clone());
         let lock =
             || fs.lock(dir).map_err(|source| CheckpointError::Io { path: dir.clone(), source });

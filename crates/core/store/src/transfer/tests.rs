@@ -102,7 +102,7 @@ fn whole(store: &mut Store) -> Vec<u8> {
 
 fn announce(store: &Store) -> AnnouncedSnapshot {
     let (index, term) = store.applied();
-    AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new() }
+    AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new(), local_v2: None }
 }
 
 fn interrupt(receiver: &mut TransferReceiver, fs: &MemFs, bytes: &[u8]) {
@@ -146,8 +146,8 @@ fn received_state_equals_the_source() {
 #[test]
 fn version_fixes_the_format_of_the_head() {
     let block = Store::new().checkpoint(conf()).stream().next().unwrap().unwrap();
-    assert_eq!((VERSION, &block[16..20]), (1, &7_u32.to_le_bytes()[..]));
-    assert_eq!(TransferOffer::decode(&2_u32.to_le_bytes()), None);
+    assert_eq!((VERSION, &block[16..20]), (2, &13_u32.to_le_bytes()[..]));
+    assert_eq!(TransferOffer::decode(&3_u32.to_le_bytes()), None);
     assert_eq!(TransferOffer::decode(b"<html>"), None);
 }
 

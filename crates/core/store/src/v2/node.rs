@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::{V2Node, V2View};
+use crate::state_hash::mix;
 use crate::tree::TreeValue;
 
 /// A stored v2 node, without its path. The default is a directory created at index 0.
@@ -40,6 +41,17 @@ impl V2TreeNode {
             }
             _ => 0,
         }
+    }
+
+    /// Returns the hash of this node at `key`, which is 0 unless it is under `/1` or `/2`.
+    pub(super) fn hash(&self, key: &[u8]) -> u64 {
+        if self.size(key) == 0 {
+            return 0;
+        }
+        let key = crc32c::crc32c(key).into();
+        let value = self.value.as_ref().map_or(u64::MAX, |value| crc32c::crc32c(value).into());
+        let expiration = self.expiration_ns.unwrap_or(0) as u64;
+        mix([key, value, self.created_index, self.modified_index, expiration])
     }
 
     pub(super) fn is_directory(&self) -> bool {

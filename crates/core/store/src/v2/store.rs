@@ -51,6 +51,11 @@ impl V2Store {
         Self::with_nodes(nodes, 0, V2Stats::default(), V2History::default())
     }
 
+    /// Builds a store with the content of `view`.
+    pub(crate) fn from_view(view: V2View) -> Self {
+        Self::with_nodes(view.nodes, view.index, view.stats, Arc::unwrap_or_clone(view.history))
+    }
+
     /// Builds a store from nodes that the caller has validated.
     pub(super) fn with_nodes(
         nodes: Tree<V2TreeNode>,
@@ -66,7 +71,9 @@ impl V2Store {
             }
         }
         let size = nodes.iter().map(|slot| slot.value().size(&slot.key())).sum();
-        let state = V2View { nodes, size, index, stats, history: Arc::new(history) };
+        let sum =
+            nodes.iter().map(|slot| slot.value().hash(&slot.key())).fold(0, u64::wrapping_add);
+        let state = V2View { nodes, size, sum, index, stats, history: Arc::new(history) };
         Self { state, expirations, notices: Vec::new() }
     }
 
@@ -100,6 +107,11 @@ impl V2Store {
         self.state.clone()
     }
 
+    /// See [`V2View::hash`].
+    pub(crate) fn hash(&self) -> u64 {
+        self.state.hash()
+    }
+
     pub(super) fn history(&self) -> Arc<V2History> {
         Arc::clone(&self.state.history)
     }
@@ -108,10 +120,12 @@ impl V2Store {
     pub(super) fn put(&mut self, key: &[u8], node: V2TreeNode) {
         let new_ns = node.expiration_ns;
         self.state.size += node.size(key);
+        self.state.sum = self.state.sum.wrapping_add(node.hash(key));
         let count = self.state.nodes.count().total;
         let old = self.state.nodes.upsert(key, |slot| std::mem::replace(slot, node));
         if self.state.nodes.count().total == count {
             self.state.size -= old.size(key);
+            self.state.sum = self.state.sum.wrapping_sub(old.hash(key));
         }
         // Most changes keep the expiration time, so the queue needs no update.
         if old.expiration_ns == new_ns {
@@ -142,6 +156,7 @@ impl V2Store {
         for key in &keys {
             if let Some(node) = self.state.nodes.remove(key) {
                 self.state.size -= node.size(key);
+                self.state.sum = self.state.sum.wrapping_sub(node.hash(key));
                 self.remove_expiration(key, node.expiration_ns);
             }
         }

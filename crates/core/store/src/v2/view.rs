@@ -8,6 +8,7 @@ use super::history::V2History;
 use super::node::V2TreeNode;
 use super::rejection::{RejectionCause, V2ApplyError};
 use super::{V2Error, V2ErrorCode, V2Event, V2Listing, V2Row, V2Stats, path};
+use crate::state_hash::mix;
 use crate::tree::Tree;
 
 /// An immutable view of the v2 store: its tree, index, statistics and history. Cheap to clone, and
@@ -18,6 +19,8 @@ pub struct V2View {
     pub(super) nodes: Tree<V2TreeNode>,
     /// The sum of [`V2TreeNode::size`] over `nodes`.
     pub(super) size: usize,
+    /// The wrapping sum of [`V2TreeNode::hash`] over `nodes`.
+    pub(super) sum: u64,
     pub(super) index: u64,
     pub(super) stats: V2Stats,
     pub(super) history: Arc<V2History>,
@@ -71,6 +74,15 @@ impl V2View {
             self.nodes.range(&from, Some(&end)).next().is_some()
         };
         self.history.has_client_events() || has_nodes(b"/1") || has_nodes(b"/2")
+    }
+
+    /// Returns a hash of the keys, users, roles and index, or 0 if the store is unused. The index
+    /// of an unused store may differ between members, because the first write resets it.
+    pub(crate) fn hash(&self) -> u64 {
+        if self.size == 0 && !self.history.has_client_events() {
+            return 0;
+        }
+        mix([self.sum, self.index, 0, 0, 0]).max(1)
     }
 
     /// Returns the counters of applied requests. They exclude local reads, which bypass the log.

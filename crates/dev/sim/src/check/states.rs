@@ -80,7 +80,7 @@ impl StateChecker {
 
     /// Checks a member's state hash against the hash first seen at the same index.
     pub(crate) fn hashed_at(&self, member: NodeId, point: StatePoint) -> CheckResult {
-        let StatePoint { index, state } = point;
+        let StatePoint { index, state, .. } = point;
         let known = self.by_index.get(&index).map_or(state, |summary| summary.hash);
         ensure(known == state, || {
             format!("{member} has a different state hash after entry {index}")

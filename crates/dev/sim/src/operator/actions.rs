@@ -263,7 +263,7 @@ impl OperatorRun {
 }
 
 /// Builds the data directory of a member restored from `snapshot`.
-fn write_restored(
+pub(crate) fn write_restored(
     snapshot: &[u8],
     metadata: WalMetadata,
     members: &[Member],

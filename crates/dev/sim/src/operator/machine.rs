@@ -92,7 +92,7 @@ impl Promises {
 }
 
 /// Draws random node and WAL options. Called for every start of every member.
-pub(super) fn draw_options(
+pub(crate) fn draw_options(
     id: NodeId,
     now_ms: u64,
     rng: &mut Rng,
@@ -126,7 +126,7 @@ pub(super) fn learner(id: u64) -> Member {
 }
 
 /// Returns the configuration of the member with this ID.
-pub(super) fn member(id: u64) -> Member {
+pub(crate) fn member(id: u64) -> Member {
     let peer_urls = vec![format!("http://10.0.0.{id}:2380")];
     Member { id, peer_urls, name: format!("member-{id}"), ..Member::default() }
 }

@@ -78,7 +78,7 @@ impl Simulation {
         let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
         let options = self.wal_options(member);
         let bootstrap = self.bootstrap(member);
-        quoin_datadir::open(&fs, &data_dir(), &options, &bootstrap, OtherMembers::Kept).map(drop)
+        quoin_datadir::open(&fs, &data_dir(), &options, &bootstrap, OtherMembers::Kept, 0).map(drop)
     }
 }
 

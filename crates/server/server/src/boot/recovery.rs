@@ -1,5 +1,6 @@
 //! Bootstraps a new member or recovers an existing one from its data directory.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 use std::time::Duration;
 
@@ -118,7 +119,7 @@ fn node_options(config: &Config, id: NodeId) -> NodeOptions {
         segment_bytes: WriteOptions::default().segment_bytes,
         catchup_entries: config.snapshot_catchup_entries,
         pre_vote: config.pre_vote,
-        seed: now_ms(),
+        seed: RandomState::new().hash_one(id.0),
         start_ms: now_ms(),
     }
 }

@@ -12,6 +12,7 @@ mod preview;
 #[cfg(test)]
 mod tests;
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
@@ -200,7 +201,7 @@ fn idle_options(metadata: WalMetadata) -> NodeOptions {
         segment_bytes: 32 << 20,
         catchup_entries: 0,
         pre_vote: true,
-        seed: 0,
+        seed: RandomState::new().hash_one(metadata.node.0),
         start_ms: 0,
     }
 }

@@ -52,7 +52,7 @@ fn check_interruptions(disk: &MemFs, others: OtherMembers, expected: &View) {
     for operations in 0..OPERATIONS_MAX {
         let fs = disk.crash(CrashMode::KeepAll);
         fs.stop_after(operations);
-        drop(quoin_datadir::open(&shared(&fs), &dir(), &OPTIONS, &bootstrap, others));
+        drop(quoin_datadir::open(&shared(&fs), &dir(), &OPTIONS, &bootstrap, others, 0));
 
         let random = CrashMode::Subset { seed: operations };
         for mode in [CrashMode::KeepSynced, CrashMode::KeepAll, random] {

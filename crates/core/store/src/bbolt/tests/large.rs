@@ -225,7 +225,8 @@ fn member() -> (MemFs, Store, Vec<u8>, AnnouncedSnapshot, Store) {
     let mut new = large_store(12);
     let bytes = bytes_of(&new.checkpoint(conf()));
     let (index, term) = new.applied();
-    let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new() };
+    let announced =
+        AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new(), local_v2: None };
     (fs, old, bytes, announced, new)
 }
 

@@ -1,5 +1,7 @@
 //! Pins the on-disk formats: any change to these bytes requires a new format version.
 
+use quoin_api::history::HistoryId;
+
 use super::logged::{LoggedStore, noise};
 use super::*;
 use crate::history::segment;
@@ -27,6 +29,7 @@ fn framed(content: &str) -> Vec<u8> {
 
 fn two_keys() -> Store {
     let mut store = Store::new();
+    store.history_id = HistoryId::UNKNOWN;
     let lease_grant = Some(LeaseGrantRequest { id: 5, ttl: 60 });
     apply(&mut store, &InternalRaftRequest { lease_grant, ..Default::default() });
     put(&mut store, "k", b"v", 5);
@@ -292,4 +295,20 @@ fn witness_is_stored_in_version_12() {
         super::super::decode::load(&fs, &Path::new(DIR).join("checkpoint-0000000000000004"))
             .unwrap();
     assert_eq!(loaded.store.membership().witness(), to.as_ref());
+}
+
+#[test]
+fn history_is_stored_in_version_14() {
+    let mut store = two_keys();
+    store.history_id = HistoryId { origin: None, name: Some(7) };
+    let fs = new_fs();
+    let conf = StoredConfState { voters: vec![1], learners: vec![] };
+    let id = store.checkpoint(conf).write(&fs, Path::new(DIR)).unwrap().id;
+
+    let alarms = ["00000000", NO_USERS, "0105"].concat();
+    let history = ["00000000", "010000000700000000000000", "00", &alarms].concat();
+    let expected = head("0e000000").replacen(&alarms, &history, 1);
+    assert!(content(&fs, "checkpoint-0000000000000003").starts_with(&expected));
+    let loaded = Checkpoint::load(&fs, Path::new(DIR), id).unwrap();
+    assert_eq!(loaded.store.history_id(), store.history_id());
 }

@@ -1,0 +1,54 @@
+//! The markers with which an operator permits a founding, and chooses between histories.
+//!
+//! Both are files, because a blank node serves no clients, and a member without a quorum cannot
+//! authorize a request.
+
+use std::io;
+
+use quoin_api::history::HistoryId;
+use quoin_vfs::FileSystem;
+
+use crate::files::{checked, create_durably, read_text, with_checksum, write_text};
+use crate::{DataDir, Marker};
+
+/// Allows the blank node in `dir` to found a cluster. Its first log uses up the permission.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn permit_founding(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    let path = Marker::Founding.path(dir);
+    path.parent().map_or(Ok(()), |parent| create_durably(fs, parent))?;
+    Marker::Founding.set(fs, dir)
+}
+
+/// Asks the member that runs in `dir` to tell the nodes of `histories` to discard them.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn request_discard(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    histories: &[HistoryId],
+) -> io::Result<()> {
+    let lines: Vec<String> = histories.iter().map(|history| format!("{history}\n")).collect();
+    write_text(fs, &Marker::Chosen.path(dir), &with_checksum(&lines.concat()))
+}
+
+/// Returns the histories of a pending [`request_discard`].
+///
+/// # Errors
+/// Fails if the file is corrupt or unreadable.
+pub fn requested_discard(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Vec<HistoryId>> {
+    let Some(bytes) = read_text(fs, &Marker::Chosen.path(dir))? else { return Ok(Vec::new()) };
+    let text = checked(&bytes).ok_or_else(|| io::Error::other("the checksum is wrong"))?;
+    text.lines().map(|line| line.parse().map_err(io::Error::other)).collect()
+}
+
+/// Makes the next start of a stopped member rename its files to `*.kept-<n>` and join its peers.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn discard_history(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::Discarded.set(fs, dir)?;
+    Marker::Removed.set(fs, dir)
+}
