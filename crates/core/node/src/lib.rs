@@ -14,15 +14,18 @@
 //! - `attempts`: proposing a write again after its leader failed.
 //! - `lessor`: lease expiry.
 //! - `leadership`, `senders`: the current leader, and which peers' messages are accepted.
+//! - [`agreement`]: whether the members have the same history and state, and who is right if not.
 //! - `received_snapshots`: snapshots from the leader.
 //! - `checkpoints`, `housekeeping`: checkpoint scheduling and background work in the store.
 //! - `retention`: log entries kept in memory for followers.
 //! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
+//! - [`founding`]: whether a blank node founds a cluster, joins one or is rebuilt.
 //! - [`recover`]: building a node from a data directory.
 //! - [`request_id`], [`wire`]: request IDs, and the raftpb encoding of messages.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
+pub mod agreement;
 mod apply;
 mod attempts;
 mod backfill;
@@ -31,6 +34,7 @@ mod checkpoints;
 mod consensus;
 pub mod driver;
 mod forwarded;
+pub mod founding;
 mod housekeeping;
 mod leadership;
 mod leases;

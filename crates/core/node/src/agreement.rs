@@ -1,0 +1,251 @@
+//! Decides whether the members of a cluster agree, from the reports that they exchange.
+//!
+//! Members that have applied the same entries of one history have the same state hashes. If they do
+//! not, the verdict depends on what is proved:
+//!
+//! | finding | meaning | remedy |
+//! |---|---|---|
+//! | the histories conflict | two clusters | none; the operator chooses |
+//! | the hashes differ, and the history is shared | corruption | the minority is rebuilt |
+//! | the hashes differ, and the history is unknown | either | an alarm; the operator chooses |
+//! | only v2 differs, and the history is unknown | etcd dropped v2 keys | see [`StateVerdict`] |
+//!
+//! Invariants:
+//! - A member of another history is never compared.
+//! - A history is adopted only if every member that has ever started has the same state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quoin_api::history::HistoryId;
+use quoin_store::{HistoryChange, Membership, StatePoint};
+
+#[cfg(test)]
+mod tests;
+
+/// One node's report about its state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StateReport {
+    /// The member ID.
+    pub member: u64,
+    /// A random number per process, which distinguishes a member from a copy of it.
+    pub process: u64,
+    /// The history of the state.
+    pub history: HistoryId,
+    /// The IDs in the node's membership.
+    pub members: Vec<u64>,
+    /// Recent state hashes.
+    pub points: Vec<StatePoint>,
+}
+
+/// How another node with the same cluster ID relates to this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// The report is this node's own.
+    Itself,
+    /// Each lists the other as a member.
+    Peer,
+    /// One does not list the other. It lags, was removed, or was forced by etcd.
+    Stranger,
+    /// It has another history.
+    OtherHistory,
+    /// It runs on a copy of this member's files.
+    Twin,
+}
+
+/// The result of comparing the members' states at one log index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Agreement {
+    /// The log index, or 0 if no hash was reported.
+    pub index: u64,
+    /// Whether every member that has ever started has a hash at that index.
+    pub is_complete: bool,
+    /// The outcome among the members that have one.
+    pub verdict: StateVerdict,
+}
+
+/// Which members are right.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StateVerdict {
+    /// All have the same state.
+    Same,
+    /// They differ, and voters whose hash is missing could still complete a majority.
+    Undecided,
+    /// They differ, and no majority is possible.
+    Split,
+    /// Some differ from a majority of the voters.
+    Minority {
+        /// Those that share the majority's history, and may be rebuilt from it.
+        corrupt: Vec<u64>,
+        /// The others, each of which may be the last copy of another history.
+        unproved: Vec<u64>,
+    },
+    /// Only the v2 stores differ, because some states have passed through etcd.
+    StaleV2 {
+        /// The members with the v2 store to keep. Empty if nothing shows which one that is.
+        current: Vec<u64>,
+        /// The others, which reject v2 requests until they are rebuilt from a current member.
+        stale: Vec<u64>,
+    },
+}
+
+/// The members that have each hash.
+type HashGroups<'a, Hash> = BTreeMap<Hash, Vec<&'a StateReport>>;
+
+impl StateReport {
+    /// Returns how the node that sent `other` relates to this one.
+    #[must_use]
+    pub fn relation(&self, other: &Self) -> Relation {
+        if other.process == self.process {
+            Relation::Itself
+        } else if other.history.conflicts_with(self.history) {
+            Relation::OtherHistory
+        } else if other.member == self.member {
+            Relation::Twin
+        } else if self.members.contains(&other.member) && other.members.contains(&self.member) {
+            Relation::Peer
+        } else {
+            Relation::Stranger
+        }
+    }
+
+    /// Returns the conflict that `other` is in: with this node, or with a twin among `all`.
+    #[must_use]
+    pub fn conflict(&self, other: &Self, all: &[Self]) -> Option<Relation> {
+        let has_twin = all.iter().any(|third| other.relation(third) == Relation::Twin);
+        match self.relation(other) {
+            conflict @ (Relation::OtherHistory | Relation::Twin) => Some(conflict),
+            Relation::Peer if has_twin => Some(Relation::Twin),
+            Relation::Itself | Relation::Peer | Relation::Stranger => None,
+        }
+    }
+
+    fn point(&self, index: u64) -> Option<&StatePoint> {
+        self.points.iter().find(|point| point.index == index)
+    }
+
+    /// Returns this report and the first of each peer among `others`.
+    fn with_peers<'a>(&'a self, others: &'a [Self]) -> Vec<&'a Self> {
+        let mut seen = BTreeSet::new();
+        let peers = others.iter().filter(|other| self.relation(other) == Relation::Peer);
+        peers.chain([self]).filter(|report| seen.insert(report.member)).collect()
+    }
+}
+
+impl Agreement {
+    /// Compares `own` with the reports of its peers, at the latest index that the most have.
+    #[must_use]
+    pub fn of(own: &StateReport, others: &[StateReport], membership: &Membership) -> Self {
+        let reports = own.with_peers(others);
+        let index = newest_common(&reports);
+        let mut groups = HashGroups::new();
+        for report in reports {
+            if let Some(point) = report.point(index) {
+                groups.entry((point.state, point.v2)).or_default().push(report);
+            }
+        }
+
+        // A founder has a name and a log before it first starts. An added member has neither.
+        let mut started = membership.members().filter(|member| !member.name.is_empty());
+        let compared = ids(groups.values().flatten().copied());
+        let is_complete = index > 0 && started.all(|member| compared.contains(&member.id));
+
+        let voters = membership.members().filter(|member| !member.is_learner);
+        let voters = voters.map(|voter| voter.id).collect();
+        Self { index, is_complete, verdict: verdict(groups, &voters) }
+    }
+
+    /// Returns the entry that gives the history to the members that know none, if the leader should
+    /// propose one. `new_name` is a random number.
+    #[must_use]
+    pub fn adoption(
+        &self,
+        own: &StateReport,
+        others: &[StateReport],
+        new_name: u64,
+    ) -> Option<HistoryChange> {
+        let mut histories: BTreeSet<HistoryId> =
+            own.with_peers(others).iter().map(|report| report.history).collect();
+        let is_needed = histories.remove(&HistoryId::UNKNOWN);
+        let is_proved = self.is_complete && self.verdict == StateVerdict::Same;
+        if !is_needed || !is_proved || histories.len() > 1 {
+            return None;
+        }
+        Some(match histories.first() {
+            Some(known) => HistoryChange::Adopt { origin: known.origin?, name: known.name? },
+            None => HistoryChange::Adopt { origin: HistoryId::DECLARED_ORIGIN, name: new_name },
+        })
+    }
+}
+
+fn verdict(groups: HashGroups<'_, (u64, u64)>, voters: &BTreeSet<u64>) -> StateVerdict {
+    if groups.len() < 2 {
+        return StateVerdict::Same;
+    }
+
+    let mut by_state = HashGroups::new();
+    for ((state, _), reports) in &groups {
+        by_state.entry(*state).or_default().extend(reports);
+    }
+    if by_state.len() > 1 {
+        return by_majority(by_state.into_values().collect(), voters);
+    }
+
+    // A member that knows its history has never lost v2 keys to etcd.
+    let is_named = |reports: &[&StateReport]| reports.iter().any(|it| it.history.name.is_some());
+    if groups.values().filter(|reports| is_named(reports)).count() > 1 {
+        return by_majority(groups.into_values().collect(), voters);
+    }
+
+    // Any number of empty stores proves less than one with keys. Between two with keys, a majority
+    // proves nothing, because its members may all have missed the same entries.
+    let has_named = groups.values().any(|reports| is_named(reports));
+    let is_only_one_used = groups.keys().filter(|(_, v2)| *v2 != 0).count() == 1;
+    let mut current = Vec::new();
+    let mut stale = Vec::new();
+    for ((_, v2), reports) in groups {
+        let is_current = if has_named { is_named(&reports) } else { is_only_one_used && v2 != 0 };
+        let side = if is_current { &mut current } else { &mut stale };
+        side.extend(reports);
+    }
+    StateVerdict::StaleV2 { current: ids(current), stale: ids(stale) }
+}
+
+fn by_majority(mut groups: Vec<Vec<&StateReport>>, voters: &BTreeSet<u64>) -> StateVerdict {
+    let votes = |group: &Vec<&StateReport>| {
+        group.iter().filter(|report| voters.contains(&report.member)).count()
+    };
+    let missing = voters.len() - groups.iter().map(votes).sum::<usize>();
+    groups.sort_by_key(votes);
+    let largest = groups.pop().expect("there are at least two groups");
+
+    let majority = voters.len() / 2 + 1;
+    if votes(&largest) + missing < majority {
+        return StateVerdict::Split;
+    }
+    if votes(&largest) < majority {
+        return StateVerdict::Undecided;
+    }
+
+    let is_proved = |report: &&StateReport| {
+        largest.iter().any(|other| other.history.is_shared_with(report.history))
+    };
+    let (corrupt, unproved): (Vec<_>, Vec<_>) = groups.into_iter().flatten().partition(is_proved);
+    StateVerdict::Minority { corrupt: ids(corrupt), unproved: ids(unproved) }
+}
+
+/// Returns the log index for which the most members have a hash, preferring the latest.
+fn newest_common(reports: &[&StateReport]) -> u64 {
+    let mut holders: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
+    for report in reports {
+        for point in &report.points {
+            holders.entry(point.index).or_default().insert(report.member);
+        }
+    }
+    let newest = holders.iter().max_by_key(|(index, members)| (members.len(), **index));
+    newest.map_or(0, |(index, _)| *index)
+}
+
+fn ids<'a>(reports: impl IntoIterator<Item = &'a StateReport>) -> Vec<u64> {
+    let ids: BTreeSet<u64> = reports.into_iter().map(|report| report.member).collect();
+    ids.into_iter().collect()
+}

@@ -1,0 +1,111 @@
+use quoin_store::{Member, Store};
+
+use super::*;
+
+/// A member's history, state hash and v2 hash.
+type Reported = (&'static str, u64, u64);
+
+/// Returns the reports of members 1, 2 and so on at index 9.
+fn reports(states: &[Reported]) -> Vec<StateReport> {
+    let report = |(member, &(history, state, v2)): (u64, &Reported)| StateReport {
+        member,
+        process: member,
+        history: history.parse().unwrap(),
+        members: vec![1, 2, 3, 4],
+        points: vec![StatePoint { index: 9, state, v2 }],
+    };
+    (1..).zip(states).map(report).collect()
+}
+
+/// Compares as member 1 of three voters and a learner that has not started.
+fn agreement(reports: &[StateReport]) -> Agreement {
+    let voters = (1..=3).map(|id| Member { id, name: format!("m{id}"), ..Member::default() });
+    let learner = Member { id: 4, is_learner: true, ..Member::default() };
+    let store = Store::new().into_new_cluster(voters.chain([learner]).collect());
+    Agreement::of(&reports[0], reports, store.membership())
+}
+
+fn verdict(states: &[Reported]) -> StateVerdict {
+    agreement(&reports(states)).verdict
+}
+
+fn minority(corrupt: &[u64], unproved: &[u64]) -> StateVerdict {
+    StateVerdict::Minority { corrupt: corrupt.to_vec(), unproved: unproved.to_vec() }
+}
+
+#[test]
+fn majority_of_the_voters_decides_within_a_history() {
+    let of = |hashes: &[u64]| verdict(&Vec::from_iter(hashes.iter().map(|it| ("0-a", *it, 0))));
+    assert_eq!(of(&[1]), StateVerdict::Same);
+    assert_eq!(of(&[1, 1, 1]), StateVerdict::Same);
+    assert_eq!(of(&[2, 1, 1]), minority(&[1], &[]));
+    assert_eq!(of(&[1, 1, 2, 2]), minority(&[3, 4], &[]));
+    assert_eq!(of(&[1, 2]), StateVerdict::Undecided);
+    assert_eq!(of(&[1, 2, 3, 3]), StateVerdict::Split);
+    assert_eq!(verdict(&[("0-a", 1, 5), ("0-a", 1, 6), ("0-a", 1, 6)]), minority(&[1], &[]));
+}
+
+#[test]
+fn member_is_corrupt_only_if_it_shares_the_history() {
+    assert_eq!(verdict(&[("x-x", 2, 0), ("0-a", 1, 0), ("0-a", 1, 0)]), minority(&[], &[1]));
+    assert_eq!(verdict(&[("0-a", 2, 0), ("x-x", 1, 0), ("x-x", 1, 0)]), minority(&[], &[1]));
+    assert_eq!(verdict(&[("x-x", 2, 0), ("x-x", 1, 0), ("x-x", 1, 0)]), minority(&[], &[1]));
+    assert_eq!(verdict(&[("0-b", 2, 0), ("0-a", 1, 0), ("0-a", 1, 0)]), StateVerdict::Same);
+}
+
+#[test]
+fn forks_and_twins_are_not_compared() {
+    let mut reports = reports(&[("x-x", 1, 0), ("x-x", 2, 0), ("x-x", 2, 0)]);
+    reports[1].members = vec![2];
+    reports[2].member = 1;
+
+    let relations: Vec<_> = reports.iter().map(|other| reports[0].relation(other)).collect();
+    assert_eq!(relations, [Relation::Itself, Relation::Stranger, Relation::Twin]);
+    assert_eq!(agreement(&reports).verdict, StateVerdict::Same);
+}
+
+#[test]
+fn v2_keys_outrank_a_majority_that_lost_them() {
+    let stale = StateVerdict::StaleV2 { current: vec![3], stale: vec![1, 2] };
+    assert_eq!(verdict(&[("x-x", 1, 0), ("x-x", 1, 0), ("x-x", 1, 5)]), stale);
+    assert_eq!(verdict(&[("x-x", 1, 6), ("x-x", 1, 6), ("0-a", 1, 5)]), stale);
+}
+
+#[test]
+fn no_v2_store_is_kept_on_a_majority_alone() {
+    let unproved = StateVerdict::StaleV2 { current: Vec::new(), stale: vec![1, 2, 3] };
+    assert_eq!(verdict(&[("x-x", 1, 6), ("x-x", 1, 6), ("x-x", 1, 5)]), unproved);
+    assert_eq!(verdict(&[("x-x", 1, 0), ("x-x", 1, 6), ("x-x", 1, 5)]), unproved);
+}
+
+#[test]
+fn newest_index_of_the_most_members_is_compared() {
+    let mut reports = reports(&[("0-a", 1, 0); 3]);
+    for report in &mut reports {
+        report.points.insert(0, StatePoint { index: 5, state: report.member, v2: 0 });
+    }
+    reports[0].points.push(StatePoint { index: 20, state: 7, v2: 0 });
+
+    let expected = Agreement { index: 9, is_complete: true, verdict: StateVerdict::Same };
+    assert_eq!(agreement(&reports), expected);
+}
+
+#[test]
+fn history_is_adopted_only_if_all_members_agree() {
+    let adoption = |states: &[Reported]| {
+        let reports = reports(states);
+        agreement(&reports).adoption(&reports[0], &reports, 7)
+    };
+    let unknown = ("x-x", 1, 0);
+    let named = ("0-a", 1, 0);
+
+    let adopt = |origin, name| Some(HistoryChange::Adopt { origin, name });
+    assert_eq!(adoption(&[unknown; 3]), adopt(HistoryId::DECLARED_ORIGIN, 7));
+    assert_eq!(adoption(&[unknown, unknown, named]), adopt(0, 0xa));
+    assert_eq!(adoption(&[named; 3]), None);
+    assert_eq!(adoption(&[unknown; 2]), None);
+    assert_eq!(adoption(&[unknown, named, ("0-b", 1, 0)]), None);
+    assert_eq!(adoption(&[unknown, unknown, ("0-x", 1, 0)]), None);
+    assert_eq!(adoption(&[named, named, ("x-x", 2, 0)]), None);
+    assert_eq!(adoption(&[named, named, ("x-x", 1, 5)]), None);
+}
