@@ -7,6 +7,7 @@
 //! quoin-sim --seeds A..B [--operator | --witness | --finite-disk] [--members M] [--twice]
 //! quoin-sim --planted SEEDS
 //! quoin-sim --autopilot A..B
+//! quoin-sim --forks A..B
 //! ```
 
 use std::process::ExitCode;
@@ -27,12 +28,18 @@ const USAGE: &str = "usage: quoin-sim --seed N [--operator | --witness | --finit
                  [--variant V] [--simpler A,B] [--strikes 1,2]
        quoin-sim --seeds A..B [--operator | --witness | --finite-disk] [--members M] [--twice]
        quoin-sim --planted SEEDS [--sabotage NAME]
-       quoin-sim --autopilot A..B";
+       quoin-sim --autopilot A..B
+       quoin-sim --forks A..B";
 
 /// Maximum number of failures to minimize. Minimizing a bug that many seeds hit would take hours.
 const MINIMIZED_MAX: usize = 3;
 /// Number of runs between progress lines.
 const PROGRESS_RUNS: u64 = 1000;
+
+type UnplannedRun = fn(u64) -> Result<(), quoin_sim::Violation>;
+
+const AUTOPILOT: UnplannedRun = |seed| quoin_sim::autopilot::run(seed, None).map(drop);
+const FORKS: UnplannedRun = |seed| quoin_sim::forks::run(seed, None).map(drop);
 
 /// Parsed command-line arguments.
 #[derive(Debug, Default)]
@@ -40,7 +47,8 @@ struct Arguments {
     seed: Option<u64>,
     seeds: Option<(u64, u64)>,
     planted: Option<u64>,
-    autopilot: Option<(u64, u64)>,
+    /// The seeds of a kind of run that has no plan, and the function that runs one.
+    unplanned: Option<((u64, u64), UnplannedRun)>,
     members: Option<usize>,
     sabotage: Option<Sabotage>,
     only_consequences: bool,
@@ -65,8 +73,8 @@ fn main() -> ExitCode {
     };
     // Silence the panic hook: a member's panic is reported as a violation of its run.
     std::panic::set_hook(Box::new(|_| ()));
-    let ok = match (arguments.seed, arguments.seeds, arguments.planted, arguments.autopilot) {
-        (None, None, None, Some((first, end))) => run_autopilot(first..end),
+    let ok = match (arguments.seed, arguments.seeds, arguments.planted, arguments.unplanned) {
+        (None, None, None, Some(((first, end), run))) => run_unplanned(first..end, run),
         (Some(seed), None, None, None) => run_one(seed, &arguments),
         (None, Some((first, end)), None, None) => run_many(first..end, &arguments),
         (None, None, Some(seeds), None) => planted(seeds, arguments.sabotage),
@@ -86,7 +94,8 @@ impl Arguments {
             match word.as_str() {
                 "--seed" => arguments.seed = Some(number(&value()?)?),
                 "--seeds" => arguments.seeds = Some(range(&value()?)?),
-                "--autopilot" => arguments.autopilot = Some(range(&value()?)?),
+                "--autopilot" => arguments.unplanned = Some((range(&value()?)?, AUTOPILOT)),
+                "--forks" => arguments.unplanned = Some((range(&value()?)?, FORKS)),
                 "--planted" => arguments.planted = Some(number(&value()?)?),
                 "--members" => {
                     let members = usize::try_from(number(&value()?)?);
@@ -224,11 +233,11 @@ fn run_many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
     is_clean
 }
 
-fn run_autopilot(seeds: std::ops::Range<u64>) -> bool {
+fn run_unplanned(seeds: std::ops::Range<u64>, run: UnplannedRun) -> bool {
     let (mut runs, mut failed) = (0, 0);
     for seed in seeds {
         runs += 1;
-        if let Err(violation) = quoin_sim::autopilot::run(seed, None) {
+        if let Err(violation) = run(seed) {
             println!("seed {seed}: {violation}");
             failed += 1;
         }

@@ -49,9 +49,11 @@ use crate::rng::Rng;
 use crate::simulation::{RunOutcome, panic_message};
 use crate::trace::{Trace, hash_of, line};
 use crate::workload::Workload;
+pub(crate) use actions::write_restored;
 use cluster::Packet;
 use histories::HistoryTree;
 use machine::OperatorMachine;
+pub(crate) use machine::{draw_options, member};
 
 /// Number of operator actions per run.
 const ACTIONS: u64 = 12;
@@ -168,6 +170,6 @@ impl OperatorRun {
 }
 
 /// Converts an unexpected error from the code under test into a violation.
-fn unexpected(error: impl ToString) -> Violation {
+pub(crate) fn unexpected(error: impl ToString) -> Violation {
     error.to_string().into()
 }
