@@ -246,6 +246,9 @@ async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Option<PeerRespon
         (StatusCode::OK, response) => Ok(Some(response)),
         (StatusCode::NOT_FOUND, _) => Ok(None),
         (StatusCode::SERVICE_UNAVAILABLE, _) => Err("the member is starting".to_owned()),
+        (StatusCode::PRECONDITION_FAILED, _) => {
+            Err("a node of another history responds at this URL".to_owned())
+        }
         (status, _) => Err(format!("unexpected status {status}")),
     }
 }

@@ -141,6 +141,7 @@ pub(super) fn request(
     let headers = request.headers_mut();
     headers.insert(HOST, url.host_header());
     shared.identity.add_headers(headers);
+    shared.history().add_header(headers);
     if url.scheme == PeerScheme::Http {
         quoin_tls::prepare_request(&mut request, &url.authority);
     }

@@ -10,6 +10,7 @@ use quoin_tls::{
 };
 use tokio::net::UnixStream;
 
+use super::history::HistoryGate;
 use super::urls::{PeerScheme, PeerUrl, UrlError};
 
 /// Connects to peers with this member's TLS settings and source address. Clones share their state.
@@ -22,6 +23,7 @@ pub struct Dialer {
 struct DialerState {
     tls: OnceLock<Connector>,
     local_address: Option<IpAddr>,
+    history: HistoryGate,
 }
 
 /// An error in connecting to a peer.
@@ -73,7 +75,14 @@ impl Dialer {
     /// certificate if it is `None`. Connections are bound to `local_address` if given.
     pub fn new(tls: Option<Connector>, local_address: Option<IpAddr>) -> Self {
         let tls = tls.map_or_else(OnceLock::new, OnceLock::from);
-        Self { shared: Arc::new(DialerState { tls, local_address }) }
+        Self {
+            shared: Arc::new(DialerState { tls, local_address, history: HistoryGate::default() }),
+        }
+    }
+
+    /// Returns the history that all requests of this member state.
+    pub fn history(&self) -> &HistoryGate {
+        &self.shared.history
     }
 
     /// Opens a connection to a peer URL.
@@ -103,8 +112,10 @@ impl Dialer {
         self.handshake(Socket::Tcp(socket), &url).await
     }
 
-    /// If [`Self::connect`] uses an HTTP proxy for `url`, rewrites `request` for that proxy.
+    /// Adds this member's history to `request`. If [`Self::connect`] uses an HTTP proxy for `url`,
+    /// also rewrites it for that proxy.
     pub fn prepare<B>(&self, request: &mut hyper::Request<B>, url: &str) {
+        self.history().add_header(request.headers_mut());
         if let Some(address) = url.strip_prefix("http://") {
             quoin_tls::prepare_request(request, address.trim_end_matches('/'));
         }

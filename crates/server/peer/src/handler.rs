@@ -15,6 +15,7 @@ use quoin_log::{LogRecord, record};
 use quoin_tls::PeerCertificate;
 
 use super::codec::{self, HEAD_BYTES, MessagePrefix, StreamKind};
+use super::history::{HISTORY_MISMATCH, HISTORY_PATH, claimed_history};
 use super::inbound::MessageRejected;
 use super::response::{
     HttpRejection, PeerBody, json, method_not_allowed, no_content, not_found, probing,
@@ -24,8 +25,38 @@ use super::transport::Transport;
 use super::{headers, id_text, lease, limits, parse_id};
 
 impl Transport {
-    /// Routes a request from the peer listener to its handler.
+    /// Serves a request from the peer listener, unless its sender has another history.
     pub(super) async fn handle(
+        &self,
+        request: Request<Incoming>,
+        certificate: &PeerCertificate,
+    ) -> Response<PeerBody> {
+        let mut response = match self.check_history(&request) {
+            Ok(()) => self.route(request, certificate).await,
+            Err(rejection) => self.with_cluster_id(rejection.into_response()),
+        };
+        self.shared.history().add_header(response.headers_mut());
+        response
+    }
+
+    fn check_history(&self, request: &Request<Incoming>) -> Result<(), HttpRejection> {
+        let fields = request.headers();
+        let is_admitted = self.shared.history().admits(claimed_history(fields).current);
+        // A member of another cluster gets etcd's error from its handler.
+        let is_foreign = fields
+            .get(headers::CLUSTER_ID)
+            .is_some_and(|cluster| cluster != self.shared.identity.cluster_id());
+        if is_admitted || is_foreign || request.uri().path() == HISTORY_PATH {
+            return Ok(());
+        }
+
+        if let Some(url) = headers::sender_url(fields) {
+            self.shared.inbound.other_history(url);
+        }
+        Err(HttpRejection::new(StatusCode::PRECONDITION_FAILED, HISTORY_MISMATCH))
+    }
+
+    async fn route(
         &self,
         request: Request<Incoming>,
         certificate: &PeerCertificate,
@@ -107,7 +138,7 @@ impl Transport {
         // all its entries.
         self.check_certificate(from, certificate)?;
         self.link(from).inspect(|link| link.note_extensions(request.headers()));
-        match self.attach(from, kind) {
+        match self.attach(from, kind, claimed_history(request.headers()).applied) {
             Some(body) => Ok(Response::new(PeerBody::Stream(Box::new(body)))),
             None => refuse(StatusCode::NOT_FOUND, "error sender not found"),
         }

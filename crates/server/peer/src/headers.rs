@@ -156,6 +156,12 @@ pub(super) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
+/// Returns the first peer URL of the member that sent a request.
+#[must_use]
+pub fn sender_url(headers: &HeaderMap) -> Option<&str> {
+    text(headers, &PEER_URLS).split_terminator(',').next()
+}
+
 fn header_version(headers: &HeaderMap, name: &HeaderName) -> Option<MinorVersion> {
     let stated = headers.get(name).map_or(Ok(""), HeaderValue::to_str).ok()?;
     MinorVersion::parse(if stated.is_empty() { DEFAULT_VERSION } else { stated })

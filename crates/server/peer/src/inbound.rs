@@ -63,6 +63,9 @@ pub trait Inbound: Send + Sync + 'static {
     /// Reports that `peer` considers this member removed from the cluster.
     fn removed_by(&self, peer: u64);
 
+    /// Reports that a request of another history was rejected. `url` is its sender's peer URL.
+    fn other_history(&self, _url: &str) {}
+
     /// Returns the JSON array for the `/members` response.
     fn members(&self) -> String;
 

@@ -7,7 +7,7 @@
 //!
 //! In reading order, where each module depends only on earlier ones:
 //! 1. [`limits`] (all bounds), [`codec`] (wire format), `urls`, `queue`, `io` (idle timeouts),
-//!    `headers` (identity and compatibility checks), `backoff` (pauses between dials);
+//!    `headers` and `history` (identity and version checks), `backoff` (pauses between dials);
 //! 2. `lease` and `snapshot` (requests other than Raft messages), `inbound` (callbacks to the
 //!    member);
 //! 3. `dialer` (sockets and TLS), `shared` (state common to all tasks), `link` (per-peer status),
@@ -32,6 +32,7 @@ mod dialer;
 mod early;
 mod handler;
 mod headers;
+mod history;
 mod inbound;
 mod io;
 mod lease;
@@ -60,7 +61,8 @@ use quoin_log::{self as log, LogRecord};
 
 pub use dialer::{ConnectError, Dialer};
 pub use early::{StartupHandler, serve_starting};
-pub use headers::{CLUSTER_ID, IdentityError, QUOIN_VERSION, SERVER_FROM};
+pub use headers::{CLUSTER_ID, IdentityError, QUOIN_VERSION, SERVER_FROM, sender_url};
+pub use history::{HISTORY_MISMATCH, HISTORY_PATH, HistoryGate, claimed_history};
 pub use inbound::{BoxFuture, Inbound, MessageRejected};
 pub use lease::{LeaseCallError, LeaseRejection, LeaseRequest};
 pub use listen::{PeerListener, serve};

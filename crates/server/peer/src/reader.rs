@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until};
 use super::backoff::RejectionBackoff;
 use super::codec::{FrameError, StreamDecoder, StreamFrame, StreamKind};
 use super::dial::{self, PeerConnection, PeerRequestError, ReadTimeout};
+use super::history::{HISTORY_MISMATCH, claimed_history};
 use super::link::PeerLink;
 use super::urls::PeerUrl;
 use super::{headers, id_text, limits};
@@ -98,6 +99,8 @@ enum AttachError {
     Version,
     #[error("{}", headers::CLUSTER_ID_MISMATCH)]
     ClusterId,
+    #[error("{HISTORY_MISMATCH}")]
+    History,
     #[error("unhandled error {0:?} when precondition failed")]
     Precondition(String),
     #[error("unhandled http status {0}")]
@@ -114,6 +117,7 @@ impl AttachError {
             | Self::Unknown { .. }
             | Self::Version
             | Self::ClusterId
+            | Self::History
             | Self::Precondition(_)
             | Self::Status(_) => Attempt::Rejected,
         }
@@ -130,6 +134,8 @@ enum StreamEnd {
     Broken(PeerRequestError),
     #[error("{0}")]
     Frame(#[from] FrameError),
+    #[error("{HISTORY_MISMATCH}")]
+    History,
 }
 
 impl StreamReader {
@@ -137,7 +143,7 @@ impl StreamReader {
     async fn attach(&self) -> Attempt {
         let url = self.link.pick();
         let opened = self.open(&url).await;
-        let (mut connection, body) = match opened {
+        let (mut connection, response) = match opened {
             Ok(opened) => opened,
             Err(error) => {
                 // The next attempt uses the peer's next URL, if it has several.
@@ -152,21 +158,24 @@ impl StreamReader {
         self.link.activate();
         let established = record!(Info, "established TCP streaming connection with remote peer");
         self.link.log(self.with_stream_type(established));
-        let end = self.read(&mut connection, body).await;
+        let end = self.read(&mut connection, response).await;
         let lost = record!(Warn, "lost TCP streaming connection with remote peer");
         self.link.log(self.with_stream_type(lost).with("error", end.to_string()));
         match end {
             // After a clean close, the peer is either stopping or has replaced the stream. The next
             // dial determines whether it is still active.
             StreamEnd::Closed => {}
-            StreamEnd::Broken(_) | StreamEnd::Frame(_) => {
+            StreamEnd::Broken(_) | StreamEnd::Frame(_) | StreamEnd::History => {
                 self.link.deactivate(self.kind.name(), "read", &end);
             }
         }
         Attempt::Streamed
     }
 
-    async fn open(&self, url: &PeerUrl) -> Result<(PeerConnection, Incoming), AttachError> {
+    async fn open(
+        &self,
+        url: &PeerUrl,
+    ) -> Result<(PeerConnection, Response<Incoming>), AttachError> {
         let shared = &*self.link.shared;
         let path = format!("{}/{:x}", self.kind.path(), shared.options.node_id);
         let empty = dial::fixed(Bytes::new());
@@ -183,6 +192,11 @@ impl StreamReader {
         let PeerConnection { sender, driver } = &mut connection;
         let response =
             dial::drive(driver, async { Ok(sender.send_request(request).await?) }).await?;
+        let is_own_cluster =
+            response.headers().get(headers::CLUSTER_ID) == Some(shared.identity.cluster_id());
+        if is_own_cluster && !shared.history().admits(claimed_history(response.headers()).current) {
+            return Err(AttachError::History);
+        }
         // Check the version before the status: a 404 from a server without stream support does not
         // mean that it does not know this member.
         if !headers::has_streams(response.headers()) {
@@ -190,7 +204,7 @@ impl StreamReader {
         }
         if response.status() == StatusCode::OK {
             self.link.note_extensions(response.headers());
-            return Ok((connection, response.into_body()));
+            return Ok((connection, response));
         }
         let error = self.read_rejection(&mut connection, response).await?;
         Err(error)
@@ -234,13 +248,22 @@ impl StreamReader {
     }
 
     /// Reads and delivers messages until the stream closes or fails, and returns the reason.
-    async fn read(&self, connection: &mut PeerConnection, mut body: Incoming) -> StreamEnd {
+    async fn read(
+        &self,
+        connection: &mut PeerConnection,
+        response: Response<Incoming>,
+    ) -> StreamEnd {
+        let history = claimed_history(response.headers()).applied;
+        let mut body = response.into_body();
         let local = self.link.shared.options.node_id;
         let mut decoder = StreamDecoder::new(self.kind, local, self.link.id);
         let work = async {
             while let Some(frame) = body.frame().await {
                 // Ignore trailers.
                 let Ok(bytes) = frame?.into_data() else { continue };
+                if !self.link.shared.history().admits(history) {
+                    return Ok(StreamEnd::History);
+                }
                 self.link.traffic.received(bytes.len() as u64);
                 decoder.push(&bytes);
                 if let Err(error) = self.deliver_all(&mut decoder) {

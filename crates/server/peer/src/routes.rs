@@ -9,6 +9,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use quoin_api::history::HistoryId;
 use quoin_api::peer_extensions;
 use quoin_api::raftpb::Message;
 use quoin_log::record;
@@ -132,11 +133,11 @@ impl Routes {
     }
 
     /// Attaches a stream that the peer requested, and returns the response body.
-    pub(super) fn attach(&self, kind: StreamKind) -> StreamBody {
+    pub(super) fn attach(&self, kind: StreamKind, history: HistoryId) -> StreamBody {
         self.link.attached.notify_waiters();
         match kind {
-            StreamKind::Append => self.append.attach(),
-            StreamKind::Message => self.message.attach(),
+            StreamKind::Append => self.append.attach(history),
+            StreamKind::Message => self.message.attach(history),
         }
     }
 

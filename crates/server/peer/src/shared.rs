@@ -8,6 +8,7 @@ use tokio::runtime::Handle;
 
 use super::TransportOptions;
 use super::headers::LocalIdentity;
+use super::history::HistoryGate;
 use super::inbound::Inbound;
 
 /// The local member's options, identity, callbacks and runtime.
@@ -21,6 +22,10 @@ pub(super) struct TransportContext {
 impl TransportContext {
     pub(super) fn log(&self, record: &LogRecord) {
         (self.options.log)(record);
+    }
+
+    pub(super) fn history(&self) -> &HistoryGate {
+        self.options.dialer.history()
     }
 
     /// Returns the timeout for connecting to a peer.

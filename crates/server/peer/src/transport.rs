@@ -8,6 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Instant;
 
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
+use quoin_api::history::HistoryId;
 use quoin_api::raftpb::Message;
 use quoin_log::record;
 use tokio::runtime::Handle;
@@ -246,8 +247,13 @@ impl Transport {
     }
 
     /// Attaches a stream that `peer` requested. Returns `None` if the peer is unknown.
-    pub(super) fn attach(&self, peer: u64, kind: StreamKind) -> Option<StreamBody> {
-        Some(self.peer(peer)?.attach(kind))
+    pub(super) fn attach(
+        &self,
+        peer: u64,
+        kind: StreamKind,
+        history: HistoryId,
+    ) -> Option<StreamBody> {
+        Some(self.peer(peer)?.attach(kind, history))
     }
 
     /// Returns the link of the peer or remote `id`, if there is one.

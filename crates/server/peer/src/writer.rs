@@ -16,6 +16,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame};
+use quoin_api::history::HistoryId;
 use quoin_api::raftpb::Message;
 use quoin_log::{LogRecord, record};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
@@ -38,6 +39,8 @@ pub(super) struct StreamSlot {
 #[derive(Default)]
 struct Attached {
     sender: Option<Sender>,
+    /// The peer's history when it opened the stream.
+    history: HistoryId,
     /// Incremented on each attach, so that a replaced stream that closes late does not detach its
     /// successor.
     generation: u64,
@@ -57,7 +60,10 @@ impl StreamSlot {
 
     /// Queues a message if a stream is attached.
     pub(super) fn offer(&self, message: Message) -> OfferResult {
-        let attached = locked(&self.attached);
+        let mut attached = locked(&self.attached);
+        if !self.link.shared.history().admits(attached.history) {
+            attached.sender = None;
+        }
         // Return the message, so that the caller can try another route.
         let Some(sender) = &attached.sender else { return OfferResult::NotAttached(message) };
         sender.offer(message)
@@ -69,9 +75,10 @@ impl StreamSlot {
     }
 
     /// Attaches a new stream, replacing any previous one, and returns its response body.
-    pub(super) fn attach(self: &Arc<Self>) -> StreamBody {
+    pub(super) fn attach(self: &Arc<Self>, history: HistoryId) -> StreamBody {
         let (sender, queue) = queue::bounded(self.queue, self.queue_bytes);
         let mut attached = locked(&self.attached);
+        attached.history = history;
         attached.generation += 1;
         let generation = attached.generation;
         // Dropping the previous sender closes the previous body.

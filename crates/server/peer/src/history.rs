@@ -1,0 +1,80 @@
+//! Keeps members of different histories apart.
+//!
+//! Every request and response between quoin members has the header `X-Quoin-History`, with the
+//! applied and the current history of its sender. A conflict is rejected with 412 before any other
+//! check, so another history can neither send entries nor report this member as removed.
+//!
+//! A member learns its history while its streams are open, so each message on them is checked
+//! against the history that the peer had when the stream opened.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use hyper::HeaderMap;
+use hyper::header::{HeaderName, HeaderValue};
+use quoin_api::history::{HistoryClaim, HistoryId};
+
+/// The one path that is served to other histories, so that both sides can report the conflict.
+pub const HISTORY_PATH: &str = "/quoin/history";
+/// Response body for a peer of another history.
+pub const HISTORY_MISMATCH: &str = "history mismatch";
+
+const HISTORY: HeaderName = HeaderName::from_static("x-quoin-history");
+
+/// The history that this member states to its peers. It is unknown until the member sets it.
+#[derive(Debug, Default)]
+pub struct HistoryGate {
+    state: Mutex<HistoryGateState>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct HistoryGateState {
+    claim: HistoryClaim,
+    is_isolated: bool,
+}
+
+impl HistoryGate {
+    /// Sets the member's history.
+    pub fn set(&self, claim: HistoryClaim) {
+        self.state().claim = claim;
+    }
+
+    /// Sets whether the member is kept apart from its own history too, as a copy of it must be.
+    pub fn set_isolated(&self, is_isolated: bool) {
+        self.state().is_isolated = is_isolated;
+    }
+
+    /// Returns whether this member may exchange messages with one of history `other`.
+    pub(super) fn admits(&self, other: HistoryId) -> bool {
+        !self.claim().current.conflicts_with(other)
+    }
+
+    pub(super) fn add_header(&self, headers: &mut HeaderMap) {
+        let claim = self.claim();
+        if claim.current != HistoryId::UNKNOWN {
+            let value = HeaderValue::try_from(format!("{} {}", claim.applied, claim.current));
+            headers.insert(HISTORY, value.expect("a history ID is a valid header value"));
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, HistoryGateState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn claim(&self) -> HistoryClaim {
+        let HistoryGateState { mut claim, is_isolated } = *self.state();
+        if is_isolated {
+            // No member has the inverted name, so both sides reject the connection.
+            claim.current.name = claim.current.name.map(|name| !name);
+        }
+        claim
+    }
+}
+
+/// Returns the history in a peer's headers, which is unknown if they have none.
+#[must_use]
+pub fn claimed_history(headers: &HeaderMap) -> HistoryClaim {
+    let text = headers.get(HISTORY).and_then(|value| value.to_str().ok());
+    let mut ids = text.unwrap_or_default().split(' ');
+    let mut next = || ids.next().and_then(|id| id.parse().ok()).unwrap_or_default();
+    HistoryClaim { applied: next(), current: next() }
+}
