@@ -10,9 +10,10 @@ use quoin_api::error::Error;
 use quoin_api::replica::is_replica_id;
 use quoin_config::{Config, InitialCluster, Url, url_strings, version};
 use quoin_log::{self as log, record};
+use quoin_node::founding::ExistingCluster;
 use quoin_node::raft::NodeId;
 use quoin_node::wal::WalMetadata;
-use quoin_peer::{CLUSTER_ID, Dialer};
+use quoin_peer::{CLUSTER_ID, Dialer, claimed_history};
 use quoin_store::{ClusterVersion, Member};
 use serde::Deserialize;
 
@@ -24,12 +25,6 @@ use crate::{downgrade, peer_http, publish};
 #[derive(Deserialize)]
 struct ClusterVersionResponse {
     etcdcluster: String,
-}
-
-/// A cluster's ID and members, as reported by one of its members.
-pub(crate) struct ExistingCluster {
-    pub(crate) id: u64,
-    pub(crate) members: Vec<Member>,
 }
 
 /// Fetches this member's ID and the cluster ID from the peers in `--initial-cluster`. `resolve`
@@ -95,12 +90,17 @@ async fn existing_cluster(
     Err("could not retrieve cluster information from the given URLs")
 }
 
-pub(crate) async fn fetch_cluster(dialer: &Dialer, url: &str) -> Result<ExistingCluster, String> {
+/// Asks the member at the peer URL `url` for its cluster.
+///
+/// # Errors
+/// Fails if no member responds.
+pub async fn fetch_cluster(dialer: &Dialer, url: &str) -> Result<ExistingCluster, String> {
     let response = peer_http::try_get(dialer, url, "/members").await?;
     let members = read_members(&response.body).map_err(|error| error.to_string())?;
     let id = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-    Ok(ExistingCluster { id: id.ok_or("the response has no valid cluster ID header")?, members })
+    let id = id.ok_or("the response has no valid cluster ID header")?;
+    Ok(ExistingCluster { id, history: claimed_history(&response.headers).applied, members })
 }
 
 /// Matches every cluster member to an `--initial-cluster` entry by its peer URLs. Returns the ID of
@@ -228,7 +228,11 @@ mod tests {
 
     #[test]
     fn cluster_description_matches_go_format() {
-        let existing = ExistingCluster { id: 0xab, members: vec![member(0xc, "http://a:1")] };
+        let existing = ExistingCluster {
+            id: 0xab,
+            members: vec![member(0xc, "http://a:1")],
+            history: quoin_api::history::HistoryId::UNKNOWN,
+        };
         assert_eq!(
             describe(&existing),
             "{ClusterID:ab Members:[&{ID:c RaftAttributes:{PeerURLs:[http://a:1] IsLearner:false} \

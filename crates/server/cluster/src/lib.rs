@@ -12,6 +12,7 @@
 //! - [`LeaseRouter`]: forwarding lease requests to the leader.
 //! - [`MemberChanges`]: adding, updating, promoting and removing members.
 //! - [`join`]: joining an existing cluster.
+//! - [`founding`]: a blank node that may not simply found a cluster.
 //! - [`autopilot`]: founding a cluster and managing its members without an operator.
 //! - [`witness`]: the client of the cluster's witness.
 //! - `quorum`: checks that a membership change preserves quorum.
@@ -28,6 +29,7 @@ pub mod autopilot;
 mod changes;
 mod corruption;
 pub mod downgrade;
+pub mod founding;
 mod hash_kv;
 pub mod join;
 mod lease;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use quoin_datadir::Marker;
 use quoin_log as log;
+use quoin_node::founding::ExistingCluster;
 use quoin_node::raft::NodeId;
 use quoin_node::wal::WalMetadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
@@ -21,7 +22,7 @@ use quoin_store::Member as StoredMember;
 use tokio::time::{Instant, sleep};
 
 use crate::corruption::{clear_alarm, has_alarm};
-use crate::join::{ExistingCluster, fetch_cluster};
+use crate::join::fetch_cluster;
 use crate::{Peers, downgrade, peer_http};
 
 /// Maximum wait for the other members to become healthy. Members that lost power together restart
@@ -69,8 +70,7 @@ pub async fn wait_for_peer_quorum(
                     voters.len()
                 ));
             }
-            let healthy = healthy_peers(dialer, &voters, local).await;
-            if healthy.len() > voters.len() / 2 {
+            if has_peer_quorum(dialer, &existing, local).await {
                 return Ok(());
             }
             // One response is enough, because it lists all members.
@@ -86,6 +86,16 @@ pub async fn wait_for_peer_quorum(
         }
         sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// Returns whether the other voters of `cluster` form a healthy majority.
+pub(crate) async fn has_peer_quorum(
+    dialer: &Dialer,
+    cluster: &ExistingCluster,
+    local: &WalMetadata,
+) -> bool {
+    let voters: Vec<&StoredMember> = voters(&cluster.members).collect();
+    healthy_peers(dialer, &voters, local).await.len() > voters.len() / 2
 }
 
 /// Handles corruption that is detected at runtime. Never returns.
@@ -271,7 +281,8 @@ mod tests {
     #[test]
     fn rebuild_requires_membership_in_same_cluster() {
         let members = vec![StoredMember { id: 3, ..StoredMember::default() }];
-        let existing = ExistingCluster { id: 7, members };
+        let existing =
+            ExistingCluster { id: 7, members, history: quoin_api::history::HistoryId::UNKNOWN };
         let local = |node, cluster| WalMetadata { node: NodeId(node), cluster };
         assert_eq!(check_listed(&existing, &local(3, 7)), Ok(()));
         assert!(check_listed(&existing, &local(3, 8)).is_err());

@@ -523,6 +523,9 @@ settings! {
             "Time for which a member must be down before autopilot removes it. A voting \
              member is removed only if a spare can replace it, and a read replica stays. \
              quoin only.";
+        "found-once" found_once: bool = false,
+            "Found a cluster only if 'etcdutl cluster found' has allowed it in the data directory. \
+             Otherwise a member without data waits to join. quoin only.";
         "leader-priority" leader_priority: u32 = 0,
             "Leadership moves to the healthy voting member with the highest priority. \
              quoin only.";

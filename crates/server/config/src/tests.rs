@@ -324,6 +324,7 @@ fn every_etcd_flag_is_known() {
         &"console-writable",
         &"enable-console",
         &"enable-v2",
+        &"found-once",
         &"initial-root-password-file",
         &"leader-priority",
         &"memory-budget-bytes",

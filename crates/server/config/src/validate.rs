@@ -59,6 +59,7 @@ pub(super) const RULES: &[ValidationRule] = &[
     rule(&["advertise-client-urls"], |it, _| it.validate_advertised_client_urls()),
     rule(&["discovery-srv", "discovery-endpoints"], |it, _| it.validate_bootstrap()),
     rule(&["autopilot-size"], |it, _| it.validate_autopilot()),
+    rule(&["found-once"], |it, _| it.validate_found_once()),
     rule(&["election-timeout", "heartbeat-interval"], |it, _| it.validate_timing()),
     rule(&["listen-client-urls"], |it, _| it.validate_client_urls()),
     rule(&["auto-compaction-mode"], |it, _| it.validate_compaction_mode()),
@@ -246,6 +247,13 @@ impl Config {
         }
         if self.discovery_endpoints.iter().any(|endpoint| endpoint.trim().is_empty()) {
             return Err("--discovery-endpoints must not contain empty endpoints".to_owned());
+        }
+        Ok(())
+    }
+
+    fn validate_found_once(&self) -> Result<(), String> {
+        if self.found_once && self.uses_v3_discovery() {
+            return Err("--found-once cannot be combined with --discovery-endpoints".to_owned());
         }
         Ok(())
     }

@@ -5,6 +5,7 @@
 //! and serve. Shutdown drains client requests, transfers leadership, and stops the threads.
 
 mod autopilot;
+pub(crate) mod blank;
 pub(crate) mod bootstrap;
 mod client_port;
 pub(crate) mod data_dir;

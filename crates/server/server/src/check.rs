@@ -18,7 +18,7 @@ use quoin_config::{ClusterState, Config, ConfigCheck, IgnoredClusterSettings};
 
 use self::capture::Report;
 use crate::backup::PreparedBackup;
-use crate::boot::{self, data_dir, initial_root};
+use crate::boot::{self, blank, data_dir, initial_root};
 use crate::network::default_host;
 
 /// Completes the check and prints its result.
@@ -74,6 +74,9 @@ fn examine(mut config: Config, ignored: &IgnoredClusterSettings, report: &mut Re
     let plan = match config.initial_cluster_state {
         _ if lacks_store => "holds no member, but wal-dir holds the WAL of one",
         _ if has_run => "holds a member, which restarts",
+        _ if config.found_once && !blank::may_found(&config) => {
+            "holds no member; it waits to join a cluster"
+        }
         _ if config.autopilot_size > 0 => "holds no member; autopilot founds or joins a cluster",
         ClusterState::New => "holds no member; a start bootstraps a new cluster",
         ClusterState::Existing => "holds no member; a start joins an existing cluster",

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quoin_api::replica::replica_id;
 use quoin_autopilot::{Newcomer, NewcomerStep, Seat};
-use quoin_config::{ClusterState, Config};
+use quoin_config::Config;
 use quoin_datadir::autopilot::{load_newcomer, save_newcomer};
 use quoin_datadir::{Bootstrap, DataDir, RecoverError, kept_directories};
 use quoin_log as log;
@@ -62,12 +62,13 @@ pub fn stored_bootstrap(
 }
 
 impl<'a> NewcomerRounds<'a> {
-    /// Loads or creates the node's identity.
+    /// Loads or creates the node's identity. `is_permitted` is whether it may found a cluster.
     ///
     /// # Errors
     /// Fails if it cannot be read or stored.
     pub fn new(
         config: &'a Config,
+        is_permitted: bool,
         fs: &'a dyn FileSystem,
         dir: &'a DataDir,
     ) -> Result<Self, RecoverError> {
@@ -76,9 +77,8 @@ impl<'a> NewcomerRounds<'a> {
             stored.unwrap_or_else(|| StoredIdentity { nonce: new_nonce(), ..Default::default() });
         save(fs, dir, &stored)?;
         // Kept directories prove that a cluster has existed.
-        let may_found = config.initial_cluster_state == ClusterState::New
-            && !stored.has_seen_cluster
-            && kept_directories(fs, dir).is_empty();
+        let may_found =
+            is_permitted && !stored.has_seen_cluster && kept_directories(fs, dir).is_empty();
         let profile = profile(config, id(config, stored.nonce));
         let newcomer = Arc::new(Mutex::new(Newcomer::new(profile, settings(config), may_found)));
         Ok(Self { config, fs, dir, stored, newcomer, started: Instant::now() })

@@ -10,6 +10,7 @@ use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
+use super::blank;
 use super::data_dir::rebuild_blocker;
 use super::error::BootError;
 use super::listeners::PeerListeners;
@@ -23,7 +24,10 @@ pub(super) fn find_cluster(
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
 ) -> Result<Bootstrap, BootError> {
-    let rounds = NewcomerRounds::new(config, fs, dir)?;
+    if config.found_once && !blank::may_found(config) {
+        log::info!("this node may only join a cluster; etcdutl cluster found allows a new one");
+    }
+    let rounds = NewcomerRounds::new(config, blank::may_found(config), fs, dir)?;
     runtime.block_on(async {
         let serving = serve_starting(peer_listeners.open()?, Some(rounds.handler()));
         tokio::select! {

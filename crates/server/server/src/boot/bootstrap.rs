@@ -4,20 +4,20 @@
 use std::io;
 
 use futures_util::future::join_all;
-use quoin_cluster::{join, peer_http, read_members};
+use quoin_cluster::join;
 use quoin_config::{ClusterState, Config, InitialCluster, Url, url_strings};
 use quoin_datadir::Bootstrap;
 use quoin_log as log;
 use quoin_node::raft::NodeId;
 use quoin_node::wal::WalMetadata;
-use quoin_peer::{self as peer, Dialer};
+use quoin_peer as peer;
 use quoin_store::{Member, cluster_id, member_id};
 use tokio::runtime::Runtime;
 
 use super::error::BootError;
 use super::listeners::PeerListeners;
 use super::stop_source::unless_stopped;
-use super::{discovery, srv};
+use super::{blank, discovery, srv};
 use crate::network::{resolve_host, retrying_resolver};
 
 /// Resolves the initial cluster from the DNS SRV records of the `--discovery-srv` domain.
@@ -53,7 +53,7 @@ pub(super) fn bootstrap(
 ) -> Result<Bootstrap, BootError> {
     if initialized {
         let metadata = WalMetadata { node: NodeId::NONE, cluster: 0 };
-        let mut is_new_cluster = config.initial_cluster_state == ClusterState::New;
+        let mut is_new_cluster = blank::may_found(config);
         if config.uses_v3_discovery() {
             log::warn!("discovery token is ignored since cluster already initialized; valid logs \
                         are found", "wal-dir" => config.wal_path().display().to_string());
@@ -72,23 +72,15 @@ pub(super) fn bootstrap(
         let metadata = metadata.map_err(BootError::Bootstrap)?;
         return Ok(Bootstrap { metadata, members: Vec::new() });
     }
-    check_not_replica(config).map_err(BootError::Bootstrap)?;
-    let initial_members = config.check_bootstrap(retrying_resolver()).map_err(|reason| {
-        for hint in config.bootstrap_hints() {
-            log::write(&hint);
-        }
-        BootError::Bootstrap(reason)
-    })?;
-    let mut members = members(&initial_members, &config.initial_cluster_token);
-    let own = initial_members.0.get(&config.name).map(Vec::as_slice).unwrap_or_default();
-    let id = member_id(&url_strings(own), &config.initial_cluster_token, None);
+    let (initial_members, Bootstrap { metadata, mut members }) = configured_cluster(config)?;
+    let NodeId(id) = metadata.node;
     let others = members.iter().filter(|member| member.id != id);
     let urls: Vec<&String> = others.flat_map(|member| &member.peer_urls).collect();
     // Query all peers concurrently.
     let queries =
-        join_all(urls.iter().map(|url| is_bootstrapped(&peer_listeners.tls.dialer, url, id)));
-    if runtime.block_on(while_serving_peers(peer_listeners, queries))?.contains(&true) {
-        let reason = format!("member {id:x} has already been bootstrapped");
+        join_all(urls.iter().map(|url| join::fetch_cluster(&peer_listeners.tls.dialer, url)));
+    let answers = runtime.block_on(while_serving_peers(peer_listeners, queries))?;
+    if let Some(reason) = answers.iter().flatten().find_map(|it| it.founding_obstacle(metadata)) {
         return Err(BootError::Bootstrap(reason));
     }
     if config.uses_v3_discovery() {
@@ -97,9 +89,31 @@ pub(super) fn bootstrap(
         let found = runtime.block_on(while_serving_peers(peer_listeners, joined))?;
         members = discovered(config, id, &found.map_err(BootError::Discovery)?)?;
     }
+    Ok(new_cluster(id, members))
+}
+
+/// Validates the settings of a founder, and returns its `--initial-cluster` and first entries.
+pub(super) fn configured_cluster(
+    config: &Config,
+) -> Result<(InitialCluster, Bootstrap), BootError> {
+    check_not_replica(config).map_err(BootError::Bootstrap)?;
+    let initial_members = config.check_bootstrap(retrying_resolver()).map_err(|reason| {
+        for hint in config.bootstrap_hints() {
+            log::write(&hint);
+        }
+        BootError::Bootstrap(reason)
+    })?;
+
+    let members = members(&initial_members, &config.initial_cluster_token);
+    let own = initial_members.0.get(&config.name).map(Vec::as_slice).unwrap_or_default();
+    let id = member_id(&url_strings(own), &config.initial_cluster_token, None);
+    Ok((initial_members, new_cluster(id, members)))
+}
+
+fn new_cluster(own: u64, members: Vec<Member>) -> Bootstrap {
     let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
-    let metadata = WalMetadata { node: NodeId(id), cluster: cluster_id(&ids) };
-    Ok(Bootstrap { metadata, members })
+    let metadata = WalMetadata { node: NodeId(own), cluster: cluster_id(&ids) };
+    Bootstrap { metadata, members }
 }
 
 /// Checks that a member that is about to bootstrap a cluster is not a read replica.
@@ -152,12 +166,4 @@ pub(super) async fn while_serving_peers<T>(
         response = unless_stopped(request) => response,
         never = peer::serve_starting(listeners, None) => match never {},
     }
-}
-
-/// Returns whether the cluster at `peer_url` knows member `id` as one that has already run. If so,
-/// this member has lost its data, including its Raft votes, and must not bootstrap again.
-async fn is_bootstrapped(dialer: &Dialer, peer_url: &str, id: u64) -> bool {
-    let Some(response) = peer_http::get(dialer, peer_url, "/members").await else { return false };
-    let listed = read_members(&response.body).unwrap_or_default();
-    listed.iter().any(|member| member.id == id && !member.client_urls.is_empty())
 }

@@ -23,7 +23,7 @@ use quoin_api::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     InternalRaftRequest,
 };
-use quoin_config::{ClusterState, Config};
+use quoin_config::Config;
 use quoin_datadir::{DataDir, Marker};
 use quoin_gocompat::{read_file, system_error};
 use quoin_log as log;
@@ -31,6 +31,7 @@ use quoin_runtime::NodeHandle;
 use quoin_store::{Auth, Password};
 use quoin_vfs::FileSystem;
 
+use super::blank;
 use super::error::BootError;
 
 const ROOT: &str = "root";
@@ -61,7 +62,7 @@ enum SetupStage {
 /// autopilot member learns only later whether it does.
 pub(crate) fn needs_password(config: &Config) -> bool {
     !config.initial_root_password_file.is_empty()
-        && config.initial_cluster_state == ClusterState::New
+        && blank::may_found(config)
         && config.autopilot_size == 0
 }
 

@@ -23,7 +23,7 @@ use tokio::runtime::Runtime;
 use super::error::BootError;
 use super::host::Storage;
 use super::listeners::PeerListeners;
-use super::{autopilot, bootstrap, data_dir, initial_root, rebuild};
+use super::{autopilot, blank, bootstrap, data_dir, initial_root, rebuild};
 use quoin_frontend::clock::{now_ms, request_timeout_ticks, ticks_of};
 
 /// The largest `--max-request-bytes` that etcd recommends.
@@ -64,6 +64,9 @@ pub(super) fn recover_member(
             Some(stored) => Ok(stored),
             None if config.autopilot_size > 0 && !initialized => {
                 autopilot::find_cluster(config, fs.as_ref(), dir, peer_listeners, runtime)
+            }
+            None if blank::needs_permission(config) && !initialized => {
+                blank::find_cluster(config, fs.as_ref(), dir, peer_listeners, runtime)
             }
             None => bootstrap::bootstrap(config, initialized, peer_listeners, runtime),
         })
