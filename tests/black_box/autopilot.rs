@@ -284,7 +284,7 @@ fn lost_majority_waits_for_the_command_that_it_names() {
     });
 }
 
-/// A forced member keeps the cluster ID, and responds to its former peers with 403 and 410.
+/// A forced member keeps the cluster ID, and lists its former peers as removed.
 #[test]
 fn forced_standby_does_not_dissolve_a_working_cluster() {
     isolated(|| {
@@ -299,7 +299,7 @@ fn forced_standby_does_not_dissolve_a_working_cluster() {
         fleet.machines[3].flags.push("--force-new-cluster".to_owned());
         fleet.restart(3);
         wait::until("all warn", || {
-            (0..3).all(|at| fleet.log(at).contains("m4 leads another cluster"))
+            (0..3).all(|at| fleet.log(at).contains("another node has another history"))
         });
         // Longer than a removed member takes to set its data aside.
         std::thread::sleep(Duration::from_secs(3));

@@ -11,7 +11,6 @@ use quoin_tests::ports::free_port;
 use quoin_tests::programs;
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
-use quoin_tests::wait;
 
 /// The output of `cluster init`, in the directory `prod`.
 struct Site {
@@ -180,10 +179,10 @@ fn one_member_recovers_from_a_lost_quorum() {
     assert_eq!(ctl("member list").lines().count(), 1);
     assert_eq!(ctl("put other value"), "OK\n");
 
-    // An old member that reaches the recovered one learns of its removal, and exits.
+    // An old member that reaches the recovered one reports the conflict.
     let mut old = site.spawn(1);
-    wait::until("the old member exits", || old.try_exit().is_some());
-    assert!(old.log_text().contains("removed"), "{}", old.log_tail());
+    old.wait_log("another node has another history", START_TIMEOUT).unwrap();
+    assert_eq!(ctl("member list").lines().count(), 1);
     assert_eq!(ctl("get key"), "key\nvalue\n");
 }
 

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
+use quoin_store::{Checkpoint, CheckpointId};
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::rng::Rng;
 use quoin_tests::{load, programs, rpc, wait};
+use quoin_vfs::OsFs;
 
 const MEMBERS: usize = 3;
 const KEYS: usize = 120;
@@ -317,8 +319,9 @@ fn two_corrupted_members_are_rebuilt_in_turn() {
     (0..MEMBERS).for_each(|position| check(&cluster, position));
 }
 
-/// One member is restored from an older snapshot than the others, so its log matches theirs but its
-/// data does not. It raises the CORRUPT alarm and is rebuilt from its peers.
+/// One member is restored from an older snapshot than the others and is given their history, so its
+/// log matches theirs but its data does not. It raises the CORRUPT alarm and is rebuilt from its
+/// peers, also without any write.
 #[test]
 fn diverged_member_is_rebuilt() {
     let mut cluster = start("states", &[("state-check-interval", "300000000")]);
@@ -342,9 +345,8 @@ fn diverged_member_is_rebuilt() {
             &format!("--initial-advertise-peer-urls={}", member.advertised_peer_url),
         ]);
     }
+    copy_history(&cluster.members[0].data_dir, &cluster.members[1].data_dir);
     cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
-    // The members compare their states only after more entries are applied.
-    write(&endpoint[0], 300);
     let server = cluster.server(1);
     server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
     let cleared = "cleared the alarm for a member that was rebuilt";
@@ -359,6 +361,19 @@ fn diverged_member_is_rebuilt() {
     write(&cluster.members[1].client_url, 300);
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
+}
+
+/// Gives a restored member the history of another, which makes its difference a corruption.
+pub(crate) fn copy_history(from: &Path, to: &Path) {
+    let [from, to] = [from, to].map(|dir| dir.join("member/store"));
+    let id = CheckpointId { index: MEMBERS as u64 };
+    let load = |dir| Checkpoint::load(&OsFs, dir, id).expect("a restored checkpoint").store;
+
+    let store = load(&to);
+    let members = store.membership().members().cloned().collect();
+    let mut store = store.into_new_cluster_with_v2(members);
+    store.set_history_id(load(&from).history_id());
+    store.checkpoint(store.view().conf()).write(&OsFs, &to).expect("the checkpoint is replaced");
 }
 
 /// Sends `entries` puts, ignoring errors: writes are rejected while the CORRUPT alarm is active.

@@ -338,11 +338,11 @@ fn second_takeover_serves_only_the_etcd_data() {
     assert!(server.log_text().contains("store.kept-1"), "{}", server.log_tail());
 }
 
-/// The majority is restored from an older snapshot by mistake, so the member with newer data is
-/// outvoted and rebuilt. It must keep its old files, which are the only copy of that data.
+/// The majority is restored from an older snapshot by mistake, and the operator even discards the
+/// member with newer data. It must keep its old files, which are the only copy of that data.
 #[test]
-fn outvoted_member_raises_corrupt_and_keeps_its_files() {
-    let mut secure = Secure::start(&subject_etcd(), 3, "outvoted");
+fn discarded_member_keeps_its_files() {
+    let mut secure = Secure::start(&subject_etcd(), 3, "discarded");
     let older = secure.save("older.db");
     secure.write("newer/", 2);
     let newer = secure.save("newer.db");
@@ -350,15 +350,16 @@ fn outvoted_member_raises_corrupt_and_keeps_its_files() {
         secure.restore(position, snapshot);
         secure.set(position, "state-check-interval", "300000000");
     }
-    secure.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
-    // Members compare their state only every so many entries, so keep writing. Once raised, the
-    // alarm rejects these writes.
-    wait::until("the rebuild", || {
-        secure.root(1).run(&["put", "filler", "value"]);
-        secure.cluster.server(0).log_text().contains("moved the corrupt files aside")
-    });
-    secure.wait_log(0, REBUILT);
-    secure.wait_log(0, "cleared the alarm for a member that was rebuilt");
+    (0..3).for_each(|position| secure.cluster.spawn(position));
+    secure.wait_log(1, "another node has another history");
+    let log = secure.cluster.server(1).log_text();
+    let (_, rest) = log.split_once(r#""remote-history":""#).unwrap();
+    let (history, _) = rest.split_once('"').unwrap();
+
+    let data_dir = secure.cluster.members[1].data_dir.display().to_string();
+    let keep = ["cluster", "keep", "--data-dir", &data_dir, "--discard", history];
+    Etcdctl::bare(&subject_etcdutl()).ok(&keep);
+    secure.cluster.wait_ready(0, PATIENCE).unwrap();
     assert_eq!(secure.count(0, "newer/"), 0);
 
     (0..3).for_each(|position| secure.cluster.kill(position));
@@ -370,6 +371,5 @@ fn outvoted_member_raises_corrupt_and_keeps_its_files() {
     }
     secure.set(0, FORCE, "true");
     secure.restart(0);
-    secure.retry(0, &["alarm", "disarm"]);
     assert_eq!(secure.count(0, "newer/"), 2);
 }

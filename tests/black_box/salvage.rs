@@ -212,8 +212,14 @@ fn member_with_a_different_value_raises_corrupt() {
         "OK\nOK",
     );
     operator.run(
-        "stop; rm -r m1 m2 m3; restore 1 right.db; restore 2 right.db; restore 3 wrong.db
-         export ETCD_CORRUPT_CHECK_TIME=1s; member 1; member 2; on 1 up; member 3
+        "stop; rm -r m1 m2 m3; restore 1 right.db; restore 2 right.db; restore 3 wrong.db",
+        "",
+    );
+    let dir = operator.session.run("pwd").unwrap();
+    let dir = Path::new(dir.trim());
+    crate::damage::copy_history(&dir.join("m1"), &dir.join("m3"));
+    operator.run(
+        "export ETCD_CORRUPT_CHECK_TIME=1s; member 1; member 2; on 1 up; member 3
          until on 1 etcdctl alarm list 2>&1 | grep -q CORRUPT; do sleep 0.2; done
          on 1 etcdctl put key other",
         "~\n~etcdserver: corrupt cluster\n~",

@@ -6,6 +6,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::quoinpb::NodeHistory;
+
 /// The text of a part that is not known.
 const UNKNOWN_PART: &str = "x";
 
@@ -54,6 +56,21 @@ impl HistoryId {
     #[must_use]
     pub fn is_shared_with(self, other: Self) -> bool {
         self.name.is_some() && self.name == other.name
+    }
+}
+
+impl NodeHistory {
+    /// Returns the node's history, which is unknown if the text is invalid.
+    #[must_use]
+    pub fn id(&self) -> HistoryId {
+        self.history.parse().unwrap_or_default()
+    }
+
+    /// Returns whether `other` has another history, or runs the same member in another process.
+    #[must_use]
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        self.process != other.process
+            && (self.member_id == other.member_id || self.id().conflicts_with(other.id()))
     }
 }
 

@@ -197,6 +197,9 @@ rpcs! {
         AuthenticateLocally "AuthenticateLocally" Unary Anyone Read Learner Early Audit
             ["quoin/authenticate"];
     }
+    "quoinpb.History" {
+        Histories "Histories" Unary Anyone Read Learner Early Audit [];
+    }
     "quoinpb.Witness" {
         WitnessStatus "WitnessStatus" Unary User Read Learner Early Audit [];
         WitnessSet "WitnessSet" Unary Root Write Voter Ready Audit [];

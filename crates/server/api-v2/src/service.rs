@@ -11,7 +11,7 @@ use http::request::Parts;
 use http_body_util::BodyExt;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::Request as V2Request;
-use quoin_cluster::{MemberChanges, PeerVersions};
+use quoin_cluster::{MemberChanges, PeerVersions, StateMonitor};
 use quoin_config::Config;
 use quoin_metrics::Counter;
 use quoin_peer::Transport;
@@ -44,6 +44,7 @@ pub struct V2Service {
     pub(crate) transport: Arc<Transport>,
     pub(crate) changes: MemberChanges,
     pub(crate) response_budget: Arc<ResponseBudget>,
+    monitor: Arc<StateMonitor>,
     reads: LocalReadCounters,
     /// Limits concurrent password hashing.
     pub(crate) hashing: Arc<Semaphore>,
@@ -78,6 +79,7 @@ impl V2Service {
         transport: Arc<Transport>,
         changes: MemberChanges,
         response_budget: Arc<ResponseBudget>,
+        monitor: Arc<StateMonitor>,
     ) -> Self {
         let v2 = Self {
             member: Arc::clone(&peer_versions.member),
@@ -87,6 +89,7 @@ impl V2Service {
             transport,
             changes,
             response_budget,
+            monitor,
             reads: LocalReadCounters::default(),
             hashing: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
             listing: Arc::new(Semaphore::new(listing::CONCURRENT_LISTINGS_MAX)),
@@ -145,10 +148,15 @@ impl V2Service {
     /// Proposes a request and waits until this member has applied it.
     ///
     /// Fails with error code 300 while any member runs etcd 3.6 or later, which cannot apply v2
-    /// requests. That includes quorum reads.
+    /// requests, or while this member lacks v2 keys that etcd has dropped. That includes quorum
+    /// reads.
     pub(crate) async fn propose(&self, request: V2Request) -> Result<V2Output, KeyError> {
         if let Some(reason) = self.peer_versions.rejection_after_poll().await {
             return Err(KeyError::request(KeyErrorCode::RaftInternal, reason));
+        }
+        if self.monitor.has_stale_v2().await {
+            let reason = "etcdserver: this member's v2 store is stale; use another member";
+            return Err(KeyError::request(KeyErrorCode::RaftInternal, reason.to_owned()));
         }
         let (path, recursive) = (request.path.clone(), request.recursive);
         let applied = self.member.propose_v2(request).await.map_err(KeyError::raft)?;

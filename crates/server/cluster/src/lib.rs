@@ -20,7 +20,7 @@
 //! - `member_list`: the member list as JSON.
 //! - [`MemberStates`]: the state of every member, collected without a quorum.
 //! - [`CorruptionChecker`] and `hash_kv`: etcd's corruption checks.
-//! - [`state_check`]: quoin's cheap, continuous state hash check.
+//! - [`StateMonitor`]: quoin's continuous comparison of histories and states.
 //! - [`downgrade`]: cluster downgrade.
 //! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
 //! - [`peer_http`]: one-off HTTP requests to peers.
@@ -45,7 +45,7 @@ pub mod rebuild;
 mod send_rate;
 mod snapshot_receiver;
 mod snapshot_sender;
-pub mod state_check;
+mod state_check;
 mod unknown_senders;
 pub mod witness;
 
@@ -58,3 +58,4 @@ pub use peer_versions::{PeerVersions, V2Rejection, storage_version, versions};
 pub use peers::Peers;
 pub use quoin_autopilot::SeatRole;
 pub use send_rate::SendRate;
+pub use state_check::StateMonitor;

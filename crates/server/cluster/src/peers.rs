@@ -9,6 +9,7 @@ use std::time::Duration;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
+use quoin_api::history::HistoryClaim;
 use quoin_api::raftpb;
 use quoin_datadir::DataDir;
 use quoin_datadir::budget::{Budget, Writer};
@@ -16,8 +17,8 @@ use quoin_log as log;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
 use quoin_node::{LeaderLink, SnapshotToSend};
 use quoin_peer::{
-    BoxFuture, Dialer, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
-    SnapshotOffer, Transport, entry_bytes,
+    BoxFuture, Dialer, HISTORY_PATH, Inbound, LeaseRejection, LeaseRequest, MessageRejected,
+    SnapshotBody, SnapshotOffer, Transport, entry_bytes,
 };
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, ReceiveError};
 use quoin_store::Witness;
@@ -32,8 +33,9 @@ use crate::peer_versions::versions;
 use crate::send_rate::SendRate;
 use crate::snapshot_receiver::SnapshotReceiver;
 use crate::snapshot_sender::{SnapshotSender, report_snapshot};
+use crate::state_check::{HASHES_PATH, StateMonitor};
 use crate::unknown_senders::UnknownSenders;
-use crate::{downgrade, hash_kv, lease, member_list, promotion, state_check};
+use crate::{downgrade, hash_kv, lease, member_list, promotion};
 
 /// How long connections to a removed member stay open. A removed etcd keeps running for the same
 /// time.
@@ -53,6 +55,8 @@ pub struct Peers {
     autopilot: OnceLock<Arc<Autopilot>>,
     /// Serves requests for this member's state.
     states: OnceLock<Arc<MemberStates>>,
+    /// Compares this member with the other nodes.
+    pub monitor: Arc<StateMonitor>,
     snapshot_rate: SendRate,
     /// A random number that identifies this run of the member.
     run_id: u64,
@@ -71,6 +75,7 @@ impl Peers {
     pub fn new(
         member: Arc<NodeHandle>,
         budget: Arc<Budget>,
+        monitor: Arc<StateMonitor>,
         seed_urls: Vec<String>,
         dialer: Dialer,
         snapshot_rate: SendRate,
@@ -88,6 +93,7 @@ impl Peers {
             changes: Mutex::default(),
             autopilot: OnceLock::new(),
             states: OnceLock::new(),
+            monitor,
             snapshot_rate,
             run_id: RandomState::new().build_hasher().finish(),
             runtime,
@@ -191,6 +197,12 @@ impl PeerNetwork for Peers {
         self.member.metrics.consensus.leader_changes.add(u64::from(!leader.is_none()));
         if leader.0 == self.member.id {
             self.member.metrics.appends.elected(self.member.id);
+        }
+    }
+
+    fn history_changed(&self, claim: HistoryClaim) {
+        if let Some(transport) = self.transport() {
+            transport.dialer().history().set(claim);
         }
     }
 
@@ -302,6 +314,10 @@ impl Inbound for Peers {
         self.removed.notify_one();
     }
 
+    fn other_history(&self, url: &str) {
+        self.monitor.suspect(url);
+    }
+
     fn members(&self) -> String {
         member_list::write(self.member.view().membership().members())
     }
@@ -309,15 +325,14 @@ impl Inbound for Peers {
     fn request(&self, request: Request<Incoming>) -> BoxFuture<Option<Response<String>>> {
         let (changes, member) = (self.changes(), Arc::clone(&self.member));
         let (pilot, states) = (self.autopilot.get().cloned(), self.states.get().cloned());
+        let monitor = Arc::clone(&self.monitor);
         Box::pin(async move {
             match request.uri().path() {
                 autopilot::PATH => Some(pilot?.reply(request).await),
                 downgrade::PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
                 member_states::PATH => Some(states?.reply(request.method())),
-                path if state_check::is_path(path) => {
-                    Some(state_check::reply(&member, request.method()))
-                }
+                path @ (HISTORY_PATH | HASHES_PATH) => Some(monitor.reply(path, request.method())),
                 _ => promotion::reply(changes, member.cluster_id, request).await,
             }
         })

@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use quoin_cluster::StateMonitor;
 use quoin_cluster::witness::WitnessClient;
 use quoin_config::Config;
 use quoin_grpc::limits::Limiter;
@@ -20,6 +21,7 @@ use quoin_response_budget::ResponseBudget;
 use crate::db_status::DbStatus;
 
 mod disk;
+mod history;
 mod network;
 mod quoin;
 mod recent;
@@ -46,6 +48,8 @@ pub struct Exporter {
     pub transport: Arc<Transport>,
     /// The client of the cluster's witness.
     pub witness: Arc<WitnessClient>,
+    /// Knows the nodes that conflict with this member's history.
+    pub monitor: Arc<StateMonitor>,
     /// The state of the client port, which registers itself once it is created.
     pub client_port_sources: Arc<ClientPortSources>,
     /// Whether requests are checked against `--host-whitelist`.
@@ -109,6 +113,7 @@ impl Exporter {
         self.write_disk(&mut page);
         self.write_network(&mut page, &sample);
         self.write_quoin(&mut page, &sample);
+        history::write(&mut page, &self.monitor.histories());
         witness::write(&mut page, self.witness.status().as_ref(), self.member.is_learner());
         if let Some(backup) = &self.backup {
             backup.write(&mut page);

@@ -63,7 +63,7 @@ use quoin_api::etcdserverpb::{
     LeaseGrantResponse, LeaseRevokeResponse, ResponseHeader,
 };
 use quoin_auth::Authenticator;
-use quoin_cluster::{LeaseRouter, MemberChanges, MemberStates};
+use quoin_cluster::{LeaseRouter, MemberChanges, MemberStates, StateMonitor};
 use quoin_config::Config;
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
@@ -103,6 +103,8 @@ pub struct Services {
     pub changes: MemberChanges,
     /// Collects the state of every member.
     pub member_states: Arc<MemberStates>,
+    /// Knows the nodes that conflict with this member's history.
+    pub monitor: Arc<StateMonitor>,
     /// The wall-clock times of revisions.
     pub times: Arc<RevisionSampler>,
     /// The watch shard of the network thread that serves the caller.

@@ -20,6 +20,7 @@ use hyper::body::{Body as HttpBody, Frame};
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
+use quoin_api::metadata::HISTORY;
 use quoin_metrics::ReceivedCounter;
 use quoin_store::PermissionChecker;
 use tokio::time::Sleep;
@@ -86,6 +87,8 @@ where
     };
     let mut response = Response::new(Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    let history = HeaderValue::try_from(services.member.peek().history_id().to_string());
+    response.headers_mut().insert(HISTORY, history.expect("a history ID is a valid header value"));
     compression::deflate(encoding, response)
 }
 

@@ -14,6 +14,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use quoin_api::history::HistoryClaim;
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
 use quoin_datadir::Marker;
 use quoin_datadir::budget::{Pressure, Writer};
@@ -149,10 +150,12 @@ pub fn start(
     let (known, lines) =
         KnownMembers::recovered(deps.member.cluster_id, deps.member.id, &node.store().view());
     lines.iter().for_each(log::write);
+    deps.member.state_points.start_after(node.raft().last_entry().index.0);
     let mut consensus = ConsensusThread {
         startup_last_index: node.raft().last_entry().index.0,
         node,
         leader: NodeId::NONE,
+        history: HistoryClaim::default(),
         known,
         deps,
         jobs,
@@ -226,6 +229,8 @@ struct ConsensusThread {
     is_replaying: bool,
     /// The last log index at startup.
     startup_last_index: u64,
+    /// The history that the transport knows.
+    history: HistoryClaim,
     /// The speedup factor for background writes.
     backlog_factor: Arc<AtomicU64>,
 }
@@ -465,6 +470,11 @@ impl Environment for ConsensusThread {
     }
 
     fn end_turn(&mut self, counts: TurnCounts, events: &[NodeEvent]) {
+        let history = self.node.history_claim();
+        if std::mem::replace(&mut self.history, history) != history {
+            self.deps.network.history_changed(history);
+        }
+
         let backlog = self.node.backlog();
         self.backlog_factor.store(backlog.factor() as u64, Ordering::Relaxed);
         self.deps.member.space.set_unflushed_bytes(backlog.bytes as u64);
@@ -547,9 +557,7 @@ impl Environment for ConsensusThread {
                 let bytes = store_bytes(&self.node.store().view());
                 self.deps.hashes.compute(hash, bytes, &self.deps.member.background);
             }
-            NodeEvent::StateHashed(point) => {
-                self.deps.member.state_points.push(point, self.startup_last_index);
-            }
+            NodeEvent::StateHashed(point) => self.deps.member.state_points.push(point),
             // Tokens expire with the process that issued them, so replayed entries must not revive
             // them.
             NodeEvent::Auth(AuthChange::Authenticated { index, .. })

@@ -1,5 +1,6 @@
 //! The interface from the runtime to the peer transport.
 
+use quoin_api::history::HistoryClaim;
 use quoin_node::raft::{Message, NodeId, WitnessRequest};
 use quoin_node::{LeaderLink, SnapshotToSend};
 use quoin_store::Witness;
@@ -20,6 +21,8 @@ pub trait PeerNetwork: Send + Sync + 'static {
     fn leader_link(&self, leader: NodeId) -> LeaderLink;
     /// Called when the leader changes. `leader` is `NodeId::NONE` if there is none.
     fn leader_changed(&self, leader: NodeId);
+    /// Called when the history changes, before any message of the new one is sent.
+    fn history_changed(&self, claim: HistoryClaim);
     /// Called when the membership in the published view has changed.
     fn members_changed(&self);
     /// Called when this member has been removed from the cluster.

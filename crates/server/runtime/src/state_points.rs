@@ -3,34 +3,48 @@
 //! See `quoin_store` for what the hashes cover and `quoin_cluster` for the comparison.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quoin_store::StatePoint;
 
 /// Number of state hashes kept: enough to overlap with a member that lags slightly.
 const KEPT_MAX: usize = 1024;
 
-/// The recent state hashes, oldest first and without gaps.
+/// The recent state hashes.
 #[derive(Debug, Default)]
-pub struct StatePoints(Mutex<VecDeque<StatePoint>>);
+pub struct StatePoints(Mutex<RecordedPoints>);
+
+#[derive(Debug, Default)]
+struct RecordedPoints {
+    points: VecDeque<StatePoint>,
+    startup_last_index: u64,
+    snapshots: u64,
+}
 
 impl StatePoints {
-    /// Returns the kept state hashes, oldest first.
-    pub fn recent(&self) -> Vec<StatePoint> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+    /// Returns the kept state hashes and the `current` one, oldest first.
+    pub fn recent(&self, current: StatePoint) -> Vec<StatePoint> {
+        let recorded = self.locked();
+        let older = recorded.points.iter().copied().filter(|point| point.index < current.index);
+        older.chain([current]).filter(|point| point.index > recorded.startup_last_index).collect()
     }
 
-    /// Adds a state hash, unless its entry was already in the log at startup (up to
-    /// `startup_last_index`).
+    /// Returns how many snapshots have replaced the state since startup.
+    pub fn snapshots(&self) -> u64 {
+        self.locked().snapshots
+    }
+
+    /// Hides the hashes of the entries that were in the log at startup.
     ///
     /// Replayed entries may hash differently: etcd 3.4 does not advance its applied index for
     /// entries that change no key, so an imported state can be newer than its index. Hashes are
     /// correct again after the replayed entries.
-    pub(crate) fn push(&self, point: StatePoint, startup_last_index: u64) {
-        if point.index <= startup_last_index {
-            return;
-        }
-        let mut points = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn start_after(&self, last_index: u64) {
+        self.locked().startup_last_index = last_index;
+    }
+
+    pub(crate) fn push(&self, point: StatePoint) {
+        let points = &mut self.locked().points;
         if points.len() == KEPT_MAX {
             points.pop_front();
         }
@@ -39,7 +53,13 @@ impl StatePoints {
 
     /// Removes all hashes. Called when a snapshot replaces the state.
     pub(crate) fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        let mut recorded = self.locked();
+        recorded.points.clear();
+        recorded.snapshots += 1;
+    }
+
+    fn locked(&self) -> MutexGuard<'_, RecordedPoints> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -47,13 +67,15 @@ impl StatePoints {
 mod tests {
     use super::*;
 
-    /// Otherwise a healthy member that imported etcd 3.4 data would appear to diverge and discard
-    /// its data.
     #[test]
-    fn replayed_entries_are_not_compared() {
-        let points = StatePoints::default();
+    fn replayed_entries_have_no_hash() {
         let point = |index| StatePoint { index, state: 1, v2: 0 };
-        (64..=256).step_by(64).for_each(|index| points.push(point(index), 128));
-        assert_eq!(points.recent(), [point(192), point(256)]);
+        let points = StatePoints::default();
+        points.start_after(128);
+        [64, 128, 192].into_iter().for_each(|index| points.push(point(index)));
+
+        assert_eq!(points.recent(point(128)), []);
+        assert_eq!(points.recent(point(192)), [point(192)]);
+        assert_eq!(points.recent(point(200)), [point(192), point(200)]);
     }
 }

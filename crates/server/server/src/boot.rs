@@ -51,7 +51,7 @@ use crate::backup;
 pub fn run(config: Config) -> Result<Option<i32>, BootError> {
     run_with(config, &Storage::Persistent, &drop).map(|reason| match reason {
         StopReason::Signal(signal) => Some(signal),
-        StopReason::Requested | StopReason::Removed => None,
+        StopReason::Requested | StopReason::Removed | StopReason::Discarded => None,
     })
 }
 
@@ -108,10 +108,12 @@ pub fn run_with(
     running.backup =
         backup.map(|backup| backup.start(&running.member, &running.budget)).transpose()?;
     let reason = runtime.block_on(running.serve(listeners, report))?;
-    if reason == StopReason::Removed {
-        // Flush the audit log, because a restart runs no destructors.
-        drop(audit_log);
-        autopilot::rejoin(&config, fs.as_ref(), &dir)?;
+    // Flush the audit log, because a restart runs no destructors.
+    drop(audit_log);
+    match reason {
+        StopReason::Removed => autopilot::rejoin(&config, fs.as_ref(), &dir)?,
+        StopReason::Discarded => blank::discard(fs.as_ref(), &dir)?,
+        StopReason::Signal(_) | StopReason::Requested => {}
     }
     Ok(reason)
 }

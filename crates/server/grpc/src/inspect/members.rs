@@ -1,10 +1,12 @@
-//! `MemberStates` and `AuthenticateLocally`, the RPCs that describe a cluster during an outage.
+//! The RPCs that describe a cluster during an outage.
 
 use std::sync::Arc;
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{AlarmType, AuthenticateRequest, AuthenticateResponse};
-use quoin_api::quoinpb::{MemberState, MemberStatesRequest, MemberStatesResponse};
+use quoin_api::quoinpb::{
+    HistoriesRequest, HistoriesResponse, MemberState, MemberStatesRequest, MemberStatesResponse,
+};
 use quoin_log as log;
 
 use crate::cluster::to_proto;
@@ -33,6 +35,14 @@ pub(crate) async fn states(
         members: members.collect(),
         alarms: view.alarms(AlarmType::None),
     })
+}
+
+pub(crate) async fn histories(
+    services: &Arc<Services>,
+    _: HistoriesRequest,
+    _: Caller,
+) -> Reply<HistoriesResponse> {
+    Ok(services.monitor.histories())
 }
 
 /// Issues a token without a log entry. The token is read-only unless a quorum confirms that this

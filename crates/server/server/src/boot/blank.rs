@@ -6,16 +6,18 @@ use std::sync::Arc;
 use quoin_cluster::founding::{self, PeerCallers};
 use quoin_cluster::join;
 use quoin_config::{ClusterState, Config, url_strings};
+use quoin_datadir::choice::discard_history;
 use quoin_datadir::{Bootstrap, DataDir, Marker, Rebuild, RecoverError};
 use quoin_log as log;
 use quoin_node::founding::{BlankNode, BlankStep};
 use quoin_node::raft::Term;
 use quoin_peer::serve_starting;
+use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::{FileSystem, OsFs};
 use tokio::runtime::Runtime;
 
 use super::bootstrap::configured_cluster;
-use super::data_dir;
+use super::data_dir::{self, rebuild_blocker};
 use super::error::BootError;
 use super::listeners::PeerListeners;
 use super::stop_source::unless_stopped;
@@ -78,4 +80,16 @@ pub(super) fn find_cluster(
     // Otherwise a restart before the first entry would found a cluster.
     Marker::Founding.clear(fs, dir)?;
     Ok(Bootstrap { metadata, members: Vec::new() })
+}
+
+/// Restarts a member that has stopped because its history was discarded.
+pub(super) fn discard(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootError> {
+    if let Some(obstacle) = rebuild_blocker(dir) {
+        return Err(BootError::Bootstrap(format!(
+            "cannot discard this member's history, because {obstacle}; empty its directories"
+        )));
+    }
+    discard_history(fs, dir)?;
+    let Halted = restart_member("join the history that the operator has kept");
+    Ok(())
 }

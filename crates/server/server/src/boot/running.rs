@@ -7,7 +7,7 @@ use quoin_auth::Authenticator;
 use quoin_backup::Shipper;
 use quoin_cluster::autopilot::Autopilot;
 use quoin_cluster::witness::WitnessClient;
-use quoin_cluster::{MemberChanges, Peers, SendRate, join};
+use quoin_cluster::{MemberChanges, Peers, SendRate, StateMonitor, join};
 use quoin_config::{Config, Url, version};
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::EtcdDb;
@@ -88,9 +88,12 @@ impl RunningMember {
         let fs = budget.fs(Writer::Store);
         let dir = db.dir().clone();
         let view = node.store().view();
+        let monitor =
+            StateMonitor::new(Arc::clone(&member), Arc::clone(config), dialer.clone(), &budget);
         let peers = Arc::new(Peers::new(
             Arc::clone(&member),
             Arc::clone(&budget),
+            Arc::new(monitor),
             contacts(config, rebuild),
             dialer.clone(),
             SendRate::new(config.snapshot_send_rate_bytes),
@@ -113,6 +116,7 @@ impl RunningMember {
             slow_apply: config.warning_apply_duration.std(),
         };
         let threads = quoin_runtime::start(node, wal, receiver, parts, &disk(config, &budget))?;
+        peers.monitor.isolate_if_moved();
         Ok(Self {
             db: DbRefresher::start(
                 db,

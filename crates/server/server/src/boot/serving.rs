@@ -87,13 +87,17 @@ impl RunningMember {
                     }
                     reason = stop_source.wait() => break reason,
                     () = self.peers.removed.notified() => break StopReason::Removed,
+                    () = self.peers.monitor.discarded.notified() => break StopReason::Discarded,
                 }
             }
         };
         if quoin_critical_task::is_closed() {
             return Ok(stopped_by);
         }
-        manager.stopping();
+        // The service manager would kill a process that restarts after announcing its stop.
+        if stopped_by != StopReason::Discarded {
+            manager.stopping();
+        }
         tasks.iter().for_each(JoinHandle::abort);
         self.stop(port.into_network(), metrics, &stop_peers).await;
         if let Some(tracing) = tracing {
@@ -146,6 +150,7 @@ impl RunningMember {
             leases,
             changes,
             member_states,
+            monitor: Arc::clone(&self.peers.monitor),
             watch,
             times,
             quota,
@@ -163,6 +168,7 @@ impl RunningMember {
             Arc::clone(&self.transport),
             self.changes.clone(),
             Arc::clone(&services.response_budget),
+            Arc::clone(&services.monitor),
         ))
     }
 
@@ -176,6 +182,7 @@ impl RunningMember {
             transport: Arc::clone(&self.transport),
             client_port_sources: Arc::default(),
             witness: Arc::clone(services.changes.witness()),
+            monitor: Arc::clone(&services.monitor),
             checks_host: true,
             db: Arc::clone(&self.db.status),
             backup: self.backup.as_ref().map(Shipper::metrics),

@@ -15,6 +15,8 @@ pub enum StopReason {
     Requested,
     /// The member was removed from the cluster.
     Removed,
+    /// The operator has discarded the member's history in favor of another.
+    Discarded,
 }
 
 pub(super) enum StopSource {

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use quoin_cluster::{
-    CorruptionChecker, PeerVersions, downgrade, publish, rebuild as rebuilding, state_check,
-};
+use quoin_cluster::{CorruptionChecker, PeerVersions, downgrade, publish, rebuild as rebuilding};
 use quoin_config::Feature;
 use quoin_grpc::quota::{self, Quota};
 use quoin_log as log;
@@ -66,6 +64,7 @@ impl RunningMember {
                 Arc::clone(self.changes.witness())
                     .maintain(self.changes.clone(), config.witness.clone()),
             ),
+            quoin_critical_task::spawn(Arc::clone(&self.peers.monitor).run()),
             quoin_critical_task::spawn(downgrade::monitor(Arc::clone(peer_versions), period)),
             quoin_critical_task::spawn(rebuilding::monitor(
                 Arc::clone(&self.peers),
@@ -76,15 +75,6 @@ impl RunningMember {
         // Autopilot keeps learners as spares.
         if config.auto_promote && config.autopilot_size == 0 {
             tasks.push(quoin_critical_task::spawn(self.changes.clone().auto_promote()));
-        }
-        let period = config.state_check_interval.std();
-        if !period.is_zero() {
-            let dialer = comparison.dialer.clone();
-            tasks.push(quoin_critical_task::spawn(state_check::monitor(
-                Arc::clone(member),
-                dialer,
-                period,
-            )));
         }
         let period = config.corrupt_check_time.std();
         if !period.is_zero() {

@@ -1,0 +1,170 @@
+//! The report that a node serves at `GET /quoin/history` on its peer port, as JSON. Fields may only
+//! be added.
+
+use std::net::SocketAddr;
+
+use futures_util::future::join_all;
+use http::{Method, Response, StatusCode};
+use quoin_api::quoinpb::NodeHistory;
+use quoin_config::url_strings;
+use quoin_node::agreement::StateReport;
+use quoin_peer::{CLUSTER_ID, Dialer, HISTORY_PATH, SERVER_FROM, plain_text, wrong_method};
+use quoin_store::{STATE_HASH_VERSION, StatePoint};
+use serde::{Deserialize, Serialize};
+
+use super::StateMonitor;
+use crate::peer_http;
+
+/// The state hashes alone, for releases without histories. The number is the version of the hash.
+pub(crate) const HASHES_PATH: &str = "/quoin/states/2";
+const _: () = assert!(STATE_HASH_VERSION == 2, "remove the path, which promises the old hash");
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NodeReport {
+    /// The URL that the report came from.
+    #[serde(skip)]
+    pub(super) fetched_at: String,
+    cluster: u64,
+    member: u64,
+    pub(super) process: u64,
+    name: String,
+    peer_url: String,
+    history: String,
+    revision: i64,
+    keys: u64,
+    members: Vec<u64>,
+    hash_version: u32,
+    /// The index, the state hash and the v2 hash of each point, oldest first.
+    points: Vec<[u64; 3]>,
+    /// The histories that the operator has discarded in favor of this one.
+    pub(super) discards: Vec<String>,
+}
+
+impl NodeReport {
+    pub(super) fn state(&self) -> StateReport {
+        let is_comparable = self.hash_version == STATE_HASH_VERSION;
+        let points = if is_comparable { self.points.as_slice() } else { &[] };
+        StateReport {
+            member: self.member,
+            process: self.process,
+            history: self.history.parse().unwrap_or_default(),
+            members: self.members.clone(),
+            points: points
+                .iter()
+                .map(|&[index, state, v2]| StatePoint { index, state, v2 })
+                .collect(),
+        }
+    }
+
+    pub(super) fn summary(&self) -> NodeHistory {
+        NodeHistory {
+            history: self.history.clone(),
+            member_id: self.member,
+            process: self.process,
+            name: self.name.clone(),
+            peer_url: self.peer_url.clone(),
+            revision: self.revision,
+            keys: self.keys,
+        }
+    }
+}
+
+impl StateMonitor {
+    /// Handles a request for [`HISTORY_PATH`] or [`HASHES_PATH`].
+    pub(crate) fn reply(&self, path: &str, method: &Method) -> Response<String> {
+        if method != Method::GET {
+            return wrong_method(Method::GET);
+        }
+        let report = self.report();
+        let mut response = if path == HASHES_PATH {
+            let lines =
+                report.points.iter().map(|[index, state, _]| format!("{index:x} {state:x}"));
+            plain_text(StatusCode::OK, &lines.collect::<Vec<_>>().join("\n"))
+        } else {
+            Response::new(serde_json::to_string(&report).expect("a report serializes to JSON"))
+        };
+        peer_http::set_id(&mut response, CLUSTER_ID, report.cluster);
+        peer_http::set_id(&mut response, SERVER_FROM, report.member);
+        response
+    }
+
+    pub(super) fn report(&self) -> NodeReport {
+        let view = self.member.view();
+        let points = self.member.state_points.recent(view.state_point());
+        let advertised = url_strings(&self.config.initial_advertise_peer_urls);
+        NodeReport {
+            fetched_at: String::new(),
+            cluster: self.member.cluster_id,
+            member: self.member.id,
+            process: self.process,
+            name: self.config.name.clone(),
+            peer_url: advertised.into_iter().next().unwrap_or_default(),
+            history: view.history_id().to_string(),
+            revision: view.revision(),
+            keys: view.keys() as u64,
+            members: view.membership().members().map(|member| member.id).collect(),
+            hash_version: STATE_HASH_VERSION,
+            points: points.iter().map(|point| [point.index, point.state, point.v2]).collect(),
+            discards: self.findings().discards.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    /// Returns the reports of the nodes of this cluster at `url`. A name in `--autopilot-peers` may
+    /// resolve to several.
+    pub(super) async fn fetch_all(&self, url: &str) -> Vec<NodeReport> {
+        let mut targets = vec![None];
+        if self.config.autopilot_peers.iter().any(|peer| peer.as_str() == url)
+            && let Ok(addresses) = peer_http::addresses(url, peer_http::REQUEST_TIMEOUT).await
+            && addresses.len() > 1
+        {
+            targets = addresses.into_iter().map(Some).collect();
+        }
+        let cluster = self.member.cluster_id;
+        let fetches = targets.into_iter().map(|address| fetch(&self.dialer, url, address, cluster));
+        join_all(fetches).await.into_iter().flatten().collect()
+    }
+}
+
+async fn fetch(
+    dialer: &Dialer,
+    url: &str,
+    address: Option<SocketAddr>,
+    cluster: u64,
+) -> Option<NodeReport> {
+    let response = peer_http::try_get_at(dialer, url, address, HISTORY_PATH).await.ok()?;
+    let report: NodeReport = serde_json::from_slice(&response.body).ok()?;
+    // Another cluster may have taken over the address.
+    if report.cluster != cluster {
+        return None;
+    }
+    Some(NodeReport { fetched_at: url.to_owned(), ..report })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer_http::tests::serve;
+
+    fn report(hash_version: u32) -> NodeReport {
+        let points = vec![[64, u64::MAX, 1]];
+        NodeReport { cluster: 7, hash_version, points, ..NodeReport::default() }
+    }
+
+    #[tokio::test]
+    async fn only_a_valid_report_of_the_same_cluster_counts() {
+        let sent = report(STATE_HASH_VERSION);
+        let url = serve(&Response::new(serde_json::to_string(&sent).unwrap()), 2).await;
+        let dialer = Dialer::default();
+        assert_eq!(fetch(&dialer, &url, None, 7).await.unwrap().state(), sent.state());
+        assert_eq!(fetch(&dialer, &url, None, 8).await, None);
+
+        let url = serve(&Response::new("{}".to_owned()), 1).await;
+        assert_eq!(fetch(&dialer, &url, None, 0).await, None);
+    }
+
+    #[test]
+    fn hashes_of_another_version_are_not_compared() {
+        assert_eq!(report(STATE_HASH_VERSION).state().points.len(), 1);
+        assert_eq!(report(STATE_HASH_VERSION + 1).state().points, []);
+    }
+}
