@@ -14,6 +14,7 @@ tests:
       - {series: 'quoin_quota_warning{job="etcd",percent="85"}', values: '0x30 1x30'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd",instance="a"}', values: '1000000000x60'}
       - {series: 'quoin_disk_headroom_bytes{job="etcd",instance="a"}', values: '380000000x30 370000000x30'}
+      - {series: 'quoin_history_conflicts{job="etcd",instance="a"}', values: '0x30 1x30'}
       - {series: 'quoin_checkpoints_failing{job="etcd",instance="a"}', values: '0x29 1x31'}
       - {series: 'quoin_requests_waiting{job="etcd",instance="a"}', values: '40x30 60x30'}
       - {series: 'quoin_requests_waiting_max{job="etcd",instance="a"}', values: '100x60'}
@@ -36,6 +37,7 @@ tests:
           - {labels: '{alertname="QuoinAlarmRaised"}', value: 1}
           - {labels: '{alertname="QuoinQuotaNearlyFull"}', value: 1}
           - {labels: '{alertname="QuoinDiskNearlyFull"}', value: 1}
+          - {labels: '{alertname="QuoinHistoryConflict"}', value: 1}
           - {labels: '{alertname="QuoinCheckpointsFailing"}', value: 1}
           - {labels: '{alertname="QuoinRequestQueueFilling"}', value: 1}
           - {labels: '{alertname="QuoinConnectionsNearLimit"}', value: 1}

@@ -38,6 +38,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} can write only {{ $value | humanize }}B more before its disk is full.'
           description: 'Enlarge the disk, remove other files, or compact. See "A full disk" in docs/guides/disk.md.'
+      - alert: QuoinHistoryConflict
+        expr: quoin_history_conflicts > 0 or quoin_v2_store_is_stale == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} and another node have the same cluster ID, but not the same data.'
+          description: '`etcdctl diagnose` shows each history with its revision and key count, and the remedy.'
       - alert: QuoinCheckpointsFailing
         expr: quoin_checkpoints_failing == 1
         for: 2m

@@ -72,13 +72,13 @@ fn mirror_resumes_during_the_initial_copy_and_after_a_kill() {
     assert_eq!(pair.diff(), "- m/5\n- m/6\n- m/7\n- m/8\n- m/9\n");
     pair.source.ok(&["del", "m/1", "m/4"]);
     let mut mirror = pair.mirror(RESUMING);
-    wait::until("the mirror has caught up", || pair.position().ends_with("watch 14"));
+    wait::until("the mirror has caught up", || pair.position().contains("watch 14 "));
     assert_eq!(pair.diff(), "");
 
     // The saved position advances even when the prefix is idle, so compaction does not overtake it.
     pair.source.ok(&["put", "other", "1"]);
     pair.source.ok(&["put", "other", "2"]);
-    wait::until("the mirror has caught up", || pair.position().ends_with("watch 16"));
+    wait::until("the mirror has caught up", || pair.position().contains("watch 16 "));
     pair.source.ok(&["compaction", "15"]);
     mirror.kill();
     pair.source.ok(&["del", "m/6"]);
@@ -95,7 +95,7 @@ fn mirror_resumes_during_the_initial_copy_and_after_a_kill() {
 fn untrusted_resume_position_is_rejected() {
     let pair = Pair::start();
     let mirror = pair.mirror(RESUMING);
-    wait::until("the mirror has caught up", || pair.position().ends_with("watch 12"));
+    wait::until("the mirror has caught up", || pair.position().contains("watch 12 "));
     let position = pair.position();
     pair.target.ok(&["put", "position", &position.replace("watch 12", "watch 99")]);
     pair.source.ok(&["del", "m/0"]);

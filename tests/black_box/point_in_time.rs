@@ -297,7 +297,8 @@ fn same_member_id_with_a_new_history_starts_a_timeline() {
     cluster.server(0).wait_log("the member's WAL does not match the timeline", TIMEOUT).unwrap();
     backup.wait_for(new.revision(), 1);
     assert_eq!(metric(url, "gaps_total"), 1.0);
-    assert_revisions(&backup, &mut new, 0);
+    assert_refused(&backup, "latest", "have different histories");
+    assert_eq!(backup.assert_restores(&new.revision().to_string(), &new).0, new.revision());
     assert_eq!(backup.assert_restores("10", &old).0, 10);
     assert_refused(&backup, &(old.revision() + 1).to_string(), "GAP: no timeline covers");
 }

@@ -4,10 +4,11 @@
 //! restored from a snapshot file reuses all three. Entry contents do identify it. Every request has
 //! an ID derived from the proposing member and the time, so two logs with the same request at the
 //! same index are identical up to that index. This holds across members and for every format
-//! version.
+//! version. Timelines without a common entry are distinguished by their snapshots' history IDs.
 //!
 //! See `batch` for the checksums that link the snapshots and batches within one timeline.
 
+use quoin_api::history::HistoryId;
 use quoin_raft::{Entry, EntryKind};
 
 use crate::batch::LogBatch;
@@ -15,6 +16,7 @@ use crate::error::Error;
 use crate::names::BatchId;
 use crate::planted::InjectedBackupBug;
 use crate::repository::Repository;
+use crate::snapshot::Manifest;
 use crate::timeline::Timeline;
 
 /// Maximum number of batch pairs to search for an entry that contains a request. Only elections and
@@ -57,7 +59,10 @@ pub(crate) fn compare(
     if relation == Relation::Unknown && up_to < last {
         relation = compare_entries(repository, left, right, last)?;
     }
-    if relation == Relation::Unknown && (is_rolled_back(left, right) || is_rolled_back(right, left))
+    if relation == Relation::Unknown
+        && (is_rolled_back(left, right)
+            || is_rolled_back(right, left)
+            || have_other_ids(repository, left, right)?)
     {
         return Ok(Relation::Different);
     }
@@ -175,6 +180,33 @@ fn entries(
         Err(Error::Corrupt { .. } | Error::Settings(_)) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Returns whether the snapshots of two timelines name different histories.
+fn have_other_ids(
+    repository: &Repository,
+    left: &Timeline,
+    right: &Timeline,
+) -> Result<bool, Error> {
+    let left = history_ids(repository, left)?;
+    let right = history_ids(repository, right)?;
+    let differs = |id: &HistoryId| right.iter().all(|other| id.conflicts_with(*other));
+    Ok(!left.is_empty() && !right.is_empty() && left.iter().all(differs))
+}
+
+/// Returns the known histories of the oldest and the newest snapshot. They differ if the member was
+/// forced in between.
+fn history_ids(repository: &Repository, timeline: &Timeline) -> Result<Vec<HistoryId>, Error> {
+    let mut ids = Vec::new();
+    for point in timeline.snapshots.first().into_iter().chain(timeline.snapshots.last()) {
+        match Manifest::read(repository, timeline.id, *point) {
+            Ok(manifest) => ids.push(manifest.history_id()),
+            Err(Error::Corrupt { .. } | Error::Settings(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    ids.retain(|id| id.name.is_some());
+    Ok(ids)
 }
 
 /// Returns whether the object names alone show that `later` does not continue `earlier`.

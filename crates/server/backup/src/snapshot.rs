@@ -11,6 +11,7 @@ use aws_lc_rs::digest;
 use bytes::Bytes;
 use prost::Message;
 use quoin_api::etcdserverpb::RangeRequest;
+use quoin_api::history::HistoryId;
 use quoin_store::{ClusterReplay, DbExport, DbImport, SnapFile, Store, View};
 use quoin_vfs::OsFs;
 
@@ -55,6 +56,9 @@ pub(crate) struct Manifest {
     /// The running WAL checksum at the snapshot's index, if the WAL still contained that entry.
     #[prost(fixed32, optional, tag = "6")]
     pub(crate) log_checksum: Option<u32>,
+    /// The text of a [`HistoryId`]. Empty for etcd and in older manifests.
+    #[prost(string, tag = "7")]
+    history: String,
 }
 
 impl SnapshotFile {
@@ -73,6 +77,7 @@ impl SnapshotFile {
             digest: digest(view)?,
             v2_store: view.v2().to_json().into(),
             log_checksum: None,
+            history: view.history_id().to_string(),
         };
         let path = scratch.write(EXPORTED, export.map(|chunk| chunk.map_err(Error::local)))?;
         Ok(Self { path, point, manifest })
@@ -139,7 +144,7 @@ impl SnapshotFile {
         let Manifest { term, v2_store, .. } = &self.manifest;
         let import = DbImport::read(&OsFs, &self.path).map_err(|error| error.to_string())?;
         let import = import.with_min_index(self.point.index);
-        let store = if v2_store.is_empty() {
+        let mut store = if v2_store.is_empty() {
             import.into_loaded(*term).store
         } else {
             let snap_file = SnapFile { v2_store: v2_store.clone(), ..SnapFile::default() };
@@ -149,6 +154,7 @@ impl SnapshotFile {
         if found != self.manifest.digest || store.applied().0 != self.point.index {
             return Err("it differs from the state that was saved".to_owned());
         }
+        store.set_history_id(self.manifest.history_id());
         Ok(store)
     }
 }
@@ -158,6 +164,10 @@ impl Manifest {
         let name = id.manifest(at);
         Self::decode(repository.read(&name)?)
             .map_err(|_| Error::corrupt(name, "is not a valid manifest"))
+    }
+
+    pub(crate) fn history_id(&self) -> HistoryId {
+        self.history.parse().unwrap_or_default()
     }
 
     fn parts(&self) -> u64 {

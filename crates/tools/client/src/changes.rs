@@ -111,7 +111,8 @@ impl Changes {
     /// Waits for the next change. Returns `None` only after an error. Cancel safe.
     ///
     /// Fails with [`Error::is_compacted`] if the next revision is no longer in the history. The
-    /// caller may then have missed changes, and must read the keys again.
+    /// caller may then have missed changes, and must read the keys again. The same applies to
+    /// [`Error::is_history_changed`].
     pub async fn try_next(&mut self) -> Result<Option<Change>, Error> {
         self.next().await.transpose()
     }

@@ -62,6 +62,12 @@ impl Error {
         *self == Self::Server(EtcdError::Compacted)
     }
 
+    /// Returns whether a watch failed because its cluster was restored, forced or founded again.
+    /// Its revisions then mean other changes, so the caller must read the keys again.
+    pub fn is_history_changed(&self) -> bool {
+        *self == Self::history_changed()
+    }
+
     /// Returns whether the lease of a lock or candidate was lost.
     pub fn is_session_expired(&self) -> bool {
         *self == Self::Server(EtcdError::SessionExpired)
@@ -100,6 +106,11 @@ impl Error {
     /// Returns the error for an argument that the client rejects without sending a request.
     pub(crate) fn invalid_argument(message: &str) -> Self {
         Self::Status { code: Code::InvalidArgument, message: message.to_owned() }
+    }
+
+    pub(crate) fn history_changed() -> Self {
+        let message = "the cluster has another history: it was restored, forced or founded again";
+        Self::Status { code: Code::FailedPrecondition, message: message.to_owned() }
     }
 
     /// Parses the format of `wire_text`. Servers use that format in string fields that have no

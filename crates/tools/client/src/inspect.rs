@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use quoin_api::quoinpb::{
-    BrowseRequest, BrowseResponse, MemberStatesRequest, MemberStatesResponse, RevisionAtRequest,
-    RevisionAtResponse, RevisionTimesRequest, RevisionTimesResponse, SearchRequest, SearchResponse,
-    UsageRequest, UsageResponse, WatchedRequest, WatchedResponse,
+    BrowseRequest, BrowseResponse, HistoriesRequest, HistoriesResponse, MemberStatesRequest,
+    MemberStatesResponse, RevisionAtRequest, RevisionAtResponse, RevisionTimesRequest,
+    RevisionTimesResponse, SearchRequest, SearchResponse, UsageRequest, UsageResponse,
+    WatchedRequest, WatchedResponse,
 };
 use quoin_api::rpc::Rpc;
 
@@ -54,6 +55,12 @@ impl Client {
     ) -> Result<RevisionTimesResponse, Error> {
         let pool = self.pool_of(endpoint)?;
         self.unary(&pool, Method::of(Rpc::RevisionTimes), RevisionTimesRequest { revisions }).await
+    }
+
+    /// Returns the history of a member, which changes when its cluster is restored or forced, and
+    /// the nodes that conflict with it. Needs no quorum.
+    pub async fn histories(&self) -> Result<HistoriesResponse, Error> {
+        self.unary(&self.pool, Method::of(Rpc::Histories), HistoriesRequest {}).await
     }
 
     /// Returns the members' states as reported to the member at `endpoint`. Needs no quorum.

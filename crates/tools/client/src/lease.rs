@@ -116,7 +116,7 @@ impl Client {
         if stream.is_none() {
             let connection = self.pool.next().await;
             let (requests, waiting) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-            let responses = self.open(connection, KEEP_ALIVE, waiting, requires_leader);
+            let responses = self.open(connection, KEEP_ALIVE, waiting, requires_leader, |_| Ok(()));
             *stream = Some(KeepAliveStream { requests, responses });
         }
         let Some(KeepAliveStream { requests, responses }) = stream else {

@@ -13,7 +13,7 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use quoin_api::error::Error as EtcdError;
 use tokio::sync::mpsc;
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
@@ -30,13 +30,15 @@ pub(crate) type InboundResponses<Resp> = Pin<Box<dyn Stream<Item = Result<Resp, 
 impl Client {
     /// Opens a bidirectional stream. Nothing is sent until the returned stream is polled.
     ///
-    /// With `requires_leader`, the server closes the stream when it loses its leader.
+    /// With `requires_leader`, the server closes the stream when it loses its leader. `check`
+    /// sees the response metadata before any message.
     pub(crate) fn open<Req, Resp>(
         &self,
         connection: EndpointConnection,
         path: &'static str,
         mut requests: mpsc::Receiver<Req>,
         requires_leader: bool,
+        check: impl FnOnce(&MetadataMap) -> Result<(), Error> + Send + 'static,
     ) -> InboundResponses<Resp>
     where
         Req: Message + 'static,
@@ -53,7 +55,9 @@ impl Client {
             let mut grpc = client.grpc(connection);
             let codec: ProstCodec<Req, Resp> = ProstCodec::default();
             let path = PathAndQuery::from_static(path);
-            Ok(grpc.streaming(request, path, codec).await?.into_inner())
+            let response = grpc.streaming(request, path, codec).await?;
+            check(response.metadata()).map_err(Error::into_status)?;
+            Ok(response.into_inner())
         };
         Box::pin(opened.try_flatten_stream())
     }

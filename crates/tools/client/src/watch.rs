@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - After a reconnect, a watch resumes after the last revision that it saw, so no event is missed
-//!   or repeated.
+//!   or repeated. It fails if the member has another history.
 //! - A watch buffers at most `UPDATE_QUEUE_CAPACITY` updates. When its buffer is full, the task
 //!   stops reading the stream, so an unread watch stalls the other watches of its `Watcher`.
 //! - A watch terminates exactly once, with an update that carries the error.
@@ -14,18 +14,21 @@
 
 mod table;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb as pb;
+use quoin_api::history::HistoryId;
+use quoin_api::metadata::HISTORY;
 use quoin_api::rpc::Rpc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
+use tonic::metadata::MetadataMap;
 
 use crate::connection::EndpointConnection;
 use crate::stream::{InboundResponses, REQUEST_QUEUE_CAPACITY, StreamFailure};
@@ -76,9 +79,21 @@ impl Client {
     /// Creates a watcher, which opens its stream on the first watch. Its watches are canceled if
     /// the connected server loses its leader.
     pub fn watcher(&self) -> Watcher {
+        self.watcher_in(HistoryId::UNKNOWN)
+    }
+
+    /// Like [`Self::watcher`], for revisions that were read in `history`. The watches fail with
+    /// [`Error::is_history_changed`] if the cluster has another.
+    pub fn watcher_in(&self, history: HistoryId) -> Watcher {
         let (commands, waiting) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let limit = self.options.recv_limit();
-        let task = Task { client: self.clone(), commands: waiting, table: WatchTable::new(limit) };
+        let task = Task {
+            client: self.clone(),
+            commands: waiting,
+            table: WatchTable::new(limit),
+            expected: history,
+            history: Arc::default(),
+        };
         let task = tokio::spawn(task.run());
         Watcher { shared: Arc::new(WatcherTask { commands, next_key: AtomicU64::new(0), task }) }
     }
@@ -130,6 +145,10 @@ struct Task {
     client: Client,
     commands: mpsc::Receiver<WatcherCommand>,
     table: WatchTable,
+    /// The history that the caller requires.
+    expected: HistoryId,
+    /// The history that the revisions in `table` belong to.
+    history: Arc<Mutex<HistoryId>>,
 }
 
 /// The reason that the task stopped serving a stream.
@@ -145,6 +164,7 @@ impl Task {
     async fn run(mut self) {
         loop {
             while self.table.is_empty() {
+                self.history = Arc::new(Mutex::new(self.expected));
                 match self.commands.recv().await {
                     Some(command) => self.handle_command(command),
                     None => return,
@@ -192,8 +212,10 @@ impl Task {
     /// handles were dropped.
     async fn serve(&mut self, connection: EndpointConnection) -> Option<WatchStreamExit> {
         let (requests, waiting) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+        let history = Arc::clone(&self.history);
+        let check = move |metadata: &MetadataMap| check_history(&history, metadata);
         let mut inbound: InboundResponses<pb::WatchResponse> =
-            self.client.open(connection, WATCH, waiting, true);
+            self.client.open(connection, WATCH, waiting, true, check);
         self.table.reset_for_new_stream();
         while !self.table.is_empty() {
             while let Some(request) = self.table.next_request() {
@@ -225,4 +247,18 @@ impl Task {
             }
         }
     }
+}
+
+/// Fails if a new stream has another history than the `known` one, and otherwise records it.
+fn check_history(known: &Mutex<HistoryId>, metadata: &MetadataMap) -> Result<(), Error> {
+    let stated = metadata.get(HISTORY).and_then(|text| text.to_str().ok()?.parse().ok());
+    let stated: HistoryId = stated.unwrap_or_default();
+    let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+    if known.conflicts_with(stated) {
+        return Err(Error::history_changed());
+    }
+    if stated.name.is_some() {
+        *known = stated;
+    }
+    Ok(())
 }

@@ -6,6 +6,7 @@
 mod autopilot;
 mod backups;
 mod disk;
+mod histories;
 mod load;
 mod members;
 mod quorum;
@@ -19,8 +20,10 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 29] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 31] = [
         members::foreign,
+        histories::conflict,
+        histories::stale_v2,
         members::unresponsive,
         members::lagging,
         members::versions,

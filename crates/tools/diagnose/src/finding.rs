@@ -83,6 +83,10 @@ pub enum Severity {
 pub enum FindingKind {
     /// The given endpoints belong to more than one cluster.
     ForeignEndpoint,
+    /// Nodes with this cluster's ID have different histories, or the same member ID.
+    HistoryConflict,
+    /// A member lacks v2 keys that etcd has dropped.
+    StaleV2,
     /// The members' clocks are not synchronized.
     ClockSkew,
     /// A TLS certificate has expired.
@@ -160,6 +164,8 @@ impl FindingKind {
     fn severity(self) -> Severity {
         match self {
             Self::ForeignEndpoint
+            | Self::HistoryConflict
+            | Self::StaleV2
             | Self::CertificateExpired
             | Self::MemberDown
             | Self::Corrupt
@@ -208,7 +214,7 @@ impl FindingKind {
                 &[Self::CertificateExpired, Self::MemberDown, Self::MemberNotStarted]
             }
             Self::NoLeader | Self::LeaderChanges => {
-                &[Self::MemberDown, Self::SlowDisk, Self::SlowNetwork]
+                &[Self::HistoryConflict, Self::MemberDown, Self::SlowDisk, Self::SlowNetwork]
             }
             Self::BackupStale => &[Self::DiskFull, Self::QuorumLost, Self::NoLeader],
             Self::AutopilotWaiting => &[Self::MemberDown, Self::QuorumLost, Self::NoLeader],
@@ -230,6 +236,8 @@ impl FindingKind {
                 Self::NoLeader,
             ],
             Self::ForeignEndpoint
+            | Self::HistoryConflict
+            | Self::StaleV2
             | Self::ClockSkew
             | Self::MemberNotStarted
             | Self::Corrupt

@@ -26,6 +26,7 @@ mod fake;
 mod find;
 pub(crate) mod get;
 mod history;
+mod history_id;
 mod import;
 mod key;
 mod lease;

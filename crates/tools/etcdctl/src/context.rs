@@ -2,6 +2,7 @@
 //!
 //! `syntax` parses YAML with line numbers, `model` validates it, `store` reads and changes the
 //! file, `edit` keeps its comments, and `select` decides which context a command uses.
+//! `history` notices that the cluster behind a context was restored.
 //!
 //! Invariants:
 //! - Without a context file, every command behaves as in etcd.
@@ -9,6 +10,7 @@
 //! - No message contains a password or a token.
 
 mod edit;
+mod history;
 mod model;
 mod select;
 mod store;
@@ -16,6 +18,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use history::note_history;
 pub(crate) use model::{Context, ContextList, FIELDS, FieldKind, NO_CONTEXT, check_name};
 pub(crate) use select::{ENDPOINT_VARIABLES, NAME_VARIABLE, apply, name_in_effect, variable};
 pub(crate) use store::{ContextFile, FILE_VARIABLE, location, update};

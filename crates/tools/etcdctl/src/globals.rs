@@ -7,6 +7,7 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use crate::v2::{Servers, cause, password};
+use quoin_api::history::HistoryId;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
@@ -79,6 +80,9 @@ pub(crate) mod destination {
         Flag::text("dest-password", "password for the destination user");
 }
 
+/// How long a command on a terminal waits for the history of its context.
+const HISTORY_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The validated global settings of a command.
 #[derive(Clone, Debug)]
 pub(crate) struct Globals {
@@ -87,6 +91,8 @@ pub(crate) struct Globals {
     pub(crate) options: Options,
     /// All flags of the command, including values from the environment and the context.
     pub(crate) flags: FlagValues,
+    /// The name of the context in effect.
+    context: Option<String>,
 }
 
 impl Globals {
@@ -98,7 +104,7 @@ impl Globals {
         if flags.bool("debug") {
             show(&flags, &given, &inherited(invocation), context.as_deref());
         }
-        Self::of(flags).await
+        Ok(Self { context, ..Self::of(flags).await? })
     }
 
     /// Like `read`, but fails instead of prompting for a password.
@@ -131,7 +137,7 @@ impl Globals {
         if format == CtlFormat::Protobuf {
             output::disable_escaping();
         }
-        let globals = Self { endpoints, printer, options, flags };
+        let globals = Self { endpoints, printer, options, flags, context: None };
         cause::remember(globals.servers());
         Ok(globals)
     }
@@ -149,7 +155,37 @@ impl Globals {
     /// Creates an authenticated client of all endpoints.
     pub(crate) async fn client(&self) -> Result<Client, Exit> {
         let client = self.client_of(self.endpoints.clone(), "etcd-client").await;
-        client.map_err(connect_error)
+        let client = client.map_err(connect_error)?;
+        // A script would pay for the request, and would not read the warning.
+        if self.context.is_some()
+            && quoin_cli::progress::is_interactive()
+            && let Ok(silent) = self.anonymous_client(self.endpoints.clone(), Some(HISTORY_TIMEOUT))
+            && let Ok(response) = silent.histories().await
+        {
+            self.note_history(response.local.unwrap_or_default().id());
+        }
+        Ok(client)
+    }
+
+    /// Creates a client that neither logs in nor logs failed attempts.
+    pub(crate) fn anonymous_client(
+        &self,
+        endpoints: Vec<String>,
+        command_timeout: Option<Duration>,
+    ) -> Result<Client, quoin_client::Error> {
+        Client::connect(Options {
+            endpoints,
+            command_timeout,
+            credentials: None,
+            ..self.options.clone()
+        })
+    }
+
+    /// Warns if the cluster of the context has had another history.
+    pub(crate) fn note_history(&self, history: HistoryId) {
+        if let Some(name) = &self.context {
+            context::note_history(name, &self.endpoints, history);
+        }
     }
 
     /// Creates a client of all endpoints that does not log failed attempts, for commands that

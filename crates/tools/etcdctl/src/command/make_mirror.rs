@@ -20,6 +20,7 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
+use quoin_api::history::HistoryId;
 use quoin_api::keys::prefix_range;
 use quoin_api::mvccpb::event::EventType;
 use quoin_cli::exit::Exit;
@@ -32,6 +33,7 @@ use tokio::time::{interval, timeout};
 
 use super::confirm;
 use super::diff::Differences;
+use super::history_id::history_of;
 use super::key::{ZERO, mod_revision_equals, prefix_flag};
 use super::scan::{BATCH_BYTES, ClusterStore as _, Scan, is_compacted, newest, read_one};
 use super::throttle::Throttled;
@@ -48,6 +50,8 @@ const PAGE_KEYS: i64 = 1000;
 const IDLE_PERIOD: Duration = Duration::from_millis(200);
 /// How often the command prints the number of keys written.
 const REPORT_PERIOD: Duration = Duration::from_secs(30);
+
+const HISTORY_CHANGED: &str = "the source was restored, forced or founded again";
 
 static FLAGS: &[Flag] = &[
     Flag::text("prefix", "mirror only the keys with this prefix"),
@@ -114,7 +118,9 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let ops_max = usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1);
     let written = Arc::default();
     let report = report(Arc::clone(&written));
-    let mut mirror = Mirror { source, target, prefix, new_prefix, ops_max, written, resume: None };
+    let history = history_of(&globals).await?;
+    let mut mirror =
+        Mirror { source, history, target, prefix, new_prefix, ops_max, written, resume: None };
     let saved = match Bytes::from(flags.text("resume-key")) {
         key if key.is_empty() => None,
         key => mirror.load_position(key).await?,
@@ -125,7 +131,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         _ => Position::Copy { revision: 0, key: Bytes::new() },
     });
     tokio::select! {
-        finished = mirror.run(position, flags.bool("once")) => finished,
+        finished = mirror.run(&globals, position, flags.bool("once")) => finished,
         failed = report => failed,
     }
 }
@@ -142,6 +148,8 @@ async fn report(written: Arc<AtomicU64>) -> Result<(), Exit> {
 
 struct Mirror {
     source: Throttled,
+    /// The source's history, which all revisions refer to.
+    history: HistoryId,
     target: Throttled,
     prefix: Bytes,
     /// The prefix that replaces `prefix` at the destination.
@@ -182,10 +190,16 @@ impl Mirror {
                 "the resume key does not belong to a mirror of this source with these prefixes: \
                  check the flags, or choose another `--resume-key`",
             )),
-            Some(Some(position)) if position.source_revision() > source.revision => {
+            Some(Some((position, _))) if position.source_revision() > source.revision => {
                 Err(cannot_resume("the source is at an earlier revision than the mirror"))
             }
-            Some(Some(position)) => {
+            Some(Some((_, history))) if history.conflicts_with(self.history) => {
+                Err(cannot_resume(HISTORY_CHANGED))
+            }
+            Some(Some((position, history))) => {
+                if self.history == HistoryId::UNKNOWN {
+                    self.history = history;
+                }
                 // Detect compaction with a read: older etcd versions let a watch start at the
                 // compacted revision, but omit its deletions.
                 let (key, _) = prefix_range(&self.prefix);
@@ -195,7 +209,12 @@ impl Mirror {
         }
     }
 
-    async fn run(&mut self, position: Position, is_once: bool) -> Result<(), Exit> {
+    async fn run(
+        &mut self,
+        globals: &Globals,
+        position: Position,
+        is_once: bool,
+    ) -> Result<(), Exit> {
         let until = if is_once {
             Some(newest(&self.source, prefix_range(&self.prefix).0, 0).await.map_err(rpc_error)?)
         } else {
@@ -206,6 +225,10 @@ impl Mirror {
             Position::Watch { revision } => revision,
         };
         let reached = self.follow(from, until).await?;
+        // `--once` may finish without a watch, which would notice this.
+        if history_of(globals).await?.conflicts_with(self.history) {
+            return Err(cannot_resume(HISTORY_CHANGED));
+        }
         let written = confirm::keys(self.written.load(Ordering::Relaxed));
         output::print(&format!("{written} written; mirrored up to revision {reached}\n"))
     }
@@ -265,7 +288,7 @@ impl Mirror {
             progress_notify,
             ..WatchCreateRequest::default()
         };
-        let mut watch = self.source.0.watcher().watch(request).await;
+        let mut watch = self.source.0.watcher_in(self.history).watch(request).await;
         let mut next = start_revision;
         while until.is_none_or(|until| next <= until) {
             let Ok(update) = timeout(IDLE_PERIOD, watch.next()).await else {
@@ -332,7 +355,8 @@ impl Mirror {
         let mut compare = Vec::new();
         if let Some(resume) = &self.resume {
             compare.push(mod_revision_equals(&resume.key, resume.mod_revision));
-            let (key, value) = (resume.key.clone(), next.encode(&resume.identity).into());
+            let (key, value) =
+                (resume.key.clone(), next.encode(&resume.identity, self.history).into());
             batch.push(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() }));
         }
         if batch.is_empty() {
@@ -377,6 +401,9 @@ impl Mirror {
     }
 
     fn source_error(&self, error: Error) -> Exit {
+        if self.resume.is_some() && error.is_history_changed() {
+            return cannot_resume(HISTORY_CHANGED);
+        }
         if self.resume.is_some() && is_compacted(&error) {
             return cannot_resume("the source has compacted changes that were not mirrored");
         }

@@ -10,6 +10,7 @@ use std::cmp::Ordering;
 use std::path::PathBuf;
 
 use quoin_api::etcdserverpb::{RangeRequest, ResponseHeader};
+use quoin_api::history::HistoryId;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
@@ -17,6 +18,7 @@ use quoin_gocompat::quote;
 
 use super::diff::KeyCursor;
 use super::history::{Moment, format_ms};
+use super::history_id::history_of;
 use super::scan::{ClusterStore, Scan};
 use super::throttle::Throttled;
 use super::undo::{LeaseChooser, RestoredRange, Rollback, Step, StepSource, flag};
@@ -91,7 +93,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     // Wait on a blocking thread, so that the runtime can keep the connection alive.
     let spool = tokio::task::spawn_blocking(move || KeySpool::fetch(&dir, prefix, options));
     let spool = spool.await.map_err(Exit::failure)??;
-    let ResponseHeader { revision, cluster_id, .. } = spool.header;
+    let revision = spool.header.revision;
     if spool.is_empty {
         return Err(Exit::failure(format!(
             "nothing was changed: the backup has no key with the prefix {} at revision \
@@ -100,14 +102,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         )));
     }
     let current = current_header(&client, &range).await?;
-    let is_foreign = cluster_id != current.cluster_id;
-    if is_foreign && cluster_id != 0 {
-        output::eprint(&format!(
-            "Warning: the backup is of cluster {cluster_id:x}, but this is cluster {:x}. Its \
-             leases count as expired.\n",
-            current.cluster_id
-        ));
-    }
+    let history = history_of(&globals).await?;
+    let is_foreign = is_foreign(&spool, current.cluster_id, history, flags)?;
     let leases = LeaseChooser::new(flags.bool("restore-expired"), is_foreign);
     let rerun = match spool.timeline.as_str() {
         "" => format!(" with --at={revision}"),
@@ -125,6 +121,36 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     rollback.run(rows, steps).await
 }
 
+/// Returns whether the backup may be of another cluster than this one, and warns if it is.
+fn is_foreign(
+    spool: &KeySpool,
+    cluster_id: u64,
+    history: HistoryId,
+    flags: &FlagValues,
+) -> Result<bool, Exit> {
+    let saved = spool.header.cluster_id;
+    if saved != cluster_id {
+        if saved != 0 {
+            output::eprint(&format!(
+                "Warning: the backup is of cluster {saved:x}, but this is cluster {cluster_id:x}. \
+                 Its leases count as expired.\n"
+            ));
+        }
+        return Ok(true);
+    }
+
+    // Clusters from one template have the same ID, so nothing else shows the mistake.
+    let has_other_history = spool.history.conflicts_with(history);
+    if has_other_history && !flags.is_set("timeline") {
+        return Err(Exit::failure(format!(
+            "nothing was changed: the backup has history {}, but this cluster has {history}. It is \
+             of another cluster, or from before a recovery; to use it, add --timeline={}",
+            spool.history, spool.timeline
+        )));
+    }
+    Ok(has_other_history)
+}
+
 /// Converts the flags to those of `etcdutl backup keys`.
 fn etcdutl_options(flags: &FlagValues) -> Result<Vec<String>, Exit> {
     // There is no default for a continuous backup, whose latest state usually has the mistake.
@@ -140,6 +166,7 @@ fn etcdutl_options(flags: &FlagValues) -> Result<Vec<String>, Exit> {
     if flags.is_set("at") {
         options.push(format!("--at={}", restore_point(&flags.text("at"))?));
     }
+    options.push("--with-history".to_owned());
     Ok(options)
 }
 

@@ -1,9 +1,10 @@
 //! `status`: shows the members and the health of the cluster on one screen.
 //!
-//! `survey` and `probe` collect the states, `health` draws the conclusions, and `report` formats
-//! them.
+//! `survey`, `probe` and `histories` collect the states, `health` draws the conclusions, and
+//! `report` formats them.
 
 mod health;
+mod histories;
 mod probe;
 mod report;
 mod survey;
@@ -29,9 +30,9 @@ Shows the members, the quorum, the witness and the alarms.
 One endpoint is enough, and no quorum is needed. LAG is the number of committed entries that a
 member has not applied. BACKUP is the age of the member's continuous backup.
 
-The exit code is 0 if all members respond and have a leader, no alarm is active, and the witness is
-neither unreachable nor standing in for a member. It is 2 if no endpoint returns a status, and 1
-otherwise.
+The exit code is 0 if all members respond and have a leader, all nodes have one history, no alarm is
+active, and the witness is neither unreachable nor standing in for a member. It is 2 if no endpoint
+returns a status, and 1 otherwise.
 
 $ status
 NAME  ROLE      LAG    SIZE  VERSION      BACKUP
@@ -59,6 +60,9 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let is_table = globals.printer.format == CtlFormat::Table;
     let is_json = !is_table && Rows::new("members", globals.printer)?.is_json;
     let survey = survey(&globals).await?;
+    if let Some(Ok(history)) = survey.histories.agreed().map(str::parse) {
+        globals.note_history(history);
+    }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     let format = if is_json { report::json } else { report::text };

@@ -32,12 +32,14 @@ pub(crate) struct ContextFile {
 
 /// Returns the path of the user's context file, or `None` if there is no home directory.
 pub(crate) fn location() -> Option<PathBuf> {
+    path_variable(FILE_VARIABLE)
+        .or_else(|| Some(user_directory("XDG_CONFIG_HOME", ".config")?.join("etcd/contexts.yaml")))
+}
+
+/// Returns the directory in `variable`, or else `default` in the home directory.
+pub(super) fn user_directory(variable: &str, default: &str) -> Option<PathBuf> {
     let directory = |name| path_variable(name).filter(|path| path.is_absolute());
-    path_variable(FILE_VARIABLE).or_else(|| {
-        let base =
-            directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")));
-        Some(base?.join("etcd/contexts.yaml"))
-    })
+    directory(variable).or_else(|| Some(directory("HOME")?.join(default)))
 }
 
 fn path_variable(name: &str) -> Option<PathBuf> {

@@ -1,7 +1,7 @@
 //! `backup keys`: writes the keys with a prefix from a backup or a snapshot, for `etcdctl restore`.
 //!
 //! The output is the line `quoin-keys 1 <timeline>`, with an empty timeline for a snapshot file,
-//! followed by pages:
+//! and with a space and the history ID after it for `--with-history`. Pages follow:
 //!
 //! | bytes | content |
 //! |---|---|
@@ -41,6 +41,7 @@ pub(super) const COMMAND: UtlCommand = UtlCommand {
         KEY_FILE,
         TIMELINE,
         Flag::text("scratch-dir", "directory for temporary files").with_default("/var/tmp"),
+        Flag::bool("with-history", "add the ID of the backup's history to the first line"),
         Flag::text("output", "file to append to, instead of writing to stdout"),
     ],
     exact_match_only: true,
@@ -79,6 +80,12 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     } else {
         KeySource::of_snapshot(invocation, target, Path::new(&from)).map_err(Exit::failure)?
     };
+
+    let mut line = source.timeline.map(|id| id.to_string()).unwrap_or_default();
+    if flags.bool("with-history") {
+        line += &format!(" {}", source.store.history_id());
+    }
+    writeln!(destination, "quoin-keys 1 {line}")?;
     let count = source.write(flags.text("prefix").as_bytes(), &mut destination, &scratch)?;
     let keys = if count == 1 { "key" } else { "keys" };
     let origin = source.timeline.map_or(from, |id| format!("timeline {id}"));
@@ -183,8 +190,6 @@ impl KeySource {
 
     /// Writes the keys with `prefix` and returns their number.
     fn write(&self, prefix: &[u8], output: &mut dyn Write, scratch: &Scratch) -> Result<i64, Exit> {
-        let timeline = self.timeline.map(|id| id.to_string()).unwrap_or_default();
-        writeln!(output, "quoin-keys 1 {timeline}")?;
         let (view, revision) = (self.store.view(), self.revision);
         let cluster_id = self.timeline.map_or(0, TimelineId::cluster);
         let (key, range_end) = prefix_range(prefix);

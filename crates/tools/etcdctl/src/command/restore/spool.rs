@@ -19,6 +19,7 @@ use std::vec::IntoIter;
 use bytes::Bytes;
 use prost::Message;
 use quoin_api::etcdserverpb::{RangeResponse, ResponseHeader};
+use quoin_api::history::HistoryId;
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use rustix::io::{FdFlags, fcntl_setfd};
@@ -39,6 +40,7 @@ pub(super) struct KeySpool {
     start: u64,
     /// Empty for a snapshot file.
     pub(super) timeline: String,
+    pub(super) history: HistoryId,
     /// The revision of the keys, and the ID of their cluster (0 if unknown).
     pub(super) header: ResponseHeader,
     pub(super) is_empty: bool,
@@ -62,13 +64,23 @@ impl KeySpool {
     fn open(file: File, prefix: Bytes) -> Result<Self, Exit> {
         let (file_bytes, header) = (file.metadata()?.len(), ResponseHeader::default());
         let timeline = String::new();
-        let mut spool =
-            Self { file, file_bytes, prefix, start: 0, timeline, header, is_empty: true };
+        let mut spool = Self {
+            file,
+            file_bytes,
+            prefix,
+            start: 0,
+            timeline,
+            history: HistoryId::UNKNOWN,
+            header,
+            is_empty: true,
+        };
         let head = spool.read(0, file_bytes.min(LINE_BYTES_MAX))?;
         let head = String::from_utf8_lossy(&head);
         let line = head.strip_prefix(MAGIC).and_then(|rest| rest.split_once('\n'));
-        let (timeline, _) = line.ok_or_else(|| unusable("it has an unknown format"))?;
-        spool.start = (MAGIC.len() + timeline.len() + 1) as u64;
+        let (line, _) = line.ok_or_else(|| unusable("it has an unknown format"))?;
+        spool.start = (MAGIC.len() + line.len() + 1) as u64;
+        let (timeline, history) = line.split_once(' ').unwrap_or((line, ""));
+        spool.history = history.parse().unwrap_or_default();
         spool.timeline = timeline.to_owned();
         let (first, _) = spool.page(spool.start)?;
         (spool.header, spool.is_empty) = (first.header.unwrap_or_default(), first.kvs.is_empty());

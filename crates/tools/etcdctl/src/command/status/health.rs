@@ -81,5 +81,7 @@ impl Survey {
             && self.witness.state() != State::Unreachable
             && self.witness.excluded.is_empty()
             && self.foreign_endpoints.is_empty()
+            && self.histories.conflicts().next().is_none()
+            && self.histories.stale_v2.is_empty()
     }
 }

@@ -1,5 +1,6 @@
 //! Formats a survey as a table of at most 80 columns, or as JSON.
 
+use quoin_api::quoinpb::NodeHistory;
 use quoin_api::quoinpb::witness_status_response::State;
 use quoin_gocompat::{json_string, one_line, size};
 
@@ -42,6 +43,15 @@ pub(super) fn text(survey: &Survey, now_ms: u64) -> String {
     }
     for endpoint in &survey.foreign_endpoints {
         line("Foreign:", &format!("{endpoint} belongs to another cluster"));
+    }
+    for node in survey.histories.conflicts() {
+        let NodeHistory { name, peer_url, history, revision, keys, .. } = node;
+        let text =
+            format!("{name} at {peer_url}: history {history}, revision {revision}, keys: {keys}");
+        line("Conflict:", &one_line(text.as_bytes()));
+    }
+    for name in &survey.histories.stale_v2 {
+        line("Stale v2:", &format!("{} rejects v2 requests", one_line(name.as_bytes())));
     }
     if !survey.is_healthy() {
         line("Next:", "run `etcdctl diagnose` for causes and fixes");
@@ -196,8 +206,21 @@ pub(super) fn json(survey: &Survey, now_ms: u64) -> String {
         .list("members", members.collect())
         .with("alarms", &format!("[{}]", alarms.collect::<Vec<String>>().join(",")))
         .with_some("witness", witness)
-        .texts("foreign_endpoints", &survey.foreign_endpoints);
+        .texts("foreign_endpoints", &survey.foreign_endpoints)
+        .text("history", survey.histories.agreed().unwrap_or_default())
+        .list("conflicts", survey.histories.conflicts().map(conflict_json).collect());
     object.end() + "\n"
+}
+
+fn conflict_json(node: &NodeHistory) -> String {
+    JsonObjectBuilder::new()
+        .text("id", &format!("{:x}", node.member_id))
+        .text("name", &node.name)
+        .text("peer_url", &node.peer_url)
+        .text("history", &node.history)
+        .number("revision", node.revision)
+        .with("keys", &node.keys.to_string())
+        .end()
 }
 
 fn member_json(survey: &Survey, member: &SurveyedMember, now_ms: u64) -> String {

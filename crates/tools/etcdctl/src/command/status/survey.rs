@@ -18,6 +18,7 @@ use quoin_client::{Client, Error};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
+use super::histories::{HistoryRequests, SurveyedHistories};
 use super::probe::{self, MemberProbe};
 use crate::command::diagnose::{failure_reason, learner_client, without_user};
 use crate::globals::Globals;
@@ -40,6 +41,7 @@ pub(crate) struct Survey {
     pub(crate) witness: WitnessStatusResponse,
     /// The given endpoints that belong to another cluster.
     pub(crate) foreign_endpoints: Vec<String>,
+    pub(crate) histories: SurveyedHistories,
 }
 
 /// A member and its reported state.
@@ -75,6 +77,19 @@ struct Contact {
 pub(crate) async fn survey(globals: &Globals) -> Result<Survey, Exit> {
     let is_set = globals.flags.is_set("command-timeout");
     let limit = globals.command_timeout().filter(|_| is_set).unwrap_or(REQUEST_TIMEOUT);
+    let mut requests = HistoryRequests::default();
+    for endpoint in globals.endpoints.iter().take(PROBES_MAX) {
+        requests.ask(globals, endpoint, limit);
+    }
+
+    let mut survey = survey_members(globals, limit).await?;
+    // Only a healthy verdict must hold for every endpoint, so an outage is reported without delay.
+    let wait = if survey.is_healthy() { limit } else { STRAGGLER_WAIT };
+    survey.histories = requests.finish(survey.cluster_id, wait).await;
+    Ok(survey)
+}
+
+async fn survey_members(globals: &Globals, limit: Duration) -> Result<Survey, Exit> {
     let (contacts, failures) = contact_all(globals, limit).await;
     let cluster_id = contacts.first().map_or(0, |first| first.header.cluster_id);
     let (own, foreign): (Vec<Contact>, Vec<Contact>) =

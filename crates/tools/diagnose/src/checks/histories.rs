@@ -1,0 +1,69 @@
+//! Reports nodes that have one cluster ID but not the same data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::english::list;
+use crate::metrics::label;
+use crate::{Finding, FindingKind, Observed, ObservedMember};
+
+/// Reports nodes with different histories, or with the same member ID.
+pub(super) fn conflict(observed: &Observed) -> Vec<Finding> {
+    let mut nodes = BTreeMap::new();
+    for member in members_with(observed, "quoin_history_conflicts") {
+        let counts: BTreeMap<&str, f64> = member.metrics.labeled("quoin_history_keys").collect();
+        for (labels, revision) in member.metrics.labeled("quoin_history_revision") {
+            let node =
+                ["history", "name", "peer_url"].map(|it| label(labels, it).unwrap_or_default());
+            nodes.insert(node, (revision, counts.get(labels).copied().unwrap_or(0.0)));
+        }
+    }
+    let histories: BTreeSet<&str> = nodes.keys().map(|[history, ..]| *history).collect();
+    let why = nodes.iter().map(|([history, name, url], (revision, keys))| {
+        format!("{name} at {url}: history {history}, revision {revision}, keys: {keys}")
+    });
+
+    let kind = FindingKind::HistoryConflict;
+    match histories.len() {
+        0 => Vec::new(),
+        1 => vec![
+            Finding::new(kind, "two nodes run on copies of one member's files", why.collect())
+                .fix("etcdctl member list", "shows the member's address; stop the other node"),
+        ],
+        count => vec![
+            Finding::new(
+                kind,
+                format!("the nodes have {count} different histories"),
+                why.collect(),
+            )
+            .fix(
+                "etcdutl cluster keep --data-dir DIR --discard HISTORY",
+                "on a running member of the history to keep; the others keep their files",
+            ),
+        ],
+    }
+}
+
+/// Reports members that lack v2 keys because their state has passed through etcd.
+pub(super) fn stale_v2(observed: &Observed) -> Vec<Finding> {
+    let stale = members_with(observed, "quoin_v2_store_is_stale");
+    let names: Vec<String> = stale.map(ObservedMember::title).collect();
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let what = format!("v2 requests are rejected on {}", list(&names));
+    let why =
+        vec!["etcd does not maintain v2 keys, and another member has different ones".to_owned()];
+    let note = if names.len() == observed.members.len() {
+        "compare the members' v2 keys, and run `etcdutl recover` on the one to keep"
+    } else {
+        "run quoin on all members; with three voters or more, they then repair this"
+    };
+    vec![Finding::new(FindingKind::StaleV2, what, why).fix("", note)]
+}
+
+fn members_with<'a>(
+    observed: &'a Observed,
+    gauge: &'a str,
+) -> impl Iterator<Item = &'a ObservedMember> {
+    observed.members.iter().filter(move |member| member.metrics.value(gauge) > Some(0.0))
+}
