@@ -22,6 +22,8 @@ pub(crate) enum UtlAction {
     BboltCheck,
     CheckV2Store,
     ClusterInit,
+    ClusterFound,
+    ClusterKeep,
     Defrag,
     Export,
     HashKv,

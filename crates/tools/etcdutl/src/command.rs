@@ -7,6 +7,7 @@ mod backup_from;
 mod backup_keys;
 mod backup_to;
 mod bbolt;
+mod cluster_history;
 mod cluster_init;
 mod defrag;
 mod export;
@@ -88,6 +89,8 @@ pub(crate) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         UtlAction::BackupVerify => backup_from::verify(invocation),
         UtlAction::BboltCheck => bbolt::run(invocation),
         UtlAction::CheckV2Store => backup::check::run(invocation),
+        UtlAction::ClusterFound => cluster_history::found(invocation),
+        UtlAction::ClusterKeep => cluster_history::keep(invocation),
         UtlAction::ClusterInit => cluster_init::run(invocation),
         UtlAction::Defrag => defrag::run(invocation),
         UtlAction::Export => export::run(invocation),

@@ -18,7 +18,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quoin_datadir::etcd_db::EtcdDbError;
 #[cfg(test)]
 pub(crate) use quoin_datadir::restored::addition;
-use quoin_datadir::{DataDir, RecoverError, etcd_db, restored};
+use quoin_datadir::{DataDir, Marker, RecoverError, etcd_db, restored};
 use quoin_gocompat::quote;
 use quoin_log::info;
 use quoin_raft::{NodeId, Term};
@@ -44,7 +44,10 @@ impl NewMember {
         let quoted = |path: &Path| quote(path.to_string_lossy().as_bytes());
         let exists = |path: &Path| fs.exists(path).map_err(|error| failed("stat", path, &error));
         let (data_dir, wal_dir) = (&self.data_dir, &self.wal_dir);
-        let is_empty = |names: Vec<String>| names.iter().all(|name| name == LOST_AND_FOUND);
+        let is_unused = |name: &String| {
+            name == LOST_AND_FOUND || name == "member" && self.has_only_permission(fs)
+        };
+        let is_empty = |names: Vec<String>| names.iter().all(is_unused);
         if exists(data_dir)? && !fs.list(data_dir).is_ok_and(is_empty) {
             return Err(format!("data-dir {} not empty or could not be read", quoted(data_dir)));
         }
@@ -54,11 +57,23 @@ impl NewMember {
         Ok(())
     }
 
+    /// Returns whether `member` holds nothing but the permission to found a cluster.
+    fn has_only_permission(&self, fs: &dyn FileSystem) -> bool {
+        fs.list(&self.data_dir.join("member")).is_ok_and(|names| names == [Marker::Founding.name()])
+    }
+
     /// Writes the member's files. On failure, removes everything that it created.
     pub(crate) fn write(&self, fs: &Arc<dyn FileSystem>, store: &mut Store) -> Result<(), String> {
         // Check again: reading the snapshot takes a while, and cleanup must remove only files that
         // this restore created.
         self.check_destination_empty(fs.as_ref())?;
+        if self.has_only_permission(fs.as_ref()) {
+            // A node that was meant to be restored must not found an empty cluster, even if the
+            // restore fails.
+            for path in [Marker::Founding.path(&self.dir()), self.data_dir.join("member")] {
+                fs.remove(&path).map_err(|error| failed("remove", &path, &error))?;
+            }
+        }
         self.write_files(fs, store)
     }
 

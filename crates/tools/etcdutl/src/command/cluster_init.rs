@@ -17,14 +17,16 @@ use std::path::Path;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
+use quoin_datadir::{DataDir, Marker};
 use time::OffsetDateTime;
 
+use super::cluster_history;
 use super::tls::shared::{CA_DAYS, CERTIFICATE_DAYS, directory_argument, lifetime};
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::new_files::{NewFile, check_empty, create_all};
 use crate::pki::{Authority, AuthorityKind, Lifetime, Profile, check_name, random_hex};
 use member::{CA_DIR, CLIENT_DIR, PlannedMember};
-use templates::{CONFIG_FILE, CONTEXT_FILE, PASSWORD_FILE};
+use templates::{CONFIG_FILE, CONTEXT_FILE, ClusterSettings, PASSWORD_FILE};
 
 pub(super) use templates::DATA_DIR;
 
@@ -39,7 +41,8 @@ empty. The command starts no member and contacts no host.
 A member is NAME=HOST, or NAME=HOST:CLIENT_PORT:PEER_PORT if its ports are not 2379 and 2380. HOST
 is a DNS name, an IPv4 address, or an IPv6 address in brackets.
 
-The paths in etcd.yaml are relative, so start etcd in the member's directory.
+The paths in etcd.yaml are relative, so start etcd in the member's directory. The members found
+the cluster once all of them run, and only once: the permission is in DIR/NAME/data.
 
 Examples:
   etcdutl cluster init prod --member m1=10.0.0.1 --member m2=10.0.0.2 --member m3=10.0.0.3
@@ -50,6 +53,8 @@ static FLAGS: &[Flag] = &[
     Flag::list("member", "", "a member, as NAME=HOST[:CLIENT_PORT:PEER_PORT] (required)"),
     Flag::list("alt-name", "", "another host for a member's certificates, as NAME=HOST"),
     Flag::text("context", "name of the etcdctl context (default: the name of DIR)"),
+    Flag::bool("autopilot", "let the cluster replace members that have lost their data"),
+    Flag::text("backup-to", "URL of continuous backups: file:///PATH or s3://BUCKET/PATH"),
     Flag::int("days", "validity of the certificates, in days").with_default(CERTIFICATE_DAYS),
     Flag::int("ca-days", "validity of the CAs, in days").with_default(CA_DAYS),
 ];
@@ -64,7 +69,7 @@ const INIT: UtlCommand = UtlCommand {
 
 pub(super) const COMMAND: UtlCommand = UtlCommand {
     short: "Sets up a cluster with TLS and authentication",
-    subcommands: &[INIT],
+    subcommands: &[INIT, cluster_history::FOUND, cluster_history::KEEP],
     exact_match_only: true,
     ..UtlCommand::new("cluster", UtlAction::Group)
 };
@@ -82,8 +87,15 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
         let days = flags.int("days");
         return Err(Exit::bad_arguments(format!("--ca-days must be at least --days ({days})")));
     }
+    let settings = ClusterSettings {
+        token: format!("{context}-{}", random_hex::<16>().map_err(Exit::failure)?),
+        has_autopilot: flags.bool("autopilot"),
+        backup_url: flags.text("backup-to"),
+    };
+    settings.check(&members).map_err(Exit::bad_arguments)?;
     check_empty(&dir).map_err(Exit::failure)?;
-    let files = generate(&members, &context, of_ca, of_certificates).map_err(Exit::failure)?;
+    let files =
+        generate(&members, &settings, &context, of_ca, of_certificates).map_err(Exit::failure)?;
     create_all(&dir, &files).map_err(Exit::failure)?;
     output::print(&templates::next_steps(&dir, &members, of_certificates.end().date()))
 }
@@ -98,13 +110,14 @@ fn context_name(flag: &str, dir: &Path) -> Result<String, String> {
 
 fn generate(
     members: &[PlannedMember],
+    settings: &ClusterSettings,
     context: &str,
     of_ca: Lifetime,
     lifetime: Lifetime,
 ) -> Result<Vec<NewFile>, String> {
     let ca = Authority::create(AuthorityKind::Client, of_ca)?;
     let peer_ca = Authority::create(AuthorityKind::Peer, of_ca)?;
-    let token = format!("{context}-{}", random_hex::<16>()?);
+    let permission = NewFile::new(Marker::Founding.path(&DataDir::new(Path::new(DATA_DIR))), "");
     let password = NewFile::new(PASSWORD_FILE, random_hex::<16>()? + "\n");
     let mut files = Vec::new();
     let mut add = |dir: &str, added: &[NewFile]| {
@@ -113,8 +126,8 @@ fn generate(
     add(CA_DIR, &[ca.files(), peer_ca.files()].concat());
     for member in members {
         let (name, hosts) = (member.name.as_str(), &member.hosts());
-        let config = NewFile::new(CONFIG_FILE, templates::config(member, members, &token));
-        add(name, &[config, password.clone()]);
+        let config = NewFile::new(CONFIG_FILE, templates::config(member, members, settings));
+        add(name, &[config, password.clone(), permission.clone()]);
         add(name, &ca.issue(Profile::Server { name, hosts }, lifetime)?);
         add(name, &peer_ca.issue(Profile::Peer { name, hosts }, lifetime)?);
     }

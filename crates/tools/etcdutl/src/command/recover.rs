@@ -69,8 +69,8 @@ Recovered. Start the member with its usual configuration. To add a member back,
 empty its data directory, run `etcdctl member add`, and start it with the
 settings that `member add` prints.
 
-A member with --config-file ignores those variables. Set these keys in its file
-before you start it, or emptied members could found a second, empty cluster:
+A member with --config-file ignores those variables. Unless its file has
+found-once, set these keys in it, or emptied members could found a second cluster:
   initial-cluster: <the ETCD_INITIAL_CLUSTER that `member add` prints>
   initial-cluster-state: existing
 ";

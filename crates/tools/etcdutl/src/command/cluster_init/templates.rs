@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use quoin_gocompat::json_string;
 use time::Date;
 
 use super::member::{CA_DIR, CLIENT_DIR, PlannedMember};
@@ -14,8 +15,56 @@ pub(super) const CONTEXT_FILE: &str = "contexts.yaml";
 pub(super) const PASSWORD_FILE: &str = "root-password";
 pub(in crate::command) const DATA_DIR: &str = "data";
 
+/// The most voters that autopilot maintains.
+const AUTOPILOT_SIZE_MAX: usize = 9;
+
+/// The settings that all members share.
+pub(super) struct ClusterSettings {
+    pub(super) token: String,
+    pub(super) has_autopilot: bool,
+    /// Empty without continuous backups.
+    pub(super) backup_url: String,
+}
+
+impl ClusterSettings {
+    /// Rejects settings with which `members` would not start.
+    pub(super) fn check(&self, members: &[PlannedMember]) -> Result<(), String> {
+        let has_default_name = members.iter().any(|member| member.name == "default");
+        if self.has_autopilot && (members.len() > AUTOPILOT_SIZE_MAX || has_default_name) {
+            return Err(format!(
+                "--autopilot takes at most {AUTOPILOT_SIZE_MAX} members, and none named default"
+            ));
+        }
+        let url = &self.backup_url;
+        if !(url.is_empty() || url.starts_with("file:///") || url.starts_with("s3://")) {
+            return Err(format!("--backup-to {url}: expected file:///PATH or s3://BUCKET/PATH"));
+        }
+        Ok(())
+    }
+
+    /// Returns the paragraphs of the optional settings.
+    fn optional(&self, members: &[PlannedMember]) -> String {
+        let mut text = String::new();
+        if self.has_autopilot {
+            let urls: Vec<String> = members.iter().map(|it| it.url(it.peer_port)).collect();
+            text += &format!("autopilot-size: {}\n", members.len());
+            text += &format!("autopilot-peers: \"{}\"\n\n", urls.join(","));
+        }
+        if !self.backup_url.is_empty() {
+            text += &format!("backup-to: {}\n\n", json_string(self.backup_url.as_bytes()));
+        }
+        text
+    }
+}
+
 /// Returns a member's configuration file.
-pub(super) fn config(member: &PlannedMember, members: &[PlannedMember], token: &str) -> String {
+pub(super) fn config(
+    member: &PlannedMember,
+    members: &[PlannedMember],
+    settings: &ClusterSettings,
+) -> String {
+    let token = &settings.token;
+    let optional = settings.optional(members);
     let entry = |it: &PlannedMember| format!("{}={}", it.name, it.url(it.peer_port));
     let cluster = members.iter().map(entry).collect::<Vec<_>>().join(",");
     let PlannedMember { name, client_port, peer_port, .. } = member;
@@ -38,7 +87,10 @@ initial-cluster-token: "{token}"
 initial-cluster-state: new
 initial-root-password-file: {PASSWORD_FILE}
 
-client-transport-security:
+# A member that has lost its data joins the others, and never founds a second cluster.
+found-once: true
+
+{optional}client-transport-security:
   cert-file: server.crt
   key-file: server.key
   trusted-ca-file: ca.crt

@@ -135,6 +135,15 @@ fn bump_revision_and_mark_compacted_require_each_other() {
 }
 
 #[test]
+fn restore_replaces_the_permission_to_found() {
+    let fs = saved();
+    let dir = DataDir::new(Path::new("d"));
+    quoin_datadir::choice::permit_founding(&fs, &dir).unwrap();
+    restore(&fs, "--data-dir d").unwrap();
+    assert!(!fs.exists(Path::new("d/member/founding")).unwrap());
+}
+
+#[test]
 fn existing_data_is_not_overwritten() {
     let fs = saved();
     restore(&fs, "--data-dir d").unwrap();
